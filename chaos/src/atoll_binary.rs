@@ -16,18 +16,15 @@ use test_harness::process::{
 };
 
 /// The folders with the sources of the binary.
-const SOURCE_FOLDERS: [&str; 12] = [
+const SOURCE_FOLDERS: [&str; 9] = [
     "proto",
-    "net/src",
-    "ingest/src",
+    "net",
     "store/src",
-    "raft/src",
+    "raft",
     "replication/src",
     "gateway/src",
-    "transport/src",
-    "client/src",
-    "data-plane/src",
-    "node/src",
+    "clients/rust",
+    "node",
     "cli/src",
 ];
 const POLL: Duration = Duration::from_millis(5);

@@ -11,6 +11,7 @@ use comfy_table::{Table, presets};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value as Json;
 use std::io::{self, IsTerminal as _, Write as _};
+use wire::admin::AdminCall;
 
 /// How results are printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -47,6 +48,15 @@ impl Output {
         json: impl FnOnce() -> Json,
     ) -> io::Result<()> {
         if self.is_json() { print(&json().to_string()) } else { print(&text()) }
+    }
+
+    /// Prints the response to an administrative call as text, or as the JSON that HTTP returns for it.
+    pub fn print_response<C: AdminCall>(
+        self,
+        response: &C::Response,
+        text: impl FnOnce(&C::Response) -> String,
+    ) -> io::Result<()> {
+        self.print_result(|| text(response), || wire::admin::to_json::<C>(response))
     }
 
     /// Prints records as a table, or as one line of JSON each.

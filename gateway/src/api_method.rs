@@ -70,3 +70,8 @@ pub const DEFINITION_CHANGE_ERRORS: &[ErrorReason] = body_reasons!(
 pub const DEFINITION_READ_ERRORS: &[ErrorReason] =
     reasons!(UnknownProject UnknownView UnknownService UnknownEntity);
 pub const CLUSTER_ERRORS: &[ErrorReason] = reasons!(Deadline);
+/// What any administrative call may return.
+pub const ADMIN_ERRORS: &[ErrorReason] = body_reasons!(
+    UnknownProject UnknownView UnknownEntity UnknownNode WrongType MissingKey InvalidDefinition RevisionChanged
+    IncompatibleChange NotHeldHere StillNeeded CannotRecover NoPrimary NoGlobalQuorum RequestIdReused
+);

@@ -1,6 +1,7 @@
 //! The gRPC server of the gateway: its services, health checks and reflection. The caller provides
 //! the connections.
 
+mod admin;
 mod coalescing;
 mod feature;
 mod health;
@@ -15,21 +16,15 @@ pub use status::to_status;
 use crate::{
     ClientTraffic, Gateway, Readiness, access::AccessGuard, admission::AdmissionController,
 };
-use axum::http::Request;
 use middleware::Middleware;
 use proto::limits::MESSAGE_BYTES;
-use std::{convert::Infallible, future::Future, sync::Arc};
+use std::{future::Future, sync::Arc};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     sync::watch,
 };
 use tokio_stream::Stream;
-use tonic::{
-    body::Body,
-    server::NamedService,
-    service::{Routes, RoutesBuilder},
-};
-use tower::Service;
+use tonic::service::{Routes, RoutesBuilder};
 use wire::{
     packed::feature_service_server::FeatureServiceServer,
     v1::registry_service_server::RegistryServiceServer,
@@ -44,7 +39,7 @@ pub struct GrpcServices {
     routes: Routes,
 }
 
-/// The gateway's services. The process can add others with [`GrpcServices::add_service`].
+/// The gateway's services.
 #[must_use]
 pub fn services(gateway: &Arc<Gateway>) -> GrpcServices {
     let features = FeatureServiceServer::new(feature::GrpcFeatureHandler::new(Arc::clone(gateway)))
@@ -55,12 +50,13 @@ pub fn services(gateway: &Arc<Gateway>) -> GrpcServices {
             .max_decoding_message_size(MESSAGE_BYTES)
             .max_encoding_message_size(MESSAGE_BYTES);
     let mut routes = RoutesBuilder::default();
-    routes.add_service(features).add_service(registry).add_service(
-        tonic_health::pb::health_server::HealthServer::new(health::GrpcHealthHandler::new(
-            gateway.readiness(),
-            gateway.client_traffic(),
-        )),
-    );
+    routes
+        .add_service(features)
+        .add_service(registry)
+        .add_service(admin::AdminService(Arc::clone(gateway)))
+        .add_service(tonic_health::pb::health_server::HealthServer::new(
+            health::GrpcHealthHandler::new(gateway.readiness(), gateway.client_traffic()),
+        ));
     add_reflection(&mut routes);
     GrpcServices { gateway: Some(Arc::clone(gateway)), routes: routes.routes() }
 }
@@ -75,21 +71,6 @@ pub fn not_ready_services(readiness: &watch::Receiver<Readiness>) -> GrpcService
     ));
     add_reflection(&mut routes);
     GrpcServices { gateway: None, routes: routes.routes() }
-}
-
-impl GrpcServices {
-    /// Adds a service.
-    #[must_use]
-    pub fn add_service<S>(mut self, service: S) -> Self
-    where
-        S: Service<Request<Body>, Error = Infallible> + NamedService,
-        S: Clone + Send + Sync + 'static,
-        S::Response: axum::response::IntoResponse,
-        S::Future: Send + 'static,
-    {
-        self.routes = self.routes.add_service(service);
-        self
-    }
 }
 
 /// Publishes the public protobuf schema, not the variant `wire::packed` that this server decodes

@@ -3,6 +3,7 @@
 //!
 //! It converts JSON bodies into the messages of the gRPC API and handles them in the same way.
 
+mod admin;
 mod endpoints;
 mod openapi;
 mod operation;

@@ -1,10 +1,8 @@
-//! The gateway: handles lookups and writes from request to response, over gRPC and HTTP.
+//! The gateway: a lookup or a write from its request to the calls of the replicas, and back.
 //!
-//! `lookup` and `write` decide what to request from each shard and build the response; `grpc` and
-//! `http` are the protocols for clients. This crate does not know which node holds a shard or how
-//! to reach that node: [`lookup::fetch::ReplicaReader`] and [`write::writer`] do.
-//! Listeners, time and randomness are injected, so that the same code runs in production and in the
-//! simulation.
+//! `grpc` and `http` are the protocols for clients. `lookup` and `write` decide what each shard must
+//! do and build the response; their modules `replicas` and `primaries` reach the shards. Listeners,
+//! time and randomness are injected, so that the same code runs in production and in the simulation.
 
 pub mod access;
 pub mod admission;
@@ -22,6 +20,7 @@ pub mod lookup;
 pub mod scan;
 pub mod write;
 
+pub mod admin;
 pub mod cluster;
 mod erase;
 mod metrics;

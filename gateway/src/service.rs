@@ -3,6 +3,7 @@
 
 use crate::{
     access::{AccessGuard, Caller, Permission},
+    admin::AdminCalls,
     admission::{
         AdmissionController, AdmissionMetrics, CallMemory, LookupMemory, PendingRequest,
         quota::{QuotaLimiter, QuotaUnit},
@@ -151,6 +152,7 @@ pub struct GatewayDependencies {
     pub registry: Arc<dyn RegistryBackend>,
     /// Answers calls about the cluster.
     pub cluster: Arc<dyn ClusterBackend>,
+    pub admin: AdminCalls,
     pub clock: Arc<dyn Clock>,
     pub entropy: Arc<dyn Entropy>,
     /// The memory for requests and responses.
@@ -172,6 +174,7 @@ pub struct Gateway {
     scanner: Arc<dyn ViewScanner>,
     registry: Arc<dyn RegistryBackend>,
     cluster: Arc<dyn ClusterBackend>,
+    admin: AdminCalls,
     clock: Arc<dyn Clock>,
     guard: AccessGuard,
     admission: Arc<AdmissionController>,
@@ -196,6 +199,7 @@ impl Gateway {
             scanner,
             registry,
             cluster,
+            admin,
             clock,
             entropy,
             memory,
@@ -224,6 +228,7 @@ impl Gateway {
             scanner,
             registry,
             cluster,
+            admin,
             clock,
             guard,
             admission,
@@ -281,6 +286,10 @@ impl Gateway {
     #[must_use]
     pub fn cluster(&self) -> &dyn ClusterBackend {
         &*self.cluster
+    }
+
+    pub(crate) fn admin(&self) -> &AdminCalls {
+        &self.admin
     }
 
     /// Whether the process can accept traffic.

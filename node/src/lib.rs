@@ -1,5 +1,5 @@
-//! The node process that `atoll serve` runs: its settings, its membership in the cluster, the controllers,
-//! and what operators see and do. `start` connects them with the crate `data-plane`, which moves the rows.
+//! The process that `atoll serve` runs: its settings, its membership in the cluster, the controllers,
+//! and what operators see and do. `start` connects them with the gateway, the shards and the sources.
 
 mod admin;
 pub mod components;
@@ -9,6 +9,7 @@ pub mod data_dir;
 mod endpoints;
 mod membership;
 mod metrics;
+mod node;
 mod shard_list;
 mod start;
 mod start_error;

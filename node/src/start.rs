@@ -1,12 +1,11 @@
-//! Starts a node, in this order: data directory and store, metadata groups, shards, and the
-//! listeners for clients.
+//! Starts a node. `run` has all steps in their order.
 
 mod bound_listeners;
 mod gateway_startup;
+mod membership_startup;
 mod metadata_startup;
-mod peer_runtime;
 pub mod running_node;
-mod shard_runtime;
+mod shard_startup;
 
 use crate::{
     components::Components,
@@ -18,6 +17,7 @@ use crate::{
         gossip::{self, liveness::Liveness, usage},
         node_registration,
     },
+    node::Node,
     start::running_node::RunningNode,
     start_error::{NodeRemovedError, StartError, io},
     storage::NodeStorage,
@@ -27,57 +27,48 @@ use futures::future::BoxFuture;
 use gateway::{
     Readiness,
     admission::{CallMemory, PendingRequests, PendingResponses},
+    routing::{other_regions::OtherRegions, region_view::RegionView},
 };
 use metadata::{
-    MetadataGroups, group::MetadataGroup, region_directory::RegionDirectory,
-    registry_client::RegistryClient,
+    MetadataGroups, group::MetadataGroup, raft_groups::LocalRaftGroups,
+    region_directory::RegionDirectory, registry_client::RegistryClient,
 };
 use metadata_startup::MetadataStartup;
 use peer::{
-    LocalNode, Mesh,
+    Dispatcher, LocalNode, Mesh,
     datagrams::Socket,
     security::{GossipAuthentication, NodeIdentity},
 };
-use peer_runtime::PeerRuntime;
 use proto::{
     environment::Clock,
     hlc::{Hlc, HybridClock},
-    id::{ClusterId, NodeId, StoreId},
+    id::{NodeId, StoreId},
 };
 use raft::placement::{Placement, RegisteredNode};
 use runtime::{monitored_clock::MonitoredClock, workers::Workers};
-use shard_runtime::ShardRuntime;
-use shards::{hlc_bound::HlcBound, maintenance::expiry};
+use shards::{
+    hlc_bound::HlcBound,
+    local_reads::LocalShardReader,
+    maintenance::expiry,
+    shard::{self, LocalShardWriter, ShardStatusTable, WritePreparer},
+};
 use std::sync::Arc;
 use store::{RecoveredStore, Store, StoreWriter, disk::Disk};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
-/// The settings of the node that is being started, and the system components that it uses.
-#[derive(Clone, Copy)]
-struct NodeEnvironment<'a> {
-    settings: &'a NodeConfig,
-    /// Their clock is monitored.
-    components: &'a Components,
-    clocks: &'a ClockOffsets,
-    memory: &'a MemoryBudget,
-    call_memory: &'a CallMemory,
-}
-
-/// The contents of the data directory.
-struct NodeFiles {
-    disk: Arc<dyn Disk>,
-    store: (Arc<Store>, StoreWriter, RecoveredStore),
-    store_id: StoreId,
+/// What the shards take over from the data directory.
+struct ShardFiles {
+    writer: StoreWriter,
+    recovered: RecoveredStore,
     hlc_bound: HlcBound,
     clock: HybridClock,
 }
 
-/// The cluster that the node has joined, and its metadata.
-struct JoinedCluster {
-    id: ClusterId,
-    groups: MetadataGroups,
-    global: Arc<RegistryClient>,
-    region_directory: RegionDirectory,
+/// The open data directory.
+struct DataDirectory {
+    storage: Arc<dyn NodeStorage>,
+    disk: Arc<dyn Disk>,
+    store: Arc<Store>,
 }
 
 /// Starts a node with these settings. If its data directory belongs to a cluster, the node
@@ -89,7 +80,7 @@ pub fn start(
     settings: NodeConfig,
     components: Components,
 ) -> BoxFuture<'static, Result<RunningNode, StartError>> {
-    Box::pin(async move { run(&settings, None, components).await })
+    Box::pin(async move { run(settings, None, components).await })
 }
 
 /// Starts a node that initializes the cluster `config` by itself if its data directory is empty.
@@ -100,93 +91,123 @@ pub fn start_single(
 ) -> BoxFuture<'static, Result<RunningNode, StartError>> {
     Box::pin(async move {
         cluster_init::check_can_init(&settings, &config).map_err(StartError::Setting)?;
-        run(&settings, Some(&config), components).await
+        run(settings, Some(&config), components).await
     })
 }
 
 async fn run(
-    settings: &NodeConfig,
+    settings: NodeConfig,
     cluster_config: Option<&ClusterConfig>,
     mut components: Components,
 ) -> Result<RunningNode, StartError> {
     // All parts of the node get a monitored clock, so that a wrong clock affects none of them.
     let clock = Arc::new(MonitoredClock::new(components.clock));
     components.clock = Arc::clone(&clock) as Arc<dyn Clock>;
-    let components = &components;
-    let memory = &divide_memory(settings, components)?;
-    let environment = NodeEnvironment {
-        settings,
-        components,
-        clocks: &ClockOffsets::new(clock),
-        memory,
-        call_memory: &new_call_memory(memory, &components.clock),
-    };
+    let workers = Workers::default();
 
     // 1. Check the settings, and open the data directory.
-    check_settings(settings)?;
-    let workers = Workers::default();
-    let (storage, files) = open_data_directory(environment)?;
-    if storage.is_removed()? {
-        return stay_removed(settings, components, &*storage).await;
+    let memory = divide_memory(&settings, &components)?;
+    check_settings(&settings)?;
+    let (directory, shard_files) = open_data_directory(&settings, &components, &memory)?;
+    if directory.storage.is_removed()? {
+        return stay_removed(&settings, &components, &*directory.storage).await;
     }
 
     // 2. Bind the addresses, and wait until the node belongs to a cluster.
-    let (peering, groups, client_listeners, gossip_socket) =
-        join_cluster(environment, cluster_config, &storage, &files, &workers).await?;
+    let (shard_events, shard_event_queue) = mpsc::channel(shard::runner::EVENT_QUEUE_CAPACITY);
+    let peers = Arc::new(Dispatcher::default());
+    shard::peer_messages::register(&peers, shard_events.clone());
+    peers.register(workers.table());
+    let JoinedCluster { mesh, groups, client_listeners, gossip_socket } =
+        join_cluster(&settings, cluster_config, &components, &directory, &peers, &workers).await?;
 
-    // 3. Let other nodes join, register this node in its region, and follow the registry.
-    let region_directory = peer_runtime::register_membership_handlers(
-        environment,
-        &peering,
-        &groups,
-        &storage,
-        &workers,
-    )?;
-    let me = node_registration::own_member(settings, &peering.me, files.store_id);
-    let registration_failure = keep_registered(&me, &peering.me, &groups.regional, &workers);
-    let node = peering.me.node;
-    let cluster = JoinedCluster {
-        id: peering.cluster(),
-        global: Arc::new(RegistryClient::new(
+    // 3. Create what the parts of the node share.
+    let DataDirectory { storage, store, .. } = directory;
+    let (clock_offsets, clock, blocking) =
+        (ClockOffsets::new(clock), Arc::clone(&components.clock), components.blocking);
+    let global = Arc::new(RegistryClient::new(groups.global.clone(), Arc::clone(&clock), &workers));
+    let (placements, placement) = watch::channel(groups.regional.latest());
+    let shard_status_table = ShardStatusTable::default();
+    let me = mesh.local_node().clone();
+    let node = Arc::new(Node {
+        call_memory: new_call_memory(&memory, &clock),
+        workers: workers.table(),
+        is_stopping: watch::Sender::new(false),
+        cluster: me.cluster.cluster().expect("a node with metadata belongs to a cluster"),
+        regional: groups.regional.clone(),
+        region: RegionView::new(
+            me.node,
+            groups.region,
+            settings.node.region.to_string(),
+            placement,
+        ),
+        region_directory: RegionDirectory::new(
+            groups.region,
             groups.global.clone(),
-            Arc::clone(&components.clock),
-            &workers,
-        )),
-        groups,
-        region_directory,
-    };
+            groups.regional.clone(),
+        ),
+        other_regions: OtherRegions::new(Arc::clone(&mesh), Arc::clone(&clock)),
+        reader: LocalShardReader::new(
+            Arc::clone(&store),
+            shard_status_table.clone(),
+            global.catalogs(),
+            Arc::clone(&clock),
+            blocking,
+        ),
+        writer: Arc::new(LocalShardWriter {
+            shards: shard_events.clone(),
+            preparer: WritePreparer::new(
+                Arc::clone(&store),
+                groups.region,
+                global.catalogs(),
+                clock,
+                blocking,
+            ),
+        }),
+        snapshot_progress: Default::default(),
+        streams: Default::default(),
+        confirmations: Default::default(),
+        settings,
+        components,
+        memory,
+        mesh,
+        peers,
+        clock_offsets,
+        global,
+        store,
+        shard_events,
+        shard_status_table,
+    });
 
-    // 4. Recover the shards from the store, and start them.
-    let runtime =
-        shard_runtime::start_shards(environment, files, peering, &cluster, &workers).await?;
+    // 4. Let other nodes join, and register this node in its region.
+    membership_startup::start(&node, &storage, &workers)?;
+    let member = node_registration::own_member(&node.settings, &me, node.store.id());
+    let registration_failure = keep_registered(&member, &me, &node.regional, &workers);
 
-    // 5. Publish this node's state, and observe the other nodes.
-    let liveness =
-        start_gossip(environment, me, &cluster, &runtime, gossip_socket, &*storage, &workers)
-            .await?;
+    // 5. Recover the shards from the store, and start them.
+    let shards_end =
+        shard_startup::start(&node, shard_files, shard_event_queue, placements, &workers).await?;
 
-    // 6. Start the tasks that act while this node leads a metadata group.
-    start_leader_tasks(environment, &cluster, &runtime.mesh, &liveness, &workers);
+    // 6. Publish this node's state, observe the other nodes, and act while it leads a metadata group.
+    let liveness = start_gossip(&node, member, gossip_socket, &*storage, &workers).await?;
+    start_leader_tasks(&node, &liveness, &workers);
 
-    // 7. Serve clients and administrators.
-    let readiness = runtime.watch_readiness(settings, &cluster, &workers);
-    let (gateway, admin) =
-        gateway_startup::prepare(environment, &cluster, &runtime, liveness, &*storage, &workers)?;
-    let (grpc, http) =
-        gateway.serve(client_listeners, &runtime, readiness.clone(), admin, &workers);
+    // 7. Serve clients and administrators, and read the region's sources.
+    let (grpc, http) = (client_listeners.grpc.address(), client_listeners.http.address());
+    let readiness = gateway_startup::start(&node, liveness, client_listeners, &*storage, &workers)?;
 
     Ok(RunningNode {
         grpc,
         http,
         readiness,
-        shard_events: runtime.shard_events,
-        shards_end: runtime.end,
+        shard_events: node.shard_events.clone(),
+        shards_end,
         registration_failure,
-        is_stopping: runtime.is_stopping,
-        node,
-        removed_nodes: runtime.mesh.local_node().security.removed_nodes().clone(),
+        is_stopping: node.is_stopping.clone(),
+        node: me.node,
+        removed_nodes: me.security.removed_nodes().clone(),
         workers,
-        groups: cluster.groups,
+        groups,
         storage,
     })
 }
@@ -286,26 +307,27 @@ fn new_call_memory(memory: &MemoryBudget, clock: &Arc<dyn Clock>) -> CallMemory 
 
 /// Locks the data directory and opens its contents.
 fn open_data_directory(
-    environment: NodeEnvironment<'_>,
-) -> Result<(Arc<dyn NodeStorage>, NodeFiles), StartError> {
-    let (settings, components) = (environment.settings, environment.components);
+    settings: &NodeConfig,
+    components: &Components,
+    memory: &MemoryBudget,
+) -> Result<(DataDirectory, ShardFiles), StartError> {
     let new_node_id = NodeId(components.entropy.id());
     let storage = components.storage.open(&settings.node.data_dir, new_node_id)?;
     let storage: Arc<dyn NodeStorage> = Arc::from(storage);
     let disk = storage.disk().map_err(io("open the data directory"))?;
     let store_id_candidates =
         storage.store_id_candidates(StoreId(components.entropy.id().max(1)))?;
-    let store = Store::open_with_id(
+    let (store, writer, recovered) = Store::open_with_id(
         Arc::clone(&disk),
         store::StoreConfig {
             opened_at: Hlc::from_millis(components.clock.now().wall_millis()),
-            ..store_settings(settings, environment.memory)
+            ..store_settings(settings, memory)
         },
         store_id_candidates,
     )?;
-    let store_id = store.0.id();
+    let store_id = store.id();
     storage.clear_legacy_store_id(store_id)?;
-    if let Some(lost_store_id) = store.2.lost_store_id {
+    if let Some(lost_store_id) = recovered.lost_store_id {
         tracing::warn!(
             %lost_store_id, %store_id,
             "the log of the store in this data directory is missing: the store starts empty with a new id, and its shards are \
@@ -315,7 +337,7 @@ fn open_data_directory(
     let (hlc_bound, first_hlc) =
         HlcBound::open(&*disk).map_err(io("read the upper bound of the clock"))?;
     let clock = HybridClock::starting_at(first_hlc);
-    Ok((storage, NodeFiles { disk, store, store_id, hlc_bound, clock }))
+    Ok((DataDirectory { storage, disk, store }, ShardFiles { writer, recovered, hlc_bound, clock }))
 }
 
 fn store_settings(settings: &NodeConfig, memory: &MemoryBudget) -> store::StoreConfig {
@@ -331,57 +353,82 @@ fn store_settings(settings: &NodeConfig, memory: &MemoryBudget) -> store::StoreC
     }
 }
 
+/// What a node has once it belongs to a cluster.
+struct JoinedCluster {
+    mesh: Arc<Mesh>,
+    groups: MetadataGroups,
+    client_listeners: ClientListeners,
+    gossip_socket: Box<dyn Socket>,
+}
+
 /// Binds the node's addresses, connects it to other nodes, and starts the metadata groups of the
 /// cluster that it continues in, joins or initializes. Until the node belongs to a cluster, it only
-/// answers health and readiness checks. Also returns the bound addresses that later steps serve.
+/// answers health and readiness checks.
 async fn join_cluster(
-    environment: NodeEnvironment<'_>,
+    settings: &NodeConfig,
     cluster_config: Option<&ClusterConfig>,
-    storage: &Arc<dyn NodeStorage>,
-    files: &NodeFiles,
+    components: &Components,
+    DataDirectory { storage, disk, store }: &DataDirectory,
+    peers: &Arc<Dispatcher>,
     workers: &Workers,
-) -> Result<(PeerRuntime, MetadataGroups, ClientListeners, Box<dyn Socket>), StartError> {
-    let (settings, components) = (environment.settings, environment.components);
+) -> Result<JoinedCluster, StartError> {
     let listeners = bound_listeners::bind(settings, components, &**storage).await?;
     let pre_join_servers = PreJoinServers::start(&listeners, components);
     let max_handshakes = listeners.limits.handshakes;
     let (mut client_listeners, peer_listener, gossip_socket) = listeners.split();
-    let peering =
-        peer_runtime::connect(environment, &**storage, peer_listener, max_handshakes, workers)?;
-    let mut init_requests = peering.accept_init_requests();
+    let raft_groups = LocalRaftGroups::register(peers);
+    let mesh = membership_startup::connect(
+        settings,
+        components,
+        &**storage,
+        peers,
+        &raft_groups,
+        workers,
+    )?;
+    let me = mesh.local_node();
+    let (requests, mut init_requests) = mpsc::channel(1);
+    peers.register(cluster_init::InitHandler { requests, me: me.clone() });
+    let (guard, server) = (
+        peers.clear_on_drop(),
+        peer::serve(peer_listener, me.clone(), peers.clone(), max_handshakes),
+    );
+    workers.spawn_consumer("peer-server", async move {
+        let _guard = guard;
+        server.await;
+    });
     let startup = MetadataStartup {
         settings,
         cluster_config,
         components,
-        disk: Arc::clone(&files.disk),
+        disk: Arc::clone(disk),
         storage: &**storage,
-        mesh: &peering.mesh,
-        me: &peering.me,
+        mesh: &mesh,
+        me,
         readiness: &pre_join_servers.readiness,
         regional: Arc::default(),
     };
-    let node = peering.me.node;
+    let node = me.node;
     let groups = tokio::select! {
         biased;
-        () = peering.me.security.removed_nodes().wait_for(node) => {
+        () = me.security.removed_nodes().wait_for(node) => {
             storage.record_removal()?;
             return Err(NodeRemovedError(node).into());
         }
-        reason = peering.me.security.process_runs().wait_until_refused(node) => {
+        reason = me.security.process_runs().wait_until_refused(node) => {
             return Err(StartError::SecondProcess(reason));
         }
-        groups = startup.start_groups(&peering.groups, &mut init_requests, workers) => groups?,
+        groups = startup.start_groups(&raft_groups, &mut init_requests, workers) => groups?,
     };
     drop(init_requests);
     let registry = groups.global.latest();
     cluster_init::check_name(settings, &registry).map_err(StartError::Setting)?;
     cluster_init::check_region(settings, &registry).map_err(StartError::Setting)?;
     cluster_init::check_durability(settings, &registry).map_err(StartError::Setting)?;
-    cluster_init::check_security(settings, &registry, &peering.me).map_err(StartError::Setting)?;
-    check_segments(&files.store.0, &groups.regional.latest())?;
+    cluster_init::check_security(settings, &registry, me).map_err(StartError::Setting)?;
+    check_segments(store, &groups.regional.latest())?;
     pre_join_servers.stop().await;
     client_listeners.start_tls(storage, workers)?;
-    Ok((peering, groups, client_listeners, gossip_socket))
+    Ok(JoinedCluster { mesh, groups, client_listeners, gossip_socket })
 }
 
 /// Refuses a store with missing segments if no other node could replace its shards. The files can
@@ -408,29 +455,27 @@ fn check_segments(store: &Store, placement: &Placement) -> Result<(), StartError
 
 /// Starts gossip as the node `me`.
 async fn start_gossip(
-    environment: NodeEnvironment<'_>,
+    node: &Node,
     me: RegisteredNode,
-    cluster: &JoinedCluster,
-    runtime: &ShardRuntime,
     socket: Box<dyn Socket>,
     storage: &dyn NodeStorage,
     workers: &Workers,
 ) -> Result<Liveness, StartError> {
-    let (settings, components) = (environment.settings, environment.components);
+    let Node { settings, components, .. } = node;
     let authentication = load_gossip_authentication(storage)?;
     let listen = settings.listen.gossip;
     let meter = usage::UsageMeter {
-        store: Arc::clone(&runtime.store),
-        table: runtime.table.clone(),
-        region: runtime.region.clone(),
-        catalogs: cluster.global.catalogs(),
-        clocks: runtime.clocks.clone(),
+        store: Arc::clone(&node.store),
+        table: node.shard_status_table.clone(),
+        region: node.region.clone(),
+        catalogs: node.global.catalogs(),
+        clocks: node.clock_offsets.clone(),
     };
     let dependencies = gossip::GossipDependencies {
         me,
-        cluster: cluster.id,
+        cluster: node.cluster,
         listen,
-        region: runtime.region.clone(),
+        region: node.region.clone(),
         authentication,
         datagrams: Arc::clone(&components.datagrams),
         clock: Arc::clone(&components.clock),
@@ -451,14 +496,14 @@ async fn start_gossip(
     let liveness = gossip::start(dependencies, socket, workers);
     workers.spawn_consumer(
         "full-nodes",
-        usage::report_nearly_full_nodes(liveness.clone(), runtime.shard_events.clone()),
+        usage::report_nearly_full_nodes(liveness.clone(), node.shard_events.clone()),
     );
     workers.spawn_consumer(
         "storage-quotas",
         usage::report_storage_quotas(
             liveness.clone(),
-            cluster.global.catalogs(),
-            runtime.shard_events.clone(),
+            node.global.catalogs(),
+            node.shard_events.clone(),
         ),
     );
     Ok(liveness)
@@ -479,28 +524,21 @@ fn load_gossip_authentication(
 
 /// Starts the tasks that act only while this node leads a metadata group. They choose voters, raise
 /// expiry watermarks and activate the region.
-fn start_leader_tasks(
-    environment: NodeEnvironment<'_>,
-    cluster: &JoinedCluster,
-    mesh: &Arc<Mesh>,
-    liveness: &Liveness,
-    workers: &Workers,
-) {
-    let groups = &cluster.groups;
+fn start_leader_tasks(node: &Arc<Node>, liveness: &Liveness, workers: &Workers) {
     let voter_manager = VoterManager {
-        global: groups.global.clone(),
-        regional: groups.regional.clone(),
-        mesh: Arc::clone(mesh),
-        region: environment.settings.node.region.to_string(),
+        global: node.global.group().clone(),
+        regional: node.regional.clone(),
+        mesh: Arc::clone(&node.mesh),
+        region: node.region.name(),
         liveness: liveness.clone(),
-        region_directory: cluster.region_directory.clone(),
+        region_directory: node.region_directory.clone(),
     };
     workers.spawn("global-voters", voter_manager, VoterManager::run);
-    let clock = &environment.components.clock;
-    workers.spawn("expiry", (groups.global.clone(), Arc::clone(clock)), |(global, clock)| {
-        expiry::run(global, clock)
+    workers.spawn("expiry", Arc::clone(node), |node| {
+        expiry::run(node.global.group().clone(), node.clock())
     });
-    workers.spawn("region-activation", (groups.clone(), Arc::clone(clock)), |(groups, clock)| {
-        region_activation::run(groups.region, groups.global, groups.regional, clock)
+    workers.spawn("region-activation", Arc::clone(node), |node| {
+        let global = node.global.group().clone();
+        region_activation::run(node.region.id(), global, node.regional.clone(), node.clock())
     });
 }

@@ -1,4 +1,4 @@
-//! The traits through which code reads the time and draws random ids. `transport` implements them
+//! The traits through which code reads the time and draws random ids. `node` implements them
 //! with the machine, and `sim` with simulated ones.
 
 use std::time::Duration;

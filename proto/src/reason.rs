@@ -158,6 +158,8 @@ reasons! {
     /// The region accepts no writes now, because it joins, drains or was removed. The write had no
     /// effect.
     NoWritesHere = 37, "REGION_READ_ONLY", Unavailable, 503, FailOver;
+    /// The nodes that answer do not allow the recovery that was requested.
+    CannotRecover = 38, "CANNOT_RECOVER", FailedPrecondition, 412, Correct;
     /// The store is nearly full. It refuses writes and still answers lookups.
     NearlyFull = 40, "NEARLY_FULL", ResourceExhausted, 429, Retry;
     /// Too much work is queued.

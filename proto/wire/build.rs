@@ -4,6 +4,7 @@
 //! The packed variant is derived from the public descriptors here, so the two cannot diverge: every
 //! repeated field of fixed width becomes `repeated bytes`, and so do the strings of columns.
 
+use heck::ToSnakeCase as _;
 use prost::Message;
 use prost_types::{
     DescriptorProto, FieldDescriptorProto, FileDescriptorProto, FileDescriptorSet,
@@ -16,6 +17,8 @@ const FILES: [&str; 3] =
 
 /// The file that has a packed variant.
 const PACKED_FILE: &str = "atoll/v1/feature.proto";
+
+const ADMIN_FILE: &str = "atoll/v1/admin.proto";
 
 /// The method of [`PACKED_FILE`] that the gateway serves without generated code.
 const LOOKUP_METHOD: &str = "Lookup";
@@ -32,6 +35,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let public = protox::compile(FILES, [&root])?;
     fs::write(out.join("descriptors.bin"), public.encode_to_vec())?;
     fs::write(out.join("methods.rs"), method_paths(&public))?;
+    fs::write(out.join("admin.rs"), admin_calls(&public))?;
+
     let mut packed = derive_packed(&public);
     fs::write(out.join("packed_descriptors.bin"), packed.encode_to_vec())?;
     fs::write(out.join("nested_messages.rs"), nested_messages(&packed.file[0]))?;
@@ -61,6 +66,53 @@ fn method_paths(files: &FileDescriptorSet) -> String {
         }
     }
     format!("&{paths:?}")
+}
+
+/// Describes the methods of `AdminService` for `src/admin.rs`: a table, an `AdminCall` for each request, and a
+/// macro that lists them.
+fn admin_calls(files: &FileDescriptorSet) -> String {
+    let file =
+        files.file.iter().find(|file| file.name() == ADMIN_FILE).expect("the schema has this file");
+    let comments = &file.source_code_info.as_ref().expect("protox keeps comments").location;
+    let (mut table, mut calls, mut unary, mut streaming) =
+        (String::new(), String::new(), String::new(), String::new());
+    for (index, method) in file.service[0].method.iter().enumerate() {
+        let (name, is_streaming) = (method.name(), method.server_streaming());
+        let [request, response] = [method.input_type(), method.output_type()]
+            .map(|name| name.trim_start_matches(".atoll.v1."));
+        // The path of a method: field 6 of the file has its services, and field 2 of a service its methods.
+        let comment = comments.iter().find(|location| location.path == [6, 0, 2, index as i32]);
+        let words =
+            comment.into_iter().flat_map(|comment| comment.leading_comments().split_whitespace());
+        let summary = Vec::from_iter(words).join(" ");
+        table += &format!(
+            "AdminMethod {{ name: {name:?}, grpc_path: \"/atoll.v1.AdminService/{name}\", \
+             http_path: \"/v1/admin/{name}\", summary: {summary:?}, is_streaming: {is_streaming} }},\n"
+        );
+        let has_request_id = file
+            .message_type
+            .iter()
+            .filter(|message| message.name() == request)
+            .flat_map(|message| &message.field)
+            .any(|field| field.name() == "request_id");
+        let request_id = if has_request_id { "Some(&mut self.request_id)" } else { "None" };
+        calls += &format!(
+            "impl AdminCall for v1::{request} {{\n\
+             const METHOD: &AdminMethod = &METHODS[{index}];\n\
+             type Response = v1::{response};\n\
+             fn request_id(&mut self) -> Option<&mut Bytes> {{ {request_id} }}\n}}\n"
+        );
+        let list = if is_streaming { &mut streaming } else { &mut unary };
+        *list += &format!("#[doc = {summary:?}] {}({request});\n", name.to_snake_case());
+    }
+    format!(
+        "/// All methods, in the order of the schema.\n\
+         pub const METHODS: &[AdminMethod] = &[{table}];\n{calls}\
+         /// Invokes a macro with all methods: `unary {{ #[doc = \"…\"] name(Request); … }} streaming {{ … }}`.\n\
+         #[macro_export]\n\
+         macro_rules! with_admin_calls {{\n\
+         ($then:ident) => {{ $then! {{ unary {{ {unary} }} streaming {{ {streaming} }} }} }};\n}}\n"
+    )
 }
 
 /// Lists the messages of a file as a Rust array expression: for each one its name, and the number and

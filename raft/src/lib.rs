@@ -1,9 +1,8 @@
 //! Metadata that the cluster agrees on through Raft.
 //!
-//! `registry` (global group) and `placement` (one group per region) are pure state machines with
-//! versioned commands. `regions` evaluates the progress of operations on regions. `group` runs
-//! either state machine on openraft: log and vote on the store's segments, snapshots as checksummed
-//! files, applied state in sled. No rows pass through this crate.
+//! `group` runs a state machine on openraft: its log and vote on the store's segments, snapshots as
+//! checksummed files, and the applied state in sled. `placement` is the state machine of a region's
+//! group, and the crate `registry` that of the global group. No rows pass through this crate.
 
 pub mod placement;
 

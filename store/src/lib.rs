@@ -2,7 +2,7 @@
 //!
 //! The crate is synchronous over a [`disk::Disk`]: it starts no thread, reads no clock and draws no
 //! random number. Append, write, sync, commit, truncate, hint, compact and sweep are steps that
-//! `data-plane` or `sim` calls, so a test can stop the store after any of them. The store knows
+//! `shards` or `sim` calls, so a test can stop the store after any of them. The store knows
 //! shards, entries and records. It knows nothing of projects, definitions, primaries or time to
 //! live.
 //!
@@ -104,8 +104,8 @@ pub use snapshot::{
     SnapshotRows, SnapshotScanError, SnapshotTrailer,
 };
 pub use state::{RecentRequest, ShardHealth, ShardState, StoredWatermark};
-pub use store::Store;
 pub use store::{
+    Store,
     corruption::{CorruptRow, RepairCounts},
     counters::StoreCounters,
     log_consumers::LogConsumerId,

@@ -17,10 +17,7 @@ use std::{
     thread,
     time::{Duration, Instant},
 };
-use test_harness::{
-    bytes_codec::BytesCodec,
-    ports::{PORTS_PER_NODE, find_free_ports},
-};
+use test_harness::ports::{PORTS_PER_NODE, find_free_ports};
 use tokio::{runtime::Runtime, time::sleep};
 use tonic::{
     Request, Response, Status,
@@ -29,6 +26,7 @@ use tonic::{
     server::{Grpc, NamedService, UnaryService},
     transport::{Server, server::TcpIncoming},
 };
+use wire::codec::BytesCodec;
 
 /// The HTTP/2 flow control windows of the node's own server.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;

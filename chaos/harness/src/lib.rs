@@ -7,7 +7,6 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
-pub mod bytes_codec;
 pub mod http;
 pub mod ports;
 pub mod preload;

@@ -158,7 +158,7 @@ pub async fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Node(arguments) => super::node::run(&context()?, arguments).await,
         Command::Region(arguments) => super::region::run(&context()?, arguments).await,
         Command::Import(arguments) => super::import::run(&context()?, &arguments),
-        Command::Status(_) => super::status::run(&context()?).await,
+        Command::Status(arguments) => super::status::run(&context()?, &arguments).await,
         Command::Shards(arguments) => super::shards::run(&context()?, arguments).await,
         Command::Lag(_) => super::lag::run(&context()?).await,
         Command::Verify(arguments) => super::verify::run(&context()?, arguments).await,

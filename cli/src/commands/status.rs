@@ -6,19 +6,56 @@ use clap::Args;
 use client::calls::COMMAND_DEADLINE;
 use gateway::cluster::json;
 use serde_json::Value as Json;
-use wire::v1::{GroupStatus, NodeStatus, ReplicaMove, StatusRequest, StatusResponse};
+use wire::v1::{
+    GroupStatus, ListWorkersRequest, ListWorkersResponse, NodeStatus, ReplicaMove, StatusRequest,
+    StatusResponse, WorkerStatus,
+};
 
 /// The arguments of `atoll status`.
 #[derive(Debug, Args)]
 pub struct StatusArguments {
+    /// List the background workers of each node instead, with their last errors
+    #[arg(long)]
+    pub workers: bool,
+
     #[command(flatten)]
     pub access: AccessArguments,
 }
 
-pub async fn run(context: &CommandContext) -> anyhow::Result<()> {
+pub async fn run(context: &CommandContext, arguments: &StatusArguments) -> anyhow::Result<()> {
+    if arguments.workers {
+        let response =
+            context.gateways.list_workers(ListWorkersRequest {}, COMMAND_DEADLINE).await?;
+        return Ok(context
+            .output
+            .print_response::<ListWorkersRequest>(&response, format_workers)?);
+    }
     let status = context.gateways.status(StatusRequest {}, COMMAND_DEADLINE).await?;
     context.output.print_result(|| format_status(&status), || to_json(&status))?;
     Ok(())
+}
+
+fn format_workers(response: &ListWorkersResponse) -> String {
+    let row = |worker: &WorkerStatus| {
+        let last_error = worker
+            .last_error_age_seconds
+            .map(|age| format!("{age:.0} s ago: {}", worker.last_error));
+        [
+            worker.node.clone(),
+            worker.name.clone(),
+            worker.state.clone(),
+            worker.restarts.to_string(),
+            worker.errors.to_string(),
+            last_error.unwrap_or_default(),
+        ]
+    };
+    let table = format_table(
+        ["node", "worker", "state", "restarts", "errors", "last error"],
+        response.workers.iter().map(row),
+    );
+    let warnings =
+        response.unreachable_nodes.iter().map(|node| format!("! node {node} does not answer"));
+    Vec::from_iter(std::iter::once(table).chain(warnings)).join("\n")
 }
 
 fn format_status(status: &StatusResponse) -> String {

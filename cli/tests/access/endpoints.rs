@@ -97,6 +97,7 @@ fn grpc_body(path: &str, project: &str) -> (ProjectScope, Vec<u8>) {
         | "AuditLog"
         | "DebugBundle"
         | "ListQuotas"
+        | "ListWorkers"
         | "ListRegions"
         | "Check"
         | "ServerReflectionInfo"
@@ -111,9 +112,18 @@ fn erase_request(project: &str) -> v1::EraseRequest {
     v1::EraseRequest { project: project.to_owned(), entity: "thing".into(), ..Default::default() }
 }
 
+fn to_json(method: &wire::admin::AdminMethod, request: &[u8]) -> String {
+    let request = prost_reflect::DynamicMessage::decode(method.descriptor().input(), request);
+    serde_json::to_string(&request.unwrap()).unwrap()
+}
+
 /// Returns the path and body of an HTTP request that names the project.
 fn http_body(endpoint: &Endpoint, project: &str) -> (ProjectScope, String, String) {
     let path = endpoint.path.replace("{project}", project).replace("{name}", "state");
+    if let Some(method) = wire::admin::METHODS.iter().find(|method| method.http_path == path) {
+        let (scope, request) = grpc_body(method.grpc_path, project);
+        return (scope, path, to_json(method, &request));
+    }
     let body_with_project = || serde_json::json!({ "project": project });
     let mut scope = ProjectScope::Project;
     let body = match endpoint.path {
@@ -237,7 +247,11 @@ impl EndpointTest<'_> {
     async fn call(&self, token: Option<&str>, project: &str) -> CallOutcome {
         let endpoint = &self.endpoint;
         if self.is_http {
-            let (_, path, body) = http_body(endpoint, project);
+            let (_, path, mut body) = http_body(endpoint, project);
+            if path.ends_with("/RevokeToken") {
+                let (_, id) = self.node.create_token("reader", project, None).await.unwrap();
+                body = serde_json::json!({ "id": id }).to_string();
+            }
             let (address, method) = (self.node.node.http, endpoint.method);
             let token = token.map(str::to_owned);
             let send =

@@ -8,11 +8,13 @@ use std::{
     net::{SocketAddr, TcpStream},
     time::Duration,
 };
-use test_harness::bytes_codec::BytesCodec;
 use tokio_stream::StreamExt;
 use tonic::{Request, client::Grpc, transport::Channel};
 use tonic_types::StatusExt;
-use wire::v1::{WriteAck, write_ack::Outcome};
+use wire::{
+    codec::BytesCodec,
+    v1::{WriteAck, write_ack::Outcome},
+};
 
 /// Calls a gRPC method with one message.
 pub async fn call_grpc(

@@ -9,6 +9,7 @@ use proto::limits::MESSAGE_BYTES;
 use std::time::Duration;
 use tonic::transport::Channel;
 use wire::{
+    admin::AdminCall,
     codec,
     packed::{self, feature_service_client::FeatureServiceClient as PackedFeatureServiceClient},
     v1::{
@@ -101,34 +102,6 @@ calls! {
     plan_rollback: registry(RollbackRequest) -> PlanResponse;
     /// Returns the identity of the cluster and the region of the gateway.
     get_cluster: registry(GetClusterRequest) -> ClusterIdentity;
-    /// Returns the state of the nodes and the Raft groups.
-    status: admin(StatusRequest) -> StatusResponse;
-    /// Returns the shard map.
-    shards: admin(ShardsRequest) -> ShardsResponse;
-    /// Lists the regions and their gateways.
-    list_regions: admin(ListRegionsRequest) -> ListRegionsResponse;
-    /// Checks whether all replicas have the same rows.
-    verify: admin(VerifyRequest) -> VerifyResponse;
-    /// Returns the values and versions of a row on each replica.
-    explain: admin(ExplainRequest) -> ExplainResponse;
-    /// Returns the replication lag between regions.
-    lag: admin(LagRequest) -> LagResponse;
-    /// Lists the tokens, without their secrets.
-    list_tokens: admin(ListTokensRequest) -> ListTokensResponse;
-    /// Lists the quotas of the projects.
-    list_quotas: admin(ListQuotasRequest) -> ListQuotasResponse;
-    /// Lists the sources with their state.
-    list_sources: admin(ListSourcesRequest) -> ListSourcesResponse;
-    /// Returns the next records of a source.
-    peek_source: admin(PeekSourceRequest) -> PeekSourceResponse;
-    /// Lists the administrative calls that a node has logged.
-    audit_log: admin(AuditLogRequest) -> AuditLogResponse;
-    /// Returns the diagnostics of a node.
-    debug_bundle: admin(DebugBundleRequest) -> DebugBundleResponse;
-    /// Returns the definitions in the form that a backup stores.
-    back_up_registry: admin(BackUpRegistryRequest) -> BackUpRegistryResponse;
-    /// Writes rows of a backup. Safe to repeat.
-    restore_rows: admin(RestoreRowsRequest) -> RestoreRowsResponse;
 }
 
 changes! {
@@ -136,29 +109,31 @@ changes! {
     apply: registry(ApplyRequest) -> ApplyResponse;
     /// Restores the definitions of an earlier revision as a new revision.
     rollback: registry(RollbackRequest) -> ApplyResponse;
-    /// Recovers shards that have no valid replica left, and accepts the data loss.
-    recover: admin(RecoverRequest) -> RecoverResponse;
-    /// Creates a token.
-    create_token: admin(CreateTokenRequest) -> CreateTokenResponse;
-    /// Revokes a token.
-    revoke_token: admin(RevokeTokenRequest) -> RevokeTokenResponse;
-    /// Sets the quota of a project.
-    set_quota: admin(SetQuotaRequest) -> SetQuotaResponse;
-    /// Begins a restore: an empty cluster takes over the definitions of a backup.
-    begin_restore: admin(BeginRestoreRequest) -> RestoreState;
-    /// Records the progress of a restore.
-    report_restore_progress: admin(ReportRestoreProgressRequest) -> RestoreState;
-    /// Drains a node, or cancels the drain.
-    drain_node: admin(DrainNodeRequest) -> NodeOperation;
-    /// Adds a region.
-    add_region: admin(AddRegionRequest) -> RegionOperation;
-    /// Drains, evacuates, rejoins or decommissions a region.
-    operate_region: admin(OperateRegionRequest) -> RegionOperation;
-    /// Pauses, resumes or replays a source.
-    operate_source: admin(OperateSourceRequest) -> SourceStatus;
-    /// Removes a node from its region.
-    remove_node: admin(RemoveNodeRequest) -> NodeOperation;
 }
+
+/// Defines the method of each administrative call. A change gets a request id, as in `changes`.
+macro_rules! admin_calls {
+    (unary { $(#[$doc:meta] $name:ident($request:ident);)* } streaming $streaming:tt) => {
+        impl GatewayClient {$(
+            #[$doc]
+            pub async fn $name(
+                &self,
+                mut request: v1::$request,
+                deadline: Duration,
+            ) -> Result<<v1::$request as AdminCall>::Response, ClientError> {
+                if let Some(id) = request.request_id().filter(|id| id.is_empty()) {
+                    *id = request_id::to_bytes(request_id::new_request_id());
+                }
+                self.call(request, deadline, |channel, request| async move {
+                    admin(channel).$name(request).await
+                })
+                .await
+            }
+        )*}
+    };
+}
+
+wire::with_admin_calls!(admin_calls);
 
 /// The pages of a response, in the order in which the gateway sends them.
 #[derive(Debug)]

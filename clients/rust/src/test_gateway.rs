@@ -23,7 +23,6 @@ use tonic::{
 use tonic_types::{ErrorDetails, StatusExt};
 use wire::v1::{
     self,
-    admin_service_server::{AdminService, AdminServiceServer},
     feature_service_server::{FeatureService, FeatureServiceServer},
     registry_service_server::{RegistryService, RegistryServiceServer},
 };
@@ -94,8 +93,7 @@ impl TestGateway {
             .add_service(
                 FeatureServiceServer::new(service.clone()).max_decoding_message_size(64 << 20),
             )
-            .add_service(RegistryServiceServer::new(service.clone()))
-            .add_service(AdminServiceServer::new(service))
+            .add_service(RegistryServiceServer::new(service))
             .serve_with_incoming(TcpIncoming::from(listener).with_nodelay(Some(true)));
         let server = tokio::spawn(async move { server.await.unwrap() });
         Self { address, state, server }
@@ -357,193 +355,6 @@ impl RegistryService for Service {
         &self,
         _: Request<v1::RollbackRequest>,
     ) -> Result<Response<v1::PlanResponse>, Status> {
-        Err(Status::unimplemented("not part of these tests"))
-    }
-}
-
-#[tonic::async_trait]
-impl AdminService for Service {
-    async fn status(
-        &self,
-        _: Request<v1::StatusRequest>,
-    ) -> Result<Response<v1::StatusResponse>, Status> {
-        Ok(Response::new(v1::StatusResponse {
-            cluster_id: "test".to_owned(),
-            ..Default::default()
-        }))
-    }
-
-    async fn shards(
-        &self,
-        _: Request<v1::ShardsRequest>,
-    ) -> Result<Response<v1::ShardsResponse>, Status> {
-        Err(Status::unimplemented("not part of these tests"))
-    }
-
-    async fn list_regions(
-        &self,
-        _: Request<v1::ListRegionsRequest>,
-    ) -> Result<Response<v1::ListRegionsResponse>, Status> {
-        Err(Status::unimplemented("not part of these tests"))
-    }
-
-    async fn explain(
-        &self,
-        _: Request<v1::ExplainRequest>,
-    ) -> Result<Response<v1::ExplainResponse>, Status> {
-        Err(Status::unimplemented("not part of these tests"))
-    }
-
-    async fn verify(
-        &self,
-        _: Request<v1::VerifyRequest>,
-    ) -> Result<Response<v1::VerifyResponse>, Status> {
-        Err(Status::unimplemented("not part of these tests"))
-    }
-
-    async fn lag(&self, _: Request<v1::LagRequest>) -> Result<Response<v1::LagResponse>, Status> {
-        Err(Status::unimplemented("not part of these tests"))
-    }
-
-    async fn recover(
-        &self,
-        _: Request<v1::RecoverRequest>,
-    ) -> Result<Response<v1::RecoverResponse>, Status> {
-        Err(Status::unimplemented("not part of these tests"))
-    }
-
-    async fn create_token(
-        &self,
-        _: Request<v1::CreateTokenRequest>,
-    ) -> Result<Response<v1::CreateTokenResponse>, Status> {
-        Err(Status::unimplemented("not part of these tests"))
-    }
-
-    async fn revoke_token(
-        &self,
-        _: Request<v1::RevokeTokenRequest>,
-    ) -> Result<Response<v1::RevokeTokenResponse>, Status> {
-        Err(Status::unimplemented("not part of these tests"))
-    }
-
-    async fn list_tokens(
-        &self,
-        _: Request<v1::ListTokensRequest>,
-    ) -> Result<Response<v1::ListTokensResponse>, Status> {
-        Err(Status::unimplemented("not part of these tests"))
-    }
-
-    async fn set_quota(
-        &self,
-        _: Request<v1::SetQuotaRequest>,
-    ) -> Result<Response<v1::SetQuotaResponse>, Status> {
-        Err(Status::unimplemented("not part of these tests"))
-    }
-
-    async fn list_quotas(
-        &self,
-        _: Request<v1::ListQuotasRequest>,
-    ) -> Result<Response<v1::ListQuotasResponse>, Status> {
-        Err(Status::unimplemented("not part of these tests"))
-    }
-
-    async fn list_sources(
-        &self,
-        _: Request<v1::ListSourcesRequest>,
-    ) -> Result<Response<v1::ListSourcesResponse>, Status> {
-        Err(Status::unimplemented("not part of these tests"))
-    }
-
-    async fn operate_source(
-        &self,
-        _: Request<v1::OperateSourceRequest>,
-    ) -> Result<Response<v1::SourceStatus>, Status> {
-        Err(Status::unimplemented("not part of these tests"))
-    }
-
-    async fn peek_source(
-        &self,
-        _: Request<v1::PeekSourceRequest>,
-    ) -> Result<Response<v1::PeekSourceResponse>, Status> {
-        Err(Status::unimplemented("not part of these tests"))
-    }
-
-    async fn audit_log(
-        &self,
-        _: Request<v1::AuditLogRequest>,
-    ) -> Result<Response<v1::AuditLogResponse>, Status> {
-        Err(Status::unimplemented("not part of these tests"))
-    }
-
-    async fn debug_bundle(
-        &self,
-        _: Request<v1::DebugBundleRequest>,
-    ) -> Result<Response<v1::DebugBundleResponse>, Status> {
-        Err(Status::unimplemented("not part of these tests"))
-    }
-
-    async fn drain_node(
-        &self,
-        _: Request<v1::DrainNodeRequest>,
-    ) -> Result<Response<v1::NodeOperation>, Status> {
-        Err(Status::unimplemented("not part of these tests"))
-    }
-
-    async fn remove_node(
-        &self,
-        _: Request<v1::RemoveNodeRequest>,
-    ) -> Result<Response<v1::NodeOperation>, Status> {
-        Err(Status::unimplemented("not part of these tests"))
-    }
-
-    async fn back_up_registry(
-        &self,
-        _: Request<v1::BackUpRegistryRequest>,
-    ) -> Result<Response<v1::BackUpRegistryResponse>, Status> {
-        Err(Status::unimplemented("not part of these tests"))
-    }
-
-    async fn begin_restore(
-        &self,
-        _: Request<v1::BeginRestoreRequest>,
-    ) -> Result<Response<v1::RestoreState>, Status> {
-        Err(Status::unimplemented("not part of these tests"))
-    }
-
-    async fn restore_rows(
-        &self,
-        _: Request<v1::RestoreRowsRequest>,
-    ) -> Result<Response<v1::RestoreRowsResponse>, Status> {
-        Err(Status::unimplemented("not part of these tests"))
-    }
-
-    async fn report_restore_progress(
-        &self,
-        _: Request<v1::ReportRestoreProgressRequest>,
-    ) -> Result<Response<v1::RestoreState>, Status> {
-        Err(Status::unimplemented("not part of these tests"))
-    }
-
-    type BackUpPartStream = BoxStream<'static, Result<v1::BackUpPage, Status>>;
-
-    async fn back_up_part(
-        &self,
-        _: Request<v1::BackUpPartRequest>,
-    ) -> Result<Response<Self::BackUpPartStream>, Status> {
-        Err(Status::unimplemented("not part of these tests"))
-    }
-
-    async fn add_region(
-        &self,
-        _: Request<v1::AddRegionRequest>,
-    ) -> Result<Response<v1::RegionOperation>, Status> {
-        Err(Status::unimplemented("not part of these tests"))
-    }
-
-    async fn operate_region(
-        &self,
-        _: Request<v1::OperateRegionRequest>,
-    ) -> Result<Response<v1::RegionOperation>, Status> {
         Err(Status::unimplemented("not part of these tests"))
     }
 }

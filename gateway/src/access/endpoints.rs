@@ -134,6 +134,7 @@ const ENDPOINTS: &[Endpoint] = &[
     grpc_endpoint("/atoll.v1.AdminService/Shards", InCluster(See)),
     grpc_endpoint("/atoll.v1.AdminService/ListRegions", InCluster(See)),
     grpc_endpoint("/atoll.v1.AdminService/Lag", InCluster(See)),
+    grpc_endpoint("/atoll.v1.AdminService/ListWorkers", InCluster(See)),
     audited_grpc_endpoint("/atoll.v1.AdminService/Verify", InCluster(Administer)),
     grpc_endpoint("/atoll.v1.AdminService/Explain", InProject(Read)),
     audited_grpc_endpoint("/atoll.v1.AdminService/Recover", InCluster(Administer)),

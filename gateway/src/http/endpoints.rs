@@ -49,6 +49,7 @@ pub(super) fn operations() -> Vec<HttpOperation> {
     let mut all = feature_operations();
     all.extend(registry_operations());
     all.extend(cluster_operations());
+    all.extend(super::admin::operations());
     all.extend(process_operations());
     all.extend(feast::operations());
     all

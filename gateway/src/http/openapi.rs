@@ -55,6 +55,7 @@ const TAGS: &[(&str, &str)] = &[
     ("features", "Lookups, writes and deletions of features"),
     ("registry", "Definitions of projects, entities, views and services"),
     ("cluster", "Nodes, shards and the staleness of reads"),
+    ("admin", "The administrative calls of `proto/atoll/v1/admin.proto`"),
     ("process", "Health, metrics and this document"),
     ("feast", "The API of Feast's feature server, for Feast clients"),
 ];
@@ -83,6 +84,7 @@ impl SchemaGenerators {
     fn finish(mut self) -> Map<String, Value> {
         let mut all = self.requests.take_definitions(true);
         all.extend(self.responses.take_definitions(true));
+        all.extend(super::admin::schemas());
         all
     }
 }

@@ -1,7 +1,7 @@
-//! The fetch step of a lookup, which the crate `gateway` leaves to this crate.
+//! The fetch step of a lookup: from its plan to the rows of the replicas.
 //!
 //! - Usually this process has all rows in memory. `regions` says which regions may answer and which
-//!   count for the staleness, `local_shards` reads the rows, and `responses` checks and merges them.
+//!   count for the staleness, `node_fetch` reads the rows, and `responses` checks and merges them.
 //! - Otherwise `fetch_driver` asks the replicas that `replica_selector` selects, in the order that
 //!   `routing_history` suggests. `rpc` has both ends of such a fetch, and `codec` its format.
 //! - `cross_region` fetches rows from other regions, and `remote_row_cache` keeps them.

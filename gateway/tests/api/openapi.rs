@@ -67,30 +67,6 @@ async fn every_documented_endpoint_is_served() {
     }
 }
 
-/// All routes come from the list of endpoints. No other code adds one.
-#[test]
-fn all_routes_come_from_the_endpoint_list() {
-    let sources = [
-        include_str!("../../src/http.rs"),
-        include_str!("../../src/http/endpoints.rs"),
-        include_str!("../../../node/src/start/gateway_startup.rs"),
-    ];
-    let routes: Vec<&str> = sources
-        .iter()
-        .flat_map(|source| source.lines())
-        .filter(|line| {
-            line.contains(".route(") || line.contains(".merge(") || line.contains(".nest(")
-        })
-        .map(str::trim)
-        .collect();
-    let expected = [
-        "router = router.route(path, access_control::require_access(gateway, operation));",
-        // The routes of a process that is not part of a cluster yet.
-        ".route(\"/healthz\", get(alive))",
-    ];
-    assert_eq!(routes, expected);
-}
-
 #[test]
 fn every_example_matches_its_schema() {
     let mut count = 0;

@@ -41,7 +41,8 @@ async fn no_http_path_serves_rows_without_the_gateway_role() {
     };
     let mut checked = 0;
     for endpoint in gateway::http::endpoints() {
-        if !serves_rows(endpoint.requirement) {
+        // A node answers administrative calls in each role.
+        if !serves_rows(endpoint.requirement) || endpoint.path.starts_with("/v1/admin/") {
             continue;
         }
         checked += 1;

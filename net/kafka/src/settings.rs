@@ -1,4 +1,4 @@
-//! What the data plane needs from a node's settings to reach Kafka.
+//! What region links and sources need from a node's settings to reach Kafka.
 
 use crate::BrokerConfig;
 use registry::region::KafkaConfig;

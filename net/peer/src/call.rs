@@ -25,22 +25,17 @@ pub trait Call: Sized + Send + Sync + 'static {
     type Encoding: Encoding<Self> + Encoding<Self::Response>;
 }
 
-/// Answers the calls `C` of other nodes.
+/// Answers the calls `C` of other nodes. Its futures are boxed, so that a handler is compiled in its own crate, at
+/// that crate's level of optimization.
+#[async_trait]
 pub trait Handler<C: Call>: Send + Sync + 'static {
-    fn call(
-        &self,
-        from: NodeId,
-        call: C,
-    ) -> impl Future<Output = Result<C::Response, PeerHandlerError>> + Send;
+    async fn call(&self, from: NodeId, call: C) -> Result<C::Response, PeerHandlerError>;
 }
 
+#[async_trait]
 impl<C: Call, H: Handler<C>> Handler<C> for Arc<H> {
-    fn call(
-        &self,
-        from: NodeId,
-        call: C,
-    ) -> impl Future<Output = Result<C::Response, PeerHandlerError>> + Send {
-        H::call(self, from, call)
+    async fn call(&self, from: NodeId, call: C) -> Result<C::Response, PeerHandlerError> {
+        H::call(self, from, call).await
     }
 }
 
@@ -203,12 +198,14 @@ mod tests {
 
     struct Calculator;
 
+    #[async_trait]
     impl Handler<Double> for Calculator {
         async fn call(&self, _: NodeId, Double(number): Double) -> Result<u32, PeerHandlerError> {
             Ok(2 * number)
         }
     }
 
+    #[async_trait]
     impl Handler<SameNumber> for Calculator {
         async fn call(&self, _: NodeId, _: SameNumber) -> Result<(), PeerHandlerError> {
             Ok(())

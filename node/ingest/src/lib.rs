@@ -2,7 +2,7 @@
 //!
 //! Each partition of a topic belongs to a shard of the region, and the primary of that shard reads it
 //! (`assignment`). A supervisor for each source starts and stops the readers of this node
-//! (`supervisor`). A reader decodes records (`decoder`), writes their rows (`batch`, `reader`) and
+//! (`supervisor`). A reader fetches records (`topic`), decodes them (`record`, `decoder`), writes their rows (`batch`, `reader`) and
 //! advances a checkpoint, which is stored in the region's metadata. Decision 0120 explains why a
 //! second reader does no harm.
 

@@ -9,6 +9,7 @@ use super::{
     sample::read_sample,
 };
 use crate::{record::RecordExplanation, topic::TopicRecord};
+use async_trait::async_trait;
 use futures::future::join_all;
 use gateway::{
     access::{Caller, Permission},
@@ -316,6 +317,7 @@ impl Call for ReportSources {
     type Encoding = Json;
 }
 
+#[async_trait]
 impl Handler<ReportSources> for SourceOperator {
     async fn call(
         &self,

@@ -5,7 +5,7 @@
 //! takes the join keys, the event time and the features from the fields that the view's mapping names
 //! (`mapping.rs`), converted to their types (`convert.rs`).
 //!
-//! The crate is pure, except for [`registry`], which calls schema registries.
+//! The module is pure, except for [`schema_registry`], which calls schema registries.
 
 mod convert;
 mod field_shape;

@@ -13,6 +13,7 @@ pub use rebuild::RebuildPlan;
 
 use super::state_feed::{GroupInfo, MetadataStateRequest, MetadataStateResponse, StateCaller};
 use crate::raft_groups::MeshRaftNetwork;
+use async_trait::async_trait;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use peer::{Handler, Mesh, PeerHandlerError};
@@ -504,6 +505,7 @@ pub struct MetadataStateHandler {
     pub regional: MetadataGroup<Placement>,
 }
 
+#[async_trait]
 impl Handler<MetadataStateRequest> for MetadataStateHandler {
     async fn call(
         &self,

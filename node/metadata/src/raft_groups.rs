@@ -1,6 +1,7 @@
 //! Connects the Raft groups of a node to its peers: the members that answer their messages, and the
 //! network that sends messages to them.
 
+use async_trait::async_trait;
 use parking_lot::RwLock;
 use peer::{
     Call, ConnectionEvent, Dispatcher, Handler, Mesh, PeerCallError as MeshError, PeerHandlerError,
@@ -113,6 +114,7 @@ impl Call for RaftCall {
     type Encoding = UnversionedPostcard;
 }
 
+#[async_trait]
 impl Handler<RaftCall> for LocalRaftGroups {
     async fn call(
         &self,

@@ -1,12 +1,8 @@
-//! The data plane of a node: all code that moves rows. The crate `node` configures and starts it.
+//! The shards of a node: their log and replicas, the links to other regions, scans and maintenance.
 //!
-//! The drivers of the protocols live in this crate. They carry out what the pure state machines of the
-//! other crates decide. A driver that branches on epochs, quorums or freshness takes a decision that
+//! The drivers of the protocols live in this crate. They carry out what the pure state machines of
+//! `replication` decide. A driver that branches on epochs, quorums or freshness takes a decision that
 //! belongs in one of those state machines.
-//!
-//! The release profile optimizes this crate fully, and `node` and `cli` only a little. Rust compiles a
-//! generic function in the crate that calls it, and an `async fn` in the crate that polls it. So a task that
-//! moves rows is spawned here, or returned as a boxed future.
 
 pub mod backup;
 pub mod hlc_bound;

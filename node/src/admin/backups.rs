@@ -2,11 +2,8 @@
 
 use super::AdminHandler;
 use bytes::Bytes;
-use futures::{
-    StreamExt as _,
-    stream::{self, BoxStream},
-};
-use gateway::{access::Caller, error::ApiError, grpc::to_status};
+use futures::{StreamExt as _, stream};
+use gateway::{access::Caller, admin::Responses, error::ApiError};
 use metadata::registry_client::idempotency_key;
 use proto::{
     hlc::Hlc,
@@ -18,15 +15,11 @@ use proto::{
 use registry::{Registry, RegistryRequest, region::ClusterSettings, restore::RestoreSource};
 use shards::scans::BackupPartReader;
 use std::{collections::BTreeSet, time::Duration};
-use tonic::Status;
 use wire::v1;
-
-/// The pages of one part of a backup.
-pub(super) type BackupPageStream = BoxStream<'static, Result<v1::BackUpPage, Status>>;
 
 impl AdminHandler {
     pub(super) fn backup_definitions(&self) -> Result<v1::BackUpRegistryResponse, ApiError> {
-        let catalog = self.global.catalog();
+        let catalog = self.node.global.catalog();
         let (registry, record) = (catalog.registry(), founding(catalog.cluster_settings())?);
         if let Some(progress) = &registry.restore_progress {
             return Err(ApiError::new(ErrorReason::NotReady, progress.describe()));
@@ -34,7 +27,8 @@ impl AdminHandler {
         let views = registry.views.values();
         let residencies: BTreeSet<ResidencyId> = views.map(|view| view.residency).collect();
         // A clock is at most this far ahead, so no row of the backup has a later write time.
-        let latest_millis = self.clock.now().wall_millis() + record.max_offset_millis;
+        let latest_millis =
+            self.node.components.clock.now().wall_millis() + record.max_offset_millis;
         Ok(v1::BackUpRegistryResponse {
             cluster_id: record.id.to_string(),
             cluster_name: record.name.clone(),
@@ -49,7 +43,7 @@ impl AdminHandler {
     pub(super) async fn backup_part(
         &self,
         request: v1::BackUpPartRequest,
-    ) -> Result<BackupPageStream, ApiError> {
+    ) -> Result<Responses<v1::BackUpPage>, ApiError> {
         let to_u16 = |number: u32, field: &str| {
             u16::try_from(number).map_err(|_| {
                 ApiError::for_field(
@@ -74,7 +68,7 @@ impl AdminHandler {
                     let (records, end) = (Bytes::new(), Some(end));
                     Some((Ok(v1::BackUpPage { records, end }), None))
                 }
-                Err(failure) => Some((Err(to_status(failure)), None)),
+                Err(failure) => Some((Err(failure), None)),
             }
         });
         Ok(pages.boxed())
@@ -83,7 +77,7 @@ impl AdminHandler {
     /// Describes where a part of a backup ends: the log position and the applied sequences of its
     /// streams.
     fn backup_end(&self, reader: &BackupPartReader, residency: ResidencyId) -> v1::BackUpEnd {
-        let catalog = self.global.catalog();
+        let catalog = self.node.global.catalog();
         let region_name = |id: RegionId| {
             let region = catalog.registry().regions.get(&id);
             region.map_or_else(|| id.to_string(), |region| region.settings.name.to_string())
@@ -109,7 +103,7 @@ impl AdminHandler {
         request: v1::BeginRestoreRequest,
     ) -> Result<v1::RestoreState, ApiError> {
         let key = idempotency_key(&request.request_id, &request)?;
-        let catalog = self.global.catalog();
+        let catalog = self.node.global.catalog();
         let record = founding(catalog.cluster_settings())?;
         let shards = u32::from(record.sharding.shards);
         if request.shards.is_some_and(|requested| requested != shards) {
@@ -132,7 +126,7 @@ impl AdminHandler {
     /// writes then get later write times.
     async fn wait_for_clocks(&self, latest: Hlc, record: &ClusterSettings) -> Result<(), ApiError> {
         let max_offset = Duration::from_millis(record.max_offset_millis);
-        let ahead = latest.ahead_of(self.clock.now().wall_millis());
+        let ahead = latest.ahead_of(self.node.components.clock.now().wall_millis());
         // `latest` is already one maximum offset ahead of the clock of the node that took the
         // backup.
         if ahead > 2 * max_offset {
@@ -143,7 +137,7 @@ impl AdminHandler {
             return Err(ApiError::new(ErrorReason::InvalidRequest, message));
         }
         let slowest_clock_millis =
-            self.clock.now().wall_millis().saturating_sub(record.max_offset_millis);
+            self.node.components.clock.now().wall_millis().saturating_sub(record.max_offset_millis);
         tokio::time::sleep(latest.ahead_of(slowest_clock_millis)).await;
         Ok(())
     }
@@ -167,9 +161,9 @@ impl AdminHandler {
         key: Option<IdempotencyKey>,
         request: RegistryRequest,
     ) -> Result<v1::RestoreState, ApiError> {
-        let revision = self.global.change(caller, key, request).await?;
+        let revision = self.node.global.change(caller, key, request).await?;
         self.catalog_feed.wait_for_revision(revision).await;
-        let catalog = self.global.catalog();
+        let catalog = self.node.global.catalog();
         let record = founding(catalog.cluster_settings())?;
         let progress = catalog.registry().restore_progress.as_ref();
         Ok(v1::RestoreState {

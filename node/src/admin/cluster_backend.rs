@@ -42,8 +42,8 @@ impl AdminHandler {
 #[tonic::async_trait]
 impl ClusterBackend for AdminHandler {
     async fn status(&self, _: v1::StatusRequest) -> Result<v1::StatusResponse, ApiError> {
-        let catalog = self.global.catalog();
-        let placement = self.region.placement();
+        let catalog = self.node.global.catalog();
+        let placement = self.node.region.placement();
         let record = catalog.cluster_settings().ok_or_else(|| {
             ApiError::new(
                 ErrorReason::NotReady,
@@ -61,7 +61,7 @@ impl ClusterBackend for AdminHandler {
             moves: self.replica_moves(&placement).await,
             cluster_name: record.name.clone(),
             cluster_id: record.id.to_string(),
-            region: self.region.name(),
+            region: self.node.region.name(),
             global_revision: catalog.revision().0,
             regional_revision: placement.revision.0,
             nodes: self.nodes(&placement),
@@ -79,7 +79,7 @@ impl ClusterBackend for AdminHandler {
 
     async fn shards(&self, request: v1::ShardsRequest) -> Result<v1::ShardsResponse, ApiError> {
         let shard_numbers = request.shards;
-        let placement = self.region.placement();
+        let placement = self.node.region.placement();
         let positions = self.collect_positions(&placement).await;
         let selected = placement.shards.iter().filter(|(shard, _)| {
             shard_numbers.is_empty() || shard_numbers.contains(&u32::from(shard.0))
@@ -94,13 +94,13 @@ impl ClusterBackend for AdminHandler {
     }
 
     async fn lag(&self, _: v1::LagRequest) -> Result<v1::LagResponse, ApiError> {
-        let placement = self.region.placement();
+        let placement = self.node.region.placement();
         let nodes = nodes_with_store(&placement);
         Ok(self.collect_lag(nodes, &placement).await)
     }
 
     fn gateways(&self) -> usize {
-        let placement = self.region.placement();
+        let placement = self.node.region.placement();
         let alive = self.alive_members(&placement);
         let members = placement.nodes.values();
         let gateways = members.filter(|member| member.is_gateway && alive.contains(&member.node));
@@ -112,7 +112,7 @@ impl ClusterBackend for AdminHandler {
     }
 
     fn erasure_retention(&self, residencies: &BTreeSet<ResidencyId>) -> Vec<ErasureRetention> {
-        let catalog = self.global.catalog();
+        let catalog = self.node.global.catalog();
         let registry = catalog.registry();
         let resident_regions =
             residencies.iter().flat_map(|residency| registry.residency_regions(*residency));
@@ -133,7 +133,7 @@ impl ClusterBackend for AdminHandler {
             let topics = kafka.map(|kafka| Duration::from_millis(kafka.retention_millis));
             Some(ErasureRetention {
                 region: region.settings.name.to_string(),
-                disk_retention: self.store.settings().erase_within,
+                disk_retention: self.node.store.settings().erase_within,
                 topic_retention: topics.filter(|_| cached.is_none()),
                 cache_retention: cached,
             })

@@ -3,6 +3,7 @@
 //! replication streams.
 
 use super::lag::{NodeLagReport, writing_regions};
+use async_trait::async_trait;
 use futures::future::join_all;
 use peer::{Call, Handler, Mesh, PeerHandlerError, Postcard, TrafficClass};
 use proto::{
@@ -110,6 +111,7 @@ impl Call for ReportLag {
     type Encoding = Postcard;
 }
 
+#[async_trait]
 impl Handler<ReportLag> for LagCollector {
     async fn call(&self, _: NodeId, _: ReportLag) -> Result<NodeLagReport, PeerHandlerError> {
         Ok(self.local_report())

@@ -7,7 +7,7 @@ use super::{
     node_actions::{self, NodeAction, NodeActionPlan, RegionSnapshot},
 };
 use crate::membership::enrollment::has_authority_key;
-use gateway::{error::ApiError, grpc::to_status};
+use gateway::error::ApiError;
 use metadata::registry_client::idempotency_key;
 use proto::{
     id::{NodeId, Revision},
@@ -17,7 +17,6 @@ use proto::{
 use raft::placement::{PlacementCommand, PlacementOutcome};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use tonic::Status;
 use wire::v1;
 
 /// How long to wait until a quorum accepts a command.
@@ -43,12 +42,12 @@ impl AdminHandler {
     pub(super) async fn drain_node(
         &self,
         request: v1::DrainNodeRequest,
-    ) -> Result<v1::NodeOperation, Status> {
+    ) -> Result<v1::NodeOperation, ApiError> {
         let action = match (request.cancel, request.fewer_copies) {
             (true, false) => NodeAction::CancelDrain,
             (true, true) => {
                 let message = "cancel and fewer_copies cannot be combined; set only one of them";
-                return Err(to_grpc_status(RequestError::new(
+                return Err(ApiError::from(RequestError::new(
                     ErrorReason::InvalidRequest,
                     message,
                 )));
@@ -56,18 +55,15 @@ impl AdminHandler {
             (false, true) => NodeAction::DrainToFewerCopies,
             (false, false) => NodeAction::Drain,
         };
-        let key = idempotency_key(&request.request_id, &request).map_err(to_status)?;
+        let key = idempotency_key(&request.request_id, &request)?;
         self.run_action(&request.node, action, request.dry_run.into(), key).await
     }
 
     pub(super) async fn remove_node(
         &self,
         request: v1::RemoveNodeRequest,
-    ) -> Result<v1::NodeOperation, Status> {
-        let (key, mode) = (
-            idempotency_key(&request.request_id, &request).map_err(to_status)?,
-            request.dry_run.into(),
-        );
+    ) -> Result<v1::NodeOperation, ApiError> {
+        let (key, mode) = (idempotency_key(&request.request_id, &request)?, request.dry_run.into());
         // A move that was proposed just before a drain can give shards to a node that was reported
         // as drained. The controller takes them away again within moments.
         let deadline = Instant::now() + DRAIN_WAIT;
@@ -83,7 +79,7 @@ impl AdminHandler {
 
     /// Whether the node with this name or id is being drained.
     fn is_draining(&self, node: &str) -> bool {
-        let placement = self.region.placement();
+        let placement = self.node.region.placement();
         let mut draining = placement.nodes.values().filter(|member| member.draining);
         draining.any(|member| member.name == node || member.node.to_string() == node)
     }
@@ -94,12 +90,12 @@ impl AdminHandler {
         action: NodeAction,
         mode: ExecutionMode,
         key: Option<IdempotencyKey>,
-    ) -> Result<v1::NodeOperation, Status> {
-        let placement = self.region.placement();
+    ) -> Result<v1::NodeOperation, ApiError> {
+        let placement = self.node.region.placement();
         let region = RegionSnapshot {
             placement: &placement,
-            voters: self.regional.voters().into_keys().collect(),
-            global_voters: self.global.group().voters().into_keys().collect(),
+            voters: self.node.regional.voters().into_keys().collect(),
+            global_voters: self.node.global.group().voters().into_keys().collect(),
             alive: self.alive_members(&placement),
         };
         let found = region.find_node(node);
@@ -115,13 +111,12 @@ impl AdminHandler {
                      progress"
                         .into(),
                 ],
-                regional_revision: outcome_to_revision(outcome).map_err(to_status)?.0,
+                regional_revision: outcome_to_revision(outcome)?.0,
                 ..Default::default()
             });
         }
-        let node = found.map_err(to_grpc_status)?;
-        let NodeActionPlan { preparation, command, steps, notes } =
-            region.plan(node, action).map_err(to_grpc_status)?;
+        let node = found?;
+        let NodeActionPlan { preparation, command, steps, notes } = region.plan(node, action)?;
         if action == NodeAction::Remove && region.alive.contains(&node) {
             self.check_authority_remains(node).await?;
         }
@@ -133,7 +128,7 @@ impl AdminHandler {
                     // If this fails, the command is refused and says why.
                     let _ = self.propose(preparation, None).await;
                 }
-                self.propose(command, key).await.map_err(to_status)?
+                self.propose(command, key).await?
             }
         };
         Ok(v1::NodeOperation {
@@ -148,11 +143,11 @@ impl AdminHandler {
 
     /// A removed node deletes its secrets. They must not include the last copy of the authority's
     /// key, without which no certificate can be renewed.
-    async fn check_authority_remains(&self, node: NodeId) -> Result<(), Status> {
-        let mut voters = self.global.group().voters();
+    async fn check_authority_remains(&self, node: NodeId) -> Result<(), ApiError> {
+        let mut voters = self.node.global.group().voters();
         voters.remove(&node);
-        if !self.mesh.local_node().security.has_certificate()
-            || has_authority_key(&self.mesh, &voters).await
+        if !self.node.mesh.local_node().security.has_certificate()
+            || has_authority_key(&self.node.mesh, &voters).await
         {
             return Ok(());
         }
@@ -160,7 +155,7 @@ impl AdminHandler {
              a removed node deletes its copy; let the cluster have three voters, which fetch the key within \
              seconds, and try again";
         let error = RequestError::for_field(ErrorReason::StillNeeded, "node", message);
-        Err(to_grpc_status(error))
+        Err(error.into())
     }
 
     async fn propose(
@@ -170,7 +165,7 @@ impl AdminHandler {
     ) -> Result<Revision, ApiError> {
         let not_ready = |error: String| ApiError::new(ErrorReason::NotReady, error);
         let command = command.with_key(key);
-        let applied = self.regional.propose(&command, PROPOSE_TIMEOUT).await;
+        let applied = self.node.regional.propose(&command, PROPOSE_TIMEOUT).await;
         outcome_to_revision(applied.map_err(|error| not_ready(error.to_string()))?.outcome)
     }
 }
@@ -182,8 +177,4 @@ fn outcome_to_revision(outcome: PlacementOutcome) -> Result<Revision, ApiError> 
             Err(node_actions::to_request_error(&refusal).into())
         }
     }
-}
-
-fn to_grpc_status(error: RequestError) -> Status {
-    to_status(error.into())
 }

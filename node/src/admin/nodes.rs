@@ -11,16 +11,16 @@ use wire::v1;
 impl AdminHandler {
     pub(super) fn nodes(&self, placement: &Placement) -> Vec<v1::NodeStatus> {
         let alive = self.alive_members(placement);
-        let voters = self.regional.status().voters;
-        let global_voters = self.global.group().status().voters;
+        let voters = self.node.regional.status().voters;
+        let global_voters = self.node.global.group().status().voters;
         let is_needed_for_majority = |node| {
             let mut groups = [&voters, &global_voters].into_iter();
             groups.any(|voters| voters.len() <= 2 && voters.contains(&node))
         };
-        let now_micros = self.clock.now().monotonic_micros();
+        let now_micros = self.node.components.clock.now().monotonic_micros();
         let describe = |member: &Arc<RegisteredNode>| {
             let liveness = self.liveness.node(member.node);
-            let alive_at_micros = if member.node == self.region.node_id() {
+            let alive_at_micros = if member.node == self.node.region.node_id() {
                 Some(now_micros)
             } else {
                 liveness.as_ref().and_then(|liveness| liveness.alive_at_micros)

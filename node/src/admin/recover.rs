@@ -6,10 +6,11 @@ use super::{
     AdminHandler, node_name,
     replica_positions::{LogValidity, ReplicaPosition, ReplicaPositions},
 };
-use gateway::grpc::to_status;
+use gateway::error::ApiError;
 use metadata::registry_client::idempotency_key;
 use proto::{
     id::{Epoch, Incarnation, NodeId, Position, ProcessRunId, ReplicaId, ShardId, StoreId},
+    reason::ErrorReason,
     state_machine::IdempotencyKey,
 };
 use raft::{
@@ -20,7 +21,6 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
-use tonic::Status;
 use wire::v1;
 
 /// How long to wait until a quorum accepts the change of one shard.
@@ -160,12 +160,12 @@ impl AdminHandler {
     pub(super) async fn recover_shards(
         &self,
         request: &v1::RecoverRequest,
-    ) -> Result<v1::RecoverResponse, Status> {
+    ) -> Result<v1::RecoverResponse, ApiError> {
         self.check_own_region(&request.region)?;
         let confirmed_name = &request.accept_loss_of;
         let (cluster_name, clock_wait) = self.check_confirmation(confirmed_name)?;
-        let key = idempotency_key(&request.request_id, request).map_err(to_status)?;
-        let placement = self.region.placement();
+        let key = idempotency_key(&request.request_id, request)?;
+        let placement = self.node.region.placement();
         let reports = self.collect_positions(&placement).await.into_iter();
         let positions = reports.map(|(node, report)| (node, report.replicas)).collect();
         let mut shards =
@@ -177,9 +177,10 @@ impl AdminHandler {
         });
         if !confirmed_name.is_empty() && !lost_shards.is_empty() {
             tokio::time::sleep(clock_wait).await;
-            let voters: Vec<NodeId> = self.regional.voters().into_keys().collect();
-            let answering = self.regional.find_answering_voters(VOTER_TIMEOUT).await;
-            check_quorum(&voters, &answering, &placement).map_err(Status::unavailable)?;
+            let voters: Vec<NodeId> = self.node.regional.voters().into_keys().collect();
+            let answering = self.node.regional.find_answering_voters(VOTER_TIMEOUT).await;
+            check_quorum(&voters, &answering, &placement)
+                .map_err(|reason| ApiError::new(ErrorReason::NotReady, reason))?;
         }
         // After one proposal has failed, the others would wait as long and outlast the request.
         let mut has_failed = false;
@@ -199,14 +200,17 @@ impl AdminHandler {
         Ok(v1::RecoverResponse { shards, cluster_name, group: None })
     }
 
-    pub(super) fn check_own_region(&self, region: &str) -> Result<(), Status> {
-        if region == self.region.name() {
+    pub(super) fn check_own_region(&self, region: &str) -> Result<(), ApiError> {
+        if region == self.node.region.name() {
             return Ok(());
         }
-        Err(Status::invalid_argument(format!(
-            "this gateway is in region {}, not {region:?}; send the request to a gateway of the region that lost data",
-            self.region.name(),
-        )))
+        Err(ApiError::new(
+            ErrorReason::InvalidRequest,
+            format!(
+                "this gateway is in region {}, not {region:?}; send the request to a gateway of the region that lost data",
+                self.node.region.name(),
+            ),
+        ))
     }
 
     /// Checks that a confirmation is empty or names the cluster. Returns the cluster's name, and how
@@ -215,16 +219,20 @@ impl AdminHandler {
     pub(super) fn check_confirmation(
         &self,
         confirmed_name: &str,
-    ) -> Result<(String, Duration), Status> {
-        let catalog = self.global.catalog();
+    ) -> Result<(String, Duration), ApiError> {
+        let catalog = self.node.global.catalog();
         let record = catalog.cluster_settings().ok_or_else(|| {
-            Status::unavailable("there is no cluster yet; create it with atoll init")
+            ApiError::new(
+                ErrorReason::NotReady,
+                "there is no cluster yet; create it with atoll init",
+            )
         })?;
         let name = &record.name;
         if !confirmed_name.is_empty() && confirmed_name != name {
-            return Err(Status::invalid_argument(format!(
-                "the cluster is {name:?}, not {confirmed_name:?}; nothing was changed"
-            )));
+            return Err(ApiError::new(
+                ErrorReason::InvalidRequest,
+                format!("the cluster is {name:?}, not {confirmed_name:?}; nothing was changed"),
+            ));
         }
         Ok((name.clone(), 2 * Duration::from_millis(record.max_offset_millis)))
     }
@@ -245,7 +253,7 @@ impl AdminHandler {
             },
         };
         let command = command.with_key(key.map(|key| shard_key(key, lost_shard.shard)));
-        let applied = self.regional.propose(&command, PROPOSE_TIMEOUT).await?;
+        let applied = self.node.regional.propose(&command, PROPOSE_TIMEOUT).await?;
         Ok(match applied.outcome {
             PlacementOutcome::Done { config, .. } => {
                 tracing::warn!(

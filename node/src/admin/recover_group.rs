@@ -2,17 +2,17 @@
 //! from the survivor with the longest log. An operator must accept the loss first.
 
 use super::AdminHandler;
+use gateway::error::ApiError;
 use metadata::{
     group::{MetadataGroup, RebuildPlan},
     region_directory::peer_address,
 };
-use proto::{id::NodeId, state_machine::StateMachine};
+use proto::{id::NodeId, reason::ErrorReason, state_machine::StateMachine};
 use raft::placement::{PlacementCommand, RegisteredNode};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
-use tonic::Status;
 use wire::v1;
 
 type NodeMap = BTreeMap<NodeId, Arc<RegisteredNode>>;
@@ -23,13 +23,13 @@ impl AdminHandler {
     pub(super) async fn recover_group(
         &self,
         request: &v1::RecoverRequest,
-    ) -> Result<v1::RecoverResponse, Status> {
+    ) -> Result<v1::RecoverResponse, ApiError> {
         let (cluster_name, clock_wait) = self.check_confirmation(&request.accept_loss_of)?;
-        let mut nodes = self.region.placement().nodes.clone();
+        let mut nodes = self.node.region.placement().nodes.clone();
         let group = if request.group == "global" {
-            let others = self.region_directory.others();
+            let others = self.node.region_directory.others();
             nodes.extend(others.iter().flat_map(|region| region.members.clone()));
-            recover_global_group(self.global.group(), &nodes, request).await?
+            recover_global_group(self.node.global.group(), &nodes, request).await?
         } else {
             self.check_own_region(&request.group)?;
             if !request.accept_loss_of.is_empty() {
@@ -44,15 +44,15 @@ impl AdminHandler {
         &self,
         nodes: &NodeMap,
         request: &v1::RecoverRequest,
-    ) -> Result<Option<v1::RecoveredGroup>, Status> {
-        let Some(plan) = plan_rebuild(&self.regional, nodes).await? else {
+    ) -> Result<Option<v1::RecoveredGroup>, ApiError> {
+        let Some(plan) = plan_rebuild(&self.node.regional, nodes).await? else {
             return Ok(None);
         };
         let has_store = |node: &NodeId| nodes.get(node).is_some_and(|node| node.store.is_some());
         let lost = plan.lost_nodes.iter().copied().filter(has_store);
         let lost: BTreeSet<NodeId> = lost.chain(plan.lost_voters()).collect();
         let mut report = describe_plan(&plan, &lost, nodes);
-        let placement = self.regional.latest();
+        let placement = self.node.regional.latest();
         for (shard, config) in &placement.shards {
             let remaining = config.in_sync.iter();
             let remaining =
@@ -63,7 +63,7 @@ impl AdminHandler {
             }
         }
         let command = PlacementCommand::AbandonNodes { nodes: lost };
-        rebuild_if_confirmed(&self.regional, &plan, Some(command), &report, request).await?;
+        rebuild_if_confirmed(&self.node.regional, &plan, Some(command), &report, request).await?;
         Ok(Some(report))
     }
 }
@@ -72,7 +72,7 @@ async fn recover_global_group<S: StateMachine>(
     group: &MetadataGroup<S>,
     nodes: &NodeMap,
     request: &v1::RecoverRequest,
-) -> Result<Option<v1::RecoveredGroup>, Status> {
+) -> Result<Option<v1::RecoveredGroup>, ApiError> {
     let Some(plan) = plan_rebuild(group, nodes).await? else {
         return Ok(None);
     };
@@ -85,10 +85,10 @@ async fn recover_global_group<S: StateMachine>(
 async fn plan_rebuild<S: StateMachine>(
     group: &MetadataGroup<S>,
     nodes: &NodeMap,
-) -> Result<Option<RebuildPlan>, Status> {
+) -> Result<Option<RebuildPlan>, ApiError> {
     let addresses = nodes.values().map(|node| peer_address(node)).collect();
     let plan = group.plan_rebuild(addresses).await.ok_or_else(|| {
-        Status::failed_precondition(
+        ApiError::new(ErrorReason::CannotRecover, 
             "no node with the role voter answers; give one of the remaining nodes that role, restart it, and try again",
         )
     })?;
@@ -117,18 +117,21 @@ async fn rebuild_if_confirmed<S: StateMachine>(
     first_command: Option<S::Command>,
     report: &v1::RecoveredGroup,
     request: &v1::RecoverRequest,
-) -> Result<(), Status> {
+) -> Result<(), ApiError> {
     if request.accept_loss_of.is_empty() {
         return Ok(());
     }
     if request.lost_nodes != report.lost_nodes {
-        return Err(Status::failed_precondition(format!(
-            "the nodes that do not answer are now {}, which was not confirmed; nothing was changed. Run the command again",
-            report.lost_nodes.join(", ")
-        )));
+        return Err(ApiError::new(
+            ErrorReason::CannotRecover,
+            format!(
+                "the nodes that do not answer are now {}, which was not confirmed; nothing was changed. Run the command again",
+                report.lost_nodes.join(", ")
+            ),
+        ));
     }
     group.rebuild(plan, first_command).await.map_err(|reason| {
-        Status::failed_precondition(format!(
+        ApiError::new(ErrorReason::CannotRecover, format!(
             "node {} could not rebuild the group: {reason}; check `atoll status`, and run the command again",
             report.survivor
         ))

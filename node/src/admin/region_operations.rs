@@ -128,7 +128,7 @@ impl AdminHandler {
             "{operation_name} region {name}{}",
             dry_run_suffix(operate_region_request.dry_run)
         ));
-        let catalog = self.global.catalog();
+        let catalog = self.node.global.catalog();
         let registry = catalog.registry();
         let record = registry.cluster_settings.as_ref();
         let cluster = record.map_or_else(String::new, |record| record.name.clone());
@@ -138,7 +138,7 @@ impl AdminHandler {
         })?;
         let operation = parse_operation(&operate_region_request, &cluster)?;
         let key = idempotency_key(&operate_region_request.request_id, &operate_region_request)?;
-        if let Some(revision) = self.global.find_change(key)? {
+        if let Some(revision) = self.node.global.find_change(key)? {
             return Ok(describe_started_operation(region, revision, cluster));
         }
         let planned = operation.plan(registry, region, &operate_region_request.reason)?;
@@ -166,7 +166,7 @@ impl AdminHandler {
         if !response.dry_run {
             let region = region.id;
             let request = RegistryRequest::StartRegionOperation { region, change };
-            response.revision = self.global.change(caller, key, request).await?.0;
+            response.revision = self.node.global.change(caller, key, request).await?.0;
         }
         Ok(response)
     }
@@ -182,9 +182,9 @@ impl AdminHandler {
         let region = RegionConfigFile::parse(&add_region_request.settings).map_err(invalid)?;
         let name = region.name.to_string();
         note.write(format!("add region {name}{}", dry_run_suffix(add_region_request.dry_run)));
-        let catalog = self.global.catalog();
+        let catalog = self.node.global.catalog();
         let key = idempotency_key(&add_region_request.request_id, &add_region_request)?;
-        if self.global.find_change(key)?.is_none() {
+        if self.node.global.find_change(key)?.is_none() {
             check_new_region(catalog.registry(), &region)?;
         }
         let mut operation = v1::RegionOperation {
@@ -200,7 +200,7 @@ impl AdminHandler {
         if !add_region_request.dry_run && !is_known {
             let settings = region_settings(&region, Durability::Fsync);
             let request = RegistryRequest::AddRegion { settings };
-            operation.revision = self.global.change(caller, key, request).await?.0;
+            operation.revision = self.node.global.change(caller, key, request).await?.0;
         }
         Ok(operation)
     }

@@ -13,11 +13,11 @@ use wire::v1;
 
 impl AdminHandler {
     pub(super) fn all_regions(&self) -> v1::ListRegionsResponse {
-        let catalog = self.global.catalog();
+        let catalog = self.node.global.catalog();
         let regions = catalog.registry().regions.values();
         v1::ListRegionsResponse {
             revision: catalog.revision().0,
-            region: self.region.name(),
+            region: self.node.region.name(),
             regions: regions.map(|region| self.region_status(region)).collect(),
         }
     }
@@ -26,7 +26,7 @@ impl AdminHandler {
     /// ongoing region operation waits for. This calls all nodes that store rows.
     pub(super) async fn regions_with_progress(&self) -> v1::ListRegionsResponse {
         let mut response = self.all_regions();
-        let catalog = self.global.catalog();
+        let catalog = self.node.global.catalog();
         for status in &mut response.regions {
             let region = catalog.registry().region(&status.name);
             if region.is_some_and(|region| region.state == RegionState::Removed) {
@@ -60,14 +60,14 @@ impl AdminHandler {
 
     /// How many voters of the global group are in a region, and how many there are in all.
     pub(super) fn count_global_voters(&self, region: &str) -> (usize, usize) {
-        let voters = self.global.group().voters();
+        let voters = self.node.global.group().voters();
         let in_region = voters.values().filter(|peer| peer.location == region);
         (in_region.count(), voters.len())
     }
 
     /// The number of global voters in each region that is neither lost nor removed.
     pub(super) fn global_voters_by_region(&self) -> BTreeMap<String, usize> {
-        let catalog = self.global.catalog();
+        let catalog = self.node.global.catalog();
         let regions = catalog.registry().regions.values();
         let present = regions.filter(|region| !region.state.is_lost_or_removed());
         let names = present.map(|region| region.settings.name.as_str());
@@ -82,6 +82,7 @@ impl AdminHandler {
             copies: settings.copies.into(),
             min_in_sync: settings.min_in_sync.into(),
             round_trip_us: self
+                .node
                 .other_regions
                 .round_trip(region.id)
                 .map(|round_trip| u64::try_from(round_trip.as_micros()).unwrap_or(u64::MAX)),
@@ -91,17 +92,17 @@ impl AdminHandler {
             status.goal = order.target_state.name().into();
             status.reason.clone_from(&order.reason);
         }
-        let Some(region_members) = self.region_directory.members_of(region.id) else {
+        let Some(region_members) = self.node.region_directory.members_of(region.id) else {
             return status;
         };
-        let global_voters = self.global.group().status().voters;
+        let global_voters = self.node.global.group().status().voters;
         let members = || region_members.members.values();
         let mut voters: Vec<String> = members()
             .filter(|member| global_voters.contains(&member.node))
             .map(|member| member.name.clone())
             .collect();
         voters.sort();
-        let is_own = region.id == self.region.id();
+        let is_own = region.id == self.node.region.id();
         let gateways = members().filter(|member| member.is_gateway);
         let gateways = gateways.map(|member| self.gateway_address(member, is_own));
         let mut gateways: Vec<v1::GatewayAddress> = gateways.collect();
@@ -116,7 +117,7 @@ impl AdminHandler {
 
     fn gateway_address(&self, member: &RegisteredNode, is_own: bool) -> v1::GatewayAddress {
         let node = member.node;
-        let is_alive = || node == self.region.node_id() || self.liveness.is_alive(node);
+        let is_alive = || node == self.node.region.node_id() || self.liveness.is_alive(node);
         v1::GatewayAddress {
             node: member.name.clone(),
             zone: member.zone.clone(),
@@ -128,7 +129,7 @@ impl AdminHandler {
 
     /// Describes the regions on which an operator started an operation, unless they are removed.
     pub(super) fn region_operation_notes(&self) -> Vec<String> {
-        let catalog = self.global.catalog();
+        let catalog = self.node.global.catalog();
         let regions = catalog.registry().regions.values();
         let notes = regions.filter_map(|region| {
             let order = region.operation.as_ref()?;
@@ -150,7 +151,7 @@ impl AdminHandler {
 
     /// The names of nodes in other regions, as `region/node`.
     pub(super) fn remote_node_names(&self) -> BTreeMap<NodeId, String> {
-        let other_regions = self.region_directory.others();
+        let other_regions = self.node.region_directory.others();
         let nodes = other_regions.iter().flat_map(|region| region.members.values());
         nodes
             .filter_map(|member| Some((member.node, self.remote_node_name(member.node)?)))
@@ -158,8 +159,8 @@ impl AdminHandler {
     }
 
     fn remote_node_name(&self, node: NodeId) -> Option<String> {
-        let (region, member) = self.region_directory.find_remote_node(node)?;
-        let catalog = self.global.catalog();
+        let (region, member) = self.node.region_directory.find_remote_node(node)?;
+        let catalog = self.node.global.catalog();
         let region = catalog.registry().regions.get(&region)?;
         Some(format!("{}/{}", region.settings.name, member.name))
     }

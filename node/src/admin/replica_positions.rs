@@ -1,6 +1,7 @@
 //! Collects the log positions of the replicas on the region's nodes, and the progress of the
 //! snapshots that each node sends.
 
+use async_trait::async_trait;
 use futures::future::join_all;
 use peer::{Call, Handler, Mesh, PeerHandlerError, Postcard, TrafficClass};
 use proto::id::{Epoch, NodeId, Position, ShardId};
@@ -121,6 +122,7 @@ impl Call for ReportPositions {
     type Encoding = Postcard;
 }
 
+#[async_trait]
 impl Handler<ReportPositions> for PositionCollector {
     async fn call(
         &self,

@@ -4,6 +4,7 @@
 mod report;
 
 use super::AdminHandler;
+use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::join_all;
 use gateway::{
@@ -132,6 +133,7 @@ impl Call for ReplicaRowRequest {
     type Encoding = Postcard;
 }
 
+#[async_trait]
 impl Handler<ReplicaRowRequest> for RowExplainer {
     async fn call(
         &self,
@@ -149,7 +151,7 @@ impl AdminHandler {
         request: v1::ExplainRequest,
     ) -> Result<v1::ExplainResponse, ApiError> {
         caller.require_in_project(Permission::Read, &request.project)?;
-        let now_micros = self.clock.now().wall_micros;
+        let now_micros = self.node.components.clock.now().wall_micros;
         let row = self.find_row(&request).await?;
         Ok(self.row_explainer.explain(row, now_micros).await)
     }

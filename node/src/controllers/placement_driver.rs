@@ -3,6 +3,7 @@
 //! the controller, which acts on the leader only.
 
 use crate::shard_list::format_shards;
+use async_trait::async_trait;
 use gateway::routing::region_view;
 use metadata::group::MetadataGroup;
 use peer::{
@@ -72,6 +73,7 @@ impl Call for StatusMessage {
 
 struct StatusReceiver(mpsc::Sender<ControllerEvent>);
 
+#[async_trait]
 impl Handler<StatusMessage> for StatusReceiver {
     async fn call(
         &self,
@@ -157,14 +159,14 @@ impl ConfigurationChanges {
 }
 
 impl PlacementDriver {
-    /// Starts the tasks and returns the shard map, which is updated from then on.
-    #[must_use]
+    /// Starts the workers of the driver. `placements` receives each placement that is passed to the shards.
     pub fn start(
         self,
         proposals: mpsc::UnboundedReceiver<ShardProposal>,
+        placements: watch::Sender<Arc<Placement>>,
         peers: &Dispatcher,
         workers: &Workers,
-    ) -> watch::Receiver<Arc<Placement>> {
+    ) {
         let (event_sender, node_events) = mpsc::channel(NODE_EVENT_QUEUE_LENGTH);
         peers.register(StatusReceiver(event_sender.clone()));
         peers.observe_connections(TrafficClass::Metadata, move |node, event| {
@@ -173,12 +175,11 @@ impl PlacementDriver {
                 let _ = event_sender.try_send(ControllerEvent::ConnectionLost(node));
             }
         });
-        let (sender, placements) = watch::channel(self.group.latest());
-        workers.spawn_consumer("placement-feed", self.clone().follow_placement(sender));
+
+        workers.spawn_consumer("placement-feed", self.clone().follow_placement(placements));
         workers.spawn_consumer("shard-proposals", self.clone().propose_all(proposals));
         workers.spawn("regional-voters", self.clone(), Self::check_voters_periodically);
         workers.spawn_consumer("placement-controller", self.run_controller(node_events));
-        placements
     }
 
     /// Publishes each newer placement, and sends the shards the configurations that have changed.

@@ -6,6 +6,7 @@
 //! [`registry::regions`] decides whether the conditions are met. This module collects the reports and
 //! executes the decisions.
 
+use async_trait::async_trait;
 use futures::future::join_all;
 use metadata::{region_directory::RegionDirectory, registry_client::RegistryClient};
 use peer::{Call, Dispatcher, Handler, Json, Mesh, PeerHandlerError, TrafficClass};
@@ -60,6 +61,7 @@ impl Call for ReportStreams {
     type Encoding = Json;
 }
 
+#[async_trait]
 impl Handler<ReportStreams> for ReplicationStatusHandler {
     async fn call(
         &self,
@@ -83,6 +85,7 @@ impl Call for CopyStreams {
     type Encoding = Json;
 }
 
+#[async_trait]
 impl Handler<CopyStreams> for RegionCopyHandler {
     async fn call(
         &self,

@@ -9,6 +9,7 @@
 //! present the certificate of that node, and only a member can tell its address.
 
 use crate::config::NodeConfig;
+use async_trait::async_trait;
 use futures::future::{join, join_all};
 use metadata::raft_groups::LocalRaftGroups;
 use net::network::Network;
@@ -112,6 +113,7 @@ impl Call for ExchangeAddresses {
     type Encoding = Json;
 }
 
+#[async_trait]
 impl Handler<ExchangeAddresses> for AddressExchange {
     async fn call(
         &self,

@@ -8,6 +8,7 @@
 //! The same calls show which nodes this one can reach.
 
 use crate::membership::reachability::{ReachabilityMap, ReachabilityOutcome};
+use async_trait::async_trait;
 use futures::future::join_all;
 use metadata::group::MetadataGroup;
 use parking_lot::Mutex;
@@ -42,6 +43,7 @@ const SAMPLES_PER_NODE: usize = 12;
 /// Answers with the wall clock of this node's machine.
 pub struct ClockHandler(pub Arc<MonitoredClock>);
 
+#[async_trait]
 impl Handler<ReadClock> for ClockHandler {
     async fn call(&self, _: NodeId, _: ReadClock) -> Result<ClockResponse, PeerHandlerError> {
         Ok(ClockResponse {

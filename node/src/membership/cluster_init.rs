@@ -5,6 +5,7 @@ use crate::config::{
     ClusterConfig, Durability, KafkaSection, NodeConfig, NodeRole, ObjectStoreSection,
     RegionSection, TlsSection,
 };
+use async_trait::async_trait;
 use futures::future::join_all;
 use metadata::group::MetadataGroup;
 use net::network::Network;
@@ -219,6 +220,7 @@ impl Call for InitOptions {
     type Encoding = Json;
 }
 
+#[async_trait]
 impl Handler<InitOptions> for InitHandler {
     async fn call(
         &self,
@@ -255,6 +257,7 @@ pub struct RepeatedInitHandler {
     pub gateway: String,
 }
 
+#[async_trait]
 impl Handler<InitOptions> for RepeatedInitHandler {
     async fn call(
         &self,

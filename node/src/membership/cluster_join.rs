@@ -3,6 +3,7 @@
 
 use super::cluster_init::removed_region_message;
 use crate::{components::Components, config::NodeConfig};
+use async_trait::async_trait;
 use metadata::{group::MetadataGroup, region_directory::RegionDirectory, state_feed::GroupInfo};
 use peer::{
     Call, Handler, Json, LocalNode, PeerHandlerError, SingleCallError, TrafficClass, call_address,
@@ -115,6 +116,7 @@ impl Call for JoinRequest {
     type Encoding = Json;
 }
 
+#[async_trait]
 impl Handler<JoinRequest> for JoinHandler {
     async fn call(
         &self,

@@ -11,6 +11,7 @@ mod renewal;
 pub use client::{certificate_request, load_credentials, request_credentials};
 
 use crate::{start_error::NodeRemovedError, storage::NodeStorage};
+use async_trait::async_trait;
 use futures::future::join_all;
 use metadata::{group::MetadataGroup, region_directory::RegionDirectory};
 use parking_lot::RwLock;
@@ -94,6 +95,7 @@ impl Call for EnrollmentRequest {
     type Encoding = Json;
 }
 
+#[async_trait]
 impl Handler<EnrollmentRequest> for CertificateIssuer {
     async fn call(
         &self,
@@ -120,6 +122,7 @@ impl Call for RenewCertificate {
     type Encoding = Json;
 }
 
+#[async_trait]
 impl Handler<RenewCertificate> for CertificateIssuer {
     async fn call(
         &self,
@@ -156,6 +159,7 @@ impl Call for FetchAuthorityKey {
     type Encoding = Json;
 }
 
+#[async_trait]
 impl Handler<FetchAuthorityKey> for CertificateIssuer {
     async fn call(&self, from: NodeId, _: FetchAuthorityKey) -> Result<String, PeerHandlerError> {
         if !self.me.security.has_certificate() || !self.global.voters().contains_key(&from) {
@@ -180,6 +184,7 @@ impl Call for ProbeAuthorityKey {
     type Encoding = Json;
 }
 
+#[async_trait]
 impl Handler<ProbeAuthorityKey> for CertificateIssuer {
     async fn call(&self, _: NodeId, _: ProbeAuthorityKey) -> Result<bool, PeerHandlerError> {
         Ok(self.signing.authority().is_some())

@@ -3,8 +3,8 @@
 
 use super::cluster_join::find_groups_through_seeds;
 use crate::{
-    components::Components,
     config::{NodeConfig, NodeRole},
+    node::Node,
 };
 use metadata::group::MetadataGroup;
 use peer::{
@@ -17,7 +17,6 @@ use raft::placement::{
     command::PlacementError,
     state::{NodeAddresses, RegisteredNode},
 };
-use registry::Registry;
 use runtime::workers::record_error;
 use std::{sync::Arc, time::Duration};
 use tokio::{
@@ -158,19 +157,14 @@ pub async fn update_mesh_addresses(regional: MetadataGroup<Placement>, mesh: Arc
 }
 
 /// Calls the seeds while this node knows no peer of a metadata group.
-pub async fn run_group_discovery(
-    settings: NodeConfig,
-    components: Components,
-    me: LocalNode,
-    global: MetadataGroup<Registry>,
-    regional: MetadataGroup<Placement>,
-) {
+pub async fn run_group_discovery(node: Arc<Node>) {
+    let (global, regional) = (node.global.group(), &node.regional);
     loop {
         sleep(SEED_RETRY_INTERVAL).await;
         if global.is_reachable() && regional.is_reachable() {
             continue;
         }
-        match find_groups_through_seeds(&settings, &components, &me).await {
+        match find_groups_through_seeds(&node.settings, &node.components, node.me()).await {
             Ok(join_response) => {
                 global.set_nodes_with_state(join_response.nodes_with_registry());
                 global.update_info(join_response.global());

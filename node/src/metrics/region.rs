@@ -41,7 +41,7 @@ impl Collector for RegionMetrics {
         let help = "Shard replicas on this node, by role";
         let mut family =
             encoder.encode_descriptor("atoll_shard_role", help, None, MetricType::Gauge)?;
-        let statuses = self.0.shard_status_table.read();
+        let statuses = self.0.node.shard_status_table.read();
         for (role, name) in ROLES {
             let count = statuses.values().filter(|status| status.role == role).count();
             let count = ConstGauge::new(i64::try_from(count).unwrap_or(i64::MAX));
@@ -50,7 +50,7 @@ impl Collector for RegionMetrics {
         let help = "Messages between the replicas of a shard that a replica on this node ignored, by reason";
         let name = "atoll_shard_messages_ignored";
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
-        for (reason, messages) in self.0.shard_status_table.ignored_messages() {
+        for (reason, messages) in self.0.node.shard_status_table.ignored_messages() {
             let count = ConstCounter::new(messages);
             count.encode(family.encode_family(&[("reason", reason.label())])?)?;
         }
@@ -81,13 +81,13 @@ impl Collector for RegionMetrics {
 
 impl RegionMetrics {
     fn encode_projects(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let (catalog, placement) = (self.0.global.catalog(), self.0.region.placement());
-        let me = self.0.region.node_id();
+        let (catalog, placement) = (self.0.node.global.catalog(), self.0.node.region.placement());
+        let me = self.0.node.region.node_id();
         let by_replica = [("primary", true), ("other", false)].map(|(replica, is_primary)| {
             let shards = placement.shards.iter();
             let shards = shards.filter(|(_, config)| (config.primary.node == me) == is_primary);
             let shards = shards.map(|(shard, _)| *shard);
-            (replica, measure_projects(&self.0.store, &catalog, shards))
+            (replica, measure_projects(&self.0.node.store, &catalog, shards))
         });
         let mut encode = |name, help, amount: fn(StorageUsage) -> u64| {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
@@ -118,14 +118,14 @@ impl RegionMetrics {
             "Seconds by which the clock of another node of the region is ahead of this node's";
         let name = "atoll_clock_offset_seconds";
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-        let placement = self.0.region.placement();
-        for (node, ahead) in self.0.clock_offsets.offsets_seconds() {
+        let placement = self.0.node.region.placement();
+        for (node, ahead) in self.0.node.clock_offsets.offsets_seconds() {
             if let Some(member) = placement.nodes.get(&node) {
                 let ahead = ConstGauge::new(ahead);
                 ahead.encode(family.encode_family(&[("peer", member.name.as_str())])?)?;
             }
         }
-        let clock = self.0.clock_offsets.clock();
+        let clock = self.0.node.clock_offsets.clock();
         let help = "1 while this node's clock is wrong, so that the node assigns no write times";
         let is_wrong = matches!(clock.state(), ClockState::Wrong { .. });
         ConstGauge::new(i64::from(is_wrong)).encode(encoder.encode_descriptor(
@@ -144,7 +144,7 @@ impl RegionMetrics {
         let help = "Round trip time from this node to another region, while that region answers";
         let name = "atoll_region_round_trip_seconds";
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-        let (catalog, others) = (self.0.global.catalog(), &self.0.other_regions);
+        let (catalog, others) = (self.0.node.global.catalog(), &self.0.node.other_regions);
         let regions = || catalog.registry().regions.values();
         for region in regions() {
             if let Some(round_trip) = others.round_trip(region.id) {
@@ -155,7 +155,7 @@ impl RegionMetrics {
         let help = "Calls that another region answered because this one could not, by kind";
         let kind = ConstCounter::new(0_u64).metric_type();
         let mut family = encoder.encode_descriptor("atoll_region_calls", help, None, kind)?;
-        for region in regions().filter(|region| region.id != self.0.region.id()) {
+        for region in regions().filter(|region| region.id != self.0.node.region.id()) {
             for (call_kind, label) in
                 [(CrossRegionCallKind::Lookup, "lookup"), (CrossRegionCallKind::Write, "write")]
             {

@@ -23,15 +23,15 @@ impl fmt::Debug for ReplicationMetrics {
 
 impl Collector for ReplicationMetrics {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let catalog = self.0.global.catalog();
-        let counts = self.0.shard_status_table.replication_counters().read();
+        let catalog = self.0.node.global.catalog();
+        let counts = self.0.node.shard_status_table.replication_counters().read();
         encode(
             &self.0.lag_collector.local_report(),
             &self.0.lag_collector.blocked_streams(),
             &counts,
             self.0.consistency_checker.divergent_row_count(),
             &catalog,
-            self.0.region.id(),
+            self.0.node.region.id(),
             encoder,
         )
     }

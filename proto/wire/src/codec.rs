@@ -5,6 +5,10 @@
 //! message, so the codec decodes it as the public type and encodes it again, in packed form. This
 //! is slow but rare.
 
+mod bytes_codec;
+
+pub use bytes_codec::BytesCodec;
+
 use crate::{packed, v1};
 use bytes::{Buf, Bytes, BytesMut};
 use prost::{

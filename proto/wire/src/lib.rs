@@ -4,6 +4,7 @@
 //! The crate is separate from `proto` so that the core crates build without protobuf. It contains
 //! no logic: the gateway interprets the messages.
 
+pub mod admin;
 pub mod codec;
 
 /// The public schema, as any client's protobuf library generates it.

@@ -1,7 +1,7 @@
 //! The messages between members of a group, and the trait that transports them.
 //!
 //! The node implements the transport, and encodes the messages with `postcard`. That format has no
-//! names of fields, so raise `WIRE_VERSION` in `transport` when a message changes.
+//! names of fields, so raise `WIRE_VERSION` in `peer` when a message changes.
 
 use super::types::{
     EncodedCommand, LogId, PeerAddress, RaftGroupId, SnapshotMeta, Types, Vote, to_node_id,

@@ -99,9 +99,19 @@ fn is_recorded(metadata: &Metadata<'_>) -> bool {
     } else {
         let target = metadata.target();
         *metadata.level() <= Level::TRACE
-            && ["node::", "data_plane::", "transport::", "raft::placement"]
-                .iter()
-                .any(|prefix| target.starts_with(prefix))
+            && [
+                "node::",
+                "shards::",
+                "metadata::",
+                "ingest::",
+                "runtime::",
+                "peer::",
+                "gateway::lookup::replicas",
+                "gateway::write::primaries",
+                "raft::placement",
+            ]
+            .iter()
+            .any(|prefix| target.starts_with(prefix))
     }
 }
 

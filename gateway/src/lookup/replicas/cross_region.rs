@@ -36,6 +36,7 @@ use crate::{
         row_encoding::{RowEncoding, encoded_rows},
     },
 };
+use async_trait::async_trait;
 use bytes::Bytes;
 use peer::{Call, Handler, PeerHandlerError, TrafficClass};
 use proto::{
@@ -161,6 +162,7 @@ impl Call for FetchRegionRows {
     type Encoding = RowEncoding;
 }
 
+#[async_trait]
 impl Handler<FetchRegionRows> for CrossRegionFetchHandler {
     async fn call(
         &self,

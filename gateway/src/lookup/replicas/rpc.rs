@@ -14,6 +14,7 @@ use crate::{
     },
     routing::row_encoding::{RowEncoding, encoded_rows},
 };
+use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use peer::{Call, Handler, Mesh, PeerCallError, PeerHandlerError, TrafficClass};
@@ -180,6 +181,7 @@ impl Call for FetchRows {
     type Encoding = RowEncoding;
 }
 
+#[async_trait]
 impl Handler<FetchRows> for FetchHandler {
     async fn call(
         &self,

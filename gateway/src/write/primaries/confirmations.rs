@@ -7,6 +7,7 @@
 //! in this region before the wait begins.
 
 use crate::{deadline::Deadline, routing::region_view::RegionView, write::writer::AckLevel};
+use async_trait::async_trait;
 use futures::future::join_all;
 use parking_lot::RwLock;
 use peer::{Call, Handler, Mesh, PeerHandlerError, Postcard, TrafficClass};
@@ -80,6 +81,7 @@ impl Call for ConfirmEntries {
     type Encoding = Postcard;
 }
 
+#[async_trait]
 impl Handler<ConfirmEntries> for ConfirmationHandler {
     async fn call(
         &self,

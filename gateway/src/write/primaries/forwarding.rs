@@ -9,6 +9,7 @@ use super::{
     rpc::{ForwardPart, ForwardedPartResponse, check_request, into_write_batch},
 };
 use crate::routing::row_encoding::EncodedRows;
+use async_trait::async_trait;
 use peer::{Handler, PeerHandlerError};
 use proto::{environment::Clock, id::NodeId};
 use registry::Catalog;
@@ -40,6 +41,7 @@ impl ForwardedWriteHandler {
     }
 }
 
+#[async_trait]
 impl Handler<ForwardPart> for ForwardedWriteHandler {
     async fn call(
         &self,

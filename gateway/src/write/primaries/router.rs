@@ -8,8 +8,7 @@ use super::{
     attempts::{RemainingTime, RetryDecision, WriteAttempts},
     confirmations::ConfirmationWaiter,
     part_attempt::{
-        LocalPrimaries, PartAttempt, deadline_response, no_primary_response, refused_response,
-        {self},
+        self, LocalPrimaries, PartAttempt, deadline_response, no_primary_response, refused_response,
     },
     region_response::{self, RegionWriteResponse},
     rpc::{WriteClient, WriteForwarder},

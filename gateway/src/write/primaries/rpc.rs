@@ -28,6 +28,7 @@ use crate::{
     },
     write::{primaries::part_attempt::PartWriteResponse, writer::WriteBatch},
 };
+use async_trait::async_trait;
 use bytes::Bytes;
 use peer::{
     Call, Encoding, Handler, Mesh, PeerCallError, PeerDecodeError, PeerHandlerError, TrafficClass,
@@ -298,6 +299,7 @@ impl Encoding<PartWriteResponse> for RowEncoding {
     }
 }
 
+#[async_trait]
 impl Handler<WritePartCall> for WriteHandler {
     async fn call(
         &self,

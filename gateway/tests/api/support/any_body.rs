@@ -1,15 +1,13 @@
 //! Checks that hold for every body of a request. The fuzz targets use them too.
 
 // The fuzz targets cannot depend on `test-harness`, which would build a Kafka client for them.
-#[path = "../../../../chaos/harness/src/bytes_codec.rs"]
-mod bytes_codec;
 
 use super::{GatewayHarness, catalog};
 use axum::http::uri::PathAndQuery;
-use bytes_codec::BytesCodec;
 use gateway::{FeastCompatibility, FeastConfig};
 use serde_json::{Value, json};
 use tonic::{Code, Request, client::Grpc, transport::Channel};
+use wire::codec::BytesCodec;
 
 /// The paths that take JSON, each with a valid body.
 pub const JSON_BODIES: [(&str, &str); 6] = [

@@ -279,6 +279,7 @@ impl GatewayHarness {
             scanner: Arc::new(FailingScanner),
             registry: Arc::new(EchoRegistry),
             cluster: Arc::new(SingleNodeCluster),
+            admin: Default::default(),
             clock: Arc::clone(&clock) as Arc<dyn Clock>,
             entropy: Arc::new(SequentialEntropy(AtomicU64::new(1))),
             memory: gateway::admission::CallMemory::largest(

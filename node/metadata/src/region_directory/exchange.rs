@@ -4,6 +4,7 @@
 //! older list of the caller's region, the caller then sends its own.
 
 use super::{RegionDirectory, RegionMembers, RegionMembersVersion};
+use async_trait::async_trait;
 use gateway::routing::other_regions::OtherRegions;
 use peer::{Call, Handler, Json, Mesh, PeerCallError, PeerHandlerError, TrafficClass};
 use proto::id::{NodeId, RegionId};
@@ -47,6 +48,7 @@ impl Call for DirectoryRequest {
     type Encoding = Json;
 }
 
+#[async_trait]
 impl Handler<DirectoryRequest> for DirectoryHandler {
     async fn call(
         &self,

@@ -3,6 +3,7 @@
 
 mod row_routing;
 
+use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use gateway::{
@@ -184,6 +185,7 @@ impl Call for ForwardedRecords {
     type Encoding = Postcard;
 }
 
+#[async_trait]
 impl Handler<ForwardedRecords> for RestoreHandler {
     async fn call(
         &self,

@@ -5,6 +5,7 @@ use super::{
     codec::{ReplicaWatermarks, ShardScanRequest, ShardScanResponse, StreamWatermark},
 };
 use crate::local_reads::LocalShardReader;
+use async_trait::async_trait;
 use parking_lot::Mutex;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use proto::{
@@ -243,6 +244,7 @@ impl Call for ShardScanRequest {
     type Encoding = Postcard;
 }
 
+#[async_trait]
 impl Handler<ShardScanRequest> for ScanHandler {
     async fn call(
         &self,

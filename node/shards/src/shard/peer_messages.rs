@@ -2,6 +2,7 @@
 //! turn of the driver. Each has the shard (2 bytes), the length (4 bytes) and the message.
 
 use super::event::ShardDriverEvent;
+use async_trait::async_trait;
 use bytes::{BufMut, Bytes, BytesMut};
 use peer::{
     Call, ConnectionEvent, Dispatcher, Encoding, Handler, Mesh, PeerDecodeError, PeerHandlerError,
@@ -53,6 +54,7 @@ impl Encoding<()> for ReplicationFrame {
 
 struct FrameReceiver(mpsc::Sender<ShardDriverEvent>);
 
+#[async_trait]
 impl Handler<ReplicationFrame> for FrameReceiver {
     async fn call(&self, from: NodeId, frame: ReplicationFrame) -> Result<(), PeerHandlerError> {
         let messages = decode(&frame.0).map_err(PeerDecodeError::from)?;

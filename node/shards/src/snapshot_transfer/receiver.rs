@@ -4,6 +4,7 @@
 
 use super::piece::{SnapshotPiece, SnapshotPieceContent};
 use crate::shard::{ShardDriverEvent, SnapshotEvent, SnapshotId};
+use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use peer::{Call, Handler, PeerHandlerError, TrafficClass, UnversionedPostcard};
@@ -98,6 +99,7 @@ impl Call for SnapshotPiece {
     type Encoding = UnversionedPostcard;
 }
 
+#[async_trait]
 impl Handler<SnapshotPiece> for SnapshotReceiver {
     async fn call(&self, from: NodeId, piece: SnapshotPiece) -> Result<(), PeerHandlerError> {
         let pieces = self.piece_channel(from, &piece).map_err(PeerHandlerError)?;

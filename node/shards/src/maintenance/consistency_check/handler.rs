@@ -6,6 +6,7 @@ use super::{
     messages::{ConsistencyRequest, ConsistencyResponse, RowListing, ShardDigest},
 };
 use crate::shard::{RegionLinkEvent, RowRepairCommand, ShardDriverEvent};
+use async_trait::async_trait;
 use futures::future::join_all;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use proto::id::{NodeId, ResidencyId, ShardId};
@@ -166,6 +167,7 @@ impl Call for CompareShard {
     type Encoding = Postcard;
 }
 
+#[async_trait]
 impl Handler<CompareShard> for ConsistencyChecker {
     async fn call(
         &self,

@@ -1,6 +1,7 @@
 //! Sends other nodes copies of the rows that are corrupt there.
 
 use super::ROWS_PER_REQUEST;
+use async_trait::async_trait;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use proto::id::{NodeId, Position, ShardId};
 use raft::group::BlockingExecutor;
@@ -48,6 +49,7 @@ impl Call for RepairRequest {
     type Encoding = Postcard;
 }
 
+#[async_trait]
 impl Handler<RepairRequest> for RepairHandler {
     async fn call(
         &self,

@@ -1,0 +1,109 @@
+//! The table of administrative calls, which the gRPC and the HTTP server share.
+//!
+//! A call has its method in `proto/atoll/v1/admin.proto`, one [`AdminCallHandler`], and one line in
+//! `access/endpoints.rs` that says who may call it and whether it is audited. Without any of the three, the build fails.
+
+use crate::{
+    access::{AuditNote, Caller},
+    error::{ApiError, guard},
+};
+use bytes::Bytes;
+use futures::{
+    StreamExt as _, TryStreamExt as _,
+    future::BoxFuture,
+    stream::{self, BoxStream},
+};
+use prost::Message as _;
+use proto::reason::ErrorReason;
+use std::{collections::BTreeMap, sync::Arc};
+use wire::admin::{AdminCall, AdminMethod};
+
+/// Who calls, and where the handler describes the call for the audit log.
+pub struct AdminContext {
+    pub caller: Caller,
+    pub note: AuditNote,
+}
+
+/// Answers the administrative call `C`.
+pub trait AdminCallHandler<C: AdminCall>: Send + Sync + 'static {
+    fn handle(
+        &self,
+        context: &AdminContext,
+        request: C,
+    ) -> impl Future<Output = Result<C::Response, ApiError>> + Send;
+}
+
+/// Like [`AdminCallHandler`], for a call with any number of responses.
+pub trait AdminStreamHandler<C: AdminCall>: Send + Sync + 'static {
+    fn handle(
+        &self,
+        context: &AdminContext,
+        request: C,
+    ) -> impl Future<Output = Result<Responses<C::Response>, ApiError>> + Send;
+}
+
+pub type Responses<T> = BoxStream<'static, Result<T, ApiError>>;
+type ErasedHandler = Box<
+    dyn Fn(AdminContext, Bytes) -> BoxFuture<'static, Result<Responses<Bytes>, ApiError>>
+        + Send
+        + Sync,
+>;
+
+/// The handlers of administrative calls, by the name of their method.
+#[derive(Default)]
+pub struct AdminCalls(BTreeMap<&'static str, ErasedHandler>);
+
+impl AdminCalls {
+    pub fn register<C: AdminCall>(&mut self, handler: &Arc<impl AdminCallHandler<C>>) {
+        let handler = Arc::clone(handler);
+        self.0.insert(
+            C::METHOD.name,
+            Box::new(move |context, request| {
+                let handler = Arc::clone(&handler);
+                Box::pin(async move {
+                    Ok(only(handler.handle(&context, decode::<C>(request)?).await?.encode_to_vec()))
+                })
+            }),
+        );
+    }
+
+    pub fn register_stream<C: AdminCall>(&mut self, handler: &Arc<impl AdminStreamHandler<C>>) {
+        let handler = Arc::clone(handler);
+        self.0.insert(
+            C::METHOD.name,
+            Box::new(move |context, request| {
+                let handler = Arc::clone(&handler);
+                Box::pin(async move {
+                    let responses = handler.handle(&context, decode::<C>(request)?).await?;
+                    Ok(responses.map_ok(|response| response.encode_to_vec().into()).boxed())
+                })
+            }),
+        );
+    }
+
+    /// Handles an encoded request, and returns the encoded responses.
+    pub(crate) async fn call(
+        &self,
+        method: &AdminMethod,
+        context: AdminContext,
+        request: Bytes,
+    ) -> Result<Responses<Bytes>, ApiError> {
+        let unhandled = || ApiError::internal(format!("the call {} has no handler", method.name));
+        self.0.get(method.name).ok_or_else(unhandled)?(context, request).await
+    }
+}
+
+fn only(response: Vec<u8>) -> Responses<Bytes> {
+    stream::iter([Ok(response.into())]).boxed()
+}
+
+fn decode<C: AdminCall>(request: Bytes) -> Result<C, ApiError> {
+    guard(|| {
+        C::decode(request).map_err(|error| {
+            ApiError::new(
+                ErrorReason::InvalidRequest,
+                format!("the message does not match the schema: {error}"),
+            )
+        })
+    })
+}

@@ -1,0 +1,334 @@
+//! The handler of each call of `proto/atoll/v1/admin.proto`, in the order of that file.
+
+use super::{AdminHandler, dry_run_suffix, node_name, registry_handler};
+use crate::endpoints::audit_log;
+use gateway::{
+    admin::{AdminCallHandler, AdminCalls, AdminContext, AdminStreamHandler, Responses},
+    cluster::ClusterBackend,
+    error::ApiError,
+};
+use proto::id::Revision;
+use shards::shard::storage_quota::sum_projects;
+use std::sync::Arc;
+use wire::v1;
+
+type Result<T> = std::result::Result<T, ApiError>;
+
+impl AdminHandler {
+    /// The table of all calls. It does not compile if a call of the schema has no handler.
+    pub fn calls(self: &Arc<Self>) -> AdminCalls {
+        let mut calls = AdminCalls::default();
+        macro_rules! register {
+            (
+                unary { $(#[$_doc:meta] $_name:ident($unary:ident);)* }
+                streaming { $(#[$_stream_doc:meta] $_stream_name:ident($streaming:ident);)* }
+            ) => {
+                $(calls.register::<v1::$unary>(self);)*
+                $(calls.register_stream::<v1::$streaming>(self);)*
+            };
+        }
+        wire::with_admin_calls!(register);
+        calls
+    }
+
+    fn own_name(&self) -> String {
+        node_name(self.node.region.node_id(), &self.node.region.placement())
+    }
+}
+
+impl AdminCallHandler<v1::StatusRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        _: &AdminContext,
+        request: v1::StatusRequest,
+    ) -> Result<v1::StatusResponse> {
+        ClusterBackend::status(self, request).await
+    }
+}
+
+impl AdminCallHandler<v1::ShardsRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        _: &AdminContext,
+        request: v1::ShardsRequest,
+    ) -> Result<v1::ShardsResponse> {
+        ClusterBackend::shards(self, request).await
+    }
+}
+
+impl AdminCallHandler<v1::LagRequest> for AdminHandler {
+    async fn handle(&self, _: &AdminContext, request: v1::LagRequest) -> Result<v1::LagResponse> {
+        ClusterBackend::lag(self, request).await
+    }
+}
+
+impl AdminCallHandler<v1::ListWorkersRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        _: &AdminContext,
+        _: v1::ListWorkersRequest,
+    ) -> Result<v1::ListWorkersResponse> {
+        Ok(self.list_workers().await)
+    }
+}
+
+impl AdminCallHandler<v1::VerifyRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::VerifyRequest,
+    ) -> Result<v1::VerifyResponse> {
+        context.note.write(if request.full { "full check" } else { "check" });
+        Ok(self.consistency_checker.check_all_shards(request.full).await)
+    }
+}
+
+impl AdminCallHandler<v1::ExplainRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::ExplainRequest,
+    ) -> Result<v1::ExplainResponse> {
+        self.explain_row(&context.caller, request).await
+    }
+}
+
+impl AdminCallHandler<v1::RecoverRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::RecoverRequest,
+    ) -> Result<v1::RecoverResponse> {
+        let v1::RecoverRequest { region, shards, group, accept_loss_of, .. } = &request;
+        let mode = if accept_loss_of.is_empty() { "dry run" } else { "accepting data loss" };
+        if group.is_empty() {
+            context.note.write(format!("region {region}, shards {shards:?}, {mode}"));
+            self.recover_shards(&request).await
+        } else {
+            context.note.write(format!("group {group}, {mode}"));
+            self.recover_group(&request).await
+        }
+    }
+}
+
+impl AdminCallHandler<v1::CreateTokenRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::CreateTokenRequest,
+    ) -> Result<v1::CreateTokenResponse> {
+        self.tokens.create(&context.caller, &context.note, request).await
+    }
+}
+
+impl AdminCallHandler<v1::RevokeTokenRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::RevokeTokenRequest,
+    ) -> Result<v1::RevokeTokenResponse> {
+        self.tokens.revoke(&context.caller, &context.note, request).await
+    }
+}
+
+impl AdminCallHandler<v1::ListTokensRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        _: v1::ListTokensRequest,
+    ) -> Result<v1::ListTokensResponse> {
+        Ok(v1::ListTokensResponse { tokens: self.tokens.list(&context.caller) })
+    }
+}
+
+impl AdminCallHandler<v1::AuditLogRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        _: &AdminContext,
+        request: v1::AuditLogRequest,
+    ) -> Result<v1::AuditLogResponse> {
+        Ok(v1::AuditLogResponse {
+            node: self.own_name(),
+            entries: audit_log::list_newest(&self.audit_log, request.limit),
+        })
+    }
+}
+
+impl AdminCallHandler<v1::SetQuotaRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::SetQuotaRequest,
+    ) -> Result<v1::SetQuotaResponse> {
+        let response =
+            registry_handler::set_quota(&self.node.global, &context.caller, &context.note, request)
+                .await?;
+        // The caller's next request through this gateway sees the new quota.
+        self.catalog_feed.wait_for_revision(Revision(response.revision)).await;
+        Ok(response)
+    }
+}
+
+impl AdminCallHandler<v1::ListQuotasRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        _: &AdminContext,
+        _: v1::ListQuotasRequest,
+    ) -> Result<v1::ListQuotasResponse> {
+        let stored = sum_projects(self.liveness.usages().values().map(|usage| &usage.projects));
+        Ok(registry_handler::list_quotas(&self.node.global.catalog(), &stored))
+    }
+}
+
+impl AdminCallHandler<v1::DebugBundleRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        _: &AdminContext,
+        _: v1::DebugBundleRequest,
+    ) -> Result<v1::DebugBundleResponse> {
+        let node = self.own_name();
+        Ok(v1::DebugBundleResponse { files: self.debug_bundle.to_files(&node), node })
+    }
+}
+
+impl AdminCallHandler<v1::DrainNodeRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::DrainNodeRequest,
+    ) -> Result<v1::NodeOperation> {
+        let action = if request.cancel { "cancel drain" } else { "drain" };
+        context.note.write(format!(
+            "node {}: {action}{}",
+            request.node,
+            dry_run_suffix(request.dry_run)
+        ));
+        self.drain_node(request).await
+    }
+}
+
+impl AdminCallHandler<v1::RemoveNodeRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::RemoveNodeRequest,
+    ) -> Result<v1::NodeOperation> {
+        context.note.write(format!("node {}{}", request.node, dry_run_suffix(request.dry_run)));
+        self.remove_node(request).await
+    }
+}
+
+impl AdminCallHandler<v1::ListRegionsRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        _: &AdminContext,
+        _: v1::ListRegionsRequest,
+    ) -> Result<v1::ListRegionsResponse> {
+        Ok(self.regions_with_progress().await)
+    }
+}
+
+impl AdminCallHandler<v1::AddRegionRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::AddRegionRequest,
+    ) -> Result<v1::RegionOperation> {
+        self.add_region(&context.caller, &context.note, request).await
+    }
+}
+
+impl AdminCallHandler<v1::OperateRegionRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::OperateRegionRequest,
+    ) -> Result<v1::RegionOperation> {
+        self.operate_region(&context.caller, &context.note, request).await
+    }
+}
+
+impl AdminCallHandler<v1::BackUpRegistryRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        _: v1::BackUpRegistryRequest,
+    ) -> Result<v1::BackUpRegistryResponse> {
+        context.note.write("back up all definitions");
+        self.backup_definitions()
+    }
+}
+
+impl AdminStreamHandler<v1::BackUpPartRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::BackUpPartRequest,
+    ) -> Result<Responses<v1::BackUpPage>> {
+        context.note.write(format!("shard {}, residency {}", request.shard, request.residency));
+        self.backup_part(request).await
+    }
+}
+
+impl AdminCallHandler<v1::BeginRestoreRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::BeginRestoreRequest,
+    ) -> Result<v1::RestoreState> {
+        context.note.write(format!("restore from backup {}", request.backup));
+        self.restore(&context.caller, request).await
+    }
+}
+
+impl AdminCallHandler<v1::RestoreRowsRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        _: &AdminContext,
+        request: v1::RestoreRowsRequest,
+    ) -> Result<v1::RestoreRowsResponse> {
+        let rows = self.restore_writer.write_records(&request.backup, &request.records).await?;
+        Ok(v1::RestoreRowsResponse { rows })
+    }
+}
+
+impl AdminCallHandler<v1::ReportRestoreProgressRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::ReportRestoreProgressRequest,
+    ) -> Result<v1::RestoreState> {
+        self.record_restored_part(&context.caller, request).await
+    }
+}
+
+impl AdminCallHandler<v1::ListSourcesRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::ListSourcesRequest,
+    ) -> Result<v1::ListSourcesResponse> {
+        self.source_operator.list(&context.caller, &request).await
+    }
+}
+
+impl AdminCallHandler<v1::OperateSourceRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::OperateSourceRequest,
+    ) -> Result<v1::SourceStatus> {
+        context.note.write(format!("{} source {}", request.operation, request.source));
+        self.source_operator.operate(&context.caller, &request).await
+    }
+}
+
+impl AdminCallHandler<v1::PeekSourceRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::PeekSourceRequest,
+    ) -> Result<v1::PeekSourceResponse> {
+        self.source_operator.peek(&context.caller, &request).await
+    }
+}

@@ -1,0 +1,74 @@
+//! Collects the state of the workers of all nodes in the region.
+
+use super::AdminHandler;
+use async_trait::async_trait;
+use futures::future::join_all;
+use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
+use proto::id::NodeId;
+use runtime::workers::{WorkerStatus, WorkerTable};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+use wire::v1;
+
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Asks for the state of the callee's workers.
+#[derive(Serialize, Deserialize)]
+pub struct ReportWorkers;
+
+impl Call for ReportWorkers {
+    const NUMBER: u8 = 26;
+    const CLASS: TrafficClass = TrafficClass::Metadata;
+    type Response = Vec<WorkerStatus>;
+    type Encoding = Postcard;
+}
+
+#[async_trait]
+impl Handler<ReportWorkers> for WorkerTable {
+    async fn call(
+        &self,
+        _: NodeId,
+        _: ReportWorkers,
+    ) -> Result<Vec<WorkerStatus>, PeerHandlerError> {
+        Ok(self.statuses())
+    }
+}
+
+impl AdminHandler {
+    pub(super) async fn list_workers(&self) -> v1::ListWorkersResponse {
+        let placement = self.node.region.placement();
+        let mut members = Vec::from_iter(placement.nodes.values());
+        members.sort_by_key(|member| &member.name);
+        let reports = join_all(members.iter().map(|member| self.fetch_workers(member.node))).await;
+        let mut response = v1::ListWorkersResponse::default();
+        for (member, report) in members.iter().zip(reports) {
+            match report {
+                Some(workers) => response
+                    .workers
+                    .extend(workers.into_iter().map(|worker| to_message(&member.name, worker))),
+                None => response.unreachable_nodes.push(member.name.clone()),
+            }
+        }
+        response
+    }
+
+    async fn fetch_workers(&self, node: NodeId) -> Option<Vec<WorkerStatus>> {
+        if node == self.node.region.node_id() {
+            return Some(self.node.workers.statuses());
+        }
+        self.node.mesh.call(node, &ReportWorkers, RESPONSE_TIMEOUT).await.ok()
+    }
+}
+
+fn to_message(node: &str, worker: WorkerStatus) -> v1::WorkerStatus {
+    let (last_error, age) = worker.last_error.unzip();
+    v1::WorkerStatus {
+        node: node.to_owned(),
+        name: worker.name,
+        state: worker.state.name().to_owned(),
+        restarts: worker.restart_count,
+        errors: worker.error_count,
+        last_error: last_error.unwrap_or_default(),
+        last_error_age_seconds: age.map(|age| age.as_secs_f64()),
+    }
+}

@@ -1,0 +1,90 @@
+//! The node: what its parts share once it belongs to a cluster.
+
+use crate::{
+    components::Components,
+    config::{MemoryBudget, NodeConfig},
+    membership::clock_offsets::ClockOffsets,
+};
+use gateway::{
+    admission::CallMemory,
+    routing::{other_regions::OtherRegions, region_view::RegionView},
+    write::primaries::confirmations::Confirmations,
+};
+use metadata::{
+    group::MetadataGroup, region_directory::RegionDirectory, registry_client::RegistryClient,
+};
+use peer::{Dispatcher, LocalNode, Mesh};
+use proto::{environment::Clock, id::ClusterId};
+use raft::placement::Placement;
+use runtime::workers::WorkerTable;
+use shards::{
+    local_reads::LocalShardReader,
+    region_link::stream_status::StreamStatusCache,
+    scans::ScanHandler,
+    shard::{LocalShardWriter, ShardDriverEvent, ShardStatusTable},
+    snapshot_transfer::SnapshotProgressMap,
+};
+use std::sync::Arc;
+use store::Store;
+use tokio::sync::{mpsc, watch};
+
+pub struct Node {
+    pub settings: NodeConfig,
+    /// The machine. Its clock is monitored.
+    pub components: Components,
+    pub memory: MemoryBudget,
+    pub call_memory: CallMemory,
+    pub workers: WorkerTable,
+    /// Becomes true when this process begins to stop.
+    pub is_stopping: watch::Sender<bool>,
+
+    pub cluster: ClusterId,
+    /// The connections to the other nodes.
+    pub mesh: Arc<Mesh>,
+    /// The handlers of their calls.
+    pub peers: Arc<Dispatcher>,
+    /// The measured offsets of their clocks.
+    pub clock_offsets: ClockOffsets,
+    /// Reads and changes the registry, which the global Raft group agrees on.
+    pub global: Arc<RegistryClient>,
+    /// The region's Raft group, which agrees on the placement.
+    pub regional: MetadataGroup<Placement>,
+    /// The placement, as far as it was passed to the shards.
+    pub region: RegionView,
+    /// The members of all regions.
+    pub region_directory: RegionDirectory,
+    /// The round trips to the other regions.
+    pub other_regions: OtherRegions,
+
+    pub store: Arc<Store>,
+    /// The queue of the `log` thread, which owns the shards.
+    pub shard_events: mpsc::Sender<ShardDriverEvent>,
+    pub shard_status_table: ShardStatusTable,
+    pub reader: LocalShardReader,
+    pub writer: Arc<LocalShardWriter>,
+    pub snapshot_progress: SnapshotProgressMap,
+    /// The state of the replication streams between regions.
+    pub streams: StreamStatusCache,
+    /// The entries of this node's shards that other regions have confirmed.
+    pub confirmations: Confirmations,
+}
+
+impl Node {
+    pub fn me(&self) -> &LocalNode {
+        self.mesh.local_node()
+    }
+
+    pub fn clock(&self) -> Arc<dyn Clock> {
+        Arc::clone(&self.components.clock)
+    }
+
+    /// Creates a handler for scans of this node's shards, with sessions of its own.
+    pub fn new_scan_handler(&self) -> ScanHandler {
+        ScanHandler::new(
+            Arc::clone(&self.store),
+            self.reader.clone(),
+            self.clock(),
+            self.components.blocking,
+        )
+    }
+}
