@@ -18,8 +18,8 @@
 //!   [`RegionCopy`] prevents a copy from restoring deleted rows.
 //! - [`RowComparer`] distinguishes lost rows from rows in transit.
 //!
-//! `docs/decisions/0048-region-link-protocol.md` explains the rules. `tests/links.rs` fails if any
-//! of them is removed.
+//! `docs/explanation/replication-between-regions.md` explains the rules. `tests/links.rs` fails if
+//! any of them is removed.
 
 mod sequence_check;
 
