@@ -13,7 +13,7 @@ use settings::{WITHOUT_NAMESPACES, degraded_leader};
 #[test]
 fn node_with_full_disk_leaves_the_in_sync_sets_and_rejoins() {
     if std::env::var_os(WITHOUT_NAMESPACES).is_some() {
-        eprintln!("skipped: {WITHOUT_NAMESPACES} is set");
+        test_harness::skip(&format!("{WITHOUT_NAMESPACES} is set"));
         return;
     }
     if let Err(error) = full_disk::enter_mount_namespace() {

@@ -14,7 +14,7 @@ use settings::{WITHOUT_NAMESPACES, degraded_leader};
 #[test]
 fn leader_with_a_one_way_network_leaves_the_in_sync_sets_and_rejoins() {
     if std::env::var_os(WITHOUT_NAMESPACES).is_some() {
-        eprintln!("skipped: {WITHOUT_NAMESPACES} is set");
+        test_harness::skip(&format!("{WITHOUT_NAMESPACES} is set"));
         return;
     }
     if let Err(error) = virtual_network::enter_network_namespaces() {

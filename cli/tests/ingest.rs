@@ -1,6 +1,6 @@
 //! Kafka topics that feed views, with a real Apache Kafka broker that `deploy/dev/kafka.sh` starts.
 //!
-//! If no broker is installed, the tests are skipped with a message. With `CI=true` they fail.
+//! If no broker is installed, the tests report themselves as skipped.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 

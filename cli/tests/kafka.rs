@@ -2,7 +2,7 @@
 //! broker is frozen or killed, records arrive in order and exactly once. A reader reports when the
 //! broker no longer has its position.
 //!
-//! If no broker is installed, the tests are skipped with a message. With `CI=true` they fail.
+//! If no broker is installed, the tests report themselves as skipped.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 

@@ -1,7 +1,7 @@
 //! Three regions of real processes with a real Kafka broker each. Rows that are written in one
 //! region can be read in all regions, and stopped brokers and nodes lose no data.
 //!
-//! If no broker is installed, the tests are skipped with a message. With `CI=true` they fail.
+//! If no broker is installed, the tests report themselves as skipped.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 

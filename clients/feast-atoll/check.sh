@@ -2,7 +2,10 @@
 # Checks the Feast online store: formatting, types, and tests with a real server. Needs Python 3.10 or later with venv,
 # and a package index. ATOLL_BINARY names the server; default: atoll on the PATH. ATOLL_DEV_DIR overrides the folder of
 # the virtual environment, target/dev.
+#
+#   check.sh [lint | test [ARGUMENT...]]     default: both
 set -euo pipefail
+[[ "${1:-test}" =~ ^(lint|test)$ ]] || { echo "usage: $0 [lint | test [ARGUMENT...]]" >&2; exit 2; }
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 folder="${ATOLL_DEV_DIR:-$here/../../target/dev}"
 mkdir -p "$folder"
@@ -21,7 +24,11 @@ fi
 cd "$here"
 # The sources of this folder precede the installed packages, which may be older.
 export PYTHONPATH="$here/src:$here/../python/src" PYTHONDONTWRITEBYTECODE=1 RUFF_NO_CACHE=true
-"$venv/bin/ruff" format --check .
-"$venv/bin/ruff" check .
-"$venv/bin/pyright" --pythonpath "$venv/bin/python"
-"$venv/bin/pytest" -q -p no:cacheprovider "$@"
+if [[ "${1:-lint}" == lint ]]; then
+    "$venv/bin/ruff" format --check .
+    "$venv/bin/ruff" check .
+    "$venv/bin/pyright" --pythonpath "$venv/bin/python"
+fi
+if [[ "${1:-test}" == test ]]; then
+    "$venv/bin/pytest" -q -p no:cacheprovider "${@:2}"
+fi

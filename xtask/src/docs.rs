@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::Result;
 
-use crate::cargo::{cargo, run_inheriting_output, workspace_arguments};
+use crate::cargo::{cargo, workspace_arguments};
 
 /// Lets the tests write their pages.
 pub const REWRITE_VARIABLE: &str = "ATOLL_REWRITE_DOCS";
@@ -17,5 +17,5 @@ pub fn run(root: &Path) -> Result<()> {
         .args(workspace_arguments())
         .args(["--lib", "--test=single_node", "reference_page_is_current"])
         .env(REWRITE_VARIABLE, "1");
-    run_inheriting_output(&mut tests)
+    crate::steps::run(&mut tests)
 }

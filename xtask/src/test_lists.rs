@@ -105,7 +105,7 @@ pub const LONG_TESTS: TestList = &[
 
 /// The packages whose tests do not depend on real time, except for [`REAL_TIME_TESTS`].
 pub const BACKGROUND_PACKAGES: &[&str] =
-    &["proto", "raft", "replication", "sim", "store", "wire", "xtask"];
+    &["proto", "raft", "registry", "replication", "sim", "store", "wire", "xtask"];
 
 /// The tests of [`BACKGROUND_PACKAGES`] that wait for real timers or for other threads.
 pub const REAL_TIME_TESTS: TestList =

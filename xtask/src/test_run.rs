@@ -2,21 +2,26 @@
 //! for seconds, so at most two of them run at a time. Simulations and most unit tests only compute:
 //! they run in the background, at the lowest priority, and use what the others leave.
 
-use std::collections::VecDeque;
-use std::io::BufReader;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::sync::Mutex;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    fs,
+    io::BufReader,
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+    sync::Mutex,
+    thread,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context, Result, ensure};
 use cargo_metadata::{Artifact, Message};
 
-use crate::cargo::{cargo, remove_package_variables, workspace_arguments};
-use crate::test_lists::{
-    BACKGROUND_PACKAGES, EXCLUSIVE_TESTS, LARGE_PROGRAMS, LONG_TESTS, REAL_TIME_TESTS,
-    find_unused_entries, includes,
+use crate::{
+    cargo::{cargo, remove_package_variables, workspace_arguments},
+    test_lists::{
+        BACKGROUND_PACKAGES, EXCLUSIVE_TESTS, LARGE_PROGRAMS, LONG_TESTS, REAL_TIME_TESTS,
+        find_unused_entries, includes,
+    },
 };
 
 /// The packages whose integration tests start `atoll` processes.
@@ -115,14 +120,28 @@ enum TestSlot {
 }
 
 /// The results of the build.
-struct TestBuild {
+pub struct TestBuild {
     binaries: Vec<TestBinary>,
-    atoll: PathBuf,
+    pub atoll: PathBuf,
 }
 
-/// Builds and runs all tests. Returns true if all passed.
-pub fn run(root: &Path, scope: TestScope) -> Result<bool> {
-    let build = build(root)?;
+/// The tests that did not pass.
+pub struct TestReport {
+    /// The reasons of each failed job.
+    pub failures: Vec<String>,
+    /// Each test that lacked a prerequisite, with what to do about it.
+    pub skipped: Vec<(String, String)>,
+}
+
+impl TestBuild {
+    /// The file in which `test_harness::skip` lists the tests that did not run.
+    fn skipped_file(&self) -> PathBuf {
+        self.atoll.with_file_name(format!("skipped-tests-{}", std::process::id()))
+    }
+}
+
+pub fn run(root: &Path, build: &TestBuild, scope: TestScope) -> Result<TestReport> {
+    fs::write(build.skipped_file(), "")?;
     let mut tests = Vec::new();
     for binary in &build.binaries {
         tests.extend(binary.tests.iter().map(|test| (&*binary.name, &**test)));
@@ -137,11 +156,11 @@ pub fn run(root: &Path, scope: TestScope) -> Result<bool> {
     let (background, real_time) = thread::scope(|threads| {
         let background = threads.spawn(|| {
             let jobs = jobs(TestLane::Background);
-            run_jobs(jobs, TestSlot::Background, &build.atoll)
+            run_jobs(jobs, TestSlot::Background, build)
         });
-        let exclusive = run_jobs(jobs(TestLane::Exclusive), TestSlot::First, &build.atoll);
-        let units = run_in_two_slots(jobs(TestLane::RealTime), &build.atoll);
-        let processes = run_in_two_slots(jobs(TestLane::Processes), &build.atoll);
+        let exclusive = run_jobs(jobs(TestLane::Exclusive), TestSlot::First, build);
+        let units = run_in_two_slots(jobs(TestLane::RealTime), build);
+        let processes = run_in_two_slots(jobs(TestLane::Processes), build);
         let background = background.join().expect("the lane does not panic");
         (background, [exclusive, units, processes].concat())
     });
@@ -149,22 +168,31 @@ pub fn run(root: &Path, scope: TestScope) -> Result<bool> {
         .args(workspace_arguments())
         .status()
         .context("run the tests in the documentation")?;
-    let long_tests = tests.iter().filter(|(program, test)| includes(LONG_TESTS, program, test));
-    match (scope, long_tests.count()) {
-        (TestScope::Full, _) => println!("{} tests ran.", tests.len()),
-        (TestScope::Short, long_count) => println!(
-            "{} tests ran; --full also runs {long_count} long ones.",
-            tests.len() - long_count
-        ),
+    let mut failures = [real_time, background].concat();
+    if !documentation.success() {
+        failures.push("a test in the documentation failed\n".to_owned());
     }
-    // A test of real processes prints hundreds of lines, so its reason is repeated at the end.
-    let failures = [real_time, background].concat();
-    print!("{}", failures.concat());
-    Ok(failures.is_empty() && documentation.success())
+    let skipped = fs::read_to_string(build.skipped_file())?;
+    fs::remove_file(build.skipped_file())?;
+    let skipped: BTreeMap<_, _> = skipped
+        .lines()
+        .filter_map(|line| line.split_once('\t'))
+        .map(|(test, reason)| (test.to_owned(), reason.to_owned()))
+        .collect();
+    let is_left_out = |(program, test): &&(&str, &str)| {
+        scope == TestScope::Short && includes(LONG_TESTS, program, test)
+    };
+    let long_count = tests.iter().filter(is_left_out).count();
+    println!(
+        "{} tests ran, {} were skipped, and {long_count} long ones run only with --full.",
+        tests.len() - long_count - skipped.len(),
+        skipped.len()
+    );
+    Ok(TestReport { failures, skipped: skipped.into_iter().collect() })
 }
 
 /// Builds the tests and returns the programs that contain them, with [`LARGE_PROGRAMS`] first.
-fn build(root: &Path) -> Result<TestBuild> {
+pub fn build(root: &Path) -> Result<TestBuild> {
     let arguments = ["test", "--no-run", "--message-format=json-render-diagnostics"];
     let mut build = cargo(root, &arguments)
         .args(workspace_arguments())
@@ -221,14 +249,14 @@ fn plan_jobs(binaries: &[TestBinary], scope: TestScope, lane: TestLane) -> Vec<T
 
 /// Runs two jobs at a time, and returns the summaries of the failed ones. The slots take jobs from
 /// opposite ends of the queue, so a large cluster usually shares the processors with a small test.
-fn run_in_two_slots(jobs: Vec<TestJob>, atoll: &Path) -> Vec<String> {
+fn run_in_two_slots(jobs: Vec<TestJob>, build: &TestBuild) -> Vec<String> {
     let queue = Mutex::new(VecDeque::from(jobs));
     let lock = || queue.lock().expect("no thread panics with the lock");
     let from_front = std::iter::from_fn(|| lock().pop_front());
     let from_back = std::iter::from_fn(|| lock().pop_back());
     thread::scope(|threads| {
-        let second = threads.spawn(|| run_jobs(from_back, TestSlot::Second, atoll));
-        let first = run_jobs(from_front, TestSlot::First, atoll);
+        let second = threads.spawn(|| run_jobs(from_back, TestSlot::Second, build));
+        let first = run_jobs(from_front, TestSlot::First, build);
         [first, second.join().expect("the slot does not panic")].concat()
     })
 }
@@ -237,10 +265,10 @@ fn run_in_two_slots(jobs: Vec<TestJob>, atoll: &Path) -> Vec<String> {
 fn run_jobs<'a>(
     jobs: impl IntoIterator<Item = TestJob<'a>>,
     slot: TestSlot,
-    atoll: &Path,
+    build: &TestBuild,
 ) -> Vec<String> {
     let start = Instant::now();
-    let failures = jobs.into_iter().filter_map(|job| job.run(slot, atoll));
+    let failures = jobs.into_iter().filter_map(|job| job.run(slot, build));
     let failures = failures.collect();
     if start.elapsed() >= MIN_PRINTED_TIME {
         let seconds = start.elapsed().as_secs_f64();
@@ -251,13 +279,13 @@ fn run_jobs<'a>(
 
 impl TestJob<'_> {
     /// Runs the tests. If any failed, prints their output and returns a summary of the reasons.
-    fn run(&self, slot: TestSlot, atoll: &Path) -> Option<String> {
+    fn run(&self, slot: TestSlot, build: &TestBuild) -> Option<String> {
         let name = match self.tests[..] {
             [test] => format!("{} {test}", self.binary.name),
             _ => format!("{} ({} tests)", self.binary.name, self.tests.len()),
         };
         let start = Instant::now();
-        let output = match self.command(slot, atoll).output() {
+        let output = match self.command(slot, build).output() {
             Ok(output) => output,
             Err(error) => return Some(format!("{name} cannot be started: {error}\n")),
         };
@@ -282,7 +310,7 @@ impl TestJob<'_> {
         Some(format!("{name} ended with {}\n{panics}", output.status))
     }
 
-    fn command(&self, slot: TestSlot, atoll: &Path) -> Command {
+    fn command(&self, slot: TestSlot, build: &TestBuild) -> Command {
         let executable = &self.binary.executable;
         // `test_harness::ports` gives each of the two slots its own ports.
         let in_slot = |index| {
@@ -304,7 +332,9 @@ impl TestJob<'_> {
         remove_package_variables(&mut command);
         command.env_remove(crate::docs::REWRITE_VARIABLE);
         // Otherwise a test of `chaos` may build the program again while another test uses it.
-        command.env("CARGO_BIN_EXE_atoll", atoll);
+        command
+            .env("CARGO_BIN_EXE_atoll", &build.atoll)
+            .env("ATOLL_SKIPPED_TESTS", build.skipped_file());
         command
     }
 }

@@ -90,8 +90,7 @@ impl KafkaBroker {
     fn start_for_test(region: &str, options: BrokerOptions) -> Option<Self> {
         if !is_kafka_installed().unwrap() {
             let reason = "no Kafka is installed: run deploy/dev/kafka.sh install, which needs Java and Maven";
-            assert!(std::env::var("CI").as_deref() != Ok("true"), "{reason}");
-            eprintln!("skipped: {reason}");
+            crate::skip(reason);
             return None;
         }
         Some(Self::start_with(region, options).unwrap())

@@ -26,3 +26,14 @@ pub mod unjoined_node;
 
 /// The C source of a library that shifts the wall clock of the process that preloads it.
 pub const CLOCK_LIBRARY: &str = include_str!("clock_offset.c");
+
+/// Reports that the calling test lacks a prerequisite, and returns without having run. `cargo xtask test` lists it as
+/// skipped. Other runners would count it as passed, so it fails there.
+pub fn skip(reason: &str) {
+    use std::io::Write as _;
+    let file = std::env::var_os("ATOLL_SKIPPED_TESTS").unwrap_or_else(|| panic!("{reason}"));
+    let line = format!("{}\t{reason}\n", std::thread::current().name().unwrap_or("a test"));
+    let file = std::fs::OpenOptions::new().append(true).open(file);
+    file.and_then(|mut file| file.write_all(line.as_bytes()))
+        .expect("the runner has created the file");
+}

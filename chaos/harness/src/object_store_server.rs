@@ -52,8 +52,7 @@ impl ObjectStoreKind {
         }
     }
 
-    /// Whether the script has installed the server. If not, prints a message, or fails with
-    /// `CI=true`.
+    /// Whether the script has installed the server. If not, the test is skipped.
     fn is_installed(self) -> bool {
         let name = self.name();
         let path = script().args(["path", name]).output().unwrap();
@@ -62,8 +61,7 @@ impl ObjectStoreKind {
             let reason = format!(
                 "no object store is installed: run deploy/dev/object-store.sh install {name}"
             );
-            assert!(std::env::var("CI").as_deref() != Ok("true"), "{reason}");
-            eprintln!("skipped: {reason}");
+            crate::skip(&reason);
         }
         is_installed
     }

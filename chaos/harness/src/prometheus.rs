@@ -110,13 +110,12 @@ pub struct Situation<'a> {
     pub minutes: usize,
 }
 
-/// Whether promtool is installed. Prints why a test is skipped otherwise, and fails in CI.
+/// Whether promtool is installed. If not, the test is skipped.
 pub fn has_promtool() -> bool {
     let is_installed = promtool_path().is_some();
     if !is_installed {
         let reason = "promtool is not installed: deploy/observability/check.sh install";
-        assert!(std::env::var("CI").as_deref() != Ok("true"), "{reason}");
-        eprintln!("skipped: {reason}");
+        crate::skip(reason);
     }
     is_installed
 }

@@ -36,8 +36,7 @@ fn start_registry(port: u16) -> Option<ChildProcess> {
     let folder = Command::new(SCRIPT).arg("path").output().unwrap().stdout;
     if !Path::new(String::from_utf8(folder).unwrap().trim()).exists() {
         let reason = "no schema registry is installed: run deploy/dev/schema_registry.sh install";
-        assert!(std::env::var("CI").as_deref() != Ok("true"), "{reason}");
-        eprintln!("skipped: {reason}");
+        test_harness::skip(reason);
         return None;
     }
     let mut command = Command::new(SCRIPT);

@@ -66,8 +66,7 @@ fn start_broker(name: &str, folder: &Path) -> Option<(KafkaBroker, PathBuf)> {
     if !cfg!(feature = "kafka-tls") {
         let reason =
             "built without the feature kafka-tls: install pkg-config and the headers of OpenSSL";
-        assert!(std::env::var("CI").as_deref() != Ok("true"), "{reason}");
-        eprintln!("skipped: {reason}");
+        test_harness::skip(reason);
         return None;
     }
     let (authority_file, keys_file) = create_certificates(folder);

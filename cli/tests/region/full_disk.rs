@@ -3,7 +3,7 @@
 //!
 //! One test limits the store of a single node with the setting `store.max_bytes`, one limits the
 //! stores of secondaries, and one uses a small file system. The last one needs permission to mount,
-//! and is skipped if [`WITHOUT_MOUNT`] is set.
+//! and is skipped otherwise.
 
 use serde_json::{Value as Json, json};
 use std::{
@@ -36,8 +36,6 @@ const FILE_SYSTEM_BYTES: u64 = 160 * MIB;
 /// The free bytes with which a node must start.
 const FREE_FOR_START: u64 = 10 * MIB;
 
-/// If this environment variable is set, the test that mounts a file system is skipped.
-const WITHOUT_MOUNT: &str = "ATOLL_TESTS_WITHOUT_MOUNT";
 /// This is less than the reserve of a store with segments of 8 MiB, so the store accepts no writes.
 const LESS_THAN_RESERVE: u64 = 33 * MIB;
 
@@ -205,13 +203,11 @@ fn fill(file_system: &SmallFileSystem) -> File {
 
 #[test]
 fn writes_are_refused_on_a_full_disk_and_accepted_after_space_is_freed() {
-    if std::env::var_os(WITHOUT_MOUNT).is_some() {
-        eprintln!("skipped: {WITHOUT_MOUNT} is set");
-        return;
-    }
     let folder = tempfile::tempdir().unwrap();
-    let file_system = SmallFileSystem::mount(folder.path().join("small"), FILE_SYSTEM_BYTES)
-        .unwrap_or_else(|error| panic!("{error:#}, or skip this test with {WITHOUT_MOUNT}=1"));
+    let file_system = match SmallFileSystem::mount(folder.path().join("small"), FILE_SYSTEM_BYTES) {
+        Ok(file_system) => file_system,
+        Err(error) => return test_harness::skip(&format!("{error:#}").replace('\n', " ")),
+    };
     let mut node = FullDiskNode::start(Some(file_system.path()), 100 << 30);
     for batch in 0..4 {
         assert!(node.write_batch(batch * ROWS_PER_WRITE), "the file system has free space");

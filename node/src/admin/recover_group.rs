@@ -88,7 +88,7 @@ async fn plan_rebuild<S: StateMachine>(
 ) -> Result<Option<RebuildPlan>, ApiError> {
     let addresses = nodes.values().map(|node| peer_address(node)).collect();
     let plan = group.plan_rebuild(addresses).await.ok_or_else(|| {
-        ApiError::new(ErrorReason::CannotRecover, 
+        ApiError::new(ErrorReason::CannotRecover,
             "no node with the role voter answers; give one of the remaining nodes that role, restart it, and try again",
         )
     })?;

@@ -33,7 +33,7 @@ class Client:
     Args:
         address: HOST:PORT of a gateway, or several, the nearest first: "eu:6570,us:6570" or a list. The
             client uses the next one if a gateway fails, and returns after 30 seconds. Use
-            https://HOST:PORT for TLS. Default: the environment variable ATOLL_GATEWAY, or
+            `https://HOST:PORT` for TLS. Default: the environment variable ATOLL_GATEWAY, or
             127.0.0.1:6570.
         project: The project of all calls.
         token: The access token, for secure clusters. Default: the environment variable ATOLL_TOKEN.

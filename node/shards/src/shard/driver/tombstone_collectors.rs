@@ -40,10 +40,10 @@ impl TombstoneCollectorMap {
     pub(super) fn update_catalog(&mut self, catalog: &Catalog, own_region_id: RegionId) {
         self.remote_regions = catalog.registry().residency_regions(ALL_REGIONS);
         self.remote_regions.remove(&own_region_id);
-        let max_lates: Vec<Duration> =
+        let lateness_limits: Vec<Duration> =
             catalog.views().filter_map(|view| view.view.longest_lateness()).collect();
-        let shortest = max_lates.iter().filter(|late| !late.is_zero()).min();
-        self.lateness = max_lates.iter().max().map(|longest| LatenessBounds {
+        let shortest = lateness_limits.iter().filter(|late| !late.is_zero()).min();
+        self.lateness = lateness_limits.iter().max().map(|longest| LatenessBounds {
             shortest: shortest.copied().unwrap_or(Duration::MAX),
             longest: *longest + catalog.max_future(),
         });

@@ -1,0 +1,66 @@
+# A tag such as v0.1.0 builds the binaries, Debian packages, images and wheels, and attaches them to a draft release.
+name: release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+jobs:
+  server:
+    strategy:
+      matrix:
+        include:
+          # The oldest runners, so that the binaries need no newer C library than Debian 12 has.
+          - { runner: ubuntu-22.04, architecture: amd64 }
+          - { runner: ubuntu-22.04-arm, architecture: arm64 }
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 120
+    env:
+      ARCHITECTURE: ${{ matrix.architecture }}
+    steps:
+      - uses: actions/checkout@v4
+      - name: Check that the tag is the version of Cargo.toml
+        run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+      - run: rustup toolchain install
+      - run: deploy/package.sh
+      - name: Collect the files
+        run: |
+          mkdir release
+          cp target/package/*.deb release/
+          tar -czf "release/atoll-$GITHUB_REF_NAME-linux-$ARCHITECTURE.tar.gz" LICENSE -C target/package atoll
+          docker save "atoll:${GITHUB_REF_NAME#v}" | gzip >"release/atoll-$GITHUB_REF_NAME-image-$ARCHITECTURE.tar.gz"
+      - uses: actions/upload-artifact@v4
+        with:
+          name: server-${{ matrix.architecture }}
+          path: release/
+
+  wheels:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v4
+      - run: python3 -m pip wheel --no-deps --wheel-dir release ./clients/python ./clients/feast-atoll
+      - uses: actions/upload-artifact@v4
+        with:
+          name: wheels
+          path: release/
+
+  draft:
+    needs: [server, wheels]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with:
+          path: release
+          merge-multiple: true
+      - run: (cd release && sha256sum -- * >../SHA256SUMS)
+      - run: gh release create "$GITHUB_REF_NAME" --draft --notes-file CHANGELOG.md release/* SHA256SUMS
+        env:
+          GH_TOKEN: ${{ github.token }}

@@ -1,0 +1,50 @@
+//! `test`: fetches what the tests need, and runs those of the server and of the clients.
+
+use crate::{
+    steps::{self, CLIENTS, GO, JAVA, MAVEN, NPM, Steps, Tool, find_missing, program},
+    test_run::{self, TestScope},
+};
+use anyhow::{Result, ensure};
+use std::path::Path;
+
+/// The real servers that tests use: the name of each, the command that installs it once, and what that needs.
+const SERVERS: [(&str, &[&str], &[Tool]); 5] = [
+    ("Kafka", &["deploy/dev/kafka.sh", "install"], &[JAVA, MAVEN]),
+    ("a schema registry", &["deploy/dev/schema_registry.sh", "install"], &[JAVA, MAVEN]),
+    ("an S3 server", &["deploy/dev/object-store.sh", "install", "s3"], &[GO]),
+    ("an Azure server", &["deploy/dev/object-store.sh", "install", "azure"], &[NPM]),
+    ("promtool", &["deploy/observability/check.sh", "install"], &[GO]),
+];
+
+pub fn run(root: &Path, scope: TestScope) -> Result<()> {
+    let mut steps = Steps::default();
+    for (server, install, tools) in SERVERS {
+        let name = format!("install {server}");
+        match find_missing(tools) {
+            Some(remedy) => steps.skip(&name, remedy),
+            None => steps.run(&name, || steps::run(&mut program(root, install[0], &install[1..]))),
+        }
+    }
+
+    let build = test_run::build(root)?;
+    let mut skipped_tests = Vec::new();
+    steps.run("Rust", || {
+        let report = test_run::run(root, &build, scope)?;
+        skipped_tests = report.skipped;
+        ensure!(report.failures.is_empty(), "tests failed:\n{}", report.failures.concat());
+        Ok(())
+    });
+    for (test, reason) in skipped_tests {
+        steps.skip(&test, &reason);
+    }
+
+    for (client, tool) in CLIENTS {
+        let name = format!("clients/{client}");
+        let mut tests = program(root, &format!("{name}/check.sh"), &["test"]);
+        match find_missing(&[tool]) {
+            Some(remedy) => steps.skip(&name, remedy),
+            None => steps.run(&name, || steps::run(tests.env("ATOLL_BINARY", &build.atoll))),
+        }
+    }
+    steps.finish()
+}
