@@ -52,7 +52,7 @@
 //!   `cache`: rows in memory. `uncommitted`, `tail`: entries in memory.
 //! - `store`: the state that all parties share, with its parts `corruption`, `counters`,
 //!   `log_consumers` and `maintenance` (the background steps).
-//! - `writer`, `read`, `scan`, `catchup`, `snapshot`: operations. `recover`: opening a store.
+//! - `writer`, `read`, `scan`, `catchup`, `log_reader`, `snapshot`: operations. `recover`: opening a store.
 //! - `inspect`: reads the files of a stopped store. `sizing`: estimates memory and disk space
 //!   before a store exists.
 
@@ -80,6 +80,7 @@ mod error;
 mod store;
 
 mod catchup;
+mod log_reader;
 mod read;
 mod scan;
 mod snapshot;
@@ -94,6 +95,7 @@ pub use catchup::LogReadOutcome;
 pub use config::StoreConfig;
 pub use error::{CommitError, EntryAppendError, StoreFullError, StoreOpenError, TruncateError};
 pub use hash_ranges::{HASH_RANGES, HashRangeSet, HashRangeWrites, hash_range_of};
+pub use log_reader::{LogReadError, LogReader};
 pub use read::{
     ColdRows, ReadRequest, RowLocation, RowPresence, RowSink, RowState, StagedRow, StagingBuffer,
 };

@@ -9,7 +9,7 @@ use std::{
     sync::Arc,
 };
 
-/// The id of a log consumer. The driver assigns it.
+/// The id of a log consumer, from [`Store::new_log_consumer`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogConsumerId(pub u64);
 
@@ -18,6 +18,7 @@ pub struct LogConsumerId(pub u64);
 pub(crate) struct LogConsumerMap {
     retained_from: BTreeMap<LogConsumerId, BTreeMap<ShardId, Position>>,
     dropped: BTreeSet<LogConsumerId>,
+    last_id: u64,
 }
 
 impl LogConsumerMap {
@@ -45,6 +46,12 @@ fn needs_any(positions: &BTreeMap<ShardId, Position>, hint: &HintFile) -> bool {
 }
 
 impl Store {
+    pub fn new_log_consumer(&self) -> LogConsumerId {
+        let mut consumers = self.log_consumers.lock();
+        consumers.last_id += 1;
+        LogConsumerId(consumers.last_id)
+    }
+
     /// Retains the entries of `shard` from position `from` on for `consumer`. Call it again when the
     /// consumer has advanced.
     pub fn retain_log(&self, consumer: LogConsumerId, shard: ShardId, from: Position) {

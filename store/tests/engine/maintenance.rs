@@ -11,8 +11,8 @@ use proto::{
 };
 use std::{sync::Arc, time::Duration};
 use store::{
-    IndexSpace, LogConsumerId, LogReadOutcome, RowPresence, Store, StoreConfig, StoreFullError,
-    StoreWriter,
+    IndexSpace, LogConsumerId, LogReadError, LogReadOutcome, LogReader, RowPresence, Store,
+    StoreConfig, StoreFullError, StoreWriter,
     disk::{Disk, FaultDisk},
 };
 
@@ -382,6 +382,47 @@ fn log_consumers_retain_entries_until_they_advance_or_exceed_the_limit() {
     run_maintenance(&store, &mut writer);
     assert_eq!(store.take_dropped_consumers(), [LogConsumerId(2)]);
     assert!(store.retained_log_bytes() <= 200 << 10);
+}
+
+#[test]
+fn log_reader_returns_each_committed_entry_once_and_reports_what_was_released() {
+    let disk = FaultDisk::new(1);
+    let (store, mut writer, _) = open(&disk);
+    let read_all = |reader: &mut LogReader| {
+        let mut positions = Vec::new();
+        loop {
+            let entries = reader.read(10_000).unwrap();
+            if entries.is_empty() {
+                return positions;
+            }
+            positions.extend(
+                entries.iter().map(|bytes| EntryView::parse(bytes).unwrap().header().position.0),
+            );
+        }
+    };
+    let mut reader = LogReader::open(&store, SHARD, Position(0));
+    write_rows(&mut writer, 200, 10);
+    run_maintenance(&store, &mut writer);
+    assert_eq!(read_all(&mut reader), Vec::from_iter(1..=200));
+    reader.record_stored(Position(195));
+    run_maintenance(&store, &mut writer);
+
+    let mut late = LogReader::open(&store, SHARD, Position(0));
+    assert!(matches!(late.read(10_000), Err(LogReadError::Gap(Position(1)))));
+    let start = store.log_start(SHARD);
+    assert!((1..=195).contains(&start.0), "{start}");
+    late.seek(start);
+    assert_eq!(read_all(&mut late), Vec::from_iter(start.0 + 1..=200));
+
+    drop((reader, late));
+    assert_eq!(store.retained_log_bytes(), 0);
+    drop((store, writer));
+    disk.kill_process();
+    let (store, ..) = open(&disk);
+    assert_eq!(
+        read_all(&mut LogReader::open(&store, SHARD, Position(195))),
+        [196, 197, 198, 199, 200]
+    );
 }
 
 #[test]

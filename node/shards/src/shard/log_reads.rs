@@ -7,7 +7,7 @@ use proto::{
 };
 use replication::{FencingToken, LogEntry, limits::MAX_MESSAGE_BYTES};
 use std::{collections::VecDeque, sync::Arc};
-use store::{LogReadOutcome, Store};
+use store::{LogReadError, LogReadOutcome, Store};
 
 /// Committed entries of a shard. Later entries could still be truncated.
 #[derive(Debug, Clone, Copy)]
@@ -94,15 +94,8 @@ fn read_committed(store: &Store, range: CommittedRange, max_bytes: usize) -> Opt
     if from > through {
         return Some(Vec::new());
     }
-    let entries = match store.read_log(shard, from, max_bytes) {
-        Ok(LogReadOutcome::Entries(entries)) => entries,
-        Ok(LogReadOutcome::End) => return Some(Vec::new()),
-        Ok(LogReadOutcome::Unavailable) => return None,
-        Err(error) => {
-            tracing::warn!(%shard, %error, "the log could not be read for another replica or region");
-            return None;
-        }
-    };
+    let entries = store.read_committed(shard, Position(from.0.saturating_sub(1)), max_bytes).inspect_err(|error| {
+if let LogReadError::Disk(error) = error { tracing::warn!(%shard, %error, "the log could not be read for another replica or region"); } }).ok()?;
     let committed_count = usize::try_from(through.0 - from.0 + 1).unwrap_or(usize::MAX);
     let committed = entries.into_iter().take(committed_count);
     committed.map(|bytes| LogEntry::decode(bytes).ok()).collect()

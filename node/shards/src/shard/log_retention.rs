@@ -1,7 +1,7 @@
-//! Retains the part of this node's log that peers and other regions still need. A peer needs it
-//! while it reads the log, and while it receives a snapshot after which it continues from the log.
+//! Retains the part of this node's log that other replicas still need. A replica needs it while it reads the log, and
+//! while it receives a snapshot after which it continues from the log.
 //!
-//! The store ends a hold that retains more than a limit in bytes. Its reader then needs a snapshot.
+//! The store ends a hold that retains more than a limit in bytes. Its replica then needs a snapshot.
 
 use proto::id::{Position, ReplicaId, ResidencyId, ShardId};
 use replication::MonotonicMicros;
@@ -14,10 +14,7 @@ const HOLD_DURATION: MonotonicMicros = MonotonicMicros(60_000_000);
 /// The holds on a node's log; see the module.
 #[derive(Default)]
 pub(super) struct LogRetention {
-    next_consumer_id: u64,
     peer_holds: BTreeMap<(ShardId, ReplicaId), PeerHold>,
-    /// The holds for this region's own replication streams.
-    stream_holds: BTreeMap<(ShardId, ResidencyId), LogConsumerId>,
 }
 
 struct PeerHold {
@@ -36,7 +33,7 @@ impl LogRetention {
         from: Position,
         now: MonotonicMicros,
     ) {
-        let hold = self.peer_hold(shard, peer);
+        let hold = self.peer_hold(store, shard, peer);
         hold.expires_at = hold.expires_at.map(|_| now.plus(HOLD_DURATION));
         let id = hold.id;
         store.retain_log(id, shard, from);
@@ -50,7 +47,7 @@ impl LogRetention {
         peer: ReplicaId,
         from: Position,
     ) {
-        let hold = self.peer_hold(shard, peer);
+        let hold = self.peer_hold(store, shard, peer);
         hold.expires_at = None;
         let id = hold.id;
         store.retain_log(id, shard, from);
@@ -60,29 +57,6 @@ impl LogRetention {
     pub(super) fn start_expiry(&mut self, shard: ShardId, peer: ReplicaId, now: MonotonicMicros) {
         if let Some(hold) = self.peer_holds.get_mut(&(shard, peer)) {
             hold.expires_at = Some(now.plus(HOLD_DURATION));
-        }
-    }
-
-    /// Retains the log from `from` on for one of this region's own replication streams.
-    pub(super) fn hold_for_stream(
-        &mut self,
-        store: &Store,
-        shard: ShardId,
-        residency: ResidencyId,
-        from: Position,
-    ) {
-        let next_consumer_id = &mut self.next_consumer_id;
-        let id = self.stream_holds.entry((shard, residency)).or_insert_with(|| {
-            *next_consumer_id += 1;
-            LogConsumerId(*next_consumer_id)
-        });
-        store.retain_log(*id, shard, from);
-    }
-
-    /// Releases the hold of a stream that this node no longer sends.
-    pub(super) fn release_stream(&mut self, store: &Store, shard: ShardId, residency: ResidencyId) {
-        if let Some(id) = self.stream_holds.remove(&(shard, residency)) {
-            store.release_log(id);
         }
     }
 
@@ -101,30 +75,21 @@ impl LogRetention {
     }
 
     fn log_dropped_hold(&self, dropped: LogConsumerId) {
-        for ((shard, peer), _) in self.peer_holds.iter().filter(|(_, hold)| hold.id == dropped) {
-            tracing::warn!(
-                %shard,
-                node = %peer.node,
-                "a replica lags too far behind to retain the log for it; it will need a snapshot"
-            );
-        }
-        for ((shard, residency), _) in self.stream_holds.iter().filter(|(_, id)| **id == dropped) {
-            tracing::warn!(
-                %shard,
-                residency = residency.0,
-                "another region lags too far behind to retain the log for it; it will need a copy of the rows"
-            );
+        match self.peer_holds.iter().find(|(_, hold)| hold.id == dropped) {
+            Some(((shard, peer), _)) => {
+                tracing::warn!(%shard, node = %peer.node, "a replica lags too far behind to retain the log for it; it will need a snapshot")
+            }
+            None => tracing::warn!(
+                "a reader of the log, such as another region, lags too far behind to retain the log for it; it will need a copy of the rows"
+            ),
         }
     }
 
     /// Returns the hold of a peer, and creates it if necessary. A new hold has expired already.
-    fn peer_hold(&mut self, shard: ShardId, peer: ReplicaId) -> &mut PeerHold {
-        self.peer_holds.entry((shard, peer)).or_insert_with(|| {
-            self.next_consumer_id += 1;
-            PeerHold {
-                id: LogConsumerId(self.next_consumer_id),
-                expires_at: Some(MonotonicMicros(0)),
-            }
+    fn peer_hold(&mut self, store: &Store, shard: ShardId, peer: ReplicaId) -> &mut PeerHold {
+        self.peer_holds.entry((shard, peer)).or_insert_with(|| PeerHold {
+            id: store.new_log_consumer(),
+            expires_at: Some(MonotonicMicros(0)),
         })
     }
 }

@@ -18,7 +18,7 @@ use raft::group::BlockingExecutor;
 use replication::{limits::HEARTBEAT_INTERVAL, link::ReadStart};
 use runtime::workers::{Workers, record_error};
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
-use store::{LogReadOutcome, Store};
+use store::{LogReadError, LogReadOutcome, Store};
 use tokio::{
     io::{AsyncWriteExt, WriteHalf, split},
     sync::mpsc,
@@ -128,25 +128,7 @@ impl DirectLogServer {
     /// Returns the position before the first entry that the log still has.
     async fn position_before_first_entry(self, shard: ShardId) -> Position {
         let store = self.store;
-        let search = move || {
-            let is_compacted = |position| {
-                matches!(
-                    store.read_log(shard, Position(position), 1),
-                    Ok(LogReadOutcome::Unavailable)
-                )
-            };
-            let (mut low, mut high) = (1, store.applied_position(shard).0 + 1);
-            while low < high {
-                let middle = low + (high - low) / 2;
-                if is_compacted(middle) {
-                    low = middle + 1;
-                } else {
-                    high = middle;
-                }
-            }
-            Position(low - 1)
-        };
-        self.blocking.run(search).await
+        self.blocking.run(move || store.log_start(shard)).await
     }
 
     /// Reads the next entries of several shards, up to the limit of one round.
@@ -179,11 +161,9 @@ impl DirectLogServer {
         after: Position,
     ) -> Option<LogBatch> {
         let mut batch = LogBatch { frames: Vec::new(), read_through: after, bytes: 0 };
-        let applied = self.store.applied_position(shard);
-        let entries = match self.store.read_log(shard, after.next(), MAX_BATCH_BYTES) {
-            Ok(LogReadOutcome::Entries(entries)) => entries,
-            Ok(LogReadOutcome::End) => return Some(batch),
-            Ok(LogReadOutcome::Unavailable) => return None,
+        let entries = match self.store.read_committed(shard, after, MAX_BATCH_BYTES) {
+            Ok(entries) => entries,
+            Err(LogReadError::Gap(_)) => return None,
             Err(error) => {
                 tracing::warn!(%shard, %error, "reading the log for another region failed");
                 return None;
@@ -192,9 +172,7 @@ impl DirectLogServer {
         for bytes in entries {
             let view = EntryView::parse(&bytes).ok()?;
             let header = view.header();
-            if header.position > applied {
-                break;
-            }
+
             batch.read_through = header.position;
             batch.bytes += bytes.len();
             let is_shipped = header.origin == self.region.id()

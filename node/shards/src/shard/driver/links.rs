@@ -246,9 +246,7 @@ impl ShardDriver {
         };
         self.links.own_streams.stop_leading(shard);
         self.links.paused_shards.remove(&shard);
-        for residency in links.outgoing_streams.keys() {
-            self.log_retention.release_stream(self.writer.store(), shard, *residency);
-        }
+
         for stream in links.incoming_streams.keys() {
             self.stop_unused_reader(*stream, shard);
         }

@@ -21,6 +21,7 @@ use replication::{
     link::{Outbox, OutboxEffect, OutboxEvent},
 };
 use std::{collections::BTreeMap, sync::Arc};
+use store::LogReader;
 
 /// The tag of heartbeats, whose delivery nobody tracks.
 pub(super) const HEARTBEAT_TAG: RecordTag = RecordTag(0);
@@ -32,13 +33,12 @@ const CONFIRMATION_TIMEOUT_MICROS: u64 = 15_000_000;
 /// One outgoing stream.
 pub(in crate::shard::driver) struct OutgoingStream {
     pub(super) outbox: Outbox,
-    /// The log position up to which the stream's entries were read.
-    pub(super) read_through: Position,
+    /// How far the stream's entries were read. Its stored position is the shipped position that was last logged.
+    pub(super) reader: LogReader,
     /// The log position up to which the stream's entries are shipped: the transport has stored
     /// them, or all regions that read this log directly were sent them some time ago.
     pub(super) shipped_through: Position,
-    /// The shipped position that was last logged.
-    pub(super) logged_through: Position,
+
     /// When the shipped position was last logged.
     pub(super) logged_at: MonotonicMicros,
     /// The log position up to which all regions that read this log directly were sent entries.
@@ -405,7 +405,7 @@ impl OutgoingStream {
     /// The position in the shard's log from which the next entries are read.
     pub(super) fn next_log_position(&self) -> Position {
         let last = self.outbox.last_log_position();
-        last.map_or(self.read_through, |last| last.max(self.read_through)).next()
+        last.unwrap_or_default().max(self.reader.position()).next()
     }
 
     /// Returns the newest closed timestamp that may be reported, see

@@ -19,6 +19,7 @@ use replication::{
     streams::decode_incarnations,
 };
 use std::ops::Range;
+use store::LogReader;
 
 /// If a stream has no new entries, its progress is logged after this many entries of the shard's
 /// log.
@@ -51,7 +52,7 @@ impl ShardDriver {
         });
         let shipped = Position(watermark.transport_position);
         let now = step_time(self.now).monotonic;
-        self.log_retention.hold_for_stream(self.writer.store(), shard, residency, shipped.next());
+        let reader = LogReader::open(self.writer.store(), shard, shipped);
         // If other regions read this log directly, they know the position from which to continue.
         let position = if self.links.has_shared_log() {
             self.last_shipped_entry(shard, residency, shipped, end)
@@ -60,9 +61,9 @@ impl ShardDriver {
         };
         OutgoingStream {
             outbox: Outbox::new(Audience::AllRegions, position, end),
-            read_through: shipped,
+            reader,
             shipped_through: shipped,
-            logged_through: shipped,
+
             logged_at: now,
             sent_through: shipped,
             sent_through_at: now,
@@ -127,7 +128,7 @@ impl ShardDriver {
         }
         // The outbox may accept only some of the entries, so only its window knows where to
         // continue after them.
-        stream.read_through = Position(positions.end.0 - 1);
+        stream.reader.seek(Position(positions.end.0 - 1));
         self.step_outbox(shard, residency, OutboxEvent::LogRead { after, entries });
     }
 
@@ -199,16 +200,16 @@ impl ShardDriver {
         if now.since(stream.logged_at) < TRANSPORT_POSITION_INTERVAL {
             return;
         }
-        let has_progress = stream.shipped_through > stream.logged_through;
+        let has_progress = stream.shipped_through > stream.reader.stored_position();
         let is_drained = has_shared_log && stream.outbox.is_drained();
-        let new_entries = committed.0.saturating_sub(stream.logged_through.0);
+        let new_entries = committed.0.saturating_sub(stream.reader.stored_position().0);
         let is_position_old = is_position_old(new_entries, now.since(stream.logged_at));
         if !(has_progress || is_drained && is_position_old) {
             return;
         }
         let through = if is_drained { committed } else { stream.shipped_through };
-        (stream.logged_through, stream.logged_at) = (through, now);
-        self.log_retention.hold_for_stream(self.writer.store(), shard, residency, through.next());
+        stream.reader.record_stored(through);
+        stream.logged_at = now;
         let remote = RemoteEntry::shipped_position(own_region_id, residency, through);
         self.step(shard, ReplicaEvent::Remote(remote));
         failpoint::reach("link-shipped");
