@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 pub type RequestKey = (RequestId, RequestPartNumber);
 
 /// The result of a committed write request.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WriteReceipt {
     /// The position of the entry in the shard's log.
     pub position: Position,

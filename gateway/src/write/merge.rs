@@ -3,6 +3,7 @@
 use super::writer::{WriteBatchOutcome, WritePart, WritePartOutcome};
 use crate::error::ApiError;
 use proto::request::{RequestId, RowRejection, WriteOutcome};
+use replication::deduplication::WriteReceipt;
 use wire::packed;
 
 /// The request, as far as its response depends on it.
@@ -48,7 +49,10 @@ pub fn build_response(
     for part in request.parts {
         // A missing outcome is an unknown outcome.
         match outcomes.next().unwrap_or(WritePartOutcome::Unknown) {
-            WritePartOutcome::Durable { outcome, copies: part_copies } => {
+            WritePartOutcome::Written {
+                receipt: WriteReceipt { outcome, .. },
+                copies: part_copies,
+            } => {
                 total.add(outcome);
                 copies = Some(copies.map_or(part_copies, |fewest| fewest.min(part_copies)));
             }

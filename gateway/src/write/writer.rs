@@ -14,10 +14,11 @@ use proto::{
     },
     key::{EntityKey, KeyHash},
     reason::RequestError,
-    request::{RequestId, RequestPartNumber, WriteOutcome},
+    request::{RequestId, RequestPartNumber},
     time::EventTime,
     version::ChangelogPosition,
 };
+use replication::deduplication::WriteReceipt;
 use std::{sync::Arc, time::Duration};
 
 /// Writes rows to their shards.
@@ -172,22 +173,33 @@ pub struct SlowestShard {
     pub elapsed: Duration,
 }
 
-/// The outcome of one part.
-#[derive(Debug, Clone)]
+/// The primary's response to a part of a write.
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WritePartOutcome {
-    /// The part is durable.
-    Durable {
-        /// The results of its rows.
-        outcome: WriteOutcome,
-        /// The number of replicas in the region that hold it.
+    /// The part is committed.
+    Written {
+        /// The receipt. A repeated request gets the same one.
+        receipt: WriteReceipt,
+        /// The number of replicas that hold the write.
         copies: u32,
     },
-    /// No row of the part was written.
+    /// The part changed nothing.
     Refused {
         error: RequestError,
-        /// How long to wait before a retry, if a retry can succeed.
+        /// When to retry, if a retry can help.
         retry_after: Option<Duration>,
     },
-    /// No response arrived by the deadline, so the part may or may not be written.
+    /// The part may or may not have been written.
     Unknown,
+}
+
+impl WritePartOutcome {
+    /// Whether the same part may be written later, if the client repeats the request.
+    pub fn can_be_repeated(&self) -> bool {
+        match self {
+            Self::Written { .. } => false,
+            Self::Refused { error, .. } => error.reason.is_temporary(),
+            Self::Unknown => true,
+        }
+    }
 }

@@ -19,6 +19,7 @@ use proto::{
     reason::{ErrorReason, RequestError},
     version::{ChangelogPosition, OrderBy},
 };
+use replication::deduplication::WriteReceipt;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, HashSet},
@@ -218,7 +219,7 @@ impl PendingWrite {
         for part in sent {
             // A missing outcome is an unknown outcome.
             match outcomes.next().unwrap_or(WritePartOutcome::Unknown) {
-                WritePartOutcome::Durable { outcome, .. } => {
+                WritePartOutcome::Written { receipt: WriteReceipt { outcome, .. }, .. } => {
                     self.unserved.superseded += u64::from(outcome.superseded);
                     self.unserved.expired += u64::from(outcome.expired);
                     for rejection in outcome.rejected {

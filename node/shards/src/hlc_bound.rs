@@ -10,7 +10,7 @@
 //! is corrupt: by the time of a restart, the wall clock has passed both bounds.
 //!
 //! A slot is a line of three hexadecimal numbers: the number of the write, the bound, and the CRC-32C
-//! of both. Earlier releases wrote a shorter file with one bound, which is replaced when it is opened.
+//! of both.
 
 use proto::hlc::Hlc;
 use std::{io, sync::Arc, time::Duration};
@@ -24,8 +24,7 @@ const SLOT_OFFSETS: [u64; 2] = [0, 4096];
 const FILE_BYTES: u64 = 8192;
 /// The size of a slot's line.
 const LINE_BYTES: usize = 43;
-/// The size of the file that earlier releases wrote.
-const SINGLE_BOUND_BYTES: usize = 26;
+
 /// How far ahead of the wall clock the bound is set: so far that an idle node raises it at most once
 /// a second, and so little that a restart skips hardly any time.
 pub const HEADROOM: Duration = Duration::from_millis(1_300);
@@ -42,24 +41,20 @@ impl HlcBound {
     pub fn open(disk: &dyn Disk) -> io::Result<(Self, Hlc)> {
         let names = disk.list("")?;
         let has_file = |wanted| names.iter().any(|name| name == wanted);
-        let mut bound = Hlc::ZERO;
         if has_file(FILE_NAME) {
             let file = disk.open(FILE_NAME)?;
-            if file.size_bytes()? >= FILE_BYTES {
-                let (last_write, newest) = read_newest_slot(&*file).ok_or_else(damaged_file)?;
-                return Ok((Self { file, last_write }, newest));
-            }
-            bound = read_single_bound(&*file).ok_or_else(damaged_file)?;
+            let (last_write, newest) = read_newest_slot(&*file).ok_or_else(damaged_file)?;
+            return Ok((Self { file, last_write }, newest));
         }
         if has_file(TEMPORARY_FILE_NAME) {
             disk.delete(TEMPORARY_FILE_NAME)?;
         }
         let file = disk.create(TEMPORARY_FILE_NAME, FILE_BYTES)?;
         let mut created = Self { file, last_write: 0 };
-        created.write(bound)?;
+        created.write(Hlc::ZERO)?;
         disk.rename(TEMPORARY_FILE_NAME, FILE_NAME)?;
         disk.sync_dir("")?;
-        Ok((created, bound))
+        Ok((created, Hlc::ZERO))
     }
 
     pub fn write(&mut self, bound: Hlc) -> io::Result<()> {
@@ -88,14 +83,6 @@ fn parse_slot(line: &[u8]) -> Option<(u64, Hlc)> {
     let [number, bound, checksum] = parse_numbers(line)?;
     let bound = Hlc(bound);
     (checksum == u64::from(crc32(number, bound))).then_some((number, bound))
-}
-
-/// Reads the file of an earlier release: a line with the bound and its CRC-32C.
-fn read_single_bound(file: &dyn DiskFile) -> Option<Hlc> {
-    let mut line = [0; SINGLE_BOUND_BYTES];
-    file.read_at(0, &mut line).ok()?;
-    let [bound, checksum] = parse_numbers(&line)?;
-    (checksum == u64::from(crc32c::crc32c(&bound.to_le_bytes()))).then_some(Hlc(bound))
 }
 
 fn parse_numbers<const COUNT: usize>(line: &[u8]) -> Option<[u64; COUNT]> {
@@ -141,20 +128,6 @@ mod tests {
         }
         let error = read_bound(&disk).unwrap_err().to_string();
         assert!(error.contains("as a new node"), "{error}");
-    }
-
-    #[test]
-    fn file_of_an_earlier_release_is_replaced() {
-        let disk = FaultDisk::new(1);
-        let bound = Hlc::from_millis(1_795_000_000_000);
-        let checksum = crc32c::crc32c(&bound.0.to_le_bytes());
-        let line = format!("{:016x} {checksum:08x}\n", bound.0);
-        let file = disk.create(FILE_NAME, line.len() as u64).unwrap();
-        file.write_at(0, line.as_bytes()).unwrap();
-        assert_eq!(read_bound(&disk).unwrap(), bound);
-        let replaced = disk.open(FILE_NAME).unwrap();
-        assert_eq!(replaced.size_bytes().unwrap(), FILE_BYTES);
-        assert_eq!(read_bound(&disk).unwrap(), bound);
     }
 
     #[test]

@@ -10,7 +10,7 @@
 //! tried only while no attempt may have reached a primary. Once the part may have been written in a
 //! region, it is attempted only there.
 
-use crate::write::primaries::part_attempt::PartWriteResponse;
+use crate::write::writer::WritePartOutcome;
 use proto::reason::ErrorReason;
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ pub const MAX_BACKOFF: Duration = Duration::from_millis(200);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RetryDecision {
     /// Respond with this outcome: it is final, or there is no time for another attempt.
-    Respond(PartWriteResponse),
+    Respond(WritePartOutcome),
     /// Attempt the part again after this delay, or as soon as the configuration of its shard
     /// changes.
     Retry { after: Duration },
@@ -77,7 +77,7 @@ impl WriteAttempts {
     /// Records the outcome of an attempt and decides what to do next.
     pub fn record_response(
         &mut self,
-        response: PartWriteResponse,
+        response: WritePartOutcome,
         remaining: RemainingTime,
     ) -> RetryDecision {
         if self.must_try_next_region(&response) {
@@ -87,12 +87,12 @@ impl WriteAttempts {
         }
         let mut lacks_primary = false;
         let is_final = match &response {
-            PartWriteResponse::Written { .. } => return RetryDecision::Respond(response),
-            PartWriteResponse::Unknown => {
+            WritePartOutcome::Written { .. } => return RetryDecision::Respond(response),
+            WritePartOutcome::Unknown => {
                 self.may_be_written = true;
                 false
             }
-            PartWriteResponse::Refused { error, .. } => {
+            WritePartOutcome::Refused { error, .. } => {
                 lacks_primary = means_no_primary(error.reason);
                 !is_transient(error.reason)
             }
@@ -111,7 +111,7 @@ impl WriteAttempts {
         }
         // The refusal applies to the last attempt only. An earlier one may still succeed.
         RetryDecision::Respond(if self.may_be_written {
-            PartWriteResponse::Unknown
+            WritePartOutcome::Unknown
         } else {
             response
         })
@@ -119,10 +119,10 @@ impl WriteAttempts {
 
     /// Whether the region accepts no writes at all and another one may accept the part, so that
     /// waiting is useless.
-    fn must_try_next_region(&self, response: &PartWriteResponse) -> bool {
+    fn must_try_next_region(&self, response: &WritePartOutcome) -> bool {
         let refuses_all_writes = matches!(
             response,
-            PartWriteResponse::Refused { error, .. } if error.reason == ErrorReason::NoWritesHere
+            WritePartOutcome::Refused { error, .. } if error.reason == ErrorReason::NoWritesHere
         );
         refuses_all_writes && !self.may_be_written && self.region_index + 1 < self.region_count
     }
@@ -165,14 +165,11 @@ mod tests {
         }
     }
 
-    fn refused(reason: ErrorReason) -> PartWriteResponse {
-        PartWriteResponse::Refused {
-            error: RequestError::new(reason, "refused"),
-            retry_after: None,
-        }
+    fn refused(reason: ErrorReason) -> WritePartOutcome {
+        WritePartOutcome::Refused { error: RequestError::new(reason, "refused"), retry_after: None }
     }
 
-    fn written() -> PartWriteResponse {
+    fn written() -> WritePartOutcome {
         let receipt = WriteReceipt {
             position: Position(7),
             residency: ResidencyId(0),
@@ -182,12 +179,12 @@ mod tests {
             outcome: WriteOutcome::default(),
             fingerprint: None,
         };
-        PartWriteResponse::Written { receipt, copies: 2 }
+        WritePartOutcome::Written { receipt, copies: 2 }
     }
 
     /// Returns the response to the client after attempts with these responses. Only after the last
     /// one, no time remains.
-    fn outcome(attempts: &[PartWriteResponse]) -> PartWriteResponse {
+    fn outcome(attempts: &[WritePartOutcome]) -> WritePartOutcome {
         let mut part = WriteAttempts::new(1);
         for (index, response) in attempts.iter().enumerate() {
             let is_last = index + 1 == attempts.len();
@@ -214,15 +211,15 @@ mod tests {
         for reason in
             [ErrorReason::NoPrimary, ErrorReason::RequestIdExpired, ErrorReason::NearlyFull]
         {
-            let attempts = [PartWriteResponse::Unknown, refused(reason)];
-            assert_eq!(outcome(&attempts), PartWriteResponse::Unknown, "{reason}");
+            let attempts = [WritePartOutcome::Unknown, refused(reason)];
+            assert_eq!(outcome(&attempts), WritePartOutcome::Unknown, "{reason}");
         }
     }
 
     #[test]
     fn unknown_attempt_is_repeated_until_its_outcome_is_known() {
         let attempts = [
-            PartWriteResponse::Unknown,
+            WritePartOutcome::Unknown,
             refused(ErrorReason::NoPrimary),
             refused(ErrorReason::NotReady),
             written(),
@@ -261,7 +258,7 @@ mod tests {
 
     /// Returns which of three regions is tried after each attempt. The second number of an attempt
     /// is the time, in milliseconds, that remains to wait for a primary.
-    fn regions_tried(attempts: &[(PartWriteResponse, u64)]) -> Vec<usize> {
+    fn regions_tried(attempts: &[(WritePartOutcome, u64)]) -> Vec<usize> {
         let mut part = WriteAttempts::new(3);
         let regions = attempts.iter().map(|(response, primary_wait_millis)| {
             let next =
@@ -290,14 +287,14 @@ mod tests {
     fn part_that_may_be_written_in_a_region_stays_there() {
         let no_primary = refused(ErrorReason::NoPrimary);
         let tried_regions = regions_tried(&[
-            (PartWriteResponse::Unknown, 0),
+            (WritePartOutcome::Unknown, 0),
             (no_primary.clone(), 0),
             (no_primary.clone(), 0),
         ]);
         assert_eq!(tried_regions, [0, 0, 0]);
         let tried_regions = regions_tried(&[
             (no_primary.clone(), 0),
-            (PartWriteResponse::Unknown, 0),
+            (WritePartOutcome::Unknown, 0),
             (no_primary, 0),
         ]);
         assert_eq!(tried_regions, [1, 1, 1]);
@@ -340,7 +337,7 @@ mod tests {
         let mut part = WriteAttempts::new(3);
         part.record_response(refused(ErrorReason::NoPrimary), remaining_time(1_000, 0));
         assert_eq!(part.time_for_attempt(second), second / 2);
-        part.record_response(PartWriteResponse::Unknown, remaining_time(1_000, 0));
+        part.record_response(WritePartOutcome::Unknown, remaining_time(1_000, 0));
         assert_eq!(part.time_for_attempt(second), second);
     }
 }

@@ -28,7 +28,7 @@ const VERSION: u16 = 4;
 
 use crate::{
     routing::message_header::{begin_message, finish_message, read_message},
-    write::primaries::part_attempt::PartWriteResponse,
+    write::writer::WritePartOutcome,
 };
 use bytes::Bytes;
 use proto::{codec::DecodeError, id::RegionId};
@@ -37,7 +37,7 @@ use std::collections::BTreeSet;
 /// Encodes the response, and the regions that have the part.
 #[must_use]
 pub fn encode_forwarded(
-    response: &PartWriteResponse,
+    response: &WritePartOutcome,
     confirmed_regions: &BTreeSet<RegionId>,
 ) -> Bytes {
     let mut out = begin_message(VERSION, 256);
@@ -53,7 +53,7 @@ pub fn encode_forwarded(
 /// Decodes the response, and the regions that have the part.
 pub fn decode_forwarded(
     bytes: &[u8],
-) -> Result<(PartWriteResponse, BTreeSet<RegionId>), DecodeError> {
+) -> Result<(WritePartOutcome, BTreeSet<RegionId>), DecodeError> {
     let mut reader = read_message(bytes, VERSION, "response to a forwarded part of a write")?;
     let count = reader.u16()?;
     let confirmed_regions: Result<BTreeSet<RegionId>, DecodeError> =

@@ -6,7 +6,7 @@ use super::{
     part_attempt::{overloaded_response, refused_response},
     region_response::RegionWriteResponse,
     router::WriteRouter,
-    rpc::{ForwardPart, ForwardedPartResponse, check_request, into_write_batch},
+    rpc::{ForwardPart, ForwardedOutcome, check_request, into_write_batch},
 };
 use crate::routing::row_encoding::EncodedRows;
 use async_trait::async_trait;
@@ -47,7 +47,7 @@ impl Handler<ForwardPart> for ForwardedWriteHandler {
         &self,
         sender: NodeId,
         part: ForwardPart,
-    ) -> Result<ForwardedPartResponse, PeerHandlerError> {
+    ) -> Result<ForwardedOutcome, PeerHandlerError> {
         let payload = part.bytes();
         let message = decode_part(payload).map_err(|error| {
             tracing::warn!(from = %sender, %error, "refusing a forwarded part of a write that cannot be decoded");
@@ -76,10 +76,7 @@ impl Handler<ForwardPart> for ForwardedWriteHandler {
                 self.write_router.write_in_own_region(&batch, after_hlc).await
             }
         };
-        Ok(ForwardedPartResponse {
-            response: response.response,
-            confirmed_regions: response.confirmed_regions,
-        })
+        Ok((response.response, response.confirmed_regions))
     }
 }
 

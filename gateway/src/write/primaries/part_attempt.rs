@@ -1,14 +1,17 @@
 //! Passes parts of writes to the shards of this process, and builds the responses of failed
 //! attempts.
 
-use crate::write::{primaries::attempts::MAX_BACKOFF, writer::WriteBatch};
+use crate::write::{
+    primaries::attempts::MAX_BACKOFF,
+    writer::{WriteBatch, WritePartOutcome},
+};
 use async_trait::async_trait;
 use proto::{
     hlc::Hlc,
     id::ShardId,
     reason::{ErrorReason, RequestError},
 };
-use replication::{FencingToken, deduplication::WriteReceipt};
+use replication::FencingToken;
 use std::{sync::Arc, time::Duration};
 
 /// The approximate memory that a row uses besides its key and values.
@@ -33,71 +36,40 @@ impl PartAttempt<'_> {
     }
 }
 
-/// The primary's response to a part of a write.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum PartWriteResponse {
-    /// The part is committed.
-    Written {
-        /// The receipt. A repeated request gets the same one.
-        receipt: WriteReceipt,
-        /// The number of replicas that hold the write.
-        copies: u32,
-    },
-    /// The part changed nothing.
-    Refused {
-        error: RequestError,
-        /// When to retry, if a retry can help.
-        retry_after: Option<Duration>,
-    },
-    /// The part may or may not have been written.
-    Unknown,
-}
-
-impl PartWriteResponse {
-    /// Whether the same part may be written later, if the client repeats the request.
-    pub fn can_be_repeated(&self) -> bool {
-        match self {
-            Self::Written { .. } => false,
-            Self::Refused { error, .. } => error.reason.is_temporary(),
-            Self::Unknown => true,
-        }
-    }
-}
-
 /// The primaries in this process.
 #[async_trait]
 pub trait LocalPrimaries: Send + Sync {
     /// Passes a part to its shard, and waits for the outcome without a time limit.
-    async fn submit(&self, part: PartAttempt<'_>) -> PartWriteResponse;
+    async fn submit(&self, part: PartAttempt<'_>) -> WritePartOutcome;
 }
 
 impl dyn LocalPrimaries {
     /// Passes a part to its shard. Without a response in time, the outcome is unknown.
-    pub async fn write(&self, part: PartAttempt<'_>, timeout: Duration) -> PartWriteResponse {
-        tokio::time::timeout(timeout, self.submit(part)).await.unwrap_or(PartWriteResponse::Unknown)
+    pub async fn write(&self, part: PartAttempt<'_>, timeout: Duration) -> WritePartOutcome {
+        tokio::time::timeout(timeout, self.submit(part)).await.unwrap_or(WritePartOutcome::Unknown)
     }
 }
 
-pub fn no_primary_response(shard: ShardId, reason: &str) -> PartWriteResponse {
+pub fn no_primary_response(shard: ShardId, reason: &str) -> WritePartOutcome {
     let message = format!("shard {shard} has no reachable primary now: {reason}");
-    PartWriteResponse::Refused {
+    WritePartOutcome::Refused {
         error: RequestError::new(ErrorReason::NoPrimary, message),
         retry_after: Some(MAX_BACKOFF),
     }
 }
 
-pub fn overloaded_response(message: &str) -> PartWriteResponse {
-    PartWriteResponse::Refused {
+pub fn overloaded_response(message: &str) -> WritePartOutcome {
+    WritePartOutcome::Refused {
         error: RequestError::new(ErrorReason::Overloaded, message),
         retry_after: Some(MAX_BACKOFF),
     }
 }
 
-pub fn refused_response(error: RequestError) -> PartWriteResponse {
-    PartWriteResponse::Refused { error, retry_after: None }
+pub fn refused_response(error: RequestError) -> WritePartOutcome {
+    WritePartOutcome::Refused { error, retry_after: None }
 }
 
-pub fn deadline_response() -> PartWriteResponse {
+pub fn deadline_response() -> WritePartOutcome {
     let message = "no time was left to send the rows; give the call a longer deadline";
     refused_response(RequestError::new(ErrorReason::Deadline, message))
 }

@@ -2,7 +2,7 @@
 //! response. Pure.
 
 use crate::write::{
-    primaries::{attempts::MAX_BACKOFF, part_attempt::PartWriteResponse},
+    primaries::attempts::MAX_BACKOFF,
     writer::{WriteBatch, WriteBatchOutcome, WritePart, WritePartOutcome},
 };
 use proto::{
@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegionWriteResponse {
     /// The response of the region.
-    pub response: PartWriteResponse,
+    pub response: WritePartOutcome,
     /// The region that responded. It is the origin of the rows that it accepted.
     pub region: RegionId,
     /// The regions that are known to have the rows.
@@ -25,14 +25,14 @@ pub struct RegionWriteResponse {
 
 impl RegionWriteResponse {
     /// Creates a response whose rows are only known to be in `region`.
-    pub fn from_region(region: RegionId, response: PartWriteResponse) -> Self {
+    pub fn from_region(region: RegionId, response: WritePartOutcome) -> Self {
         Self { response, region, confirmed_regions: BTreeSet::from([region]) }
     }
 
     /// The replication stream and the position of the entry that contains the part, if it was
     /// written.
     pub fn stream_position(&self, shard: ShardId) -> Option<(StreamId, StreamPosition)> {
-        let PartWriteResponse::Written { receipt, .. } = &self.response else {
+        let WritePartOutcome::Written { receipt, .. } = &self.response else {
             return None;
         };
         let stream = StreamId { origin: self.region, shard, residency: receipt.residency };
@@ -43,7 +43,7 @@ impl RegionWriteResponse {
 
     /// Extends a token so that it covers the part.
     pub fn add_to_token(&self, shard: ShardId, token: &mut ConsistencyToken) {
-        if let PartWriteResponse::Written { receipt, .. } = &self.response
+        if let WritePartOutcome::Written { receipt, .. } = &self.response
             && let Some((stream, position)) = self.stream_position(shard)
         {
             token.advance(stream, position, receipt.hlc);
@@ -83,7 +83,7 @@ pub fn merge_responses(
     let mut regions = BTreeSet::new();
     let mut confirmed: Option<BTreeSet<RegionId>> = None;
     for part in &responses {
-        if matches!(part.response, PartWriteResponse::Written { .. }) {
+        if matches!(part.response, WritePartOutcome::Written { .. }) {
             regions.insert(part.region);
             confirmed = Some(match confirmed {
                 Some(all) if all == part.confirmed_regions => all,
@@ -98,23 +98,11 @@ pub fn merge_responses(
         first.into_iter().chain(others).filter_map(&region_name).collect()
     };
     WriteBatchOutcome {
-        parts: responses.into_iter().map(|part| part_outcome(part.response)).collect(),
+        parts: responses.into_iter().map(|part| part.response).collect(),
         regions: to_names(regions),
         confirmed: to_names(confirmed.unwrap_or_default()),
         token: bytes::Bytes::new(),
         slowest: None,
-    }
-}
-
-fn part_outcome(response: PartWriteResponse) -> WritePartOutcome {
-    match response {
-        PartWriteResponse::Written { receipt, copies } => {
-            WritePartOutcome::Durable { outcome: receipt.outcome, copies }
-        }
-        PartWriteResponse::Refused { error, retry_after } => {
-            WritePartOutcome::Refused { error, retry_after }
-        }
-        PartWriteResponse::Unknown => WritePartOutcome::Unknown,
     }
 }
 
@@ -147,7 +135,7 @@ mod tests {
 
     /// A part that `region` accepted and that the regions `confirmed` have.
     fn written(region: RegionId, sequence: u64, confirmed: &[u16]) -> RegionWriteResponse {
-        let receipt = replication::deduplication::WriteReceipt {
+        let receipt = WriteReceipt {
             position: Position(sequence),
             residency: ResidencyId(0),
             incarnation: Incarnation(1),
@@ -157,7 +145,7 @@ mod tests {
             fingerprint: None,
         };
         RegionWriteResponse {
-            response: PartWriteResponse::Written { receipt, copies: 2 },
+            response: WritePartOutcome::Written { receipt, copies: 2 },
             region,
             confirmed_regions: confirmed.iter().map(|region| RegionId(*region)).collect(),
         }
@@ -182,7 +170,7 @@ mod tests {
 
     #[test]
     fn response_names_accepting_regions_and_regions_with_all_rows() {
-        let unknown = RegionWriteResponse::from_region(US, PartWriteResponse::Unknown);
+        let unknown = RegionWriteResponse::from_region(US, WritePartOutcome::Unknown);
         check(vec![written(US, 1, &[2])], &["us"], &["us"]);
         check(vec![written(EU, 1, &[1, 3])], &["eu"], &["eu", "ap"]);
         let mixed = vec![written(US, 1, &[1, 2]), written(EU, 1, &[1]), unknown.clone()];
@@ -214,7 +202,7 @@ mod tests {
         let positions =
             positions.iter().map(|((shard, _), position)| (shard.0, position.sequence.0));
         assert_eq!(positions.collect::<Vec<_>>(), [(3, 8), (5, 2)]);
-        responses[2].response = PartWriteResponse::Unknown;
+        responses[2].response = WritePartOutcome::Unknown;
         assert!(last_positions(US, &parts, &responses).is_empty());
     }
 }

@@ -15,9 +15,8 @@ use super::{
 };
 use crate::{
     routing::region_view::{RegionView, WriteTarget},
-    write::{
-        primaries::part_attempt::PartWriteResponse,
-        writer::{AckLevel, ShardWriter, SlowestShard, WriteBatch, WriteBatchOutcome},
+    write::writer::{
+        AckLevel, ShardWriter, SlowestShard, WriteBatch, WriteBatchOutcome, WritePartOutcome,
     },
 };
 use async_trait::async_trait;
@@ -164,7 +163,7 @@ impl WriteRouter {
         // The last part that the client may repeat, because its outcome is unknown or its refusal
         // is temporary. Later parts with rows of the same views are not sent. Otherwise a repeat
         // could give two rows with the same key write times in the wrong order.
-        let mut repeatable: Option<(ResidencyId, PartWriteResponse)> = None;
+        let mut repeatable: Option<(ResidencyId, WritePartOutcome)> = None;
         for index in part_indexes {
             let part = &batch.parts[index];
             let earlier = repeatable.as_ref().filter(|(residency, _)| *residency == part.residency);
@@ -181,7 +180,7 @@ impl WriteRouter {
                 repeatable = Some((part.residency, response.response.clone()));
             }
             response.add_to_token(part.shard, &mut token.lock());
-            if let PartWriteResponse::Written { receipt, .. } = &response.response
+            if let WritePartOutcome::Written { receipt, .. } = &response.response
                 && response.region != self.region.id()
             {
                 // The next part may be written in this region, whose HLC may be behind.
@@ -337,7 +336,7 @@ impl WriteRouter {
                 let timeout = attempts.time_for_attempt(self.remaining_time(batch));
                 Box::pin(self.forward(part, region, timeout)).await
             };
-            if let PartWriteResponse::Written { .. } = region_write_response.response {
+            if let WritePartOutcome::Written { .. } = region_write_response.response {
                 return region_write_response;
             }
             let total = self.remaining_time(batch);
@@ -367,7 +366,7 @@ impl WriteRouter {
         &self,
         part: PartAttempt<'_>,
         target: Option<WriteTarget>,
-    ) -> PartWriteResponse {
+    ) -> WritePartOutcome {
         let remaining = self.remaining_time(part.batch);
         let Some(WriteTarget { primary, .. }) = target else {
             return no_primary_response(part.shard(), "no node is its primary");
@@ -384,7 +383,7 @@ impl WriteRouter {
         };
         tokio::select! {
             response = attempt => response,
-            () = self.region.wait_for_other_primary(part.shard(), primary) => PartWriteResponse::Unknown,
+            () = self.region.wait_for_other_primary(part.shard(), primary) => WritePartOutcome::Unknown,
         }
     }
 
@@ -411,8 +410,8 @@ impl WriteRouter {
     }
 
     /// Records whether the shard has a primary in this region.
-    fn record_primary_state(&self, shard: ShardId, response: &PartWriteResponse) {
-        let has_no_primary = matches!(response, PartWriteResponse::Refused { error, .. } if error.reason == ErrorReason::NoPrimary);
+    fn record_primary_state(&self, shard: ShardId, response: &WritePartOutcome) {
+        let has_no_primary = matches!(response, WritePartOutcome::Refused { error, .. } if error.reason == ErrorReason::NoPrimary);
         let mut outages = self.primary_outages.lock();
         match has_no_primary {
             true => outages.record_missing_primary(shard, self.clock.now().monotonic_micros()),
@@ -421,7 +420,7 @@ impl WriteRouter {
     }
 }
 
-fn no_region_response() -> PartWriteResponse {
+fn no_region_response() -> WritePartOutcome {
     let message = "no region that holds the view accepts writes now; see `atoll region list`";
     refused_response(RequestError::new(ErrorReason::NoPrimary, message))
 }

@@ -26,7 +26,7 @@ use crate::{
         other_regions::{CrossRegionCallKind, OtherRegions},
         row_encoding::{RowEncoding, encoded_rows},
     },
-    write::{primaries::part_attempt::PartWriteResponse, writer::WriteBatch},
+    write::writer::{WriteBatch, WritePartOutcome},
 };
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -56,7 +56,7 @@ impl WriteClient {
         node: NodeId,
         part: PartAttempt<'_>,
         timeout: Duration,
-    ) -> PartWriteResponse {
+    ) -> WritePartOutcome {
         let PartAttempt { batch, index, fence, after_hlc } = part;
         let payload = match encode_part(batch, index, fence, after_hlc, timeout) {
             Ok(payload) => payload,
@@ -73,12 +73,12 @@ pub(crate) fn response_for_call_error(
     error: &PeerCallError,
     node: NodeId,
     shard: ShardId,
-) -> PartWriteResponse {
+) -> WritePartOutcome {
     match error {
-        PeerCallError::ConnectionLost | PeerCallError::Deadline => PartWriteResponse::Unknown,
+        PeerCallError::ConnectionLost | PeerCallError::Deadline => WritePartOutcome::Unknown,
         PeerCallError::MalformedResponse(error) => {
             tracing::warn!(%node, %error, "the response to a part of a write cannot be decoded; its outcome is unknown");
-            PartWriteResponse::Unknown
+            WritePartOutcome::Unknown
         }
         PeerCallError::Busy => overloaded_response(
             "the shard's primary has too many calls in progress; try again later",
@@ -94,28 +94,23 @@ encoded_rows! {
     ForwardPart
 }
 
-/// The response to [`ForwardPart`].
-pub struct ForwardedPartResponse {
-    pub response: PartWriteResponse,
-    /// The regions that have the part.
-    pub confirmed_regions: BTreeSet<RegionId>,
-}
-
 impl Call for ForwardPart {
     const NUMBER: u8 = 30;
     const CLASS: TrafficClass = TrafficClass::Request;
-    type Response = ForwardedPartResponse;
+    type Response = ForwardedOutcome;
     type Encoding = RowEncoding;
 }
 
-impl Encoding<ForwardedPartResponse> for RowEncoding {
-    fn encode(message: &ForwardedPartResponse) -> Bytes {
-        encode_forwarded(&message.response, &message.confirmed_regions)
+/// The outcome of a forwarded part, and the regions that have it.
+pub type ForwardedOutcome = (WritePartOutcome, BTreeSet<RegionId>);
+
+impl Encoding<ForwardedOutcome> for RowEncoding {
+    fn encode((outcome, confirmed_regions): &ForwardedOutcome) -> Bytes {
+        encode_forwarded(outcome, confirmed_regions)
     }
 
-    fn decode(bytes: Bytes) -> Result<ForwardedPartResponse, PeerDecodeError> {
-        let (response, confirmed_regions) = decode_forwarded(&bytes)?;
-        Ok(ForwardedPartResponse { response, confirmed_regions })
+    fn decode(bytes: Bytes) -> Result<ForwardedOutcome, PeerDecodeError> {
+        Ok(decode_forwarded(&bytes)?)
     }
 }
 
@@ -163,7 +158,7 @@ impl WriteForwarder {
         );
         for node in self.other_regions.nodes_to_call(region) {
             match self.mesh.call(node, &call, timeout).await {
-                Ok(ForwardedPartResponse { response, confirmed_regions }) => {
+                Ok((response, confirmed_regions)) => {
                     self.other_regions.record_success(region, CrossRegionCallKind::Write);
                     return RegionWriteResponse { response, region, confirmed_regions };
                 }
@@ -223,7 +218,7 @@ impl WriteHandler {
         }
     }
 
-    async fn write(&self, message: PartWriteMessage, size_bytes: usize) -> PartWriteResponse {
+    async fn write(&self, message: PartWriteMessage, size_bytes: usize) -> WritePartOutcome {
         let kib = u32::try_from((size_bytes >> 10).max(1)).expect("the size of a part is limited");
         let Ok(_permits) = self.in_flight_kib.try_acquire_many(kib) else {
             return overloaded_response(
@@ -285,16 +280,16 @@ encoded_rows! {
 impl Call for WritePartCall {
     const NUMBER: u8 = 3;
     const CLASS: TrafficClass = TrafficClass::Request;
-    type Response = PartWriteResponse;
+    type Response = WritePartOutcome;
     type Encoding = RowEncoding;
 }
 
-impl Encoding<PartWriteResponse> for RowEncoding {
-    fn encode(response: &PartWriteResponse) -> Bytes {
+impl Encoding<WritePartOutcome> for RowEncoding {
+    fn encode(response: &WritePartOutcome) -> Bytes {
         encode_response(response)
     }
 
-    fn decode(bytes: Bytes) -> Result<PartWriteResponse, PeerDecodeError> {
+    fn decode(bytes: Bytes) -> Result<WritePartOutcome, PeerDecodeError> {
         Ok(decode_response(&bytes)?)
     }
 }
@@ -305,7 +300,7 @@ impl Handler<WritePartCall> for WriteHandler {
         &self,
         sender: NodeId,
         WritePartCall(payload): WritePartCall,
-    ) -> Result<PartWriteResponse, PeerHandlerError> {
+    ) -> Result<WritePartOutcome, PeerHandlerError> {
         let message = decode_part(&payload).map_err(|error| {
             tracing::warn!(from = %sender, %error, "refusing a part of a write that cannot be decoded");
             PeerHandlerError(error.to_string())

@@ -30,6 +30,7 @@ use proto::{
     time::EventTime,
     version::CellVersion,
 };
+use replication::deduplication::WriteReceipt;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -325,9 +326,13 @@ impl ShardWriter for InMemoryReplicas {
         let mut state = self.state.lock();
         state.last_deadline = Some(batch.deadline);
         let parts = batch.parts.iter().map(|part| match state.write_behavior.clone() {
-            WriteBehavior::Accept => {
-                WritePartOutcome::Durable { outcome: state.write(part, &batch, now), copies: 2 }
-            }
+            WriteBehavior::Accept => WritePartOutcome::Written {
+                receipt: WriteReceipt {
+                    outcome: state.write(part, &batch, now),
+                    ..Default::default()
+                },
+                copies: 2,
+            },
             WriteBehavior::NoResponse => WritePartOutcome::Unknown,
             WriteBehavior::Reject(reason) => WritePartOutcome::Refused {
                 error: RequestError::new(

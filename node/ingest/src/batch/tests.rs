@@ -17,6 +17,7 @@ use proto::{
     types::{FeatureType, ScalarType},
     version::CellVersion,
 };
+use replication::deduplication::WriteReceipt;
 
 const VIEW: ViewId = ViewId(1);
 const FEATURES: u16 = 3;
@@ -103,8 +104,11 @@ fn values(row: &Row) -> Vec<Option<CellValue>> {
 }
 
 fn durable(rejected: Vec<RowRejection>) -> WritePartOutcome {
-    WritePartOutcome::Durable {
-        outcome: WriteOutcome { rejected, ..WriteOutcome::default() },
+    WritePartOutcome::Written {
+        receipt: WriteReceipt {
+            outcome: WriteOutcome { rejected, ..WriteOutcome::default() },
+            ..Default::default()
+        },
         copies: 1,
     }
 }

@@ -3,9 +3,8 @@
 use super::super::PlacementProposer;
 use async_trait::async_trait;
 use bytes::Bytes;
-use gateway::write::{
-    primaries::part_attempt::PartWriteResponse,
-    writer::{RowChange, ShardWriter, WriteBatch, WriteBatchOutcome, WritePartOutcome, WriteRow},
+use gateway::write::writer::{
+    RowChange, ShardWriter, WriteBatch, WriteBatchOutcome, WritePartOutcome, WriteRow,
 };
 use parking_lot::Mutex;
 use proto::{
@@ -13,7 +12,7 @@ use proto::{
     id::{NodeId, ProcessRunId, RegionId, ReplicaId, ShardId, SourceId, StoreId, ViewId},
     key::EntityKey,
     reason::{ErrorReason, RequestError},
-    request::{RequestId, RequestPartNumber, WriteOutcome},
+    request::{RequestId, RequestPartNumber},
 };
 use raft::placement::{
     Placement, PlacementCommand, RegisteredNode, ShardChange, ShardConfig,
@@ -264,7 +263,7 @@ impl SimulatedRegion {
         let shards = placement.shards.iter();
         let fences = shards.map(|(shard, config)| (*shard, fence(config)));
         if self.error != Some(InjectedError::UncheckedWrites)
-            && let Err(PartWriteResponse::Refused { error, retry_after }) =
+            && let Err(WritePartOutcome::Refused { error, retry_after }) =
                 check_reader(&fences.collect(), batch.reader.unwrap())
         {
             return refused(error, retry_after);
@@ -308,7 +307,7 @@ const fn refused(error: RequestError, retry_after: Option<Duration>) -> WritePar
 }
 
 fn written() -> WritePartOutcome {
-    WritePartOutcome::Durable { outcome: WriteOutcome::default(), copies: 1 }
+    WritePartOutcome::Written { receipt: Default::default(), copies: 1 }
 }
 
 /// Sends the writes of one node.
@@ -348,7 +347,7 @@ impl ShardWriter for SimulatedWriter {
                 Some(failure) => failure.clone(),
                 None => self.write_part(&batch, index).await,
             };
-            if !matches!(outcome, WritePartOutcome::Durable { .. }) {
+            if !matches!(outcome, WritePartOutcome::Written { .. }) {
                 failures.insert(part.shard, outcome.clone());
             }
             parts.push(outcome);

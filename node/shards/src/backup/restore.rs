@@ -26,6 +26,7 @@ use proto::{
     request::RequestId,
 };
 use registry::{Catalog, restore::RestoreProgress};
+use replication::deduplication::WriteReceipt;
 use row_routing::{RoutedRows, route_rows};
 use serde::{Deserialize, Serialize};
 use std::{sync::Arc, time::Duration};
@@ -150,10 +151,12 @@ impl RestoreWriter {
 /// restored row can be written twice.
 fn check_outcome(part: WritePartOutcome) -> Result<(), ApiError> {
     match part {
-        WritePartOutcome::Durable { outcome, .. } => match outcome.rejected.into_iter().next() {
-            Some(rejection) => Err(rejection.error.into()),
-            None => Ok(()),
-        },
+        WritePartOutcome::Written { receipt: WriteReceipt { outcome, .. }, .. } => {
+            match outcome.rejected.into_iter().next() {
+                Some(rejection) => Err(rejection.error.into()),
+                None => Ok(()),
+            }
+        }
         WritePartOutcome::Refused { error, retry_after } => {
             Err(ApiError { retry_after, ..error.into() })
         }

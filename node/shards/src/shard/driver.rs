@@ -35,7 +35,7 @@ use super::{
 };
 use crate::hlc_bound::HlcBound;
 use disk_batches::PendingLogWrites;
-use gateway::write::primaries::part_attempt::PartWriteResponse;
+use gateway::write::writer::WritePartOutcome;
 use links::RegionLinks;
 use proto::{
     environment::ClockReading,
@@ -136,7 +136,7 @@ pub struct ShardDriver {
     next_part_id: u64,
     /// The responses that are sent at the end of the current event. The task of a request then wakes
     /// up once, and not for each of its shards.
-    answered_parts: Vec<(oneshot::Sender<PartWriteResponse>, PartWriteResponse)>,
+    answered_parts: Vec<(oneshot::Sender<WritePartOutcome>, WritePartOutcome)>,
     pending_pieces: BTreeMap<ReplyId, PendingPiece>,
     next_reply_id: u64,
     disk_space: DiskSpaceCheck,

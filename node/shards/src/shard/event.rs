@@ -7,10 +7,7 @@ use super::{
     streams::{RegionLinkEvent, StreamProblem},
     write_preparer::PreparedWrite,
 };
-use gateway::write::{
-    primaries::part_attempt::PartWriteResponse,
-    writer::{WriteBatch, WritePart},
-};
+use gateway::write::writer::{WriteBatch, WritePart, WritePartOutcome};
 use proto::{
     hlc::Hlc,
     id::{NodeId, RegionId, ResidencyId, ShardId},
@@ -119,7 +116,7 @@ pub struct PartWriteRequest {
     /// The first rows of the part, if the caller could prepare them.
     pub prepared: Option<Box<PreparedWrite>>,
     /// Receives the response. It is no error if the receiver no longer exists.
-    pub reply: oneshot::Sender<PartWriteResponse>,
+    pub reply: oneshot::Sender<WritePartOutcome>,
 }
 
 impl PartWriteRequest {

@@ -5,8 +5,9 @@ use super::{
     write_preparer::WritePreparer,
 };
 use async_trait::async_trait;
-use gateway::write::primaries::part_attempt::{
-    LocalPrimaries, PartAttempt, PartWriteResponse, overloaded_response,
+use gateway::write::{
+    primaries::part_attempt::{LocalPrimaries, PartAttempt, overloaded_response},
+    writer::WritePartOutcome,
 };
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
@@ -19,7 +20,7 @@ pub struct LocalShardWriter {
 
 #[async_trait]
 impl LocalPrimaries for LocalShardWriter {
-    async fn submit(&self, part: PartAttempt<'_>) -> PartWriteResponse {
+    async fn submit(&self, part: PartAttempt<'_>) -> WritePartOutcome {
         let prepared = self.preparer.prepare(part.batch, part.index).await;
         let (reply, response) = oneshot::channel();
         let write = PartWriteRequest {
@@ -36,6 +37,6 @@ impl LocalPrimaries for LocalShardWriter {
             );
         }
         // There is no response if the node stops.
-        response.await.unwrap_or(PartWriteResponse::Unknown)
+        response.await.unwrap_or(WritePartOutcome::Unknown)
     }
 }

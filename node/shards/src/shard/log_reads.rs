@@ -7,7 +7,7 @@ use proto::{
 };
 use replication::{FencingToken, LogEntry, limits::MAX_MESSAGE_BYTES};
 use std::{collections::VecDeque, sync::Arc};
-use store::{LogReadError, LogReadOutcome, Store};
+use store::{LogReadError, Store};
 
 /// Committed entries of a shard. Later entries could still be truncated.
 #[derive(Debug, Clone, Copy)]

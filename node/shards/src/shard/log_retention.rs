@@ -3,7 +3,7 @@
 //!
 //! The store ends a hold that retains more than a limit in bytes. Its replica then needs a snapshot.
 
-use proto::id::{Position, ReplicaId, ResidencyId, ShardId};
+use proto::id::{Position, ReplicaId, ShardId};
 use replication::MonotonicMicros;
 use std::collections::BTreeMap;
 use store::{LogConsumerId, Store};

@@ -10,10 +10,7 @@
 //! A repeated request has the same fingerprint; other rows under the same request id have a
 //! different one. The fingerprint is stored with the piece, so its definition must never change.
 
-use gateway::write::{
-    primaries::part_attempt::PartWriteResponse,
-    writer::{RowChange, WritePart, WriteRow},
-};
+use gateway::write::writer::{RowChange, WritePart, WritePartOutcome, WriteRow};
 use proto::reason::RequestError;
 use replication::deduplication::WriteReceipt;
 use std::{ops::Range, time::Duration};
@@ -76,18 +73,18 @@ impl PartPieces {
 
     /// Returns the response to the part once all pieces have responses. `copies` is the number of
     /// replicas that hold the part.
-    pub fn take_response(&mut self, copies: u32) -> Option<PartWriteResponse> {
+    pub fn take_response(&mut self, copies: u32) -> Option<WritePartOutcome> {
         if self.pending > 0 || !self.are_all_submitted {
             return None;
         }
         let receipt = self.receipt.take();
         Some(match (receipt, self.refusal.take()) {
             // If the caller repeats the request, it continues after the written pieces.
-            (Some(_), Some(_)) => PartWriteResponse::Unknown,
-            _ if self.is_unknown => PartWriteResponse::Unknown,
-            (Some(receipt), None) => PartWriteResponse::Written { receipt, copies },
-            (None, Some((error, retry_after))) => PartWriteResponse::Refused { error, retry_after },
-            (None, None) => PartWriteResponse::Unknown,
+            (Some(_), Some(_)) => WritePartOutcome::Unknown,
+            _ if self.is_unknown => WritePartOutcome::Unknown,
+            (Some(receipt), None) => WritePartOutcome::Written { receipt, copies },
+            (None, Some((error, retry_after))) => WritePartOutcome::Refused { error, retry_after },
+            (None, None) => WritePartOutcome::Unknown,
         })
     }
 }
@@ -181,7 +178,7 @@ mod tests {
         PieceResponse::Refused(RequestError::new(ErrorReason::Overloaded, "later"), None)
     }
 
-    fn part_response(responses: &[PieceResponse]) -> PartWriteResponse {
+    fn part_response(responses: &[PieceResponse]) -> WritePartOutcome {
         let mut pieces = PartPieces::default();
         responses.iter().for_each(|_| pieces.add_piece());
         for response in responses {
@@ -196,10 +193,10 @@ mod tests {
     #[test]
     fn part_with_one_piece_gets_the_response_of_that_piece() {
         let receipt = new_receipt(7, &[3]);
-        let expected = PartWriteResponse::Written { receipt: receipt.clone(), copies: 2 };
+        let expected = WritePartOutcome::Written { receipt: receipt.clone(), copies: 2 };
         assert_eq!(part_response(&[PieceResponse::Written(receipt)]), expected);
-        assert!(matches!(part_response(&[refusal()]), PartWriteResponse::Refused { .. }));
-        assert_eq!(part_response(&[PieceResponse::Unknown]), PartWriteResponse::Unknown);
+        assert!(matches!(part_response(&[refusal()]), WritePartOutcome::Refused { .. }));
+        assert_eq!(part_response(&[PieceResponse::Unknown]), WritePartOutcome::Unknown);
     }
 
     #[test]
@@ -207,7 +204,7 @@ mod tests {
         let responses = [(8, vec![12]), (9, vec![22, 23]), (7, vec![2])];
         let responses = responses
             .map(|(number, rejected)| PieceResponse::Written(new_receipt(number, &rejected)));
-        let PartWriteResponse::Written { receipt, .. } = part_response(&responses) else {
+        let WritePartOutcome::Written { receipt, .. } = part_response(&responses) else {
             panic!("every piece was written");
         };
         assert_eq!((receipt.sequence, receipt.hlc), (Sequence(9), Hlc(9)));
@@ -221,7 +218,7 @@ mod tests {
         for other in [refusal(), PieceResponse::Unknown] {
             assert_eq!(
                 part_response(&[PieceResponse::Written(new_receipt(7, &[])), other]),
-                PartWriteResponse::Unknown
+                WritePartOutcome::Unknown
             );
         }
     }

@@ -3,7 +3,7 @@
 use super::VERSION;
 use crate::{
     routing::message_header::{begin_message, finish_message, read_message},
-    write::primaries::part_attempt::PartWriteResponse,
+    write::writer::WritePartOutcome,
 };
 use bytes::Bytes;
 use proto::{
@@ -25,11 +25,11 @@ const NO_RETRY_AFTER: u64 = u64::MAX;
 const MAX_TEXT_BYTES: usize = 1 << 10;
 
 #[must_use]
-pub fn encode_response(response: &PartWriteResponse) -> Bytes {
+pub fn encode_response(response: &WritePartOutcome) -> Bytes {
     let mut out = begin_message(VERSION, 256);
     match response {
-        PartWriteResponse::Unknown => out.push(UNKNOWN),
-        PartWriteResponse::Written { receipt, copies } => {
+        WritePartOutcome::Unknown => out.push(UNKNOWN),
+        WritePartOutcome::Written { receipt, copies } => {
             out.push(WRITTEN);
             out.extend(copies.to_le_bytes());
             out.extend(receipt.position.0.to_le_bytes());
@@ -39,7 +39,7 @@ pub fn encode_response(response: &PartWriteResponse) -> Bytes {
             out.extend(receipt.hlc.0.to_le_bytes());
             receipt.outcome.encode(&mut out);
         }
-        PartWriteResponse::Refused { error, retry_after } => {
+        WritePartOutcome::Refused { error, retry_after } => {
             out.push(REFUSED);
             out.extend((error.reason as u16).to_le_bytes());
             let micros =
@@ -58,10 +58,10 @@ fn encode_text(text: &str, out: &mut Vec<u8>) {
     out.extend(&text.as_bytes()[..length]);
 }
 
-pub fn decode_response(bytes: &[u8]) -> Result<PartWriteResponse, DecodeError> {
+pub fn decode_response(bytes: &[u8]) -> Result<WritePartOutcome, DecodeError> {
     let mut reader = read_message(bytes, VERSION, "response to a part of a write")?;
     let response = match reader.u8()? {
-        UNKNOWN => PartWriteResponse::Unknown,
+        UNKNOWN => WritePartOutcome::Unknown,
         WRITTEN => decode_written(&mut reader)?,
         REFUSED => decode_refused(&mut reader)?,
         _ => return Err(reader.malformed("unknown kind; run the same release on all nodes")),
@@ -70,8 +70,8 @@ pub fn decode_response(bytes: &[u8]) -> Result<PartWriteResponse, DecodeError> {
     Ok(response)
 }
 
-fn decode_written(reader: &mut ByteReader<'_>) -> Result<PartWriteResponse, DecodeError> {
-    Ok(PartWriteResponse::Written {
+fn decode_written(reader: &mut ByteReader<'_>) -> Result<WritePartOutcome, DecodeError> {
+    Ok(WritePartOutcome::Written {
         copies: reader.u32()?,
         receipt: WriteReceipt {
             position: Position(reader.u64()?),
@@ -86,13 +86,13 @@ fn decode_written(reader: &mut ByteReader<'_>) -> Result<PartWriteResponse, Deco
     })
 }
 
-fn decode_refused(reader: &mut ByteReader<'_>) -> Result<PartWriteResponse, DecodeError> {
+fn decode_refused(reader: &mut ByteReader<'_>) -> Result<WritePartOutcome, DecodeError> {
     let number = reader.u16()?;
     // The node may run a newer release with more reasons. The part is refused in any case.
     let reason = ErrorReason::from_number(number).unwrap_or(ErrorReason::InvalidRequest);
     let retry_micros = reader.u64()?;
     let (field, message) = (decode_text(reader)?, decode_text(reader)?);
-    Ok(PartWriteResponse::Refused {
+    Ok(WritePartOutcome::Refused {
         error: RequestError { reason, field, message },
         retry_after: (retry_micros != NO_RETRY_AFTER).then(|| Duration::from_micros(retry_micros)),
     })

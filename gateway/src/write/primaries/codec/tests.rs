@@ -5,9 +5,8 @@ use crate::{
     deadline::Deadline,
     routing::message_header::{damage_payload, finish_message},
     trace::TraceContext,
-    write::{
-        primaries::part_attempt::PartWriteResponse,
-        writer::{AckLevel, ReaderToken, RowChange, WriteBatch, WritePart, WriteRow},
+    write::writer::{
+        AckLevel, ReaderToken, RowChange, WriteBatch, WritePart, WritePartOutcome, WriteRow,
     },
 };
 use bytes::Bytes;
@@ -117,7 +116,7 @@ fn part_round_trips() {
 #[test]
 fn changed_and_missing_bytes_are_detected() {
     let part = encoded(sample_rows());
-    let response = encode_response(&PartWriteResponse::Refused {
+    let response = encode_response(&WritePartOutcome::Refused {
         error: RequestError::for_field(ErrorReason::NoPrimary, "x", "no primary"),
         retry_after: Some(Duration::from_millis(50)),
     });
@@ -197,13 +196,13 @@ fn responses_round_trip() {
         },
         fingerprint: None,
     };
-    let refused = |retry_after| PartWriteResponse::Refused {
+    let refused = |retry_after| WritePartOutcome::Refused {
         error: RequestError::new(ErrorReason::NotReady, "later"),
         retry_after,
     };
     for response in [
-        PartWriteResponse::Unknown,
-        PartWriteResponse::Written { receipt, copies: 3 },
+        WritePartOutcome::Unknown,
+        WritePartOutcome::Written { receipt, copies: 3 },
         refused(None),
         refused(Some(Duration::from_millis(50))),
     ] {
@@ -245,7 +244,7 @@ proptest! {
 #[test]
 fn damage_with_valid_checksum_does_not_panic() {
     let part = encoded(sample_rows());
-    let outcome = PartWriteResponse::Refused {
+    let outcome = WritePartOutcome::Refused {
         error: RequestError::for_field(ErrorReason::NoPrimary, "x", "no primary"),
         retry_after: Some(Duration::from_millis(50)),
     };

@@ -117,7 +117,7 @@ pub(crate) struct PartWriteRequest {
     pub part_index: usize,
     pub fence: FencingToken,
     pub after_hlc: Hlc,
-    pub reply: oneshot::Sender<PartWriteResponse>,
+    pub reply: oneshot::Sender<WritePartOutcome>,
 }
 
 impl PartWriteRequest {
@@ -134,13 +134,13 @@ struct TestPrimaries(mpsc::Sender<PartWriteRequest>);
 
 #[async_trait::async_trait]
 impl LocalPrimaries for TestPrimaries {
-    async fn submit(&self, part: PartAttempt<'_>) -> PartWriteResponse {
+    async fn submit(&self, part: PartAttempt<'_>) -> WritePartOutcome {
         let (reply, response) = oneshot::channel();
         let PartAttempt { batch, index: part_index, fence, after_hlc } = part;
         let request =
             PartWriteRequest { batch: Arc::clone(batch), part_index, fence, after_hlc, reply };
         let _ = self.0.send(request).await;
-        response.await.unwrap_or(PartWriteResponse::Unknown)
+        response.await.unwrap_or(WritePartOutcome::Unknown)
     }
 }
 
@@ -274,7 +274,7 @@ pub(crate) fn batch_with(catalog: &Catalog, parts: u16, timeout: Duration) -> Wr
     }
 }
 
-pub(crate) fn written(sequence: u64) -> PartWriteResponse {
+pub(crate) fn written(sequence: u64) -> WritePartOutcome {
     let receipt = WriteReceipt {
         position: Position(sequence + 10),
         residency: ResidencyId(0),
@@ -284,17 +284,17 @@ pub(crate) fn written(sequence: u64) -> PartWriteResponse {
         outcome: WriteOutcome { accepted: 1, ..WriteOutcome::default() },
         fingerprint: None,
     };
-    PartWriteResponse::Written { receipt, copies: 2 }
+    WritePartOutcome::Written { receipt, copies: 2 }
 }
 
-fn refused(reason: ErrorReason) -> PartWriteResponse {
+fn refused(reason: ErrorReason) -> WritePartOutcome {
     refused_response(RequestError::new(reason, "refused by the test"))
 }
 
 /// Describes an outcome briefly.
 fn describe_outcome(outcome: &WritePartOutcome) -> String {
     match outcome {
-        WritePartOutcome::Durable { outcome, copies } => {
+        WritePartOutcome::Written { receipt: WriteReceipt { outcome, .. }, copies } => {
             format!("{} on {copies}", outcome.accepted)
         }
         WritePartOutcome::Refused { error, .. } => error.reason.to_string(),
@@ -468,7 +468,7 @@ async fn hlc_far_ahead_does_not_move_clock_of_primary() {
     let ahead = Hlc::from_millis(SystemClock.now().wall_millis() + 60_000);
     let payload = encode_part(&batch(1, LONG), 0, FencingToken::default(), ahead, LONG);
     let response = handler.call(NodeId(1), WritePartCall(payload.unwrap())).await.unwrap();
-    let PartWriteResponse::Refused { error, .. } = response else {
+    let WritePartOutcome::Refused { error, .. } = response else {
         panic!("the part must be refused")
     };
     assert_eq!(error.reason, ErrorReason::TokenUnknown);

@@ -18,7 +18,7 @@ use raft::group::BlockingExecutor;
 use replication::{limits::HEARTBEAT_INTERVAL, link::ReadStart};
 use runtime::workers::{Workers, record_error};
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
-use store::{LogReadError, LogReadOutcome, Store};
+use store::{LogReadError, Store};
 use tokio::{
     io::{AsyncWriteExt, WriteHalf, split},
     sync::mpsc,

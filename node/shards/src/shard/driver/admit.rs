@@ -8,10 +8,7 @@ use crate::shard::{
     prepare::{IndexedRowKey, PreparedPart, ValidationContext, prepare},
     write_preparer::{PreparedWrite, PrimaryRows, locate_rows},
 };
-use gateway::write::{
-    primaries::part_attempt::PartWriteResponse,
-    writer::{ReaderToken, WritePart, WriteRow},
-};
+use gateway::write::writer::{ReaderToken, WritePart, WritePartOutcome, WriteRow};
 use proto::{
     hlc::{Hlc, HybridClock},
     id::ShardId,
@@ -64,7 +61,7 @@ impl ShardDriver {
 
     /// Refuses a part early: if the region does not accept writes or does not hold the view, if a
     /// disk is full or a quota is reached, or if this node does not know the schemas yet.
-    fn check_admission(&self, write: &PartWriteRequest) -> Result<(), PartWriteResponse> {
+    fn check_admission(&self, write: &PartWriteRequest) -> Result<(), WritePartOutcome> {
         self.check_not_drained()?;
         if let Some(reader) = write.batch.reader {
             check_reader(&self.fences, reader)?;
@@ -73,7 +70,7 @@ impl ShardDriver {
         if !self.is_resident(part) {
             let message =
                 "the region does not hold these rows' view; write them through another region";
-            return Err(PartWriteResponse::Refused {
+            return Err(WritePartOutcome::Refused {
                 error: RequestError::new(ErrorReason::NotHeldHere, message),
                 retry_after: None,
             });
@@ -88,7 +85,7 @@ impl ShardDriver {
         if let Err(error) =
             own_disk_check.map_err(RequestError::from).and(other_disks_check).and(quota_check)
         {
-            return Err(PartWriteResponse::Refused {
+            return Err(WritePartOutcome::Refused {
                 error,
                 retry_after: Some(RETRY_AFTER_WHEN_FULL),
             });
@@ -97,7 +94,7 @@ impl ShardDriver {
         if part.rows.iter().all(is_known) {
             return Ok(());
         }
-        Err(PartWriteResponse::Refused {
+        Err(WritePartOutcome::Refused {
             error: RequestError::new(
                 ErrorReason::NotReady,
                 "the definitions of these rows have not reached this node yet; try again",
@@ -350,7 +347,7 @@ impl ShardDriver {
 pub fn check_reader(
     fences: &BTreeMap<ShardId, FencingToken>,
     reader: ReaderToken,
-) -> Result<(), PartWriteResponse> {
+) -> Result<(), WritePartOutcome> {
     let fence = FencingToken { incarnation: reader.incarnation, epoch: reader.epoch };
     let current = fences.get(&reader.shard).copied().unwrap_or_default();
     let (reason, message, retry_after) = match fence.cmp(&current) {
@@ -366,7 +363,7 @@ pub fn check_reader(
             Some(RETRY_AFTER),
         ),
     };
-    Err(PartWriteResponse::Refused { error: RequestError::new(reason, message), retry_after })
+    Err(WritePartOutcome::Refused { error: RequestError::new(reason, message), retry_after })
 }
 
 /// Returns the time by which event times are admitted.

@@ -2,7 +2,7 @@
 //! log the state, so that later primaries know it too.
 
 use super::ShardDriver;
-use gateway::write::primaries::part_attempt::PartWriteResponse;
+use gateway::write::writer::WritePartOutcome;
 use proto::{
     id::ShardId,
     reason::{ErrorReason, RequestError},
@@ -57,7 +57,7 @@ impl ShardDriver {
     }
 
     /// Refuses a write early if the region does not accept writes.
-    pub(super) fn check_not_drained(&self) -> Result<(), PartWriteResponse> {
+    pub(super) fn check_not_drained(&self) -> Result<(), WritePartOutcome> {
         let Some(region) = self.own_region() else {
             return Ok(());
         };
@@ -76,7 +76,7 @@ impl ShardDriver {
             region.state.name()
         );
         let error = RequestError::new(reason, message);
-        Err(PartWriteResponse::Refused { error, retry_after })
+        Err(WritePartOutcome::Refused { error, retry_after })
     }
 
     /// Converts the error for the caller. If the region has rejoined, its streams resume within

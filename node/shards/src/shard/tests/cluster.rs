@@ -15,10 +15,7 @@ use crate::shard::{
 use bytes::Bytes;
 use gateway::{
     deadline::Deadline,
-    write::{
-        primaries::part_attempt::PartWriteResponse,
-        writer::{AckLevel, RowChange, WriteBatch, WritePart},
-    },
+    write::writer::{AckLevel, RowChange, WriteBatch, WritePart, WritePartOutcome},
 };
 use proto::{
     entry::EntryView,
@@ -175,7 +172,7 @@ impl TestCluster {
     }
 
     /// Sends a request to the primary once.
-    pub async fn try_send(&self, batch: &Arc<WriteBatch>) -> Option<PartWriteResponse> {
+    pub async fn try_send(&self, batch: &Arc<WriteBatch>) -> Option<WritePartOutcome> {
         let primary = self.nodes[self.primary()].running.as_ref()?;
         let prepared = primary.preparer.prepare(batch, 0).await;
         self.send_prepared(batch, prepared, Hlc::ZERO).await
@@ -187,7 +184,7 @@ impl TestCluster {
         batch: &Arc<WriteBatch>,
         prepared: Option<PreparedWrite>,
         after_hlc: Hlc,
-    ) -> Option<PartWriteResponse> {
+    ) -> Option<WritePartOutcome> {
         let (reply, response) = oneshot::channel();
         let write = PartWriteRequest {
             batch: Arc::clone(batch),
@@ -206,7 +203,7 @@ impl TestCluster {
     /// Sends a request to the primary until it is written.
     pub async fn send(&self, batch: &Arc<WriteBatch>) -> WriteReceipt {
         for _ in 0..400 {
-            if let Some(PartWriteResponse::Written { receipt, .. }) = self.try_send(batch).await {
+            if let Some(WritePartOutcome::Written { receipt, .. }) = self.try_send(batch).await {
                 return receipt;
             }
             sleep(Duration::from_millis(50)).await;

@@ -10,7 +10,7 @@ use crate::shard::{
     prepare::tests::{catalog_of, set},
 };
 use bytes::Bytes;
-use gateway::write::{primaries::part_attempt::PartWriteResponse, writer::RowChange};
+use gateway::write::writer::{RowChange, WritePartOutcome};
 use proto::{
     entry::EntryKind,
     id::{Incarnation, RegionId},
@@ -454,8 +454,8 @@ async fn drained_region_refuses_writes_under_every_primary_until_it_rejoins() {
     let first = regions.eu.send(&batch).await;
     let drained = catalog_after(&regions.eu.catalog, RegionOperation::Drain);
     regions.eu.update_catalog(&[0], &drained).await;
-    let is_refused = |response: Option<PartWriteResponse>| match response {
-        Some(PartWriteResponse::Refused { error, .. }) => error.reason == ErrorReason::NoWritesHere,
+    let is_refused = |response: Option<WritePartOutcome>| match response {
+        Some(WritePartOutcome::Refused { error, .. }) => error.reason == ErrorReason::NoWritesHere,
         _ => false,
     };
     let rejected_batch = regions.eu.batch(0..10);
@@ -466,7 +466,7 @@ async fn drained_region_refuses_writes_under_every_primary_until_it_rejoins() {
     regions.eu.promote(1).await;
     for _ in 0..40 {
         let response = regions.eu.try_send(&rejected_batch).await;
-        assert!(!matches!(response, Some(PartWriteResponse::Written { .. })));
+        assert!(!matches!(response, Some(WritePartOutcome::Written { .. })));
         sleep(Duration::from_millis(50)).await;
     }
     assert!(is_refused(regions.eu.try_send(&rejected_batch).await));

@@ -1,10 +1,7 @@
 //! Tests that a shard accepts rows of a Kafka topic only from the node that reads it now.
 
 use super::{cluster::TestCluster, node::SHARD};
-use gateway::write::{
-    primaries::part_attempt::PartWriteResponse,
-    writer::{ReaderToken, WriteBatch},
-};
+use gateway::write::writer::{ReaderToken, WriteBatch, WritePartOutcome};
 use proto::reason::ErrorReason;
 use replication::FencingToken;
 use std::sync::Arc;
@@ -29,7 +26,7 @@ async fn rows_of_a_replaced_reader_are_refused_unless_they_were_written_before()
     let next = read_batch(&mut cluster, new_fence);
     cluster.send(&next).await;
     let late = read_batch(&mut cluster, old_fence);
-    let Some(PartWriteResponse::Refused { error, retry_after }) = cluster.try_send(&late).await
+    let Some(WritePartOutcome::Refused { error, retry_after }) = cluster.try_send(&late).await
     else {
         panic!("the rows of a replaced reader were accepted");
     };

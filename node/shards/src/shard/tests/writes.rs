@@ -2,7 +2,7 @@
 
 use super::cluster::TestCluster;
 use crate::shard::prepare::tests::set;
-use gateway::write::primaries::part_attempt::PartWriteResponse;
+use gateway::write::writer::WritePartOutcome;
 use proto::{
     environment::Clock as _,
     hlc::Hlc,
@@ -18,10 +18,10 @@ async fn new_cluster() -> TestCluster {
     cluster
 }
 
-fn accepted_rows(response: Option<PartWriteResponse>) -> u32 {
+fn accepted_rows(response: Option<WritePartOutcome>) -> u32 {
     match response {
-        Some(PartWriteResponse::Written { receipt, .. }) => receipt.outcome.accepted,
-        Some(PartWriteResponse::Refused { .. } | PartWriteResponse::Unknown) | None => 0,
+        Some(WritePartOutcome::Written { receipt, .. }) => receipt.outcome.accepted,
+        Some(WritePartOutcome::Refused { .. } | WritePartOutcome::Unknown) | None => 0,
     }
 }
 
