@@ -51,7 +51,6 @@ impl AtollBinary {
     }
 
     /// A command that runs the binary without the `ATOLL_*` variables of the user's environment.
-    #[must_use]
     pub fn command(&self) -> Command {
         command_without_settings(&self.path)
     }
@@ -121,8 +120,8 @@ fn find_source_files(folder: &str) -> Vec<PathBuf> {
     let mut files = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(folder)];
     let mut index = 0;
     while let Some(path) = files.get(index) {
-        let entries = fs::read_dir(path).into_iter().flatten().flatten();
-        let paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
+        let paths: Vec<PathBuf> =
+            fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
         files.extend(paths);
         index += 1;
     }

@@ -24,7 +24,6 @@ impl LoadClients {
     }
 
     /// Returns a signal that becomes `true` when clients must stop.
-    #[must_use]
     pub fn stop_signal(&self) -> watch::Receiver<bool> {
         self.stop.subscribe()
     }

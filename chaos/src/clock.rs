@@ -13,7 +13,6 @@ pub struct RunClock {
 
 impl RunClock {
     /// Starts the clock at 0.
-    #[must_use]
     pub fn start() -> Self {
         let wall = SystemTime::now().duration_since(UNIX_EPOCH);
         Self {
@@ -23,25 +22,21 @@ impl RunClock {
     }
 
     /// Time since the start.
-    #[must_use]
     pub fn elapsed(&self) -> Duration {
         self.start.elapsed()
     }
 
     /// The time since the start, as histories record it.
-    #[must_use]
     pub fn now(&self) -> HistoryTime {
         HistoryTime(to_micros(self.elapsed()))
     }
 
     /// Microseconds since 1970. This time follows the monotonic clock, so it never jumps.
-    #[must_use]
     pub fn wall_micros(&self) -> u64 {
         to_micros(self.wall_at_start + self.elapsed())
     }
 
     /// Microseconds since 1970 when the clock was started.
-    #[must_use]
     pub fn wall_at_start(&self) -> u64 {
         to_micros(self.wall_at_start)
     }

@@ -239,7 +239,6 @@ impl Cluster {
     }
 
     /// Whether a node has a process that is not frozen.
-    #[must_use]
     pub fn is_running(&self, index: usize) -> bool {
         self.nodes[index].state() == ProcessState::Running
     }
@@ -286,23 +285,19 @@ impl Cluster {
     }
 
     /// The path of a file in the temporary folder of the run.
-    #[must_use]
     pub fn file_path(&self, name: &str) -> std::path::PathBuf {
         self.folder.path().join(name)
     }
 
-    #[must_use]
     pub fn nodes(&self) -> &[NodeProcess] {
         &self.nodes
     }
 
-    #[must_use]
     pub const fn shape(&self) -> &ClusterShape {
         &self.shape
     }
 
     /// The periods in which each node served.
-    #[must_use]
     pub const fn timeline(&self) -> &Timeline {
         &self.timeline
     }
@@ -316,7 +311,6 @@ impl Cluster {
     }
 
     /// The last log lines of every node, for error messages.
-    #[must_use]
     pub fn log_tails(&self) -> String {
         self.nodes.iter().map(NodeProcess::log_tail).collect()
     }

@@ -121,8 +121,8 @@ impl DegradedNodeRun {
     pub fn select_node(&self, target: FaultTarget) -> Result<usize> {
         let state = self.cluster.fetch_state()?;
         let leader = state.regional_leader().context("the region's Raft group has no leader")?;
-        let others = state.nodes.iter().filter(|node| node.name != leader);
-        let node_with_most_primaries = others.max_by_key(|node| node.primaries);
+        let node_with_most_primaries =
+            state.nodes.iter().filter(|node| node.name != leader).max_by_key(|node| node.primaries);
         let name = match target {
             FaultTarget::Leader => leader,
             FaultTarget::Follower => {
@@ -137,17 +137,14 @@ impl DegradedNodeRun {
         self.cluster.record_isolation(victim);
     }
 
-    #[must_use]
     pub const fn cluster(&self) -> &Cluster {
         &self.cluster
     }
 
-    #[must_use]
     pub const fn load(&self) -> &ClientLoad {
         &self.load
     }
 
-    #[must_use]
     pub const fn clock(&self) -> &RunClock {
         &self.clock
     }
@@ -290,8 +287,11 @@ impl FaultPeriod {
 /// Returns for how many shards a node is in sync, and for how many it is the primary.
 fn count_shards(state: &ClusterState, name: &str) -> (usize, usize) {
     let primaries = state.shards.iter().filter(|shard| shard.primary.as_deref() == Some(name));
-    let replicas = state.shards.iter().flat_map(|shard| &shard.replicas);
-    let in_sync = replicas.filter(|replica| replica.node == name && replica.in_sync);
+    let in_sync = state
+        .shards
+        .iter()
+        .flat_map(|shard| &shard.replicas)
+        .filter(|replica| replica.node == name && replica.in_sync);
     (in_sync.count(), primaries.count())
 }
 

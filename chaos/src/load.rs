@@ -180,30 +180,26 @@ impl ClientLoad {
     }
 
     /// The history so far.
-    #[must_use]
     pub fn history(&self) -> History {
         self.context.recorder.snapshot()
     }
 
     /// All lookups so far.
-    #[must_use]
     pub fn lookups(&self) -> Vec<LookupRecord> {
         self.context.lookups()
     }
 
     /// The latencies of the shard writers' writes that were acknowledged in this time range.
-    #[must_use]
     pub fn write_latencies(&self, from: HistoryTime, to: HistoryTime) -> Vec<Duration> {
-        let acks = self.context.write_acks().into_iter();
-        let acks_in_range =
-            acks.filter(|ack| ack.acknowledged_at >= from && ack.acknowledged_at < to);
-        acks_in_range
+        self.context
+            .write_acks()
+            .into_iter()
+            .filter(|ack| ack.acknowledged_at >= from && ack.acknowledged_at < to)
             .map(|ack| Duration::from_micros(ack.acknowledged_at.0.saturating_sub(ack.sent_at.0)))
             .collect()
     }
 
     /// The longest write gap of any shard that overlaps this time range.
-    #[must_use]
     pub fn longest_gap(&self, from: HistoryTime, to: HistoryTime) -> WriteGap {
         longest_gap(&self.context.write_acks(), self.shard_rows.len(), from, to)
     }

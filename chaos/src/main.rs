@@ -181,10 +181,7 @@ impl RegionsArguments {
                 probes_per_region_pair: 2,
                 pause: Duration::from_millis(40),
             },
-            faults: match self.faults.is_empty() {
-                true => all,
-                false => self.faults,
-            },
+            faults: if self.faults.is_empty() { all } else { self.faults },
             fault_duration: Duration::from_secs(self.fault_seconds),
             time_between_faults: Duration::from_secs(self.seconds_between_faults),
             fault_interval: Duration::ZERO,
@@ -236,10 +233,7 @@ impl SoakArguments {
                 probes_per_region_pair: 1,
                 pause: Duration::from_millis(200),
             },
-            faults: match self.faults.is_empty() {
-                true => self.random_faults(),
-                false => self.faults,
-            },
+            faults: if self.faults.is_empty() { self.random_faults() } else { self.faults },
             fault_duration: Duration::from_secs(10),
             time_between_faults: Duration::from_secs(5),
             fault_interval: Duration::from_mins(1),
@@ -270,13 +264,10 @@ struct DegradedNodeArguments {
 impl DegradedNodeArguments {
     const fn load(&self) -> LoadConfig {
         let load = self.size.load();
-        match self.sparse {
-            false => load,
-            true => LoadConfig {
-                mixed_clients_per_gateway: 0,
-                persistent_writers_per_gateway: 0,
-                ..load
-            },
+        if self.sparse {
+            LoadConfig { mixed_clients_per_gateway: 0, persistent_writers_per_gateway: 0, ..load }
+        } else {
+            load
         }
     }
 

@@ -8,7 +8,6 @@ use std::{os::unix::process::CommandExt as _, process::Command};
 const OWN_NAMESPACE_VARIABLE: &str = "CHAOS_INSIDE";
 
 /// Whether this process runs in its own namespaces.
-#[must_use]
 pub fn is_in_own_namespace() -> bool {
     std::env::var_os(OWN_NAMESPACE_VARIABLE).is_some()
 }

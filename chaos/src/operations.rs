@@ -188,8 +188,10 @@ impl OperationsRun<'_> {
                 None => {}
             }
         }
-        let counts_by_node = self.catch_up_bytes.values();
-        counts_by_node.map(|sent| sent.by_earlier_processes + sent.by_current_process).sum()
+        self.catch_up_bytes
+            .values()
+            .map(|sent| sent.by_earlier_processes + sent.by_current_process)
+            .sum()
     }
 
     fn join_node(&mut self, index: usize) -> Result<()> {

@@ -32,7 +32,6 @@ impl RunReport {
     }
 
     /// The last lines of the output: the folder of the artifacts and the number of violations.
-    #[must_use]
     pub fn summary(&self) -> String {
         let folder = self.artifacts.as_ref();
         let location = folder
@@ -44,7 +43,6 @@ impl RunReport {
     }
 
     /// Whether there are no violations.
-    #[must_use]
     pub const fn is_clean(&self) -> bool {
         self.violations.is_empty()
     }

@@ -121,8 +121,12 @@ fn build_body(id: &Uuid, rows: Json) -> Json {
 /// The fields that must be equal in every response. The number of replicas that have the write may
 /// differ.
 fn comparable_fields(response: &Json) -> Json {
-    let rejected = response["rejected"].as_array().into_iter().flatten();
-    let rejected: Vec<Json> = rejected.map(|row| json!([row["row"], row["reason"]])).collect();
+    let rejected: Vec<Json> = response["rejected"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(|row| json!([row["row"], row["reason"]]))
+        .collect();
     json!({
         "accepted": response["accepted"], "superseded": response["superseded"],
         "rejected": rejected, "unknown": response["unknown"],

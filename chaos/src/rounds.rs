@@ -82,8 +82,8 @@ impl RoundsRun<'_> {
         let state = self.cluster.fetch_state()?;
         let victim = round.target.select_node(&state)?;
         let index = self.cluster.find_node(&victim)?;
-        let primaries = state.nodes.iter().filter(|node| node.name == victim);
-        let primaries: u32 = primaries.map(|node| node.primaries).sum();
+        let primaries: u32 =
+            state.nodes.iter().filter(|node| node.name == victim).map(|node| node.primaries).sum();
         let is_leader = state.regional_leader() == Some(&victim);
         self.load.add_note(&format!("round {number}: {round} {victim}"))?;
         let (from, started) = (self.clock.now(), Instant::now());

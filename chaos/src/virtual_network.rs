@@ -70,7 +70,6 @@ impl VirtualNetwork {
     }
 
     /// Returns the host with this index, on which a node can be started.
-    #[must_use]
     pub fn host(&self, index: usize) -> NodeHost {
         let namespace = PathBuf::from("/run/netns").join(host_name(index));
         NodeHost::in_namespace(namespace, address(index, 2))

@@ -136,8 +136,7 @@ fn init_at_all_nodes_at_once_creates_one_cluster() {
         init(folder.path(), &build_cluster_config(&SINGLE_NODE), address).stdout
     };
     let outputs = thread::scope(|scope| {
-        let calls = seeds.each_ref().map(|seed| scope.spawn(|| init_at(seed)));
-        calls.map(|call| call.join().unwrap())
+        seeds.each_ref().map(|seed| scope.spawn(|| init_at(seed))).map(|call| call.join().unwrap())
     });
     let created = outputs.iter().filter(|output| output.contains("initialized cluster"));
     assert_eq!(created.count(), 1, "{outputs:?}");

@@ -24,12 +24,13 @@ views: [{ name: state, entity: thing, features: [{ name: a, type: int64 }] }]
 /// Returns all files and folders in `folder`.
 fn find_entries(folder: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).unwrap();
-    let paths = entries.map(|entry| entry.unwrap().path());
-    let with_contents = paths.flat_map(|path| {
-        let contents = path.is_dir().then(|| find_entries(&path));
-        [path].into_iter().chain(contents.unwrap_or_default())
-    });
-    with_contents.collect()
+    entries
+        .map(|entry| entry.unwrap().path())
+        .flat_map(|path| {
+            let contents = path.is_dir().then(|| find_entries(&path));
+            [path].into_iter().chain(contents.unwrap_or_default())
+        })
+        .collect()
 }
 
 #[test]

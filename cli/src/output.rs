@@ -31,12 +31,10 @@ pub struct Output {
 }
 
 impl Output {
-    #[must_use]
     pub fn new(format: OutputFormat, quiet: bool) -> Self {
         Self { format, quiet }
     }
 
-    #[must_use]
     pub fn is_json(self) -> bool {
         self.format == OutputFormat::Json
     }
@@ -88,7 +86,6 @@ fn print(text: &str) -> io::Result<()> {
 }
 
 /// Formats a table without borders, so that tools can split it into columns.
-#[must_use]
 pub fn format_table<const N: usize>(
     header: [&str; N],
     rows: impl IntoIterator<Item = [String; N]>,
@@ -104,13 +101,11 @@ pub fn format_table<const N: usize>(
 }
 
 /// Formats a staleness in microseconds. `format_seconds` decides how many digits it has.
-#[must_use]
 pub fn format_staleness(micros: Option<u64>, format_seconds: fn(u64) -> String) -> String {
     micros.map_or_else(|| "unknown".to_owned(), format_seconds)
 }
 
 /// Formats the staleness with respect to each origin region, as `eu 0.008s, us unknown`.
-#[must_use]
 pub fn format_staleness_by_origin<'a>(
     origins: impl Iterator<Item = (&'a str, Option<u64>)>,
     format_seconds: fn(u64) -> String,
@@ -133,7 +128,6 @@ pub struct PartProgress {
 
 impl PartProgress {
     /// Shows progress in parts with this name, a plural noun.
-    #[must_use]
     pub fn new(output: Output, plural_name: &'static str) -> Self {
         let bar = || {
             let style = ProgressStyle::with_template("{bar:40} {pos} of {len} {msg}");

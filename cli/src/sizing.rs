@@ -241,12 +241,16 @@ fn nodes(
     needs: &[ResourceRequirement],
 ) -> Result<Vec<ResourceRequirement>, MachineTooSmallError> {
     let sum = |names: &[&str]| -> f64 {
-        let named = needs.iter().filter(|need| names.contains(&need.name));
-        named.map(|need| need.amount.number()).sum()
+        needs
+            .iter()
+            .filter(|need| names.contains(&need.name))
+            .map(|need| need.amount.number())
+            .sum()
     };
-    let remaining = |resource, all: f64, reserved: f64| match all > reserved {
-        true => Ok(all - reserved),
-        false => {
+    let remaining = |resource, all: f64, reserved: f64| {
+        if all > reserved {
+            Ok(all - reserved)
+        } else {
             Err(MachineTooSmallError { resource, required_gib: reserved / f64::from(1 << 30) })
         }
     };
@@ -266,8 +270,8 @@ fn nodes(
     if nodes_by_resource.is_empty() {
         return Ok(Vec::new());
     }
-    let node_counts = nodes_by_resource.iter().map(|(_, nodes)| nodes.ceil());
-    let nodes = node_counts.fold(load.copies, f64::max) + 1.0;
+    let nodes =
+        nodes_by_resource.iter().map(|(_, nodes)| nodes.ceil()).fold(load.copies, f64::max) + 1.0;
     let reasons: Vec<String> = nodes_by_resource
         .iter()
         .map(|(resource, nodes)| format!("{nodes:.1} by {resource}"))
@@ -289,7 +293,6 @@ fn nodes(
 
 impl Amount {
     /// The number without its unit.
-    #[must_use]
     pub const fn number(self) -> f64 {
         match self {
             Self::Bytes(number)
@@ -300,7 +303,6 @@ impl Amount {
     }
 
     /// The unit in machine-readable output.
-    #[must_use]
     pub const fn unit(self) -> &'static str {
         match self {
             Self::Bytes(_) => "bytes",

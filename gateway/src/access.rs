@@ -61,7 +61,6 @@ pub enum TokenSnapshot {
 
 impl TokenSnapshot {
     /// Creates a snapshot of a registry's tokens.
-    #[must_use]
     pub fn from_registry(registry: &Registry) -> Self {
         let Some(record) = &registry.cluster_settings else {
             return Self::Unknown;
@@ -100,7 +99,6 @@ impl From<RejectedCall> for ApiError {
 
 impl AccessGuard {
     /// Creates a guard that rejects all calls until it receives the first snapshot.
-    #[must_use]
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         Self {
             snapshot: Arc::default(),
@@ -111,7 +109,6 @@ impl AccessGuard {
     }
 
     /// Creates a guard for a cluster without access control.
-    #[must_use]
     pub fn unrestricted(clock: Arc<dyn Clock>) -> Self {
         let guard = Self::new(clock);
         guard.update_tokens(TokenSnapshot::Open);
@@ -151,13 +148,13 @@ impl AccessGuard {
             TokenSnapshot::Tokens { cluster, tokens } => {
                 let secret = parse_token(headers)?;
                 let token_with_id = tokens.get(&secret.id());
-                let valid_token =
-                    token_with_id.filter(|token| secret.matches(&token.hash, *cluster));
-                let token = valid_token.ok_or_else(|| {
-                    unauthenticated(
-                        "the token is unknown or revoked; ask an administrator for another one",
-                    )
-                })?;
+                let token = token_with_id
+                    .filter(|token| secret.matches(&token.hash, *cluster))
+                    .ok_or_else(|| {
+                        unauthenticated(
+                            "the token is unknown or revoked; ask an administrator for another one",
+                        )
+                    })?;
                 self.check_expiry(token)?;
                 Ok(Caller::from_token(Arc::clone(token)))
             }
@@ -327,13 +324,11 @@ enum CallerKind {
 
 impl Caller {
     /// Creates the caller in a cluster without access control, which may do everything.
-    #[must_use]
     pub fn unrestricted() -> Self {
         Self::untraced(CallerKind::Unrestricted)
     }
 
     /// Creates a caller without permissions.
-    #[must_use]
     pub fn unauthenticated() -> Self {
         Self::untraced(CallerKind::Unauthenticated)
     }
@@ -371,27 +366,23 @@ impl Caller {
     }
 
     /// Returns the trace that the call belongs to.
-    #[must_use]
     pub const fn trace(&self) -> Option<TraceContext> {
         self.trace
     }
 
     /// Returns the caller that access control attached to the request. Without access control in
     /// front of a service, the caller has no permissions.
-    #[must_use]
     pub fn from_extensions(extensions: &axum::http::Extensions) -> Self {
         extensions.get().cloned().unwrap_or_else(Self::unauthenticated)
     }
 
     /// Returns the caller that access control attached to the request.
-    #[must_use]
     pub fn from_request<T>(request: &tonic::Request<T>) -> Self {
         let extensions = request.extensions();
         extensions.get().cloned().unwrap_or_else(Self::unauthenticated)
     }
 
     /// Returns the id of the caller's token, if it has one.
-    #[must_use]
     pub fn token(&self) -> Option<TokenId> {
         match &self.kind {
             CallerKind::Token(token) => Some(token.id),
@@ -400,7 +391,6 @@ impl Caller {
     }
 
     /// Returns the caller's name for histories and logs. It never contains the secret.
-    #[must_use]
     pub fn author(&self) -> String {
         match &self.kind {
             CallerKind::Token(token) if token.name.is_empty() => format!("token {}", token.id),
@@ -434,7 +424,6 @@ impl Caller {
     }
 
     /// Returns whether the caller may know that the project exists.
-    #[must_use]
     pub fn can_see(&self, project: &str) -> bool {
         self.require_in_project(Permission::See, project).is_ok()
     }

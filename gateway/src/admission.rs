@@ -88,7 +88,6 @@ impl RequestClass {
     pub const ALL: [Self; 3] = [Self::Lookup, Self::Write, Self::Bulk];
 
     /// Returns the name in metrics and messages.
-    #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Lookup => "lookup",
@@ -98,7 +97,6 @@ impl RequestClass {
     }
 
     /// Returns the class of writes whose call has these headers.
-    #[must_use]
     pub fn for_writes(headers: &HeaderMap) -> Self {
         match headers.get(CLASS_HEADER).map(HeaderValue::as_bytes) {
             Some(class) if class == BULK_CLASS.as_bytes() => Self::Bulk,
@@ -210,13 +208,11 @@ pub(crate) enum AdmissionDecision {
 
 impl AdmissionController {
     /// Creates a controller without calls, with the highest limits on memory.
-    #[must_use]
     pub fn new(clock: Arc<dyn Clock>, rejections: RejectionMetrics) -> Arc<Self> {
         Self::with_memory(CallMemory::largest(&clock), clock, rejections)
     }
 
     /// Creates a controller without calls.
-    #[must_use]
     pub fn with_memory(
         memory: CallMemory,
         clock: Arc<dyn Clock>,
@@ -356,7 +352,6 @@ impl AdmissionController {
     }
 
     /// Returns the state of a class's queue.
-    #[must_use]
     pub fn concurrency_status(&self, class: RequestClass) -> ConcurrencyStatus {
         let queue = self.queue(class).lock();
         ConcurrencyStatus {
@@ -429,8 +424,11 @@ fn notify(dequeued: DequeuedCalls<AdmissionSender>) -> usize {
     for sender in dequeued.expired {
         let _ = sender.send(AdmissionSignal::Expired);
     }
-    let admitted = dequeued.admitted.into_iter();
-    admitted.filter_map(|sender| sender.send(AdmissionSignal::Admitted).err()).count()
+    dequeued
+        .admitted
+        .into_iter()
+        .filter_map(|sender| sender.send(AdmissionSignal::Admitted).err())
+        .count()
 }
 
 fn yielding_bulk_limit() -> usize {

@@ -63,7 +63,6 @@ impl LogWindow {
 
 impl SlowLog {
     /// Logs calls that take `threshold` or longer.
-    #[must_use]
     pub fn new(threshold: Option<Duration>, clock: Arc<dyn Clock>) -> Self {
         Self { threshold, clock, window: Mutex::default() }
     }

@@ -128,20 +128,17 @@ pub struct GatewayServiceColumn {
 
 impl GatewayEntity {
     /// Whether all join keys, in their order, determine the shard.
-    #[must_use]
     pub fn is_sharded_by_whole_key(&self) -> bool {
         self.shard_by.iter().copied().eq(0..self.keys.len())
     }
 }
 
 impl GatewayView {
-    #[must_use]
     pub fn type_of(&self, feature: FeatureId) -> FeatureType {
         self.schema.columns()[usize::from(feature.0)].ty
     }
 
     /// Finds a feature by its present name or a former one.
-    #[must_use]
     pub fn find_feature(&self, name: &str) -> Option<FeatureId> {
         let found = self.feature_ids_by_name.get(name);
         found.or_else(|| self.feature_ids_by_former_name.get(name)).copied()
@@ -188,7 +185,6 @@ impl GatewayCatalog {
 
 impl GatewayCatalog {
     /// The event time below which a view's data no longer exists.
-    #[must_use]
     pub fn expiry_watermark(&self, view: ViewId) -> EventTime {
         let watermark = self.expiry_watermarks.get(&view);
         watermark.copied().unwrap_or_default()
@@ -297,9 +293,11 @@ impl GatewayProject {
                 });
             };
             if feature == "*" {
-                let selected =
-                    view.features.iter().zip(0..).filter(|(feature, _)| !feature.is_deprecated);
-                selected.for_each(|(feature, index)| push(FeatureId(index), feature.name.as_str()));
+                view.features
+                    .iter()
+                    .zip(0..)
+                    .filter(|(feature, _)| !feature.is_deprecated)
+                    .for_each(|(feature, index)| push(FeatureId(index), feature.name.as_str()));
             } else {
                 push(view.feature(feature)?, feature);
             }

@@ -9,13 +9,11 @@ pub struct MonotonicInstant(pub u64);
 
 impl MonotonicInstant {
     /// The time from this instant to `now_micros`.
-    #[must_use]
     pub fn age(self, now_micros: u64) -> std::time::Duration {
         std::time::Duration::from_micros(now_micros.saturating_sub(self.0))
     }
 
     /// The deadline that is `wait` after this instant.
-    #[must_use]
     pub fn plus(self, wait: std::time::Duration) -> Deadline {
         let micros = u64::try_from(wait.as_micros()).unwrap_or(u64::MAX);
         Deadline(self.0.saturating_add(micros))
@@ -28,13 +26,11 @@ pub struct Deadline(pub u64);
 
 impl Deadline {
     /// The deadline that is `wait` from now.
-    #[must_use]
     pub fn after(clock: &dyn Clock, wait: std::time::Duration) -> Self {
         MonotonicInstant(clock.now().monotonic_micros()).plus(wait)
     }
 
     /// The time until the deadline; zero once it has passed.
-    #[must_use]
     pub fn remaining(self, clock: &dyn Clock) -> std::time::Duration {
         std::time::Duration::from_micros(self.0.saturating_sub(clock.now().monotonic_micros()))
     }

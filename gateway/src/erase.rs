@@ -24,8 +24,10 @@ pub fn build_receipt(
     let are_results_known = response.unknown.is_empty();
     let confirmed =
         |region: &str| are_results_known && response.confirmed.iter().any(|other| other == region);
-    let mut holding_regions = retentions.iter().filter(|remains| remains.cache_retention.is_none());
-    let is_confirmed_by_all = holding_regions.all(|remains| confirmed(&remains.region));
+    let is_confirmed_by_all = retentions
+        .iter()
+        .filter(|remains| remains.cache_retention.is_none())
+        .all(|remains| confirmed(&remains.region));
     let micros_after = |span: Duration| {
         let micros = u64::try_from(span.as_micros()).unwrap_or(u64::MAX);
         i64::try_from(now_micros.saturating_add(micros)).unwrap_or(i64::MAX)

@@ -40,7 +40,6 @@ pub struct GrpcServices {
 }
 
 /// The gateway's services.
-#[must_use]
 pub fn services(gateway: &Arc<Gateway>) -> GrpcServices {
     let features = FeatureServiceServer::new(feature::GrpcFeatureHandler::new(Arc::clone(gateway)))
         .max_decoding_message_size(MESSAGE_BYTES)
@@ -63,7 +62,6 @@ pub fn services(gateway: &Arc<Gateway>) -> GrpcServices {
 
 /// The services of a process that is not in a cluster yet: its health check says that it does not
 /// serve.
-#[must_use]
 pub fn not_ready_services(readiness: &watch::Receiver<Readiness>) -> GrpcServices {
     let mut routes = RoutesBuilder::default();
     routes.add_service(tonic_health::pb::health_server::HealthServer::new(

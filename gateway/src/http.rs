@@ -64,10 +64,8 @@ pub fn router(gateway: &Arc<Gateway>) -> Router {
 }
 
 /// All endpoints of the router, with the access that each requires.
-#[must_use]
 pub fn endpoints() -> Vec<Endpoint> {
-    let operations = endpoints::operations().into_iter();
-    operations.map(|operation| operation.endpoint).collect()
+    endpoints::operations().into_iter().map(|operation| operation.endpoint).collect()
 }
 
 /// The routes of a process that is not ready yet. It is alive, and answers every other request with

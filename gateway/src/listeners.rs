@@ -76,7 +76,6 @@ impl SharedListener {
     }
 
     /// The address that it listens on.
-    #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }

@@ -92,7 +92,6 @@ const VALUE_AGE_SAMPLE_INTERVAL: usize = 8;
 impl LookupExecutor {
     /// Creates an executor in `region` that reads from `replicas`. The memory of its lookups counts
     /// towards `pending_responses`.
-    #[must_use]
     pub fn new(
         replicas: Arc<dyn ReplicaReader>,
         clock: Arc<dyn Clock>,
@@ -231,19 +230,16 @@ impl EncodedResponse {
     }
 
     /// Returns the message with its header.
-    #[must_use]
     pub fn into_frame(self) -> Bytes {
         self.0
     }
 
     /// Returns the size of the message.
-    #[must_use]
     pub fn message_bytes(&self) -> usize {
         self.0.len() - FRAME_HEADER_BYTES
     }
 
     /// Decodes the message. The values are not copied.
-    #[must_use]
     pub fn decode(&self) -> packed::LookupResponse {
         let message = self.0.slice(FRAME_HEADER_BYTES..);
         packed::LookupResponse::decode(message).expect("the gateway encoded the message itself")
@@ -278,8 +274,9 @@ fn respond(
         let limit = context.max_staleness;
         limit.is_some_and(|limit| staleness_of(moment).is_none_or(|age| age > limit))
     };
-    let origins = fetch_response.complete_as_of.iter();
-    let stale_origins: Vec<String> = origins
+    let stale_origins: Vec<String> = fetch_response
+        .complete_as_of
+        .iter()
         .filter(|(_, moment)| exceeds_limit(*moment))
         .map(|(origin, moment)| format!("{origin} {}", format_staleness(staleness_of(*moment))))
         .collect();

@@ -180,8 +180,10 @@ fn select_all_features(
     project: &GatewayProject,
     view: &Arc<GatewayView>,
 ) -> Result<FeatureSelection, ApiError> {
-    let features = view.features.iter().zip(0..);
-    let columns: Vec<GatewayServiceColumn> = features
+    let columns: Vec<GatewayServiceColumn> = view
+        .features
+        .iter()
+        .zip(0..)
         .map(|(feature, index)| GatewayServiceColumn {
             view: Arc::clone(view),
             feature: FeatureId(index),

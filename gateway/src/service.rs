@@ -189,7 +189,6 @@ pub struct Gateway {
 
 impl Gateway {
     /// Creates a gateway and registers its metrics.
-    #[must_use]
     pub fn new(dependencies: GatewayDependencies) -> Self {
         let GatewayDependencies {
             region,
@@ -271,19 +270,16 @@ impl Gateway {
         &self.guard
     }
 
-    #[must_use]
     pub fn admission(&self) -> &Arc<AdmissionController> {
         &self.admission
     }
 
     /// Answers calls about definitions.
-    #[must_use]
     pub fn registry(&self) -> &dyn RegistryBackend {
         &*self.registry
     }
 
     /// Answers calls about the cluster.
-    #[must_use]
     pub fn cluster(&self) -> &dyn ClusterBackend {
         &*self.cluster
     }
@@ -293,7 +289,6 @@ impl Gateway {
     }
 
     /// Whether the process can accept traffic.
-    #[must_use]
     pub fn readiness(&self) -> &watch::Receiver<Readiness> {
         &self.readiness
     }
@@ -304,7 +299,6 @@ impl Gateway {
     }
 
     /// Whether clients' lookups and writes are accepted.
-    #[must_use]
     pub fn client_traffic(&self) -> ClientTraffic {
         self.settings.client_traffic
     }

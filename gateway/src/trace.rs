@@ -26,7 +26,6 @@ impl TraceContext {
 
     /// Reads the trace context from a call's headers. An invalid one counts as missing, as the
     /// standard requires.
-    #[must_use]
     pub fn from_headers(headers: &HeaderMap) -> Option<Self> {
         let mut values = headers.get_all(HEADER).iter();
         let text = values.next()?.to_str().ok()?;
@@ -63,13 +62,11 @@ impl TraceContext {
     }
 
     /// The encoding that nodes send each other.
-    #[must_use]
     pub const fn bytes(self) -> [u8; Self::BYTES] {
         self.0
     }
 
     /// Decodes the result of [`Self::bytes`].
-    #[must_use]
     pub const fn from_bytes(bytes: [u8; Self::BYTES]) -> Self {
         Self(bytes)
     }

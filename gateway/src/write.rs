@@ -72,7 +72,6 @@ pub struct CompletedErasure {
 
 impl WriteExecutor {
     /// Creates an executor in `region` that writes through `writer`.
-    #[must_use]
     pub fn new(
         writer: Arc<dyn ShardWriter>,
         clock: Arc<dyn Clock>,

@@ -54,14 +54,12 @@ pub struct ConnectionSlot {
 
 impl ConnectionTasks {
     /// `max_count` is the maximum number of connections.
-    #[must_use]
     pub fn new(max_count: usize) -> Self {
         Self { max_count, table: Arc::default() }
     }
 
     /// Returns a slot for a new connection. At the limit, it closes the oldest connection without a
     /// request; `None` if there is none.
-    #[must_use]
     pub fn reserve(&self) -> Option<ConnectionSlot> {
         let mut table = self.table.lock();
         let replaced =

@@ -74,13 +74,11 @@ fn settings_hint(url: &str) -> &'static str {
 }
 
 /// The path on this machine that a `file://` URL names.
-#[must_use]
 pub fn local_path(url: &str) -> Option<PathBuf> {
     url.strip_prefix("file://").map(PathBuf::from)
 }
 
 /// Whether a text is a URL and not a path on this machine.
-#[must_use]
 pub fn is_url(text: &str) -> bool {
     text.contains("://")
 }
@@ -139,13 +137,11 @@ impl ObjectLocation {
         Self::open(&format!("file://{}", path.display()))
     }
 
-    #[must_use]
     pub fn url(&self) -> &str {
         &self.url
     }
 
     /// Returns the location `name` in this folder.
-    #[must_use]
     pub fn join(&self, name: &str) -> Self {
         let path = name.split('/').fold(self.path.clone(), ObjectPath::join);
         Self { store: Arc::clone(&self.store), path, url: format!("{}/{name}", self.url) }

@@ -25,7 +25,6 @@ pub fn credentials_error<E: std::fmt::Display>(
 }
 
 /// The cryptography of all TLS connections: ring.
-#[must_use]
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(default_provider())
 }

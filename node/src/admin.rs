@@ -86,9 +86,12 @@ pub struct AdminHandler {
 
 /// The nodes that store rows.
 fn nodes_with_store(placement: &Placement) -> Vec<NodeId> {
-    let members = placement.nodes.values();
-    let with_store = members.filter(|member| member.store.is_some());
-    with_store.map(|member| member.node).collect()
+    placement
+        .nodes
+        .values()
+        .filter(|member| member.store.is_some())
+        .map(|member| member.node)
+        .collect()
 }
 
 impl AdminHandler {

@@ -47,7 +47,6 @@ pub struct Components {
 impl Components {
     /// The components for production: the machine's own clock, network and files. Raises the
     /// process's limit on open files.
-    #[must_use]
     pub fn for_this_machine() -> Self {
         Self {
             clock: Arc::new(SystemClock),
@@ -82,7 +81,6 @@ const MAX_OPEN_FILES: u64 = 1 << 20;
 /// Raises the soft limit on open files as far as the hard limit allows. Returns the limit that is
 /// then in force. Shells and containers often start with a soft limit of 1,024, which is kept only
 /// for programs that use `select`.
-#[must_use]
 pub fn raise_open_file_limit() -> u64 {
     let limit = getrlimit(Resource::Nofile);
     let current = limit.current.unwrap_or(u64::MAX);

@@ -109,18 +109,15 @@ impl DataDir {
     }
 
     /// The id of the node that the directory belongs to.
-    #[must_use]
     pub const fn node(&self) -> NodeId {
         self.node
     }
 
-    #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
     /// The path of a file or folder in the directory.
-    #[must_use]
     pub fn join(&self, name: &str) -> PathBuf {
         self.path.join(name)
     }

@@ -18,7 +18,6 @@ use std::{fmt, fs, sync::Arc};
 use store::Store;
 
 /// Creates a registry with the metrics of the process, of the store and of the catch-up of replicas.
-#[must_use]
 pub fn new_registry(
     process: ProcessMetrics,
     store: &Arc<Store>,

@@ -6,7 +6,6 @@ use proto::id::ShardId;
 const MAX_NAMED_SHARDS: usize = 12;
 
 /// Lists shards for a message, such as "shards 1, 2 and 8 more".
-#[must_use]
 pub fn format_shards(shards: &[ShardId]) -> String {
     let numbers: Vec<String> =
         shards.iter().take(MAX_NAMED_SHARDS).map(ToString::to_string).collect();

@@ -439,9 +439,10 @@ fn check_segments(store: &Store, placement: &Placement) -> Result<(), StartError
     }
     let known = store.missing_segments();
     let segments: Vec<String> = known.iter().map(ToString::to_string).collect();
-    let segments = match segments.is_empty() {
-        true => "unknown ones, as in a copy that was not made at one instant".into(),
-        false => segments.join(", "),
+    let segments = if segments.is_empty() {
+        "unknown ones, as in a copy that was not made at one instant".into()
+    } else {
+        segments.join(", ")
     };
     if placement.nodes.values().filter(|node| node.store.is_some()).count() == 1 {
         return Err(StartError::MissingSegments(segments));

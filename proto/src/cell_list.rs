@@ -22,7 +22,6 @@ pub struct CellList {
 
 impl CellList {
     /// Takes the bytes of `count` cells, whose form the caller has checked.
-    #[must_use]
     pub fn from_checked_bytes(count: u16, bytes: Bytes) -> Self {
         let mut cells = Self { count, has_null: false, bytes };
         let has_null = cells.iter().any(|(_, value)| value.is_none());
@@ -31,25 +30,21 @@ impl CellList {
     }
 
     /// The encoded cells.
-    #[must_use]
     pub const fn as_bytes(&self) -> &Bytes {
         &self.bytes
     }
 
     /// The number of cells.
-    #[must_use]
     pub const fn count(&self) -> u16 {
         self.count
     }
 
     /// Whether any cell is a null.
-    #[must_use]
     pub const fn has_null(&self) -> bool {
         self.has_null
     }
 
     /// The size of all values together.
-    #[must_use]
     pub fn value_bytes(&self) -> usize {
         self.bytes.len() - usize::from(self.count) * HEAD_BYTES
     }
@@ -107,7 +102,6 @@ pub struct CellListBuilder {
 
 impl CellListBuilder {
     /// Prepares lists for `rows` rows with up to `cells` cells each.
-    #[must_use]
     pub fn new(rows: usize, cells: usize) -> Self {
         let expected_bytes = rows * cells * (HEAD_BYTES + 8);
         Self {

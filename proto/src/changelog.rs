@@ -20,15 +20,15 @@ const TICK: Duration = Duration::from_micros(1);
 /// of its deletion, if it has one.
 ///
 /// Returns `None` if the change has no effect: it precedes the stored deletion, or is that deletion.
-#[must_use]
 pub fn date_change(
     stored: &Row,
     mut change: Row,
     version: CellVersion,
     position: ChangelogPosition,
 ) -> Option<Row> {
-    let last_deletion = stored.deletion.zip(stored.deletion_mark);
-    let last_deletion = last_deletion
+    let last_deletion = stored
+        .deletion
+        .zip(stored.deletion_mark)
         .filter(|(_, mark)| mark.position.changelog == position.changelog)
         .map(|(deletion, mark)| (deletion.event_time, mark));
     let order = last_deletion.map(|(_, mark)| position.offset.cmp(&mark.position.offset));
@@ -190,9 +190,12 @@ mod tests {
 
     /// Of the rows after the last deletion, the one with the latest event time, and of those the last.
     fn expected_value(records: &[Record]) -> Option<usize> {
-        let rows = records.iter().enumerate().rev();
-        let rows = rows.take_while(|(_, (_, is_deletion))| !is_deletion);
-        let newest = rows.max_by_key(|(offset, (time, _))| (*time, *offset));
+        let newest = records
+            .iter()
+            .enumerate()
+            .rev()
+            .take_while(|(_, (_, is_deletion))| !is_deletion)
+            .max_by_key(|(offset, (time, _))| (*time, *offset));
         newest.map(|(offset, _)| offset)
     }
 

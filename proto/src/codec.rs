@@ -22,7 +22,6 @@ pub struct ByteReader<'a> {
 
 impl<'a> ByteReader<'a> {
     /// Starts at the first byte of `bytes`. Errors name `format`.
-    #[must_use]
     pub const fn new(bytes: &'a [u8], format: &'static str) -> Self {
         Self { rest: bytes, format }
     }
@@ -69,13 +68,11 @@ impl<'a> ByteReader<'a> {
     }
 
     /// The remaining bytes.
-    #[must_use]
     pub const fn rest(&self) -> &'a [u8] {
         self.rest
     }
 
     /// Creates an error about this format.
-    #[must_use]
     pub const fn malformed(&self, fault: &'static str) -> DecodeError {
         DecodeError { format: self.format, fault }
     }
@@ -118,13 +115,11 @@ pub fn decode_skipping_corruption<'a, T>(
 }
 
 /// The `N` bytes at offset `offset`. For formats whose length was checked when they were parsed.
-#[must_use]
 pub(crate) fn array_at<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
     *bytes[offset..].first_chunk().expect("the length was checked when the format was parsed")
 }
 
 /// Rounds `length` up to a multiple of 16, the alignment of stored records.
-#[must_use]
 pub const fn align16(length: usize) -> usize {
     (length + 15) & !15
 }

@@ -17,7 +17,6 @@ const UNITS: [(&str, u128); 6] = [
 /// Parses one or more numbers, each with a unit. Also accepts the spellings of [`SignedDuration`],
 /// such as `2 hours` and `PT2H`. Returns `None` for any other text, for a negative duration, and for
 /// one whose microseconds do not fit 64 bits.
-#[must_use]
 pub fn parse(text: &str) -> Option<Duration> {
     let text = text.trim();
     // jiff takes a comma for a decimal point, so `86,400s` would be 86.4 seconds.
@@ -57,7 +56,6 @@ fn parse_term(number: &str, unit: &str) -> Option<Duration> {
 }
 
 /// Formats a duration in seconds with at most 6 fractional digits, as `0.008s`.
-#[must_use]
 pub fn format_seconds(span: Duration) -> String {
     let text = format!("{}.{:06}", span.as_secs(), span.subsec_micros());
     format!("{}s", text.trim_end_matches('0').trim_end_matches('.'))

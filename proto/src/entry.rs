@@ -72,7 +72,6 @@ pub enum EntryKind {
 
 impl EntryKind {
     /// The kind with a stored number.
-    #[must_use]
     pub const fn from_number(number: u8) -> Option<Self> {
         Some(match number {
             1 => Self::Rows,
@@ -94,7 +93,6 @@ impl EntryKind {
     }
 
     /// Whether the entry has a position in its shard's log and is the same on all replicas.
-    #[must_use]
     pub const fn is_replicated(self) -> bool {
         !matches!(self, Self::Truncate | Self::State)
     }
@@ -193,13 +191,11 @@ pub struct EntryBuilder {
 
 impl EntryBuilder {
     /// Starts an entry without extras.
-    #[must_use]
     pub fn new(header: EntryHeader) -> Self {
         Self::with_capacity(header, None, 0)
     }
 
     /// Starts an entry with extras, whose meaning depends on the kind.
-    #[must_use]
     pub fn with_extras(header: EntryHeader, extras: &[u8]) -> Self {
         Self::with_capacity(header, Some(extras), 0)
     }
@@ -209,7 +205,6 @@ impl EntryBuilder {
     ///
     /// # Panics
     /// If the extras exceed an entry's size limit. The code that writes extras bounds them.
-    #[must_use]
     pub fn with_capacity(header: EntryHeader, extras: Option<&[u8]>, record_bytes: usize) -> Self {
         let records_offset =
             extras.map_or(HEADER_BYTES, |extras| align16(HEADER_BYTES + 4 + extras.len()));
@@ -225,7 +220,6 @@ impl EntryBuilder {
     }
 
     /// Whether a record of `length` bytes fits into the entry.
-    #[must_use]
     pub fn has_space_for(&self, length: usize) -> bool {
         self.bytes.len() + length <= ENTRY_BYTES && usize::from(self.records) < ROWS_PER_ENTRY
     }
@@ -240,7 +234,6 @@ impl EntryBuilder {
     }
 
     /// Completes the entry and returns its bytes.
-    #[must_use]
     pub fn finish(mut self) -> Bytes {
         let length = u32::try_from(self.bytes.len()).expect("entries are bounded");
         let header = self.header.write(self.flags, self.records, length);
@@ -265,7 +258,6 @@ const fn malformed(fault: &'static str) -> DecodeError {
 }
 
 /// The length of the entry at the start of `bytes`, if there can be one.
-#[must_use]
 pub fn length_of(bytes: &[u8]) -> Option<usize> {
     let length = u32::from_le_bytes(*bytes.get(4..)?.first_chunk()?) as usize;
     (length >= HEADER_BYTES && length.is_multiple_of(16) && length <= bytes.len()).then_some(length)
@@ -303,24 +295,20 @@ impl<'a> EntryView<'a> {
         }
     }
 
-    #[must_use]
     pub const fn header(&self) -> &EntryHeader {
         &self.header
     }
 
-    #[must_use]
     pub const fn bytes(&self) -> &'a [u8] {
         self.bytes
     }
 
     /// The number of records.
-    #[must_use]
     pub fn record_count(&self) -> usize {
         usize::from(u16::from_le_bytes(array_at(self.bytes, 14)))
     }
 
     /// The extras, or an empty slice.
-    #[must_use]
     pub fn extras(&self) -> &'a [u8] {
         if self.records_offset == HEADER_BYTES {
             return &[];

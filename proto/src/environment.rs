@@ -17,19 +17,16 @@ pub struct ClockReading {
 
 impl ClockReading {
     /// A reading of a wall clock that counts.
-    #[must_use]
     pub const fn new(monotonic: Duration, wall_micros: u64) -> Self {
         Self { monotonic, wall_micros, may_assign_timestamps: true }
     }
 
     /// Milliseconds since 1970 UTC.
-    #[must_use]
     pub const fn wall_millis(&self) -> u64 {
         self.wall_micros / 1_000
     }
 
     /// Microseconds of the monotonic clock.
-    #[must_use]
     pub fn monotonic_micros(&self) -> u64 {
         u64::try_from(self.monotonic.as_micros()).unwrap_or(u64::MAX)
     }

@@ -19,32 +19,27 @@ impl Hlc {
     pub const ZERO: Self = Self(0);
 
     /// The first timestamp of a millisecond.
-    #[must_use]
     pub const fn from_millis(millis: u64) -> Self {
         Self(millis << 16)
     }
 
     /// Milliseconds since 1970.
-    #[must_use]
     pub const fn millis(self) -> u64 {
         self.0 >> 16
     }
 
     /// The counter within the millisecond.
-    #[must_use]
     pub const fn counter(self) -> u16 {
         (self.0 & 0xffff) as u16
     }
 
     /// The timestamp as an event time. A view with `order_by: write_time` stores it as the row's
     /// event time.
-    #[must_use]
     pub const fn event_time(self) -> EventTime {
         EventTime::saturating(self.millis() * 1_000)
     }
 
     /// How far the timestamp is ahead of `wall_millis`.
-    #[must_use]
     pub const fn ahead_of(self, wall_millis: u64) -> Duration {
         Duration::from_millis(self.millis().saturating_sub(wall_millis))
     }
@@ -96,7 +91,6 @@ pub enum NextTimestampError {
 impl HybridClock {
     /// Creates a clock that starts at the bound of an earlier process run. It issues no timestamp
     /// before the bound is raised.
-    #[must_use]
     pub const fn starting_at(bound: Hlc) -> Self {
         Self { last: bound, bound, max_offset: MAX_CLOCK_OFFSET, is_stopped: false }
     }
@@ -107,19 +101,16 @@ impl HybridClock {
     }
 
     /// How far a remote timestamp may be ahead of the wall clock.
-    #[must_use]
     pub const fn max_offset(&self) -> Duration {
         self.max_offset
     }
 
     /// The largest timestamp issued or adopted.
-    #[must_use]
     pub const fn last(&self) -> Hlc {
         self.last
     }
 
     /// The bound that is durable on disk.
-    #[must_use]
     pub const fn bound(&self) -> Hlc {
         self.bound
     }
@@ -135,7 +126,6 @@ impl HybridClock {
     }
 
     /// Whether the clock issues no timestamps.
-    #[must_use]
     pub const fn is_stopped(&self) -> bool {
         self.is_stopped
     }
@@ -154,7 +144,6 @@ impl HybridClock {
     }
 
     /// The largest timestamp that the clock adopts now.
-    #[must_use]
     pub fn largest_adoptable(&self, wall_millis: u64) -> Hlc {
         let max_offset_millis =
             u64::try_from(self.max_offset.as_millis()).unwrap_or(u64::MAX >> 16);
@@ -190,7 +179,6 @@ impl HybridClock {
     /// The bound to make durable next: `headroom` ahead of the wall clock and of the last
     /// timestamp. While the clock is stopped, the wall clock does not count: if it is ahead, the
     /// node would continue from that bound after a restart.
-    #[must_use]
     pub fn next_bound(&self, wall_millis: u64, headroom: Duration) -> Hlc {
         let headroom_millis = u64::try_from(headroom.as_millis()).unwrap_or(u64::MAX >> 16);
         let trusted_millis = if self.is_stopped { 0 } else { wall_millis };

@@ -144,7 +144,6 @@ pub struct StreamKey {
 
 impl StreamKey {
     /// The key of the stream that `origin` writes for `residency`.
-    #[must_use]
     pub const fn new(origin: RegionId, residency: ResidencyId) -> Self {
         Self { origin, residency }
     }

@@ -43,19 +43,16 @@ pub enum KeyError {
 
 impl EntityKey {
     /// Creates an empty key, to which the join keys' values are then added.
-    #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
     /// Creates a key from stored canonical bytes.
-    #[must_use]
     pub fn from_canonical(bytes: &[u8]) -> Self {
         Self(SmallVec::from_slice(bytes))
     }
 
     /// The canonical bytes.
-    #[must_use]
     #[inline]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
@@ -144,7 +141,6 @@ impl EntityKey {
     }
 
     /// The hash that all views share for this key.
-    #[must_use]
     pub fn hash(&self, project: ProjectId, entity: EntityId) -> KeyHash {
         KeyHash::from_canonical(project, entity, &self.0)
     }
@@ -206,7 +202,6 @@ pub struct KeyHash(pub u64);
 
 impl KeyHash {
     /// Hashes the canonical bytes of a key.
-    #[must_use]
     pub fn from_canonical(project: ProjectId, entity: EntityId, key: &[u8]) -> Self {
         let mut prefix = [0; 8];
         prefix[..4].copy_from_slice(&project.0.to_le_bytes());
@@ -216,7 +211,6 @@ impl KeyHash {
 
     /// The hash under which the index stores this key's row in `view`. It is a bijection for each
     /// view, so two keys of one view collide only if their key hashes collide.
-    #[must_use]
     pub const fn with_view(self, view: ViewId) -> u64 {
         let mut mixed = self.0 ^ (view.0 as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         mixed = (mixed ^ (mixed >> 32)).wrapping_mul(0xd6e8_feb8_6659_fd93);

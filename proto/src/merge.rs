@@ -17,7 +17,6 @@ use smallvec::SmallVec;
 use std::cmp::Ordering;
 
 /// Merges two rows of one key under one schema.
-#[must_use]
 pub fn merge(left: Row, right: Row, schema: &RowSchema) -> Row {
     let (deletion, deletion_mark) =
         (left.deletion, left.deletion_mark).max((right.deletion, right.deletion_mark));
@@ -37,7 +36,6 @@ pub fn merge(left: Row, right: Row, schema: &RowSchema) -> Row {
 
 /// Counts the cells and regional values for which the rows have versions of different regions. One
 /// of the two versions loses the merge.
-#[must_use]
 pub fn count_conflicts(left: &Row, right: &Row) -> usize {
     let count_conflict =
         |left: &CellVersion, right: &CellVersion| usize::from(left.origin != right.origin);
@@ -53,13 +51,15 @@ pub fn count_conflicts(left: &Row, right: &Row) -> usize {
             .sum(),
         (left, right) => count_conflict(&left.version(), &right.version()),
     };
-    let pairs = left.cells.iter().zip(&right.cells);
-    pairs.filter_map(|(left, right)| Some(count_in_cell(left.as_ref()?, right.as_ref()?))).sum()
+    left.cells
+        .iter()
+        .zip(&right.cells)
+        .filter_map(|(left, right)| Some(count_in_cell(left.as_ref()?, right.as_ref()?)))
+        .sum()
 }
 
 /// Returns the cells and the deletion of `merged` that region `origin` wrote and that `before` does
 /// not have.
-#[must_use]
 pub fn changes_from_region(before: &Row, merged: &Row, origin: RegionId) -> Row {
     let is_new = |version: &CellVersion, previous: Option<CellVersion>| {
         version.origin == origin && previous != Some(*version)

@@ -35,7 +35,6 @@ impl Name {
 
     /// The name that stands for a name of another system, such as Feast: in lower case, and with
     /// `_` for each character that a name cannot contain. A valid name stands for itself.
-    #[must_use]
     pub fn from_foreign(text: &str) -> Self {
         let letter = |character: char| match character.to_ascii_lowercase() {
             plain if plain.is_ascii_lowercase() || plain.is_ascii_digit() => plain,
@@ -52,7 +51,6 @@ impl Name {
         Self::new(&name).expect("every other character was replaced")
     }
 
-    #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }

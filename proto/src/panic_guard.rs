@@ -47,7 +47,6 @@ pub async fn catch_async_decoder_panic<T>(
 }
 
 /// Whether a panic of this thread would now be caught by [`catch_decoder_panic`].
-#[must_use]
 pub fn is_decoding() -> bool {
     IS_DECODING.get()
 }

@@ -18,43 +18,36 @@ macro_rules! reasons {
             pub const ALL: &'static [Self] = &[$(Self::$name),*];
 
             /// The name in responses.
-            #[must_use]
             pub const fn as_str(self) -> &'static str {
                 match self { $(Self::$name => $text,)* }
             }
 
             /// The gRPC status code.
-            #[must_use]
             pub const fn code(self) -> GrpcCode {
                 match self { $(Self::$name => GrpcCode::$code,)* }
             }
 
             /// The HTTP status.
-            #[must_use]
             pub const fn http_status(self) -> u16 {
                 match self { $(Self::$name => $http,)* }
             }
 
             /// What the caller should do.
-            #[must_use]
             pub const fn action(self) -> CallerAction {
                 match self { $(Self::$name => CallerAction::$action,)* }
             }
 
             /// Whether the same request may succeed later.
-            #[must_use]
             pub const fn is_temporary(self) -> bool {
                 matches!(self.action(), CallerAction::Retry | CallerAction::FailOver)
             }
 
             /// The reason with this name.
-            #[must_use]
             pub fn from_name(name: &str) -> Option<Self> {
                 Self::ALL.iter().copied().find(|reason| reason.as_str() == name)
             }
 
             /// The reason with a stored number.
-            #[must_use]
             pub const fn from_number(number: u16) -> Option<Self> {
                 match number { $($number => Some(Self::$name),)* _ => None }
             }

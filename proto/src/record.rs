@@ -69,7 +69,6 @@ pub enum RecordKind {
 
 impl RecordKind {
     /// The kind with a stored number.
-    #[must_use]
     pub const fn from_number(number: u8) -> Option<Self> {
         match number {
             1 => Some(Self::Image),
@@ -82,19 +81,16 @@ impl RecordKind {
     }
 
     /// Whether the index refers to such records.
-    #[must_use]
     pub const fn is_indexed(self) -> bool {
         matches!(self, Self::Image | Self::ImageAndDelta | Self::Tombstone)
     }
 
     /// Whether such records are sent to other regions.
-    #[must_use]
     pub const fn is_shipped(self) -> bool {
         !matches!(self, Self::Image)
     }
 
     /// Whether records of this kind never have cells.
-    #[must_use]
     pub const fn is_tombstone(self) -> bool {
         matches!(self, Self::Tombstone | Self::DeltaTombstone)
     }

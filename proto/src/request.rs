@@ -43,13 +43,11 @@ impl RequestId {
     }
 
     /// Creates an id from the 16 bytes stored in an entry.
-    #[must_use]
     pub const fn from_stored(bytes: [u8; 16]) -> Self {
         Self(bytes)
     }
 
     /// Creates an id issued at `millis`, with 74 random bits taken from `random`.
-    #[must_use]
     pub const fn from_parts(millis: u64, random: u128) -> Self {
         let mut bytes = random.to_be_bytes();
         let time = millis.to_be_bytes();
@@ -77,13 +75,11 @@ impl RequestId {
         Self::from_parts(self.issued_millis(), xxh3_128(&input))
     }
 
-    #[must_use]
     pub const fn as_bytes(&self) -> &[u8; 16] {
         &self.0
     }
 
     /// The time at which the id was issued, in milliseconds since 1970.
-    #[must_use]
     pub const fn issued_millis(&self) -> u64 {
         let b = &self.0;
         u64::from_be_bytes([0, 0, b[0], b[1], b[2], b[3], b[4], b[5]])
@@ -91,7 +87,6 @@ impl RequestId {
 
     /// Whether the id was issued more than `max_offset` after `now_millis`. Then one of the two
     /// clocks is wrong.
-    #[must_use]
     pub fn is_ahead(&self, now_millis: u64, max_offset: Duration) -> bool {
         let max_offset_millis = u64::try_from(max_offset.as_millis()).unwrap_or(u64::MAX);
         self.issued_millis() > now_millis.saturating_add(max_offset_millis)
@@ -99,7 +94,6 @@ impl RequestId {
 
     /// Whether the id was issued so long before `now_millis` that a shard may have forgotten the
     /// request.
-    #[must_use]
     pub fn is_older_than_window(&self, now_millis: u64) -> bool {
         let window = u64::try_from(REQUEST_ID_WINDOW.as_millis()).expect("ten minutes fit");
         self.issued_millis().saturating_add(window) <= now_millis
@@ -187,7 +181,6 @@ impl RequestFingerprint {
     pub const BYTES: usize = 16;
 
     /// Whether this request certainly differs from the `first` one with the same id.
-    #[must_use]
     pub fn conflicts_with(self, first: Option<Self>) -> bool {
         first.is_some_and(|first| first.revision == self.revision && first.digest != self.digest)
     }
@@ -214,7 +207,6 @@ impl RowRejection {
     }
 
     /// The size of the encoded rejection in bytes.
-    #[must_use]
     pub fn stored_bytes(&self) -> usize {
         let mut bytes = Vec::new();
         self.encode(&mut bytes);
@@ -257,7 +249,6 @@ impl WriteOutcome {
     }
 
     /// The number of rows of the request that the outcome covers.
-    #[must_use]
     pub fn row_count(&self) -> usize {
         self.accepted as usize + self.rejected.len()
     }

@@ -61,7 +61,6 @@ pub struct Row {
 
 impl Cell {
     /// The largest version in the cell.
-    #[must_use]
     pub fn version(&self) -> CellVersion {
         match self {
             Self::Latest { version, .. } => *version,
@@ -77,8 +76,7 @@ impl Cell {
         match self {
             Self::Latest { version, .. } => version.write_time,
             Self::Regional(values) => {
-                let write_times = values.iter().map(|value| value.version.write_time);
-                write_times.max().unwrap_or_default()
+                values.iter().map(|value| value.version.write_time).max().unwrap_or_default()
             }
         }
     }
@@ -86,7 +84,6 @@ impl Cell {
 
 impl Row {
     /// A row that was deleted and has no cells.
-    #[must_use]
     pub const fn deleted(version: CellVersion) -> Self {
         Self { deletion: Some(version), deletion_mark: None, cells: Vec::new() }
     }
@@ -101,31 +98,26 @@ impl Row {
     }
 
     /// The cell of a feature, if it was ever set.
-    #[must_use]
     pub fn cell(&self, feature: FeatureId) -> Option<&Cell> {
         self.cells.get(usize::from(feature.0))?.as_ref()
     }
 
     /// Whether the row has neither a cell nor a deletion.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.deletion.is_none() && !self.has_cells()
     }
 
     /// Whether any cell is set.
-    #[must_use]
     pub fn has_cells(&self) -> bool {
         self.cells.iter().any(Option::is_some)
     }
 
     /// The largest version of the row's cells; without cells, that of its deletion.
-    #[must_use]
     pub fn version(&self) -> Option<CellVersion> {
         self.cells.iter().flatten().map(Cell::version).max().or(self.deletion)
     }
 
     /// The largest write time of the row's cells and its deletion.
-    #[must_use]
     pub fn newest_write_time(&self) -> Hlc {
         let write_times = self.cells.iter().flatten().map(Cell::newest_write_time);
         let deletion = self.deletion.map(|version| version.write_time);

@@ -45,13 +45,11 @@ pub struct Column {
 
 impl Column {
     /// Creates a column with one value.
-    #[must_use]
     pub const fn new(ty: FeatureType) -> Self {
         Self { ty, combine: Combine::Latest }
     }
 
     /// The size of the column in the fixed area.
-    #[must_use]
     #[inline]
     pub const fn fixed_width(&self) -> usize {
         match (self.combine, self.ty.width()) {
@@ -61,7 +59,6 @@ impl Column {
     }
 
     /// Whether the column's values are in the variable area.
-    #[must_use]
     #[inline]
     pub const fn is_variable(&self) -> bool {
         !matches!((self.combine, self.ty.width()), (Combine::Latest, Some(_)))
@@ -82,7 +79,6 @@ pub struct RowSchema {
 
 impl RowSchema {
     /// Creates a schema of `columns`. The column of feature *i* has index *i*.
-    #[must_use]
     pub fn new(view: ViewId, version: SchemaVersion, columns: Vec<Column>) -> Self {
         let mut fixed_bytes = 0;
         let offsets = columns
@@ -105,48 +101,40 @@ impl RowSchema {
         }
     }
 
-    #[must_use]
     pub const fn view(&self) -> ViewId {
         self.view
     }
 
-    #[must_use]
     pub const fn version(&self) -> SchemaVersion {
         self.version
     }
 
     /// The columns, in the order of their features' ids.
-    #[must_use]
     pub fn columns(&self) -> &[Column] {
         &self.columns
     }
 
     /// The column of a feature, if this version has it.
-    #[must_use]
     pub fn column(&self, feature: FeatureId) -> Option<&Column> {
         self.columns.get(usize::from(feature.0))
     }
 
     /// The offset of a feature's column in the fixed area.
-    #[must_use]
     pub fn offset(&self, feature: FeatureId) -> usize {
         self.offsets[usize::from(feature.0)] as usize
     }
 
     /// Whether a feature has one value for each region.
-    #[must_use]
     pub const fn combines_regions(&self) -> bool {
         self.combines_regions
     }
 
     /// Whether any column has its values in the variable area.
-    #[must_use]
     pub const fn has_variable_columns(&self) -> bool {
         self.has_variable_columns
     }
 
     /// The size of the fixed area in bytes.
-    #[must_use]
     pub const fn fixed_bytes(&self) -> usize {
         self.fixed_bytes
     }

@@ -43,7 +43,6 @@ impl Sharding {
     /// The shard of an entity's `shard_by` values. The hash leaves out the entity's name on
     /// purpose: entities sharded by the same key share a shard, so a lookup for one user needs only
     /// one node.
-    #[must_use]
     pub fn shard_of(
         &self,
         project: ProjectId,
@@ -64,7 +63,6 @@ impl Sharding {
     }
 
     /// Whether every node holds this shard.
-    #[must_use]
     pub const fn is_reference(&self, shard: ShardId) -> bool {
         shard.0 >= self.shards
     }

@@ -90,7 +90,6 @@ pub enum FilterValue {
 }
 
 impl FieldFilter {
-    #[must_use]
     pub fn values(&self) -> &[FilterValue] {
         match self {
             Self::One(value) => std::slice::from_ref(value),

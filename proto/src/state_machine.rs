@@ -73,7 +73,6 @@ pub trait VersionedCommand: Serialize + DeserializeOwned + Debug + Send + Sync +
 
 /// Splits a command's stored form into version and JSON, for any state machine. The version is 0 if
 /// there is none.
-#[must_use]
 pub fn split_version(text: &str) -> (u32, &str) {
     let mut chars = text.chars();
     let version = chars.next().map_or(0, u32::from);
@@ -153,9 +152,9 @@ pub fn decode_family<K: Ord, V: DeserializeOwned>(
     number_to_id: impl Fn(u64) -> Option<K>,
 ) -> Result<BTreeMap<K, V>, InvalidStateEntryError> {
     let prefix = format!("{family}/");
-    let family_entries =
-        entries.range(prefix.clone()..).take_while(|(key, _)| key.starts_with(&prefix));
-    family_entries
+    entries
+        .range(prefix.clone()..)
+        .take_while(|(key, _)| key.starts_with(&prefix))
         .map(|(key, bytes)| {
             let number = key[prefix.len()..].parse().ok().and_then(&number_to_id);
             let number =

@@ -3,7 +3,6 @@
 /// Creates the hint to add to an error about the unknown name `given`. `names` are the existing
 /// names, and `kind` says what they name, in the plural. The hint suggests the most similar names;
 /// if none is similar, it lists a few of them; if there are none, it says so.
-#[must_use]
 pub fn suggest_names<'a>(given: &str, names: impl Iterator<Item = &'a str>, kind: &str) -> String {
     let is_prefix =
         |name: &str| given.len() > 2 && (name.starts_with(given) || given.starts_with(name));
@@ -32,7 +31,6 @@ pub fn suggest_names<'a>(given: &str, names: impl Iterator<Item = &'a str>, kind
 }
 
 /// The existing name that is most similar to `given`, if any is similar enough.
-#[must_use]
 pub fn find_similar_name<'a>(given: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let limit = (given.len() / 3).max(1);
     names

@@ -24,19 +24,16 @@ impl EventTime {
     pub const FIRST_ACCEPTED: Self = Self(31_536_000_000_000);
 
     /// The point `micros` after 1970, if it can be stored.
-    #[must_use]
     pub const fn from_micros(micros: i64) -> Option<Self> {
         if micros < 0 || micros as u64 > Self::MAX.0 { None } else { Some(Self(micros as u64)) }
     }
 
     /// The point `micros` after 1970, no later than [`Self::MAX`].
-    #[must_use]
     pub const fn saturating(micros: u64) -> Self {
         if micros > Self::MAX.0 { Self::MAX } else { Self(micros) }
     }
 
     /// Microseconds since 1970.
-    #[must_use]
     pub const fn micros(self) -> u64 {
         self.0
     }
@@ -74,7 +71,6 @@ impl TimeUnit {
         [Self::Seconds, Self::Milliseconds, Self::Microseconds, Self::Nanoseconds];
 
     /// The name in messages.
-    #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Seconds => "seconds",
@@ -85,7 +81,6 @@ impl TimeUnit {
     }
 
     /// The name in definition files and in options of commands.
-    #[must_use]
     pub const fn symbol(self) -> &'static str {
         match self {
             Self::Seconds => "s",
@@ -97,7 +92,6 @@ impl TimeUnit {
 
     /// Converts a time in this unit to microseconds since 1970, rounded down. `None` if it is out of
     /// range.
-    #[must_use]
     pub const fn to_micros(self, number: i64) -> Option<i64> {
         match self {
             Self::Seconds => number.checked_mul(1_000_000),
@@ -115,7 +109,6 @@ impl TimeUnit {
 
     /// Guesses the unit of a time, and returns the time. The accepted event times span a factor of
     /// less than 1,000, so at most one unit gives such a time.
-    #[must_use]
     pub fn guess(number: i64) -> Option<(Self, EventTime)> {
         Self::ALL.into_iter().find_map(|unit| Some((unit, unit.to_event_time(number)?)))
     }

@@ -81,7 +81,6 @@ pub enum ConsistencyTokenError {
 
 impl ConsistencyToken {
     /// An empty token with space for this number of streams.
-    #[must_use]
     pub fn with_capacity(stream_count: usize) -> Self {
         Self { streams: Vec::with_capacity(stream_count), hlc: Hlc::ZERO }
     }
@@ -123,13 +122,11 @@ impl ConsistencyToken {
     }
 
     /// The largest timestamp seen.
-    #[must_use]
     pub const fn hlc(&self) -> Hlc {
         self.hlc
     }
 
     /// Whether the client has seen nothing yet.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.streams.is_empty() && self.hlc == Hlc::ZERO
     }
@@ -137,7 +134,6 @@ impl ConsistencyToken {
     /// Encodes the token for a client. A token that would be too large is replaced by a marker,
     /// which [`Self::decode`] refuses: an incomplete token would silently weaken the client's
     /// consistency.
-    #[must_use]
     pub fn encode(&self, cluster: ClusterId) -> Vec<u8> {
         let mut out = self.encode_for_node(cluster);
         if out.len() > TOKEN_BYTES {
@@ -148,7 +144,6 @@ impl ConsistencyToken {
     }
 
     /// Encodes the token for another node, without a size limit.
-    #[must_use]
     pub fn encode_for_node(&self, cluster: ClusterId) -> Vec<u8> {
         let mut out = Vec::with_capacity(HEAD_BYTES + 8 + self.streams.len() * 6);
         out.push(VERSION);

@@ -31,7 +31,6 @@ impl CellVersion {
     ///
     /// Every write with a timestamp above the watermark has a newer event time than this tombstone,
     /// so the write wins with or without it.
-    #[must_use]
     pub fn is_collectable(&self, watermark: Hlc, max_late: Option<Duration>) -> bool {
         max_late.is_some_and(|late| {
             self.write_time <= watermark && self.event_time < watermark.event_time().minus(late)
@@ -52,14 +51,12 @@ impl Row {
     /// It is the largest version among the cells that are missing in `replica_row` although that replica
     /// had received them (`was_received`). Merging this deletion into the row removes exactly the
     /// missing cells.
-    #[must_use]
     pub fn infer_deletion(
         &self,
         replica_row: &Self,
         was_received: impl Fn(&CellVersion) -> bool,
     ) -> Option<CellVersion> {
-        let cells = self.cells.iter().enumerate();
-        let missing = cells.flat_map(|(index, cell)| {
+        let missing = self.cells.iter().enumerate().flat_map(|(index, cell)| {
             let other = replica_row.cells.get(index).and_then(Option::as_ref);
             cell.iter().flat_map(move |cell| missing_versions(cell, other))
         });
@@ -77,8 +74,7 @@ fn missing_versions(cell: &Cell, replica_cell: Option<&Cell>) -> SmallVec<[CellV
                 Some(Cell::Regional(others)) => others.iter().any(|other| other.region == region),
                 Some(Cell::Latest { .. }) | None => false,
             };
-            let missing = values.iter().filter(|value| !has(value.region));
-            missing.map(|value| value.version).collect()
+            values.iter().filter(|value| !has(value.region)).map(|value| value.version).collect()
         }
     }
 }

@@ -66,7 +66,6 @@ impl ScalarType {
     ];
 
     /// The size of a value in bytes, if it is fixed.
-    #[must_use]
     #[inline]
     pub const fn width(self) -> Option<usize> {
         match self {
@@ -78,7 +77,6 @@ impl ScalarType {
     }
 
     /// The name in definition files.
-    #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Bool => "bool",
@@ -99,7 +97,6 @@ impl ScalarType {
 
 impl ElementType {
     /// The size of one element in bytes.
-    #[must_use]
     #[inline]
     pub const fn width(self) -> usize {
         match self {
@@ -110,7 +107,6 @@ impl ElementType {
     }
 
     /// The name in definition files.
-    #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Float32 => "float32",
@@ -129,7 +125,6 @@ impl ElementType {
 impl FeatureType {
     /// The size of a value in bytes, if it is fixed: for vectors, and for all scalars except
     /// strings and bytes.
-    #[must_use]
     #[inline]
     pub const fn width(self) -> Option<usize> {
         match self {
@@ -140,7 +135,6 @@ impl FeatureType {
     }
 
     /// Whether a stored value of `self` can be read as `wider` without loss.
-    #[must_use]
     pub const fn widens_to(self, wider: Self) -> bool {
         matches!(
             (self, wider),

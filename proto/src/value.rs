@@ -54,7 +54,6 @@ pub struct TypeMismatchError {
 
 impl TypedValue {
     /// The kind of this value, for messages.
-    #[must_use]
     pub const fn kind(&self) -> &'static str {
         match self {
             Self::Null => "null",
@@ -282,7 +281,6 @@ fn decode_vector(element: ElementType, bytes: &[u8]) -> TypedValue {
 /// loss.
 ///
 /// It widens a float32 by its bits, which preserves a NaN's payload.
-#[must_use]
 pub fn widen(from: FeatureType, to: FeatureType, bytes: &[u8]) -> Option<Vec<u8>> {
     if from == to {
         return Some(bytes.to_vec());
@@ -301,7 +299,6 @@ pub fn widen(from: FeatureType, to: FeatureType, bytes: &[u8]) -> Option<Vec<u8>
 
 /// Converts a value that was widened back to the narrower type `to`, for readers that still expect
 /// it. Floats are rounded. Returns `None` if the value does not fit.
-#[must_use]
 pub fn narrow(to: FeatureType, bytes: [u8; 8]) -> Option<[u8; 4]> {
     if to == FeatureType::Scalar(ScalarType::Int32) {
         let number = i32::try_from(i64::from_le_bytes(bytes)).ok()?;
@@ -314,7 +311,6 @@ pub fn narrow(to: FeatureType, bytes: [u8; 8]) -> Option<[u8; 4]> {
 
 /// Converts the bits of a float32 to those of the float64 of equal value. A NaN keeps its sign and
 /// payload.
-#[must_use]
 pub fn widen_float_bits(bits: u32) -> u64 {
     let float = f32::from_bits(bits);
     if !float.is_nan() {
@@ -326,7 +322,6 @@ pub fn widen_float_bits(bits: u32) -> u64 {
 
 /// The order that decides between values of equal versions: the stored bytes, widened to 64 bits if
 /// the type can widen. So the decision is the same before and after a feature is widened.
-#[must_use]
 pub fn canonical_order(ty: FeatureType, left: &[u8], right: &[u8]) -> Ordering {
     let widened = match ty {
         FeatureType::Scalar(ScalarType::Int32) => FeatureType::Scalar(ScalarType::Int64),

@@ -124,8 +124,9 @@ fn nested_messages(file: &FileDescriptorProto) -> String {
         messages.iter().position(|message| Some(message.name()) == name)
     };
     let list = messages.iter().map(|message| {
-        let fields = message.field.iter();
-        let nested: Vec<(i32, usize)> = fields
+        let nested: Vec<(i32, usize)> = message
+            .field
+            .iter()
             .filter(|field| field.r#type() == Type::Message)
             .filter_map(|field| Some((field.number(), index_of(field)?)))
             .collect();

@@ -51,7 +51,7 @@ impl AsynchronousReplica {
                 self.receiver.promise(core, ctx, effects);
             }
             ReplicaEvent::SnapshotBegun { fence, process_run, session } => {
-                self.begin_snapshot(core, ctx, fence, process_run, session, effects)
+                self.begin_snapshot(core, ctx, fence, process_run, session, effects);
             }
             ReplicaEvent::SnapshotInstalled { .. } => self.resume_after_snapshot(core, effects),
             ReplicaEvent::StoreDamaged => self.needs_snapshot = true,

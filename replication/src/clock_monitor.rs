@@ -25,20 +25,17 @@ pub struct WallClockBase(pub i64);
 
 impl WallClockBase {
     /// The base of a wall clock that shows `wall_micros` at the instant `now`.
-    #[must_use]
     pub fn at(wall_micros: u64, now: MonotonicMicros) -> Self {
         let difference = i128::from(wall_micros) - i128::from(now.0);
         Self(i64::try_from(difference).unwrap_or(i64::MAX))
     }
 
     /// What this clock shows at the instant `now`.
-    #[must_use]
     pub fn wall_micros(self, now: MonotonicMicros) -> u64 {
         now.0.saturating_add_signed(self.0)
     }
 
     /// By how many microseconds this clock is ahead of another one.
-    #[must_use]
     pub const fn ahead_of(self, other: Self) -> i64 {
         self.0.saturating_sub(other.0)
     }
@@ -100,7 +97,6 @@ pub struct ClockMonitor {
 
 impl ClockMonitor {
     /// Creates the monitor of a node that starts.
-    #[must_use]
     pub fn new(max_offset: Duration) -> Self {
         Self {
             max_offset_micros: to_micros(max_offset),
@@ -117,20 +113,17 @@ impl ClockMonitor {
     }
 
     /// The base that counts, if the clock was compared.
-    #[must_use]
     pub const fn agreed(&self) -> Option<WallClockBase> {
         self.agreed
     }
 
     /// The state at the last check.
-    #[must_use]
     pub const fn last_state(&self) -> ClockState {
         self.state
     }
 
     /// How far the wall clock may be from the base that counts. A clock that was wrong must come
     /// nearer than one that was right, so that it does not change sides all the time.
-    #[must_use]
     pub const fn tolerance_micros(&self) -> i64 {
         match self.state {
             ClockState::Comparing | ClockState::Trusted => self.max_offset_micros,
@@ -153,7 +146,6 @@ impl ClockMonitor {
 
     /// Whether the node may assign timestamps. A node without peers continues with the last base
     /// that counted, since no other node could do it instead.
-    #[must_use]
     pub fn may_assign_timestamps(&self) -> bool {
         match self.state {
             ClockState::Comparing => false,
@@ -225,8 +217,8 @@ impl ClockMonitor {
         if peers.is_empty() {
             return None;
         }
-        let peer_bases = peers.iter().map(|peer| peer.nearest_base(own));
-        let mut bases: Vec<_> = peer_bases.chain([own]).collect();
+        let mut bases: Vec<_> =
+            peers.iter().map(|peer| peer.nearest_base(own)).chain([own]).collect();
         bases.sort_unstable();
         let median = bases[bases.len() / 2];
         let is_near = |base: &&WallClockBase| {

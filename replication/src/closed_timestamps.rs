@@ -52,10 +52,8 @@ pub struct CloseRound {
 impl CloseRound {
     /// The position through which the round covers a stream; the beginning if the round does not
     /// name the stream.
-    #[must_use]
     pub fn position_of(&self, residency: ResidencyId) -> StreamPosition {
-        let mut heads = self.heads.iter();
-        let head = heads.find(|(other, ..)| *other == residency);
+        let head = self.heads.iter().find(|(other, ..)| *other == residency);
         head.map_or_else(StreamPosition::default, |(_, incarnation, sequence)| StreamPosition {
             incarnation: *incarnation,
             sequence: *sequence,

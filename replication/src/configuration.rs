@@ -65,13 +65,11 @@ pub enum MemberRole {
 
 impl ReplicaSetConfig {
     /// The key by which two configurations are ordered; the larger one is newer.
-    #[must_use]
     pub const fn version(&self) -> (FencingToken, Revision) {
         (self.fence, self.revision)
     }
 
     /// The role of `member` in this configuration.
-    #[must_use]
     pub fn role_of(&self, member: ReplicaId) -> Option<MemberRole> {
         let mut members = self.members();
         let found = members.find(|(other, _)| *other == member);
@@ -90,31 +88,26 @@ impl ReplicaSetConfig {
     /// Whether data in the members' memory counts as durable. This requires that each member is
     /// identified by its process run and that there are several, so that no single failure loses
     /// the data. A single member counts by its disk.
-    #[must_use]
     pub fn is_memory_durable(&self) -> bool {
         self.in_sync.len() > 1 && self.in_sync.iter().all(|member| member.process_run.is_some())
     }
 
     /// How many members can leave the in-sync set.
-    #[must_use]
     pub fn removable_member_count(&self) -> usize {
         self.in_sync.len().saturating_sub(self.min_in_sync.max(1))
     }
 
     /// Whether all replicas are in sync and none is joining.
-    #[must_use]
     pub fn is_fully_replicated(&self) -> bool {
         self.joining.is_empty() && self.in_sync.len() >= self.replication_factor
     }
 
     /// Proposes the same in-sync set with another primary.
-    #[must_use]
     pub fn with_primary(&self, primary: PrimaryId) -> ConfigProposal {
         ConfigProposal { expected: self.fence, primary, in_sync: self.in_sync.clone() }
     }
 
     /// Proposes an in-sync set that includes `joiner`.
-    #[must_use]
     pub fn with_member(&self, joiner: ReplicaId) -> ConfigProposal {
         let mut proposal = self.with_primary(self.primary);
         proposal.in_sync.push(joiner);
@@ -122,13 +115,11 @@ impl ReplicaSetConfig {
     }
 
     /// A proposal that changes only the epoch, which reveals whether an earlier proposal was committed.
-    #[must_use]
     pub fn with_next_epoch(&self) -> ConfigProposal {
         self.with_primary(self.primary)
     }
 
     /// A proposal that removes members from the in-sync set.
-    #[must_use]
     pub fn without_members(&self, lost_member_ids: &[ReplicaId]) -> ConfigProposal {
         let mut proposal = self.with_primary(self.primary);
         proposal.in_sync.retain(|member| !lost_member_ids.contains(member));

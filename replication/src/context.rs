@@ -66,13 +66,11 @@ pub struct InFlightBudget {
 
 impl InFlightBudget {
     /// Bytes of uncommitted entries on this node.
-    #[must_use]
     pub const fn uncommitted_bytes(&self) -> usize {
         self.uncommitted_bytes
     }
 
     /// Bytes that were sent to `peer` and are not acknowledged.
-    #[must_use]
     pub fn in_flight_bytes(&self, peer: NodeId) -> usize {
         self.in_flight_bytes.get(&peer).copied().unwrap_or(0)
     }

@@ -38,7 +38,6 @@ pub struct WriteReceipt {
 
 impl WriteReceipt {
     /// The receipt of the request that `entry` carries out, if it carries out one.
-    #[must_use]
     pub fn from_entry(entry: &LogEntry) -> Option<Self> {
         let header = entry.header();
         entry.request_outcome().map(|(outcome, fingerprint)| Self {
@@ -80,7 +79,6 @@ impl DeduplicationTable {
     }
 
     /// The receipt of a committed request.
-    #[must_use]
     pub fn get(&self, key: &RequestKey) -> Option<&WriteReceipt> {
         // Nearly all requests are new, and their ids are later than all others.
         let (newest, _) = self.receipts.last_key_value()?;
@@ -92,12 +90,10 @@ impl DeduplicationTable {
         self.receipts.iter()
     }
 
-    #[must_use]
     pub fn len(&self) -> usize {
         self.receipts.len()
     }
 
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.receipts.is_empty()
     }

@@ -36,24 +36,20 @@ impl LogEntry {
         Self { header, bytes }
     }
 
-    #[must_use]
     pub const fn header(&self) -> &EntryHeader {
         &self.header
     }
 
     /// The encoded entry, identical on all replicas.
-    #[must_use]
     pub const fn bytes(&self) -> &Bytes {
         &self.bytes
     }
 
-    #[must_use]
     pub const fn log_position(&self) -> LogPosition {
         LogPosition { epoch: self.header.epoch, position: self.header.position }
     }
 
     /// The log position of the entry before this one.
-    #[must_use]
     pub const fn previous(&self) -> LogPosition {
         LogPosition {
             epoch: self.header.previous_epoch,
@@ -63,7 +59,6 @@ impl LogEntry {
 
     /// The outcome of the write request that this entry carries out, if it carries out one, and the
     /// fingerprint of its rows, if the entry contains one.
-    #[must_use]
     pub fn request_outcome(&self) -> Option<(WriteOutcome, Option<RequestFingerprint>)> {
         if self.header.kind != EntryKind::Rows {
             return None;

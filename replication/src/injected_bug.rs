@@ -89,7 +89,6 @@ impl BugInjection {
 
     /// Disables one rule.
     #[cfg(feature = "injected-bugs")]
-    #[must_use]
     pub const fn with(bug: InjectedBug) -> Self {
         Self::NONE.and(bug)
     }
@@ -103,14 +102,12 @@ impl BugInjection {
 
     /// Whether this rule is disabled.
     #[cfg(feature = "injected-bugs")]
-    #[must_use]
     pub const fn has(self, bug: InjectedBug) -> bool {
         self.bugs & 1 << bug as u8 != 0
     }
 
     /// Whether this rule is disabled.
     #[cfg(not(feature = "injected-bugs"))]
-    #[must_use]
     pub const fn has(self, _bug: InjectedBug) -> bool {
         false
     }

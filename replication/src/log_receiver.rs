@@ -97,13 +97,17 @@ impl LogReceiver {
         self.session = append.session;
         if !core.is_validated && append.committed > core.log.end().position {
             // The primary commits only what all in-sync members have acknowledged.
-            let in_sync = core.configuration.iter().flat_map(|config| &config.in_sync);
-            let is_in_sync = in_sync.copied().any(|member| member == core.member());
+            let is_in_sync = core
+                .configuration
+                .iter()
+                .flat_map(|config| &config.in_sync)
+                .copied()
+                .any(|member| member == core.member());
             core.has_lost_entries |= is_in_sync;
         }
         let committed = core.log.committed();
-        let positions = append.entries.iter().map(LogEntry::log_position);
-        let mut positions = positions.chain([append.previous]);
+        let mut positions =
+            append.entries.iter().map(LogEntry::log_position).chain([append.previous]);
         if positions.any(|sent| contradicts(sent, committed)) && !core.trusts_any_disk() {
             self.on_conflict(core, effects);
             return Ok(());

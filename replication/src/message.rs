@@ -167,7 +167,6 @@ pub enum IgnoreReason {
 
 impl IgnoreReason {
     /// The name of the reason in metrics.
-    #[must_use]
     pub const fn label(self) -> &'static str {
         match self {
             Self::OlderEpoch => "older_epoch",

@@ -24,26 +24,22 @@ use proto::{
 
 impl ReplicaProtocol {
     /// The newest configuration that this replica knows.
-    #[must_use]
     pub const fn configuration(&self) -> Option<&ReplicaSetConfig> {
         self.core.configuration.as_ref()
     }
 
     /// The fencing token under which this replica acts.
-    #[must_use]
     pub fn fence(&self) -> FencingToken {
         self.core.fence()
     }
 
     /// Whether the shard accepts writes, according to the committed part of the log.
-    #[must_use]
     pub fn drain_state(&self) -> DrainState {
         self.core.log.base().heads.drain_state()
     }
 
     /// Whether all the shard's own streams have ended, according to the committed part of the log,
     /// and no lost entries of them can still be recovered.
-    #[must_use]
     pub fn has_ended_all_streams(&self) -> bool {
         let mut heads = self.core.log.base().heads.iter();
         self.drain_state().is_ended
@@ -51,13 +47,11 @@ impl ReplicaProtocol {
     }
 
     /// The last committed entry. Lookups see the rows through this entry.
-    #[must_use]
     pub const fn committed(&self) -> LogPosition {
         self.core.log.committed()
     }
 
     /// The outcome of one part of a request that is in the log, committed or not.
-    #[must_use]
     pub fn outcome_of(&self, key: &RequestKey) -> Option<WriteOutcome> {
         if let Some(receipt) = self.core.log.find_committed_request(key) {
             return Some(receipt.outcome.clone());
@@ -69,13 +63,11 @@ impl ReplicaProtocol {
     }
 
     /// The end of the log. The placement controller promotes the member with the largest one.
-    #[must_use]
     pub fn log_end(&self) -> LogPosition {
         self.core.log.end()
     }
 
     /// The largest HLC timestamp in the log. The next write gets a larger one.
-    #[must_use]
     pub const fn largest_hlc(&self) -> Hlc {
         self.core.log.hlc()
     }
@@ -83,7 +75,6 @@ impl ReplicaProtocol {
     /// Whether this replica may answer lookups: its rows are consistent, and it has everything that
     /// was acknowledged before this process started. Until it knows that, the end of its log may be
     /// uncommitted or missing, and lookups would report acknowledged rows as absent.
-    #[must_use]
     pub fn is_readable(&self) -> bool {
         self.has_readable_rows()
             && (self.core.freshness.complete_as_of().is_some() || self.has_committed_in_epoch())
@@ -91,21 +82,18 @@ impl ReplicaProtocol {
 
     /// Whether the log is known to have everything that earlier process runs acknowledged. Until
     /// then no other member may leave the in-sync set, because it may be the only intact one.
-    #[must_use]
     pub const fn is_validated(&self) -> bool {
         self.core.is_validated && !self.core.damaged
     }
 
     /// Whether this replica is [damaged](Self::is_damaged) because its log ends before entries that
     /// were committed.
-    #[must_use]
     pub const fn is_outdated(&self) -> bool {
         self.core.is_outdated
     }
 
     /// Whether this process found its disk without entries that the replica had acknowledged, while
     /// the primary has them.
-    #[must_use]
     pub const fn has_lost_entries(&self) -> bool {
         self.core.has_lost_entries
     }
@@ -148,7 +136,6 @@ impl ReplicaProtocol {
     }
 
     /// Whether this replica is installing the snapshot of this session.
-    #[must_use]
     pub fn is_installing_snapshot(&self, fence: FencingToken, session: u32) -> bool {
         self.core.pending_snapshot == Some(PendingSnapshot { fence, session })
     }
@@ -156,14 +143,12 @@ impl ReplicaProtocol {
     /// Whether the store lost data of this shard. The placement controller replaces a damaged
     /// primary. A damaged secondary stops responding, so it leaves the in-sync set, and it rejoins
     /// from a snapshot.
-    #[must_use]
     pub const fn is_damaged(&self) -> bool {
         self.core.damaged
     }
 
     /// The instant on this node's clock before which every write that this region acknowledged is
     /// applied here. None if it is unknown.
-    #[must_use]
     pub fn complete_as_of(&self) -> Option<MonotonicMicros> {
         let complete_as_of = self.core.freshness.complete_as_of();
         complete_as_of.filter(|_| self.has_readable_rows())
@@ -171,7 +156,6 @@ impl ReplicaProtocol {
 
     /// An upper bound on the rows' staleness: every write that was acknowledged longer ago is
     /// visible. None if it is unknown.
-    #[must_use]
     pub fn staleness(&self, now: MonotonicMicros) -> Option<MonotonicMicros> {
         self.core.freshness.staleness(now).filter(|_| self.has_readable_rows())
     }
@@ -179,34 +163,29 @@ impl ReplicaProtocol {
     /// The instant on this node's clock before which every write that another region acknowledged
     /// is applied here. None if it is unknown. A primary does not know it either: the driver
     /// computes it from the region links.
-    #[must_use]
     pub fn origin_complete_as_of(&self, origin: RegionId) -> Option<MonotonicMicros> {
         let complete_as_of = self.core.freshness.origin_complete_as_of(origin);
         complete_as_of.filter(|_| self.has_readable_rows())
     }
 
     /// The newest closed timestamp of one of the region's own streams.
-    #[must_use]
     pub fn closed_timestamp(&self, residency: ResidencyId) -> Option<ClosedTimestamp> {
         self.core.freshness.closed_timestamp(residency)
     }
 
     /// The applied end of one of the region's own streams.
-    #[must_use]
     pub fn head(&self, residency: ResidencyId) -> Option<&StreamHead> {
         self.core.log.base().heads.get(residency)
     }
 
     /// Whether one of the region's own streams has started in the current incarnation, committed or
     /// not.
-    #[must_use]
     pub fn has_started_stream(&self, residency: ResidencyId) -> bool {
         let head = self.core.log.heads().get(residency);
         head.is_some_and(|head| head.incarnation == self.fence().incarnation)
     }
 
     /// Whether the applied entries cover the position in a consistency token.
-    #[must_use]
     pub fn token_coverage(
         &self,
         residency: ResidencyId,
@@ -216,7 +195,6 @@ impl ReplicaProtocol {
     }
 
     /// The state that a snapshot of this replica includes besides the rows.
-    #[must_use]
     pub const fn checkpoint(&self) -> &ShardCheckpoint {
         self.core.log.base()
     }

@@ -34,7 +34,6 @@ impl RemoteEntry {
     /// Consecutive entries of another region's stream as one entry: `last` is the last of them,
     /// `hlc` is the largest HLC timestamp of all, and `rows` are the merged rows. Reading the
     /// transport continues at `position`. An entry that lists ended incarnations must be alone.
-    #[must_use]
     pub fn from_stream_entries(
         last: &LinkEntry,
         hlc: Hlc,
@@ -56,7 +55,6 @@ impl RemoteEntry {
 
     /// Rows without a position in a stream: from a region copy, or the first rows of an entry that
     /// is larger here than at its origin.
-    #[must_use]
     pub fn from_merged_rows(
         origin: RegionId,
         residency: ResidencyId,
@@ -77,7 +75,6 @@ impl RemoteEntry {
 
     /// The applied watermark of another region's stream after a copy of a region's rows was merged.
     /// `start_extras` are the extras of the stream's last *start* entry in that region.
-    #[must_use]
     pub fn from_region_copy(
         origin: RegionId,
         residency: ResidencyId,
@@ -97,7 +94,6 @@ impl RemoteEntry {
     }
 
     /// The position from which to continue reading another region's stream.
-    #[must_use]
     pub const fn transport_position(
         origin: RegionId,
         residency: ResidencyId,
@@ -120,7 +116,6 @@ impl RemoteEntry {
 
     /// The HLC timestamps through which all streams are complete here, and through which tombstones
     /// may be collected.
-    #[must_use]
     pub const fn tombstone_watermarks(
         own_region_id: RegionId,
         watermarks: TombstoneWatermarks,
@@ -134,7 +129,6 @@ impl RemoteEntry {
 
     /// How far one of the region's own streams was shipped: all its entries at or below log
     /// position `through`.
-    #[must_use]
     pub const fn shipped_position(
         own_region_id: RegionId,
         residency: ResidencyId,

@@ -42,7 +42,6 @@ pub struct ReplicaProtocol {
 
 impl ReplicaProtocol {
     /// Opens a replica on the log that the store recovered.
-    #[must_use]
     pub fn open(
         me: ShardReplicaId,
         recovered_log: RecoveredLog,
@@ -430,7 +429,6 @@ impl ReplicaProtocol {
 
     /// Whether entries can be appended now: this replica is a primary that has committed the first
     /// entry of its epoch, and the store is intact.
-    #[must_use]
     pub fn can_append(&self) -> bool {
         match &self.role {
             RoleState::Primary(primary) => {
@@ -446,7 +444,6 @@ impl ReplicaProtocol {
     /// Whether this replica is a primary that sends a heartbeat with the next tick and asks the
     /// in-sync replicas to close a timestamp. The driver passes it the current [state of other
     /// regions' streams](Self::update_origins) before that tick.
-    #[must_use]
     pub fn is_heartbeat_due(&self, now: MonotonicMicros) -> bool {
         match &self.role {
             RoleState::Primary(primary) => primary.is_heartbeat_due(now),
@@ -467,7 +464,6 @@ impl ReplicaProtocol {
     }
 
     /// Whether the driver may drop the replica and its data.
-    #[must_use]
     pub fn can_be_dropped(&self, now: MonotonicMicros) -> bool {
         match &self.role {
             RoleState::Idle(idle) => idle.can_be_dropped(now),
@@ -480,7 +476,6 @@ impl ReplicaProtocol {
 
     /// Whether the replica acts when time passes: a primary sends heartbeats, and an idle replica
     /// proposes itself or becomes unneeded. All other roles only react to events and ignore ticks.
-    #[must_use]
     pub const fn needs_ticks(&self) -> bool {
         match self.role {
             RoleState::Primary(_) | RoleState::Idle(_) => true,
@@ -489,7 +484,6 @@ impl ReplicaProtocol {
     }
 
     /// The replica's current role.
-    #[must_use]
     pub const fn role(&self) -> ReplicaRole {
         match &self.role {
             RoleState::Primary(_) => ReplicaRole::Primary,

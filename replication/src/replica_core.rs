@@ -31,7 +31,6 @@ pub struct ShardReplicaId {
 impl ShardReplicaId {
     /// This replica as a member of its shard if only data on disk counts as durable. The id then
     /// has no process run; see [`ReplicaId::process_run`].
-    #[must_use]
     pub const fn member(&self) -> ReplicaId {
         ReplicaId { node: self.node, store: self.store, process_run: None }
     }

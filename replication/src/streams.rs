@@ -51,7 +51,6 @@ pub struct StreamHead {
 
 impl StreamHead {
     /// The incarnations that the next incarnation lists as ended.
-    #[must_use]
     pub fn all_incarnations(&self) -> Vec<EndedIncarnation> {
         let incarnation =
             EndedIncarnation { incarnation: self.incarnation, last_sequence: self.sequence };
@@ -59,13 +58,11 @@ impl StreamHead {
     }
 
     /// Whether other regions may have entries that this region acknowledged and lost.
-    #[must_use]
     pub fn needs_recovery(&self) -> bool {
         self.incarnation > Incarnation(1) && !self.is_recovered
     }
 
     /// Encodes the stream's earlier incarnations and its drain state as the extras of an entry.
-    #[must_use]
     pub fn encode_extras(&self) -> Vec<u8> {
         let mut out = encode_incarnations(&self.ended_incarnations);
         let has_drain_state = self.drain_state != DrainState::default();
@@ -91,7 +88,6 @@ impl StreamHead {
 }
 
 /// Encodes the extras of a *start* entry.
-#[must_use]
 pub fn encode_incarnations(incarnations: &[EndedIncarnation]) -> Vec<u8> {
     let mut out = Vec::with_capacity(4 + incarnations.len() * 12);
     out.extend((incarnations.len() as u32).to_le_bytes());
@@ -188,17 +184,18 @@ impl StreamHeadMap {
         self.0.insert(residency, head);
     }
 
-    #[must_use]
     pub fn get(&self, residency: ResidencyId) -> Option<&StreamHead> {
         self.0.get(&residency)
     }
 
     /// Whether the shard accepts writes. The state applies to all streams, also to those that have
     /// not started.
-    #[must_use]
     pub fn drain_state(&self) -> DrainState {
-        let drain_states = self.0.values().map(|head| head.drain_state);
-        drain_states.max_by_key(|drain_state| drain_state.revision).unwrap_or_default()
+        self.0
+            .values()
+            .map(|head| head.drain_state)
+            .max_by_key(|drain_state| drain_state.revision)
+            .unwrap_or_default()
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (ResidencyId, &StreamHead)> {

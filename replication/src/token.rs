@@ -17,7 +17,6 @@ pub enum TokenCoverage {
 
 /// Compares `position` with the stream's head at the commit point. `applied` is None if the replica
 /// has no entry of the stream.
-#[must_use]
 pub fn check_coverage(applied: Option<&StreamHead>, position: StreamPosition) -> TokenCoverage {
     let Some(head) = applied else {
         return TokenCoverage::NotYet;

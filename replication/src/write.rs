@@ -75,7 +75,6 @@ impl Default for EntryCapacity {
 
 impl EntryCapacity {
     /// Whether nothing is reserved yet.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
@@ -102,7 +101,6 @@ impl EntryCapacity {
 
 impl PreparedRow {
     /// The bytes that the row takes in an entry.
-    #[must_use]
     pub fn bytes(&self) -> usize {
         self.records.iter().map(|record| record.bytes.len()).sum()
     }
@@ -197,7 +195,6 @@ pub enum ShardWriteError {
 
 impl ShardWriteError {
     /// The error reason that the client receives.
-    #[must_use]
     pub const fn reason(&self) -> ErrorReason {
         match self {
             Self::NotPrimary { .. } | Self::EpochMismatch { .. } => ErrorReason::NoPrimary,

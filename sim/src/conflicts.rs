@@ -119,7 +119,6 @@ pub struct ConflictWorkload {
 
 impl ConflictWorkload {
     /// Creates a workload before any row is written.
-    #[must_use]
     pub fn new(config: ConflictWorkloadConfig, environment: LoadEnvironment) -> Arc<Self> {
         Arc::new(Self {
             config,
@@ -134,7 +133,6 @@ impl ConflictWorkload {
     }
 
     /// Creates all clients. The views must be defined in every region before a client runs.
-    #[must_use]
     pub fn clients(self: &Arc<Self>) -> Vec<ConflictClient> {
         let mut clients: Vec<ConflictClient> = Vec::new();
         let ConflictWorkloadConfig {
@@ -204,42 +202,37 @@ impl ConflictWorkload {
     }
 
     /// The number of acknowledged rows.
-    #[must_use]
     pub fn acknowledged_row_count(&self) -> u64 {
         self.acknowledged_row_count.load(Ordering::Relaxed)
     }
 
     /// The acknowledged write requests of a region, in chronological order.
-    #[must_use]
     pub fn acknowledged_requests(&self, region: usize) -> Vec<AcknowledgedRequest> {
         let requests = self.acknowledged_requests.lock();
-        let rows_of_region = requests.iter().filter(|rows| rows.region == region);
-        rows_of_region.copied().collect()
+        requests.iter().filter(|rows| rows.region == region).copied().collect()
     }
 
     /// The results of the probes whose read without a token was sent in this time range.
-    #[must_use]
     pub fn probe_outcomes(&self, from: HistoryTime, to: HistoryTime) -> Vec<ProbeOutcome> {
         let outcomes = self.probe_outcomes.lock();
-        let in_range =
-            outcomes.iter().filter(|outcome| outcome.read_at >= from && outcome.read_at < to);
-        in_range.cloned().collect()
+        outcomes
+            .iter()
+            .filter(|outcome| outcome.read_at >= from && outcome.read_at < to)
+            .cloned()
+            .collect()
     }
 
     /// Returns the violations that clients saw since the last call.
-    #[must_use]
     pub fn take_violations(&self) -> Vec<String> {
         std::mem::take(&mut self.violations.lock())
     }
 
     /// The number of features whose last writes have an unknown outcome.
-    #[must_use]
     pub fn unresolved_feature_count(&self) -> usize {
         self.expected_state.unresolved_feature_count()
     }
 
     /// The total count of each item over all regions, which every region must return.
-    #[must_use]
     pub fn total_counts(&self) -> Vec<i64> {
         self.job_counts.total_counts()
     }

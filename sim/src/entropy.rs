@@ -52,7 +52,6 @@ pub fn set_clocks(clocks: ClockValues) {
 }
 
 /// Returns whether this thread is seeded.
-#[must_use]
 pub fn is_thread_seeded() -> bool {
     RANDOM.get().is_some()
 }

@@ -51,7 +51,6 @@ pub struct OneNodeScenario {
 
 impl OneNodeScenario {
     /// The default scenario of a seed.
-    #[must_use]
     pub const fn from_seed(seed: u64) -> Self {
         Self { seed, load_duration: Duration::from_secs(12), disk_wrapper: None }
     }

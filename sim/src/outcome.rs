@@ -115,7 +115,6 @@ impl RunError {
 
     /// The violation that the run showed: of a guarantee, or of an invariant for which a node
     /// stopped itself. A run that only fails to recover has none.
-    #[must_use]
     pub fn violation(&self) -> Option<String> {
         match self {
             Self::SimulationFailed { message, cause, report, .. } => report

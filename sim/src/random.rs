@@ -12,20 +12,17 @@ pub struct Random {
 }
 
 impl Random {
-    #[must_use]
     pub const fn from_seed(seed: u64) -> Self {
         Self { state: seed }
     }
 
     /// Creates a generator for one purpose. Generators for different purposes are independent: if
     /// one purpose draws more numbers, the others still get the same ones.
-    #[must_use]
     pub fn for_purpose(seed: u64, purpose: &str) -> Self {
         Self::from_seed(xxhash_rust::xxh3::xxh3_64_with_seed(purpose.as_bytes(), seed))
     }
 
     /// The seed with which [`Self::from_seed`] continues after the last number.
-    #[must_use]
     pub const fn state(&self) -> u64 {
         self.state
     }

@@ -84,7 +84,6 @@ impl RegionScenario {
     /// The default scenario of a seed. It takes about 60 simulated seconds, including the time to
     /// form and heal the region. In every fifth seed, writes are acknowledged when they are
     /// replicated in memory.
-    #[must_use]
     pub const fn from_seed(seed: u64) -> Self {
         Self {
             seed,
@@ -101,7 +100,6 @@ impl RegionScenario {
 
     /// The scenario of a seed that repeats one random or scripted fault scenario. Scripted
     /// scenarios reach their critical moment quickly, so their load is shorter.
-    #[must_use]
     pub fn with_scenario(seed: u64, scenario_name: ScenarioName) -> Self {
         let default_scenario = Self::from_seed(seed);
         Self {
@@ -116,7 +114,6 @@ impl RegionScenario {
 
     /// The number of replicas of each shard. With two replicas on three nodes, a third node can
     /// replace a failed one. With three replicas, every node has all shards.
-    #[must_use]
     pub fn replicas_per_shard(&self) -> u8 {
         if let Some(script) = self.scripted_scenario() {
             script.replicas_per_shard
@@ -129,7 +126,6 @@ impl RegionScenario {
 
     /// How long nodes retain their log. In a third of the default scenarios, they retain it only
     /// for a short time.
-    #[must_use]
     pub fn log_retention(&self) -> LogRetentionMode {
         let is_short =
             || Random::for_purpose(self.seed, "how long the log is kept").next_chance(33);
@@ -141,7 +137,6 @@ impl RegionScenario {
     }
 
     /// Generates the faults of this scenario without running it.
-    #[must_use]
     pub fn faults(&self) -> RegionFaults {
         match self.durability {
             Durability::Fsync => {
@@ -459,10 +454,12 @@ impl SimulatedRegion {
     /// Times shortly after each fault, at which a client looks up all rows.
     fn lookup_times(&self) -> Vec<Duration> {
         let mut random = Random::for_purpose(self.scenario.seed, "when all is looked at");
-        let events = self.planned_faults.schedule.events().iter();
-        let active_events =
-            events.filter(|event| self.fault_times.fault_period.contains(&event.at));
-        let mut times: Vec<Duration> = active_events
+        let mut times: Vec<Duration> = self
+            .planned_faults
+            .schedule
+            .events()
+            .iter()
+            .filter(|event| self.fault_times.fault_period.contains(&event.at))
             .filter(|event| !matches!(event.fault, HostFault::SetClock(..)))
             .map(|event| event.at + Duration::from_micros(random.next_in(10_000..1_500_000)))
             .collect();

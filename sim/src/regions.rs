@@ -79,13 +79,11 @@ pub struct MultiRegionScenario {
 
 impl MultiRegionScenario {
     /// The default scenario of a seed.
-    #[must_use]
     pub const fn from_seed(seed: u64) -> Self {
         Self { seed, fault_duration: Duration::from_secs(25), injected_bug: None }
     }
 
     /// Generates the faults of this scenario without running it.
-    #[must_use]
     pub fn schedule(&self) -> FaultSchedule {
         faults::generate(self.seed, &self.fault_period())
     }
@@ -158,8 +156,12 @@ fn simulate(
     // Dropping the simulation makes the nodes release their disks.
     drop(simulation);
     let lines = node_log.lines();
-    let violations = workload.take_violations().into_iter().chain(find_link_gap(&lines));
-    let violations = violations.chain(residency::find_leaks(&inspector)).collect();
+    let violations = workload
+        .take_violations()
+        .into_iter()
+        .chain(find_link_gap(&lines))
+        .chain(residency::find_leaks(&inspector))
+        .collect();
     if let Some(failure) =
         MultiRegionError::from_run(scenario.seed, result.err(), violations, schedule)
     {
@@ -174,11 +176,15 @@ fn simulate(
 /// nodes, which have no gaps, so such a link handled events in the wrong order.
 fn find_link_gap(lines: &[NodeLogLine]) -> Option<String> {
     let needs_data = |line: &&NodeLogLine| {
-        let mut fields = line.fields.iter();
-        fields.any(|(name, value)| *name == "after" && ["Gap", "Snapshot"].contains(&&value[..]))
+        line.fields
+            .iter()
+            .any(|(name, value)| *name == "after" && ["Gap", "Snapshot"].contains(&&value[..]))
     };
-    let mut state_changes = lines.iter().filter(|line| line.message == LINK_STATE_MESSAGE);
-    state_changes.find(needs_data).map(ToString::to_string)
+    lines
+        .iter()
+        .filter(|line| line.message == LINK_STATE_MESSAGE)
+        .find(needs_data)
+        .map(ToString::to_string)
 }
 
 fn add_nodes(
@@ -307,7 +313,6 @@ impl MultiRegionError {
     }
 
     /// The first violation. Returns `None` if the run only failed to recover in time.
-    #[must_use]
     pub fn violation(&self) -> Option<&str> {
         self.message.lines().next().filter(|_| self.is_violation)
     }

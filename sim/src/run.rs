@@ -39,7 +39,6 @@ pub fn run_seeded<T: Send>(seed: u64, work: impl FnOnce() -> T + Send) -> T {
 }
 
 /// The values of a run's clocks when `elapsed` has passed since its start.
-#[must_use]
 pub fn clocks_at(elapsed: Duration) -> ClockValues {
     ClockValues { monotonic: elapsed, wall: EPOCH + elapsed }
 }

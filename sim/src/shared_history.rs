@@ -61,7 +61,6 @@ impl SharedHistory {
 
     /// Returns the recorded history, if it was started. A run that finished has always defined its
     /// views.
-    #[must_use]
     pub fn history(&self) -> Option<History> {
         let shared = self.0.borrow();
         shared.as_ref().map(|started| started.recorder.snapshot())
@@ -73,13 +72,11 @@ fn elapsed() -> Duration {
 }
 
 /// The clock of the history.
-#[must_use]
 pub fn clock() -> client::HistoryClock {
     Arc::new(|| HistoryTime(u64::try_from(elapsed().as_micros()).unwrap_or(u64::MAX)))
 }
 
 /// The true time in microseconds since 1970, without the errors of the nodes' clocks.
-#[must_use]
 pub fn wall_micros() -> u64 {
     u64::try_from((EPOCH + elapsed()).as_micros()).unwrap_or(u64::MAX)
 }
@@ -123,7 +120,6 @@ pub async fn execute_operation(
 }
 
 /// Creates the header of a history. Clocks differ by at most `clock_error_micros` microseconds.
-#[must_use]
 pub fn build_header(
     title: &str,
     seed: u64,

@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 pub const HASH_RANGES: usize = 256;
 
 /// The hash range of a row, from its hash in the index.
-#[must_use]
 pub const fn hash_range_of(hash: u64) -> u8 {
     (index_order(hash) >> 56) as u8
 }
@@ -23,13 +22,11 @@ impl HashRangeSet {
     pub const ALL: Self = Self([u64::MAX; HASH_RANGES / 64]);
 
     /// Whether the set contains this hash range.
-    #[must_use]
     pub const fn contains(self, range: u8) -> bool {
         self.0[range as usize / 64] >> (range % 64) & 1 == 1
     }
 
     /// Whether the set is empty.
-    #[must_use]
     pub fn is_empty(self) -> bool {
         self == Self::default()
     }
@@ -73,7 +70,6 @@ pub struct HashRangeWrites {
 impl HashRangeWrites {
     /// Whether the rows of a range are the same as when the shard was applied through position
     /// `applied_position`.
-    #[must_use]
     pub fn is_unchanged_since(&self, range: u8, applied_position: Position) -> bool {
         let position = self.positions.get(usize::from(range));
         position.is_none_or(|position| *position <= applied_position)

@@ -127,7 +127,6 @@ impl Store {
 
 impl ViewScan {
     /// The applied position that the rows reflect.
-    #[must_use]
     pub fn applied_position(&self) -> Position {
         self.applied
     }

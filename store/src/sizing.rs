@@ -15,14 +15,12 @@ pub const COMPACTION_LIVE_FRACTION: f64 = maintenance::COMPACTION_LIVE_FRACTION;
 pub const DISK_RESERVE_FRACTION: f64 = maintenance::DISK_RESERVE_FRACTION;
 
 /// The size of a stored row whose key and values have these sizes, in bytes.
-#[must_use]
 pub const fn row_bytes(key: usize, values: usize) -> usize {
     align16(record::HEADER_BYTES + key + values)
 }
 
 /// The size of a log entry with this single row, in bytes. The entry is also what other replicas
 /// receive.
-#[must_use]
 pub const fn entry_bytes(key: usize, values: usize) -> usize {
     entry::HEADER_BYTES + row_bytes(key, values)
 }

@@ -143,12 +143,13 @@ impl ShardState {
 impl ShardState {
     /// All entries of all streams with an HLC timestamp at or below this one are applied. The value
     /// is that of the last *watermarks* entry, which does not cover streams that started after it.
-    #[must_use]
     pub fn complete_through(&self) -> Hlc {
-        let active_streams = self.streams.values();
-        let written = active_streams.filter(|watermark| watermark.sequence > Sequence(0));
-        let closed = written.map(|watermark| watermark.closed);
-        closed.min().unwrap_or(self.tombstone_watermark)
+        self.streams
+            .values()
+            .filter(|watermark| watermark.sequence > Sequence(0))
+            .map(|watermark| watermark.closed)
+            .min()
+            .unwrap_or(self.tombstone_watermark)
     }
 
     fn apply_watermarks(&mut self, header: &EntryHeader) {

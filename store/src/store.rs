@@ -89,13 +89,11 @@ impl fmt::Debug for Store {
 }
 
 impl Store {
-    #[must_use]
     pub fn settings(&self) -> &StoreConfig {
         &self.settings
     }
 
     /// The id of this store. It stays the same as long as the store has its log.
-    #[must_use]
     pub fn id(&self) -> StoreId {
         StoreId(self.directory.owner())
     }
@@ -123,13 +121,11 @@ impl Store {
     }
 
     /// The shard's committed state; `None` for a shard that was never written.
-    #[must_use]
     pub fn shard_state(&self, shard: ShardId) -> Option<ShardState> {
         Some(self.shard(shard)?.rows.read().state.clone())
     }
 
     /// The tombstone watermarks of the shard, as far as its log is applied.
-    #[must_use]
     pub fn tombstone_watermarks(&self, shard: ShardId) -> TombstoneWatermarks {
         self.shard(shard).map_or_else(TombstoneWatermarks::default, |shard| {
             let rows = shard.rows.read();
@@ -141,7 +137,6 @@ impl Store {
     }
 
     /// The applied watermark of one replication stream in the shard.
-    #[must_use]
     pub fn applied_watermark(&self, shard: ShardId, stream: StreamKey) -> Option<StoredWatermark> {
         let shard = self.shard(shard)?;
         let rows = shard.rows.read();
@@ -150,7 +145,6 @@ impl Store {
 
     /// The extras of the stream's last *start* entry that was applied to the shard. They describe
     /// the earlier incarnations of the stream.
-    #[must_use]
     pub fn stream_start(&self, shard: ShardId, stream: StreamKey) -> Option<Bytes> {
         let shard = self.shard(shard)?;
         let rows = shard.rows.read();
@@ -158,7 +152,6 @@ impl Store {
     }
 
     /// The applied watermarks of all replication streams in the shard.
-    #[must_use]
     pub fn applied_watermarks(
         &self,
         shard: ShardId,
@@ -171,13 +164,11 @@ impl Store {
     }
 
     /// The position up to which the shard's rows are visible; 0 before the first entry.
-    #[must_use]
     pub fn applied_position(&self, shard: ShardId) -> Position {
         self.shard(shard).map_or(Position(0), |shard| shard.rows.read().applied_position())
     }
 
     /// The last writes to the hash ranges of a shard.
-    #[must_use]
     pub fn hash_range_writes(&self, shard: ShardId) -> HashRangeWrites {
         self.shard(shard).map_or_else(HashRangeWrites::default, |shard| {
             let rows = shard.rows.read();
@@ -188,14 +179,12 @@ impl Store {
     }
 
     /// The number of rows in the shard's index, tombstones included.
-    #[must_use]
     pub fn row_count(&self, shard: ShardId) -> usize {
         self.shard(shard).map_or(0, |shard| shard.rows.read().index.len())
     }
 
     /// The rows and bytes of each view in these shards. Views that share a number in the index are
     /// left out.
-    #[must_use]
     pub fn usage_by_view(
         &self,
         shards: impl Iterator<Item = ShardId>,
@@ -214,7 +203,6 @@ impl Store {
 
     /// Whether the shard's rows can be read. If not, the shard waits for a new copy from another
     /// replica.
-    #[must_use]
     pub fn health(&self, shard: ShardId) -> ShardHealth {
         self.shard(shard).map_or(ShardHealth::Complete, |shard| shard.rows.read().state.health)
     }
@@ -227,13 +215,11 @@ impl Store {
     }
 
     /// The views of which the store has seen rows since the start.
-    #[must_use]
     pub fn views(&self) -> Vec<ViewId> {
         self.views.read().ids()
     }
 
     /// The expiry watermark of `view`: rows with an earlier event time no longer exist.
-    #[must_use]
     pub fn expiry_watermark(&self, view: ViewId) -> EventTime {
         self.views.read().purge_policy(view).expiry_watermark
     }
@@ -248,7 +234,6 @@ impl Store {
     }
 
     /// The largest HLC timestamp of any committed entry: the log's own clock.
-    #[must_use]
     pub fn largest_hlc(&self) -> Hlc {
         Hlc(self.progress.largest_hlc.load(Ordering::Acquire))
     }
@@ -269,13 +254,11 @@ impl Store {
     }
 
     /// The last write group that was appended.
-    #[must_use]
     pub fn appended_through(&self) -> u64 {
         self.progress.appended_group.load(Ordering::Acquire)
     }
 
     /// The last write group that is durable.
-    #[must_use]
     pub fn synced_through(&self) -> u64 {
         self.progress.synced_group.load(Ordering::Acquire)
     }

@@ -54,11 +54,13 @@ impl UncommittedEntry {
         hashes: &[u64],
     ) -> Option<SmallVec<[UncommittedRow; 1]>> {
         let mut hashes = hashes.iter();
-        let indexed = entry.records().filter(|(_, record)| record.kind().is_indexed());
-        let rows = indexed.map(|(offset, _)| {
-            hashes.next().map(|hash| UncommittedRow { hash: *hash, offset: offset as u32 })
-        });
-        let rows = rows.collect::<Option<SmallVec<_>>>()?;
+        let rows = entry
+            .records()
+            .filter(|(_, record)| record.kind().is_indexed())
+            .map(|(offset, _)| {
+                hashes.next().map(|hash| UncommittedRow { hash: *hash, offset: offset as u32 })
+            })
+            .collect::<Option<SmallVec<_>>>()?;
         hashes.next().is_none().then_some(rows)
     }
 
@@ -122,8 +124,7 @@ impl UncommittedQueue {
     pub(crate) fn newest_image(&self, view: ViewId, hash: u64, key: &[u8]) -> Option<Bytes> {
         let first = self.entries.front()?.header.position;
         let images = self.images.find(hash, |images| images.hash == hash)?;
-        let newest_first = images.locations.iter().rev();
-        newest_first.copied().find_map(|(position, offset)| {
+        images.locations.iter().rev().copied().find_map(|(position, offset)| {
             let entry = &self.entries[usize::try_from(position.0 - first.0).ok()?];
             let record = entry.record(UncommittedRow { hash, offset });
             let start = offset as usize;

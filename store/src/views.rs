@@ -98,9 +98,11 @@ impl ViewTable {
 
     /// The expiry watermarks that are set, by view.
     pub(crate) fn expiry_watermarks(&self) -> Vec<(ViewId, EventTime)> {
-        let watermarks =
-            self.numbers.keys().map(|view| (*view, self.purge_policy(*view).expiry_watermark));
-        watermarks.filter(|(_, watermark)| *watermark > EventTime::default()).collect()
+        self.numbers
+            .keys()
+            .map(|view| (*view, self.purge_policy(*view).expiry_watermark))
+            .filter(|(_, watermark)| *watermark > EventTime::default())
+            .collect()
     }
 
     /// The view of each number.

@@ -268,8 +268,7 @@ fn run_jobs<'a>(
     build: &TestBuild,
 ) -> Vec<String> {
     let start = Instant::now();
-    let failures = jobs.into_iter().filter_map(|job| job.run(slot, build));
-    let failures = failures.collect();
+    let failures = jobs.into_iter().filter_map(|job| job.run(slot, build)).collect();
     if start.elapsed() >= MIN_PRINTED_TIME {
         let seconds = start.elapsed().as_secs_f64();
         println!("{seconds:>7.1} s  all jobs of the slot {slot:?}");

@@ -162,8 +162,10 @@ async fn write_rows(
 
 /// Returns the staleness that the response reports for the region in which rows are written.
 fn find_reported_staleness(response: &LookupResponse) -> Option<Duration> {
-    let mut origins = response.staleness.iter();
-    let origin = origins.find(|origin| origin.origin == super::config_files::REGIONS[0])?;
+    let origin = response
+        .staleness
+        .iter()
+        .find(|origin| origin.origin == super::config_files::REGIONS[0])?;
     origin.micros.map(Duration::from_micros)
 }
 
@@ -212,9 +214,12 @@ impl PendingRows {
                 lags.record(answered_at.saturating_duration_since(row.durable_at));
             }
         }
-        let oldest = self.0.iter().filter_map(VecDeque::front);
-        let ages = oldest.map(|row| sent_at.saturating_duration_since(row.durable_at));
-        ages.max().unwrap_or_default()
+        self.0
+            .iter()
+            .filter_map(VecDeque::front)
+            .map(|row| sent_at.saturating_duration_since(row.durable_at))
+            .max()
+            .unwrap_or_default()
     }
 }
 

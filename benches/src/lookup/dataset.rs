@@ -64,9 +64,11 @@ impl Dataset {
             RegionClient { region: DemoRegion::Eu, address, gateways, meter: Arc::default() };
         let (_, urls) =
             history::load(&[client], &initial_history.shares, &ShopViews::new()?).await?;
-        let customers = initial_history.shares.iter();
-        let customers = customers.flat_map(|share| share.shop.customers().keys().copied());
-        let customers = customers.collect();
+        let customers = initial_history
+            .shares
+            .iter()
+            .flat_map(|share| share.shop.customers().keys().copied())
+            .collect();
         Ok(Self { customer_ids: customers, urls })
     }
 
@@ -81,8 +83,9 @@ impl Dataset {
         form: RequestForm,
         candidates: usize,
     ) -> Vec<Bytes> {
-        let keys = self.choose_keys(candidates).into_iter();
-        keys.map(|(customer, urls)| build_request(form, customer, &urls).encode_to_vec().into())
+        self.choose_keys(candidates)
+            .into_iter()
+            .map(|(customer, urls)| build_request(form, customer, &urls).encode_to_vec().into())
             .collect()
     }
 
@@ -135,11 +138,13 @@ fn build_url_column(form: RequestForm, urls: &[&str]) -> v1::KeyColumn {
         }
         RequestForm::Sdk | RequestForm::Matrix => {
             let mut end = 0;
-            let ends = urls.iter().map(|url| {
-                end += u32::try_from(url.len()).expect("urls are short");
-                end
-            });
-            let ends = ends.collect();
+            let ends = urls
+                .iter()
+                .map(|url| {
+                    end += u32::try_from(url.len()).expect("urls are short");
+                    end
+                })
+                .collect();
             v1::KeyColumn { name, ends, joined: urls.concat().into(), ..Default::default() }
         }
     }

@@ -23,8 +23,9 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Starts the processes of a region. The gateway is the last one.
 pub fn start(data_dir: &Path) -> anyhow::Result<Vec<ServerProcess>> {
     let first_port = find_free_ports(REGION_PORTS)?;
-    let members = layout(first_port, NODE_COUNT).members().into_iter();
-    members
+    layout(first_port, NODE_COUNT)
+        .members()
+        .into_iter()
         .map(|member| ServerProcess::member(data_dir, first_port, NODE_COUNT, &member.to_string()))
         .collect()
 }

@@ -91,8 +91,7 @@ pub fn run_node(data_dir: &Path, core: Option<usize>, shards: Option<u16>) -> an
 pub fn run_member(data_dir: &Path, port: u16, nodes: u16, name: &str) -> anyhow::Result<()> {
     let runtime = start_runtime()?;
     let layout = super::region::layout(port, nodes);
-    let mut members = layout.members().into_iter();
-    let member = members.find(|member| member.to_string() == name);
+    let member = layout.members().into_iter().find(|member| member.to_string() == name);
     let member = member.with_context(|| format!("the region has no member {name}"))?;
     let node_config = layout.settings(member, data_dir);
     let components = Components::for_this_machine();

@@ -30,7 +30,6 @@ pub enum TransportArgument {
 
 impl TransportArgument {
     /// The name in reports.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Direct => "direct",
@@ -74,13 +73,11 @@ pub fn is_kafka_installed() -> Result<bool> {
 impl KafkaBroker {
     /// Starts the broker of a region for a test. If Kafka is not installed, prints a message and
     /// returns `None`, or fails with `CI=true`.
-    #[must_use]
     pub fn start(region: &str) -> Option<Self> {
         Self::start_for_test(region, BrokerOptions::default())
     }
 
     /// Like [`Self::start`], for a broker that requires TLS and the password of user `atoll`.
-    #[must_use]
     pub fn start_secured(region: &str, keys: PathBuf, password: &'static str) -> Option<Self> {
         let options =
             BrokerOptions { tls_and_password: Some((keys, password)), ..BrokerOptions::default() };
@@ -110,7 +107,6 @@ impl KafkaBroker {
     }
 
     /// The address for clients.
-    #[must_use]
     pub fn address(&self) -> String {
         let address = self.options.address.unwrap_or(Ipv4Addr::LOCALHOST);
         format!("{address}:{}", self.client_port())
@@ -126,7 +122,6 @@ impl KafkaBroker {
     }
 
     /// The folder of the broker's files.
-    #[must_use]
     pub fn folder(&self) -> &Path {
         self.folder.path()
     }

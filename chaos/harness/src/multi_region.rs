@@ -215,8 +215,11 @@ impl MultiRegionCluster {
     pub fn store_files(&self, region: usize, node: usize, extension: &str) -> Vec<PathBuf> {
         let name = format!("{}-{node}", REGIONS[region]);
         let files = fs::read_dir(self.files.dir.path().join(name).join("store"));
-        let files = files.into_iter().flatten().flatten().map(|file| file.path());
         files
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|file| file.path())
             .filter(|file| {
                 file.extension().is_some_and(|file_extension| file_extension == extension)
             })
@@ -247,8 +250,7 @@ impl MultiRegionCluster {
     pub fn metrics(&self, region: usize, name: &str) -> Option<Vec<u64>> {
         let read_metric = |port: &u16| {
             let (_, text) = http::get(port + 1, "/metrics")?;
-            let mut lines = text.lines();
-            let line = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+            let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
             line?.parse().ok()
         };
         self.regions[region].ports[..GATEWAY].iter().map(read_metric).collect()
@@ -257,8 +259,7 @@ impl MultiRegionCluster {
     /// Returns the text of `/metrics` of each node of a region that stores rows.
     pub fn metrics_pages(&self, region: usize) -> Vec<Option<String>> {
         let read_page = |port: &u16| http::get(port + 1, "/metrics").map(|(_, text)| text);
-        let ports = self.regions[region].ports[..GATEWAY].iter();
-        ports.map(read_page).collect()
+        self.regions[region].ports[..GATEWAY].iter().map(read_page).collect()
     }
 
     /// Returns the gRPC address of a region's gateway.
@@ -385,9 +386,11 @@ fn serve_command(
     let seeds: Vec<String> =
         seeds.iter().map(|port| format!("\"127.0.0.1:{}\"", port + 2)).collect();
     let listen = ["grpc", "http", "peer", "link", "gossip"];
-    let listen = listen.iter().zip(port..);
-    let listen: Vec<String> =
-        listen.map(|(listener, port)| format!("{listener} = \"127.0.0.1:{port}\"")).collect();
+    let listen: Vec<String> = listen
+        .iter()
+        .zip(port..)
+        .map(|(listener, port)| format!("{listener} = \"127.0.0.1:{port}\""))
+        .collect();
     let roles = match node {
         GATEWAY => r#"["gateway", "voter"]"#,
         _ => r#"["node", "voter"]"#,

@@ -46,7 +46,6 @@ pub fn find_free_ports(count: u16) -> Result<u16> {
 }
 
 /// Returns the first of the ports of a node.
-#[must_use]
 pub fn free_ports() -> u16 {
     find_free_ports(PORTS_PER_NODE).unwrap()
 }

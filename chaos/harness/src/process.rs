@@ -69,18 +69,17 @@ fn profile_folder(program: &Path) -> Result<PathBuf> {
     if let Some(deps) = folder.filter(|folder| folder.ends_with("deps")) {
         folder = deps.parent();
     }
-    let found = folder.map(Path::to_owned);
-    found.with_context(|| format!("{} is not in a target directory", program.display()))
+    folder
+        .map(Path::to_owned)
+        .with_context(|| format!("{} is not in a target directory", program.display()))
 }
 
 /// Returns a command that runs the `atoll` binary, which cargo builds for the tests of `cli`.
-#[must_use]
 pub fn atoll() -> Command {
     command_without_settings(&atoll_path().unwrap())
 }
 
 /// Returns a command that runs `program` without the `ATOLL_*` variables of the user's environment.
-#[must_use]
 pub fn command_without_settings(program: &Path) -> Command {
     let mut command = Command::new(program);
     for (name, _) in env::vars_os() {
@@ -145,8 +144,8 @@ impl CommandOutput {
     /// failed.
     pub fn parse_json_lines(self) -> Result<Vec<Json>> {
         let text = self.into_stdout()?;
-        let lines = text.lines().filter(|line| !line.trim().is_empty());
-        lines
+        text.lines()
+            .filter(|line| !line.trim().is_empty())
             .map(|line| serde_json::from_str(line).with_context(|| format!("not JSON: {line:?}")))
             .collect()
     }
@@ -211,7 +210,6 @@ impl ChildProcess {
     }
 
     /// The process id.
-    #[must_use]
     pub fn id(&self) -> u32 {
         self.child.id()
     }
@@ -229,7 +227,6 @@ impl ChildProcess {
     }
 
     /// The largest amount of memory that the process has used so far.
-    #[must_use]
     pub fn peak_memory_bytes(&self) -> u64 {
         self.read_memory("VmHWM:").unwrap()
     }

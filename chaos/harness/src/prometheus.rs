@@ -39,8 +39,7 @@ impl Scrape {
 
     /// Whether a node exports a series.
     pub fn contains(&self, series: &str) -> bool {
-        let mut nodes = self.nodes.iter().flatten();
-        nodes.any(|samples| samples.contains_key(series))
+        self.nodes.iter().flatten().any(|samples| samples.contains_key(series))
     }
 
     /// The value of a series on a node.
@@ -55,8 +54,8 @@ impl Scrape {
     /// bring about.
     #[track_caller]
     pub fn with(mut self, series: &str, value: f64) -> Self {
-        let nodes = self.nodes.iter_mut().flatten();
-        let samples: Vec<_> = nodes.filter_map(|node| node.get_mut(series)).collect();
+        let samples: Vec<_> =
+            self.nodes.iter_mut().flatten().filter_map(|node| node.get_mut(series)).collect();
         assert!(!samples.is_empty(), "no series {series}");
         for sample in samples {
             sample.value = value;
@@ -129,8 +128,11 @@ fn promtool_path() -> Option<String> {
 /// The names of all alerts.
 pub fn alert_names() -> BTreeSet<String> {
     let rules = fs::read_to_string(format!("{FOLDER}/rules.yml")).unwrap();
-    let names = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: "));
-    names.map(str::to_owned).collect()
+    rules
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("- alert: "))
+        .map(str::to_owned)
+        .collect()
 }
 
 /// The alerts that fire at the end of these situations, which follow each other.
@@ -162,8 +164,11 @@ pub fn firing_alerts(situations: &[Situation<'_>]) -> BTreeSet<String> {
     let text =
         String::from_utf8(output.stdout).unwrap() + &String::from_utf8(output.stderr).unwrap();
     let (_, actual) = text.split_once("got:").unwrap_or_else(|| panic!("{text}"));
-    let names = actual.split("alertname=\"").skip(1);
-    names.map(|rest| rest.split('"').next().unwrap().to_owned()).collect()
+    actual
+        .split("alertname=\"")
+        .skip(1)
+        .map(|rest| rest.split('"').next().unwrap().to_owned())
+        .collect()
 }
 
 /// The values of each series at intervals of a minute.

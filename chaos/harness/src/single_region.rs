@@ -385,8 +385,9 @@ fn start_node(
     let address = |node: usize, offset: u16| format!("\"127.0.0.1:{}\"", ports[node] + offset);
     let seeds: Vec<String> = (0..ports.len()).map(|node| address(node, 2)).collect();
     let listen = ["grpc", "http", "peer", "link", "gossip"];
-    let listen = listen.iter().zip(0..);
     let listen: Vec<String> = listen
+        .iter()
+        .zip(0..)
         .map(|(listener, offset)| format!("{listener} = {}", address(node, offset)))
         .collect();
     let name = format!("eu-{node}");

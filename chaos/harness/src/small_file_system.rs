@@ -25,7 +25,6 @@ impl SmallFileSystem {
         Ok(Self(path))
     }
 
-    #[must_use]
     pub fn path(&self) -> &Path {
         &self.0
     }

@@ -204,8 +204,7 @@ impl UserTopic {
         let committed = wait_for("the offsets of the group", || {
             consumer.committed_offsets(list.clone(), TIMEOUT).ok()
         });
-        let offsets = committed.elements().into_iter();
-        offsets.map(|partition| partition.offset().to_raw()).collect()
+        committed.elements().into_iter().map(|partition| partition.offset().to_raw()).collect()
     }
 }
 

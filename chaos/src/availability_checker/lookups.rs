@@ -57,7 +57,6 @@ pub struct LookupReport {
 }
 
 /// Checks the lookups that were sent from `from` until `to`.
-#[must_use]
 pub fn check_lookups(
     timeline: &Timeline,
     records: &[LookupRecord],
@@ -109,7 +108,6 @@ impl LookupReport {
     }
 
     /// Whether there are no violations.
-    #[must_use]
     pub const fn is_clean(&self) -> bool {
         self.failed == 0 && self.wrong == 0
     }

@@ -61,7 +61,6 @@ pub struct Timeline {
 
 impl Timeline {
     /// Creates a timeline of a cluster with this number of initial nodes.
-    #[must_use]
     pub const fn new(initial_node_count: usize) -> Self {
         Self { initial_node_count, entries: Vec::new() }
     }
@@ -72,15 +71,17 @@ impl Timeline {
     }
 
     /// Whether a node is stopped, according to its last change.
-    #[must_use]
     pub fn is_stopped(&self, node: usize) -> bool {
-        let mut node_entries = self.entries.iter().rev().filter(|entry| entry.node == node);
-        node_entries.next().is_none_or(|entry| entry.change != ServingChange::Started)
+        self.entries
+            .iter()
+            .rev()
+            .find(|entry| entry.node == node)
+            .is_none_or(|entry| entry.change != ServingChange::Started)
     }
 
     fn initial_states(&self, gateway: usize) -> Vec<ServingState> {
-        let changed_nodes = self.entries.iter().map(|entry| entry.node);
-        let last_node = changed_nodes.chain([gateway]).max().unwrap_or_default();
+        let last_node =
+            self.entries.iter().map(|entry| entry.node).chain([gateway]).max().unwrap_or_default();
         let mut states = vec![ServingState::Stopped; self.initial_node_count];
         states.resize(self.initial_node_count.max(last_node + 1), ServingState::Absent);
         states
@@ -88,7 +89,6 @@ impl Timeline {
 
     /// Returns the condition of the cluster during a call through `gateway`. `failover` is the time
     /// after a change in which failures are expected.
-    #[must_use]
     pub fn condition_during(
         &self,
         gateway: usize,

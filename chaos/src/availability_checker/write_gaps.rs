@@ -27,7 +27,6 @@ pub struct WriteGap {
 
 /// Returns the longest gap of any writer that overlaps the time from `from` until `to`. If the last
 /// gap of a writer has not ended, it counts until `to`. The first gap of a writer begins at time 0.
-#[must_use]
 pub fn longest_gap(
     acks: &[WriteAck],
     writer_count: usize,

@@ -29,7 +29,6 @@ pub struct NodeHost {
 
 impl NodeHost {
     /// The loopback interface of this machine.
-    #[must_use]
     pub const fn loopback() -> Self {
         Self {
             address: Ipv4Addr::LOCALHOST,
@@ -41,7 +40,6 @@ impl NodeHost {
     }
 
     /// A network namespace, given by its file. The node has `address` in it.
-    #[must_use]
     pub fn in_namespace(namespace: PathBuf, address: Ipv4Addr) -> Self {
         Self { address, namespace: Some(namespace), ..Self::loopback() }
     }
@@ -60,7 +58,6 @@ impl NodeHost {
     }
 
     /// Loopback, with slow disk syncs while the file `switch` exists. See [`crate::slow_disk`].
-    #[must_use]
     pub fn with_slow_syncs(library: PathBuf, switch: PathBuf) -> Self {
         Self::loopback().with_preloaded_library(library, SLOW_SYNC_VARIABLE, switch)
     }
@@ -82,19 +79,16 @@ impl NodeHost {
         Self { preloaded_library: preloaded, ..self }
     }
 
-    #[must_use]
     pub const fn address(&self) -> Ipv4Addr {
         self.address
     }
 
     /// The small file system with the data directory, if the node has one.
-    #[must_use]
     pub fn small_filesystem(&self) -> Option<&Path> {
         self.small_filesystem.as_deref()
     }
 
     /// The options of a Kafka broker on this host.
-    #[must_use]
     pub fn broker_options(&self) -> BrokerOptions {
         BrokerOptions {
             address: Some(self.address),
@@ -104,7 +98,6 @@ impl NodeHost {
     }
 
     /// Wraps a command so that it runs in the network namespace of this host.
-    #[must_use]
     pub fn wrap_command(&self, program: Command) -> Command {
         match &self.namespace {
             Some(namespace) => {
@@ -154,8 +147,10 @@ mod tests {
     use super::*;
 
     fn command_line(command: &Command) -> Vec<String> {
-        let all = std::iter::once(command.get_program()).chain(command.get_args());
-        all.map(|word| word.to_string_lossy().into_owned()).collect()
+        std::iter::once(command.get_program())
+            .chain(command.get_args())
+            .map(|word| word.to_string_lossy().into_owned())
+            .collect()
     }
 
     #[test]
@@ -172,8 +167,10 @@ mod tests {
         let host_in_namespace =
             NodeHost::in_namespace("/run/netns/n1".into(), Ipv4Addr::new(10, 1, 1, 2));
         let expected = ["nsenter", "--net=/run/netns/n1", "--"].into_iter();
-        let expected = expected.chain(["prlimit", "--nofile=1024", "--"]);
-        let expected: Vec<&str> = expected.chain(expected_on_loopback).collect();
+        let expected: Vec<&str> = expected
+            .chain(["prlimit", "--nofile=1024", "--"])
+            .chain(expected_on_loopback)
+            .collect();
         let limited_host = host_in_namespace.with_max_open_files(1_024);
         assert_eq!(command_line(&serve_command_on(limited_host)), expected);
     }

@@ -91,53 +91,44 @@ impl NodeProcess {
         Ok(())
     }
 
-    #[must_use]
     pub fn name(&self) -> &str {
         &self.spec.name
     }
 
-    #[must_use]
     pub const fn spec(&self) -> &NodeSpec {
         &self.spec
     }
 
     /// The first port of the node, on which it serves gRPC. The other endpoints have the ports
     /// after it.
-    #[must_use]
     pub const fn first_port(&self) -> u16 {
         self.port
     }
 
     /// The IP address on which the node listens.
-    #[must_use]
     pub const fn address(&self) -> Ipv4Addr {
         self.host.address()
     }
 
-    #[must_use]
     pub const fn host(&self) -> &NodeHost {
         &self.host
     }
 
     /// The address of the HTTP endpoint.
-    #[must_use]
     pub fn http_address(&self) -> SocketAddr {
         SocketAddr::from((self.address(), self.port + 1))
     }
 
     /// The address of the gRPC endpoint for clients.
-    #[must_use]
     pub fn grpc_address(&self) -> String {
         format!("{}:{}", self.address(), self.port)
     }
 
     /// The address to which other nodes connect.
-    #[must_use]
     pub fn peer_address(&self) -> String {
         format!("{}:{}", self.address(), self.port + 2)
     }
 
-    #[must_use]
     pub fn data_dir(&self) -> PathBuf {
         match self.host.small_filesystem() {
             Some(disk) => disk.join("data"),
@@ -145,7 +136,6 @@ impl NodeProcess {
         }
     }
 
-    #[must_use]
     pub const fn state(&self) -> ProcessState {
         self.state
     }
@@ -159,7 +149,6 @@ impl NodeProcess {
     }
 
     /// The files that explain the node's behaviour after a run: its log and its configuration.
-    #[must_use]
     pub fn artifact_files(&self) -> [PathBuf; 2] {
         [self.log_file(), self.config_file()]
     }
@@ -231,7 +220,6 @@ impl NodeProcess {
 
     /// The number of bytes that the node sent to replicas that were catching up. Returns `None` if
     /// it does not respond.
-    #[must_use]
     pub fn fetch_catch_up_bytes(&self) -> Option<u64> {
         let response = http::get_from(self.http_address(), "/metrics", HTTP_TIMEOUT).ok()?;
         Some(response.body.lines().filter_map(parse_catch_up_bytes).sum())
@@ -239,11 +227,12 @@ impl NodeProcess {
 
     /// The value of a metric without labels. Returns `None` if the node does not respond or has no
     /// such metric.
-    #[must_use]
     pub fn fetch_metric(&self, name: &str) -> Option<f64> {
         let response = http::get_from(self.http_address(), "/metrics", HTTP_TIMEOUT).ok()?;
-        let mut lines = response.body.lines();
-        lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+        response
+            .body
+            .lines()
+            .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
     }
 
     /// Resident memory of the process in bytes.
@@ -279,7 +268,6 @@ impl NodeProcess {
     }
 
     /// The last lines of the log, for error messages.
-    #[must_use]
     pub fn log_tail(&self) -> String {
         let log = fs::read_to_string(self.log_file()).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();

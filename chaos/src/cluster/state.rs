@@ -94,7 +94,6 @@ impl ClusterState {
 
     /// Returns the reason why the cluster does not have the nodes, voters and replicas of `shape`.
     /// Returns `None` if it has them all.
-    #[must_use]
     pub fn find_problem(&self, shape: &ClusterShape) -> Option<String> {
         if self.shards_without_primary + self.shards_under_replicated > 0 {
             return Some(format!(
@@ -132,10 +131,8 @@ impl ClusterState {
     }
 
     /// The leader of the region's Raft group.
-    #[must_use]
     pub fn regional_leader(&self) -> Option<&str> {
-        let mut groups = self.groups.iter();
-        let regional = groups.find(|group| group.group.starts_with("region"))?;
+        let regional = self.groups.iter().find(|group| group.group.starts_with("region"))?;
         regional.leader.as_deref()
     }
 }
@@ -146,8 +143,7 @@ impl ShardOutput {
         if self.primary.is_none() {
             return Some(format!("shard {number} has no primary"));
         }
-        let in_sync = self.replicas.iter().filter(|replica| replica.in_sync);
-        let count = in_sync.count();
+        let count = self.replicas.iter().filter(|replica| replica.in_sync).count();
         (count < usize::from(shape.replicas_per_shard)).then(|| {
             let names: Vec<&str> =
                 self.replicas.iter().map(|replica| replica.node.as_str()).collect();

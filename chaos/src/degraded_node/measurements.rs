@@ -12,7 +12,6 @@ pub struct WriteLatencies {
 impl WriteLatencies {
     /// Creates the statistics from latencies in any order. `call_kind` names the kind of calls in
     /// messages.
-    #[must_use]
     pub fn new(call_kind: &'static str, mut latencies: Vec<Duration>) -> Self {
         latencies.sort();
         Self { call_kind, sorted_latencies: latencies }
@@ -70,7 +69,6 @@ impl InSyncDeparture {
     }
 
     /// Whether the node was neither in sync for any shard nor a primary at the last observation.
-    #[must_use]
     pub const fn is_out(&self) -> bool {
         self.out_of_sync_since.is_some() && self.no_primary_since.is_some()
     }

@@ -65,7 +65,6 @@ impl SmallFileSystems {
     }
 
     /// Returns the same host, but its node stores its data on the file system with this index.
-    #[must_use]
     pub fn add_to(&self, host: NodeHost, index: usize) -> NodeHost {
         host.with_small_disk(self.disks[index].path().to_owned())
     }

@@ -40,18 +40,15 @@ pub struct LoadContext {
 impl LoadContext {
     /// The number of gateways that the clients use. Nodes that join later are only read at the end
     /// of the run.
-    #[must_use]
     pub const fn gateway_count(&self) -> usize {
         self.gateway_count
     }
 
-    #[must_use]
     pub const fn cluster(&self) -> ClusterId {
         self.cluster
     }
 
     /// Whether clients must stop.
-    #[must_use]
     pub fn is_load_over(&self) -> bool {
         *self.stop.borrow()
     }
@@ -64,7 +61,6 @@ impl LoadContext {
     }
 
     /// Creates a random generator for one purpose from the seed of the load.
-    #[must_use]
     pub fn random_for(&self, purpose: &str) -> Random {
         Random::for_purpose(self.config.seed, purpose)
     }
@@ -116,13 +112,11 @@ impl LoadContext {
     }
 
     /// All recorded acknowledgements.
-    #[must_use]
     pub fn write_acks(&self) -> Vec<WriteAck> {
         self.write_acks.lock().clone()
     }
 
     /// A number that differs for each workload generator, so no two of them write the same values.
-    #[must_use]
     pub const fn workload_client_number(&self, gateway: usize, number: u64) -> u64 {
         let clients_per_gateway =
             self.config.mixed_clients_per_gateway + self.config.persistent_writers_per_gateway;
@@ -130,7 +124,6 @@ impl LoadContext {
     }
 
     /// All recorded lookups.
-    #[must_use]
     pub fn lookups(&self) -> Vec<LookupRecord> {
         self.lookups.lock().clone()
     }

@@ -21,7 +21,6 @@ pub struct NodeListEntry {
 
 impl NodeListEntry {
     /// The number of in-sync replicas on the node.
-    #[must_use]
     pub const fn in_sync_replicas(&self) -> u32 {
         self.primaries + self.secondaries
     }
@@ -45,8 +44,11 @@ impl OperationsRun<'_> {
             let output = self.cluster.run_command(index, &["node", "list", "--output", "json"]);
             match output.and_then(test_harness::process::CommandOutput::parse_json_lines) {
                 Ok(lines) => {
-                    let lines = lines.into_iter().map(serde_json::from_value);
-                    let nodes = lines.collect::<Result<Vec<NodeListEntry>, _>>();
+                    let nodes = lines.into_iter().map(serde_json::from_value).collect::<Result<
+                        Vec<NodeListEntry>,
+                        _,
+                    >>(
+                    );
                     return nodes.context("parse the output of atoll node list");
                 }
                 Err(error) => last_error = Some(error),

@@ -276,7 +276,6 @@ impl RegionCluster {
     }
 
     /// The current addresses of all gateways. They change with [`Self::change_ports`].
-    #[must_use]
     pub fn gateway_addresses(&self) -> GatewayAddresses {
         Arc::clone(&self.gateways)
     }
@@ -392,8 +391,7 @@ impl RegionCluster {
     /// The counts of replication records that each running node reports, by the labels of the
     /// metric.
     pub fn fetch_record_counts(&self) -> Vec<(String, u64)> {
-        let all = self.fetch_metrics().into_iter();
-        let lines = all.flat_map(|(name, text)| {
+        let lines = self.fetch_metrics().into_iter().flat_map(|(name, text)| {
             let lines: Vec<(String, u64)> = text.lines().filter_map(parse_record_count).collect();
             lines
                 .into_iter()
@@ -405,18 +403,16 @@ impl RegionCluster {
 
     /// The number of rows for which the background consistency checks found a permanent difference.
     pub fn fetch_divergent_row_count(&self) -> u64 {
-        let all = self.fetch_metrics().into_iter();
-        let found = all.filter_map(|(_, text)| {
-            let mut lines = text.lines();
-            let count = lines.find_map(|line| line.strip_prefix("atoll_divergent_rows_total "));
+        let found = self.fetch_metrics().into_iter().filter_map(|(_, text)| {
+            let count =
+                text.lines().find_map(|line| line.strip_prefix("atoll_divergent_rows_total "));
             count?.parse::<u64>().ok()
         });
         found.sum()
     }
 
     fn fetch_metrics(&self) -> Vec<(String, String)> {
-        let nodes = self.regions.iter().flatten();
-        let texts = nodes.filter_map(|node| {
+        let texts = self.regions.iter().flatten().filter_map(|node| {
             let response = http::get_from(node.http_address(), "/metrics", HTTP_TIMEOUT).ok()?;
             Some((node.name().to_owned(), response.body))
         });
@@ -424,7 +420,6 @@ impl RegionCluster {
     }
 
     /// The path of a file in the temporary folder of the run.
-    #[must_use]
     pub fn file_path(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
     }
@@ -456,8 +451,11 @@ impl RegionCluster {
     fn find_current_leader(&self, region: usize, group: &str) -> Result<RegionNode> {
         let status =
             self.run_command(region, &["status", "--output", "json"])?.parse_json_lines()?;
-        let mut groups = status.iter().filter_map(|status| status["groups"].as_array()).flatten();
-        let found = groups.find(|status| status["group"] == group);
+        let found = status
+            .iter()
+            .filter_map(|status| status["groups"].as_array())
+            .flatten()
+            .find(|status| status["group"] == group);
         let leader = found.and_then(|status| status["leader"].as_str());
         let leader = leader.with_context(|| format!("the Raft group {group:?} has no leader"))?;
         // The name of another region's node begins with its region: `b/b-1`.
@@ -473,8 +471,7 @@ impl RegionCluster {
         let shards =
             self.run_command(region, &["shards", "--output", "json"])?.parse_json_lines()?;
         let primary_count = |node: &NodeProcess| {
-            let shards_of_node = shards.iter().filter(|shard| shard["primary"] == node.name());
-            shards_of_node.count()
+            shards.iter().filter(|shard| shard["primary"] == node.name()).count()
         };
         let nodes = 0..GATEWAY_INDEX;
         let found = nodes.max_by_key(|node| primary_count(&self.regions[region][*node]));
@@ -486,15 +483,21 @@ impl RegionCluster {
 }
 
 fn count_in_sync_replicas(shard: &Json) -> usize {
-    let replicas = shard["replicas"].as_array().into_iter().flatten();
-    replicas.filter(|replica| replica["in_sync"] == true).count()
+    shard["replicas"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter(|replica| replica["in_sync"] == true)
+        .count()
 }
 
 /// If a region does not know its staleness with respect to all regions, returns a description of
 /// those that it knows.
 fn find_unknown_staleness(lag: &Json) -> Option<String> {
-    let origins = lag["origins"].as_object().into_iter().flatten();
-    let known: BTreeSet<&str> = origins
+    let known: BTreeSet<&str> = lag["origins"]
+        .as_object()
+        .into_iter()
+        .flatten()
         .filter(|(_, staleness)| staleness.is_string())
         .map(|(origin, _)| origin.as_str())
         .collect();
@@ -504,8 +507,8 @@ fn find_unknown_staleness(lag: &Json) -> Option<String> {
 
 /// If a region has entries that it has not sent yet, returns a description of them.
 fn find_unsent_entries(lag: &Json) -> Option<String> {
-    let mut outboxes = lag["outboxes"].as_array().into_iter().flatten();
-    let pending = outboxes.find(|outbox| outbox["entries"] != 0);
+    let pending =
+        lag["outboxes"].as_array().into_iter().flatten().find(|outbox| outbox["entries"] != 0);
     pending.map(|outbox| format!("it has unsent entries: {}", outbox["entries"]))
 }
 

@@ -88,7 +88,6 @@ impl RegionFault {
     ];
 
     /// Returns the faults that the `regions` scenario injects with a transport.
-    #[must_use]
     pub fn supported_by(transport: TransportArgument) -> Vec<Self> {
         let mut faults = vec![
             Self::KillPrimary,
@@ -109,7 +108,6 @@ impl RegionFault {
     }
 
     /// Returns `count` of these faults in random order. Each one occurs once before any occurs again.
-    #[must_use]
     pub fn random_sequence(faults: &[Self], count: usize, seed: u64) -> Vec<Self> {
         let mut random = Random::for_purpose(seed, "faults");
         let mut remaining = Vec::new();
@@ -123,7 +121,6 @@ impl RegionFault {
     }
 
     /// Returns the region that cannot accept all writes during the fault, if there is one.
-    #[must_use]
     pub const fn unavailable_region(self, region: usize) -> Option<usize> {
         match self {
             Self::KillRegion => Some(region),

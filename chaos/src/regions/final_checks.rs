@@ -85,13 +85,13 @@ fn verify_replicas(cluster: &RegionCluster) -> Result<String> {
     for _ in 0..VERIFY_ATTEMPTS {
         let output =
             cluster.run_command_with_timeout(0, &["verify", "--output", "json"], VERIFY_TIMEOUT)?;
-        let lines = output.stdout.lines().map(serde_json::from_str);
-        let shards = lines.collect::<Result<Vec<Json>, _>>();
+        let shards =
+            output.stdout.lines().map(serde_json::from_str).collect::<Result<Vec<Json>, _>>();
         let shards = shards.context("parse the output of atoll verify")?;
         let count_with =
             |result: &str| shards.iter().filter(|shard| shard["result"] == result).count();
-        let replicas = shards.iter().filter_map(|shard| shard["replicas"].as_array());
-        let replicas: usize = replicas.map(Vec::len).sum();
+        let replicas: usize =
+            shards.iter().filter_map(|shard| shard["replicas"].as_array()).map(Vec::len).sum();
         if let Some(different) = shards.iter().find(|shard| shard["result"] == "different") {
             anyhow::bail!("{} shards differ: {different}", count_with("different"));
         }

@@ -66,16 +66,13 @@ impl ConflictLoad {
     }
 
     /// The workload, which also collects violations.
-    #[must_use]
     pub fn workload(&self) -> &ConflictWorkload {
         &self.workload
     }
 
     /// The longest write gap of a region.
-    #[must_use]
     pub fn longest_gap(&self, region: usize, from: HistoryTime, to: HistoryTime) -> WriteGap {
-        let acknowledged_requests = self.workload.acknowledged_requests(region).into_iter();
-        let acks = acknowledged_requests.map(|rows| WriteAck {
+        let acks = self.workload.acknowledged_requests(region).into_iter().map(|rows| WriteAck {
             writer: 0,
             sent_at: rows.sent_at,
             acknowledged_at: rows.answered_at,
@@ -84,7 +81,6 @@ impl ConflictLoad {
     }
 
     /// The results of the probes in a time range.
-    #[must_use]
     pub fn probe_outcomes(&self, from: HistoryTime, to: HistoryTime) -> Vec<ProbeOutcome> {
         self.workload.probe_outcomes(from, to)
     }

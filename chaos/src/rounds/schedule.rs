@@ -36,7 +36,6 @@ pub struct RoundPlan {
 }
 
 /// Generates `rounds` kills and freezes, one wiped disk and one kill of all nodes, in random order.
-#[must_use]
 pub fn generate_schedule(rounds: usize, seed: u64) -> Vec<RoundPlan> {
     let mut random = Random::for_purpose(seed, "rounds");
     let kills_and_freezes = [
@@ -69,9 +68,11 @@ impl RoundTarget {
         match self {
             Self::Leader => Ok(leader.to_owned()),
             Self::Follower => {
-                let others =
-                    state.nodes.iter().filter(|node| node.reachable && node.name != leader);
-                let node_with_most_primaries = others.max_by_key(|node| node.primaries);
+                let node_with_most_primaries = state
+                    .nodes
+                    .iter()
+                    .filter(|node| node.reachable && node.name != leader)
+                    .max_by_key(|node| node.primaries);
                 Ok(node_with_most_primaries.context("only the leader is reachable")?.name.clone())
             }
         }

@@ -88,7 +88,6 @@ impl SlowClients {
     }
 
     /// The total size of the requested responses.
-    #[must_use]
     pub fn requested_bytes(&self) -> usize {
         let count = self.client_ports.len();
         count.div_ceil(2) * large_rows::GRPC_RESPONSE_BYTES
@@ -96,7 +95,6 @@ impl SlowClients {
     }
 
     /// The total number of bytes that the clients have read.
-    #[must_use]
     pub fn read_bytes(&self) -> u64 {
         self.read_bytes.load(Ordering::Relaxed)
     }
@@ -107,8 +105,7 @@ impl SlowClients {
         let list = fs::read_to_string(CONNECTION_LIST);
         let listed = list.with_context(|| format!("read {CONNECTION_LIST}"))?;
         let gateway_ports = [self.grpc_address.port(), self.http_address.port()];
-        let port_pairs = listed.lines().filter_map(parse_open_ports);
-        let connections = port_pairs.filter(|(local, remote)| {
+        let connections = listed.lines().filter_map(parse_open_ports).filter(|(local, remote)| {
             gateway_ports.contains(local) && self.client_ports.contains(remote)
         });
         Ok(connections.count())

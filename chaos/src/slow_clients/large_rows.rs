@@ -40,8 +40,7 @@ pub fn write_rows(cluster: &Cluster) -> Result<()> {
     let text = "x".repeat(TEXT_BYTES);
     let ids: Vec<usize> = (0..ROW_COUNT).collect();
     for chunk in ids.chunks(ROWS_PER_WRITE) {
-        let rows = chunk.iter().map(|id| json!({ "page_id": id, "text": text }));
-        let rows: Vec<_> = rows.collect();
+        let rows: Vec<_> = chunk.iter().map(|id| json!({ "page_id": id, "text": text })).collect();
         let body = json!({ "project": PROJECT, "view": "pages", "rows": rows, "deadline": "20s" });
         let (status, response) =
             http::post_to(cluster.nodes()[0].http_address(), "/v1/write", &body, CALL_TIMEOUT)?;

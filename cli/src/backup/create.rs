@@ -163,8 +163,8 @@ impl BackupRun<'_> {
         mut parts: Vec<BackupPart>,
         mut progress: impl FnMut(usize, usize, u64),
     ) -> Result<Vec<BackupPart>, BackupError> {
-        let finished_keys = parts.iter().map(|part| (part.shard, part.residency));
-        let finished_keys: BTreeSet<(u32, u32)> = finished_keys.collect();
+        let finished_keys: BTreeSet<(u32, u32)> =
+            parts.iter().map(|part| (part.shard, part.residency)).collect();
         let parts_of_shard =
             |shard| registry.residencies.iter().map(move |residency| (shard, *residency));
         let all_parts: Vec<(u32, u32)> = (0..registry.shards).flat_map(parts_of_shard).collect();
@@ -185,10 +185,7 @@ impl BackupRun<'_> {
             let rows = parts.iter().map(|part| part.rows).sum();
             progress(parts.len(), all_parts.len(), rows);
         }
-        match unreadable.is_empty() {
-            true => Ok(parts),
-            false => Err(BackupError::Unreadable(unreadable)),
-        }
+        if unreadable.is_empty() { Ok(parts) } else { Err(BackupError::Unreadable(unreadable)) }
     }
 
     /// Reads one part, and repeats failed attempts. Returns the error as text.

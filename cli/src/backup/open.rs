@@ -85,9 +85,10 @@ impl Backup {
             let records = objects::read_row_object(&self.folder, object).await?;
             rows += objects::count_records(&records).map_err(|error| damaged(error.to_string()))?;
         }
-        match rows == part.rows {
-            true => Ok(rows),
-            false => Err(damaged(format!("it has {rows} rows, not {}", part.rows))),
+        if rows == part.rows {
+            Ok(rows)
+        } else {
+            Err(damaged(format!("it has {rows} rows, not {}", part.rows)))
         }
     }
 }

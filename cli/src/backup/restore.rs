@@ -189,8 +189,8 @@ pub fn template_from_registry(registry: &Registry) -> Result<ClusterConfig, Stri
     settings.cluster.transport = LinkTransport::Direct;
     settings.cluster.max_offset = ConfigDuration(Duration::from_millis(record.max_offset_millis));
     settings.cluster.max_future = ConfigDuration(Duration::from_millis(record.max_future_millis));
-    let active_regions = registry.regions.values();
-    let active_regions = active_regions.filter(|region| !region.state.is_lost_or_removed());
+    let active_regions =
+        registry.regions.values().filter(|region| !region.state.is_lost_or_removed());
     settings.regions = active_regions
         .map(|region| RegionSection {
             name: region.settings.name.clone(),

@@ -106,8 +106,8 @@ async fn collect_node_files(
     let client =
         GatewayClient::with_tls(&[address], token, &super::context::tls_options(globals)?)?;
     let response = client.debug_bundle(DebugBundleRequest {}, COMMAND_DEADLINE).await?;
-    let files = response.files.into_iter();
-    let mut files: Vec<(String, String)> = files.map(|file| (file.name, file.text)).collect();
+    let mut files: Vec<(String, String)> =
+        response.files.into_iter().map(|file| (file.name, file.text)).collect();
     // Each node reports its own view of the cluster, because differences between nodes help to find
     // a fault.
     let node_view = client.status(StatusRequest {}, COMMAND_DEADLINE).await?;

@@ -29,9 +29,11 @@ pub fn read(paths: &[PathBuf], project: Option<&Name>) -> anyhow::Result<Vec<Def
 /// The schema files that the sources of a file name. The registry reports a file that is not valid.
 fn schema_files(file: &DefinitionFile, project: Option<&Name>) -> Vec<String> {
     let definitions = parse_yaml_for(&file.name, &file.text, project).unwrap_or_default();
-    let sources = definitions.into_iter().flat_map(|file| file.sources);
-    let schemas = sources.flat_map(|source| [source.schema, source.key_schema]).flatten();
-    schemas
+    definitions
+        .into_iter()
+        .flat_map(|file| file.sources)
+        .flat_map(|source| [source.schema, source.key_schema])
+        .flatten()
         .filter(|schema| is_schema_path(schema))
         .map(|path| schema_file_name(&file.name, &path))
         .collect()

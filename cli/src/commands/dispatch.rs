@@ -131,8 +131,7 @@ pub enum Command {
 /// Runs the command. An access token after the command takes precedence over one before it or in
 /// the environment.
 pub async fn run(cli: Cli) -> anyhow::Result<()> {
-    let command_token = cli.command.access_token().map(str::to_owned);
-    let token = command_token.or(cli.token);
+    let token = cli.command.access_token().map(str::to_owned).or(cli.token);
     // A command that calls no gateway must not fail on the settings for gateways in the environment.
     let context = || CommandContext::new(&cli.globals, token.as_deref());
     let output = Output::new(cli.globals.output, cli.globals.quiet);

@@ -58,8 +58,7 @@ pub async fn run(context: &CommandContext, arguments: EraseArguments) -> anyhow:
         let message = format!("join key {name} is missing; add {name}=VALUE");
         return Err(UsageError(message).into());
     }
-    let columns = arguments.keys.iter();
-    let columns = columns.map(|key| key_values::single_value_column(key, &keys));
+    let columns = arguments.keys.iter().map(|key| key_values::single_value_column(key, &keys));
     let related = find_related_entities(context, &project, &entity, &keys).await?;
     let id = arguments.id.map(|id| RequestId::from_stored(*id.as_bytes()));
     let request = EraseRequest {
@@ -105,9 +104,11 @@ async fn find_related_entities(
 
 /// Returns the regions that have not confirmed.
 fn unconfirmed(receipt: &EraseResponse) -> impl Iterator<Item = &str> {
-    let regions = receipt.regions.iter();
-    let pending_regions = regions.filter(|region| region.unreadable_at_us.is_none());
-    pending_regions.map(|region| region.region.as_str())
+    receipt
+        .regions
+        .iter()
+        .filter(|region| region.unreadable_at_us.is_none())
+        .map(|region| region.region.as_str())
 }
 
 fn format_request_id(receipt: &EraseResponse) -> String {

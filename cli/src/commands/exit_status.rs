@@ -17,7 +17,6 @@ const FAILURE_STATUS: u8 = 1;
 const USAGE_STATUS: u8 = 2;
 
 /// Prints the error, if there is one, and returns the exit status.
-#[must_use]
 pub fn exit_code(result: &anyhow::Result<()>) -> ExitCode {
     let Err(error) = result else {
         return ExitCode::SUCCESS;

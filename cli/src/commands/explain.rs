@@ -39,8 +39,7 @@ pub async fn run(context: &CommandContext, arguments: ExplainArguments) -> anyho
     let schema =
         definition::load_view_schema(&context.gateways, &arguments.project, &arguments.view)
             .await?;
-    let keys = arguments.keys.iter();
-    let keys = keys.map(|key| key_values::single_value_column(key, &schema.keys));
+    let keys = arguments.keys.iter().map(|key| key_values::single_value_column(key, &schema.keys));
     let request = ExplainRequest {
         project: arguments.project,
         view: arguments.view,

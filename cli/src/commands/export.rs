@@ -54,9 +54,12 @@ pub struct ExportArguments {
 /// Exports the rows and prints a summary.
 pub async fn run(context: &CommandContext, arguments: ExportArguments) -> anyhow::Result<()> {
     let options = build_options(context, &arguments).await?;
-    let mut features = options.view_schema.view.features.iter();
-    let has_float16 =
-        features.any(|feature| matches!(feature.ty, FeatureType::Vector(ElementType::Float16, _)));
+    let has_float16 = options
+        .view_schema
+        .view
+        .features
+        .iter()
+        .any(|feature| matches!(feature.ty, FeatureType::Vector(ElementType::Float16, _)));
     if has_float16 && !arguments.float16_as_float32 {
         context.output.print_note("Spark cannot read the float16 vectors of this view; --float16-as-float32 writes them as float32");
     }

@@ -133,7 +133,6 @@ const GROUPS: [CommandGroup; 4] = [
 ];
 
 /// Parses the command line. Without arguments, it prints the help.
-#[must_use]
 pub fn parse_command_line() -> Cli {
     let mut arguments: Vec<OsString> = std::env::args_os().collect();
     if arguments.len() < 2 {
@@ -144,7 +143,6 @@ pub fn parse_command_line() -> Cli {
 }
 
 /// The command line with its help texts.
-#[must_use]
 pub fn command() -> Command {
     // After the options of the command itself.
     let help = Arg::new("help")
@@ -187,9 +185,11 @@ fn list_commands(command: &Command) -> String {
     for group in &GROUPS {
         let _ = writeln!(text, "{heading}{}:{heading:#}", group.title);
         for (name, _) in group.commands {
-            let about =
-                command.find_subcommand(name).and_then(Command::get_about).map(ToString::to_string);
-            let about = about.unwrap_or_default();
+            let about = command
+                .find_subcommand(name)
+                .and_then(Command::get_about)
+                .map(ToString::to_string)
+                .unwrap_or_default();
             let _ = writeln!(text, "  {name_style}{name:<10}{name_style:#} {about}");
         }
         text.push('\n');

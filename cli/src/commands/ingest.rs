@@ -240,9 +240,10 @@ fn to_json(source: &SourceStatus) -> Json {
 async fn peek(context: &CommandContext, request: PeekSourceRequest) -> anyhow::Result<()> {
     let peeked = context.gateways.peek_source(request, COMMAND_DEADLINE);
     let records = peeked.await?.records;
-    let text = || match records.is_empty() {
-        true => "the topic has no records".to_owned(),
-        false => {
+    let text = || {
+        if records.is_empty() {
+            "the topic has no records".to_owned()
+        } else {
             let lines: Vec<String> = records.iter().map(format_record).collect();
             lines.join("\n")
         }
@@ -263,8 +264,8 @@ fn format_record(record: &PeekedRecord) -> String {
 
 fn record_to_json(record: &PeekedRecord) -> Json {
     let parse = |text: &str| serde_json::from_str(text).unwrap_or(Json::Null);
-    let rows = record.rows.iter();
-    let rows = rows.map(|row| json!({ "view": row.view, "result": parse(&row.result) }));
+    let rows =
+        record.rows.iter().map(|row| json!({ "view": row.view, "result": parse(&row.result) }));
     json!({
         "partition": record.partition,
         "offset": record.offset,

@@ -57,19 +57,19 @@ fn format_seconds(micros: u64) -> String {
 }
 
 fn origin_row(origin: &OriginLag, region: &str) -> [String; 3] {
-    let links = origin.links.iter().filter(|count| count.shards > 0);
-    let links: Vec<String> =
-        links.map(|count| format!("{} {}", count.shards, count.state)).collect();
-    let links = match origin.origin == region {
-        true => "this region".to_owned(),
-        false => links.join(", "),
-    };
+    let links: Vec<String> = origin
+        .links
+        .iter()
+        .filter(|count| count.shards > 0)
+        .map(|count| format!("{} {}", count.shards, count.state))
+        .collect();
+    let links = if origin.origin == region { "this region".to_owned() } else { links.join(", ") };
     [origin.origin.clone(), format_staleness(origin.staleness_us, format_seconds), links]
 }
 
 fn outbox_row(outbox: &OutboxLag, region: &str) -> [String; 4] {
-    let others = outbox.regions.iter().filter(|other| *other != region);
-    let others: Vec<&str> = others.map(String::as_str).collect();
+    let others: Vec<&str> =
+        outbox.regions.iter().filter(|other| *other != region).map(String::as_str).collect();
     let format_count = |count: Option<u64>, show: fn(u64) -> String| {
         count.map_or_else(|| "unknown".to_owned(), show)
     };
@@ -82,8 +82,8 @@ fn outbox_row(outbox: &OutboxLag, region: &str) -> [String; 4] {
 }
 
 fn node_row(node: &NodeLag) -> [String; 2] {
-    let origins = node.staleness.iter();
-    let origins = origins.map(|staleness| (staleness.origin.as_str(), staleness.staleness_us));
+    let origins =
+        node.staleness.iter().map(|staleness| (staleness.origin.as_str(), staleness.staleness_us));
     let staleness = match (node.reachable, node.staleness.is_empty()) {
         (false, _) => "does not answer".to_owned(),
         (true, true) => "has no readable shard".to_owned(),

@@ -33,8 +33,8 @@ async fn load(gateway: &TestGateway, folder: &Path) -> anyhow::Result<()> {
 
 fn list_files(folder: &Path) -> Vec<String> {
     let names = fs::read_dir(folder).unwrap();
-    let names = names.map(|entry| entry.unwrap().file_name().into_string().unwrap());
-    let mut names: Vec<String> = names.collect();
+    let mut names: Vec<String> =
+        names.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
     names.sort();
     names
 }

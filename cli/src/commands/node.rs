@@ -139,10 +139,7 @@ fn format_row(node: &NodeStatus) -> [String; 11] {
 fn format_last_contact(seconds: Option<f64>) -> String {
     seconds.map_or_else(
         || "never".to_owned(),
-        |seconds| match seconds < 1.0 {
-            true => "now".to_owned(),
-            false => format!("{seconds:.0} s ago"),
-        },
+        |seconds| if seconds < 1.0 { "now".to_owned() } else { format!("{seconds:.0} s ago") },
     )
 }
 
@@ -159,15 +156,13 @@ fn print_operation(context: &CommandContext, operation: &NodeOperation) -> anyho
     let text = || {
         let lines = operation.steps.iter().map(|step| format!("- {step}"));
         let notes = operation.notes.iter().map(|note| format!("! {note}"));
-        let head = match operation.dry_run {
-            true => format!(
+        let head = if operation.dry_run {
+            format!(
                 "dry run for {} ({}); the cluster would take these steps:",
                 operation.name, operation.id
-            ),
-            false => format!(
-                "the cluster now takes these steps for {} ({}):",
-                operation.name, operation.id
-            ),
+            )
+        } else {
+            format!("the cluster now takes these steps for {} ({}):", operation.name, operation.id)
         };
         let all = [head].into_iter().chain(lines).chain(notes);
         all.collect::<Vec<_>>().join("\n")

@@ -63,7 +63,6 @@ pub struct PlanFlags {
 }
 
 /// Formats the changes, the readers that they break, the objects that stay, and the refusals.
-#[must_use]
 pub fn format_plan(plan: &PlanResponse, flags: PlanFlags) -> String {
     let mut parts = Vec::new();
     if !plan.changes.is_empty() {
@@ -143,7 +142,6 @@ pub fn check_breaking(plan: &PlanResponse, is_allowed: bool) -> anyhow::Result<(
 }
 
 /// Formats the reason of a refusal, and what to do instead.
-#[must_use]
 pub fn format_refusal(error: &PlanError) -> String {
     let field = if error.field.is_empty() { String::new() } else { format!("{}: ", error.field) };
     format!("refused: {field}{} [{}]", error.message, error.reason)
@@ -151,7 +149,6 @@ pub fn format_refusal(error: &PlanError) -> String {
 
 /// Formats changes as a table. Of many created objects, only the first ones are shown; changes and
 /// removals always are.
-#[must_use]
 pub fn format_changes(changes: &[Change]) -> String {
     const SHOWN_CREATIONS: usize = 50;
     let mut created_count = 0_usize;

@@ -168,9 +168,10 @@ fn describe_quota(quota: &Quota) -> String {
     ];
     let limits: Vec<String> =
         limits.into_iter().filter_map(|(limit, unit)| Some(format!("{} {unit}", limit?))).collect();
-    match limits.is_empty() {
-        true => format!("project {} has no quota", quota.project),
-        false => format!("project {} is limited to {}", quota.project, limits.join(", ")),
+    if limits.is_empty() {
+        format!("project {} has no quota", quota.project)
+    } else {
+        format!("project {} is limited to {}", quota.project, limits.join(", "))
     }
 }
 

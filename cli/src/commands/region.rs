@@ -195,8 +195,11 @@ async fn wait_for_target_state(
         // the operation: another gateway may not know of it yet.
         let is_current = |response: &ListRegionsResponse| response.revision >= operation.revision;
         let response = load_regions(context).await.ok().filter(is_current);
-        let regions = response.iter().flat_map(|response| &response.regions);
-        let region = regions.into_iter().find(|region| region.name == operation.name);
+        let region = response
+            .iter()
+            .flat_map(|response| &response.regions)
+            .into_iter()
+            .find(|region| region.name == operation.name);
         match region.map(|region| compare_with_target(region, operation)) {
             Some(RegionProgress::Reached) => {
                 context.output.print_note(&format!("{} is {}", operation.name, operation.goal));
@@ -252,9 +255,10 @@ fn compare_with_target(region: &RegionStatus, operation: &RegionOperation) -> Re
     if region.state == operation.goal && region.waiting_for.is_empty() {
         return RegionProgress::Reached;
     }
-    RegionProgress::Waiting(match region.waiting_for.is_empty() {
-        true => "the cluster has not reported the reason yet".into(),
-        false => region.waiting_for.join("; "),
+    RegionProgress::Waiting(if region.waiting_for.is_empty() {
+        "the cluster has not reported the reason yet".into()
+    } else {
+        region.waiting_for.join("; ")
     })
 }
 
@@ -271,19 +275,17 @@ fn print_operation(context: &CommandContext, operation: &RegionOperation) -> any
 fn format_operation(operation: &RegionOperation) -> String {
     let lines = operation.steps.iter().map(|step| format!("- {step}"));
     let notes = operation.notes.iter().map(|note| format!("! {note}"));
-    let head = match operation.dry_run {
-        true => {
-            format!("dry run for region {}; the cluster would take these steps:", operation.name)
-        }
-        false => format!("the cluster now takes these steps for region {}:", operation.name),
+    let head = if operation.dry_run {
+        format!("dry run for region {}; the cluster would take these steps:", operation.name)
+    } else {
+        format!("the cluster now takes these steps for region {}:", operation.name)
     };
     let all = [head].into_iter().chain(lines).chain(notes);
     all.collect::<Vec<_>>().join("\n")
 }
 
 fn format_row(region: &RegionStatus) -> [String; 8] {
-    let gateways = region.gateways.iter();
-    let gateways = gateways.map(|gateway| match gateway.reachable {
+    let gateways = region.gateways.iter().map(|gateway| match gateway.reachable {
         Some(false) => format!("{} (unreachable)", gateway.grpc_address),
         Some(true) | None => gateway.grpc_address.clone(),
     });

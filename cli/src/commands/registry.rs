@@ -238,8 +238,7 @@ async fn history(context: &CommandContext, limit: u32) -> anyhow::Result<()> {
         ];
         let more = entry.changes.len().checked_sub(CHANGES_SHOWN + 1);
         let more = more.map(|count| format!("and {} more, which --output json shows", count + 1));
-        let changes = entry.changes.iter().take(CHANGES_SHOWN).cloned().chain(more);
-        changes.map(move |change| {
+        entry.changes.iter().take(CHANGES_SHOWN).cloned().chain(more).map(move |change| {
             let [revision, time, author] = std::mem::take(&mut head);
             [revision, time, author, change]
         })

@@ -33,8 +33,12 @@ pub async fn run(
         Some(project) => vec![project],
         None => {
             let response = context.gateways.list(ListRequest::default(), COMMAND_DEADLINE).await?;
-            let projects = response.objects.into_iter().filter(|object| object.object == "project");
-            projects.map(|object| object.name).collect()
+            response
+                .objects
+                .into_iter()
+                .filter(|object| object.object == "project")
+                .map(|object| object.name)
+                .collect()
         }
     };
     let mut documents = Vec::new();
@@ -57,8 +61,9 @@ fn collect_definitions(
     objects: &[RegistryObject],
 ) -> anyhow::Result<Vec<ProjectDefinitions>> {
     let parse_definitions = |kind: &str| {
-        let objects = objects.iter().filter(|object| object.object == kind);
         objects
+            .iter()
+            .filter(|object| object.object == kind)
             .map(|object| {
                 let definition: Result<Json, _> = serde_json::from_str(&object.definition);
                 definition.with_context(|| {
@@ -91,7 +96,6 @@ fn to_yaml<T: Serialize>(value: &T) -> anyhow::Result<String> {
 
 /// Converts a definition from JSON, the form in which responses carry it, to YAML, the form that
 /// people write.
-#[must_use]
 pub fn json_to_yaml(json: &str) -> Option<String> {
     let value: Map<String, Json> = serde_json::from_str(json).ok()?;
     serde_saphyr::to_string(&value).ok()

@@ -122,7 +122,6 @@ fn node_row(node: &NodeStatus) -> [String; 11] {
 }
 
 /// Formats the replicas that are being copied to other nodes.
-#[must_use]
 pub fn format_moves(moves: &[ReplicaMove]) -> String {
     let header = ["shard", "from", "to", "replaces", "progress"];
     format_table(header, moves.iter().map(move_row))
@@ -169,7 +168,6 @@ fn group_row(group: &GroupStatus) -> [String; 5] {
 }
 
 /// Formats a number of bytes with a binary unit.
-#[must_use]
 pub fn format_bytes(count: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
     let mut scaled = count as f64;

@@ -34,8 +34,11 @@ pub async fn run(context: &CommandContext, arguments: VerifyArguments) -> anyhow
 
 fn format_report(shards: &[VerifiedShard], report: &ConsistencyReport) -> String {
     let mut parts = vec![report.to_string()];
-    let not_equal = shards.iter().filter(|shard| shard.result() != VerifyResult::Equal);
-    let table_rows: Vec<[String; 3]> = not_equal.map(format_row).collect();
+    let table_rows: Vec<[String; 3]> = shards
+        .iter()
+        .filter(|shard| shard.result() != VerifyResult::Equal)
+        .map(format_row)
+        .collect();
     if !table_rows.is_empty() {
         parts.push(format_table(["shard", "reason", "replicas"], table_rows));
     }

@@ -65,7 +65,6 @@ fn read_rows(view_schema: &ViewSchema, batch: &RecordBatch) -> anyhow::Result<Ve
 
 /// The day in a URL such as `http://host/2013/01/08/title/`: midnight UTC in microseconds since
 /// 1970.
-#[must_use]
 pub fn date_from_url(url: &str) -> Option<i64> {
     let parts: Vec<&str> = url.split('/').collect();
     parts.windows(3).find_map(|parts| {

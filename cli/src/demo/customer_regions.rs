@@ -18,7 +18,6 @@ impl CustomerRegions {
     /// Assigns a region to every customer in these lines, by the country of the first line. A
     /// customer who moves to another country stays in that region, because the counts of one region
     /// would be missing in another.
-    #[must_use]
     pub fn from_lines(lines: &[TransactionLine], regions: &'static [DemoRegion]) -> Self {
         let mut customers = BTreeMap::new();
         for line in lines {
@@ -35,7 +34,6 @@ impl CustomerRegions {
 
     /// The region in which a line was sold. All lines of an order without a customer belong to the
     /// same region.
-    #[must_use]
     pub fn region_of_line(&self, line: &TransactionLine) -> DemoRegion {
         let region = line.customer.and_then(|id| self.customers.get(&id));
         let region_of_order = || {

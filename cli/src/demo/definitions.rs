@@ -31,7 +31,6 @@ struct File {
 }
 
 /// The files, in the form in which they are sent to the registry.
-#[must_use]
 pub fn files() -> Vec<v1::DefinitionFile> {
     FILES
         .iter()

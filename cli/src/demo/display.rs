@@ -19,7 +19,6 @@ pub struct RegionSecond {
 }
 
 /// Says how many customers belong to each region.
-#[must_use]
 pub fn customers_per_region(shares: &[RegionShare]) -> String {
     let region_customers =
         |share: &RegionShare| format!("{} in {}", share.shop.customers().len(), share.region);
@@ -33,7 +32,6 @@ pub fn customers_per_region(shares: &[RegionShare]) -> String {
 
 /// The line that is printed for one second of the demo. It fits 100 columns unless a region is
 /// degraded.
-#[must_use]
 pub fn format_second(elapsed: Duration, regions: &[RegionSecond]) -> String {
     let mut all = LoadCounts::default();
     regions.iter().for_each(|region| all.add(&region.counts));
@@ -51,7 +49,6 @@ pub fn format_second(elapsed: Duration, regions: &[RegionSecond]) -> String {
 }
 
 /// Counts failed calls and rejected rows.
-#[must_use]
 pub fn count_failures(counts: &LoadCounts) -> u64 {
     counts.failed_lookups + counts.failed_writes + counts.rejected_rows
 }
@@ -77,8 +74,10 @@ pub fn lags_behind_others(
     region: DemoRegion,
     counts: &LoadCounts,
 ) -> impl Iterator<Item = (&'static str, ObservedLag)> + '_ {
-    let others = DemoRegion::ALL.into_iter().filter(move |other| *other != region);
-    others.filter_map(|other| Some((other.name(), *counts.lags.get(other.name())?)))
+    DemoRegion::ALL
+        .into_iter()
+        .filter(move |other| *other != region)
+        .filter_map(|other| Some((other.name(), *counts.lags.get(other.name())?)))
 }
 
 /// Describes a region that has unreachable members or shards that are not fully replicated. `None`
@@ -105,7 +104,6 @@ fn degraded_status(second: &RegionSecond) -> Option<String> {
 }
 
 /// Summarizes the load while a node was stopped and rejoined.
-#[must_use]
 pub fn node_outage_report(
     node: DemoMember,
     counts: &LoadCounts,
@@ -135,7 +133,6 @@ pub fn node_outage_report(
 }
 
 /// Summarizes the load while a region was isolated, and how long the regions then took to catch up.
-#[must_use]
 pub fn partition_report(
     region: DemoRegion,
     counts_by_region: &CountsByRegion,
@@ -173,7 +170,6 @@ pub fn partition_report(
 }
 
 /// The share of present values, and of each other status that occurred.
-#[must_use]
 pub fn format_statuses(counts: &LoadCounts) -> String {
     let all = counts.all_values();
     if all == 0 {
@@ -196,7 +192,6 @@ pub fn format_statuses(counts: &LoadCounts) -> String {
 }
 
 /// Formats p50 and p99 in milliseconds. The histogram is in microseconds.
-#[must_use]
 pub fn format_percentiles(histogram: &Histogram<u64>) -> String {
     if histogram.is_empty() {
         return "p50 - p99 - ms".to_owned();
@@ -206,7 +201,6 @@ pub fn format_percentiles(histogram: &Histogram<u64>) -> String {
 }
 
 /// Summarizes the whole demo.
-#[must_use]
 pub fn format_summary(elapsed: Duration, total: &LoadCounts) -> String {
     let seconds = elapsed.as_secs_f64().max(0.001);
     let per_second = |count: u64| count as f64 / seconds;
@@ -240,13 +234,15 @@ pub fn format_summary(elapsed: Duration, total: &LoadCounts) -> String {
 }
 
 /// The most frequent errors of failed calls, the most frequent first.
-#[must_use]
 pub fn format_errors(counts: &LoadCounts) -> Vec<String> {
     const MAX_ERRORS: usize = 5;
     let mut errors: Vec<_> = counts.errors.iter().collect();
     errors.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
-    let lines = errors.iter().take(MAX_ERRORS);
-    lines.map(|(error, count)| format!("  {count} times: {error}")).collect()
+    errors
+        .iter()
+        .take(MAX_ERRORS)
+        .map(|(error, count)| format!("  {count} times: {error}"))
+        .collect()
 }
 
 #[cfg(test)]

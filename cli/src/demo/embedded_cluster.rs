@@ -118,25 +118,21 @@ impl EmbeddedCluster {
         join_all(stopping).await;
     }
 
-    #[must_use]
     pub const fn layout(&self) -> &ClusterLayout {
         &self.layout
     }
 
     /// The directory that contains the data of all members.
-    #[must_use]
     pub fn data_dir(&self) -> &Path {
         &self.data_dir
     }
 
     /// The topics that all regions can read.
-    #[must_use]
     pub const fn topics(&self) -> &MemoryTopics {
         &self.topics
     }
 
     /// The gRPC address of a region's gateway.
-    #[must_use]
     pub fn gateway(&self, region: DemoRegion) -> GatewayAddress {
         let address = format!("127.0.0.1:{}", self.layout.gateway_port(region));
         address.parse().expect("a loopback address with a port is valid")

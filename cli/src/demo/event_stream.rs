@@ -60,7 +60,6 @@ struct EventBatch {
 
 impl EventStream {
     /// Continues with `lines` from the features in `shop`.
-    #[must_use]
     pub fn new(
         shop: Shop,
         lines: Vec<TransactionLine>,
@@ -153,7 +152,6 @@ async fn write(gateways: Arc<GatewayClient>, meter: Arc<LoadMeter>, batch: Event
 }
 
 /// Microseconds since 1970, from the clock of this machine.
-#[must_use]
 pub fn now_micros() -> i64 {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
     let micros = since_epoch.expect("the clock is after 1970").as_micros();
@@ -171,7 +169,6 @@ pub struct PurchaseTopic(MemoryTopics);
 
 impl PurchaseTopic {
     /// Creates the topic.
-    #[must_use]
     pub fn create(topics: &MemoryTopics) -> Self {
         topics.create(TOPIC, PARTITIONS);
         Self(topics.clone())

@@ -57,18 +57,14 @@ pub struct RegionShare {
 
 impl InitialState {
     /// All items that any region sold.
-    #[must_use]
     pub fn items(&self) -> BTreeSet<Arc<str>> {
-        let items = self.shares.iter().flat_map(|share| share.shop.items().keys());
-        items.map(Arc::clone).collect()
+        self.shares.iter().flat_map(|share| share.shop.items().keys()).map(Arc::clone).collect()
     }
 
     /// The customer and the items with the latest events in the first region.
-    #[must_use]
     pub fn example_keys(&self) -> ExampleKeys {
         let shop = &self.shares[0].shop;
-        let customers = shop.customers().iter();
-        let customer = customers.max_by_key(|(_, customer)| customer.last_event_at());
+        let customer = shop.customers().iter().max_by_key(|(_, customer)| customer.last_event_at());
         let mut items: Vec<_> = shop.items().iter().collect();
         items.sort_by_key(|(_, item)| std::cmp::Reverse(item.last_event_at()));
         let items = items.into_iter().map(|(code, _)| Arc::clone(code));
@@ -77,7 +73,6 @@ impl InitialState {
 }
 
 /// Computes the features of the history, shifted so that its last line is at `now_micros`.
-#[must_use]
 pub fn compute(
     mut lines: Vec<TransactionLine>,
     now_micros: i64,
@@ -109,8 +104,8 @@ pub fn compute(
 }
 
 fn share_of(shares: &mut [RegionShare], region: DemoRegion) -> &mut RegionShare {
-    let mut shares = shares.iter_mut();
     shares
+        .iter_mut()
         .find(|share| share.region == region)
         .expect("customers are assigned to regions of the cluster")
 }
@@ -141,8 +136,7 @@ pub async fn load(
 
 fn write_requests(shop: &Shop, views: &ShopViews) -> anyhow::Result<Vec<v1::WriteRequest>> {
     let customers: Vec<_> = shop.customers().iter().map(|(id, customer)| (*id, customer)).collect();
-    let items = shop.items().iter();
-    let items: Vec<_> = items.map(|(code, item)| (&**code, item)).collect();
+    let items: Vec<_> = shop.items().iter().map(|(code, item)| (&**code, item)).collect();
     let mut requests = Vec::new();
     for part in customers.chunks(KEYS_PER_REQUEST) {
         requests.push(shop_views::build_write_request(views.customers(part.iter().copied())?));

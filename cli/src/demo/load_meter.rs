@@ -103,7 +103,6 @@ pub struct LoadMeter {
 
 impl LoadMeter {
     /// Returns the counts since the last call, and resets them.
-    #[must_use]
     pub fn take(&self) -> LoadCounts {
         std::mem::take(&mut *self.counts())
     }
@@ -181,19 +180,16 @@ impl LoadCounts {
     }
 
     /// All returned values.
-    #[must_use]
     pub fn all_values(&self) -> u64 {
         self.values.values().sum()
     }
 
     /// The number of values with this status.
-    #[must_use]
     pub fn with_status(&self, status: ValueStatus) -> u64 {
         self.values.get(status.as_str_name()).copied().unwrap_or_default()
     }
 
     /// The latencies of both kinds of lookups.
-    #[must_use]
     pub fn latencies(&self) -> Histogram<u64> {
         let mut both = self.items.clone();
         both.add(&self.articles).expect("both have the same bounds");

@@ -29,7 +29,6 @@ pub struct LoadMonitor {
 }
 
 impl LoadMonitor {
-    #[must_use]
     pub fn new(example: ScreenExample) -> Self {
         let style = ProgressStyle::with_template("{msg}").expect("the template is valid");
         Self {
@@ -42,7 +41,6 @@ impl LoadMonitor {
     }
 
     /// Whether the output is a live screen.
-    #[must_use]
     pub fn has_screen(&self) -> bool {
         !self.screen.is_hidden()
     }
@@ -100,7 +98,6 @@ impl LoadMonitor {
     }
 
     /// Returns the counts so far and resets them. The caller adds them back with [`Self::restore`].
-    #[must_use]
     pub fn take(&self) -> CountsByRegion {
         std::mem::take(&mut *self.counts())
     }
@@ -113,7 +110,6 @@ impl LoadMonitor {
     }
 
     /// The sum of all counts, including those that are not printed yet.
-    #[must_use]
     pub fn total(&self, region_clients: &[RegionClient]) -> LoadCounts {
         let mut total = LoadCounts::default();
         self.counts().values().for_each(|counts| total.add(counts));

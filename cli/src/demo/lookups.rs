@@ -43,7 +43,6 @@ pub struct LookupKeys {
 pub struct FastRandom(u64);
 
 impl FastRandom {
-    #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(seed ^ 0x9e37_79b9_7f4a_7c15)
     }

@@ -40,7 +40,6 @@ pub enum DemoRegion {
 impl DemoRegion {
     pub const ALL: [Self; 3] = [Self::Eu, Self::Us, Self::Ap];
 
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Eu => "eu",
@@ -69,8 +68,9 @@ impl FromStr for DemoRegion {
     type Err = UnknownMemberError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let mut all = Self::ALL.into_iter();
-        all.find(|region| region.name() == text)
+        Self::ALL
+            .into_iter()
+            .find(|region| region.name() == text)
             .ok_or(UnknownMemberError("is not a region; the regions are eu, us and ap"))
     }
 }
@@ -126,13 +126,11 @@ pub struct ClusterLayout {
 }
 
 impl ClusterLayout {
-    #[must_use]
     pub fn regions(&self) -> &'static [DemoRegion] {
         &DemoRegion::ALL[..self.regions]
     }
 
     /// All members. The first one initializes the cluster.
-    #[must_use]
     pub fn members(&self) -> Vec<DemoMember> {
         let members_of_region = |region: &DemoRegion| {
             let region = *region;
@@ -144,30 +142,28 @@ impl ClusterLayout {
     }
 
     /// Describes the cluster for people.
-    #[must_use]
     pub fn describe(&self) -> String {
         let regions: Vec<&str> = self.regions().iter().map(|region| region.name()).collect();
         let regions = match regions[..] {
             [only] => format!("region {only}"),
             _ => format!("regions {}, each", regions.join(", ")),
         };
-        match self.has_gateways() {
-            true => format!(
+        if self.has_gateways() {
+            format!(
                 "{regions} with {} nodes, {COPIES} replicas of each shard and a voting gateway",
                 self.nodes
-            ),
-            false => format!("{regions} with one node"),
+            )
+        } else {
+            format!("{regions} with one node")
         }
     }
 
     /// The gRPC port of a region's gateway. HTTP is on the next port.
-    #[must_use]
     pub fn gateway_port(&self, region: DemoRegion) -> u16 {
         self.port + PORTS_PER_MEMBER * region.index()
     }
 
     /// The region of each port on which members listen for each other.
-    #[must_use]
     pub fn ports(&self) -> BTreeMap<u16, DemoRegion> {
         let ports_of_member = |member: DemoMember| {
             let listen = ListenSection::with_ports_from(self.first_port(member));
@@ -183,7 +179,6 @@ impl ClusterLayout {
 
     /// The configuration of the new cluster, for the member that initializes it. `None` for the
     /// members that join.
-    #[must_use]
     pub fn initial_config(&self, member: DemoMember) -> Option<ClusterConfig> {
         let mut config = ClusterConfig::single();
         config.cluster.name = CLUSTER.into();
@@ -200,10 +195,11 @@ impl ClusterLayout {
     }
 
     /// The settings of a member that stores its data below `data_dir`.
-    #[must_use]
     pub fn settings(&self, member: DemoMember, data_dir: &Path) -> NodeConfig {
-        let others = self.members().into_iter().filter(|other| *other != member);
-        let seeds = others
+        let seeds = self
+            .members()
+            .into_iter()
+            .filter(|other| *other != member)
             .map(|other| ListenSection::with_ports_from(self.first_port(other)).peer.to_string())
             .collect();
         let roles = match (member.kind, self.has_gateways()) {
@@ -296,11 +292,14 @@ mod tests {
     #[test]
     fn members_listen_on_different_ports() {
         let layout = ClusterLayout { port: 6570, regions: 3, nodes: 5 };
-        let ports = layout.members().into_iter().flat_map(|member| {
-            let first = layout.first_port(member);
-            first..first + 5
-        });
-        let mut ports: Vec<u16> = ports.collect();
+        let mut ports: Vec<u16> = layout
+            .members()
+            .into_iter()
+            .flat_map(|member| {
+                let first = layout.first_port(member);
+                first..first + 5
+            })
+            .collect();
         ports.sort_unstable();
         let all = ports.len();
         ports.dedup();

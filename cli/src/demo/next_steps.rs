@@ -23,7 +23,6 @@ pub struct NextStepExamples<'a> {
 
 impl NextStepExamples<'_> {
     /// The start of a command that calls the gateway at this port.
-    #[must_use]
     pub fn command_for_port(&self, port: u16) -> String {
         match port {
             DEFAULT_PORT => self.program.to_owned(),
@@ -44,7 +43,6 @@ impl NextStepExamples<'_> {
 }
 
 /// The commands, each with a description.
-#[must_use]
 pub fn commands(examples: &NextStepExamples<'_>) -> Vec<(String, String)> {
     let NextStepExamples { customer, items: [first, second], article, .. } = examples;
     let port = examples.gateways[0].1;
@@ -125,11 +123,12 @@ fn multi_region_commands(examples: &NextStepExamples<'_>) -> Vec<(String, String
 }
 
 /// The commands as text, each below its description.
-#[must_use]
 pub fn format_commands(examples: &NextStepExamples<'_>) -> String {
-    let lines = commands(examples).into_iter();
-    let lines = lines.map(|(description, command)| format!("  # {description}\n  {command}"));
-    lines.collect::<Vec<_>>().join("\n")
+    commands(examples)
+        .into_iter()
+        .map(|(description, command)| format!("  # {description}\n  {command}"))
+        .collect::<Vec<_>>()
+        .join("\n")
 }
 
 #[cfg(test)]
@@ -155,9 +154,7 @@ mod tests {
     /// Splits a shell line into the arguments of each command that calls this program.
     fn parse_commands(command: &str) -> impl Iterator<Item = Vec<&str>> {
         let parts = command.split(['|', '$', ')']);
-        let program_calls =
-            parts.filter_map(|part| Some(&part[part.find("target/release/atoll")?..]));
-        program_calls.map(|part| {
+        parts.filter_map(|part| Some(&part[part.find("target/release/atoll")?..])).map(|part| {
             let words = part.split_whitespace();
             words.map(|word| word.trim_matches(['\'', '"'])).collect()
         })

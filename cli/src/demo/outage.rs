@@ -62,9 +62,12 @@ impl Outage {
         let list_names = |all: Vec<String>| format!("there are {}", all.join(", "));
         match self.target {
             OutageTarget::Node(member) if !layout.members().contains(&member) => {
-                let nodes = layout.members().into_iter();
-                let nodes = nodes.map(|member| member.to_string());
-                let nodes = nodes.filter(|name| !name.ends_with("gateway")).collect();
+                let nodes = layout
+                    .members()
+                    .into_iter()
+                    .map(|member| member.to_string())
+                    .filter(|name| !name.ends_with("gateway"))
+                    .collect();
                 Err(format!("--kill: there is no node {member}; {}", list_names(nodes)))
             }
             OutageTarget::Region(_) if layout.regions().len() == 1 => {

@@ -32,7 +32,6 @@ pub struct NetworkPartitions {
 
 impl NetworkPartitions {
     /// Starts with all regions connected.
-    #[must_use]
     pub fn new(ports: BTreeMap<u16, DemoRegion>) -> Self {
         Self { isolated: Arc::new(watch::Sender::new(BTreeSet::new())), ports: Arc::new(ports) }
     }
@@ -52,7 +51,6 @@ impl NetworkPartitions {
     }
 
     /// The components for members of this region, on which its partitions take effect.
-    #[must_use]
     pub fn components(&self, region: DemoRegion) -> Components {
         let machine = Components::for_this_machine();
         let partitions = RegionPartitions { region, partitions: self.clone() };

@@ -159,8 +159,8 @@ async fn load_history(
     views: &ShopViews,
 ) -> anyhow::Result<LookupKeys> {
     let (shares, items) = (&initial.shares, initial.items());
-    let customers = shares.iter().flat_map(|share| share.shop.customers().keys());
-    let customers: Vec<i64> = customers.copied().collect();
+    let customers: Vec<i64> =
+        shares.iter().flat_map(|share| share.shop.customers().keys()).copied().collect();
     print_paragraph(&format!(
         "Computed features of {} customers and {} items from {} real transaction lines of an online shop, which start on {} and are shifted to end now.",
         customers.len(),

@@ -84,7 +84,6 @@ impl ScreenExample {
     }
 
     /// Formats the screen.
-    #[must_use]
     pub fn render(&self, frame: &ScreenFrame<'_>) -> String {
         let title = format!("Atoll demo, {} s", frame.elapsed.as_secs());
         let busy_note = format_busy_note(frame.load_per_core).unwrap_or_default();
@@ -100,14 +99,16 @@ impl ScreenExample {
             frame.lookup.to_owned(),
         ];
         let status = status.join("\n");
-        let lines = status.lines().map(|line| line.chars().take(COLUMNS).collect());
-        let status = lines.collect::<Vec<String>>().join("\n");
+        let status = status
+            .lines()
+            .map(|line| line.chars().take(COLUMNS).collect())
+            .collect::<Vec<String>>()
+            .join("\n");
         // Commands are not cut, so that they can be copied.
         format!("{status}\n\n{}", self.format_commands())
     }
 
     /// Formats commands that work while the demo runs.
-    #[must_use]
     pub fn format_commands(&self) -> String {
         let Self { program, customer, item } = self;
         format!(
@@ -127,9 +128,12 @@ fn format_region(second: &RegionSecond) -> [String; 8] {
         },
     );
     let latencies = counts.latencies();
-    let percentile = |quantile| match latencies.is_empty() {
-        true => "-".to_owned(),
-        false => format!("{:.1}", latencies.value_at_quantile(quantile) as f64 / 1_000.0),
+    let percentile = |quantile| {
+        if latencies.is_empty() {
+            "-".to_owned()
+        } else {
+            format!("{:.1}", latencies.value_at_quantile(quantile) as f64 / 1_000.0)
+        }
     };
     let lags: Vec<_> = display::lags_behind_others(*region, counts).collect();
     let behind = match lags.iter().map(|(_, lag)| lag.longest).max() {
@@ -150,7 +154,6 @@ fn format_region(second: &RegionSecond) -> [String; 8] {
 }
 
 /// Says that the machine is busy. `None` if it is not.
-#[must_use]
 pub fn format_busy_note(load_per_core: Option<f64>) -> Option<String> {
     let load = load_per_core.filter(|load| *load >= 2.0)?;
     Some(format!(
@@ -160,7 +163,6 @@ pub fn format_busy_note(load_per_core: Option<f64>) -> Option<String> {
 
 /// Returns the load average of the last minute, divided by the number of cores. `None` if the
 /// system does not report it.
-#[must_use]
 pub fn read_load_per_core() -> Option<f64> {
     let text = std::fs::read_to_string("/proc/loadavg").ok()?;
     let load: f64 = text.split(' ').next()?.parse().ok()?;

@@ -76,7 +76,6 @@ pub fn encode_rows(view_schema: &ViewSchema, rows: Vec<TypedRow>) -> anyhow::Res
 }
 
 /// Creates a write request with a new request id. Views without rows are omitted.
-#[must_use]
 pub fn build_write_request(writes: Vec<v1::ViewRows>) -> v1::WriteRequest {
     v1::WriteRequest {
         project: definitions::PROJECT.to_owned(),

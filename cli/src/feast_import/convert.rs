@@ -35,34 +35,36 @@ pub struct DefinitionFileBuilder {
 
 impl DefinitionFileBuilder {
     /// Whether nothing could be imported.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.views.is_empty()
     }
 }
 
 /// Converts the objects of Feast's project `project`.
-#[must_use]
 pub fn convert(registry: FeastRegistry, project: &str) -> ImportResult {
     let mut conversion = Conversion::default();
     let name = conversion.names.convert("project", project);
     conversion.note_unsupported_views(&registry, project);
-    let streamed = registry.stream_feature_views.into_iter();
-    let streamed = streamed.filter_map(|view| view.spec).map(ViewSpec::from);
-    let views = registry.feature_views.into_iter();
-    let views = views.filter_map(|view| view.spec).chain(streamed);
-    let entities = registry.entities.into_iter();
-    let entities = entities.filter_map(|entity| entity.spec);
-    let entities = entities.filter(|entity| entity.project == project);
-    let entities_by_name = entities.map(|entity| (entity.name.clone(), entity));
-    let specs: BTreeMap<String, EntitySpec> = entities_by_name.collect();
+    let streamed =
+        registry.stream_feature_views.into_iter().filter_map(|view| view.spec).map(ViewSpec::from);
+    let views = registry.feature_views.into_iter().filter_map(|view| view.spec).chain(streamed);
+    let entities = registry
+        .entities
+        .into_iter()
+        .filter_map(|entity| entity.spec)
+        .filter(|entity| entity.project == project);
+    let specs: BTreeMap<String, EntitySpec> =
+        entities.map(|entity| (entity.name.clone(), entity)).collect();
     let views = views.filter(|view| view.project == project).collect();
     for view in conversion.names.keep_distinct("feature view", views, |view| &view.name) {
         conversion.convert_view(&view, &specs);
     }
-    let services = registry.feature_services.into_iter();
-    let services = services.filter_map(|service| service.spec);
-    let services = services.filter(|service| service.project == project).collect();
+    let services = registry
+        .feature_services
+        .into_iter()
+        .filter_map(|service| service.spec)
+        .filter(|service| service.project == project)
+        .collect();
     for service in
         conversion.names.keep_distinct("feature service", services, |service| &service.name)
     {
@@ -101,16 +103,14 @@ type EntityJoinKeys = Vec<(String, &'static str)>;
 
 impl Conversion {
     fn note_unsupported_views(&mut self, registry: &FeastRegistry, project: &str) {
-        let views = registry.on_demand_feature_views.iter();
-        let views = views.filter_map(|view| view.spec.as_ref());
+        let views = registry.on_demand_feature_views.iter().filter_map(|view| view.spec.as_ref());
         for view in views.filter(|view| view.project == project) {
             self.names.note(format!(
                 "on-demand feature view {:?} was not imported: clients have to compute its transformations",
                 view.name
             ));
         }
-        let labels = registry.label_views.iter();
-        let labels = labels.filter_map(|view| view.spec.as_ref());
+        let labels = registry.label_views.iter().filter_map(|view| view.spec.as_ref());
         for view in labels.filter(|view| view.project == project) {
             self.names.note(format!(
                 "label view {:?} was not imported: labels serve training, not lookups",
@@ -201,8 +201,7 @@ impl Conversion {
         let mut keys = EntityJoinKeys::new();
         let entities = view.entities.iter().filter(|name| *name != NO_ENTITY);
         for entity in entities.filter_map(|name| specs.get(name)) {
-            let mut columns = view.entity_columns.iter();
-            let column = columns.find(|column| column.name == entity.join_key);
+            let column = view.entity_columns.iter().find(|column| column.name == entity.join_key);
             let number = column.map_or(entity.value_type, |column| column.value_type);
             let Some(ty) = key_type(number) else {
                 self.names.note(format!(
@@ -277,9 +276,10 @@ impl Conversion {
             return name;
         }
         let numbered = |number: u32| format!("{name}_{number}");
-        let free = (2..).map(numbered);
-        let mut free = free.filter(|name| !self.entities.contains_key(name));
-        let free = free.next().expect("there are more numbers than entities");
+        let free = (2..)
+            .map(numbered)
+            .find(|name| !self.entities.contains_key(name))
+            .expect("there are more numbers than entities");
         self.names.note(format!(
             "the entity of feature view {:?} was named {free:?}, because {name:?} has other keys or types",
             view.name
@@ -312,9 +312,11 @@ impl Conversion {
                 "{object} was not imported: it reads {missing}, which was not imported"
             ));
         }
-        let parts = service.features.iter();
-        let references: Vec<_> =
-            parts.flat_map(|part| self.convert_references(&object, part)).collect();
+        let references: Vec<_> = service
+            .features
+            .iter()
+            .flat_map(|part| self.convert_references(&object, part))
+            .collect();
         if references.is_empty() {
             return self.names.note(format!("{object} was not imported: it has no features"));
         }
@@ -337,8 +339,8 @@ impl Conversion {
             ));
         }
         let view = self.names.convert("feature view", &part.view);
-        let features = part.features.iter();
-        features
+        part.features
+            .iter()
             .map(|field| format!("{view}:{}", self.names.convert("feature", &field.name)))
             .collect()
     }

@@ -26,7 +26,6 @@ pub struct ManifestObjects(BTreeMap<PathBuf, BackupObject>);
 
 impl ManifestObjects {
     /// Reads the manifests among these files.
-    #[must_use]
     pub fn from_manifests(paths: &[PathBuf]) -> Self {
         let mut backup_objects = BTreeMap::new();
         let manifests = paths.iter().filter(|path| path.ends_with(MANIFEST));
@@ -37,8 +36,8 @@ impl ManifestObjects {
                 continue;
             };
             let folder = path.parent().unwrap_or(Path::new(""));
-            let objects = manifest.parts.into_iter().flat_map(|part| part.objects);
-            let objects = objects.chain([manifest.registry]);
+            let objects =
+                manifest.parts.into_iter().flat_map(|part| part.objects).chain([manifest.registry]);
             backup_objects.extend(objects.map(|object| (folder.join(&object.name), object)));
         }
         Self(backup_objects)
@@ -116,9 +115,10 @@ fn with_object_checksum(
     bytes: &[u8],
 ) -> InspectedItem {
     let item = item.with_property("crc32c", crc32c::crc32c(bytes));
-    match objects.0.contains_key(path) {
-        true => item.damaged(objects.difference(path, bytes)),
-        false => item.without_checksum(),
+    if objects.0.contains_key(path) {
+        item.damaged(objects.difference(path, bytes))
+    } else {
+        item.without_checksum()
     }
 }
 
@@ -149,8 +149,7 @@ fn add_manifest(text: &[u8], report: &mut InspectionReport<'_>) {
 
 fn describe_part(part: &BackupPart) -> InspectedItem {
     let bytes = part.objects.iter().map(|object| object.bytes).sum();
-    let streams = part.streams.iter();
-    let streams: Vec<Json> = streams
+    let streams: Vec<Json> = part.streams.iter()
         .map(|stream| {
             json!({ "origin": stream.origin, "incarnation": stream.incarnation, "sequence": stream.sequence })
         })

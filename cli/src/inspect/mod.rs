@@ -33,10 +33,11 @@ pub struct LogEnds(BTreeMap<(PathBuf, SegmentId), u64>);
 
 impl LogEnds {
     /// Reads the headers of these files. Segments in the same folder belong to one log.
-    #[must_use]
     pub fn read(paths: &[PathBuf]) -> Self {
-        let headers = paths.iter().filter_map(|path| Some((folder(path), header(path)?)));
-        let ends = headers.filter(|(_, header)| header.previous != SegmentId(0));
+        let ends = paths
+            .iter()
+            .filter_map(|path| Some((folder(path), header(path)?)))
+            .filter(|(_, header)| header.previous != SegmentId(0));
         Self(
             ends.map(|(folder, header)| ((folder, header.previous), header.previous_end)).collect(),
         )

@@ -36,7 +36,6 @@ enum Depth {
 impl InspectedItem {
     /// Creates a record with a valid checksum. `offset` is a byte offset in a file or a position in
     /// a topic.
-    #[must_use]
     pub fn new(kind: &'static str, offset: u64, bytes: u64) -> Self {
         Self {
             offset: Some(offset),
@@ -52,7 +51,6 @@ impl InspectedItem {
     }
 
     /// Creates a part of the preceding record. It is shown only if rows are requested.
-    #[must_use]
     pub fn row(kind: &'static str, offset: u64, bytes: u64) -> Self {
         let depth = Depth::Row;
         Self { depth, ..Self::new(kind, offset, bytes) }
@@ -118,7 +116,6 @@ impl InspectedItem {
     }
 
     /// Formats the item as a line of text.
-    #[must_use]
     pub fn text(&self) -> String {
         let (bytes, kind) = (self.bytes, self.kind);
         let offset = self.offset.map_or("-".to_owned(), |at| at.to_string());
@@ -140,7 +137,6 @@ impl InspectedItem {
     }
 
     /// Formats the item as JSON. Missing properties are omitted.
-    #[must_use]
     pub fn json(&self, file: &str) -> Json {
         let mut json = Map::new();
         let mut put = |name: &str, value: Json| json.insert(name.to_owned(), value);
@@ -243,7 +239,6 @@ impl<'a> InspectionReport<'a> {
     }
 
     /// Whether no further items will be shown.
-    #[must_use]
     pub fn is_full(&self) -> bool {
         self.show_error.is_some() || self.filter.limit.is_some_and(|limit| self.shown >= limit)
     }

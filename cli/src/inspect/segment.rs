@@ -96,9 +96,8 @@ fn group(
     if commits.is_empty() {
         return item;
     }
-    let commits = commits.iter();
     let commits: Map<String, Json> =
-        commits.map(|(shard, position)| (shard.to_string(), position.0.into())).collect();
+        commits.iter().map(|(shard, position)| (shard.to_string(), position.0.into())).collect();
     item.with_property("committed", commits)
 }
 
@@ -123,8 +122,9 @@ fn entry(
 }
 
 fn state(item: InspectedItem, state: &ShardState) -> InspectedItem {
-    let streams = state.streams.iter();
-    let streams: Vec<Json> = streams
+    let streams: Vec<Json> = state
+        .streams
+        .iter()
         .map(|(stream, watermark)| {
             json!({ "origin": stream.origin.0, "residency": stream.residency.0,
                 "incarnation": watermark.incarnation.0, "sequence": watermark.sequence.0 })

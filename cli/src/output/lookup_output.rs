@@ -65,7 +65,6 @@ impl PrintedValue<'_> {
 }
 
 /// Formats the values, followed by the staleness and the token.
-#[must_use]
 pub fn format_table(
     response: &LookupResponse,
     shared: &[KeyColumn],
@@ -78,7 +77,6 @@ pub fn format_table(
 }
 
 /// Formats one line per value, so that any number of features and rows fits a terminal.
-#[must_use]
 pub fn format_values(
     response: &LookupResponse,
     shared: &[KeyColumn],
@@ -122,8 +120,8 @@ pub fn format_values(
 
 fn format_metadata(response: &LookupResponse) -> String {
     let stale = if response.stale { ", stale" } else { "" };
-    let origins = response.staleness.iter();
-    let origins = origins.map(|staleness| (staleness.origin.as_str(), staleness.micros));
+    let origins =
+        response.staleness.iter().map(|staleness| (staleness.origin.as_str(), staleness.micros));
     let format_regions = |label: &str, regions: &[String]| match regions {
         [] => String::new(),
         regions => format!(", {label} {}", regions.join(", ")),
@@ -148,7 +146,6 @@ fn format_keys(columns: &[KeyColumn], row: usize) -> String {
 }
 
 /// The body of the response to `POST /v1/lookup`.
-#[must_use]
 pub fn format_json(response: &LookupResponse) -> Json {
     let features: Vec<Json> =
         response.columns.iter().map(|column| feature_to_json(response, column)).collect();
@@ -190,8 +187,8 @@ fn feature_to_json(response: &LookupResponse, column: &Column) -> Json {
     }
     feature.insert("values".to_owned(), values.iter().map(PrintedValue::to_json).collect());
     feature.insert("statuses".to_owned(), values.iter().map(|value| value.status).collect());
-    let defaulted = values.iter().filter(|value| value.defaulted);
-    let defaulted: Vec<usize> = defaulted.map(|value| value.row).collect();
+    let defaulted: Vec<usize> =
+        values.iter().filter(|value| value.defaulted).map(|value| value.row).collect();
     if !defaulted.is_empty() {
         feature.insert("defaulted".to_owned(), defaulted.into());
     }

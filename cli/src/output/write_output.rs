@@ -51,25 +51,21 @@ impl WriteSummary {
     }
 
     /// The token of the last response. The next request carries it.
-    #[must_use]
     pub fn token(&self) -> &[u8] {
         &self.token
     }
 
     /// The number of rows that are too old to be served.
-    #[must_use]
     pub const fn expired(&self) -> u64 {
         self.expired
     }
 
     /// Whether every row is durable.
-    #[must_use]
     pub fn is_complete(&self) -> bool {
         self.rejected.is_empty() && self.unknown.is_empty()
     }
 
     /// Formats the summary for people.
-    #[must_use]
     pub fn to_text(&self) -> String {
         let mut text = format!(
             "accepted {}, superseded {}, rejected {}",
@@ -100,7 +96,6 @@ impl WriteSummary {
     }
 
     /// Returns one line for each row that was rejected or whose outcome is unknown.
-    #[must_use]
     pub fn format_row_errors(&self) -> Vec<String> {
         let rejected = self.rejected.iter().map(|(number, rejected)| {
             let field = if rejected.field.is_empty() {
@@ -110,15 +105,15 @@ impl WriteSummary {
             };
             format!("row {number}{field}: {} [{}]", rejected.message, rejected.reason)
         });
-        let unknown = self.unknown.iter();
-        let unknown =
-            unknown.map(|number| format!("row {number}: no answer in time; write the row again"));
+        let unknown = self
+            .unknown
+            .iter()
+            .map(|number| format!("row {number}: no answer in time; write the row again"));
         rejected.chain(unknown).collect()
     }
 
     /// The body of the response to `POST /v1/write`, but with the numbers that rows have in the
     /// input.
-    #[must_use]
     pub fn to_json(&self) -> Json {
         let rejected = self.rejected.iter().map(|(number, rejected)| {
             json!({

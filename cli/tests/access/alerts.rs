@@ -32,8 +32,10 @@ fn refused_callers_and_an_old_certificate_raise_alerts() {
         assert!(response.contains(reason), "{response}");
         let line = wait_for("the refused call in the log", || {
             let log = nodes.read_log(node);
-            let mut lines = log.lines().filter(|line| line.contains("a call was refused"));
-            lines.find(|line| line.contains(reason)).map(str::to_owned)
+            log.lines()
+                .filter(|line| line.contains("a call was refused"))
+                .find(|line| line.contains(reason))
+                .map(str::to_owned)
         });
         assert!(line.contains("method=\"lookup\""), "{line}");
         assert!(!line.contains(token), "{line}");

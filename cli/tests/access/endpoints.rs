@@ -364,8 +364,9 @@ async fn every_endpoint_accepts_only_callers_with_its_permission() {
     let callers = CallerTokens::create(&node).await;
     let http_endpoints = gateway::http::endpoints();
     assert!(http_endpoints.len() >= 25, "{}", http_endpoints.len());
-    let grpc_calls = grpc_endpoints().iter().copied();
-    let all_endpoints = grpc_calls
+    let all_endpoints = grpc_endpoints()
+        .iter()
+        .copied()
         .map(|endpoint| (endpoint, false))
         .chain(http_endpoints.into_iter().map(|endpoint| (endpoint, true)));
     // `Watch` never ends. It requires the same access as `Check`, which is tested.

@@ -104,8 +104,7 @@ impl AdminCommands {
     /// Runs a command without a loss, and parses each line of its output.
     fn list(&self, arguments: &[&str]) -> Vec<Json> {
         let text = self.run_with_loss_after(-1, arguments).expect_success();
-        let lines = text.lines();
-        lines.map(|line| serde_json::from_str(line).unwrap()).collect()
+        text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 
     fn read_newest_change(&self) -> Json {
@@ -159,8 +158,12 @@ impl AdminCommands {
 
     fn read_newest_revision_of_definitions(&self) -> String {
         let objects = self.list(&["registry", "list", "--project", "shop"]);
-        let revisions = objects.iter().map(|object| object["changed_revision"].as_u64().unwrap());
-        revisions.max().unwrap().to_string()
+        objects
+            .iter()
+            .map(|object| object["changed_revision"].as_u64().unwrap())
+            .max()
+            .unwrap()
+            .to_string()
     }
 }
 

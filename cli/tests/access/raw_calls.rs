@@ -43,8 +43,9 @@ pub async fn call_grpc(
         Some(Ok(_)) | None => CallOutcome(None),
         Some(Err(status)) => {
             let details = status.get_error_details();
-            let reason = details.error_info().map(|info| info.reason.clone());
-            let reason = reason.unwrap_or_else(|| format!("{:?}", status.code()));
+            let reason = details
+                .error_info()
+                .map_or_else(|| format!("{:?}", status.code()), |info| info.reason.clone());
             CallOutcome(Some((reason, status.message().to_owned())))
         }
     }

@@ -96,9 +96,11 @@ impl SecuredTestNodes {
         let SecuredTestNode { name, port, dir, .. } = &self.nodes[node];
         let seeds: Vec<String> = options.seeds.iter().map(|seed| address(seed + 2)).collect();
         let listen = ["grpc", "http", "peer", "link", "gossip"];
-        let listen = listen.iter().zip(*port..);
-        let listen: Vec<String> =
-            listen.map(|(listener, port)| format!("{listener} = {}", address(port))).collect();
+        let listen: Vec<String> = listen
+            .iter()
+            .zip(*port..)
+            .map(|(listener, port)| format!("{listener} = {}", address(port)))
+            .collect();
         let token = options.token.map_or_else(String::new, |token| {
             let file = dir.join("join");
             fs::write(&file, token).unwrap();

@@ -75,10 +75,12 @@ fn compose_file_starts_a_secure_cluster_of_three_nodes() {
     let _nodes: Vec<ChildProcess> = NODES.iter().map(start_node).collect();
 
     let setup = &compose["services"]["setup"];
-    let arguments = setup["entrypoint"].as_array().unwrap().iter();
-    let arguments = arguments
-        .map(|argument| replace_volumes(argument.as_str().unwrap(), &setup["volumes"], dir.path()));
-    let arguments: Vec<String> = arguments.collect();
+    let arguments: Vec<String> = setup["entrypoint"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|argument| replace_volumes(argument.as_str().unwrap(), &setup["volumes"], dir.path()))
+        .collect();
     let binaries = Path::new(env!("CARGO_BIN_EXE_atoll")).parent().unwrap();
     let path = format!("{}:{}", binaries.display(), std::env::var("PATH").unwrap());
     let set_up = || {

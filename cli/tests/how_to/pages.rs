@@ -24,10 +24,10 @@ impl CommandBlocks {
     /// Reads the blocks of all pages for operators.
     pub fn read() -> Self {
         let how_to = fs::read_dir(format!("{DOCS}/how-to")).unwrap();
-        let how_to = how_to.map(|entry| entry.unwrap().path());
-        let how_to =
-            how_to.filter(|path| !PAGES_WITH_OWN_TESTS.iter().any(|page| path.ends_with(page)));
-        let mut files: Vec<_> = how_to.collect();
+        let mut files: Vec<_> = how_to
+            .map(|entry| entry.unwrap().path())
+            .filter(|path| !PAGES_WITH_OWN_TESTS.iter().any(|page| path.ends_with(page)))
+            .collect();
         files.sort();
         let mut blocks = Vec::new();
         for file in files {

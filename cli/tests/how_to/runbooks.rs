@@ -211,8 +211,7 @@ fn replace_nodes(runbook: &mut Runbook) {
     runbook.run("ssh eu-2 sudo systemctl stop atoll");
     fs::remove_dir_all(runbook.machines.file("eu-2", "data")).unwrap();
     runbook.machines.wait_for_json(&runbook.gateways, "node list", |nodes| {
-        let mut nodes = nodes.iter();
-        let is_lost = nodes.any(|node| node["id"] == *old && node["state"] == "unreachable");
+        let is_lost = nodes.iter().any(|node| node["id"] == *old && node["state"] == "unreachable");
         is_lost.then_some(())
     });
     runbook.wait_until_fully_replicated();

@@ -15,8 +15,7 @@ fn random_digits() -> String {
     let numbers = iter::successors(Some(1_u64), |number| {
         Some(number.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1))
     });
-    let digits = numbers.map(|number| char::from(b'0' + ((number >> 33) % 10) as u8));
-    digits.take(1_900_000).collect()
+    numbers.map(|number| char::from(b'0' + ((number >> 33) % 10) as u8)).take(1_900_000).collect()
 }
 
 #[test]

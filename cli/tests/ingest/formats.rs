@@ -97,8 +97,12 @@ pub fn click_values() -> Json {
 pub fn wait_for_values(node: &SingleNode, view: &str, id: u64, expected: &Json) {
     wait_for(&format!("row {id} of {view} to have {expected}"), || {
         let row = node.row(view, id);
-        let mut values = expected.as_object().unwrap().iter();
-        values.all(|(feature, value)| row[feature][0] == *value).then_some(())
+        expected
+            .as_object()
+            .unwrap()
+            .iter()
+            .all(|(feature, value)| row[feature][0] == *value)
+            .then_some(())
     });
 }
 

@@ -13,8 +13,7 @@ const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/how-to/read-kaf
 pub fn blocks(page: &str, language: &str) -> Vec<String> {
     let page = fs::read_to_string(page).unwrap();
     let begin = format!("```{language}\n");
-    let blocks = page.split(&begin).skip(1);
-    blocks.map(|block| block.split("```").next().unwrap().to_owned()).collect()
+    page.split(&begin).skip(1).map(|block| block.split("```").next().unwrap().to_owned()).collect()
 }
 
 /// Runs a block as a person does who has the `atoll` command in the `PATH`.

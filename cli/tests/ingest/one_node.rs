@@ -46,8 +46,7 @@ fn wait_for_last_records(node: &SingleNode, end: i64) {
     wait_for("the values of the last records", || {
         let rows = node.rows("counts", &ids);
         let column = |feature: &str| -> Vec<i64> {
-            let values = rows.iter().map(|row| row[feature][0].as_i64());
-            values.map(Option::unwrap_or_default).collect()
+            rows.iter().map(|row| row[feature][0].as_i64()).map(Option::unwrap_or_default).collect()
         };
         (column("last") == expected && column("total") == expected).then_some(())
     });

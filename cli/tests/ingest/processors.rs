@@ -69,8 +69,9 @@ impl ProcessorTopic {
     pub fn apply(&self, node: &SingleNode) -> String {
         let mut definitions = self.folder.join("definitions.yaml");
         if !definitions.exists() {
-            let mut on_page = blocks(PAGE, "yaml").into_iter();
-            let block = on_page.find(|block| block.contains(&format!("project: {}\n", self.name)));
+            let block = blocks(PAGE, "yaml")
+                .into_iter()
+                .find(|block| block.contains(&format!("project: {}\n", self.name)));
             definitions = node.write_file("page.yaml", &block.unwrap());
         }
         let output = node.atoll(&["apply", "--yes", definitions.to_str().unwrap()]);
@@ -91,14 +92,14 @@ impl ProcessorTopic {
             "project": self.name, "features": ["features:*"], "rows": expected["rows"],
         });
         let response = node.post_ok("/v1/lookup", &body);
-        let columns = response["features"].as_array().unwrap().iter();
-        let columns = columns.map(|column| {
+        let columns = response["features"].as_array().unwrap().iter().map(|column| {
             let (_, name) = column["name"].as_str().unwrap().split_once(':').unwrap();
             let [values, statuses] =
                 ["values", "statuses"].map(|it| column[it].as_array().unwrap());
-            let cells = values.iter().zip(statuses);
-            let cells =
-                cells.map(|(value, status)| if status == "PRESENT" { value } else { status });
+            let cells = values
+                .iter()
+                .zip(statuses)
+                .map(|(value, status)| if status == "PRESENT" { value } else { status });
             (name.to_owned(), cells.cloned().collect())
         });
         let columns = Json::Object(columns.collect::<Map<_, _>>());

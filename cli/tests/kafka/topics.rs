@@ -51,8 +51,14 @@ impl OtherUser {
         let resources = [ResourceSpecifier::Topic(name)];
         let options = AdminOptions::new();
         let results = self.runtime.block_on(self.admin.describe_configs(&resources, &options));
-        let entries = results.unwrap().remove(0).unwrap().entries.into_iter();
-        entries.filter_map(|entry| Some((entry.name, entry.value?))).collect()
+        results
+            .unwrap()
+            .remove(0)
+            .unwrap()
+            .entries
+            .into_iter()
+            .filter_map(|entry| Some((entry.name, entry.value?)))
+            .collect()
     }
 
     fn write_record(&self, topic: &str) {

@@ -109,10 +109,7 @@ pub fn check_old_records_restore_no_rows(cluster: &MultiRegionCluster, broker: &
         let response = cluster.post(0, "/v1/write", &visits).1;
         (response["accepted"] == DELETED_IDS.end).then_some(())
     });
-    let expected = |id: i64| match DELETED_IDS.contains(&id) {
-        true => json!(id),
-        false => Json::Null,
-    };
+    let expected = |id: i64| if DELETED_IDS.contains(&id) { json!(id) } else { Json::Null };
     wait_for_values(cluster, "visits:a", expected);
     let topic = topic_name("lab", REGIONS[0], None);
     let old_records = foreign_records::read_entries(broker, &topic);

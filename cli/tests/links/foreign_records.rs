@@ -68,9 +68,10 @@ pub fn send_record(writer: &mut KafkaWriter, partition: LogPartition, record: &B
 /// report them.
 pub fn check_foreign_records(cluster: &MultiRegionCluster, broker: &KafkaBroker) {
     let topic = topic_name("lab", REGIONS[0], None);
-    let last_entries = read_entries(broker, &topic).into_iter();
-    let last_entries: BTreeMap<ShardId, (LogPartition, Bytes)> =
-        last_entries.map(|(partition, shard, record)| (shard, (partition, record))).collect();
+    let last_entries: BTreeMap<ShardId, (LogPartition, Bytes)> = read_entries(broker, &topic)
+        .into_iter()
+        .map(|(partition, shard, record)| (shard, (partition, record)))
+        .collect();
     let mut writer = KafkaWriter::open(&BrokerConfig::plaintext(broker.address()), &topic).unwrap();
     for partition in 0..PARTITIONS {
         send_record(&mut writer, LogPartition(partition), &Bytes::from_static(b"no record at all"));

@@ -24,8 +24,7 @@ const STORE: &str = "erase_within = \"24s\"";
 /// manifest, or `None` for a shard without a snapshot.
 fn newest_snapshots(objects: &Path, region: &str) -> Vec<Option<u64>> {
     let list_entries = |path: PathBuf| -> Vec<PathBuf> {
-        let entries = fs::read_dir(path).into_iter().flatten().flatten();
-        entries.map(|entry| entry.path()).collect()
+        fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
     };
     let clusters = list_entries(objects.join("snapshots"));
     let shards = clusters.iter().flat_map(|path| list_entries(path.join(region)));

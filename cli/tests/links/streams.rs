@@ -355,8 +355,7 @@ fn check_replicas(cluster: &MultiRegionCluster) {
     let explain_replicas = |view: &str| {
         let arguments = ["explain", "--project", "lab", "--view", view, "id=5"];
         let mut responses = cluster.run_json(2, &arguments);
-        let response = responses.remove(0)["replicas"].take();
-        response.as_array().unwrap().clone()
+        responses.remove(0)["replicas"].take().as_array().unwrap().clone()
     };
     let counts = wait_for("all six replicas to respond", || {
         let mut counts = explain_replicas("counts");
@@ -372,16 +371,18 @@ fn check_replicas(cluster: &MultiRegionCluster) {
             [("a", 5), ("b", 50), ("c", 500)].map(|(region, n)| (json!(region), json!(n)));
         assert_eq!(regional_values.iter().map(value_by_region).collect::<Vec<_>>(), expected);
     }
-    let replicas_with_row = explain_replicas("kept_in_a").into_iter();
-    let replicas_with_row = replicas_with_row.filter(|replica| replica["cells"] != json!([]));
-    let regions: Vec<Json> = replicas_with_row.map(|replica| replica["region"].clone()).collect();
+    let regions: Vec<Json> = explain_replicas("kept_in_a")
+        .into_iter()
+        .filter(|replica| replica["cells"] != json!([]))
+        .map(|replica| replica["region"].clone())
+        .collect();
     assert_eq!(regions, ["a", "a"]);
 }
 
 /// Starts a broker for each region. Returns `None` if Kafka is not installed.
 fn start_brokers() -> Option<Vec<KafkaBroker>> {
-    let brokers = REGIONS.iter().map(|region| KafkaBroker::start(region));
-    let brokers: Vec<KafkaBroker> = brokers.collect::<Option<_>>()?;
+    let brokers: Vec<KafkaBroker> =
+        REGIONS.iter().map(|region| KafkaBroker::start(region)).collect::<Option<_>>()?;
     // Something has asked the brokers of two regions for their topics before Atoll needs them.
     for (region, broker) in REGIONS.iter().zip(&brokers[..2]) {
         broker.create_topic_by_lookup(&topic_name("lab", region, None));

@@ -8,10 +8,8 @@ use test_harness::{http, process::wait_for, single_region::SingleRegionCluster};
 fn region_recovers_by_itself_after_all_nodes_changed_their_addresses() {
     let mut cluster = SingleRegionCluster::start();
     let ids: Vec<i64> = (0..40).collect();
-    let rows = |sign: i64| -> Json {
-        let rows = ids.iter().map(|id| json!({ "id": id, "a": sign * id }));
-        rows.collect()
-    };
+    let rows =
+        |sign: i64| -> Json { ids.iter().map(|id| json!({ "id": id, "a": sign * id })).collect() };
     cluster.write_rows(0, "state", &rows(1));
     cluster.kill_all_and_change_ports();
     // A single node finds no majority, so it must not receive traffic.

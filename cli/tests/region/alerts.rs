@@ -139,8 +139,7 @@ fn check_healthy_cluster(test: &AlertTest) {
     assert_eq!(firing, BTreeSet::new());
     // The nodes write ids as `atoll status` does, and one line for many shards.
     let log = test.cluster.read_log(0);
-    let changes = log.lines().filter(|line| line.contains("replica set"));
-    let changes: Vec<&str> = changes.collect();
+    let changes: Vec<&str> = log.lines().filter(|line| line.contains("replica set")).collect();
     let nodes = test.cluster.run_command(0, &["status"])["nodes"].clone();
     let id = nodes[0]["id"].as_str().unwrap();
     assert!(changes.iter().any(|line| line.contains(id)), "{changes:?}");
@@ -245,8 +244,11 @@ fn check_processes(test: &mut AlertTest) {
     test.cluster.wait_until_fully_replicated();
     let name = wait_for("the warning about the full node", || {
         let status = test.cluster.run_command(0, &["status"]);
-        let mut warnings = status["warnings"].as_array()?.iter().map(Json::to_string);
-        warnings.find(|warning| warning.contains("nearly full"))
+        status["warnings"]
+            .as_array()?
+            .iter()
+            .map(Json::to_string)
+            .find(|warning| warning.contains("nearly full"))
     });
     assert!(name.contains("eu-2 is nearly full"), "{name}");
     let full = test.scrape();

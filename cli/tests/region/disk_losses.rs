@@ -39,9 +39,8 @@ fn is_caught_up(cluster: &SingleRegionCluster) -> bool {
     let is_shard_caught_up = |shard: &Json| {
         let replicas = shard["replicas"].as_array().unwrap();
         // Read replicas do not count, because writes do not wait for them.
-        let in_sync_candidates =
-            replicas.iter().filter(|replica| replica["role"] != "read_replica");
-        let replicas: Vec<&Json> = in_sync_candidates.collect();
+        let replicas: Vec<&Json> =
+            replicas.iter().filter(|replica| replica["role"] != "read_replica").collect();
         let committed = shard["committed"].as_u64();
         let names: BTreeSet<&str> =
             replicas.iter().filter_map(|replica| replica["node"].as_str()).collect();
@@ -57,8 +56,10 @@ fn is_caught_up(cluster: &SingleRegionCluster) -> bool {
 
 fn has_in_sync_replica(cluster: &SingleRegionCluster, name: &str) -> bool {
     let shards = cluster.shards(0);
-    let mut replicas = shards.iter().flat_map(|shard| shard["replicas"].as_array().unwrap());
-    replicas.any(|replica| replica["node"] == name && replica["in_sync"] == true)
+    shards
+        .iter()
+        .flat_map(|shard| shard["replicas"].as_array().unwrap())
+        .any(|replica| replica["node"] == name && replica["in_sync"] == true)
 }
 
 #[test]
@@ -103,16 +104,19 @@ fn find_in_segments(store: &Path, needle: &[u8]) -> Vec<(PathBuf, u64)> {
         let Some(bytes) = is_segment.then(|| fs::read(&path).ok()).flatten() else {
             continue;
         };
-        let windows = bytes.windows(needle.len()).enumerate();
-        let matches = windows.filter(|(_, window)| *window == needle);
+        let matches =
+            bytes.windows(needle.len()).enumerate().filter(|(_, window)| *window == needle);
         occurrences.extend(matches.map(|(index, _)| (path.clone(), index as u64)));
     }
     occurrences
 }
 
 fn list_snapshot_attachments(store: &Path) -> BTreeSet<PathBuf> {
-    let files = fs::read_dir(store).unwrap().map(|file| file.unwrap().path());
-    files.filter(|path| path.extension().is_some_and(|kind| kind == "carried")).collect()
+    fs::read_dir(store)
+        .unwrap()
+        .map(|file| file.unwrap().path())
+        .filter(|path| path.extension().is_some_and(|kind| kind == "carried"))
+        .collect()
 }
 
 fn read_metric(cluster: &SingleRegionCluster, node: usize, name: &str) -> f64 {
@@ -186,8 +190,10 @@ fn accepting_loss_requires_a_majority_of_voters() {
     });
     wait_for("three voters that gossip reports as alive", || {
         let status = cluster.run_command(0, &["status"]);
-        let nodes = status["nodes"].as_array()?.iter();
-        let voters = nodes.filter(|node| node["state"] == "serving" && node["is_voter"] == true);
+        let voters = status["nodes"]
+            .as_array()?
+            .iter()
+            .filter(|node| node["state"] == "serving" && node["is_voter"] == true);
         (voters.count() == 3).then_some(())
     });
     // The command follows at once, while gossip still reports both nodes as alive.

@@ -69,8 +69,12 @@ fn rows_written_through_any_gateway_are_read_through_all_even_with_a_frozen_repl
         let lag = cluster.lag(0);
         parse_seconds(&lag["origins"]["eu"]).map(|worst| (worst, lag))
     });
-    let nodes = lag.1["nodes"].as_array().unwrap().iter();
-    let nodes: Vec<f64> = nodes.map(|node| parse_seconds(&node["staleness"]).unwrap()).collect();
+    let nodes: Vec<f64> = lag.1["nodes"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|node| parse_seconds(&node["staleness"]).unwrap())
+        .collect();
     assert_eq!(nodes.len(), 3);
     assert_eq!(nodes.into_iter().reduce(f64::max), Some(lag.0));
     assert_eq!((&lag.1["links"], &lag.1["outboxes"]), (&json!({}), &json!([])));

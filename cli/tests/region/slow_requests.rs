@@ -10,8 +10,7 @@ const TRACE: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 /// Returns the first line of a node's log that contains all of these words.
 fn find_log_line(cluster: &SingleRegionCluster, node: usize, words: &[&str]) -> Option<String> {
     let log = cluster.read_log(node);
-    let mut lines = log.lines();
-    let matching_line = lines.find(|line| words.iter().all(|word| line.contains(word)));
+    let matching_line = log.lines().find(|line| words.iter().all(|word| line.contains(word)));
     matching_line.map(str::to_owned)
 }
 

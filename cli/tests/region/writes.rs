@@ -54,8 +54,7 @@ pub fn write_until_stopped(
     thread::scope(|scope| {
         let writers: Vec<_> =
             (0..WRITERS).map(|number| scope.spawn(move || run_writer(number))).collect();
-        let requests = writers.into_iter().map(|writer| writer.join().unwrap());
-        requests.flatten().collect()
+        writers.into_iter().flat_map(|writer| writer.join().unwrap()).collect()
     })
 }
 

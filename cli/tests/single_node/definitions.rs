@@ -51,8 +51,7 @@ fn look_up(node: &SingleNode, features: &[&str], ids: &[u64]) -> Json {
     let features: Vec<String> = features.iter().map(|name| format!("state:{name}")).collect();
     let body = json!({ "project": "lab", "features": features, "rows": { "id": ids } });
     let response = node.post_ok("/v1/lookup", &body);
-    let columns = response["features"].as_array().unwrap().iter();
-    let results = columns.map(|column| {
+    let results = response["features"].as_array().unwrap().iter().map(|column| {
         let name = column["name"].as_str().unwrap().split(':').nth(1);
         json!([name, column["type"], column["values"], column["statuses"]])
     });

@@ -53,9 +53,9 @@ fn parse_float(json: &Json) -> f64 {
 /// if the schema distinguishes unset fields.
 pub fn message_to_json(message: &DynamicMessage) -> Json {
     let fields = message.descriptor();
-    let fields_with_values =
-        fields.fields().filter(|field| !field.supports_presence() || message.has_field(field));
-    let json_fields = fields_with_values
+    let json_fields = fields
+        .fields()
+        .filter(|field| !field.supports_presence() || message.has_field(field))
         .map(|field| (field.name().to_owned(), value_to_json(&message.get_field(&field), &field)));
     Json::Object(json_fields.collect::<Map<_, _>>())
 }

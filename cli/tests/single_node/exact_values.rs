@@ -181,8 +181,8 @@ fn floats_keep_their_bits_over_grpc_and_json() {
     let response = client.call_json("Write", &request);
     assert_eq!(response["accepted"], DOUBLES.len(), "{response}");
     let json_ids: Vec<u64> = ids.iter().map(|id| id + 100).collect();
-    let rows = json_ids.iter().zip(&json_values);
-    let rows = rows.map(|(id, value)| json!({ "id": id, "double": value }));
+    let rows =
+        json_ids.iter().zip(&json_values).map(|(id, value)| json!({ "id": id, "double": value }));
     node.write("exact", rows.collect());
     for ids in [&ids, &json_ids] {
         assert_eq!(lookup_bits_over_grpc(&client, ids), DOUBLES.map(f64::to_bits));

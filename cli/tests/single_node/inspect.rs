@@ -42,8 +42,7 @@ fn run_inspect(format: &str, files: &[PathBuf], flags: &[&str]) -> CommandOutput
 
 /// Returns the JSON records of the output, one for each line.
 fn parse_records(output: &CommandOutput) -> Vec<Json> {
-    let lines = output.stdout.lines();
-    lines.map(|line| serde_json::from_str(line).unwrap()).collect()
+    output.stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
 fn count_records(records: &[Json], kind: &str) -> usize {

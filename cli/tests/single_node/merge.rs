@@ -171,8 +171,7 @@ fn permutations(count: usize) -> Vec<Vec<usize>> {
     if count == 0 {
         return vec![Vec::new()];
     }
-    let shorter = permutations(count - 1).into_iter();
-    let longer = shorter.flat_map(|order| {
+    let longer = permutations(count - 1).into_iter().flat_map(|order| {
         (0..count).map(move |index| {
             let mut order = order.clone();
             order.insert(index, count - 1);

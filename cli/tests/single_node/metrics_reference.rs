@@ -98,6 +98,5 @@ fn format_metric(family: &str) -> [String; 4] {
 
 /// The first series of a histogram is its sum, which has no label `le`.
 fn parse_labels(series: &str) -> Vec<&str> {
-    let pairs = series.split(['{', ',']).filter_map(|it| it.split_once('='));
-    pairs.map(|(label, _)| label).collect()
+    series.split(['{', ',']).filter_map(|it| it.split_once('=')).map(|(label, _)| label).collect()
 }

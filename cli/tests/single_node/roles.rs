@@ -29,9 +29,11 @@ const HEALTH_SERVICE: &str = "grpc.health.v1.Health";
 /// Returns a command that runs a node without a cluster.
 fn serve_command(dir: &Path, port: u16, roles: &str) -> Command {
     let listen = ["grpc", "http", "peer", "link", "gossip"];
-    let listen = listen.iter().zip(port..);
-    let listen: Vec<String> =
-        listen.map(|(key, port)| format!("{key} = \"127.0.0.1:{port}\"\n")).collect();
+    let listen: Vec<String> = listen
+        .iter()
+        .zip(port..)
+        .map(|(key, port)| format!("{key} = \"127.0.0.1:{port}\"\n"))
+        .collect();
     let settings = format!(
         "[node]\nname = \"eu-1\"\nregion = \"eu\"\nroles = [{roles}]\ndata_dir = {:?}\n\
          [store]\nsegment_bytes = \"8MiB\"\n[listen]\n{}",

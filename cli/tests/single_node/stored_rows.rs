@@ -24,8 +24,7 @@ fn write(node: &SingleNode, project: &str, ids: Range<u64>) -> Result<(), String
 
 fn read_warnings(node: &SingleNode) -> String {
     let status = node.atoll(&["status"]).expect_success();
-    let warnings = status.lines().filter(|line| line.starts_with('!'));
-    warnings.collect()
+    status.lines().filter(|line| line.starts_with('!')).collect()
 }
 
 fn wait_for_warning(node: &SingleNode, words: &str) {

@@ -35,7 +35,6 @@ pub struct ColumnBuilder {
 
 impl ColumnBuilder {
     /// Creates an empty column of the feature `name`.
-    #[must_use]
     pub fn new(name: &str, ty: FeatureType) -> Self {
         let (element, list, dimension) = match ty {
             FeatureType::Scalar(scalar) => (wire_scalar(scalar), false, 0),
@@ -66,12 +65,10 @@ impl ColumnBuilder {
     }
 
     /// Whether no row sets the feature, so that the request can leave the column out.
-    #[must_use]
     pub fn is_unchanged(&self) -> bool {
         self.cells.iter().all(|state| *state == UNCHANGED)
     }
 
-    #[must_use]
     pub fn finish(mut self) -> v1::Column {
         if self.cells.iter().any(|state| *state != SET) {
             self.column.cells = self.cells.into();
@@ -228,7 +225,6 @@ fn wire_element(element: ElementType) -> v1::Type {
 }
 
 /// Returns the type that a column of a response declares.
-#[must_use]
 pub fn type_of(column: &v1::Column) -> Option<FeatureType> {
     let element = v1::Type::try_from(column.r#type).ok()?;
     if column.dimension > 0 {
@@ -255,7 +251,6 @@ pub fn type_of(column: &v1::Column) -> Option<FeatureType> {
 }
 
 /// Returns the value in row `row`. `None` if the column is shorter or its type is unknown.
-#[must_use]
 pub fn value_at(column: &v1::Column, row: usize) -> Option<TypedValue> {
     match type_of(column)? {
         FeatureType::Scalar(scalar) => scalar_at(column, scalar, row),

@@ -20,13 +20,10 @@ pub struct ConsistencyReport {
 
 impl ConsistencyReport {
     /// Counts the results of a response.
-    #[must_use]
     pub fn from_response(response: &VerifyResponse) -> Self {
         let shards = response.shards.iter();
-        let count_result = |verdict| {
-            let shards = response.shards.iter();
-            shards.filter(move |shard| shard.result() == verdict).count()
-        };
+        let count_result =
+            |verdict| response.shards.iter().filter(move |shard| shard.result() == verdict).count();
         let rows = |shard: &wire::v1::VerifiedShard| {
             shard.replicas.iter().map(|replica| replica.rows).max()
         };

@@ -12,7 +12,6 @@ pub fn parse(text: &str) -> Result<Duration, ParseDurationError> {
 }
 
 /// Formats a duration for people, with the unit that needs few digits.
-#[must_use]
 pub fn format(duration: Duration) -> String {
     let seconds = duration.as_secs_f64();
     match seconds {

@@ -23,32 +23,29 @@ pub struct InvalidAddressError {
 impl GatewayAddress {
     /// Returns the URI for the HTTP/2 channel. It always begins with `http://`, because the
     /// connector adds TLS.
-    #[must_use]
     pub fn uri(&self) -> String {
         format!("http://{}", self.authority)
     }
 
     /// Whether the gateway uses TLS.
-    #[must_use]
     pub fn is_tls(&self) -> bool {
         self.is_tls
     }
 
     /// Returns host and port, without the scheme.
-    #[must_use]
     pub fn authority(&self) -> &str {
         &self.authority
     }
 
     /// Returns the host name or address, which the gateway's certificate must contain.
-    #[must_use]
     pub fn host(&self) -> &str {
-        let host = self.authority.rsplit_once(':').map(|(host, _)| host);
-        host.unwrap_or(&self.authority).trim_matches(['[', ']'])
+        self.authority
+            .rsplit_once(':')
+            .map_or(&self.authority, |(host, _)| host)
+            .trim_matches(['[', ']'])
     }
 
     /// Returns the default peer address of the gateway's node: two ports above the gRPC port.
-    #[must_use]
     pub fn default_peer_address(&self) -> Option<String> {
         let (host, port) = self.authority.rsplit_once(':')?;
         let port = port.parse::<u16>().ok()?.checked_add(2)?;

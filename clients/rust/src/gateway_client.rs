@@ -68,7 +68,6 @@ pub enum ClientError {
 
 impl ClientError {
     /// Whether the same call may succeed later.
-    #[must_use]
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Refused(error) => {
@@ -79,7 +78,6 @@ impl ClientError {
     }
 
     /// The reason that the gateway gave.
-    #[must_use]
     pub fn reason(&self) -> Option<ErrorReason> {
         match self {
             Self::Refused(error) => error.known_reason(),
@@ -122,7 +120,6 @@ impl GatewayClient {
     }
 
     /// Returns a client of the same gateways whose calls have a lower priority than others.
-    #[must_use]
     pub fn with_bulk_priority(&self) -> Self {
         Self {
             connections: self.connections.clone(),
@@ -133,13 +130,11 @@ impl GatewayClient {
     }
 
     /// Whether there is more than one gateway.
-    #[must_use]
     pub fn has_several(&self) -> bool {
         self.connections.len() > 1
     }
 
     /// The gateway that the next call tries first.
-    #[must_use]
     pub fn preferred_address(&self) -> &GatewayAddress {
         &self.connections[self.preferred.load(Ordering::Relaxed)].address
     }
@@ -205,12 +200,10 @@ impl GatewayClient {
             self.connections.iter().map(|each| each.address.to_string()).collect();
         ClientError::Unreachable {
             addresses: addresses.join(", "),
-            cause: match needs_tls {
-                true => format!(
-                    "the gateway uses TLS; write its address as https://{}",
-                    connection.address
-                ),
-                false => connection.failure_cause(status).await,
+            cause: if needs_tls {
+                format!("the gateway uses TLS; write its address as https://{}", connection.address)
+            } else {
+                connection.failure_cause(status).await
             },
         }
     }
@@ -230,10 +223,8 @@ fn new_connection(
         .keep_alive_timeout(KEEP_ALIVE_INTERVAL)
         .initial_stream_window_size(4 << 20)
         .initial_connection_window_size(16 << 20);
-    let tls = match address.is_tls() {
-        true => Some(GatewayTlsConnector::new(address, tls_options)?),
-        false => None,
-    };
+    let tls =
+        if address.is_tls() { Some(GatewayTlsConnector::new(address, tls_options)?) } else { None };
     let channel = match &tls {
         Some(connector) => endpoint.connect_with_connector_lazy(connector.tower_connector()),
         None => endpoint.connect_lazy(),

@@ -34,7 +34,6 @@ pub struct FieldError {
 
 impl GatewayError {
     /// Reads a status with its details.
-    #[must_use]
     pub fn from_status(status: &Status) -> Self {
         let details = status.get_error_details();
         let fields = details.bad_request().map_or_else(Vec::new, |bad| {
@@ -56,13 +55,11 @@ impl GatewayError {
     }
 
     /// Returns the reason if this version knows it.
-    #[must_use]
     pub fn known_reason(&self) -> Option<ErrorReason> {
         ErrorReason::from_name(self.reason.as_deref()?)
     }
 
     /// Returns what the caller should do. Without a known reason, the status code decides.
-    #[must_use]
     pub fn action(&self) -> CallerAction {
         match (self.known_reason(), self.code) {
             (Some(reason), _) => reason.action(),

@@ -17,7 +17,6 @@ pub struct KeyColumnBuilder {
 
 impl KeyColumnBuilder {
     /// Creates an empty column of the join key `name`.
-    #[must_use]
     pub fn new(name: &str, ty: ScalarType) -> Self {
         let column = v1::KeyColumn { name: name.to_owned(), ..Default::default() };
         Self { ty, column, joined: BytesMut::new() }
@@ -47,7 +46,6 @@ impl KeyColumnBuilder {
         Ok(())
     }
 
-    #[must_use]
     pub fn finish(mut self) -> v1::KeyColumn {
         self.column.joined = self.joined.freeze();
         self.column
@@ -61,7 +59,6 @@ impl KeyColumnBuilder {
 }
 
 /// Returns the keys as text, for tables.
-#[must_use]
 pub fn column_texts(column: &v1::KeyColumn) -> Vec<String> {
     if !column.ints.is_empty() {
         return column.ints.iter().map(ToString::to_string).collect();
@@ -70,12 +67,16 @@ pub fn column_texts(column: &v1::KeyColumn) -> Vec<String> {
         return column.strings.clone();
     }
     let mut start = 0;
-    let pieces = column.ends.iter().map(|end| {
-        let piece = column.joined.slice(start..*end as usize);
-        start = *end as usize;
-        piece
-    });
-    let pieces: Vec<Bytes> = pieces.chain(column.blobs.iter().cloned()).collect();
+    let pieces: Vec<Bytes> = column
+        .ends
+        .iter()
+        .map(|end| {
+            let piece = column.joined.slice(start..*end as usize);
+            start = *end as usize;
+            piece
+        })
+        .chain(column.blobs.iter().cloned())
+        .collect();
     pieces.iter().map(|piece| String::from_utf8_lossy(piece).into_owned()).collect()
 }
 

@@ -5,13 +5,11 @@ use bytes::Bytes;
 use proto::request::RequestId;
 
 /// Returns a new id with the current time.
-#[must_use]
 pub fn new_request_id() -> RequestId {
     RequestId::from_stored(*uuid::Uuid::now_v7().as_bytes())
 }
 
 /// Returns the id as a request carries it.
-#[must_use]
 pub fn to_bytes(id: RequestId) -> Bytes {
     Bytes::copy_from_slice(id.as_bytes())
 }

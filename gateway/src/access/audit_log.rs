@@ -58,7 +58,6 @@ impl AuditLog {
     const QUEUE_LENGTH: usize = 1_024;
 
     /// Continues a log after its `earlier` entries. The receiver gets the entries to store.
-    #[must_use]
     pub fn new(earlier: VecDeque<AuditLogEntry>) -> (Self, mpsc::Receiver<AuditLogEntry>) {
         let (queue, entries) = mpsc::channel(Self::QUEUE_LENGTH);
         let newest = Mutex::new(earlier);
@@ -66,7 +65,6 @@ impl AuditLog {
     }
 
     /// Returns at most `limit` entries, the newest first.
-    #[must_use]
     pub fn newest(&self, limit: usize) -> Vec<AuditLogEntry> {
         let newest = self.newest.lock();
         newest.iter().rev().take(limit).cloned().collect()
@@ -94,7 +92,6 @@ pub struct AuditNote(Option<Arc<Mutex<String>>>);
 
 impl AuditNote {
     /// Returns the note of a request.
-    #[must_use]
     pub fn from_request<T>(request: &tonic::Request<T>) -> Self {
         request.extensions().get().cloned().unwrap_or_default()
     }
@@ -104,7 +101,6 @@ impl AuditNote {
     }
 
     /// Returns the note of a request.
-    #[must_use]
     pub fn from_extensions(extensions: &axum::http::Extensions) -> Self {
         extensions.get().cloned().unwrap_or_default()
     }

@@ -166,7 +166,6 @@ const ENDPOINTS: &[Endpoint] = &[
 ];
 
 /// Returns all gRPC methods that a node serves.
-#[must_use]
 pub const fn grpc_endpoints() -> &'static [Endpoint] {
     ENDPOINTS
 }

@@ -18,7 +18,6 @@ pub struct CallMemory {
 
 impl CallMemory {
     /// The limits of a node with plenty of memory.
-    #[must_use]
     pub fn largest(clock: &Arc<dyn Clock>) -> Self {
         Self {
             requests: PendingRequests::default(),

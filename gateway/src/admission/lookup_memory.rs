@@ -36,7 +36,6 @@ pub enum LookupMemoryError {
 
 impl LookupMemory {
     /// Starts to count a lookup.
-    #[must_use]
     pub fn new(responses: &Arc<PendingResponses>) -> Self {
         Self(Some(Arc::new(Account { responses: Arc::clone(responses), state: Mutex::default() })))
     }

@@ -61,7 +61,6 @@ pub struct PendingRequest {
 
 impl PendingRequests {
     /// Creates the count for requests that may take `limit` bytes together.
-    #[must_use]
     pub fn new(limit: usize) -> Self {
         Self { total: Arc::default(), limit }
     }
@@ -73,7 +72,6 @@ impl PendingRequests {
     }
 
     /// The bytes that count now.
-    #[must_use]
     pub fn bytes(&self) -> usize {
         self.total.load(Ordering::Relaxed)
     }
@@ -189,7 +187,6 @@ pub(super) struct ResponseContent {
 
 impl PendingResponses {
     /// Creates the count for responses that may take `limit` bytes together.
-    #[must_use]
     pub fn new(limit: usize, clock: Arc<dyn Clock>) -> Arc<Self> {
         Arc::new(Self {
             bytes: AtomicUsize::new(0),
@@ -266,7 +263,6 @@ impl PendingResponses {
     }
 
     /// Returns the bytes that count now.
-    #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }

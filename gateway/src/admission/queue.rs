@@ -51,7 +51,6 @@ pub struct QueueTicket {
 
 impl QueueTicket {
     /// Returns the time until which the call waits at most.
-    #[must_use]
     pub const fn deadline_micros(self) -> u64 {
         self.deadline_micros
     }
@@ -108,7 +107,6 @@ struct DemandRatio {
 
 impl<W> AdmissionQueue<W> {
     /// Creates an empty queue.
-    #[must_use]
     pub fn new(config: AdmissionQueueConfig) -> Self {
         Self {
             config,
@@ -123,7 +121,6 @@ impl<W> AdmissionQueue<W> {
     }
 
     /// Returns how many calls may run now.
-    #[must_use]
     pub fn limit(&self) -> usize {
         self.limit.calls().min(self.concurrency_cap)
     }
@@ -134,13 +131,11 @@ impl<W> AdmissionQueue<W> {
     }
 
     /// Returns the number of running calls.
-    #[must_use]
     pub const fn running_calls(&self) -> usize {
         self.running
     }
 
     /// Returns the number of waiting calls.
-    #[must_use]
     pub fn waiting_calls(&self) -> usize {
         self.waiting.len()
     }

@@ -37,8 +37,7 @@ impl GatewayCatalog {
             .collect();
         let regions =
             registry.regions.values().map(|region| (region.settings.name.clone(), region.id));
-        let names = registry.projects.values();
-        let projects = names.map(|name| {
+        let projects = registry.projects.values().map(|name| {
             Ok((
                 name.clone(),
                 new_project(registry, &**catalog.project(name.as_str())?, &entities, &views),

@@ -94,7 +94,6 @@ pub struct MetadataGroupJson {
 
 impl ClusterStatusJson {
     /// Converts a response of the gRPC API.
-    #[must_use]
     pub fn from_response(status: &v1::StatusResponse) -> Self {
         Self {
             cluster_name: status.cluster_name.clone(),
@@ -202,7 +201,6 @@ pub struct ReplicaStatusJson {
 
 impl ShardMapJson {
     /// Converts a response of the gRPC API.
-    #[must_use]
     pub fn from_response(response: &v1::ShardsResponse) -> Self {
         Self {
             revision: response.revision,
@@ -213,7 +211,6 @@ impl ShardMapJson {
 
 impl ShardStatusJson {
     /// Converts the status of one shard.
-    #[must_use]
     pub fn from_status(shard: &v1::ShardStatus) -> Self {
         let replica = |replica: &v1::ReplicaStatus| ReplicaStatusJson {
             node: replica.node.clone(),
@@ -284,7 +281,6 @@ pub struct GatewayJson {
 
 impl TopologyJson {
     /// Converts a response of the gRPC API.
-    #[must_use]
     pub fn from_response(response: &v1::ListRegionsResponse) -> Self {
         let gateways = response.regions.iter().flat_map(GatewayJson::from_region);
         Self {
@@ -345,7 +341,6 @@ pub struct RegionWithGatewaysJson {
 
 impl RegionWithGatewaysJson {
     /// Converts the status of a region.
-    #[must_use]
     pub fn from_status(region: &v1::RegionStatus) -> Self {
         Self {
             region: RegionStatusJson::from_status(region),

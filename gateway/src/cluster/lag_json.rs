@@ -76,15 +76,15 @@ pub struct NodeLagJson {
 
 impl LagJson {
     /// Converts a response of the gRPC API.
-    #[must_use]
     pub fn from_response(lag: &v1::LagResponse) -> Self {
         let staleness = |origin: &v1::OriginLag| {
             (origin.origin.clone(), origin.staleness_us.map(format_micros))
         };
-        let other_origins = lag.origins.iter();
-        let other_origins = other_origins.filter(|origin| origin.origin != lag.region);
-        let links =
-            other_origins.map(|origin| (origin.origin.clone(), LinkStatusJson::from_lag(origin)));
+        let links = lag
+            .origins
+            .iter()
+            .filter(|origin| origin.origin != lag.region)
+            .map(|origin| (origin.origin.clone(), LinkStatusJson::from_lag(origin)));
         let outbox = |outbox: &v1::OutboxLag| OutboxJson {
             regions: outbox.regions.clone(),
             shards: outbox.shards,
@@ -138,7 +138,6 @@ impl NodeLagJson {
 }
 
 /// Describes for people why replication streams make no progress: one sentence for each reason.
-#[must_use]
 pub fn describe_blocked_streams(lag: &v1::LagResponse) -> Vec<String> {
     let describe = |streams: String, blocked: &[v1::BlockedLinks]| {
         let sentence = |links: &v1::BlockedLinks| {
@@ -150,12 +149,17 @@ pub fn describe_blocked_streams(lag: &v1::LagResponse) -> Vec<String> {
         };
         blocked.iter().map(sentence).collect::<Vec<_>>()
     };
-    let incoming = lag.origins.iter();
-    let incoming =
-        incoming.flat_map(|origin| describe(format!("from {}", origin.origin), &origin.blocked));
+    let incoming = lag
+        .origins
+        .iter()
+        .flat_map(|origin| describe(format!("from {}", origin.origin), &origin.blocked));
     let outgoing = lag.outboxes.iter().flat_map(|outbox| {
-        let others = outbox.regions.iter().filter(|region| **region != lag.region);
-        let others: Vec<&str> = others.map(String::as_str).collect();
+        let others: Vec<&str> = outbox
+            .regions
+            .iter()
+            .filter(|region| **region != lag.region)
+            .map(String::as_str)
+            .collect();
         describe(format!("to {}", others.join(", ")), &outbox.blocked)
     });
     incoming.chain(outgoing).collect()

@@ -182,9 +182,14 @@ impl<C: AsyncWrite + Unpin> ConnectionBuffer<C> {
     /// Sends all buffered data. Then it frees the buffer, because most connections are idle.
     fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.length > 0 {
-            let pieces = self.pieces.iter().map(|piece| &**piece);
-            let pieces = pieces.chain([&*self.last_piece]).take(MAX_SLICES);
-            let slices: SmallVec<[_; MAX_SLICES]> = pieces.map(IoSlice::new).collect();
+            let slices: SmallVec<[_; MAX_SLICES]> = self
+                .pieces
+                .iter()
+                .map(|piece| &**piece)
+                .chain([&*self.last_piece])
+                .take(MAX_SLICES)
+                .map(IoSlice::new)
+                .collect();
             let sent = Pin::new(&mut self.connection).poll_write_vectored(context, &slices);
             drop(slices);
             match sent? {

@@ -58,9 +58,10 @@ pub(super) async fn handle(
 async fn lookup(gateway: &Gateway, request: Request<Body>) -> Result<Response<Body>, Status> {
     let (head, body) = request.into_parts();
     let message = read_message(body).await?;
-    let small_request: Option<packed::LookupRequest> = match message.len() <= MAX_INLINE_BYTES {
-        true => Some(codec::decode_request(message.clone())?),
-        false => None,
+    let small_request: Option<packed::LookupRequest> = if message.len() <= MAX_INLINE_BYTES {
+        Some(codec::decode_request(message.clone())?)
+    } else {
+        None
     };
     let is_large = small_request.as_ref().is_none_or(has_many_rows);
     let mut answer = pin!(async {

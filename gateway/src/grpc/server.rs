@@ -179,8 +179,10 @@ fn respond_to_http1(start: &[u8]) -> Option<String> {
     if !is_method || method == "PRI" {
         return None;
     }
-    let mut headers = rest.lines().filter_map(|line| line.split_once(':'));
-    let host = headers.find(|(name, _)| name.eq_ignore_ascii_case("host"));
+    let host = rest
+        .lines()
+        .filter_map(|line| line.split_once(':'))
+        .find(|(name, _)| name.eq_ignore_ascii_case("host"));
     let port = host.and_then(|(_, host)| host.rsplit_once(':')?.1.trim().parse::<u16>().ok());
     let http_port = match port.and_then(|port| port.checked_add(1)) {
         Some(port) => format!("port {port}"),

@@ -13,7 +13,6 @@ const DOMAIN: &str = "atoll";
 
 /// Builds the status of an error: its code, `ErrorInfo` with the reason, `BadRequest` with the
 /// fields at fault, and `RetryInfo`.
-#[must_use]
 pub fn to_status(failure: ApiError) -> Status {
     let mut details =
         ErrorDetails::with_error_info(failure.reason.as_str(), DOMAIN, HashMap::new());

@@ -28,8 +28,7 @@ pub fn encode_stream(
     response: &packed::LookupResponse,
     row_count: usize,
 ) -> Result<Vec<u8>, ApiError> {
-    let columns = response.columns.iter();
-    let sizes = columns.map(|column| {
+    let sizes = response.columns.iter().map(|column| {
         let copies = if column.shared { row_count } else { 1 };
         column.encoded_len() * copies
     });
@@ -71,8 +70,8 @@ fn new_array(column: &packed::Column, copies: usize) -> Result<ArrayRef, ArrowEr
     let field = || Arc::new(Field::new_list_field(elements.data_type().clone(), true));
     if column.list {
         let starts = std::iter::once(0).chain(column.ends.iter().copied());
-        let lengths = column.ends.iter().zip(starts);
-        let lengths: Vec<usize> = lengths.map(|(end, start)| (end - start) as usize).collect();
+        let lengths: Vec<usize> =
+            column.ends.iter().zip(starts).map(|(end, start)| (end - start) as usize).collect();
         let offsets = OffsetBuffer::from_lengths(lengths.repeat(copies));
         let lists = ListArray::try_new(field(), offsets, elements, None)?;
         return Ok(Arc::new(lists));

@@ -44,7 +44,6 @@ type GatewayState = State<Arc<Gateway>>;
 type JsonResult<T> = Result<Json<T>, HttpError>;
 
 /// All endpoints, in the order of the OpenAPI document.
-#[must_use]
 pub(super) fn operations() -> Vec<HttpOperation> {
     let mut all = feature_operations();
     all.extend(registry_operations());
@@ -385,7 +384,6 @@ pub const LAGS: &[&str] = &[r#"{
     ] }"#];
 
 /// Generates the OpenAPI document.
-#[must_use]
 pub fn document() -> Value {
     openapi::describe(operations())
 }

@@ -90,8 +90,8 @@ impl FromRequestParts<Arc<Gateway>> for FeastCall {
 /// Returns the only project that the caller can see.
 fn find_only_project(gateway: &Gateway, caller: &Caller, path: &str) -> Result<String, FeastError> {
     let catalog = gateway.catalog()?;
-    let projects = catalog.projects.keys().map(Name::as_str);
-    let visible: Vec<&str> = projects.filter(|name| caller.can_see(name)).collect();
+    let visible: Vec<&str> =
+        catalog.projects.keys().map(Name::as_str).filter(|name| caller.can_see(name)).collect();
     if let [project] = visible.as_slice() {
         return Ok((*project).to_owned());
     }

@@ -210,8 +210,12 @@ fn parse_lookup(
 }
 
 fn key_types(selection: &FeatureSelection) -> BTreeMap<&str, ScalarType> {
-    let keys = selection.groups.iter().flat_map(|group| &group.entity.keys);
-    keys.map(|key| (key.name.as_str(), key.ty)).collect()
+    selection
+        .groups
+        .iter()
+        .flat_map(|group| &group.entity.keys)
+        .map(|key| (key.name.as_str(), key.ty))
+        .collect()
 }
 
 /// Splits the list of a join key's values. A list that is too long is refused at once.

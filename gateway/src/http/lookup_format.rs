@@ -111,8 +111,12 @@ impl FromRequestParts<Arc<Gateway>> for LookupFormat {
     type Rejection = HttpError;
 
     async fn from_request_parts(parts: &mut Parts, _: &Arc<Gateway>) -> Result<Self, HttpError> {
-        let values = parts.headers.get_all(header::ACCEPT).iter();
-        let values: Vec<&str> = values.filter_map(|value| value.to_str().ok()).collect();
+        let values: Vec<&str> = parts
+            .headers
+            .get_all(header::ACCEPT)
+            .iter()
+            .filter_map(|value| value.to_str().ok())
+            .collect();
         let accept = values.join(",");
         if accept.trim().is_empty() {
             return Ok(Self::Json);
@@ -153,8 +157,7 @@ pub fn encode_npy(
     matrix_type: packed::MatrixType,
     row_count: usize,
 ) -> Vec<u8> {
-    let columns = response.columns.iter();
-    let row_length: u32 = columns.map(|column| column.dimension.max(1)).sum();
+    let row_length: u32 = response.columns.iter().map(|column| column.dimension.max(1)).sum();
     let number_type = match matrix_type {
         packed::MatrixType::Float64 => "<f8",
         packed::MatrixType::Float32 | packed::MatrixType::NoMatrix => "<f4",

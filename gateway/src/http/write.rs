@@ -284,8 +284,11 @@ fn parse_deletion(
         }
         Ok(())
     })?;
-    let event_time = body.event_time.filter(|time| !time.is_null());
-    let event_time = event_time.map(|time| value_json::convert_time(&time)).transpose();
+    let event_time = body
+        .event_time
+        .filter(|time| !time.is_null())
+        .map(|time| value_json::convert_time(&time))
+        .transpose();
     let request = packed::DeleteRequest {
         project: body.project,
         what: Some(target),

@@ -90,8 +90,7 @@ pub fn sample_value_ages(
     sample_number: usize,
 ) -> Vec<(usize, Duration)> {
     let age = |(index, selected): (usize, &SelectedView)| {
-        let all_node_rows = rows.node_rows.iter();
-        let times = all_node_rows.flat_map(|node_rows| {
+        let times = rows.node_rows.iter().flat_map(|node_rows| {
             node_rows.groups[selected.group].views[selected.index_in_group].times()
         });
         let count = times.clone().count();
@@ -102,8 +101,7 @@ pub fn sample_value_ages(
         let age = now.micros().saturating_sub(time.micros());
         is_served.then(|| (index, Duration::from_micros(age)))
     };
-    let views = selection.views.iter().enumerate();
-    views.filter_map(age).collect()
+    selection.views.iter().enumerate().filter_map(age).collect()
 }
 
 /// Creates the columns of the response.
@@ -115,10 +113,8 @@ pub fn assemble(
     now: EventTime,
     options: LookupOptions,
 ) -> Result<EncodedColumns, ApiError> {
-    let row_count = |selected: &SelectedView| match plan.is_shared[selected.group] {
-        true => 1,
-        false => plan.row_count,
-    };
+    let row_count =
+        |selected: &SelectedView| if plan.is_shared[selected.group] { 1 } else { plan.row_count };
     let mut arrays = ResponseArrays::default();
     let mut array_indexes = Vec::with_capacity(selection.views.len());
     for selected in &selection.views {
@@ -133,19 +129,19 @@ pub fn assemble(
         array_indexes.push(resolver.resolve(missing, &mut arrays)?);
     }
     let node_rows = &rows.node_rows;
-    let views = selection.views.iter().zip(array_indexes);
-    let views = views.map(|(selected, array_indexes)| ResolvedView {
-        is_shared: plan.is_shared[selected.group],
-        row_count: row_count(selected),
-        rows_by_node: node_rows
-            .iter()
-            .map(|node_rows| {
-                let rows = &node_rows.groups[selected.group];
-                (&*rows.keys, &rows.views[selected.index_in_group])
-            })
-            .collect(),
-        array_indexes,
-    });
+    let views =
+        selection.views.iter().zip(array_indexes).map(|(selected, array_indexes)| ResolvedView {
+            is_shared: plan.is_shared[selected.group],
+            row_count: row_count(selected),
+            rows_by_node: node_rows
+                .iter()
+                .map(|node_rows| {
+                    let rows = &node_rows.groups[selected.group];
+                    (&*rows.keys, &rows.views[selected.index_in_group])
+                })
+                .collect(),
+            array_indexes,
+        });
     let views: Vec<_> = views.collect();
     match &plan.matrix {
         None => encode::encode_columns(selection, &views, arrays, options),
@@ -190,8 +186,9 @@ fn view_rows_by_node<'a>(
     selected: &SelectedView,
     node_rows: &'a mut [fetch::NodeRows],
 ) -> Vec<NodeViewRows<'a>> {
-    let groups = node_rows.iter_mut().map(|part| &mut part.groups[selected.group]);
-    groups
+    node_rows
+        .iter_mut()
+        .map(|part| &mut part.groups[selected.group])
         .map(|rows| NodeViewRows {
             row_indexes: &rows.keys,
             staging: &mut rows.views[selected.index_in_group],
@@ -335,13 +332,11 @@ impl ViewResolver<'_, '_> {
                 }
             }
             let indexes = ArrayIndexes {
-                statuses: match is_all_present {
-                    true => 0,
-                    false => table.add_statuses(&statuses, arrays),
-                },
-                times: match self.options.include_event_times {
-                    true => table.add_times(&times, arrays),
-                    false => 0,
+                statuses: if is_all_present { 0 } else { table.add_statuses(&statuses, arrays) },
+                times: if self.options.include_event_times {
+                    table.add_times(&times, arrays)
+                } else {
+                    0
                 },
             };
             *known_indexes = Some(indexes);

@@ -54,11 +54,10 @@ const READ_BYTES_PER_ROW: usize = 64;
 impl FetchRequest {
     /// The memory that is known before the rows are read: their bytes of fixed width, once staged and
     /// once encoded.
-    #[must_use]
     pub fn planned_bytes(&self) -> usize {
         let group_bytes = |group: &EntityRead| {
-            let layouts = group.views.iter();
-            let row_bytes = layouts.map(|layout| 2 * layout.row_bytes() + READ_BYTES_PER_ROW);
+            let row_bytes =
+                group.views.iter().map(|layout| 2 * layout.row_bytes() + READ_BYTES_PER_ROW);
             group.keys.len() * row_bytes.sum::<usize>()
         };
         self.groups.iter().map(group_bytes).sum()
@@ -132,7 +131,6 @@ const USUAL_KEY_BYTES: usize = 96;
 
 impl KeyBatch {
     /// Creates an empty batch with capacity for `count` keys of usual size.
-    #[must_use]
     pub fn with_capacity(count: usize) -> Self {
         Self { bytes: Vec::with_capacity(count * USUAL_KEY_BYTES), ends: Vec::with_capacity(count) }
     }
@@ -150,19 +148,16 @@ impl KeyBatch {
     }
 
     /// Returns the size of all keys together.
-    #[must_use]
     pub fn total_bytes(&self) -> usize {
         self.bytes.len()
     }
 
     /// Returns the number of keys.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.ends.len()
     }
 
     /// Returns whether the batch is empty.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.ends.is_empty()
     }
@@ -171,7 +166,6 @@ impl KeyBatch {
     ///
     /// # Panics
     /// If there are fewer keys.
-    #[must_use]
     #[inline]
     pub fn get(&self, index: usize) -> &[u8] {
         let start = index.checked_sub(1).map_or(0, |previous| self.ends[previous]);
@@ -202,10 +196,8 @@ pub struct EntityRows {
 
 impl NodeRows {
     /// The sum of [`StagedRows::unplanned_bytes`].
-    #[must_use]
     pub fn unplanned_bytes(&self) -> usize {
-        let views = self.groups.iter().flat_map(|rows| &rows.views);
-        views.map(StagedRows::unplanned_bytes).sum()
+        self.groups.iter().flat_map(|rows| &rows.views).map(StagedRows::unplanned_bytes).sum()
     }
 
     /// Removes the rows of some shards. `should_retain` receives the index of a shard in
@@ -230,12 +222,13 @@ impl NodeRows {
     }
 
     /// Returns the indexes of the shards in which at least one row could not be read.
-    #[must_use]
     pub fn shards_with_unavailable_rows(&self, request: &FetchRequest) -> Vec<u16> {
         let mut shard_indexes = Vec::new();
         for (rows, group) in self.groups.iter().zip(&request.groups) {
-            let exceptions = rows.views.iter().flat_map(StagedRows::exceptional_rows);
-            let unavailable = exceptions
+            let unavailable = rows
+                .views
+                .iter()
+                .flat_map(StagedRows::exceptional_rows)
                 .filter(|(_, exception)| *exception == ExceptionalRow::Unavailable)
                 .map(|(row, _)| group.shard_indexes[rows.keys[*row as usize] as usize]);
             shard_indexes.extend(unavailable);
@@ -246,7 +239,6 @@ impl NodeRows {
     }
 
     /// Returns whether the shape of these rows matches `request`. It does not check their content.
-    #[must_use]
     pub fn matches_request(&self, request: &FetchRequest) -> bool {
         self.groups.len() == request.groups.len()
             && self
@@ -295,8 +287,11 @@ pub(super) fn validate_rows(mut node_rows: Vec<NodeRows>, fetch: &FetchRequest) 
 }
 
 fn has_only_new_keys(node_rows: &NodeRows, received: &[Vec<bool>]) -> bool {
-    let mut groups = node_rows.groups.iter().zip(received);
-    groups.all(|(rows, received_keys)| !rows.keys.iter().any(|key| received_keys[*key as usize]))
+    node_rows
+        .groups
+        .iter()
+        .zip(received)
+        .all(|(rows, received_keys)| !rows.keys.iter().any(|key| received_keys[*key as usize]))
 }
 
 fn mark_received(node_rows: &NodeRows, received: &mut [Vec<bool>]) {
@@ -306,8 +301,7 @@ fn mark_received(node_rows: &NodeRows, received: &mut [Vec<bool>]) {
 }
 
 fn find_missing(received: &[bool]) -> Vec<u32> {
-    let missing = received.iter().zip(0..).filter(|(is_received, _)| !**is_received);
-    missing.map(|(_, key)| key).collect()
+    received.iter().zip(0..).filter(|(is_received, _)| !**is_received).map(|(_, key)| key).collect()
 }
 
 #[cfg(test)]

@@ -107,7 +107,6 @@ impl ReplicaReader for ReplicaFetcher {
 impl ReplicaFetcher {
     /// Creates a fetcher without a cache for remote rows. It prefers the replicas in this process,
     /// then those on other nodes of the region, and then those in other regions.
-    #[must_use]
     pub fn new(
         cluster: ClusterId,
         region: RegionView,
@@ -271,8 +270,8 @@ fn is_preferred(
         })
     };
     let is_fresh_enough = || {
-        let others = origins.other_regions.iter();
-        let mut others = others.map(|(region, _)| status.origin_complete_as_of(*region));
+        let mut others =
+            origins.other_regions.iter().map(|(region, _)| status.origin_complete_as_of(*region));
         let limit_micros = max_staleness.map(|limit| limit.as_micros());
         limit_micros.is_none_or(|limit_micros| {
             is_within(status.complete_as_of, limit_micros)

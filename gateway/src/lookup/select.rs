@@ -88,7 +88,6 @@ pub struct SelectedColumn {
 
 impl SelectedView {
     /// Returns the feature of the layout's column with this index.
-    #[must_use]
     pub fn feature(&self, index: usize) -> &GatewayFeature {
         &self.view.features[usize::from(self.layout.columns()[index].feature.0)]
     }

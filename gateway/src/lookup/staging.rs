@@ -39,7 +39,6 @@ pub struct StagedColumn {
 
 impl StagedColumn {
     /// Returns whether the value has a variable length, so that the row only contains its range.
-    #[must_use]
     pub const fn is_variable(&self) -> bool {
         self.ty.width().is_none()
     }
@@ -76,7 +75,6 @@ const VARIABLE_RANGE_BYTES: usize = 8;
 
 impl RowLayout {
     /// Creates the layout for `features`, in any order and with or without duplicates.
-    #[must_use]
     pub fn new(schema: Arc<RowSchema>, features: impl IntoIterator<Item = FeatureId>) -> Self {
         let mut features: Vec<FeatureId> = features.into_iter().collect();
         features.sort_unstable();
@@ -98,50 +96,42 @@ impl RowLayout {
         Self { schema, columns, runs, row_bytes, has_regional_values, has_only_runs }
     }
 
-    #[must_use]
     pub fn view(&self) -> ViewId {
         self.schema.view()
     }
 
     /// The newest schema, whose types the staged values have.
-    #[must_use]
     pub fn schema(&self) -> &Arc<RowSchema> {
         &self.schema
     }
 
-    #[must_use]
     pub fn columns(&self) -> &[StagedColumn] {
         &self.columns
     }
 
     /// The runs to copy from a record of [`Self::schema`] whose columns all have values. They
     /// exclude columns of variable length and columns with regional values.
-    #[must_use]
     pub fn runs(&self) -> &[ByteRun] {
         &self.runs
     }
 
     /// Returns the size of a staged row.
-    #[must_use]
     pub const fn row_bytes(&self) -> usize {
         self.row_bytes
     }
 
     /// Returns whether the runs fill a row completely: all columns have a fixed width, and none has
     /// regional values.
-    #[must_use]
     pub const fn has_only_runs(&self) -> bool {
         self.has_only_runs
     }
 
     /// Returns whether a column has regional values.
-    #[must_use]
     pub const fn has_regional_values(&self) -> bool {
         self.has_regional_values
     }
 
     /// Returns the index of a feature in [`Self::columns`].
-    #[must_use]
     pub fn column_index(&self, feature: FeatureId) -> Option<usize> {
         self.columns.binary_search_by_key(&feature, |column| column.feature).ok()
     }
@@ -218,7 +208,6 @@ pub struct StagedRegionalValue {
 
 impl StagedRows {
     /// Creates an empty list with capacity for `row_count` rows.
-    #[must_use]
     pub fn with_capacity(layout: Arc<RowLayout>, row_count: usize) -> Self {
         let fixed_bytes = Vec::with_capacity(row_count * layout.row_bytes());
         Self {
@@ -233,7 +222,6 @@ impl StagedRows {
 
     /// Creates rows that [`Self::set_record`], [`Self::set_absent`] and [`Self::set_unavailable`]
     /// fill in any order, each row once. After that, call [`Self::sort_exceptional_rows`].
-    #[must_use]
     pub fn unfilled(layout: Arc<RowLayout>, row_count: usize) -> Self {
         Self {
             fixed_bytes: vec![0; row_count * layout.row_bytes()],
@@ -245,44 +233,37 @@ impl StagedRows {
         }
     }
 
-    #[must_use]
     pub fn layout(&self) -> &Arc<RowLayout> {
         &self.layout
     }
 
     /// Returns the number of rows.
-    #[must_use]
     pub fn row_count(&self) -> usize {
         self.times.len()
     }
 
     /// The event time of each row that is not an exception.
-    #[must_use]
     pub fn times(&self) -> &[EventTime] {
         &self.times
     }
 
     /// The concatenated bytes of the rows, without values of variable length.
-    #[must_use]
     pub fn fixed_bytes(&self) -> &[u8] {
         &self.fixed_bytes
     }
 
     /// The exceptional rows with their indexes, in ascending order.
-    #[must_use]
     pub fn exceptional_rows(&self) -> &[(u32, ExceptionalRow)] {
         &self.exceptional_rows
     }
 
     /// The values of the variable-length columns of all rows.
-    #[must_use]
     pub fn variable_bytes(&self) -> &[u8] {
         &self.variable_bytes
     }
 
     /// The memory that depends on the content of the rows: values of variable length, once staged and
     /// once encoded, and the cells of exceptional rows.
-    #[must_use]
     pub fn unplanned_bytes(&self) -> usize {
         let cells = self.exceptional_rows.iter().map(|(_, row)| match row {
             ExceptionalRow::Cells(cells) => size_of_val(cells.as_slice()),
@@ -293,7 +274,6 @@ impl StagedRows {
 
     /// Returns the value of a column. It is zero or empty if the row has none. `None` if the staged
     /// bytes are malformed.
-    #[must_use]
     pub fn value(&self, row: usize, column: &StagedColumn) -> Option<&[u8]> {
         if column.is_variable() {
             return self.variable_bytes.get(self.variable_range(row, column));
@@ -303,7 +283,6 @@ impl StagedRows {
     }
 
     /// Returns where the value of a variable-length column is in [`Self::variable_bytes`].
-    #[must_use]
     fn variable_range(&self, row: usize, column: &StagedColumn) -> Range<usize> {
         let start = row * self.layout.row_bytes() + column.offset;
         let read_u32 = |offset: usize| {
@@ -317,7 +296,6 @@ impl StagedRows {
     }
 
     /// Returns whether values were omitted because they exceed the size of any response.
-    #[must_use]
     pub const fn is_truncated(&self) -> bool {
         self.is_truncated
     }

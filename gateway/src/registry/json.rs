@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 use wire::v1;
 
 /// Converts a plan.
-#[must_use]
 pub fn plan(plan: &v1::PlanResponse) -> Value {
     let convert_error = |change: &v1::PlanError| json!({ "reason": change.reason, "field": change.field, "message": change.message });
     json!({
@@ -41,13 +40,11 @@ fn mapping(mapping: &v1::SourceMapping) -> Value {
 }
 
 /// Converts the result of an apply or a rollback.
-#[must_use]
 pub fn apply_result(response: &v1::ApplyResponse) -> Value {
     json!({ "revision": response.revision, "changes": changes(&response.changes) })
 }
 
 /// Converts planned or applied changes.
-#[must_use]
 pub fn changes(changes: &[v1::Change]) -> Value {
     let convert_change = |change: &v1::Change| {
         json!({
@@ -67,7 +64,6 @@ pub fn changes(changes: &[v1::Change]) -> Value {
 
 /// Converts one object. Its definition is null if it is not JSON, which does not occur in a valid
 /// registry.
-#[must_use]
 pub fn object(object: &v1::RegistryObject) -> Value {
     let definition: Value = serde_json::from_str(&object.definition).unwrap_or(Value::Null);
     json!({
@@ -84,7 +80,6 @@ pub fn object(object: &v1::RegistryObject) -> Value {
 }
 
 /// Converts one revision of the history.
-#[must_use]
 pub fn history_entry(entry: &v1::HistoryEntry) -> Value {
     json!({
         "revision": entry.revision,

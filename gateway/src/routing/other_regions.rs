@@ -52,13 +52,11 @@ struct OtherRegionsState {
 
 impl OtherRegions {
     /// Creates the state without any region.
-    #[must_use]
     pub fn new(mesh: Arc<Mesh>, clock: Arc<dyn Clock>) -> Self {
         Self { state: Arc::default(), mesh, clock }
     }
 
     /// Sorts regions by the order in which to call them: the nearest first.
-    #[must_use]
     pub fn nearest_first(&self, regions: &BTreeSet<RegionId>) -> Vec<RegionId> {
         if regions.is_empty() {
             return Vec::new();
@@ -67,17 +65,14 @@ impl OtherRegions {
     }
 
     /// The round trip time to a region; `None` while it does not answer.
-    #[must_use]
     pub fn round_trip(&self, region: RegionId) -> Option<Duration> {
         self.state.lock().ranking.round_trip(region)
     }
 
     /// The nodes of a region to call, the one most likely to answer first.
-    #[must_use]
     pub fn nodes_to_call(&self, region: RegionId) -> Vec<NodeId> {
         let state = self.state.lock();
-        let nodes = state.nodes.get(&region).into_iter().flatten();
-        nodes.copied().take(NODES_TO_TRY).collect()
+        state.nodes.get(&region).into_iter().flatten().copied().take(NODES_TO_TRY).collect()
     }
 
     /// Counts a successful call to a region.
@@ -86,7 +81,6 @@ impl OtherRegions {
     }
 
     /// The number of successful calls to a region.
-    #[must_use]
     pub fn success_count(&self, region: RegionId, kind: CrossRegionCallKind) -> u64 {
         let state = self.state.lock();
         state.successes.get(&(region, kind)).copied().unwrap_or(0)
@@ -114,8 +108,8 @@ impl OtherRegions {
         let mut state = self.state.lock();
         let nodes = state.nodes.entry(region).or_default();
         nodes.retain(|node| members.contains_key(node));
-        let new = members.keys().filter(|node| !nodes.contains(node));
-        let new: Vec<NodeId> = new.copied().collect();
+        let new: Vec<NodeId> =
+            members.keys().filter(|node| !nodes.contains(node)).copied().collect();
         nodes.extend(new);
     }
 

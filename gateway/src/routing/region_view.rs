@@ -30,7 +30,6 @@ pub struct RegionView {
 
 impl RegionView {
     /// Creates the view of node `me`.
-    #[must_use]
     pub fn new(
         me: NodeId,
         id: RegionId,
@@ -40,40 +39,33 @@ impl RegionView {
         Self { me, id, name, placement }
     }
 
-    #[must_use]
     pub fn node_id(&self) -> NodeId {
         self.me
     }
 
-    #[must_use]
     pub fn id(&self) -> RegionId {
         self.id
     }
 
-    #[must_use]
     pub fn name(&self) -> String {
         self.name.clone()
     }
 
-    #[must_use]
     pub fn placement(&self) -> Arc<Placement> {
         Arc::clone(&self.placement.borrow())
     }
 
     /// The other nodes in a shard's in-sync set.
-    #[must_use]
     pub fn others_in_sync(&self, shard: ShardId) -> Vec<NodeId> {
         let placement = self.placement.borrow();
         let Some(config) = placement.shards.get(&shard) else {
             return Vec::new();
         };
         let nodes = configuration(shard, config, &placement).in_sync;
-        let nodes = nodes.into_iter().map(|member| member.node);
-        nodes.filter(|node| *node != self.me).collect()
+        nodes.into_iter().map(|member| member.node).filter(|node| *node != self.me).collect()
     }
 
     /// The primary for a shard's writes; `None` if the shard is not placed.
-    #[must_use]
     pub fn write_target(&self, shard: ShardId) -> Option<WriteTarget> {
         find_write_target(&self.placement.borrow(), shard)
     }
@@ -120,14 +112,12 @@ fn find_write_target(placement: &Placement, shard: ShardId) -> Option<WriteTarge
 }
 
 /// The fencing token of a configuration.
-#[must_use]
 pub fn fence(config: &ShardConfig) -> FencingToken {
     FencingToken { incarnation: config.incarnation, epoch: config.epoch }
 }
 
 /// The read replicas of a shard. Only reference shards have any: all other nodes that store rows
 /// and are not draining.
-#[must_use]
 pub fn read_replicas(
     shard: ShardId,
     config: &ShardConfig,
@@ -139,17 +129,18 @@ pub fn read_replicas(
         return Vec::new();
     }
     let is_replica = |node: NodeId| {
-        let mut replicas_in_config = config.in_sync.iter().chain(&config.joining);
-        replicas_in_config.any(|replica| replica.node == node)
+        config.in_sync.iter().chain(&config.joining).any(|replica| replica.node == node)
     };
-    let others = placement.nodes.values();
-    let others = others.filter(|other| !other.draining && !is_replica(other.node));
-    let replicas = others.filter_map(|other| placement.replica_of(other.node));
-    replicas.filter(|replica| placement.is_current(*replica)).collect()
+    placement
+        .nodes
+        .values()
+        .filter(|other| !other.draining && !is_replica(other.node))
+        .filter_map(|other| placement.replica_of(other.node))
+        .filter(|replica| placement.is_current(*replica))
+        .collect()
 }
 
 /// Converts a shard's committed configuration to the form that its replicas use.
-#[must_use]
 pub fn configuration(
     shard: ShardId,
     config: &ShardConfig,

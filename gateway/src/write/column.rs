@@ -200,10 +200,13 @@ fn check_lengths(ends: &[u32], feature_type: FeatureType) -> Result<(), String> 
         }
         FeatureType::Vector(_, dimension) => {
             let starts = [0].into_iter().chain(ends.iter().copied());
-            let mut lengths = ends.iter().zip(starts).map(|(end, start)| end.wrapping_sub(start));
-            lengths.position(|length| length != dimension).map_or(Ok(()), |row| {
-                Err(format!("the vector of row {row} does not have {dimension} elements"))
-            })
+            ends.iter()
+                .zip(starts)
+                .map(|(end, start)| end.wrapping_sub(start))
+                .position(|length| length != dimension)
+                .map_or(Ok(()), |row| {
+                    Err(format!("the vector of row {row} does not have {dimension} elements"))
+                })
         }
         FeatureType::Scalar(_) | FeatureType::List(_) => Ok(()),
     }

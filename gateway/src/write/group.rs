@@ -20,7 +20,6 @@ const ENTRY_OVERHEAD_BYTES: usize = 16 << 10;
 /// A part never has two rows with the same key and view: each row gets its own HLC timestamp, and
 /// the second row must be merged with the stored result of the first, which exists only after the
 /// first part is appended.
-#[must_use]
 pub fn group(rows: Vec<RoutedRow>) -> Vec<WritePart> {
     // Rows are large, so each is moved once: first its part is determined, in the order of the rows.
     let mut drafts: Vec<PartDraft> = Vec::new();

@@ -49,7 +49,6 @@ pub struct ParsedRows {
 
 impl ParsedRows {
     /// Starts with the rows that the protocol handler rejected because it could not parse them.
-    #[must_use]
     pub fn with_rejected(rejected: Vec<RowRejection>) -> Self {
         let skipped = rejected.iter().map(|rejection| (rejection.write, rejection.row)).collect();
         Self { rows: Vec::new(), rejected, skipped }
@@ -95,8 +94,11 @@ impl RowParser<'_> {
     ) -> Result<(), ApiError> {
         let view = self.project.view_to_write(&rows.view)?;
         let count = count_rows(&rows.keys)?;
-        let columns = rows.features.iter().map(|column| column::parse(column, view, count));
-        let mut columns = columns.collect::<Result<Vec<_>, _>>()?;
+        let mut columns = rows
+            .features
+            .iter()
+            .map(|column| column::parse(column, view, count))
+            .collect::<Result<Vec<_>, _>>()?;
         columns.sort_unstable_by_key(|column| column.feature);
         check_no_duplicates(&columns, view)?;
         let times = self.parse_event_times(&concat_pieces(&rows.event_times_us), count)?;

@@ -129,7 +129,6 @@ pub enum RowChange {
 
 impl RowChange {
     /// The features that the change sets.
-    #[must_use]
     pub const fn cells(&self) -> Option<&CellList> {
         match self {
             Self::Set(cells) | Self::Replace(cells) => Some(cells),
@@ -138,7 +137,6 @@ impl RowChange {
     }
 
     /// The size of the encoded values.
-    #[must_use]
     pub fn value_bytes(&self) -> usize {
         match self {
             Self::Set(cells) | Self::Replace(cells) => cells.as_bytes().len(),

@@ -79,8 +79,8 @@ async fn excess_lookups_get_a_retry_hint_and_running_ones_complete() {
             ErrorReason::Overloaded,
             "try again later",
         );
-        let retry_info = status.get_error_details().retry_info().cloned();
-        let retry_delay = retry_info.unwrap().retry_delay.unwrap();
+        let retry_delay =
+            status.get_error_details().retry_info().cloned().unwrap().retry_delay.unwrap();
         assert!(retry_delay >= Duration::from_millis(25), "{retry_delay:?}");
         assert!(retry_delay <= Duration::from_secs(2), "{retry_delay:?}");
     }

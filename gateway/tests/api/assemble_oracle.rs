@@ -314,9 +314,9 @@ fn stored_bytes(column: &packed::Column, ty: FeatureType, row: usize) -> Vec<u8>
             fixed[items.start * 8..items.end * 8].to_vec()
         }
         (FeatureType::List(_), _) => {
-            let items = column.strings[item_range(&column.ends)].iter();
-            let items =
-                items.map(|text| TypedValue::String(String::from_utf8(text.to_vec()).unwrap()));
+            let items = column.strings[item_range(&column.ends)]
+                .iter()
+                .map(|text| TypedValue::String(String::from_utf8(text.to_vec()).unwrap()));
             TypedValue::List(items.collect()).encode(ty).unwrap()
         }
         (FeatureType::Scalar(_) | FeatureType::Vector(..), None) => column.strings[row].to_vec(),
@@ -455,8 +455,8 @@ fn check_matrix(
             assert_eq!(status_in(column, &matrix), status, "{name} in row {row}");
             for expected in stored_numbers(expected, row) {
                 let number = f64::from_le_bytes(*numbers.next().unwrap());
-                let expected = Some(expected).filter(|_| status == 1 || status >= 16);
-                let expected = expected.unwrap_or(f64::NAN);
+                let expected =
+                    Some(expected).filter(|_| status == 1 || status >= 16).unwrap_or(f64::NAN);
                 let is_equal = number == expected || number.is_nan() && expected.is_nan();
                 assert!(is_equal, "{name} in row {row} is {number}, not {expected}");
             }

@@ -134,8 +134,11 @@ fn columns_by_name(response: &Value) -> BTreeMap<String, Value> {
     let names = response["metadata"]["feature_names"].as_array().unwrap();
     let columns = response["results"].as_array().unwrap();
     assert_eq!(names.len(), columns.len());
-    let columns = names.iter().zip(columns);
-    columns.map(|(name, column)| (name.as_str().unwrap().to_owned(), column.clone())).collect()
+    names
+        .iter()
+        .zip(columns)
+        .map(|(name, column)| (name.as_str().unwrap().to_owned(), column.clone()))
+        .collect()
 }
 
 /// Replaces the event times of a response with placeholders relative to the start of the test, as

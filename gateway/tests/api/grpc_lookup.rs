@@ -263,8 +263,7 @@ async fn service_returns_a_widened_feature_with_its_old_type() {
     let response = client.lookup(as_matrix).await.unwrap().into_inner();
     assert_eq!(statuses(&response, 0), [PRESENT, UNAVAILABLE, NULL_VALUE]);
     let (numbers, _) = response.matrix.as_chunks::<4>();
-    let numbers = numbers.iter().map(|bytes| f32::from_le_bytes(*bytes));
-    let is_nan = numbers.map(f32::is_nan);
+    let is_nan = numbers.iter().map(|bytes| f32::from_le_bytes(*bytes)).map(f32::is_nan);
     assert_eq!(is_nan.collect::<Vec<_>>(), [false, true, true]);
     let response = client.lookup(by_feature).await.unwrap().into_inner();
     assert_eq!(response.columns[0].i64, [-5, 1 << 40, 0]);

@@ -77,12 +77,10 @@ async fn shop_with_rows() -> GatewayHarness {
 fn decode(matrix: &[u8], number_type: v1::MatrixType, row_length: usize) -> Vec<Vec<Option<f64>>> {
     let numbers: Vec<f64> = match number_type {
         v1::MatrixType::Float32 => {
-            let numbers = matrix.as_chunks().0.iter();
-            numbers.map(|bytes| f32::from_le_bytes(*bytes).into()).collect()
+            matrix.as_chunks().0.iter().map(|bytes| f32::from_le_bytes(*bytes).into()).collect()
         }
         v1::MatrixType::Float64 | v1::MatrixType::NoMatrix => {
-            let numbers = matrix.as_chunks().0.iter();
-            numbers.map(|bytes| f64::from_le_bytes(*bytes)).collect()
+            matrix.as_chunks().0.iter().map(|bytes| f64::from_le_bytes(*bytes)).collect()
         }
     };
     let present = |number: &f64| Some(*number).filter(|number| !number.is_nan());

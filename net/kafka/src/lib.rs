@@ -34,7 +34,6 @@ pub enum BrokerSecurity {
 
 impl BrokerSecurity {
     /// Whether this build can connect in this way. TLS and SCRAM need the feature `kafka-tls`.
-    #[must_use]
     pub fn is_supported(&self) -> bool {
         let needs_openssl = match self {
             Self::Plaintext => false,
@@ -80,7 +79,6 @@ impl SaslMechanism {
     pub const ALL: [Self; 3] = [Self::Plain, Self::ScramSha256, Self::ScramSha512];
 
     /// The name in settings and in the registry.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Plain => "PLAIN",
@@ -92,7 +90,6 @@ impl SaslMechanism {
 
 impl BrokerConfig {
     /// One broker without encryption and authentication.
-    #[must_use]
     pub fn plaintext(address: String) -> Self {
         Self { addresses: vec![address], security: BrokerSecurity::Plaintext }
     }

@@ -117,7 +117,6 @@ impl ClusterMembership {
     }
 
     /// The cluster, or `None` before the node has joined one.
-    #[must_use]
     pub fn cluster(&self) -> Option<ClusterId> {
         self.cluster.get().copied()
     }
@@ -185,8 +184,10 @@ impl NodeAddressMap {
     /// The address to try after `failed`: the next one, or the first one after the last. `None` if
     /// the node has no address any more.
     pub(super) fn next_address(&self, node: NodeId, failed: &str) -> Option<&String> {
-        let mut remaining = self.addresses(node).skip_while(|address| *address != failed);
-        remaining.nth(1).or_else(|| self.addresses(node).next())
+        self.addresses(node)
+            .skip_while(|address| *address != failed)
+            .nth(1)
+            .or_else(|| self.addresses(node).next())
     }
 
     pub(super) fn suggest(&mut self, node: NodeId, address: &str) {

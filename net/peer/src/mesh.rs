@@ -28,7 +28,6 @@ pub struct Mesh {
 
 impl Mesh {
     /// Creates a mesh without connections. It opens them on first use, in the current runtime.
-    #[must_use]
     pub fn new(
         local_node: LocalNode,
         network: Arc<dyn Network>,
@@ -44,7 +43,6 @@ impl Mesh {
         Self { shared, channels: Mutex::default(), next_call: AtomicU64::new(1) }
     }
 
-    #[must_use]
     pub fn local_node(&self) -> &LocalNode {
         &self.shared.local_node
     }
@@ -126,7 +124,6 @@ impl Mesh {
 
     /// After a failed call: whether the node's machine refused the last connection. Then the network
     /// works, and no process listens at the node's address.
-    #[must_use]
     pub fn was_refused(&self, node: NodeId, class: TrafficClass) -> bool {
         let channels = self.channels.lock();
         let channel = channels.get(&(node, class));

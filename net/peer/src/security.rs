@@ -51,7 +51,6 @@ use rustls::pki_types::CertificateDer;
 pub const FIRST_TOKEN: &str = "first-admin-token";
 
 /// Returns 256 bits from the kernel's cryptographic random number generator.
-#[must_use]
 pub fn random_bits() -> [u8; 32] {
     let mut bits = [0; 32];
     SystemRandom::new().fill(&mut bits).expect("a machine without randomness cannot run a node");
@@ -75,8 +74,10 @@ fn node_name(cluster: ClusterId, node: NodeId) -> String {
 /// The node that a certificate from the authority identifies.
 pub(crate) fn certified_node(certificate: &CertificateDer<'_>) -> Option<NodeId> {
     let certificate = webpki::EndEntityCert::try_from(certificate).ok()?;
-    let mut names = certificate.valid_dns_names().filter(|name| is_atoll_name(name));
-    names.find_map(|name| name.split_once('.')?.0.parse().ok())
+    certificate
+        .valid_dns_names()
+        .filter(|name| is_atoll_name(name))
+        .find_map(|name| name.split_once('.')?.0.parse().ok())
 }
 
 /// Whether a name is reserved for the nodes of a cluster.

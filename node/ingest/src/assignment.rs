@@ -66,18 +66,18 @@ impl FedView {
 
 /// The sources that a region reads. There are none while a backup is restored. A source that feeds
 /// no view is not read, so that the first view gets all its records.
-#[must_use]
 pub fn plan_sources(catalog: &Catalog, region: RegionId) -> BTreeMap<SourceId, SourceReadPlan> {
     let registry = catalog.registry();
-    let sources = registry.sources.values();
-    let own_sources =
-        sources.filter(|source| source.region == region && registry.restore_progress.is_none());
-    let plans = own_sources.map(|source| (source.id, plan_source(catalog, source)));
-    plans.filter(|(_, plan)| !plan.views.is_empty()).collect()
+    registry
+        .sources
+        .values()
+        .filter(|source| source.region == region && registry.restore_progress.is_none())
+        .map(|source| (source.id, plan_source(catalog, source)))
+        .filter(|(_, plan)| !plan.views.is_empty())
+        .collect()
 }
 
 /// Finds the views that a source feeds.
-#[must_use]
 pub fn plan_source(catalog: &Catalog, source: &Arc<Source>) -> SourceReadPlan {
     let fed_view = |view: &Arc<CatalogView>| {
         let view_source = view.view.settings.source.as_ref()?;
@@ -101,7 +101,6 @@ pub struct PartitionAssignment {
 }
 
 /// Lists the partitions that a primary reads, unless the source is paused.
-#[must_use]
 pub fn assign_partitions(
     placement: &Placement,
     own_id: PrimaryId,
@@ -139,7 +138,6 @@ pub enum StartPosition {
 ///
 /// A topic that was deleted and created again has the same name and another id. Its records are all
 /// new, and an offset of the old topic would skip some of them without an error.
-#[must_use]
 pub fn start_position(
     state: &SourceState,
     partition: SourcePartition,
@@ -161,8 +159,11 @@ pub fn start_position(
     if let Some(checkpoint) = resumable {
         return StartPosition::Offset(checkpoint.next_offset);
     }
-    let mut checkpoints = state.checkpoints.values().filter(same_name);
-    let was_added = checkpoints.any(|other| other.known_partitions <= partition.0);
+    let was_added = state
+        .checkpoints
+        .values()
+        .filter(same_name)
+        .any(|other| other.known_partitions <= partition.0);
     match start_millis.filter(|_| checkpoint.is_none() && !was_added) {
         None => StartPosition::Beginning,
         Some(millis) => StartPosition::Time {

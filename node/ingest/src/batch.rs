@@ -123,7 +123,6 @@ const REPEAT_AFTER: Duration = Duration::from_millis(100);
 
 impl PendingWrite {
     /// Prepares changes, in the order of their records.
-    #[must_use]
     pub fn new(mut changes: Vec<RecordChange>) -> Self {
         let hidden = hide_rows(&changes);
         let mut changes_with_hidden_rows = Vec::new();
@@ -176,7 +175,6 @@ impl PendingWrite {
     }
 
     /// After this write: all rows of the keys of which a refused row may have hidden others.
-    #[must_use]
     pub fn superseded_rows_to_resend(self) -> Option<Self> {
         let mut changes = self.changes_with_hidden_rows;
         changes.retain(|change| self.uncovered.contains(&change.hash()));
@@ -185,19 +183,16 @@ impl PendingWrite {
 
     /// Whether an earlier attempt may still write rows. Then no other reader may start, because its
     /// rows could reach their shards first.
-    #[must_use]
     pub const fn may_be_written(&self) -> bool {
         self.may_be_written
     }
 
     /// The parts to send next.
-    #[must_use]
     pub fn parts(&self) -> &[WritePart] {
         &self.parts
     }
 
     /// The indexes of the records that were not written because of a view's `max_late`.
-    #[must_use]
     pub fn late_records(&self) -> &[usize] {
         &self.late_records
     }
@@ -373,10 +368,8 @@ fn compare(earlier: &RecordChange, later: &RecordChange) -> Coverage {
         // The primary dates one of them.
         (OrderBy::EventTime, _, _) => return Coverage::Neither,
     };
-    let (winner, loser) = match is_newer {
-        true => (later_cells, earlier_cells),
-        false => (earlier_cells, later_cells),
-    };
+    let (winner, loser) =
+        if is_newer { (later_cells, earlier_cells) } else { (earlier_cells, later_cells) };
     match (covers(winner, loser), is_newer) {
         (true, true) => Coverage::LaterHidesEarlier,
         (true, false) => Coverage::EarlierHidesLater,
@@ -439,7 +432,6 @@ impl RecordResult {
     pub const ALL: [Self; 4] = [Self::Skipped, Self::Deleted, Self::Written, Self::Refused];
 
     /// The label in metrics.
-    #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Skipped => "skipped",

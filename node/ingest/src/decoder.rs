@@ -93,16 +93,17 @@ impl SourceDecoder {
     }
 
     /// What the records so far have shown about their Kafka keys, for a checkpoint.
-    #[must_use]
     pub fn key_checks(&self) -> BTreeMap<String, bool> {
         let views = self.views.read();
-        let checks = views.iter().map(|view| (view, view.decoder.key_check()));
-        let known = checks.filter(|(_, check)| *check != KeyCheck::Unknown);
-        known.map(|(view, check)| (view.key_check_id.clone(), check == KeyCheck::Same)).collect()
+        views
+            .iter()
+            .map(|view| (view, view.decoder.key_check()))
+            .filter(|(_, check)| *check != KeyCheck::Unknown)
+            .map(|(view, check)| (view.key_check_id.clone(), check == KeyCheck::Same))
+            .collect()
     }
 
     /// See [`SourceCheckpoint::whole_rows`].
-    #[must_use]
     pub fn whole_rows(&self) -> BTreeSet<ViewId> {
         self.views
             .read()
@@ -113,7 +114,6 @@ impl SourceDecoder {
     }
 
     /// What the records so far have shown about their Kafka keys, for one view.
-    #[must_use]
     pub fn key_check(&self, view: ViewId) -> KeyCheck {
         let views = self.views.read();
         let found = views.iter().find(|decoder| decoder.view == view);
@@ -121,11 +121,13 @@ impl SourceDecoder {
     }
 
     /// See [`SourceCheckpoint::seen_features`].
-    #[must_use]
     pub fn seen_features(&self) -> BTreeMap<ViewId, Vec<u64>> {
         let views = self.views.read();
-        let seen = views.iter().map(|view| (view.view, view.decoder.seen_features()));
-        seen.filter(|(_, words)| words.iter().any(|word| *word != 0)).collect()
+        views
+            .iter()
+            .map(|view| (view.view, view.decoder.seen_features()))
+            .filter(|(_, words)| words.iter().any(|word| *word != 0))
+            .collect()
     }
 
     /// Adds what the records before a checkpoint have shown.
@@ -146,14 +148,17 @@ impl SourceDecoder {
     }
 
     /// What the views miss of the records so far, although none of them was refused.
-    #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let views = self.views.read();
-        let warnings = views.iter().flat_map(|view| {
-            let warnings = view.decoder.warnings().into_iter();
-            warnings.map(|warning| format!("view {}: {warning}", view.label))
-        });
-        warnings.collect()
+        views
+            .iter()
+            .flat_map(|view| {
+                view.decoder
+                    .warnings()
+                    .into_iter()
+                    .map(|warning| format!("view {}: {warning}", view.label))
+            })
+            .collect()
     }
 
     /// Decodes records of the partition that `changelog` identifies. Fails with the first schema that a
@@ -345,8 +350,7 @@ pub fn new_record_decoder(
 
 fn view_mapping(definition: &ViewSourceDefinition) -> ViewMapping {
     let fields = |fields: &BTreeMap<proto::name::Name, String>| {
-        let fields = fields.iter();
-        fields.map(|(name, field)| (name.to_string(), field.clone())).collect()
+        fields.iter().map(|(name, field)| (name.to_string(), field.clone())).collect()
     };
     ViewMapping {
         event_time: definition
@@ -363,8 +367,7 @@ fn view_mapping(definition: &ViewSourceDefinition) -> ViewMapping {
 }
 
 fn borrow_headers(record: &TopicRecord) -> Vec<(&str, Option<&[u8]>)> {
-    let headers = record.headers.iter();
-    headers.map(|(name, value)| (name.as_str(), value.as_deref())).collect()
+    record.headers.iter().map(|(name, value)| (name.as_str(), value.as_deref())).collect()
 }
 
 fn to_source_record<'a>(
@@ -483,11 +486,14 @@ fn route_row(
 ) -> Result<RoutedRow, RequestError> {
     let cluster = catalog.cluster_settings();
     let (project, entity) = (view.view.project, &view.entity);
-    let shard_by = entity.shard_by.iter().map(|index| usize::from(*index));
-    let is_sharded_by_whole_key = shard_by.eq(0..entity.keys.len());
-    let shard = cluster.and_then(|cluster| match is_sharded_by_whole_key {
-        true => Some(cluster.sharding.shard_of(project, &key, entity.distribution)),
-        false => shard_of(view, &key, &cluster.sharding),
+    let is_sharded_by_whole_key =
+        entity.shard_by.iter().map(|index| usize::from(*index)).eq(0..entity.keys.len());
+    let shard = cluster.and_then(|cluster| {
+        if is_sharded_by_whole_key {
+            Some(cluster.sharding.shard_of(project, &key, entity.distribution))
+        } else {
+            shard_of(view, &key, &cluster.sharding)
+        }
     });
     let shard = shard.ok_or_else(|| {
         let message = "the key does not match the types of the view's join keys";

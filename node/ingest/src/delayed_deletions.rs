@@ -36,13 +36,11 @@ pub struct DeletionExchange {
 
 impl DelayedDeletions {
     /// The offset of the oldest deletion. The checkpoint must not pass it.
-    #[must_use]
     pub fn first_offset(&self) -> Option<u64> {
         self.0.first().map(|delayed| delayed.record.offset)
     }
 
     /// The monotonic time at which the oldest deletion has waited long enough.
-    #[must_use]
     pub fn deadline_micros(&self) -> Option<u64> {
         self.0.first().map(|delayed| delayed.until_micros)
     }

@@ -1,6 +1,11 @@
 //! Compares new definitions with the records of their topics, for `atoll plan` and `atoll apply`: how
 //! each feature is taken from a record, and which values will be refused.
 
+#![allow(
+    clippy::disallowed_methods,
+    reason = "its timers use the runtime's clock, which tests and the simulator control"
+)]
+
 use super::{
     assignment::{FedView, SourceReadPlan, plan_source},
     connector::SourceConnector,
@@ -171,8 +176,8 @@ impl DecodedSample {
     fn warn_about_old_rows(&self, view: &FedView, catalog: &Catalog) -> Option<String> {
         let stored_view = catalog.view(view.id)?;
         let now = Hlc::from_millis(self.now.micros() / 1_000);
-        let outcomes = self.explanations[&view.label].iter();
-        let are_too_old: Vec<bool> = outcomes
+        let are_too_old: Vec<bool> = self.explanations[&view.label]
+            .iter()
             .filter_map(|explanation| match &explanation.outcome {
                 IngestOutcome::Write(row) => {
                     Some(row.event_time.is_some_and(|time| is_too_old(time, stored_view, now)))

@@ -100,9 +100,10 @@ impl SourceOperator {
         let command = match request.operation.as_str() {
             "pause" => SourceCommand::Pause,
             "resume" => SourceCommand::Resume {
-                accepted_refusals: match request.skip_invalid {
-                    true => self.find_end_offsets(&catalog, source).await?,
-                    false => BTreeMap::new(),
+                accepted_refusals: if request.skip_invalid {
+                    self.find_end_offsets(&catalog, source).await?
+                } else {
+                    BTreeMap::new()
                 },
             },
             "replay" => {
@@ -172,8 +173,7 @@ impl SourceOperator {
         let unavailable = |message: String| ApiError::new(ErrorReason::NotReady, message);
         let topic = self.connector.open_topic(&plan).map_err(unavailable)?;
         let decoder = self.connector.open_decoder(&plan)?;
-        let state = self.regional.latest().sources.get(&source.id).cloned();
-        let state = state.unwrap_or_default();
+        let state = self.regional.latest().sources.get(&source.id).cloned().unwrap_or_default();
         for checkpoint in state.checkpoints.values() {
             decoder.record_checkpoint(checkpoint);
         }
@@ -182,9 +182,10 @@ impl SourceOperator {
         let now = EventTime::saturating(self.connector.clock.now().wall_micros);
         let contents = Vec::from_iter(records.iter().map(|(_, record)| record));
         let explanations = decoder.explain(&contents, &catalog, now).await;
-        let records = records.iter().zip(explanations.map_err(unavailable)?);
-        let records =
-            records.map(|((partition, record), views)| describe_record(*partition, record, views));
+        let records = records
+            .iter()
+            .zip(explanations.map_err(unavailable)?)
+            .map(|((partition, record), views)| describe_record(*partition, record, views));
         Ok(v1::PeekSourceResponse { records: records.collect() })
     }
 
@@ -259,9 +260,12 @@ impl SourceOperator {
         state.clone_into(&mut status.state);
         // The reasons of refusals may quote values of records.
         let permission = caller.require_in_project(Permission::Read, &status.project);
-        let redact = |reason: String| match permission.is_ok() || reason.is_empty() {
-            true => reason,
-            false => "the reason needs a token with the role reader".to_owned(),
+        let redact = |reason: String| {
+            if permission.is_ok() || reason.is_empty() {
+                reason
+            } else {
+                "the reason needs a token with the role reader".to_owned()
+            }
         };
         status.reason = redact(reason);
         let of_source = reports.iter().filter_map(|(node, sources)| {
@@ -287,8 +291,7 @@ impl SourceOperator {
     /// Asks all nodes of the region for their progress. Nodes that do not answer are omitted.
     async fn collect_reports(&self) -> NodeReports {
         let placement = self.regional.latest();
-        let nodes = placement.nodes.keys().copied();
-        let requests = nodes.map(|node| async move {
+        let requests = placement.nodes.keys().copied().map(|node| async move {
             if node == self.mesh.local_node().node {
                 return Some((node, self.local_reports()));
             }
@@ -298,11 +301,9 @@ impl SourceOperator {
     }
 
     /// How far this node has read its sources.
-    #[must_use]
     pub fn local_reports(&self) -> BTreeMap<SourceId, SourceReport> {
         let now = self.connector.clock.now().wall_millis();
-        let sources = self.table.sources().into_iter();
-        sources.map(|(id, progress)| (id, progress.report(now))).collect()
+        self.table.sources().into_iter().map(|(id, progress)| (id, progress.report(now))).collect()
     }
 }
 
@@ -413,8 +414,7 @@ fn add_report(status: &mut v1::SourceStatus, node: &str, report: &SourceReport) 
         ..Default::default()
     });
     status.problems.extend(of_topic);
-    let of_partitions = report.problems.iter();
-    let of_partitions = of_partitions.map(|problem| describe_problem(node, problem));
+    let of_partitions = report.problems.iter().map(|problem| describe_problem(node, problem));
     status.problems.extend(of_partitions);
 }
 

@@ -27,7 +27,6 @@ pub struct SourceProgressTable(Arc<Mutex<BTreeMap<SourceId, Arc<SourceProgress>>
 impl SourceProgressTable {
     /// The state of a source. It is kept when the source's readers start again, so that counters
     /// never decrease.
-    #[must_use]
     pub fn source(&self, id: SourceId) -> Arc<SourceProgress> {
         Arc::clone(self.0.lock().entry(id).or_default())
     }
@@ -37,19 +36,17 @@ impl SourceProgressTable {
         self.0.lock().retain(|id, _| is_read(*id));
     }
 
-    #[must_use]
     pub fn sources(&self) -> Vec<(SourceId, Arc<SourceProgress>)> {
         let sources = self.0.lock();
-        let sources = sources.iter();
-        sources.map(|(id, progress)| (*id, Arc::clone(progress))).collect()
+        sources.iter().map(|(id, progress)| (*id, Arc::clone(progress))).collect()
     }
 
     /// The checkpoints that changed since they were last saved.
-    #[must_use]
     pub fn unsaved_checkpoints(&self) -> Vec<CheckpointUpdate> {
-        let sources = self.sources().into_iter();
-        let updates = sources.flat_map(|(source, progress)| progress.unsaved_checkpoints(source));
-        updates.collect()
+        self.sources()
+            .into_iter()
+            .flat_map(|(source, progress)| progress.unsaved_checkpoints(source))
+            .collect()
     }
 
     /// Marks checkpoints as saved, unless a reader has advanced since.
@@ -356,10 +353,8 @@ impl SourceProgress {
         let is_behind = end_offset.is_none_or(|end_offset| {
             !progress.is_at_end || end_offset > *progress.reached_end.get_or_insert(end_offset)
         });
-        progress.behind_since_millis = match is_behind {
-            true => progress.behind_since_millis.or(Some(now_millis)),
-            false => None,
-        };
+        progress.behind_since_millis =
+            if is_behind { progress.behind_since_millis.or(Some(now_millis)) } else { None };
     }
 
     /// Measures the rate of records since the last call.
@@ -376,22 +371,21 @@ impl SourceProgress {
     }
 
     /// The partitions that this node reads, or would read if the source were not paused.
-    #[must_use]
     pub fn partitions(&self) -> Vec<SourcePartition> {
         self.partitions.lock().keys().copied().collect()
     }
 
     /// The offset up to which each partition is written.
-    #[must_use]
     pub fn next_offsets(&self) -> BTreeMap<SourcePartition, u64> {
         let partitions = self.partitions.lock();
-        let offsets = partitions.iter();
-        offsets.filter_map(|(number, progress)| Some((*number, progress.next_offset?))).collect()
+        partitions
+            .iter()
+            .filter_map(|(number, progress)| Some((*number, progress.next_offset?)))
+            .collect()
     }
 
     /// The offsets for tools that show the lag of consumers. A reader at the end of its partition is
     /// behind the markers and aborted records of transactions too.
-    #[must_use]
     pub fn consumer_offsets(&self) -> BTreeMap<SourcePartition, u64> {
         let partitions = self.partitions.lock();
         let offsets = partitions.iter().filter_map(|(number, progress)| {
@@ -404,33 +398,32 @@ impl SourceProgress {
     fn unsaved_checkpoints(&self, source: SourceId) -> Vec<CheckpointUpdate> {
         let partitions = self.partitions.lock();
         let observations = self.observations.lock();
-        let unsaved = partitions.iter().filter(|(_, progress)| !progress.is_saved);
-        let updates = unsaved.filter_map(|(number, progress)| {
-            let PartitionAssignment { token, topic, replay } = &progress.assignment;
-            Some(CheckpointUpdate {
-                source,
-                partition: *number,
-                fence: (token.incarnation, token.epoch),
-                checkpoint: SourceCheckpoint {
-                    topic: topic.clone(),
-                    next_offset: progress.next_offset?,
-                    replay: *replay,
-                    known_partitions: progress.known_partitions,
-                    key_checks: observations.key_checks.clone(),
-                    seen_features: observations.seen_features.clone(),
-                    whole_rows: observations.whole_rows.clone(),
-                },
-            })
-        });
+        let updates = partitions.iter().filter(|(_, progress)| !progress.is_saved).filter_map(
+            |(number, progress)| {
+                let PartitionAssignment { token, topic, replay } = &progress.assignment;
+                Some(CheckpointUpdate {
+                    source,
+                    partition: *number,
+                    fence: (token.incarnation, token.epoch),
+                    checkpoint: SourceCheckpoint {
+                        topic: topic.clone(),
+                        next_offset: progress.next_offset?,
+                        replay: *replay,
+                        known_partitions: progress.known_partitions,
+                        key_checks: observations.key_checks.clone(),
+                        seen_features: observations.seen_features.clone(),
+                        whole_rows: observations.whole_rows.clone(),
+                    },
+                })
+            },
+        );
         updates.collect()
     }
 
-    #[must_use]
     pub fn report(&self, now_millis: u64) -> SourceReport {
         let partitions = self.partitions.lock().clone();
         let lag_records = partitions.values().map(PartitionProgress::lag_records);
-        let lag_seconds = partitions.values();
-        let lag_seconds = lag_seconds.map(|progress| progress.lag_seconds(now_millis));
+        let lag_seconds = partitions.values().map(|progress| progress.lag_seconds(now_millis));
         // While the topic cannot be reached, there may be records that nobody has seen.
         let error = self.error.lock().clone();
         let unreachable_since = error.as_ref().map(|error| error.since_millis);

@@ -216,8 +216,11 @@ impl PartitionReader {
         self.progress.begin_batch(self.partition, &self.assignment, first_timestamp(&records));
         let offset = records.first().map_or(position.next_offset(), |first| first.offset);
         let mut decoded = self.decode(&records, offset).await;
-        let rows = decoded.changes.iter().map(|change| &change.row.row);
-        let rows = rows.filter(|row| row.change.cells().is_some());
+        let rows = decoded
+            .changes
+            .iter()
+            .map(|change| &change.row.row)
+            .filter(|row| row.change.cells().is_some());
         PendingBatch {
             newest_event: rows.filter_map(|row| row.event_time).max(),
             deletions: if self.environment.injected_bug.has(InjectedBug::DeletionNotDelayed) {
@@ -304,11 +307,12 @@ impl PartitionReader {
             !(processed_count..records.len()).contains(&index)
                 && !deletions.delayed.contains(&index)
         };
-        let letters = decoded.refusals.iter().filter(|(index, _)| is_processed(**index));
-        let letters = letters.map(|(index, refusal)| {
-            let released = || &deletions.released[index - records.len()];
-            (records.get(*index).unwrap_or_else(released), refusal)
-        });
+        let letters = decoded.refusals.iter().filter(|(index, _)| is_processed(**index)).map(
+            |(index, refusal)| {
+                let released = || &deletions.released[index - records.len()];
+                (records.get(*index).unwrap_or_else(released), refusal)
+            },
+        );
         self.send_dead_letters(letters.collect()).await;
         let next_offset =
             records[..processed_count].last().map_or(batch.offset, |last| last.offset + 1);
@@ -531,9 +535,10 @@ impl PartitionReader {
 /// Records older than `CATCH_UP_AGE` are written as a bulk load.
 fn request_class(records: &[TopicRecord], now_millis: u64) -> RequestClass {
     let age = first_timestamp(records).map_or(0, |timestamp| now_millis.saturating_sub(timestamp));
-    match u128::from(age) > CATCH_UP_AGE.as_millis() {
-        true => RequestClass::Bulk,
-        false => RequestClass::Write,
+    if u128::from(age) > CATCH_UP_AGE.as_millis() {
+        RequestClass::Bulk
+    } else {
+        RequestClass::Write
     }
 }
 

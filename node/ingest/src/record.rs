@@ -121,7 +121,6 @@ pub struct ViewFeature {
 
 impl ViewFeature {
     /// A feature that is in use and was never renamed.
-    #[must_use]
     pub fn new(name: &str, ty: FeatureType) -> Self {
         Self { name: name.to_owned(), ty, former_names: Vec::new(), is_deprecated: false }
     }

@@ -1,6 +1,10 @@
 //! Readers in a simulated region: nodes freeze and wake up, primaries change, messages and responses
 //! are late or lost. Only the network, consensus and the logs of shards are simulated (`region`).
 
+#![allow(
+    clippy::disallowed_methods,
+    reason = "its timers use the runtime's clock, which tests and the simulator control"
+)]
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod region;

@@ -1,6 +1,11 @@
 //! Reads one source: opens its topic, and starts and stops the readers of the partitions that belong
 //! to this node.
 
+#![allow(
+    clippy::disallowed_methods,
+    reason = "its timers use the runtime's clock, which tests and the simulator control"
+)]
+
 use super::{
     IngestService,
     assignment::{
@@ -205,8 +210,9 @@ impl SourceSupervisor {
         let partitions = description.partitions;
         self.progress.set_assignments(&assignments, |partition| {
             let checkpoint = state.checkpoints.get(&partition);
-            let resumed = checkpoint.filter(|it| it.topic == description.identity);
-            resumed.map_or(partitions, |checkpoint| checkpoint.known_partitions)
+            checkpoint
+                .filter(|it| it.topic == description.identity)
+                .map_or(partitions, |checkpoint| checkpoint.known_partitions)
         });
         let is_paused = state.pause.is_some();
         self.readers.retain(|partition, reader| {

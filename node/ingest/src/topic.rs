@@ -1,5 +1,10 @@
 //! The interface to the topic of a source.
 
+#![allow(
+    clippy::disallowed_methods,
+    reason = "these are the real and the in-memory Kafka clients, which the simulator chooses between"
+)]
+
 mod dead_letters;
 mod kafka_topics;
 mod memory;
@@ -120,11 +125,9 @@ pub struct TopicRecord {
 
 impl TopicRecord {
     /// The approximate size in memory.
-    #[must_use]
     pub fn bytes(&self) -> usize {
         let length = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
-        let headers = self.headers.iter();
-        let headers = headers.map(|(name, value)| name.len() + length(value));
+        let headers = self.headers.iter().map(|(name, value)| name.len() + length(value));
         size_of::<Self>() + length(&self.key) + length(&self.value) + headers.sum::<usize>()
     }
 }
@@ -152,7 +155,6 @@ impl DeadLetter {
     }
 
     /// The headers that are added to those of the record.
-    #[must_use]
     pub fn headers(&self) -> [(&'static str, String); 6] {
         [
             ("atoll-reason", self.error.reason.to_string()),

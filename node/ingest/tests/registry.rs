@@ -35,8 +35,7 @@ async fn respond(
 
 /// Starts a registry with these responses by path, and returns its address.
 async fn start(responses: &[(&str, Value)]) -> String {
-    let responses = responses.iter();
-    let responses = responses.map(|(path, response)| ((*path).to_owned(), response.clone()));
+    let responses = responses.iter().map(|(path, response)| ((*path).to_owned(), response.clone()));
     let router =
         Router::new().route("/api/{*path}", get(respond)).with_state(Arc::new(responses.collect()));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

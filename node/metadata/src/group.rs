@@ -100,7 +100,6 @@ impl<S: StateMachine> Clone for MetadataGroup<S> {
 
 impl<S: StateMachine> MetadataGroup<S> {
     /// Follows group `id`. `member` is this node's Raft member, if the node may vote.
-    #[must_use]
     pub fn start(
         id: RaftGroupId,
         member: Option<RaftGroup<S>>,
@@ -137,25 +136,21 @@ impl<S: StateMachine> MetadataGroup<S> {
         group
     }
 
-    #[must_use]
     pub fn id(&self) -> RaftGroupId {
         self.0.id
     }
 
     /// This node's Raft member, if the node may vote.
-    #[must_use]
     pub fn member(&self) -> Option<&RaftGroup<S>> {
         self.0.member.as_ref()
     }
 
     /// The newest committed state that this node has received. Never waits.
-    #[must_use]
     pub fn latest(&self) -> Arc<S> {
         Arc::clone(&self.0.newest.borrow())
     }
 
     /// Follows the newest committed state.
-    #[must_use]
     pub fn watch(&self) -> watch::Receiver<Arc<S>> {
         self.0.newest.subscribe()
     }
@@ -204,7 +199,6 @@ impl<S: StateMachine> MetadataGroup<S> {
     }
 
     /// The voters, as far as this node knows.
-    #[must_use]
     pub fn voters(&self) -> BTreeMap<NodeId, PeerAddress> {
         match self.voting_member() {
             Some(group) => group.voters(),
@@ -224,7 +218,6 @@ impl<S: StateMachine> MetadataGroup<S> {
     }
 
     /// The status of the group, as far as this node knows.
-    #[must_use]
     pub fn status(&self) -> RaftGroupStatus {
         if let Some(group) = self.voting_member() {
             let mut status = group.status();
@@ -265,7 +258,6 @@ impl<S: StateMachine> MetadataGroup<S> {
     }
 
     /// Whether this node knows a voter to poll, or has a leader itself.
-    #[must_use]
     pub fn is_reachable(&self) -> bool {
         self.has_leader() || !self.0.group_info.lock().voters.is_empty()
     }
@@ -276,7 +268,6 @@ impl<S: StateMachine> MetadataGroup<S> {
     }
 
     /// The state of the group, as this node reports it to others.
-    #[must_use]
     pub fn info(&self) -> GroupInfo {
         let status = self.status();
         if self.member().is_some_and(RaftGroup::has_doubtful_voters) {
@@ -340,8 +331,11 @@ impl<S: StateMachine> MetadataGroup<S> {
 
     /// Whether this node votes in the group, and knows a leader.
     fn has_leader(&self) -> bool {
-        let status = self.0.member.as_ref().map(RaftGroup::status);
-        status.is_some_and(|own_status| own_status.follows_leader())
+        self.0
+            .member
+            .as_ref()
+            .map(RaftGroup::status)
+            .is_some_and(|own_status| own_status.follows_leader())
     }
 
     async fn wait_until_without_leader(&self) {

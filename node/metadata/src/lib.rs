@@ -25,7 +25,6 @@ pub struct MetadataGroups {
 
 /// The placement policy of a region, derived from the registry; `None` until the region has a
 /// group.
-#[must_use]
 pub fn placement_policy(registry: &Registry, region_id: RegionId) -> Option<PlacementPolicy> {
     let founding = registry.cluster_settings.as_ref()?;
     let region = registry.regions.get(&region_id)?;

@@ -90,12 +90,11 @@ impl LocalRaftGroups {
         let global = self.global.get().and_then(Option::as_ref);
         let statuses =
             [global.map(RaftGroup::status), self.regional.read().as_ref().map(RaftGroup::status)];
-        let statuses = statuses.into_iter().flatten();
-        let without_leader: Vec<_> = statuses.filter(|status| !status.has_quorum).collect();
-        let voters = without_leader.iter().flat_map(|status| {
-            let others = status.voters.iter().copied();
-            others.filter(|node| *node != status.node)
-        });
+        let without_leader: Vec<_> =
+            statuses.into_iter().flatten().filter(|status| !status.has_quorum).collect();
+        let voters = without_leader
+            .iter()
+            .flat_map(|status| status.voters.iter().copied().filter(|node| *node != status.node));
         (!without_leader.is_empty()).then(|| voters.collect())
     }
 }

@@ -68,21 +68,17 @@ impl RegionMembers {
 
     /// The nodes that may vote in metadata groups.
     pub fn voters(&self) -> impl Iterator<Item = &Arc<RegisteredNode>> {
-        let members = self.members.values();
-        members.filter(|member| member.can_vote && !member.draining)
+        self.members.values().filter(|member| member.can_vote && !member.draining)
     }
 
     /// Some nodes that know the region's placement group. Those that may vote come first.
-    #[must_use]
     pub fn contact_peers(&self) -> BTreeMap<NodeId, PeerAddress> {
         let others = self.members.values().filter(|member| !member.can_vote);
-        let contacts = self.voters().chain(others).take(MAX_CONTACTS);
-        contacts.map(|member| peer_address(member)).collect()
+        self.voters().chain(others).take(MAX_CONTACTS).map(|member| peer_address(member)).collect()
     }
 }
 
 /// The id and the address of a node.
-#[must_use]
 pub fn peer_address(member: &RegisteredNode) -> (NodeId, PeerAddress) {
     let address =
         PeerAddress { address: member.addresses.peer.clone(), location: member.zone.clone() };
@@ -100,7 +96,6 @@ pub struct RegionDirectory {
 
 impl RegionDirectory {
     /// Creates the directory of a node in `region`.
-    #[must_use]
     pub fn new(
         region: RegionId,
         global: MetadataGroup<Registry>,
@@ -109,13 +104,11 @@ impl RegionDirectory {
         Self { global, regional, region, others: Arc::default() }
     }
 
-    #[must_use]
     pub const fn region(&self) -> RegionId {
         self.region
     }
 
     /// The members of a region; `None` if they are unknown.
-    #[must_use]
     pub fn members_of(&self, region: RegionId) -> Option<Arc<RegionMembers>> {
         if region == self.region {
             return self.own_region();
@@ -124,13 +117,11 @@ impl RegionDirectory {
     }
 
     /// The members of the other regions, as far as they are known.
-    #[must_use]
     pub fn others(&self) -> Vec<Arc<RegionMembers>> {
         self.others.lock().values().cloned().collect()
     }
 
     /// Finds a node of another region, with that region.
-    #[must_use]
     pub fn find_remote_node(&self, node: NodeId) -> Option<(RegionId, Arc<RegisteredNode>)> {
         let others = self.others.lock();
         others.values().find_map(|region_members| {
@@ -140,17 +131,19 @@ impl RegionDirectory {
     }
 
     /// Some nodes of this region, beginning with this one.
-    #[must_use]
     pub fn own_region_peers(&self, me: NodeId) -> BTreeMap<NodeId, PeerAddress> {
         let members = self.own_region();
         let all = members.iter().flat_map(|region_members| region_members.members.values());
         let (own_nodes, others): (Vec<_>, Vec<_>) = all.partition(|member| member.node == me);
-        let contacts = own_nodes.into_iter().chain(others).take(MAX_CONTACTS);
-        contacts.map(|member| peer_address(member)).collect()
+        own_nodes
+            .into_iter()
+            .chain(others)
+            .take(MAX_CONTACTS)
+            .map(|member| peer_address(member))
+            .collect()
     }
 
     /// Whether the members of every region are known.
-    #[must_use]
     pub fn is_complete(&self) -> bool {
         self.own_region().is_some() && !self.has_unknown_region()
     }
@@ -164,8 +157,10 @@ impl RegionDirectory {
     }
 
     fn versions(&self) -> BTreeMap<RegionId, RegionMembersVersion> {
-        let all = self.all_regions().into_iter();
-        all.map(|region_members| (region_members.region, region_members.version)).collect()
+        self.all_regions()
+            .into_iter()
+            .map(|region_members| (region_members.region, region_members.version))
+            .collect()
     }
 
     /// Stores a newer member list from another node. Ignores lists of this region, which this node

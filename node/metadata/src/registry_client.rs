@@ -24,7 +24,6 @@ pub struct RegistryClient {
 }
 
 impl RegistryClient {
-    #[must_use]
     pub fn new(group: MetadataGroup<Registry>, clock: Arc<dyn Clock>, workers: &Workers) -> Self {
         let first = Catalog::from_registry(&group.latest(), &Catalog::default());
         let (sender, catalogs) = watch::channel(Arc::new(first));
@@ -35,25 +34,21 @@ impl RegistryClient {
     }
 
     /// The global metadata group.
-    #[must_use]
     pub fn group(&self) -> &MetadataGroup<Registry> {
         &self.group
     }
 
     /// The newest definitions that this node has received.
-    #[must_use]
     pub fn catalog(&self) -> Arc<Catalog> {
         Arc::clone(&self.catalogs.borrow())
     }
 
     /// This node's wall clock, in milliseconds since 1970.
-    #[must_use]
     pub fn wall_millis(&self) -> u64 {
         self.clock.now().wall_millis()
     }
 
     /// Returns a receiver that follows the newest definitions.
-    #[must_use]
     pub fn catalogs(&self) -> watch::Receiver<Arc<Catalog>> {
         self.catalogs.clone()
     }

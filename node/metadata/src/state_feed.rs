@@ -74,8 +74,7 @@ impl MetadataStateResponse {
             leader: group_info.leader,
             term: group_info.term,
             parts: entries.map(|entries: StateEntryMap| {
-                let entries = entries.into_iter();
-                entries.map(|(key, json)| (key, raw(json))).collect()
+                entries.into_iter().map(|(key, json)| (key, raw(json))).collect()
             }),
         }
     }

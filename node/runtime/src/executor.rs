@@ -15,7 +15,6 @@ const TASKS_BETWEEN_POLLS: u32 = 8;
 static STARTED_AT: OnceLock<Instant> = OnceLock::new();
 
 /// Returns the runtime builder for every process of Atoll.
-#[must_use]
 pub fn runtime_builder() -> Builder {
     STARTED_AT.get_or_init(Instant::now);
     let mut builder = Builder::new_multi_thread();

@@ -10,7 +10,6 @@ use std::{
 const ASSUMED_BYTES: u64 = 8 << 30;
 
 /// The memory that this process may use, in bytes.
-#[must_use]
 pub fn detect_memory_limit() -> u64 {
     find_limit(&|path| fs::read_to_string(path).ok()).unwrap_or(ASSUMED_BYTES)
 }
@@ -23,8 +22,11 @@ fn find_limit(read: ReadFile<'_>) -> Option<u64> {
     let (groups, mounts) = (read_text("/proc/self/cgroup"), read_text("/proc/self/mountinfo"));
     let files = mounts.lines().filter_map(|mount| list_limit_files(mount, &groups));
     // Without a limit, version 2 has the text `max`, and version 1 a very large number.
-    let limits = files.flatten().filter_map(|file| read(&file)?.trim().parse().ok());
-    limits.chain(parse_machine_memory(&read_text("/proc/meminfo"))).min()
+    files
+        .flatten()
+        .filter_map(|file| read(&file)?.trim().parse().ok())
+        .chain(parse_machine_memory(&read_text("/proc/meminfo")))
+        .min()
 }
 
 /// If a line of `mountinfo` describes control groups that limit memory, returns the files with the

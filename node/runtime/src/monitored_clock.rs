@@ -47,7 +47,6 @@ struct CheckedReading {
 
 impl MonitoredClock {
     /// Monitors the machine's clock.
-    #[must_use]
     pub fn new(machine: Arc<dyn Clock>) -> Self {
         Self {
             machine,
@@ -65,25 +64,21 @@ impl MonitoredClock {
     }
 
     /// The machine's own clocks, right or wrong.
-    #[must_use]
     pub fn machine_reading(&self) -> ClockReading {
         self.machine.now()
     }
 
     /// The state of the machine's wall clock.
-    #[must_use]
     pub fn state(&self) -> ClockState {
         self.check(self.read_twice()).state
     }
 
     /// How often the wall clock became wrong since the process started.
-    #[must_use]
     pub fn fault_count(&self) -> u64 {
         self.fault_count.load(Ordering::Relaxed)
     }
 
     /// Describes what is wrong with the wall clock. None if the node may assign write times.
-    #[must_use]
     pub fn fault(&self) -> Option<String> {
         let checked = self.check(self.read_twice());
         if checked.may_assign_timestamps {

@@ -15,7 +15,6 @@ pub struct RecentLog;
 
 impl RecentLog {
     /// The buffered lines, without colour codes.
-    #[must_use]
     pub fn text() -> String {
         let (first, second) = {
             let recent = RECENT.lock();

@@ -47,7 +47,6 @@ pub struct ReadableShard {
 impl ReadableShard {
     /// Whether no shard of this node was reset since. If one was, the rows may be incomplete, and
     /// the caller must read again.
-    #[must_use]
     pub fn is_unchanged(&self) -> bool {
         self.table.reset_count() == self.reset_count
     }
@@ -110,7 +109,6 @@ impl LocalReplicas for LocalShardReader {
 
 impl LocalShardReader {
     /// Reads the shards that are readable according to `table`.
-    #[must_use]
     pub fn new(
         store: Arc<Store>,
         table: ShardStatusTable,
@@ -126,8 +124,11 @@ impl LocalShardReader {
         Arc::clone(&self.catalogs.borrow())
     }
 
+    pub fn store(&self) -> &Arc<Store> {
+        &self.store
+    }
+
     /// Prepares a read of a shard. Returns `None` if the shard is not readable here now.
-    #[must_use]
     pub fn begin_read(&self, shard: ShardId) -> Option<ReadableShard> {
         let readable =
             ReadableShard { reset_count: self.table.reset_count(), table: self.table.clone() };

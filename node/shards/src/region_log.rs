@@ -24,7 +24,6 @@ pub struct LogPartition(pub u16);
 
 impl LogPartition {
     /// The partition that carries the replication streams of a shard.
-    #[must_use]
     pub const fn for_shard(shard: ShardId, partitions: u16) -> Self {
         Self(shard.0 % partitions)
     }
@@ -85,7 +84,6 @@ pub enum LogReadEvent {
 
 impl LogReadEvent {
     /// The approximate size in memory.
-    #[must_use]
     pub fn bytes(&self) -> usize {
         let payload_bytes = match self {
             Self::Record { record, .. } => record.len(),

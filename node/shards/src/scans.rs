@@ -52,7 +52,6 @@ pub struct ShardScanner {
 impl ShardScanner {
     /// Creates a scanner that reads this node's `store` if `reader` reports the shard as readable,
     /// and otherwise scans other nodes.
-    #[must_use]
     pub fn new(
         store: Arc<Store>,
         reader: LocalShardReader,
@@ -70,8 +69,8 @@ impl ShardScanner {
             return Vec::new();
         };
         let primary = config.primary.node;
-        let secondaries = config.in_sync.iter().map(|replica| replica.node);
-        let secondaries = secondaries.filter(|node| *node != primary);
+        let secondaries =
+            config.in_sync.iter().map(|replica| replica.node).filter(|node| *node != primary);
         [primary].into_iter().chain(secondaries).collect()
     }
 

@@ -68,13 +68,11 @@ pub struct SnapshotProgressMap {
 
 impl SnapshotProgressMap {
     /// The snapshots that are being sent, by shard and receiver.
-    #[must_use]
     pub fn read(&self) -> BTreeMap<(ShardId, NodeId), SnapshotProgress> {
         self.running.lock().clone()
     }
 
     /// Bytes of all snapshots since the process started.
-    #[must_use]
     pub fn sent_bytes(&self) -> u64 {
         self.sent_bytes.load(Ordering::Relaxed)
     }

@@ -24,8 +24,8 @@ impl AdminHandler {
         if let Some(progress) = &registry.restore_progress {
             return Err(ApiError::new(ErrorReason::NotReady, progress.describe()));
         }
-        let views = registry.views.values();
-        let residencies: BTreeSet<ResidencyId> = views.map(|view| view.residency).collect();
+        let residencies: BTreeSet<ResidencyId> =
+            registry.views.values().map(|view| view.residency).collect();
         // A clock is at most this far ahead, so no row of the backup has a later write time.
         let latest_millis =
             self.node.components.clock.now().wall_millis() + record.max_offset_millis;
@@ -82,8 +82,8 @@ impl AdminHandler {
             let region = catalog.registry().regions.get(&id);
             region.map_or_else(|| id.to_string(), |region| region.settings.name.to_string())
         };
-        let streams = reader.watermarks.streams.iter();
-        let streams = streams.filter(|watermark| watermark.residency == residency);
+        let streams =
+            reader.watermarks.streams.iter().filter(|watermark| watermark.residency == residency);
         v1::BackUpEnd {
             region: region_name(reader.region),
             position: reader.applied.0,

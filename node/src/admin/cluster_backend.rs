@@ -30,8 +30,9 @@ impl AdminHandler {
         let reports = self.position_collector.collect(nodes).await.into_iter();
         reports
             .flat_map(|(node, report)| {
-                let replicas = report.replicas.into_iter();
-                replicas
+                report
+                    .replicas
+                    .into_iter()
                     .filter(|(_, position)| position.validity != LogValidity::Validated)
                     .map(move |(shard, _)| (shard, node))
             })
@@ -102,9 +103,12 @@ impl ClusterBackend for AdminHandler {
     fn gateways(&self) -> usize {
         let placement = self.node.region.placement();
         let alive = self.alive_members(&placement);
-        let members = placement.nodes.values();
-        let gateways = members.filter(|member| member.is_gateway && alive.contains(&member.node));
-        gateways.count().max(1)
+        placement
+            .nodes
+            .values()
+            .filter(|member| member.is_gateway && alive.contains(&member.node))
+            .count()
+            .max(1)
     }
 
     fn regions(&self) -> Result<v1::ListRegionsResponse, ApiError> {
@@ -114,17 +118,18 @@ impl ClusterBackend for AdminHandler {
     fn erasure_retention(&self, residencies: &BTreeSet<ResidencyId>) -> Vec<ErasureRetention> {
         let catalog = self.node.global.catalog();
         let registry = catalog.registry();
-        let resident_regions =
-            residencies.iter().flat_map(|residency| registry.residency_regions(*residency));
-        let resident_regions: BTreeSet<RegionId> = resident_regions.collect();
-        let mut views = catalog.views().map(|view| &view.view);
-        let is_cacheable = views.any(|view| {
+        let resident_regions: BTreeSet<RegionId> = residencies
+            .iter()
+            .flat_map(|residency| registry.residency_regions(*residency))
+            .collect();
+        let is_cacheable = catalog.views().map(|view| &view.view).any(|view| {
             residencies.contains(&view.residency)
                 && view.settings.remote_reads == RemoteReads::Cache
         });
-        let all_regions = registry.residency_regions(ALL_REGIONS).into_iter();
-        let caching_regions =
-            all_regions.filter(|region| is_cacheable && !resident_regions.contains(region));
+        let caching_regions = registry
+            .residency_regions(ALL_REGIONS)
+            .into_iter()
+            .filter(|region| is_cacheable && !resident_regions.contains(region));
         let resident = resident_regions.iter().map(|region| (*region, None));
         let caching = caching_regions.map(|region| (region, Some(RemoteRowCache::MAX_STALENESS)));
         let retention = |(region, cached): (RegionId, Option<Duration>)| {

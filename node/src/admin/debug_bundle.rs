@@ -24,7 +24,6 @@ pub struct DebugBundle {
 impl DebugBundle {
     /// Creates the collector of a node that has just started. `settings` has paths of secret files,
     /// but no secrets.
-    #[must_use]
     pub fn new(settings: &NodeConfig, clock: &Arc<dyn Clock>) -> Self {
         let settings = toml::to_string(settings);
         Self {
@@ -42,7 +41,6 @@ impl DebugBundle {
     }
 
     /// Returns all files.
-    #[must_use]
     pub fn to_files(&self, node: &str) -> Vec<DebugFile> {
         let gateway = self.gateway.get().and_then(Weak::upgrade);
         let metrics = gateway.and_then(|gateway| gateway.metrics_text().ok());

@@ -9,7 +9,6 @@ use raft::placement::{Placement, ShardConfig};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Describes the region's current failure tolerance, given the nodes that are alive.
-#[must_use]
 pub fn describe_failure_tolerance(placement: &Placement, alive: &BTreeSet<NodeId>) -> String {
     let mut by_copies: BTreeMap<usize, Vec<ShardId>> = BTreeMap::new();
     for (shard, config) in &placement.shards {
@@ -46,11 +45,12 @@ fn reachable_in_sync_nodes(
     config: &ShardConfig,
     alive: &BTreeSet<NodeId>,
 ) -> BTreeSet<NodeId> {
-    let reachable = config
+    config
         .in_sync
         .iter()
-        .filter(|replica| placement.is_current(**replica) && alive.contains(&replica.node));
-    reachable.map(|replica| replica.node).collect()
+        .filter(|replica| placement.is_current(**replica) && alive.contains(&replica.node))
+        .map(|replica| replica.node)
+        .collect()
 }
 
 /// Names the node with the only reachable in-sync replica of each of these shards.

@@ -39,14 +39,16 @@ pub(super) struct LagInputs<'a> {
 impl LagInputs<'_> {
     /// Builds the response.
     pub(super) fn response(&self) -> v1::LagResponse {
-        let regions = self.registry.regions.values();
-        let excluded_regions = regions.filter(|region| {
+        let excluded_regions = self.registry.regions.values().filter(|region| {
             region.id != self.own_region_id && !region.state.can_have_unreplicated_writes()
         });
-        let members = self.placement.nodes.values();
-        let nodes_with_store = members.filter(|member| member.store.is_some());
-        let mut nodes: Vec<v1::NodeLag> =
-            nodes_with_store.map(|member| self.node_lag(member)).collect();
+        let mut nodes: Vec<v1::NodeLag> = self
+            .placement
+            .nodes
+            .values()
+            .filter(|member| member.store.is_some())
+            .map(|member| self.node_lag(member))
+            .collect();
         nodes.sort_by(|one, other| one.node.cmp(&other.node));
         v1::LagResponse {
             region: self.region_name(self.own_region_id),
@@ -87,8 +89,8 @@ impl LagInputs<'_> {
 
     /// The largest staleness of any node relative to an origin region; `None` if it is unknown.
     fn max_staleness(&self, origin: RegionId) -> Option<Duration> {
-        let readable = self.reports.values().flat_map(|report| &report.readable);
-        let readable: BTreeSet<ShardId> = readable.copied().collect();
+        let readable: BTreeSet<ShardId> =
+            self.reports.values().flat_map(|report| &report.readable).copied().collect();
         let shards = self.placement.policy.map_or(0, |policy| policy.shards);
         let is_every_shard_readable =
             shards > 0 && (0..shards).all(|shard| readable.contains(&ShardId(shard)));
@@ -98,18 +100,24 @@ impl LagInputs<'_> {
         {
             return None;
         }
-        let reports_with_shards =
-            self.reports.values().filter(|report| !report.readable.is_empty());
-        let stalenesses = reports_with_shards.map(|report| report.staleness_relative_to(origin));
-        let stalenesses: Option<Vec<Duration>> = stalenesses.collect();
+        let stalenesses: Option<Vec<Duration>> = self
+            .reports
+            .values()
+            .filter(|report| !report.readable.is_empty())
+            .map(|report| report.staleness_relative_to(origin))
+            .collect();
         stalenesses?.into_iter().max().map(|staleness| staleness + self.collection_time)
     }
 
     /// The nodes with a replica of any shard, by the shard map.
     fn nodes_with_shards(&self) -> impl Iterator<Item = NodeId> + '_ {
-        let configs = self.placement.shards.values();
-        let replicas = configs.flat_map(|config| config.in_sync.iter().chain(&config.joining));
-        let nodes: BTreeSet<NodeId> = replicas.map(|replica| replica.node).collect();
+        let nodes: BTreeSet<NodeId> = self
+            .placement
+            .shards
+            .values()
+            .flat_map(|config| config.in_sync.iter().chain(&config.joining))
+            .map(|replica| replica.node)
+            .collect();
         nodes.into_iter()
     }
 
@@ -181,8 +189,11 @@ impl LagInputs<'_> {
     }
 
     fn residency_region_names(&self, residency: ResidencyId) -> Vec<String> {
-        let regions = self.registry.residency_regions(residency).into_iter();
-        regions.map(|region| self.region_name(region)).collect()
+        self.registry
+            .residency_regions(residency)
+            .into_iter()
+            .map(|region| self.region_name(region))
+            .collect()
     }
 
     fn node_lag(&self, member: &Arc<RegisteredNode>) -> v1::NodeLag {
@@ -208,8 +219,7 @@ impl LagInputs<'_> {
 fn blocked_links(block_reasons: BTreeMap<&str, u32>) -> Vec<v1::BlockedLinks> {
     let to_message =
         |(reason, shards): (&str, u32)| v1::BlockedLinks { reason: reason.to_owned(), shards };
-    let block_reasons = block_reasons.into_iter().take(MAX_BLOCK_REASONS);
-    block_reasons.map(to_message).collect()
+    block_reasons.into_iter().take(MAX_BLOCK_REASONS).map(to_message).collect()
 }
 
 /// The other regions that may still have writes to replicate to `own_region_id`.
@@ -217,11 +227,13 @@ pub(crate) fn writing_regions(
     registry: &Registry,
     own_region_id: RegionId,
 ) -> impl Iterator<Item = RegionId> + '_ {
-    let regions = registry.regions.values();
-    let others = regions.filter(move |region| {
-        region.id != own_region_id && region.state.can_have_unreplicated_writes()
-    });
-    others.map(|region| region.id)
+    registry
+        .regions
+        .values()
+        .filter(move |region| {
+            region.id != own_region_id && region.state.can_have_unreplicated_writes()
+        })
+        .map(|region| region.id)
 }
 
 fn micros(duration: Duration) -> u64 {

@@ -33,7 +33,6 @@ pub struct LagCollector {
 
 impl LagCollector {
     /// Reports on this node's shards, and calls other nodes over `mesh`.
-    #[must_use]
     pub fn new(
         own_region_id: RegionId,
         catalogs: watch::Receiver<Arc<Catalog>>,

@@ -128,11 +128,12 @@ impl RegionSnapshot<'_> {
     fn plan_cancel_drain(&self, node: NodeId) -> NodeActionPlan {
         let name = self.name(node);
         let is_draining = self.member(node).is_some_and(|member| member.draining);
-        let steps = match is_draining {
-            true => format!(
+        let steps = if is_draining {
+            format!(
                 "{name} can hold replicas again; they are rebalanced once every shard is fully replicated"
-            ),
-            false => format!("nothing changes: {name} is not draining"),
+            )
+        } else {
+            format!("nothing changes: {name} is not draining")
         };
         NodeActionPlan {
             preparation: None,
@@ -240,8 +241,9 @@ impl RegionSnapshot<'_> {
     /// Explains why a node that is unreachable or drained cannot be removed.
     fn explain_refused_removal(&self, node: NodeId, placement: &Placement) -> String {
         let name = self.name(node);
-        let configs = placement.shards.iter();
-        let sole_copies: Vec<ShardId> = configs
+        let sole_copies: Vec<ShardId> = placement
+            .shards
+            .iter()
             .filter(|(_, config)| config.in_sync.iter().all(|member| member.node == node))
             .map(|(shard, _)| *shard)
             .collect();
@@ -261,8 +263,7 @@ impl RegionSnapshot<'_> {
 
     /// The nodes besides `node` that can hold replicas now.
     fn other_candidates(&self, node: NodeId) -> Vec<NodeId> {
-        let members = self.placement.nodes.values();
-        let candidates = members.filter(|member| {
+        let candidates = self.placement.nodes.values().filter(|member| {
             member.node != node
                 && member.store.is_some()
                 && !member.draining
@@ -273,9 +274,8 @@ impl RegionSnapshot<'_> {
 
     fn warn_of_fewer_copies(&self, end: &Placement) -> Option<String> {
         let copies = usize::from(end.policy?.copies);
-        let candidates = end.nodes.values();
-        let candidates = candidates.filter(|member| member.store.is_some() && !member.draining);
-        let count = candidates.count();
+        let count =
+            end.nodes.values().filter(|member| member.store.is_some() && !member.draining).count();
         (count < copies).then(|| {
             format!("each shard needs {copies} copies, but only {count} nodes remain to hold them: start more nodes")
         })
@@ -326,11 +326,13 @@ impl RegionSnapshot<'_> {
     }
 
     fn voter_steps(&self, report: &DryRunReport) -> Vec<String> {
-        let changes = report.steps.iter().filter_map(|step| match step {
-            DryRunStep::Voters(voters) => Some(voters),
-            DryRunStep::Shard(..) => None,
-        });
-        changes
+        report
+            .steps
+            .iter()
+            .filter_map(|step| match step {
+                DryRunStep::Voters(voters) => Some(voters),
+                DryRunStep::Shard(..) => None,
+            })
             .map(|voters| {
                 let mut names: Vec<String> = voters.iter().map(|node| self.name(*node)).collect();
                 names.sort();
@@ -349,7 +351,6 @@ impl RegionSnapshot<'_> {
 }
 
 /// Converts the error with which the Raft group refused a command into one for the operator.
-#[must_use]
 pub fn to_request_error(error: &PlacementError) -> RequestError {
     let reason = match error {
         PlacementError::NotAMember(_) => ErrorReason::UnknownNode,

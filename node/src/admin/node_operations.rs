@@ -80,8 +80,11 @@ impl AdminHandler {
     /// Whether the node with this name or id is being drained.
     fn is_draining(&self, node: &str) -> bool {
         let placement = self.node.region.placement();
-        let mut draining = placement.nodes.values().filter(|member| member.draining);
-        draining.any(|member| member.name == node || member.node.to_string() == node)
+        placement
+            .nodes
+            .values()
+            .filter(|member| member.draining)
+            .any(|member| member.name == node || member.node.to_string() == node)
     }
 
     async fn run_action(

@@ -55,11 +55,12 @@ fn find_lost_shards(
 ) -> Vec<LostShard> {
     let is_requested =
         |shard: &ShardId| shard_numbers.is_empty() || shard_numbers.contains(&u32::from(shard.0));
-    let shards = placement.shards.iter();
-    let shards = shards.filter(|(shard, config)| {
-        is_requested(shard) && needs_recovery(**shard, config, placement, positions)
-    });
-    shards
+    placement
+        .shards
+        .iter()
+        .filter(|(shard, config)| {
+            is_requested(shard) && needs_recovery(**shard, config, placement, positions)
+        })
         .filter_map(|(shard, config)| find_survivor(*shard, config, placement, positions))
         .collect()
 }
@@ -105,9 +106,13 @@ fn find_survivor(
     });
     let (survivor, position) = candidates
         .max_by_key(|(survivor, position)| (position.epoch, position.end, survivor.node))?;
-    let members = config.in_sync.iter().chain(&config.joining);
-    let mut unreachable: Vec<NodeId> =
-        members.map(|replica| replica.node).filter(|node| !positions.contains_key(node)).collect();
+    let mut unreachable: Vec<NodeId> = config
+        .in_sync
+        .iter()
+        .chain(&config.joining)
+        .map(|replica| replica.node)
+        .filter(|node| !positions.contains_key(node))
+        .collect();
     unreachable.sort();
     unreachable.dedup();
     Some(LostShard {
@@ -274,8 +279,11 @@ fn check_quorum(
     alive: &BTreeSet<NodeId>,
     placement: &Placement,
 ) -> Result<(), String> {
-    let unreachable = voters.iter().filter(|voter| !alive.contains(voter));
-    let unreachable: Vec<String> = unreachable.map(|voter| node_name(*voter, placement)).collect();
+    let unreachable: Vec<String> = voters
+        .iter()
+        .filter(|voter| !alive.contains(voter))
+        .map(|voter| node_name(*voter, placement))
+        .collect();
     let alive_count = voters.len() - unreachable.len();
     if alive_count * 2 > voters.len() {
         return Ok(());
@@ -397,8 +405,10 @@ mod tests {
     fn restarted_replica_needs_recovery_only_while_another_member_does_not_answer() {
         let is_lost = |logs: &[(u64, u32, u64)], validity| {
             let mut positions = positions(logs);
-            let replicas = positions.values_mut().flat_map(BTreeMap::values_mut);
-            replicas.for_each(|position| position.validity = validity);
+            positions
+                .values_mut()
+                .flat_map(BTreeMap::values_mut)
+                .for_each(|position| position.validity = validity);
             !find_lost_shards(&placement([9, 9]), &positions, &[]).is_empty()
         };
         let (one, both) = ([(1, 7, 40)], [(1, 7, 40), (2, 7, 41)]);

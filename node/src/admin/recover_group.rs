@@ -49,14 +49,15 @@ impl AdminHandler {
             return Ok(None);
         };
         let has_store = |node: &NodeId| nodes.get(node).is_some_and(|node| node.store.is_some());
-        let lost = plan.lost_nodes.iter().copied().filter(has_store);
-        let lost: BTreeSet<NodeId> = lost.chain(plan.lost_voters()).collect();
+        let lost: BTreeSet<NodeId> =
+            plan.lost_nodes.iter().copied().filter(has_store).chain(plan.lost_voters()).collect();
         let mut report = describe_plan(&plan, &lost, nodes);
         let placement = self.node.regional.latest();
         for (shard, config) in &placement.shards {
-            let remaining = config.in_sync.iter();
-            let remaining =
-                remaining.filter(|it| placement.is_current(**it) && !lost.contains(&it.node));
+            let remaining = config
+                .in_sync
+                .iter()
+                .filter(|it| placement.is_current(**it) && !lost.contains(&it.node));
             match remaining.count() {
                 0 => report.lost_shards.push(shard.0.into()),
                 _ => report.continued_shards.push(shard.0.into()),

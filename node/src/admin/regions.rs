@@ -68,10 +68,14 @@ impl AdminHandler {
     /// The number of global voters in each region that is neither lost nor removed.
     pub(super) fn global_voters_by_region(&self) -> BTreeMap<String, usize> {
         let catalog = self.node.global.catalog();
-        let regions = catalog.registry().regions.values();
-        let present = regions.filter(|region| !region.state.is_lost_or_removed());
-        let names = present.map(|region| region.settings.name.as_str());
-        names.map(|name| (name.to_owned(), self.count_global_voters(name).0)).collect()
+        catalog
+            .registry()
+            .regions
+            .values()
+            .filter(|region| !region.state.is_lost_or_removed())
+            .map(|region| region.settings.name.as_str())
+            .map(|name| (name.to_owned(), self.count_global_voters(name).0))
+            .collect()
     }
 
     fn region_status(&self, region: &Region) -> v1::RegionStatus {
@@ -103,9 +107,10 @@ impl AdminHandler {
             .collect();
         voters.sort();
         let is_own = region.id == self.node.region.id();
-        let gateways = members().filter(|member| member.is_gateway);
-        let gateways = gateways.map(|member| self.gateway_address(member, is_own));
-        let mut gateways: Vec<v1::GatewayAddress> = gateways.collect();
+        let mut gateways: Vec<v1::GatewayAddress> = members()
+            .filter(|member| member.is_gateway)
+            .map(|member| self.gateway_address(member, is_own))
+            .collect();
         gateways.sort_by(|one, other| one.node.cmp(&other.node));
         status.nodes = region_members.members.len() as u32;
         status.shards = region_members.shards.into();
@@ -130,13 +135,13 @@ impl AdminHandler {
     /// Describes the regions on which an operator started an operation, unless they are removed.
     pub(super) fn region_operation_notes(&self) -> Vec<String> {
         let catalog = self.node.global.catalog();
-        let regions = catalog.registry().regions.values();
-        let notes = regions.filter_map(|region| {
+        let notes = catalog.registry().regions.values().filter_map(|region| {
             let order = region.operation.as_ref()?;
             let (name, state) = (&region.settings.name, region.state);
-            let goal_note = match order.target_state == state {
-                true => String::new(),
-                false => format!(", target state {}", order.target_state.name()),
+            let goal_note = if order.target_state == state {
+                String::new()
+            } else {
+                format!(", target state {}", order.target_state.name())
             };
             let reason_note = match order.reason.as_str() {
                 "" => String::new(),
@@ -152,8 +157,9 @@ impl AdminHandler {
     /// The names of nodes in other regions, as `region/node`.
     pub(super) fn remote_node_names(&self) -> BTreeMap<NodeId, String> {
         let other_regions = self.node.region_directory.others();
-        let nodes = other_regions.iter().flat_map(|region| region.members.values());
-        nodes
+        other_regions
+            .iter()
+            .flat_map(|region| region.members.values())
             .filter_map(|member| Some((member.node, self.remote_node_name(member.node)?)))
             .collect()
     }

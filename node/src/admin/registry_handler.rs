@@ -43,7 +43,6 @@ pub struct RegistryHandler {
 impl RegistryHandler {
     /// Creates a handler for the registry of `global`. `catalog_feed` has the definitions that this
     /// process uses for requests.
-    #[must_use]
     pub fn new(
         global: Arc<RegistryClient>,
         catalog_feed: Arc<CatalogFeed>,
@@ -161,8 +160,9 @@ impl RegistryBackend for RegistryHandler {
         let catalog = self.catalog();
         let registry = catalog.registry();
         if is_project {
-            let mut projects = objects::projects(registry).into_iter();
-            let project = projects.find(|project| project.name == request.name);
+            let project = objects::projects(registry)
+                .into_iter()
+                .find(|project| project.name == request.name);
             return project.ok_or_else(|| unknown_project(registry, &request.name));
         }
         let project = project_id(registry, &request.project)?;
@@ -215,13 +215,14 @@ impl RegistryBackend for RegistryHandler {
             limit => limit.min(MAX_HISTORY_ENTRIES),
         };
         let catalog = self.catalog();
-        let newest = catalog.registry().history.iter().rev().take(limit);
-        let entries = newest.map(|entry| v1::HistoryEntry {
-            revision: entry.revision.0,
-            applied_at_us: i64::try_from(entry.at_millis.saturating_mul(1_000)).unwrap_or(i64::MAX),
-            author: entry.author.clone(),
-            changes: entry.changes.clone(),
-        });
+        let entries =
+            catalog.registry().history.iter().rev().take(limit).map(|entry| v1::HistoryEntry {
+                revision: entry.revision.0,
+                applied_at_us: i64::try_from(entry.at_millis.saturating_mul(1_000))
+                    .unwrap_or(i64::MAX),
+                author: entry.author.clone(),
+                changes: entry.changes.clone(),
+            });
         Ok(v1::HistoryResponse { entries: entries.collect() })
     }
 
@@ -272,15 +273,14 @@ fn require_in_projects(
     permission: Permission,
     files: &[registry::DefinitionFile],
 ) -> Result<(), ApiError> {
-    let mut projects = files.iter().map(|file| file.project.as_str());
-    projects.try_for_each(|project| caller.require_in_project(permission, project))
+    files
+        .iter()
+        .map(|file| file.project.as_str())
+        .try_for_each(|project| caller.require_in_project(permission, project))
 }
 
 const fn omitted_objects(prune: bool) -> OmittedObjects {
-    match prune {
-        true => OmittedObjects::Remove,
-        false => OmittedObjects::Keep,
-    }
+    if prune { OmittedObjects::Remove } else { OmittedObjects::Keep }
 }
 
 const fn breaking_changes(is_allowed: bool) -> BreakingChanges {

@@ -11,12 +11,12 @@ pub(super) fn list_replica_moves(
     placement: &Placement,
     reports: &BTreeMap<NodeId, PositionReport>,
 ) -> Vec<v1::ReplicaMove> {
-    let shards = placement.shards.iter();
-    let joins = shards.flat_map(|(shard, config)| {
-        let joining = config.joining.iter();
-        joining.map(move |joiner| (*shard, config, joiner))
-    });
-    joins
+    placement
+        .shards
+        .iter()
+        .flat_map(|(shard, config)| {
+            config.joining.iter().map(move |joiner| (*shard, config, joiner))
+        })
         .map(|(shard, config, joiner)| describe_move(shard, config, *joiner, placement, reports))
         .collect()
 }

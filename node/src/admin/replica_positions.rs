@@ -62,7 +62,6 @@ pub struct PositionCollector {
 
 impl PositionCollector {
     /// Reports on these shards and snapshots, and calls other nodes over `mesh`.
-    #[must_use]
     pub fn new(
         shards: mpsc::Sender<ShardDriverEvent>,
         mesh: Arc<Mesh>,

@@ -70,8 +70,7 @@ impl RowExplainer {
             hash: row.hash.with_view(row.view),
             key: Bytes::copy_from_slice(row.key.as_bytes()),
         };
-        let replicas = self.0.list_replicas(shard).into_iter();
-        let responses_by_replica = replicas.map(|replica| async {
+        let responses_by_replica = self.0.list_replicas(shard).into_iter().map(|replica| async {
             let response = self.fetch_row(replica.node, &request).await;
             (replica, response)
         });

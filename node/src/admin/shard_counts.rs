@@ -20,13 +20,11 @@ impl ShardCounts {
     /// Counts the replicas that are valid and on nodes that are alive. A replica whose process run
     /// ended, whose disk was wiped or whose node was lost stays in the placement until it is
     /// replaced, but it does not count.
-    #[must_use]
     pub fn from_placement(placement: &Placement, alive: &BTreeSet<NodeId>) -> Self {
         Self::without_replicas(placement, alive, &BTreeSet::new())
     }
 
     /// Like [`Self::from_placement`], but the replicas in `unusable` do not count either.
-    #[must_use]
     pub fn without_replicas(
         placement: &Placement,
         alive: &BTreeSet<NodeId>,

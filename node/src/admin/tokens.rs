@@ -39,7 +39,6 @@ pub struct TokenHandler {
 }
 
 impl TokenHandler {
-    #[must_use]
     pub fn new(cluster: ClusterId, global: &Arc<RegistryClient>, guard: GuardRevision) -> Self {
         let global = Arc::clone(global);
         Self { cluster, global, guard }
@@ -61,8 +60,10 @@ impl TokenHandler {
         note.write(format!("{:?}: {purpose}", request.name));
         check_may_administer(caller, &purpose)?;
         let now = self.global.wall_millis();
-        let requested = request.valid_for_seconds.map(Duration::from_secs);
-        let valid_for = requested.or(request.join.then_some(DEFAULT_JOIN_LIFETIME));
+        let valid_for = request
+            .valid_for_seconds
+            .map(Duration::from_secs)
+            .or(request.join.then_some(DEFAULT_JOIN_LIFETIME));
         let millis = |span: Duration| span.min(MAX_LIFETIME).as_millis() as u64;
         let secret = TokenSecret::new(choose_token_id(key), read_secret_seed(&seed)?);
         let token = AccessToken {
@@ -125,12 +126,16 @@ impl TokenHandler {
     }
 
     /// The tokens that the caller may revoke.
-    #[must_use]
     pub fn list(&self, caller: &Caller) -> Vec<v1::TokenInfo> {
         let (catalog, now) = (self.global.catalog(), self.global.wall_millis());
-        let tokens = catalog.registry().access.tokens.values();
-        let revocable = tokens.filter(|token| check_may_administer(caller, &token.purpose).is_ok());
-        revocable.map(|token| describe_token(token, now)).collect()
+        catalog
+            .registry()
+            .access
+            .tokens
+            .values()
+            .filter(|token| check_may_administer(caller, &token.purpose).is_ok())
+            .map(|token| describe_token(token, now))
+            .collect()
     }
 
     /// Changes the tokens in the registry. Returns when this node checks callers against the new

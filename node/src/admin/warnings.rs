@@ -55,7 +55,6 @@ pub struct GroupHealth {
 }
 
 /// Returns the warnings, the most severe first.
-#[must_use]
 pub fn warnings(inputs: &WarningInputs<'_>) -> Vec<String> {
     let mut output = Vec::new();
     inputs.warn_of_unavailable_shards(&mut output);
@@ -176,9 +175,10 @@ impl WarningInputs<'_> {
             }
         }
         for (down, count) in waiting {
-            let remedy = match down.is_empty() {
-                true => "if this lasts, no replica has them all, and".to_owned(),
-                false => format!("start {}; if that is impossible,", self.node_names(down)),
+            let remedy = if down.is_empty() {
+                "if this lasts, no replica has them all, and".to_owned()
+            } else {
+                format!("start {}; if that is impossible,", self.node_names(down))
             };
             output.push(format!(
                 "{} unavailable until a restarted replica is known to have all acknowledged writes: {remedy} `atoll recover --region {}` shows what may be lost",
@@ -204,8 +204,7 @@ impl WarningInputs<'_> {
             (IndexSpace::NearlyFull, "will soon be full: with a quarter more rows, new keys"),
         ];
         for (space, state) in states {
-            let usages = self.usages.iter();
-            let affected = usages.filter(|(_, usage)| usage.index_space == space);
+            let affected = self.usages.iter().filter(|(_, usage)| usage.index_space == space);
             let names = self.node_names(affected.map(|(node, _)| *node));
             if !names.is_empty() {
                 output.push(format!(
@@ -225,9 +224,8 @@ impl WarningInputs<'_> {
 
     fn check_quorum(&self, group: &GroupHealth) -> Option<String> {
         let GroupHealth { name, voters, impact, .. } = group;
-        let unreachable = voters.iter().copied();
         let unreachable: Vec<NodeId> =
-            unreachable.filter(|node| self.is_unreachable(*node)).collect();
+            voters.iter().copied().filter(|node| self.is_unreachable(*node)).collect();
         let tolerated_losses = voters.len().saturating_sub(1) / 2;
         if !group.has_leader {
             // A node that knows no leader may not know the voters either.
@@ -280,8 +278,8 @@ impl WarningInputs<'_> {
     }
 
     fn warn_of_unreachable_members(&self, output: &mut Vec<String>) {
-        let unreachable = self.placement.nodes.keys().copied();
-        let unreachable: Vec<NodeId> = unreachable.filter(|node| !self.is_alive(*node)).collect();
+        let unreachable: Vec<NodeId> =
+            self.placement.nodes.keys().copied().filter(|node| !self.is_alive(*node)).collect();
         if !unreachable.is_empty() {
             let verb = if unreachable.len() == 1 { "is" } else { "are" };
             output.push(format!("{} {verb} not reachable", self.node_names(unreachable)));
@@ -292,8 +290,8 @@ impl WarningInputs<'_> {
     fn warn_of_separated_pairs(&self, output: &mut Vec<String>) {
         let mut pairs = BTreeSet::new();
         for (node, usage) in self.usages.iter().filter(|(node, _)| self.is_alive(**node)) {
-            let unreachable = usage.unreachable_nodes.iter();
-            let running = unreachable.filter(|other| self.usages.contains_key(other));
+            let running =
+                usage.unreachable_nodes.iter().filter(|other| self.usages.contains_key(other));
             pairs.extend(running.map(|other| {
                 let mut names = [self.node_name(*node), self.node_name(*other)];
                 names.sort();
@@ -333,9 +331,12 @@ impl WarningInputs<'_> {
         let Some(policy) = self.placement.policy else {
             return;
         };
-        let candidates = self.placement.nodes.values();
-        let candidates = candidates.filter(|member| member.store.is_some() && !member.draining);
-        let candidate_count = candidates.count();
+        let candidate_count = self
+            .placement
+            .nodes
+            .values()
+            .filter(|member| member.store.is_some() && !member.draining)
+            .count();
         let copies = usize::from(policy.copies);
         if candidate_count < copies {
             output.push(format!(

@@ -114,7 +114,6 @@ pub struct RegionConfigFile {
 }
 
 impl RegionConfigFile {
-    #[must_use]
     pub fn new(region: RegionSection) -> Self {
         let regions = vec![region];
         Self { regions }
@@ -132,7 +131,6 @@ impl RegionConfigFile {
 }
 
 impl RegionSection {
-    #[must_use]
     pub fn with_name(name: Name) -> Self {
         Self {
             name,
@@ -201,7 +199,6 @@ impl ClusterConfig {
     }
 
     /// The settings of `atoll serve --single`: one region `local` with one replica per shard.
-    #[must_use]
     pub fn single() -> Self {
         let name = Name::new("local").expect("a valid name");
         Self {

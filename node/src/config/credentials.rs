@@ -66,10 +66,7 @@ impl CredentialsSection {
         let to_error = |reason: String| file_error(name, "password_file", path, reason);
         let text = fs::read_to_string(path).map_err(|error| to_error(format_read_error(&error)))?;
         let text = text.trim_end_matches(['\r', '\n']);
-        match text.is_empty() {
-            true => Err(to_error("is empty".into())),
-            false => Ok(Some(text.to_owned())),
-        }
+        if text.is_empty() { Err(to_error("is empty".into())) } else { Ok(Some(text.to_owned())) }
     }
 
     fn authority(&self, name: &str) -> Result<BrokerAuthority, CredentialFileError> {
@@ -122,8 +119,8 @@ impl BrokerConfigInput<'_> {
 
     fn security(&self) -> Result<BrokerSecurity, BrokerConfigError> {
         let security_name = &self.kafka.security;
-        let mut all_protocols = KafkaSecurity::ALL.into_iter();
-        let known_protocol = all_protocols.find(|security| security.name() == security_name);
+        let known_protocol =
+            KafkaSecurity::ALL.into_iter().find(|security| security.name() == security_name);
         match known_protocol.ok_or_else(|| self.unknown_value_error("security", security_name))? {
             KafkaSecurity::Plaintext => Ok(BrokerSecurity::Plaintext),
             KafkaSecurity::Ssl => Ok(BrokerSecurity::Ssl(self.authority()?)),
@@ -180,8 +177,8 @@ impl BrokerConfigInput<'_> {
 
     fn mechanism(&self) -> Result<SaslMechanism, BrokerConfigError> {
         let mechanism_name = self.kafka.mechanism.as_deref().unwrap_or_default();
-        let mut all_mechanisms = SaslMechanism::ALL.into_iter();
-        let known_mechanism = all_mechanisms.find(|mechanism| mechanism.name() == mechanism_name);
+        let known_mechanism =
+            SaslMechanism::ALL.into_iter().find(|mechanism| mechanism.name() == mechanism_name);
         known_mechanism.ok_or_else(|| self.unknown_value_error("mechanism", mechanism_name))
     }
 }

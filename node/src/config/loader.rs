@@ -93,11 +93,9 @@ fn set_from_environment(
 ) {
     for (variable, text) in environment {
         if let Some(key) = parse_key(&variable) {
-            let value = match key.first().is_some_and(|section| section == CREDENTIALS) {
-                // A password of digits is still text.
-                true => Value::String(text),
-                false => parse_value(&text),
-            };
+            // A password of digits is still text.
+            let is_secret = key.first().is_some_and(|section| section == CREDENTIALS);
+            let value = if is_secret { Value::String(text) } else { parse_value(&text) };
             let key = set_key(table, &key, value);
             sources.insert(key, format!("{ENVIRONMENT} {variable}"));
         }
@@ -105,7 +103,6 @@ fn set_from_environment(
 }
 
 /// Formats the effective settings as a file, each key with its source in a comment.
-#[must_use]
 pub fn print_with_sources(settings: &NodeConfig, sources: &BTreeMap<String, String>) -> String {
     let table = Table::try_from(settings).expect("settings are a table");
     let mut out = String::new();

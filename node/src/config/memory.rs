@@ -44,7 +44,6 @@ pub struct MemoryBudget {
 impl MemoryBudget {
     /// Divides the memory of a node whose process may use `available_bytes`. Sizes that the settings
     /// name are kept, even if they do not fit.
-    #[must_use]
     pub fn new(settings: &NodeConfig, available_bytes: u64) -> Self {
         let configured = |size: Option<ByteSize>| size.map(|size| size.0);
         let total = configured(settings.node.memory).unwrap_or(available_bytes);
@@ -91,7 +90,6 @@ impl MemoryBudget {
     }
 
     /// Returns the settings with the sizes that they leave open, so that these can be shown.
-    #[must_use]
     pub fn fill_in(&self, settings: &NodeConfig) -> NodeConfig {
         let mut settings = settings.clone();
         settings.node.memory = Some(ByteSize(self.total));

@@ -49,14 +49,12 @@ pub struct NodeConfig {
 
 impl NodeConfig {
     /// The address under which other nodes reach this one.
-    #[must_use]
     pub fn peer_address(&self) -> String {
         let advertised = self.advertise.peer.clone();
         advertised.unwrap_or_else(|| self.listen.peer.to_string())
     }
 
     /// The address under which clients reach the gRPC listener.
-    #[must_use]
     pub fn grpc_address(&self) -> String {
         let advertised = self.advertise.grpc.clone();
         advertised.unwrap_or_else(|| self.listen.grpc.to_string())
@@ -64,10 +62,9 @@ impl NodeConfig {
 
     /// Finds the credentials with a name. `-` and `_` count as the same, because names of
     /// environment variables cannot have a `-`.
-    #[must_use]
     pub fn find_credentials(&self, name: &str) -> Option<&CredentialsSection> {
-        let mut sections = self.credentials.iter();
-        let matching_section = sections.find(|(section, _)| is_same_key(section, name));
+        let matching_section =
+            self.credentials.iter().find(|(section, _)| is_same_key(section, name));
         matching_section.map(|(_, section)| section)
     }
 }
@@ -101,13 +98,11 @@ impl Default for LogSection {
 
 impl LogSection {
     /// The duration from which a lookup counts as slow, if any does.
-    #[must_use]
     pub fn slow_lookup(&self) -> Option<Duration> {
         Some(self.slow_lookup.0).filter(|span| !span.is_zero())
     }
 
     /// The duration from which a write counts as slow, if any does.
-    #[must_use]
     pub fn slow_write(&self) -> Option<Duration> {
         Some(self.slow_write.0).filter(|span| !span.is_zero())
     }
@@ -242,7 +237,6 @@ impl Default for ListenSection {
 
 impl ListenSection {
     /// Loopback, on five ports from `port`.
-    #[must_use]
     pub fn with_ports_from(port: u16) -> Self {
         let address_at = |offset: u16| SocketAddr::from(([127, 0, 0, 1], port + offset));
         Self {
@@ -256,15 +250,12 @@ impl ListenSection {
     }
 
     /// The first client address that is not loopback, with its key.
-    #[must_use]
     pub fn unsecured_client_address(&self) -> Option<(&'static str, SocketAddr)> {
         let client_addresses = [("grpc", self.grpc), ("http", self.http)];
-        let mut client_addresses = client_addresses.into_iter();
-        client_addresses.find(|(_, address)| !address.ip().is_loopback())
+        client_addresses.into_iter().find(|(_, address)| !address.ip().is_loopback())
     }
 
     /// The first address that is not loopback, with its key.
-    #[must_use]
     pub fn unsecured_address(&self) -> Option<(&'static str, SocketAddr)> {
         let all = [
             ("grpc", self.grpc),
@@ -356,7 +347,6 @@ pub struct StoreSection {
 
 impl StoreSection {
     /// When written batches are synced.
-    #[must_use]
     pub fn sync_policy(&self) -> SyncPolicy {
         match self.durability {
             Durability::Fsync => SyncPolicy::EachBatch,

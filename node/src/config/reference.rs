@@ -75,8 +75,7 @@ fn find_section<'a>(key: &str, field: &'a Value) -> Option<(String, &'a Value)> 
         (format!("[{key}.NAME]"), &field["additionalProperties"]),
         (format!("[[{key}]]"), &field["items"]),
     ];
-    let mut forms = forms.into_iter();
-    forms.find(|(_, schema)| schema["properties"].is_object())
+    forms.into_iter().find(|(_, schema)| schema["properties"].is_object())
 }
 
 fn format_type(field: &Value) -> String {

@@ -83,7 +83,6 @@ impl KafkaSecurity {
     pub const ALL: [Self; 4] = [Self::Plaintext, Self::Ssl, Self::SaslPlaintext, Self::SaslSsl];
 
     /// The name in settings and in the registry.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Plaintext => "plaintext",

@@ -11,7 +11,6 @@ use std::path::Path;
 
 /// Returns the node's settings, and those of the cluster that it initializes if its data directory
 /// is empty.
-#[must_use]
 pub fn config(data_dir: &Path, port: u16) -> (NodeConfig, ClusterConfig) {
     let cluster_config = ClusterConfig::single();
     let node = NodeConfig {

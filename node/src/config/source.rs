@@ -56,8 +56,7 @@ impl KafkaSettings for NodeConfig {
                 )),
             };
         };
-        let mut sections = self.kafka.iter();
-        let section = sections.find(|(section, _)| is_same_key(section, name));
+        let section = self.kafka.iter().find(|(section, _)| is_same_key(section, name));
         let (_, section) = section.ok_or_else(|| {
             format!("this node has no section [kafka.{name}]; add it to the settings of the region's nodes")
         })?;
@@ -66,8 +65,7 @@ impl KafkaSettings for NodeConfig {
     }
 
     fn schema_registry(&self, name: &str) -> Result<(String, Client), String> {
-        let mut sections = self.schema_registry.iter();
-        let section = sections.find(|(section, _)| is_same_key(section, name));
+        let section = self.schema_registry.iter().find(|(section, _)| is_same_key(section, name));
         let (_, section) = section.ok_or_else(|| {
             format!(
                 "this node has no section [schema_registry.{name}]; add it to the settings of the region's nodes"

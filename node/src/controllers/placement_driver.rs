@@ -293,9 +293,10 @@ impl PlacementDriver {
     fn report_interval(&self) -> Duration {
         let placement = self.group.latest();
         let shards = placement.policy.map(|policy| usize::from(policy.shards));
-        match placement.nodes.len() == 1 && shards == Some(placement.shards.len()) {
-            true => LONE_REPORT_INTERVAL,
-            false => REPORT_INTERVAL,
+        if placement.nodes.len() == 1 && shards == Some(placement.shards.len()) {
+            LONE_REPORT_INTERVAL
+        } else {
+            REPORT_INTERVAL
         }
     }
 
@@ -461,8 +462,10 @@ fn changed_configurations(
                     != region_view::read_replicas(**shard, config, placement)
         })
     };
-    let changed = placement.shards.iter().filter(differs);
-    changed
+    placement
+        .shards
+        .iter()
+        .filter(differs)
         .map(|(shard, config)| (*shard, region_view::configuration(*shard, config, placement)))
         .collect()
 }

@@ -45,8 +45,10 @@ fn is_joining(registry: &Registry, id: RegionId) -> bool {
 
 /// Whether every shard of the region has a primary.
 fn has_all_primaries(placement: &Placement) -> bool {
-    let expected = placement.policy.map(|policy| usize::from(policy.shards));
-    expected.is_some_and(|shards| placement.shards.len() >= shards)
+    placement
+        .policy
+        .map(|policy| usize::from(policy.shards))
+        .is_some_and(|shards| placement.shards.len() >= shards)
 }
 
 async fn activate(region: RegionId, global: &MetadataGroup<Registry>, clock: &dyn Clock) {

@@ -185,10 +185,12 @@ impl RegionOperationDriver {
 
     async fn collect_reports(&self) -> BTreeMap<RegionId, RegionStreamReport> {
         let catalog = self.global.catalog();
-        let regions = catalog.registry().regions.values();
-        let regions = regions.filter(|region| region.state.can_have_unreplicated_writes());
-        let members_by_region =
-            regions.filter_map(|region| self.region_directory.members_of(region.id));
+        let members_by_region = catalog
+            .registry()
+            .regions
+            .values()
+            .filter(|region| region.state.can_have_unreplicated_writes())
+            .filter_map(|region| self.region_directory.members_of(region.id));
         let mut requests = Vec::new();
         for region_members in members_by_region {
             let members = region_members.members.values();
@@ -232,7 +234,6 @@ impl RegionOperationDriver {
 }
 
 /// Whether a region has an operation that is not complete yet.
-#[must_use]
 pub fn has_pending_operation(region: &Region) -> bool {
     let order = region.operation.as_ref();
     order.is_some_and(|order| order.target_state != region.state)

@@ -123,12 +123,12 @@ impl VoterManager {
             return self.remote_candidates(unresponsive);
         }
         let placement = self.regional.latest();
-        let members = placement.nodes.values().filter(|member| placement.may_vote(member));
-        let own_candidates = members.map(|member| {
-            let address = member.addresses.peer.clone();
-            let region = self.region.clone();
-            (member.node, PeerAddress { address, location: region })
-        });
+        let own_candidates =
+            placement.nodes.values().filter(|member| placement.may_vote(member)).map(|member| {
+                let address = member.addresses.peer.clone();
+                let region = self.region.clone();
+                (member.node, PeerAddress { address, location: region })
+            });
         own_candidates.chain(self.remote_candidates(unresponsive)).collect()
     }
 
@@ -137,9 +137,11 @@ impl VoterManager {
         let is_responsive = |other| responsive.contains(&other);
         let placement = self.regional.latest();
         let other_regions = self.region_directory.others();
-        let other_regions = other_regions.iter().map(|region_members| &region_members.members);
-        let mut regions = other_regions.chain([&placement.nodes]);
-        regions.any(|members| has_replacement(members, node, is_responsive))
+        other_regions
+            .iter()
+            .map(|region_members| &region_members.members)
+            .chain([&placement.nodes])
+            .any(|members| has_replacement(members, node, is_responsive))
     }
 
     /// Returns the candidates that respond now. Gossip reports the liveness of this region's nodes;
@@ -150,14 +152,19 @@ impl VoterManager {
     ) -> BTreeSet<NodeId> {
         let me = self.mesh.local_node().node;
         let probes = candidates.iter().map(|(node, peer)| async move {
-            match peer.location == self.region {
-                true => *node == me || self.liveness.is_alive(*node),
-                false => self.is_responding(*node, peer).await,
+            if peer.location == self.region {
+                *node == me || self.liveness.is_alive(*node)
+            } else {
+                self.is_responding(*node, peer).await
             }
         });
         let responses = join_all(probes).await;
-        let nodes = candidates.keys().zip(responses);
-        nodes.filter(|(_, is_responsive)| *is_responsive).map(|(node, _)| *node).collect()
+        candidates
+            .keys()
+            .zip(responses)
+            .filter(|(_, is_responsive)| *is_responsive)
+            .map(|(node, _)| *node)
+            .collect()
     }
 
     /// Selects new voters, and changes the group if they differ from the current ones.

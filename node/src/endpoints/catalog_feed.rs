@@ -52,13 +52,11 @@ tracing::error!(%error, "new definitions cannot be read; requests continue with 
     }
 
     /// Subscribes to the newest definitions.
-    #[must_use]
     pub fn subscribe(&self) -> watch::Receiver<Arc<GatewayCatalog>> {
         self.0.clone()
     }
 
     /// The newest definitions.
-    #[must_use]
     pub fn current(&self) -> Arc<GatewayCatalog> {
         Arc::clone(&self.0.borrow())
     }

@@ -163,10 +163,10 @@ pub fn count_unreadable_shards(
     me: NodeId,
     statuses: &ReplicaStatusMap,
 ) -> usize {
-    let shards = placement.shards.iter();
-    let in_sync =
-        shards.filter(|(_, config)| config.in_sync.iter().any(|member| member.node == me));
-    in_sync
+    placement
+        .shards
+        .iter()
+        .filter(|(_, config)| config.in_sync.iter().any(|member| member.node == me))
         .filter(|(shard, _)| statuses.get(**shard).is_none_or(|status| !status.is_readable))
         .count()
 }

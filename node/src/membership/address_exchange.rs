@@ -46,7 +46,6 @@ pub struct AddressExchange {
 
 impl AddressExchange {
     /// Creates the exchange of the node with these settings.
-    #[must_use]
     pub fn new(settings: &NodeConfig, network: Arc<dyn Network>, mesh: Arc<Mesh>) -> Self {
         Self {
             mesh,
@@ -92,8 +91,10 @@ impl AddressExchange {
         match response {
             Ok(addresses) => {
                 let own_node = self.mesh.local_node().node;
-                let others = addresses.iter().filter(|(node, _)| **node != own_node);
-                others.for_each(|(node, address)| self.mesh.suggest_address(*node, address));
+                addresses
+                    .iter()
+                    .filter(|(node, _)| **node != own_node)
+                    .for_each(|(node, address)| self.mesh.suggest_address(*node, address));
             }
             Err(reason) => {
                 tracing::debug!(%callee, %reason, "a node did not send the addresses of voters");

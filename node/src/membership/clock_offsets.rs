@@ -109,19 +109,16 @@ pub struct ClockOffsets {
 
 impl ClockOffsets {
     /// Creates the state without samples.
-    #[must_use]
     pub fn new(clock: Arc<MonitoredClock>) -> Self {
         Self { clock, samples: Arc::default(), reachability: Arc::default() }
     }
 
     /// This node's clock.
-    #[must_use]
     pub const fn clock(&self) -> &Arc<MonitoredClock> {
         &self.clock
     }
 
     /// Which nodes answered the recent calls.
-    #[must_use]
     pub fn reachability(&self) -> ReachabilityMap {
         self.reachability.lock().clone()
     }
@@ -146,7 +143,6 @@ impl ClockOffsets {
 
     /// The seconds by which each node's clock is ahead of this machine's. Leaves out nodes that do
     /// not answer.
-    #[must_use]
     pub fn offsets_seconds(&self) -> Vec<(NodeId, f64)> {
         let all = self.samples.lock();
         let ahead = all.iter().filter_map(|(node, samples)| {
@@ -157,14 +153,12 @@ impl ClockOffsets {
     }
 
     /// The other nodes that did not trust their clocks when they answered last.
-    #[must_use]
     pub fn nodes_with_wrong_clocks(&self) -> BTreeSet<NodeId> {
         let all = self.samples.lock();
         let is_wrong = |samples: &VecDeque<ClockSample>| {
             samples.back().is_some_and(|sample| !sample.is_trusted)
         };
-        let wrong = all.iter().filter(|(_, samples)| is_wrong(samples));
-        wrong.map(|(node, _)| *node).collect()
+        all.iter().filter(|(_, samples)| is_wrong(samples)).map(|(node, _)| *node).collect()
     }
 
     /// Compares the clocks of the region's nodes for as long as the node runs: at regular

@@ -394,8 +394,7 @@ pub fn removed_region_message(region: &region::Region) -> String {
 /// "durable" means.
 pub fn check_durability(settings: &NodeConfig, registry: &Registry) -> Result<(), String> {
     let name = &settings.node.region;
-    let mut regions = registry.regions.values();
-    let region = regions.find(|region| region.settings.name == *name);
+    let region = registry.regions.values().find(|region| region.settings.name == *name);
     let node_durability = settings.store.durability;
     match region.map(|region| region.settings.durability) {
         Some(region_durability)
@@ -436,7 +435,6 @@ pub fn check_security(
 
 /// Whether the new cluster is to be secured. By default it is if another machine can reach the
 /// node.
-#[must_use]
 pub fn is_secured(settings: &NodeConfig, config: &ClusterConfig) -> bool {
     let is_reachable =
         settings.listen.unsecured_address().is_some() && !settings.listen.allow_insecure;
@@ -458,7 +456,6 @@ pub fn check_name(settings: &NodeConfig, registry: &Registry) -> Result<(), Stri
 }
 
 /// Builds the request that records the new cluster in the registry.
-#[must_use]
 pub fn init_request(
     config: &ClusterConfig,
     settings: &NodeConfig,

@@ -46,19 +46,16 @@ pub struct JoinResponse {
 
 impl JoinResponse {
     /// The voters of the global group.
-    #[must_use]
     pub fn global(&self) -> GroupInfo {
         group_info(&self.global)
     }
 
     /// The nodes that can send the registry if none of its voters answers.
-    #[must_use]
     pub fn nodes_with_registry(&self) -> &BTreeMap<NodeId, PeerAddress> {
         &self.nodes_with_registry
     }
 
     /// The nodes that know the region's placement group: its voters, or some of the region's nodes.
-    #[must_use]
     pub fn regional(&self) -> GroupInfo {
         group_info(&self.regional)
     }
@@ -142,8 +139,8 @@ impl JoinHandler {
             ));
         }
         let Some(region) = registry.region(&request.region) else {
-            let known = registry.regions.values();
-            let known: Vec<_> = known.map(|region| region.settings.name.to_string()).collect();
+            let known: Vec<_> =
+                registry.regions.values().map(|region| region.settings.name.to_string()).collect();
             return Err(format!(
                 "the cluster has no region {:?}, only {}; correct node.region",
                 request.region,
@@ -153,15 +150,11 @@ impl JoinHandler {
         if region.state.is_lost_or_removed() {
             return Err(removed_region_message(region));
         }
-        let regional = match request.region == self.region {
-            true => self.regional.voters(),
-            // The peers of another region know the voters there.
-            false => {
-                let region_members = self.region_directory.members_of(region.id);
-                region_members
-                    .map(|region_members| region_members.contact_peers())
-                    .unwrap_or_default()
-            }
+        let regional = if request.region == self.region {
+            self.regional.voters()
+        } else {
+            let region_members = self.region_directory.members_of(region.id);
+            region_members.map(|region_members| region_members.contact_peers()).unwrap_or_default()
         };
         Ok(JoinResponse {
             cluster,

@@ -277,9 +277,12 @@ impl CertificateIssuer {
         enrollment: &EnrollmentRequest,
     ) -> bool {
         let request = &enrollment.asks;
-        let tokens = registry.access.tokens.values();
-        let joined_nodes = tokens.filter_map(|token| token.joined_node());
-        let mut same_id = joined_nodes.filter(|joined| joined.node == request.node);
+        let mut same_id = registry
+            .access
+            .tokens
+            .values()
+            .filter_map(|token| token.joined_node())
+            .filter(|joined| joined.node == request.node);
         if let Some(joined) = same_id.next() {
             return joined.public_key == request.public_key;
         }

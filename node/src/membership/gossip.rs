@@ -87,7 +87,6 @@ pub struct GossipDependencies {
 type LivenessSender = watch::Sender<Arc<BTreeMap<NodeId, NodeLiveness>>>;
 
 /// Starts gossip over `socket`. It runs until the node stops.
-#[must_use]
 pub fn start(
     dependencies: GossipDependencies,
     socket: Box<dyn Socket>,
@@ -284,9 +283,10 @@ fn record_times(
         let previous = previous.get(node);
         liveness.known_since_micros =
             previous.map_or(now_micros, |previous| previous.known_since_micros);
-        liveness.alive_at_micros = match liveness.is_alive {
-            true => Some(now_micros),
-            false => previous.and_then(|previous| previous.alive_at_micros),
+        liveness.alive_at_micros = if liveness.is_alive {
+            Some(now_micros)
+        } else {
+            previous.and_then(|previous| previous.alive_at_micros)
         };
     }
 }

@@ -34,7 +34,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const SEED_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// This node's entry in the region's placement.
-#[must_use]
 pub fn own_member(settings: &NodeConfig, me: &LocalNode, store: StoreId) -> RegisteredNode {
     let (listen, advertise) = (&settings.listen, settings.advertise.clone());
     let advertised_or_listen = |advertised: Option<String>, listen: std::net::SocketAddr| {

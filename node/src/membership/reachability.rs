@@ -62,21 +62,25 @@ impl ReachabilityMap {
     }
 
     /// The members that have not answered for some seconds.
-    #[must_use]
     pub fn unreachable_nodes(&self, placement: &Placement) -> BTreeSet<NodeId> {
-        let members = placement.nodes.values();
-        let unreachable = members.filter(|member| self.lasting_failure(member).is_some());
-        unreachable.map(|member| member.node).collect()
+        placement
+            .nodes
+            .values()
+            .filter(|member| self.lasting_failure(member).is_some())
+            .map(|member| member.node)
+            .collect()
     }
 
     /// Whether the region may be continuing without the node `me`: it reaches no other node that
     /// stores rows or may vote. That is ruled out if all of them are known to have stopped.
-    #[must_use]
     pub fn is_cut_off(&self, placement: &Placement, me: NodeId) -> bool {
         let peers = || {
-            let others = placement.nodes.values().filter(|member| member.node != me);
-            let peers = others.filter(|member| member.store.is_some() || member.can_vote);
-            peers.map(|member| self.lasting_failure(member))
+            placement
+                .nodes
+                .values()
+                .filter(|member| member.node != me)
+                .filter(|member| member.store.is_some() || member.can_vote)
+                .map(|member| self.lasting_failure(member))
         };
         peers().all(|failure| failure.is_some())
             && peers().any(|failure| failure == Some(ReachabilityOutcome::Silence))

@@ -84,9 +84,11 @@ impl RegionMetrics {
         let (catalog, placement) = (self.0.node.global.catalog(), self.0.node.region.placement());
         let me = self.0.node.region.node_id();
         let by_replica = [("primary", true), ("other", false)].map(|(replica, is_primary)| {
-            let shards = placement.shards.iter();
-            let shards = shards.filter(|(_, config)| (config.primary.node == me) == is_primary);
-            let shards = shards.map(|(shard, _)| *shard);
+            let shards = placement
+                .shards
+                .iter()
+                .filter(|(_, config)| (config.primary.node == me) == is_primary)
+                .map(|(shard, _)| *shard);
             (replica, measure_projects(&self.0.node.store, &catalog, shards))
         });
         let mut encode = |name, help, amount: fn(StorageUsage) -> u64| {

@@ -119,11 +119,13 @@ fn encode_record_counts(
     let name = "atoll_replication_records";
     let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
     // A cluster with one region has no streams. Otherwise a count begins at 0.
-    let regions = catalog.registry().regions.keys();
-    let regions = regions.filter(|_| catalog.registry().regions.len() > 1);
-    let zeros =
-        regions.flat_map(|region| RecordOutcome::ALL.map(|outcome| ((*region, outcome), 0)));
-    let mut all_records: BTreeMap<_, u64> = zeros.collect();
+    let mut all_records: BTreeMap<_, u64> = catalog
+        .registry()
+        .regions
+        .keys()
+        .filter(|_| catalog.registry().regions.len() > 1)
+        .flat_map(|region| RecordOutcome::ALL.map(|outcome| ((*region, outcome), 0)))
+        .collect();
     all_records.extend(&counts.records);
     for ((origin, outcome), records) in all_records {
         let (direction, result) = outcome.labels();
@@ -134,9 +136,12 @@ fn encode_record_counts(
     let help = "Cells received from another region that conflicted with a version from this or a third region; one of the two versions was dropped";
     let mut family =
         encoder.encode_descriptor("atoll_merge_conflicts", help, None, MetricType::Counter)?;
-    let views = catalog.views().map(|view| view.view.id);
-    let views = views.filter(|_| catalog.registry().regions.len() > 1);
-    let mut all_conflicts: BTreeMap<_, u64> = views.map(|view| (view, 0)).collect();
+    let mut all_conflicts: BTreeMap<_, u64> = catalog
+        .views()
+        .map(|view| view.view.id)
+        .filter(|_| catalog.registry().regions.len() > 1)
+        .map(|view| (view, 0))
+        .collect();
     all_conflicts.extend(&counts.conflicts);
     for (view, cells) in all_conflicts {
         let catalog_view = catalog.view(view);

@@ -190,7 +190,6 @@ pub struct ConnectionLimits {
 
 impl ConnectionLimits {
     /// The limits of a process that may have this many files open.
-    #[must_use]
     pub fn from_open_file_limit(max_open_files: u64) -> Self {
         let for_connections = usize::try_from(max_open_files / 2).unwrap_or(usize::MAX);
         // Two listeners serve clients, and three carry out handshakes: 2 × 3/8 + 3 × 1/12 = 1.
@@ -201,7 +200,6 @@ impl ConnectionLimits {
     }
 
     /// Whether the process may open so few files that clients could be refused.
-    #[must_use]
     pub const fn are_low(self) -> bool {
         self.connections < FEW_CONNECTIONS
     }

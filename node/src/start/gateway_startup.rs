@@ -130,7 +130,6 @@ fn start_admin(
         access_guard::start(global, components, storage, workers);
 
     let checker = ConsistencyChecker::new(
-        Arc::clone(&node.store),
         node.reader.clone(),
         region.clone(),
         region_directory.clone(),

@@ -57,7 +57,6 @@ pub struct RunningNode {
 
 impl RunningNode {
     /// Why the node is not ready for traffic; `None` if it is.
-    #[must_use]
     pub fn not_ready_reason(&self) -> Option<String> {
         match &*self.readiness.borrow() {
             Readiness::Ready => None,
@@ -138,8 +137,7 @@ impl RunningNode {
         // If this node leads the placement group, the other nodes learn about its last commits with
         // the next heartbeat.
         let placement = self.groups.regional.latest();
-        let others = placement.nodes.keys().filter(|node| **node != me);
-        let others = others.copied().collect();
+        let others = placement.nodes.keys().filter(|node| **node != me).copied().collect();
         let notified =
             self.groups.regional.wait_until_received_by(others, placement.revision, NOTIFY_TIMEOUT);
         notified.await;

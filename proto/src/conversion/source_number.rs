@@ -22,19 +22,16 @@ pub enum SourceNumber {
 
 impl SourceNumber {
     /// A number that the source has as a float of 16 bits.
-    #[must_use]
     pub fn from_float16(value: f16) -> Self {
         Self::Float { value: value.to_f64(), mantissa_bits: 11 }
     }
 
     /// A number that the source has as a float of 32 bits.
-    #[must_use]
     pub fn from_float32(value: f32) -> Self {
         Self::Float { value: f64::from_bits(widen_float_bits(value.to_bits())), mantissa_bits: 24 }
     }
 
     /// A number that the source has as a float of 64 bits.
-    #[must_use]
     pub const fn from_float64(value: f64) -> Self {
         Self::Float { value, mantissa_bits: 53 }
     }
@@ -81,7 +78,6 @@ impl SourceNumber {
     }
 
     /// Rounds to a float of 64 bits.
-    #[must_use]
     pub fn to_float64(&self) -> f64 {
         match self {
             Self::Integer(value) => *value as f64,

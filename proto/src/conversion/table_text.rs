@@ -22,7 +22,6 @@ pub fn parse(ty: FeatureType, text: &str) -> Result<TypedValue, InvalidValueErro
 }
 
 /// Formats a value for a table.
-#[must_use]
 pub fn format(value: &TypedValue) -> String {
     match value {
         TypedValue::Null => "null".to_owned(),
@@ -35,7 +34,6 @@ pub fn format(value: &TypedValue) -> String {
 
 /// Formats a value for a terminal. Of a long list or vector, only the first values and the length are
 /// shown.
-#[must_use]
 pub fn format_short(value: &TypedValue) -> String {
     const MAX_VALUES: usize = 4;
     match value_json::render(value) {

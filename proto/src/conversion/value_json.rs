@@ -240,7 +240,6 @@ fn new_time_error(json: &(impl JsonInput + ?Sized), kind: JsonKind<'_>) -> Inval
 }
 
 /// Converts a value to JSON.
-#[must_use]
 pub fn render(value: &TypedValue) -> Json {
     match value {
         TypedValue::Null => Json::Null,
@@ -277,7 +276,6 @@ fn render_f64(value: f64) -> Json {
 }
 
 /// The string for NaN or an infinity, for which JSON has no number.
-#[must_use]
 pub fn non_finite_name(value: f64) -> &'static str {
     if value.is_nan() {
         "NaN"

@@ -97,7 +97,6 @@ pub fn decode_bytes(text: &str) -> Result<Vec<u8>, InvalidValueError> {
 }
 
 /// Encodes bytes as base64 with padding.
-#[must_use]
 pub fn encode_bytes(bytes: &[u8]) -> String {
     BASE64.encode(bytes)
 }
@@ -136,7 +135,6 @@ pub fn parse_time(text: &str) -> Result<i64, InvalidValueError> {
 }
 
 /// Parses a date with a time of day and without a zone, as if it were in UTC. `None` for other texts.
-#[must_use]
 pub fn parse_local_time(text: &str) -> Option<i64> {
     let time_of_day = text.get(DATE_BYTES + 1..)?;
     let is_local = |byte: u8| byte.is_ascii_digit() || b":.,".contains(&byte);
@@ -178,14 +176,12 @@ pub fn convert_local_time(micros: i64, zone: &TimeZone) -> Result<i64, InvalidVa
 
 /// Formats a time as RFC 3339 in UTC, with as many digits as it needs; `None` outside of the years
 /// that RFC 3339 can represent.
-#[must_use]
 pub fn format_timestamp(micros: i64) -> Option<String> {
     let time = to_date_time(micros).filter(|time| time.year() >= 0)?;
     Some(format!("{time}Z"))
 }
 
 /// Formats any time for people, as [`format_timestamp`] does where it can.
-#[must_use]
 pub fn format_micros(micros: i64) -> String {
     to_date_time(micros)
         .map_or_else(|| format!("{micros} microseconds after 1970"), |time| format!("{time}Z"))

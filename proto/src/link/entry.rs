@@ -30,44 +30,37 @@ pub struct LinkEntry {
 
 impl LinkEntry {
     /// The cluster that wrote the entry.
-    #[must_use]
     pub const fn cluster(&self) -> ClusterId {
         self.head.cluster
     }
 
     /// The entry's stream.
-    #[must_use]
     pub const fn stream(&self) -> StreamId {
         self.head.stream
     }
 
     /// The entry's kind.
-    #[must_use]
     pub const fn kind(&self) -> EntryKind {
         self.kind
     }
 
     /// The entry's position in the stream.
-    #[must_use]
     pub const fn stream_position(&self) -> StreamPosition {
         self.position
     }
 
     /// The largest HLC timestamp that its primary had issued when it appended the entry.
-    #[must_use]
     pub const fn hlc(&self) -> Hlc {
         self.hlc
     }
 
     /// The ended incarnations of a *start*; empty for all other kinds.
-    #[must_use]
     pub fn ended_incarnations(&self) -> &[u8] {
         let length = u32::from_le_bytes(array_at(&self.bytes, 56)) as usize;
         &self.bytes[BODY_OFFSET..BODY_OFFSET + length]
     }
 
     /// The number of rows.
-    #[must_use]
     pub fn row_count(&self) -> usize {
         row_count(&self.bytes)
     }
@@ -83,7 +76,6 @@ impl LinkEntry {
     }
 
     /// The record's bytes as received.
-    #[must_use]
     pub const fn bytes(&self) -> &Bytes {
         &self.bytes
     }
@@ -111,7 +103,6 @@ const fn is_shipped(kind: EntryKind) -> bool {
 
 /// Encodes the record that ships an entry of a shard's log. `None` if the entry stays in its
 /// region.
-#[must_use]
 pub fn encode_entry(cluster: ClusterId, entry: &EntryView<'_>) -> Option<Bytes> {
     let header = entry.header();
     if !is_shipped(header.kind) {
@@ -123,10 +114,7 @@ pub fn encode_entry(cluster: ClusterId, entry: &EntryView<'_>) -> Option<Bytes> 
         EntryKind::Start => entry.extras(),
         _ => &[],
     };
-    let shipped_rows = || {
-        let rows = entry.records().map(|(_, row)| row);
-        rows.filter(|row| row.kind().is_shipped())
-    };
+    let shipped_rows = || entry.records().map(|(_, row)| row).filter(|row| row.kind().is_shipped());
     let rows =
         u16::try_from(shipped_rows().count()).expect("an entry counts its records in 16 bits");
     let mut out = begin_record(&LinkRecordHeader { cluster, stream }, KIND_ENTRY);
@@ -148,12 +136,9 @@ pub(super) fn decode(head: LinkRecordHeader, bytes: &Bytes) -> Result<LinkEntry,
         return Err(malformed("it ends within its header").into());
     }
     let number = bytes[36];
-    let kind = EntryKind::from_number(number).filter(|kind| is_shipped(*kind));
-    let kind = kind.ok_or(LinkRecordError::Unsupported {
-        head,
-        what: UnsupportedField::EntryKind,
-        number,
-    })?;
+    let kind = EntryKind::from_number(number)
+        .filter(|kind| is_shipped(*kind))
+        .ok_or(LinkRecordError::Unsupported { head, what: UnsupportedField::EntryKind, number })?;
     let position = StreamPosition {
         incarnation: Incarnation(u32::from_le_bytes(array_at(bytes, HEAD_BYTES))),
         sequence: Sequence(u64::from_le_bytes(array_at(bytes, 40))),

@@ -93,7 +93,6 @@ impl Heartbeat {
     ///
     /// # Panics
     /// If one of the lists exceeds its limit. The code that fills them respects it.
-    #[must_use]
     pub fn encode(&self) -> Bytes {
         assert!(self.echoes.len() <= LINK_ECHOES, "echoes are bounded");
         assert!(

@@ -318,7 +318,7 @@ fn encode_cell(
             fixed.copy_from_slice(bytes);
         }
         Some(Cell::Latest { content: CellValue::Value(bytes), .. }) => {
-            variable.extend_from_slice(bytes)
+            variable.extend_from_slice(bytes);
         }
         Some(Cell::Regional(values)) => values
             .iter()

@@ -51,7 +51,6 @@ impl<'a> RecordView<'a> {
     }
 
     /// The record's bytes, including padding.
-    #[must_use]
     pub const fn bytes(&self) -> &'a [u8] {
         self.bytes
     }
@@ -67,27 +66,23 @@ impl<'a> RecordView<'a> {
     }
 
     /// The stored checksum.
-    #[must_use]
     pub fn crc(&self) -> u32 {
         u32::from_le_bytes(array_at(self.bytes, 0))
     }
 
     /// The view to which the row belongs.
-    #[must_use]
     #[inline]
     pub fn view(&self) -> ViewId {
         ViewId(u32::from_le_bytes(array_at(self.bytes, 8)))
     }
 
     /// The schema version of the cells.
-    #[must_use]
     #[inline]
     pub fn schema_version(&self) -> SchemaVersion {
         SchemaVersion(u16::from_le_bytes(array_at(self.bytes, 12)))
     }
 
     /// The record's role in its entry.
-    #[must_use]
     pub const fn kind(&self) -> RecordKind {
         self.kind
     }
@@ -103,7 +98,6 @@ impl<'a> RecordView<'a> {
     }
 
     /// The largest version of the row's cells, or a tombstone's own version.
-    #[must_use]
     #[inline]
     pub fn version(&self) -> CellVersion {
         CellVersion {
@@ -114,7 +108,6 @@ impl<'a> RecordView<'a> {
     }
 
     /// The position of the entry that wrote the record, in its shard's log.
-    #[must_use]
     pub fn position(&self) -> Position {
         let low = u32::from_le_bytes(array_at(self.bytes, 32));
         let high = u16::from_le_bytes(array_at(self.bytes, 36));
@@ -122,7 +115,6 @@ impl<'a> RecordView<'a> {
     }
 
     /// The canonical bytes of the entity key.
-    #[must_use]
     #[inline]
     pub fn key(&self) -> &'a [u8] {
         &self.bytes[HEADER_BYTES..HEADER_BYTES + self.key_length()]
@@ -139,14 +131,12 @@ impl<'a> RecordView<'a> {
     }
 
     /// The number of versions in addition to the header's.
-    #[must_use]
     #[inline]
     pub fn extra_versions(&self) -> usize {
         usize::from(u16::from_le_bytes(array_at(self.bytes, 44)))
     }
 
     /// The number of columns of the row's schema version.
-    #[must_use]
     #[inline]
     pub fn columns(&self) -> usize {
         usize::from(u16::from_le_bytes(array_at(self.bytes, 46)))
@@ -154,13 +144,11 @@ impl<'a> RecordView<'a> {
 
     /// Whether every feature is set, with one version, and no deletion is stored. A newer write of
     /// every feature can replace such a row without reading its cells.
-    #[must_use]
     pub fn is_full(&self) -> bool {
         self.has_flag(FLAG_FULL)
     }
 
     /// Whether every column has a value, so that lookups need not read cell states.
-    #[must_use]
     #[inline]
     pub fn is_all_values(&self) -> bool {
         self.has_flag(FLAG_ALL_VALUES)
@@ -172,7 +160,6 @@ impl<'a> RecordView<'a> {
     }
 
     /// The last deletion: a tombstone's own version, or the one stored beside the cells.
-    #[must_use]
     pub fn deletion(&self) -> Option<CellVersion> {
         if self.kind.is_tombstone() {
             return Some(self.version());
@@ -181,7 +168,6 @@ impl<'a> RecordView<'a> {
     }
 
     /// Where the last deletion stands in a changelog, if it came from one.
-    #[must_use]
     pub fn deletion_mark(&self) -> Option<DeletionMark> {
         let word = |index: usize| {
             let offset = self.start_of_cells() - MARK_BYTES + 8 * index;
@@ -204,7 +190,6 @@ impl<'a> RecordView<'a> {
 
     /// The offset of the fixed area in the record. Together with the column offsets of the row's
     /// schema, it locates every fixed-width value.
-    #[must_use]
     #[inline]
     pub fn fixed_area_offset(&self) -> usize {
         let states = if self.is_all_values() { 0 } else { self.columns().div_ceil(4) };

@@ -74,13 +74,11 @@ pub fn decode<T: PackedMessage>(bytes: Bytes) -> Result<T, DecodeError> {
 }
 
 /// Converts a public message to its packed type.
-#[must_use]
 pub fn pack<T: PackedMessage>(message: &T::Public) -> T {
     decode(Bytes::from(message.encode_to_vec())).expect("both types have the same wire format")
 }
 
 /// Converts a packed message to its public type.
-#[must_use]
 pub fn unpack<T: PackedMessage>(message: &T) -> T::Public {
     T::Public::decode(Bytes::from(message.encode_to_vec()))
         .expect("both types have the same wire format")
@@ -133,7 +131,6 @@ fn estimate_decoded_bytes(mut bytes: &[u8], message: usize) -> usize {
 }
 
 /// Concatenates the pieces of a packed field. A single piece is not copied.
-#[must_use]
 pub fn concat_pieces(pieces: &[Bytes]) -> Bytes {
     match pieces {
         [] => Bytes::new(),

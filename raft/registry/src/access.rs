@@ -114,7 +114,6 @@ pub enum AccessRole {
 impl AccessRole {
     pub const ALL: [Self; 4] = [Self::Reader, Self::Writer, Self::Registrar, Self::Admin];
 
-    #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Reader => "reader",
@@ -140,8 +139,9 @@ impl FromStr for AccessRole {
     type Err = UnknownRoleError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let mut all = Self::ALL.into_iter();
-        all.find(|role| role.as_str() == text)
+        Self::ALL
+            .into_iter()
+            .find(|role| role.as_str() == text)
             .ok_or_else(|| UnknownRoleError(text.chars().take(40).collect()))
     }
 }
@@ -203,7 +203,6 @@ impl TryFrom<String> for TokenHash {
 
 impl AccessToken {
     /// The node that joined with this token.
-    #[must_use]
     pub fn joined_node(&self) -> Option<&JoinedNode> {
         match &self.purpose {
             TokenPurpose::Join { used_by } => used_by.as_ref(),
@@ -212,7 +211,6 @@ impl AccessToken {
     }
 
     /// Whether the token has expired.
-    #[must_use]
     pub fn is_expired(&self, at_millis: u64) -> bool {
         self.expires_at_millis.is_some_and(|expires_at_millis| expires_at_millis <= at_millis)
     }

@@ -57,10 +57,8 @@ impl Registry {
                 if !is_regular || completes_restore {
                     let revision = next.revision;
                     // A rollback does not bring expired rows back.
-                    let previous_objects = match raises_watermarks {
-                        true => Vec::new(),
-                        false => self.previous_objects(&next),
-                    };
+                    let previous_objects =
+                        if raises_watermarks { Vec::new() } else { self.previous_objects(&next) };
                     let RegistryCommand { author, at_millis, idempotency_key, .. } = command;
                     next.record_history(HistoryEntry {
                         revision,

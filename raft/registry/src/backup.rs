@@ -26,7 +26,6 @@ use std::{
 impl Registry {
     /// Encodes the registry for a backup: one entry per line, its key before its JSON. The backup
     /// contains neither the history nor the tokens, because they are valid in one cluster only.
-    #[must_use]
     pub fn to_backup(&self) -> String {
         let registry = Self {
             access: AccessControl::default(),

@@ -79,7 +79,6 @@ pub struct CatalogColumn {
 impl Catalog {
     /// Builds the catalog of a registry. It shares unchanged views with the catalog `previous`, of an
     /// earlier revision.
-    #[must_use]
     pub fn from_registry(registry: &Registry, previous: &Self) -> Self {
         let views = registry.views.iter().map(|(id, view)| {
             let regions = registry.residency_regions(view.residency);
@@ -101,32 +100,27 @@ impl Catalog {
         Self { projects: projects.collect(), views, registry: registry.clone() }
     }
 
-    #[must_use]
     pub fn revision(&self) -> Revision {
         self.registry.revision
     }
 
     /// The revision of the last change of definitions. Catalogs with the same one have the same
     /// projects, entities, schemas and services.
-    #[must_use]
     pub fn definitions_revision(&self) -> Revision {
         self.registry.definitions_revision
     }
 
     /// The registry itself, for everything that is not on the path of a request.
-    #[must_use]
     pub fn registry(&self) -> &Registry {
         &self.registry
     }
 
     /// The settings that were fixed when the cluster was created.
-    #[must_use]
     pub fn cluster_settings(&self) -> Option<&ClusterSettings> {
         self.registry.cluster_settings.as_deref()
     }
 
     /// How far the clocks of two nodes may differ.
-    #[must_use]
     pub fn max_offset(&self) -> Duration {
         self.cluster_settings().map_or(proto::limits::MAX_CLOCK_OFFSET, |settings| {
             Duration::from_millis(settings.max_offset_millis)
@@ -134,7 +128,6 @@ impl Catalog {
     }
 
     /// How far an event time may lie ahead of the write time.
-    #[must_use]
     pub fn max_future(&self) -> Duration {
         self.cluster_settings().map_or(proto::limits::MAX_FUTURE, |settings| {
             Duration::from_millis(settings.max_future_millis)
@@ -154,7 +147,6 @@ impl Catalog {
     }
 
     /// Finds a view version by id.
-    #[must_use]
     #[inline]
     pub fn view(&self, id: ViewId) -> Option<&Arc<CatalogView>> {
         self.views.get(&id)
@@ -162,7 +154,6 @@ impl Catalog {
 
     /// Whether a view existed and was removed. Data that still arrives for a removed view is
     /// dropped, but data for a view that this revision does not know yet has to wait.
-    #[must_use]
     pub fn was_removed(&self, id: ViewId) -> bool {
         id < self.registry.next_ids.view && id.0 > 0 && !self.views.contains_key(&id)
     }
@@ -191,14 +182,12 @@ impl CatalogProject {
 
 impl CatalogView {
     /// The schema under which rows of a version were written.
-    #[must_use]
     #[inline]
     pub fn schema(&self, version: SchemaVersion) -> Option<&RowSchema> {
         self.schemas.get(usize::from(version.0).checked_sub(1)?)
     }
 
     /// The newest schema.
-    #[must_use]
     #[inline]
     pub fn newest_schema(&self) -> &RowSchema {
         self.schemas.last().expect("a view is created with its first schema")
@@ -206,15 +195,15 @@ impl CatalogView {
 
     /// Finds a feature by name.
     pub fn feature(&self, name: &str) -> Result<(FeatureId, &Feature), RequestError> {
-        let found = self.features.get(name).map(|id| (*id, &self.view.features[usize::from(id.0)]));
-        found.ok_or_else(|| {
-            let message = format!("view {} has no feature {name:?}", self.view.label());
-            RequestError::for_field(ErrorReason::UnknownFeature, "feature", message)
-        })
+        self.features.get(name).map(|id| (*id, &self.view.features[usize::from(id.0)])).ok_or_else(
+            || {
+                let message = format!("view {} has no feature {name:?}", self.view.label());
+                RequestError::for_field(ErrorReason::UnknownFeature, "feature", message)
+            },
+        )
     }
 
     /// The value that is served if a feature is not stored, encoded in its newest type.
-    #[must_use]
     pub fn default_of(&self, feature: FeatureId) -> Option<&Bytes> {
         self.defaults.get(usize::from(feature.0))?.as_ref()
     }
@@ -258,8 +247,7 @@ fn catalog_project(registry: &Registry, id: ProjectId, name: &Name) -> CatalogPr
 }
 
 fn catalog_service(registry: &Registry, service: &Service) -> CatalogService {
-    let columns = service.columns.iter().enumerate();
-    let columns = columns.map(|(index, source)| CatalogColumn {
+    let columns = service.columns.iter().enumerate().map(|(index, source)| CatalogColumn {
         source: *source,
         name: registry.column_name(*source).into(),
         ty: service.types.get(index).copied().unwrap_or_else(|| registry.type_of_column(*source)),

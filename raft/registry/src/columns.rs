@@ -29,8 +29,8 @@ impl Registry {
             name: feature.names.iter().position(|other| other == name).unwrap_or(0),
         };
         let Some(name) = &reference.feature else {
-            let current = view.features.iter().enumerate();
-            let current = current.filter(|(_, feature)| !feature.deprecated);
+            let current =
+                view.features.iter().enumerate().filter(|(_, feature)| !feature.deprecated);
             return Ok(current
                 .map(|(index, it)| column(feature_id(index), it, &it.name))
                 .collect());
@@ -91,7 +91,6 @@ impl Registry {
 
     /// Returns references to a service's columns that name the view versions, so that they always
     /// select the same columns.
-    #[must_use]
     pub fn column_references(&self, columns: &[ServiceColumn]) -> Vec<FeatureReference> {
         let reference = |column: &ServiceColumn| {
             let view = &self.views[&column.view];
@@ -116,21 +115,21 @@ impl Registry {
     }
 
     /// The services that read a view, by name.
-    #[must_use]
     pub fn readers(&self, view: ViewId) -> Vec<String> {
         self.services_reading(|column| column.view == view)
     }
 
     /// The services that read a feature, by name.
-    #[must_use]
     pub fn readers_of_feature(&self, view: ViewId, feature: FeatureId) -> Vec<String> {
         self.services_reading(|column| column.view == view && column.feature == feature)
     }
 
     fn services_reading(&self, reads: impl Fn(&ServiceColumn) -> bool) -> Vec<String> {
-        let services = self.services.values();
-        let matching = services.filter(|service| service.columns.iter().any(&reads));
-        matching.map(|service| service.name.to_string()).collect()
+        self.services
+            .values()
+            .filter(|service| service.columns.iter().any(&reads))
+            .map(|service| service.name.to_string())
+            .collect()
     }
 
     /// The present type of the feature that a service's column is read from.
@@ -140,13 +139,16 @@ impl Registry {
 
     /// The types of a service's columns whose features were widened since, by the names of the columns.
     pub(super) fn narrower_column_types(&self, service: &Service) -> BTreeMap<String, FeatureType> {
-        let columns = service.columns.iter().zip(&service.types);
-        let narrower = columns.filter(|(column, ty)| self.type_of_column(**column) != **ty);
-        narrower.map(|(column, ty)| (self.column_name(*column), *ty)).collect()
+        service
+            .columns
+            .iter()
+            .zip(&service.types)
+            .filter(|(column, ty)| self.type_of_column(**column) != **ty)
+            .map(|(column, ty)| (self.column_name(*column), *ty))
+            .collect()
     }
 
     /// The name of a service's column in responses: `view:feature`.
-    #[must_use]
     pub fn column_name(&self, column: ServiceColumn) -> String {
         format!("{}:{}", self.views[&column.view].name, self.feature_name(column))
     }

@@ -55,8 +55,9 @@ impl Registry {
             let more = (more > 0).then(|| format!("and {more} more"));
             shown.chain(more).collect::<Vec<_>>().join(", ")
         };
-        let entries = later.iter().take(QUOTED_REVISIONS);
-        let mut texts: Vec<String> = entries
+        let mut texts: Vec<String> = later
+            .iter()
+            .take(QUOTED_REVISIONS)
             .map(|entry| {
                 let (revision, author) = (entry.revision, &entry.author);
                 format!("revision {revision} by {author}: {}", quote(&entry.changes))
@@ -83,7 +84,6 @@ impl Registry {
     }
 
     /// The error for a revision that the history does not have.
-    #[must_use]
     pub fn revision_not_retained(&self, revision: Revision) -> RequestError {
         let oldest = self.history.front();
         let oldest = oldest.map_or(self.revision.0, |entry| entry.revision.0.saturating_sub(1));

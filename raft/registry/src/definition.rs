@@ -263,11 +263,11 @@ impl TryFrom<ViewResidencyText> for ViewResidency {
             ViewResidencyText::Word(word) => {
                 Err(format!("regions are the word all or a list of names, not {word:?}"))
             }
-            ViewResidencyText::List(names) => {
-                let names =
-                    names.iter().map(|name| Name::new(name).map_err(|error| error.to_string()));
-                names.collect::<Result<_, _>>().map(Self::Only)
-            }
+            ViewResidencyText::List(names) => names
+                .iter()
+                .map(|name| Name::new(name).map_err(|error| error.to_string()))
+                .collect::<Result<_, _>>()
+                .map(Self::Only),
         }
     }
 }
@@ -292,7 +292,6 @@ impl JsonSchema for ViewResidency {
 }
 
 /// Returns the JSON Schema of definition files as it is published.
-#[must_use]
 pub fn json_schema() -> Value {
     let mut schema = schemars::schema_for!(DefinitionFile).to_value();
     schema["title"] = json!("Atoll definition file");

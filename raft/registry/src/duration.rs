@@ -40,19 +40,16 @@ pub struct InvalidDurationError {
 
 impl HumanDuration {
     /// Creates a duration from a number of days.
-    #[must_use]
     pub const fn days(days: u64) -> Self {
         Self(days * UNITS[0].1)
     }
 
     /// The duration in milliseconds.
-    #[must_use]
     pub const fn millis(self) -> u64 {
         self.0
     }
 
     /// The duration as a [`Duration`].
-    #[must_use]
     pub const fn duration(self) -> Duration {
         Duration::from_millis(self.0)
     }
@@ -66,7 +63,6 @@ impl HumanDuration {
 
 impl DurationLimit {
     /// The length, or `None` if there is no limit.
-    #[must_use]
     pub const fn span(self) -> Option<HumanDuration> {
         match self {
             Self::Within(span) => Some(span),

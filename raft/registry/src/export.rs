@@ -21,7 +21,6 @@ use proto::{
 
 impl Registry {
     /// Exports the definitions of one project, with the objects in the order of their ids.
-    #[must_use]
     pub fn export(&self, project: ProjectId) -> Option<DefinitionFile> {
         let name = self.projects.get(&project)?.clone();
         let entities = self.entities.values().filter(|entity| entity.project == project);
@@ -39,7 +38,6 @@ impl Registry {
 
     /// Exports the projects that changed after a revision, as they were then; `None` if the history
     /// does not have that revision. Services include the columns that they had.
-    #[must_use]
     pub(super) fn export_at(&self, revision: Revision) -> Option<Vec<DefinitionFile>> {
         let past_registry = self.at_revision(revision)?;
         let mut files = Vec::new();

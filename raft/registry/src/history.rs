@@ -29,15 +29,13 @@ impl HistoryEntry {
     fn add_earlier_changes(&mut self, earlier: &Self) {
         let subject = |change: &str| change.rsplit_once(' ').map(|(subject, _)| subject.to_owned());
         let changed: BTreeSet<_> = self.changes.iter().map(|change| subject(change)).collect();
-        let others = earlier.changes.iter();
-        let others = others.filter(|change| !changed.contains(&subject(change)));
+        let others = earlier.changes.iter().filter(|change| !changed.contains(&subject(change)));
         self.changes.extend(others.cloned());
     }
 }
 
 impl Registry {
     /// The outcome of a request, if the history has a change that the request made.
-    #[must_use]
     pub fn find_outcome(&self, key: IdempotencyKey) -> Option<RegistryOutcome> {
         let (entry, first) = self.history.iter().rev().find_map(|entry| {
             let first = entry.idempotency_key?;
@@ -120,7 +118,6 @@ impl Registry {
 
     /// The registry with the definitions of an earlier revision; `None` if the history does not
     /// reach back that far. Regions and projects are the present ones: neither is ever removed.
-    #[must_use]
     pub fn at_revision(&self, revision: Revision) -> Option<Self> {
         if revision > self.revision || revision < self.oldest_revision()? {
             return None;

@@ -53,8 +53,11 @@ impl Literal {
             (FeatureType::List(ScalarType::Timestamp), Self::List(items))
                 if !items.contains(&Self::Null) =>
             {
-                let times = items.iter().map(|item| item.convert(TIME));
-                times.collect::<Option<_>>().map(TypedValue::List)
+                items
+                    .iter()
+                    .map(|item| item.convert(TIME))
+                    .collect::<Option<_>>()
+                    .map(TypedValue::List)
             }
             _ if self.has_wrong_number(ty) => None,
             _ => value_json::convert(ty, &serde_json::to_value(self).ok()?).ok(),

@@ -73,13 +73,11 @@ pub enum DefinitionAction {
 
 impl RegistryPlan {
     /// Whether the plan can be applied.
-    #[must_use]
     pub fn is_possible(&self) -> bool {
         self.refusals.is_empty()
     }
 
     /// Whether a request that works now would fail.
-    #[must_use]
     pub fn breaks_readers(&self) -> bool {
         self.changes.iter().any(|change| change.breaks_readers)
     }
@@ -98,9 +96,8 @@ impl fmt::Display for RegistryChange {
             write!(f, ": {}", self.field)?;
         }
         // A service can have thousands of columns.
-        let shorten = |text: &String| match self.object.starts_with("service ") {
-            true => shorten_list(text),
-            false => text.clone(),
+        let shorten = |text: &String| {
+            if self.object.starts_with("service ") { shorten_list(text) } else { text.clone() }
         };
         match (self.from.as_ref().map(shorten), self.to.as_ref().map(shorten)) {
             (Some(from), Some(to)) => write!(f, " {from} → {to}")?,
@@ -118,7 +115,6 @@ impl fmt::Display for RegistryChange {
 }
 
 /// Shortens a long list with commas to its first items and the number of the others.
-#[must_use]
 pub fn shorten_list(text: &str) -> String {
     const MAX_ITEMS: usize = 8;
     const SHOWN_ITEMS: usize = 5;

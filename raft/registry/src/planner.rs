@@ -20,14 +20,12 @@ use draft::PlanDraft;
 
 impl Registry {
     /// Plans the application of `files` to the present state.
-    #[must_use]
     pub fn plan(&self, files: &[DefinitionFile], omitted_objects: OmittedObjects) -> RegistryPlan {
         self.draft(files, omitted_objects).0
     }
 
     /// Returns the plan and the registry after it. That registry is only valid if the plan is
     /// possible.
-    #[must_use]
     pub fn draft(
         &self,
         files: &[DefinitionFile],

@@ -27,13 +27,11 @@ pub struct Quota {
 
 impl Quota {
     /// Whether it limits the rate of requests.
-    #[must_use]
     pub const fn limits_requests(&self) -> bool {
         self.lookups.is_some() || self.rows.is_some() || self.bytes.is_some()
     }
 
     /// Whether it limits stored data.
-    #[must_use]
     pub const fn limits_storage(&self) -> bool {
         self.stored_rows.is_some() || self.stored_bytes.is_some()
     }

@@ -161,7 +161,6 @@ pub struct RegionalGroup {
 
 impl RegionState {
     /// The name that commands and messages show.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Joining => "joining",
@@ -175,7 +174,6 @@ impl RegionState {
     }
 
     /// Whether the region's rows count for residencies, consistency checks and convergence.
-    #[must_use]
     pub const fn holds_data(self) -> bool {
         !matches!(self, Self::Removed)
     }
@@ -183,7 +181,6 @@ impl RegionState {
     /// Whether other regions may lack writes that the region acknowledged. Then lookups there
     /// report their staleness relative to this region. In the other states, the replication streams
     /// have ended or were abandoned.
-    #[must_use]
     pub const fn can_have_unreplicated_writes(self) -> bool {
         match self {
             Self::Joining | Self::Active | Self::Draining | Self::Recovering => true,
@@ -191,20 +188,17 @@ impl RegionState {
         }
     }
 
-    #[must_use]
     pub const fn accepts_writes(self) -> bool {
         matches!(self, Self::Active | Self::Recovering)
     }
 
     /// Whether the region has the data of the others, or will have it. Operations on other regions
     /// wait for it until it is declared lost.
-    #[must_use]
     pub const fn is_required_for_operations(self) -> bool {
         matches!(self, Self::Active | Self::Draining | Self::Recovering)
     }
 
     /// Whether the region's replicas are complete, so that a row that they lack does not exist.
-    #[must_use]
     pub const fn serves_lookups(self) -> bool {
         match self {
             Self::Active | Self::Draining | Self::Recovering => true,
@@ -213,13 +207,11 @@ impl RegionState {
     }
 
     /// Whether no rows, responses or votes are expected from the region any more.
-    #[must_use]
     pub const fn is_lost_or_removed(self) -> bool {
         matches!(self, Self::Lost | Self::Removed)
     }
 
     /// Whether a region may change from this state to `next`.
-    #[must_use]
     pub const fn can_transition_to(self, next: Self) -> bool {
         use RegionState::{Active, Draining, Evacuated, Joining, Lost, Recovering, Removed};
         matches!(

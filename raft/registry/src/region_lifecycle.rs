@@ -107,9 +107,10 @@ impl Registry {
             region.enter_state(new_state, revision);
         }
         let (from, to) = (expected_state.name(), new_state.name());
-        let transition = match target_state == new_state {
-            true => format!("region {name}: {from} → {to}"),
-            false => format!("region {name}: {from} → {to}, to be {}", target_state.name()),
+        let transition = if target_state == new_state {
+            format!("region {name}: {from} → {to}")
+        } else {
+            format!("region {name}: {from} → {to}, to be {}", target_state.name())
         };
         let separator = if reason.is_empty() { "" } else { ": " };
         let summary = format!("{transition}{separator}{reason}");
@@ -149,8 +150,10 @@ impl Registry {
     }
 
     fn has_other_writable_region(&self, id: RegionId) -> bool {
-        let mut others = self.regions.values().filter(|region| region.id != id);
-        others.any(|region| region.state.accepts_writes())
+        self.regions
+            .values()
+            .filter(|region| region.id != id)
+            .any(|region| region.state.accepts_writes())
     }
 }
 

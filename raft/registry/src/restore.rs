@@ -28,7 +28,6 @@ pub struct RestoreProgress {
 
 impl RestoreProgress {
     /// The error message for requests during the restore.
-    #[must_use]
     pub fn describe(&self) -> String {
         if !self.has_definitions() {
             return "the cluster was created for the restore of a backup and is still empty; continue with `atoll restore`".into();
@@ -40,13 +39,11 @@ impl RestoreProgress {
     }
 
     /// Whether the definitions are restored, so that rows can follow.
-    #[must_use]
     pub fn has_definitions(&self) -> bool {
         !self.region_ids.is_empty()
     }
 
     /// The id that a region of the backup has in this cluster.
-    #[must_use]
     pub fn map_region(&self, backup_region_id: RegionId) -> RegionId {
         self.region_ids.get(&backup_region_id).copied().unwrap_or(backup_region_id)
     }

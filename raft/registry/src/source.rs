@@ -204,7 +204,6 @@ impl Source {
     /// The time at which a reader without a checkpoint starts, in milliseconds since 1970; `None`
     /// for the first record. `latest` is a fixed time too: otherwise each failover before the first
     /// checkpoint, each restore and each move to another region would skip records.
-    #[must_use]
     pub fn start_millis(&self) -> Option<u64> {
         match self.settings.start {
             SourceStart::Earliest => None,
@@ -245,21 +244,18 @@ pub struct ViewSource {
 
 /// Whether the schema of a source is the path of a file, and not the text of the schema. Schemas in
 /// JSON begin with a bracket or a quote, and those of Protobuf have several lines or braces.
-#[must_use]
 pub fn is_schema_path(schema: &str) -> bool {
     let text = schema.trim();
     !text.starts_with(['{', '[', '"']) && !text.contains(['\n', '{', ';'])
 }
 
 /// Whether a file that is sent with definition files is a schema.
-#[must_use]
 pub fn is_schema_file(name: &str) -> bool {
     name.ends_with(".avsc") || name.ends_with(".proto")
 }
 
 /// The name under which a schema file is sent, from the name of the definition file and the path in
 /// it.
-#[must_use]
 pub fn schema_file_name(definition_file: &str, path: &str) -> String {
     let folder = Path::new(definition_file).parent();
     folder.unwrap_or(Path::new("")).join(path).display().to_string()

@@ -198,7 +198,6 @@ pub struct ViewOptions {
 impl View {
     /// The longest time after its event time at which a row may still arrive, by any limit that the
     /// view ever had. Tombstones must exist for that long. `None` if there is no limit.
-    #[must_use]
     pub fn longest_lateness(&self) -> Option<Duration> {
         match self.order_by {
             // The write time is the event time.
@@ -332,19 +331,16 @@ impl Feature {
     }
 
     /// Whether this is its present name or a former one.
-    #[must_use]
     pub fn has_name(&self, name: &Name) -> bool {
         self.name == *name || self.names.contains(name)
     }
 
     /// The newest type.
-    #[must_use]
     pub fn ty(&self) -> FeatureType {
         self.types.last().expect("a feature is created with a type, and types are only added").1
     }
 
     /// The type under a schema version; `None` if the feature did not exist yet.
-    #[must_use]
     pub fn type_at(&self, version: SchemaVersion) -> Option<FeatureType> {
         self.types.iter().rev().find(|(since, _)| *since <= version).map(|(_, ty)| *ty)
     }
@@ -352,21 +348,18 @@ impl Feature {
 
 impl View {
     /// `name@version`.
-    #[must_use]
     pub fn label(&self) -> String {
         format!("{}@{}", self.name, self.version)
     }
 
     /// Of the versions of a view, a name alone means the one for which this is greatest: the newest
     /// that is not deprecated as a whole, as a rollback leaves one.
-    #[must_use]
     pub fn precedence(&self) -> (bool, u16) {
         let is_in_use = self.features.iter().any(|feature| !feature.deprecated);
         (is_in_use, self.version)
     }
 
     /// Finds a feature by its present name or a former one.
-    #[must_use]
     pub fn feature(&self, name: &Name) -> Option<(FeatureId, &Feature)> {
         let index = self.features.iter().position(|feature| feature.has_name(name))?;
         Some((feature_id(index), &self.features[index]))
@@ -374,7 +367,6 @@ impl View {
 
     /// The columns of a schema version. New features are added at the end, so these are the first
     /// ones.
-    #[must_use]
     pub fn row_schema(&self, version: SchemaVersion) -> RowSchema {
         let columns = self.features.iter().map_while(|feature| {
             feature.type_at(version).map(|ty| Column { ty, combine: feature.combine })
@@ -407,20 +399,17 @@ impl View {
 }
 
 /// The id of the feature at an index.
-#[must_use]
 pub fn feature_id(index: usize) -> FeatureId {
     FeatureId(u16::try_from(index).expect("views are limited to 2,048 features"))
 }
 
 impl Registry {
     /// Finds a project by name.
-    #[must_use]
     pub fn project(&self, name: &str) -> Option<ProjectId> {
         self.projects.iter().find(|(_, project)| project.as_str() == name).map(|(id, _)| *id)
     }
 
     /// Finds an entity by name.
-    #[must_use]
     pub fn entity(&self, project: ProjectId, name: &str) -> Option<&Arc<Entity>> {
         self.entities
             .values()
@@ -428,7 +417,6 @@ impl Registry {
     }
 
     /// Finds a view by name and version; without a version, by [`View::precedence`].
-    #[must_use]
     pub fn view(&self, project: ProjectId, name: &str, version: Option<u16>) -> Option<&Arc<View>> {
         let named = self
             .views
@@ -441,7 +429,6 @@ impl Registry {
     }
 
     /// Finds a service by name.
-    #[must_use]
     pub fn service(&self, project: ProjectId, name: &str) -> Option<&Arc<Service>> {
         self.services
             .values()
@@ -449,7 +436,6 @@ impl Registry {
     }
 
     /// Finds a source by name.
-    #[must_use]
     pub fn source(&self, project: ProjectId, name: &str) -> Option<&Arc<Source>> {
         self.sources
             .values()
@@ -466,19 +452,16 @@ impl Registry {
     }
 
     /// The request limits of a project.
-    #[must_use]
     pub fn quota(&self, project: ProjectId) -> Quota {
         self.quotas.get(&project).map_or_else(Quota::default, |quota| **quota)
     }
 
     /// Finds a region by name.
-    #[must_use]
     pub fn region(&self, name: &str) -> Option<&Arc<Region>> {
         self.regions.values().find(|region| region.settings.name.as_str() == name)
     }
 
     /// The regions that hold the views of a residency. Removed regions hold nothing.
-    #[must_use]
     pub fn residency_regions(&self, residency: ResidencyId) -> BTreeSet<RegionId> {
         let holding = self
             .regions
@@ -493,7 +476,6 @@ impl Registry {
 
     /// The regions of a residency that accept writes. If none does yet, the joining ones, which
     /// will accept them soon.
-    #[must_use]
     pub fn writable_regions(&self, residency: ResidencyId) -> BTreeSet<RegionId> {
         let all_regions = self.residency_regions(residency);
         let filter_by_state = |matches: &dyn Fn(RegionState) -> bool| {
@@ -509,11 +491,9 @@ impl Registry {
     }
 
     /// The views whose expiry watermarks must be raised, with the new watermarks.
-    #[must_use]
     pub fn due_expiry_watermarks(&self, at_millis: u64) -> Vec<(ViewId, EventTime)> {
         let now = EventTime::saturating(at_millis.saturating_mul(1_000));
-        let views = self.views.values();
-        views.filter_map(|view| Some((view.id, due_watermark(view, now)?))).collect()
+        self.views.values().filter_map(|view| Some((view.id, due_watermark(view, now)?))).collect()
     }
 }
 

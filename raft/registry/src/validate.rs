@@ -78,7 +78,6 @@ impl fmt::Display for FieldPath<'_> {
 }
 
 /// Returns all errors of a file, in the order of the file.
-#[must_use]
 pub fn validate(file: &DefinitionFile) -> Vec<ValidationError> {
     let mut validator = DefinitionValidator { path: Vec::new(), errors: Vec::new() };
     validator.validate_list(

@@ -248,8 +248,8 @@ fn describe_missing_fields(text: &str, line: u64, column: u64, message: &str) ->
     if !message.contains("mapping start") && !message.contains("sequence start") {
         return None;
     }
-    let lines_before = text.split_inclusive('\n').take(usize::try_from(line).ok()? - 1);
-    let line_start: usize = lines_before.map(str::len).sum();
+    let line_start: usize =
+        text.split_inclusive('\n').take(usize::try_from(line).ok()? - 1).map(str::len).sum();
     let mut characters = text[line_start..].char_indices();
     let (column_start, _) = characters.nth(usize::try_from(column).ok()? - 1)?;
     let (before, after) = text.split_at(line_start + column_start);
@@ -268,7 +268,6 @@ fn describe_missing_fields(text: &str, line: u64, column: u64, message: &str) ->
 
 /// Returns the line and column of an object that a plan names, such as `view activity@1` or
 /// `service feed`.
-#[must_use]
 pub fn locate_object(text: &str, object: &str) -> Option<(u64, u64)> {
     let files: Vec<PortableFile> =
         serde_saphyr::from_multiple_with_options(text, options()).ok()?;

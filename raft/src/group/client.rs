@@ -30,7 +30,6 @@ pub struct RaftGroupClient {
 
 impl RaftGroupClient {
     /// Creates a client of `group`. A command may have at most `limit_bytes`.
-    #[must_use]
     pub fn new(network: Arc<dyn PeerNetwork>, group: RaftGroupId, limit_bytes: usize) -> Self {
         Self { network, group, limit_bytes }
     }

@@ -54,7 +54,6 @@ pub struct RaftGroupStorage {
 impl RaftTiming {
     /// For members in one region. More than half of them have to miss four heartbeats before they
     /// elect another leader.
-    #[must_use]
     pub const fn within_a_region() -> Self {
         Self {
             heartbeat: Duration::from_millis(250),
@@ -64,7 +63,6 @@ impl RaftTiming {
     }
 
     /// For members in several regions, up to 200 ms apart. The election timeout is ten round trips.
-    #[must_use]
     pub const fn between_regions() -> Self {
         Self {
             heartbeat: Duration::from_millis(400),
@@ -115,7 +113,6 @@ impl RaftGroupConfig {
 
     /// The largest allowed command in bytes. A log record contains the command as text within JSON,
     /// which escapes its quotes and can double its size.
-    #[must_use]
     pub fn max_command_bytes(&self) -> usize {
         usize::try_from(self.segment_bytes / 3).unwrap_or(usize::MAX)
     }

@@ -106,18 +106,17 @@ impl ElectionTimer {
         if self.messages_in_progress > 0 {
             self.heard_at = now;
         }
-        let patience = match self.connection_is_lost {
-            true => self.timing.lease,
-            false => self.timing.election,
-        };
+        let patience =
+            if self.connection_is_lost { self.timing.lease } else { self.timing.election };
         let attempt_at = (self.heard_at + patience + self.spread).max(self.next_attempt);
         if now > attempt_at {
             self.next_check = Duration::MAX;
             return ElectionStep::StartPreVote;
         }
-        let next_check = match self.has_lost_leader(now) {
-            true => attempt_at.min(now + CHECK_INTERVAL),
-            false => self.lease_end(),
+        let next_check = if self.has_lost_leader(now) {
+            attempt_at.min(now + CHECK_INTERVAL)
+        } else {
+            self.lease_end()
         };
         // The clock of the runtime counts in milliseconds.
         self.next_check = next_check + Duration::from_millis(1);

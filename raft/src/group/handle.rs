@@ -168,7 +168,6 @@ impl<S: StateMachine> RaftGroup<S> {
 
     /// Whether segments of this member's log were missing when it started. It has been a member
     /// before, even if it is not initialized.
-    #[must_use]
     pub fn has_missing_segments(&self) -> bool {
         self.elections.log.has_missing_segments()
     }
@@ -200,19 +199,16 @@ impl<S: StateMachine> RaftGroup<S> {
             .map_err(|error| raft_error("check whether the group is initialized")(&error))
     }
 
-    #[must_use]
     pub fn id(&self) -> RaftGroupId {
         self.id
     }
 
     /// Subscribes to the committed state.
-    #[must_use]
     pub fn watch(&self) -> watch::Receiver<CommittedState<S>> {
         self.committed.clone()
     }
 
     /// The newest committed state on this node. Does not wait.
-    #[must_use]
     pub fn committed_state(&self) -> CommittedState<S> {
         self.committed.borrow().clone()
     }
@@ -416,7 +412,6 @@ impl<S: StateMachine> RaftGroup<S> {
     }
 
     /// The status of the group, as this member sees it.
-    #[must_use]
     pub fn status(&self) -> RaftGroupStatus {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
@@ -430,9 +425,10 @@ impl<S: StateMachine> RaftGroup<S> {
         // restarted and not reached any other voter yet.
         let is_recent =
             |millis: u64| Duration::from_millis(millis) < self.settings.timing.election * 2;
-        let has_quorum = match is_leader {
-            true => metrics.millis_since_quorum_ack.is_some_and(is_recent),
-            false => leader.is_some(),
+        let has_quorum = if is_leader {
+            metrics.millis_since_quorum_ack.is_some_and(is_recent)
+        } else {
+            leader.is_some()
         };
         RaftGroupStatus {
             node: self.node,

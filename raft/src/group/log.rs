@@ -60,7 +60,6 @@ pub enum LogRecordError {
 
 impl LogRecord {
     /// Encodes the record.
-    #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![VERSION];
         serde_json::to_writer(&mut bytes, self)

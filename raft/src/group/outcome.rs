@@ -98,7 +98,6 @@ pub struct RaftGroupStatus {
 
 impl RaftGroupStatus {
     /// Whether the member votes and knows a leader, which may be itself.
-    #[must_use]
     pub fn follows_leader(&self) -> bool {
         self.voters.contains(&self.node) && self.leader.is_some()
     }

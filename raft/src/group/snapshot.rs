@@ -58,7 +58,6 @@ pub struct SnapshotFiles {
 }
 
 /// Encodes state entries for files and messages.
-#[must_use]
 pub fn encode_state_entries(entries: &StateEntryMap) -> Vec<u8> {
     let mut body = Vec::new();
     for (key, value) in entries {
@@ -107,7 +106,6 @@ fn encode(header: &SnapshotHeader, body: &[u8]) -> Vec<u8> {
 }
 
 /// Whether a file that begins with these bytes is a snapshot, valid or not.
-#[must_use]
 pub fn is_snapshot(bytes: &[u8]) -> bool {
     bytes.starts_with(MAGIC)
 }
@@ -240,7 +238,6 @@ pub enum SnapshotReadError {
 }
 
 /// The index of a snapshot's last entry.
-#[must_use]
 pub fn last_index(meta: &SnapshotMeta) -> u64 {
     meta.last_log_id.map_or(0, |log_id| log_id.index)
 }

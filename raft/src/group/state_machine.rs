@@ -39,7 +39,6 @@ const NEWER_STATE: &str = "~";
 
 /// Encodes an entry that replaces the group's state if `state` has a later revision. A rebuilt group
 /// needs it if another node has received a state that the survivor's log lacks.
-#[must_use]
 pub fn encode_newer_state<S: StateMachine>(state: &S) -> EncodedCommand {
     let to_text = |(key, json)| (key, String::from_utf8(json).expect("state entries are JSON"));
     let entries: BTreeMap<String, String> = state.entries().into_iter().map(to_text).collect();
@@ -64,7 +63,6 @@ pub struct CommittedState<S> {
 
 impl<S> CommittedState<S> {
     /// The index of the last applied entry; 0 if there is none.
-    #[must_use]
     pub fn index(&self) -> u64 {
         self.last_applied.map_or(0, |log_id| log_id.index)
     }
@@ -163,7 +161,6 @@ impl<S: StateMachine> StateMachineStore<S> {
     }
 
     /// Subscribes to the committed state.
-    #[must_use]
     pub fn watch(&self) -> watch::Receiver<CommittedState<S>> {
         self.watch.subscribe()
     }
@@ -179,7 +176,6 @@ impl<S: StateMachine> StateMachineStore<S> {
     }
 
     /// The last applied entry.
-    #[must_use]
     pub fn last_applied(&self) -> Option<LogId> {
         self.marker.last_applied
     }

@@ -83,14 +83,18 @@ impl VoterValidation {
 
     /// The other voters.
     pub(super) fn peers(&self) -> Vec<(NodeId, PeerAddress)> {
-        let others = self.voters().filter(|(node, _)| **node != self.node);
-        others.map(|(node, peer)| (*node, peer.clone())).collect()
+        self.voters()
+            .filter(|(node, _)| **node != self.node)
+            .map(|(node, peer)| (*node, peer.clone()))
+            .collect()
     }
 
     /// The voters that have not responded.
     pub(super) fn silent_voters(&self) -> Vec<NodeId> {
-        let voters = self.voters().map(|(node, _)| *node);
-        voters.filter(|node| !self.descriptions.contains_key(node)).collect()
+        self.voters()
+            .map(|(node, _)| *node)
+            .filter(|node| !self.descriptions.contains_key(node))
+            .collect()
     }
 
     /// Ends the validation if enough voters have responded. Returns whether it has ended.
@@ -160,8 +164,8 @@ impl VoterValidation {
         let may_have_lost_log =
             own_last_log.is_none() && last_log.is_some_and(|last| last.index > 0);
         self.validated_at.is_some_and(|validated_at| {
-            let mut logs = self.descriptions.values().map(|one| one.last_log);
-            logs.all(|log| log <= last_log) && !may_have_lost_log
+            self.descriptions.values().map(|one| one.last_log).all(|log| log <= last_log)
+                && !may_have_lost_log
                 || now >= validated_at + SILENT_VOTER_TIMEOUT
                     && !self.knows_better_candidate(last_log, now)
         })

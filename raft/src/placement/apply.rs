@@ -75,7 +75,6 @@ impl Placement {
 
     /// The outcome of an operator's request, if the request has made a change that is still
     /// recognized.
-    #[must_use]
     pub fn find_outcome(&self, key: IdempotencyKey) -> Option<PlacementOutcome> {
         let mut changes = self.operator_changes.iter().rev();
         let (revision, first) =

@@ -207,7 +207,6 @@ pub struct PlacementController {
 
 impl PlacementController {
     /// Creates a controller that does not lead.
-    #[must_use]
     pub fn new(settings: ControllerConfig) -> Self {
         Self {
             settings,
@@ -333,9 +332,10 @@ impl PlacementController {
     /// How long a node may be silent or unable to write before it counts as lost.
     fn lost_after_millis(&self, node: NodeId) -> u64 {
         let report = self.reports.get(&node);
-        match report.is_some_and(|report| report.connection_is_lost) {
-            true => self.settings.disconnected_lost_after_millis,
-            false => self.settings.lost_after_millis,
+        if report.is_some_and(|report| report.connection_is_lost) {
+            self.settings.disconnected_lost_after_millis
+        } else {
+            self.settings.lost_after_millis
         }
     }
 

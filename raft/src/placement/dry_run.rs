@@ -127,12 +127,12 @@ impl DryRunController<'_> {
     /// member of.
     fn reports(&self) -> Vec<NodeStatusReport> {
         let end = &self.result.final_placement;
-        let living = end.nodes.values();
-        let living = living.filter(|member| self.alive.contains(&member.node));
+        let living = end.nodes.values().filter(|member| self.alive.contains(&member.node));
         let report = |node: NodeId| {
             let has_shard = |config: &&Arc<_>| is_member(config, node);
-            let own_shards = end.shards.iter().filter(|(_, config)| has_shard(config));
-            own_shards
+            end.shards
+                .iter()
+                .filter(|(_, config)| has_shard(config))
                 .map(|(shard, config)| {
                     let log = ReplicaLogEnd {
                         incarnation: config.incarnation,
@@ -170,8 +170,8 @@ impl DryRunController<'_> {
     fn complete_joins(&mut self) -> bool {
         let mut ready = Vec::new();
         for (shard, config) in &self.result.final_placement.shards {
-            let living = config.joining.iter();
-            let mut living = living.filter(|joiner| self.alive.contains(&joiner.node));
+            let mut living =
+                config.joining.iter().filter(|joiner| self.alive.contains(&joiner.node));
             if let Some(joiner) = living.next() {
                 let expected = Some((config.incarnation, config.epoch));
                 ready.push((*shard, expected, *joiner));

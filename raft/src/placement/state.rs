@@ -144,7 +144,6 @@ pub(super) fn is_start(position: &Position) -> bool {
 
 impl Placement {
     /// The id of the replicas on a node, with its present store; `None` if the node has no store.
-    #[must_use]
     pub fn replica_of(&self, node: NodeId) -> Option<ReplicaId> {
         let member = self.nodes.get(&node)?;
         let has_process_run = self.policy.is_some_and(|policy| policy.identified_by_process_run);
@@ -156,7 +155,6 @@ impl Placement {
     }
 
     /// Whether a replica matches the present store of its node, and the process run if that counts.
-    #[must_use]
     pub fn is_current(&self, replica: ReplicaId) -> bool {
         self.replica_of(replica.node) == Some(replica)
             && !self.retired_stores.contains(&replica.store)
@@ -171,14 +169,12 @@ impl Placement {
     }
 
     /// Whether a node may become or stay a voter. One with a retired store stops when it learns that.
-    #[must_use]
     pub fn may_vote(&self, member: &RegisteredNode) -> bool {
         let is_retired = |store| self.retired_stores.contains(&store);
         member.can_vote && !member.draining && !member.store.is_some_and(is_retired)
     }
 
     /// Whether a node is draining and has no shards left, so that its process may be stopped.
-    #[must_use]
     pub fn is_drained(&self, node: NodeId) -> bool {
         let member = self.nodes.get(&node);
         member.is_some_and(|member| member.draining) && self.shards_of(node).next().is_none()
@@ -193,12 +189,10 @@ impl Placement {
             let can_promote_another = config.primary.node == node && config.in_sync.len() > 1;
             is_member && (can_promote_another || config.in_sync.len() > usize::from(minimum))
         };
-        let transferable = self.shards.iter().filter(move |(_, config)| can_hand_over(config));
-        transferable.map(|(shard, _)| *shard)
+        self.shards.iter().filter(move |(_, config)| can_hand_over(config)).map(|(shard, _)| *shard)
     }
 
     /// The shard whose primary reads a partition. `None` before the group is initialized.
-    #[must_use]
     pub fn shard_of_source(&self, source: SourceId, partition: SourcePartition) -> Option<ShardId> {
         let shards = u32::from(self.policy?.shards.max(1));
         let number = source.0.wrapping_mul(SHARDS_BETWEEN_SOURCES);
@@ -207,7 +201,6 @@ impl Placement {
     }
 
     /// The configuration of the shard whose primary reads a partition.
-    #[must_use]
     pub fn reader_of_source(
         &self,
         source: SourceId,

@@ -68,7 +68,6 @@ pub struct VoterCandidate {
 ///
 /// Present voters stay, even while they are not reachable, because to replace a voter after a short
 /// silence costs more than it gains. Only the voters in `silent` may be replaced.
-#[must_use]
 pub fn select_voters(
     candidates: &[VoterCandidate],
     present: &BTreeSet<NodeId>,
@@ -112,7 +111,6 @@ pub fn select_voters(
 /// Returns the selected voters with the leader among them, in place of another voter of its failure
 /// domain. Without this, a group that spreads its voters would often have to elect another leader
 /// first.
-#[must_use]
 pub fn retain_leader(
     mut selected: BTreeSet<NodeId>,
     candidates: &[VoterCandidate],
@@ -126,8 +124,7 @@ pub fn retain_leader(
     if leader_domain.is_none() || selected.contains(&leader) {
         return selected;
     }
-    let replaced = selected.iter().copied();
-    let replaced = replaced.rev().find(|node| domain(*node) == leader_domain);
+    let replaced = selected.iter().copied().rev().find(|node| domain(*node) == leader_domain);
     if let Some(replaced) = replaced {
         selected.remove(&replaced);
         selected.insert(leader);
@@ -192,8 +189,7 @@ mod tests {
             |first: u64, name, is_up| (first..first + 3).map(move |node| (node, name, is_up));
         let nodes_if_up = |up: [bool; 3]| -> Vec<(u64, &str, bool)> {
             let [a, b, c] = up;
-            let all = region(1, "a", a).chain(region(4, "b", b)).chain(region(7, "c", c));
-            all.collect()
+            region(1, "a", a).chain(region(4, "b", b)).chain(region(7, "c", c)).collect()
         };
         let regions = VoterSpread::Regions;
         let all = nodes_if_up([true; 3]);

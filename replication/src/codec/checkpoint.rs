@@ -19,7 +19,6 @@ use proto::{
 const VERSION: u8 = 2;
 
 /// Encodes a shard's checkpoint.
-#[must_use]
 pub fn encode_checkpoint(base: &ShardCheckpoint) -> Vec<u8> {
     let mut out = vec![VERSION];
     put_log_position(&mut out, base.committed);

@@ -36,7 +36,6 @@ const REQUEST_LOG_END: u8 = 11;
 const LOG_END: u8 = 12;
 
 /// Encodes a message.
-#[must_use]
 pub fn encode_message(message: &ReplicaMessage) -> Vec<u8> {
     let mut out = vec![VERSION];
     put_fence(&mut out, message.fence);

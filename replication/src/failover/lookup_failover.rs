@@ -71,7 +71,6 @@ impl LookupFailover {
     }
 
     /// Whether a lookup may call another region.
-    #[must_use]
     pub fn can_try_other_region(&self) -> bool {
         self.saved_lookups >= LOOKUPS_PER_WASTED_CALL
     }

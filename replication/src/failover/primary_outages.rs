@@ -47,7 +47,6 @@ impl PrimaryOutageMap {
 
     /// How long a write with this timeout may wait for the shard's primary in this region. Half of
     /// the timeout is left for the other regions.
-    #[must_use]
     pub fn wait_limit(&self, shard: ShardId, timeout: Duration, now_micros: u64) -> Duration {
         let outage = self.0.get(&shard);
         let elapsed = outage.map_or(0, |outage| now_micros.saturating_sub(outage.since_micros));

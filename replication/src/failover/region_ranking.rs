@@ -68,7 +68,6 @@ impl RegionRanking {
     }
 
     /// The round-trip time to a region, while it responds.
-    #[must_use]
     pub fn round_trip(&self, region: RegionId) -> Option<Duration> {
         let latency = self.regions.iter().find(|latency| latency.id == region)?;
         let micros = latency.fastest_round_trip_micros().filter(|_| !latency.is_silent)?;
@@ -77,14 +76,14 @@ impl RegionRanking {
 
     /// These regions in the order in which to call them. Silent regions come last, because they may
     /// respond again.
-    #[must_use]
     pub fn rank(&self, regions: &BTreeSet<RegionId>) -> Vec<RegionId> {
-        let known = self.regions.iter();
         let latencies: Vec<&RegionLatency> =
-            known.filter(|latency| regions.contains(&latency.id)).collect();
+            self.regions.iter().filter(|latency| regions.contains(&latency.id)).collect();
         let select = |is_silent: bool| {
-            let selected = latencies.iter().filter(move |latency| latency.is_silent == is_silent);
-            selected.map(|latency| latency.id)
+            latencies
+                .iter()
+                .filter(move |latency| latency.is_silent == is_silent)
+                .map(|latency| latency.id)
         };
         let is_new = |region: &&RegionId| !latencies.iter().any(|latency| latency.id == **region);
         let new = regions.iter().filter(is_new).copied();
@@ -128,8 +127,7 @@ mod tests {
 
     fn order(ranking: &RegionRanking) -> Vec<u16> {
         let regions = [1, 2, 3].map(RegionId).into();
-        let order = ranking.rank(&regions).into_iter();
-        order.map(|region| region.0).collect()
+        ranking.rank(&regions).into_iter().map(|region| region.0).collect()
     }
 
     fn measured(round_trips: &[(u16, u64)]) -> RegionRanking {

@@ -76,7 +76,6 @@ impl StreamFreshness {
 /// which its rows are complete. `instant` is this replica's clock when the primary sent the data
 /// that is applied here, and `staleness` is what the primary knew then. None if the result lies
 /// before this process run.
-#[must_use]
 pub fn combine_staleness(
     instant: MonotonicMicros,
     staleness: MonotonicMicros,

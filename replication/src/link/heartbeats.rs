@@ -63,7 +63,6 @@ pub struct HeartbeatProtocol {
 
 impl HeartbeatProtocol {
     /// Starts without any clocks of other nodes.
-    #[must_use]
     pub const fn new(
         cluster: ClusterId,
         region: RegionId,

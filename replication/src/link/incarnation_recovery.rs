@@ -54,7 +54,6 @@ pub struct IncarnationRecovery {
 
 impl IncarnationRecovery {
     /// Starts the recovery from these other regions. The list is empty if nothing was lost.
-    #[must_use]
     pub fn new(incarnation: Incarnation, regions: impl IntoIterator<Item = RegionId>) -> Self {
         let before = |region| (region, RegionMergeState::Before);
         Self {
@@ -108,7 +107,6 @@ impl IncarnationRecovery {
     }
 
     /// Whether the stream's timestamps may be closed.
-    #[must_use]
     pub fn can_close_timestamps(&self) -> bool {
         self.injected_bug.has(InjectedBug::ClosedBeforeRecovery)
             || self.regions.values().all(|state| *state == RegionMergeState::Merged)
@@ -116,7 +114,9 @@ impl IncarnationRecovery {
 
     /// The regions that still have to be merged.
     pub fn unmerged_regions(&self) -> impl Iterator<Item = RegionId> + '_ {
-        let waiting = self.regions.iter().filter(|(_, state)| **state != RegionMergeState::Merged);
-        waiting.map(|(region, _)| *region)
+        self.regions
+            .iter()
+            .filter(|(_, state)| **state != RegionMergeState::Merged)
+            .map(|(region, _)| *region)
     }
 }

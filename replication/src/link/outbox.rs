@@ -122,7 +122,6 @@ pub struct Outbox {
 impl Outbox {
     /// Continues after `position`, which the transport is known to have. The stream's log ends at
     /// `end`.
-    #[must_use]
     pub fn new(audience: Audience, position: StreamPosition, end: StreamPosition) -> Self {
         Self {
             audience,
@@ -161,7 +160,7 @@ impl Outbox {
             OutboxEvent::Failed { session } => self.on_failed(session, effects),
             OutboxEvent::LogRead { after, entries } => self.on_read(after, entries, effects),
             OutboxEvent::Closed { position, hlc, sent_at } => {
-                self.closed_timestamps.add(position, hlc, sent_at)
+                self.closed_timestamps.add(position, hlc, sent_at);
             }
         }
         self.send(effects);
@@ -261,7 +260,6 @@ impl Outbox {
     /// Before the first closed timestamp of an incarnation, this returns the last sent position
     /// instead. Without it, a receiver that misses the last entry would wait forever while the
     /// incarnation closes no timestamps.
-    #[must_use]
     pub fn newest_closed_timestamp(&self) -> (StreamPosition, Hlc, Option<MonotonicMicros>) {
         let sent = self.window.sent();
         let closed_timestamp = self.closed_timestamps.newest_through(sent);
@@ -273,31 +271,26 @@ impl Outbox {
     }
 
     /// The log position of the last entry that entered the window; None before the first one.
-    #[must_use]
     pub const fn last_log_position(&self) -> Option<Position> {
         self.window.last_log_position()
     }
 
     /// Whether the transport has all committed entries.
-    #[must_use]
     pub fn is_drained(&self) -> bool {
         self.window.delivered() == self.end
     }
 
     /// The last committed entry of the stream.
-    #[must_use]
     pub const fn end(&self) -> StreamPosition {
         self.end
     }
 
     /// The last entry that the transport has stored.
-    #[must_use]
     pub const fn delivered(&self) -> StreamPosition {
         self.window.delivered()
     }
 
     /// The bytes of entries in memory that the transport has not stored yet.
-    #[must_use]
     pub fn backlog_bytes(&self) -> usize {
         self.window.bytes()
     }

@@ -189,10 +189,10 @@ impl RegionLink {
     pub fn step(&mut self, now: StepTime, event: LinkEvent, effects: &mut Vec<LinkEffect>) {
         match event {
             LinkEvent::Entry { entry, position, block_reason } => {
-                self.on_entry(now, entry, position, block_reason, effects)
+                self.on_entry(now, entry, position, block_reason, effects);
             }
             LinkEvent::ClosedTimestamp { timestamp, position } => {
-                self.on_closed_timestamp(now, timestamp, position, effects)
+                self.on_closed_timestamp(now, timestamp, position, effects);
             }
             LinkEvent::UnsupportedRecord => self.block(BlockReason::NewerRecord),
             LinkEvent::Unreadable(position) => self.on_unreadable(now, position, effects),
@@ -344,8 +344,10 @@ impl RegionLink {
     /// Restarts reading after the last entry that the log has.
     fn restart_reading(&mut self, effects: &mut Vec<LinkEffect>) {
         self.state = ReceiverState::Replay;
-        let last = self.in_flight.back().map(|last| last.watermark.transport_position);
-        let position = last.unwrap_or(self.watermark.transport_position);
+        let position = self
+            .in_flight
+            .back()
+            .map_or(self.watermark.transport_position, |last| last.watermark.transport_position);
         self.read_position = position;
         effects.push(LinkEffect::Read(ReadStart::Position(position)));
     }
@@ -429,7 +431,6 @@ impl RegionLink {
 
     /// An upper bound on the staleness: every write that the origin acknowledged longer ago is
     /// committed here. None if it is unknown.
-    #[must_use]
     pub fn staleness(&self, now: StepTime) -> Option<MonotonicMicros> {
         if self.injected_bug.has(InjectedBug::StalenessFromWallClock) {
             let staleness = now.wall_millis.saturating_sub(self.closed_timestamp().millis());
@@ -441,20 +442,17 @@ impl RegionLink {
     }
 
     /// No later entry of the stream has an HLC timestamp at or below this one.
-    #[must_use]
     pub const fn closed_timestamp(&self) -> Hlc {
         self.freshness.closed()
     }
 
     /// How far the stream is committed here, which is the position that may be reported to the
     /// origin.
-    #[must_use]
     pub const fn committed(&self) -> StreamPosition {
         self.watermark.stream_position
     }
 
     /// The link's state for operators, metrics and readiness checks.
-    #[must_use]
     pub const fn state(&self) -> LinkState {
         self.state.link_state()
     }

@@ -52,14 +52,12 @@ impl RegionCopy {
 
     /// Whether the receiver must remove rows that the source lacks. Meanwhile it must not apply
     /// entries of other streams, which continue from their positions at the source.
-    #[must_use]
     pub fn removes_missing_rows(&self) -> bool {
         self.local.complete < self.source.collected
     }
 
     /// Whether the source had received a cell of this version before its first row was read. If the
     /// source lacks the cell, it was deleted.
-    #[must_use]
     pub fn covers(&self, version: &CellVersion) -> bool {
         version.write_time <= self.source.complete && self.origins.contains(&version.origin)
     }

@@ -57,14 +57,12 @@ impl RowComparer {
     }
 
     /// Only rows without anything newer than this can be compared; none if it is zero.
-    #[must_use]
     pub const fn through(&self) -> Hlc {
         self.through
     }
 
     /// Compares a row. `row_digests` has one element per replica, the default if the replica has
     /// nothing of the row.
-    #[must_use]
     pub fn compare_row(&self, row_digests: &[RowDigest]) -> RowDifference {
         let mut digests = row_digests.iter().map(|row_digest| row_digest.digest);
         let first = digests.next();
@@ -73,9 +71,10 @@ impl RowComparer {
         }
         let newest = row_digests.iter().map(|row_digest| row_digest.newest).max();
         let is_covered = newest.is_some_and(|newest| newest <= self.through);
-        match is_covered || self.injected_bug.has(InjectedBug::InTransitCountsAsLost) {
-            true => RowDifference::Different,
-            false => RowDifference::InTransit,
+        if is_covered || self.injected_bug.has(InjectedBug::InTransitCountsAsLost) {
+            RowDifference::Different
+        } else {
+            RowDifference::InTransit
         }
     }
 }
@@ -83,7 +82,6 @@ impl RowComparer {
 /// Whether rows from replicas that had everything through `through` may still be merged into a
 /// replica whose log has collected tombstones through `collected`. Otherwise they could restore
 /// rows that were deleted since.
-#[must_use]
 pub fn can_repair(through: Hlc, collected: Hlc) -> bool {
     through >= collected
 }

@@ -25,7 +25,6 @@ pub(super) enum SequenceCheck {
 }
 
 /// Whether `entry` is the next one of its stream after `last`.
-#[must_use]
 pub fn follows(last: StreamPosition, entry: &LinkEntry) -> bool {
     check_sequence(last, entry, BugInjection::NONE) == SequenceCheck::Next
 }

@@ -95,9 +95,11 @@ impl TombstoneCollector {
             input.own_closed.min(input.others_closed)
         };
         let complete = input.watermarks.complete.max(closed);
-        let reported = input.regions.iter().map(|region| self.complete_watermarks.get(region));
-        let complete_in_all_regions =
-            reported.fold(complete, |lowest, hlc| lowest.min(hlc.copied().unwrap_or_default()));
+        let complete_in_all_regions = input
+            .regions
+            .iter()
+            .map(|region| self.complete_watermarks.get(region))
+            .fold(complete, |lowest, hlc| lowest.min(hlc.copied().unwrap_or_default()));
         let next = TombstoneWatermarks {
             complete,
             collected: input.watermarks.collected.max(complete_in_all_regions),

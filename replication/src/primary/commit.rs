@@ -78,8 +78,8 @@ impl Primary {
         if self.awaits_new_epoch && !core.injected_bug.has(InjectedBug::JoiningReplicaNotRequired) {
             return None;
         }
-        let durable_positions = self.required_peers(core).map(|peer| peer.durable);
-        let through = durable_positions.fold(core.durable(), Position::min);
+        let through =
+            self.required_peers(core).map(|peer| peer.durable).fold(core.durable(), Position::min);
         (through >= self.epoch_entry_position?).then_some(through)
     }
 

@@ -79,8 +79,11 @@ fn streams_to_change(
         let is_later = head.drain_state.revision < drain_state.revision;
         !never_ended && (is_later || accepts_older && head.drain_state != drain_state)
     };
-    let outdated = heads.iter().filter(|(_, head)| needs_change(head));
-    let mut changed: Vec<_> = outdated.map(|(residency, head)| (residency, head.clone())).collect();
+    let mut changed: Vec<_> = heads
+        .iter()
+        .filter(|(_, head)| needs_change(head))
+        .map(|(residency, head)| (residency, head.clone()))
+        .collect();
     if heads.get(initial_residency).is_none() && drain_state.is_ended {
         changed.push((initial_residency, StreamHead::default()));
     }
@@ -94,10 +97,7 @@ fn drain_state_entry(
     drain_state: DrainState,
     hlc: Hlc,
 ) -> LogEntry {
-    let kind = match drain_state.is_ended {
-        true => EntryKind::End,
-        false => EntryKind::Resume,
-    };
+    let kind = if drain_state.is_ended { EntryKind::End } else { EntryKind::Resume };
     let header = next_entry_header(core, kind, residency, head.sequence.next(), hlc);
     let extras = StreamHead { drain_state, ..head.clone() }.encode_extras();
     LogEntry::from_builder(header, EntryBuilder::with_extras(header, &extras))

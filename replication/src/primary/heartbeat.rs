@@ -68,8 +68,7 @@ impl Primary {
             let elapsed = now.since(*at).0;
             MonotonicMicros(elapsed + elapsed / 1_000 + 1)
         };
-        let origins = self.origins.iter();
-        origins.map(|(origin, at)| (*origin, staleness(at))).collect()
+        self.origins.iter().map(|(origin, at)| (*origin, staleness(at))).collect()
     }
 
     fn start_close_round(

@@ -23,8 +23,7 @@ impl Primary {
     pub(super) fn failed_in_sync_members(&self, now: MonotonicMicros) -> Vec<ReplicaId> {
         let is_failed_member =
             |peer: &&Peer| peer.role == MemberRole::InSync && peer.is_failed(now);
-        let failed = self.peers.values().filter(is_failed_member);
-        failed.map(|peer| peer.member).collect()
+        self.peers.values().filter(is_failed_member).map(|peer| peer.member).collect()
     }
 
     /// Proposes the next change of the in-sync set, at limited intervals.

@@ -58,8 +58,12 @@ impl Primary {
     fn ended_streams(&self, core: &ReplicaCore) -> Vec<(ResidencyId, StreamHead)> {
         let ended =
             |(_, head): &(ResidencyId, &StreamHead)| head.incarnation < self.fence.incarnation;
-        let heads = core.log.heads().iter().filter(ended);
-        heads.map(|(residency, head)| (residency, head.clone())).collect()
+        core.log
+            .heads()
+            .iter()
+            .filter(ended)
+            .map(|(residency, head)| (residency, head.clone()))
+            .collect()
     }
 
     /// The *start* entry of a stream in this incarnation. It lists the ended incarnations.

@@ -155,8 +155,7 @@ pub(super) fn replicate_to(
             bytes += entry.bytes().len();
             begins_within
         };
-        let entries = core.log.tail_from(peer.next).take_while(fits);
-        let entries = entries.cloned().collect();
+        let entries = core.log.tail_from(peer.next).take_while(fits).cloned().collect();
         send_entries(core, ctx, peer, entries, last_complete_round, effects);
     }
 }

@@ -61,9 +61,7 @@ impl Primary {
     }
 
     fn other_in_sync_members(&self) -> impl Iterator<Item = ReplicaId> {
-        let in_sync = self.peers.values();
-        let in_sync = in_sync.filter(|peer| peer.role == MemberRole::InSync);
-        in_sync.map(|peer| peer.member)
+        self.peers.values().filter(|peer| peer.role == MemberRole::InSync).map(|peer| peer.member)
     }
 
     /// Whether this log is at least as long as a validated one, or as those of all members.
@@ -77,8 +75,7 @@ impl Primary {
         let is_covered = |member: ReplicaId| {
             member.node == core.me.node || self.log_ends.get(&member).is_some_and(covers)
         };
-        let mut reports = self.log_ends.values();
-        reports.any(|report| report.is_validated && covers(report))
+        self.log_ends.values().any(|report| report.is_validated && covers(report))
             || self.other_in_sync_members().all(is_covered)
     }
 

@@ -100,8 +100,10 @@ impl DeletionModelRegion {
     /// Checks that reads return the same values as without tombstone collection.
     pub fn check(&self) -> Result<(), String> {
         let visible_cells = |rows: &BTreeMap<u8, Row>| -> BTreeMap<u8, _> {
-            let rows_with_cells = rows.iter().filter(|(_, row)| row.has_cells());
-            rows_with_cells.map(|(key, row)| (*key, row.cells.clone())).collect()
+            rows.iter()
+                .filter(|(_, row)| row.has_cells())
+                .map(|(key, row)| (*key, row.cells.clone()))
+                .collect()
         };
         let (rows, cells) = (visible_cells(&self.disk.rows), visible_cells(&self.disk.uncollected));
         if rows == cells {

@@ -223,14 +223,19 @@ impl DeleteSimulation {
             }
         }
         let visible_cells = |region: &DeletionModelRegion| -> BTreeMap<u8, _> {
-            let rows = region.disk.rows.iter();
-            let rows_with_cells = rows.filter(|(_, row)| row.has_cells());
-            rows_with_cells.map(|(key, row)| (*key, row.cells.clone())).collect()
+            region
+                .disk
+                .rows
+                .iter()
+                .filter(|(_, row)| row.has_cells())
+                .map(|(key, row)| (*key, row.cells.clone()))
+                .collect()
         };
         let cells_by_region: Vec<_> = self.regions.values().map(visible_cells).collect();
-        match cells_by_region.windows(2).all(|two| two[0] == two[1]) {
-            true => Ok(()),
-            false => Err(format!("the regions return different rows: {cells_by_region:?}")),
+        if cells_by_region.windows(2).all(|two| two[0] == two[1]) {
+            Ok(())
+        } else {
+            Err(format!("the regions return different rows: {cells_by_region:?}"))
         }
     }
 

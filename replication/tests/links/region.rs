@@ -145,8 +145,11 @@ impl LinkModelRegion {
 
     /// The current or the replaced primary with this process run.
     pub fn find_primary(&mut self, process_run: u64) -> Option<&mut Primary> {
-        let both = self.primary.iter_mut().chain(self.replaced.iter_mut());
-        both.into_iter().find(|primary| primary.process_run.0 == process_run)
+        self.primary
+            .iter_mut()
+            .chain(self.replaced.iter_mut())
+            .into_iter()
+            .find(|primary| primary.process_run.0 == process_run)
     }
 
     pub fn push(&mut self, entry: RegionLogEntry) {

@@ -259,7 +259,7 @@ impl LinkSimulation {
                 return self.commit(region, epoch, length);
             }
             LinkSimulationAction::CompleteRound { region, process_run, epoch, round } => {
-                self.complete_round(region, process_run, epoch, round)
+                self.complete_round(region, process_run, epoch, round);
             }
             LinkSimulationAction::DeliverToTopic {
                 region,

@@ -24,8 +24,8 @@ impl LinkSimulation {
         self.regions[region].last_process_run += 1;
         let process_run = self.regions[region].last_process_run;
         let id = self.regions[region].id;
-        let all = self.regions.iter().map(|other| other.id);
-        let others: Vec<_> = all.filter(|other| *other != id).collect();
+        let others: Vec<_> =
+            self.regions.iter().map(|other| other.id).filter(|other| *other != id).collect();
         let mut primary = self.create_primary(region, &others);
         let reads = self.open_links(region, &mut primary, &others);
         self.regions[region].primary = Some(primary);

@@ -114,9 +114,11 @@ impl ReplicaSimulation {
                 && !other_node.is_rolled_back
                 && !lost_memory
         };
-        let sets = self.proposals.iter().map(|proposal| &proposal.in_sync);
-        let mut sets = sets.chain([&self.placement_group.current.in_sync]);
-        sets.all(|set| set.iter().any(is_other_complete_member))
+        self.proposals
+            .iter()
+            .map(|proposal| &proposal.in_sync)
+            .chain([&self.placement_group.current.in_sync])
+            .all(|set| set.iter().any(is_other_complete_member))
     }
 
     /// Sometimes removes a joining replica from the placement while a proposal to add it is in

@@ -34,8 +34,7 @@ fn change_drain_state(
 }
 
 fn kinds(effects: &[ReplicaEffect]) -> Vec<(EntryKind, ResidencyId)> {
-    let headers = appended_headers(effects).into_iter();
-    headers.map(|header| (header.kind, header.residency)).collect()
+    appended_headers(effects).into_iter().map(|header| (header.kind, header.residency)).collect()
 }
 
 fn is_refused(effects: &[ReplicaEffect]) -> bool {

@@ -393,11 +393,12 @@ pub fn message_bodies(effects: &[ReplicaEffect], to: u64) -> Vec<&ReplicaMessage
 /// The members that are asked where their logs end.
 pub fn log_end_requests(effects: &[ReplicaEffect]) -> Vec<ReplicaId> {
     let bodies = (2..=3).flat_map(|node| message_bodies(effects, node));
-    let requests = bodies.filter_map(|body| match body {
-        ReplicaMessageBody::RequestLogEnd { member } => Some(*member),
-        _ => None,
-    });
-    requests.collect()
+    bodies
+        .filter_map(|body| match body {
+            ReplicaMessageBody::RequestLogEnd { member } => Some(*member),
+            _ => None,
+        })
+        .collect()
 }
 
 pub fn append_requests(effects: &[ReplicaEffect], to: u64) -> Vec<&AppendRequest> {

@@ -140,8 +140,11 @@ fn lagging_peer_receives_committed_and_uncommitted_entries() {
     let effects = harness.step(ReplicaEvent::LogRead { peer, from, response });
     let requests = append_requests(&effects, 2);
     assert_eq!(requests[0].previous, log_position(1, 1));
-    let positions = requests.iter().flat_map(|append| &append.entries);
-    let positions: Vec<_> = positions.map(|entry| entry.header().position.0).collect();
+    let positions: Vec<_> = requests
+        .iter()
+        .flat_map(|append| &append.entries)
+        .map(|entry| entry.header().position.0)
+        .collect();
     assert_eq!(positions, [2, 3, 4, 5], "two entries from the log, then the uncommitted ones");
 }
 
@@ -339,8 +342,10 @@ fn no_close_round_is_sent_to_a_joining_replica_before_its_snapshot() {
     harness.mismatch(2, 2, 0, 0);
     let effects = harness.advance_time(600);
     let count_rounds = |node| {
-        let bodies = message_bodies(&effects, node).into_iter();
-        bodies.filter(|body| matches!(body, ReplicaMessageBody::RequestClosePromise { .. })).count()
+        message_bodies(&effects, node)
+            .into_iter()
+            .filter(|body| matches!(body, ReplicaMessageBody::RequestClosePromise { .. }))
+            .count()
     };
     assert_eq!(count_rounds(2), 0);
     assert!(count_rounds(3) > 0, "the other joining replica does not wait for a snapshot");

@@ -36,8 +36,7 @@ fn append_command(
     command: StreamCommand,
 ) -> Vec<(EntryKind, u64)> {
     let effects = harness.step(ReplicaEvent::StreamCommand(residency, command));
-    let headers = appended_headers(&effects).into_iter();
-    headers.map(|header| (header.kind, header.sequence.0)).collect()
+    appended_headers(&effects).into_iter().map(|header| (header.kind, header.sequence.0)).collect()
 }
 
 fn lost_row() -> StreamCommand {

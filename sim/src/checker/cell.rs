@@ -44,9 +44,9 @@ impl CellHistory {
         writes: impl Iterator<Item = (usize, &'a PossibleWrite<'a>)>,
         header: &HistoryHeader,
     ) -> Self {
-        let relevant_writes =
-            writes.filter_map(|(index, write)| cell_write(index, write, feature, rule, header));
-        let mut cell_writes: Vec<CellWrite> = relevant_writes.collect();
+        let mut cell_writes: Vec<CellWrite> = writes
+            .filter_map(|(index, write)| cell_write(index, write, feature, rule, header))
+            .collect();
         cell_writes.sort_by_key(|cell_write| {
             Reverse((cell_write.order_micros, cell_write.issued_at_micros))
         });
@@ -183,11 +183,11 @@ fn cell_write(
 /// Returns the time of each acknowledgement with the latest write (the smallest index) that was
 /// acknowledged by then.
 fn latest_acknowledged_by_time(writes: &[CellWrite]) -> Vec<(u64, CellWriteId)> {
-    let times = writes
+    let mut latest_writes: Vec<(u64, CellWriteId)> = writes
         .iter()
         .enumerate()
-        .filter_map(|(id, write)| Some((write.acknowledged_at_micros?, id)));
-    let mut latest_writes: Vec<(u64, CellWriteId)> = times.collect();
+        .filter_map(|(id, write)| Some((write.acknowledged_at_micros?, id)))
+        .collect();
     latest_writes.sort_unstable();
     let mut latest = CellWriteId::MAX;
     for (_, id) in &mut latest_writes {

@@ -27,8 +27,12 @@ pub fn check(calls: &CallIndex<'_>, report: &mut CheckerReport) {
         }
     }
     let read_rows: BTreeSet<&RowKey> = first_reads.into_keys().map(|(row, _)| row).collect();
-    let acknowledged = calls.writes.iter().filter(|write| write.acknowledged_at_micros.is_some());
-    let rows: BTreeSet<&RowKey> = acknowledged.map(|write| &write.row.row).collect();
+    let rows: BTreeSet<&RowKey> = calls
+        .writes
+        .iter()
+        .filter(|write| write.acknowledged_at_micros.is_some())
+        .map(|write| &write.row.row)
+        .collect();
     report.counts.rows_without_final_read = rows.difference(&read_rows).count();
 }
 

@@ -103,8 +103,14 @@ fn check_lookup(
 /// The largest claimed staleness in microseconds. `None` unless the response has a claim for every
 /// origin.
 fn largest_claimed_staleness(lookup: &AnsweredLookup<'_>) -> Option<u64> {
-    let claims = lookup.values.staleness.iter().map(|claim| claim.micros);
-    claims.collect::<Option<Vec<u64>>>()?.into_iter().max()
+    lookup
+        .values
+        .staleness
+        .iter()
+        .map(|claim| claim.micros)
+        .collect::<Option<Vec<u64>>>()?
+        .into_iter()
+        .max()
 }
 
 fn check_final_read(
@@ -147,8 +153,12 @@ fn check_entity_key(
         for (feature, cell) in requested_cells.features.iter().zip(*cells) {
             let cell_key = (rule.view, *feature);
             key_history.cells.entry(cell_key).or_insert_with(|| {
-                let writes = key_history.writes.get(&rule.view).into_iter().flatten();
-                let writes = writes.map(|index| (*index, &calls.writes[*index]));
+                let writes = key_history
+                    .writes
+                    .get(&rule.view)
+                    .into_iter()
+                    .flatten()
+                    .map(|index| (*index, &calls.writes[*index]));
                 CellHistory::from_writes(rule, *feature, writes, context.header)
             });
             returned_cells.insert(cell_key, (&requested_cells.row, rule, cell));

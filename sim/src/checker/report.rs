@@ -107,19 +107,16 @@ pub struct CheckerReport {
 
 impl CheckerReport {
     /// Whether there is no violation.
-    #[must_use]
     pub fn is_clean(&self) -> bool {
         self.violations.is_empty()
     }
 
     /// The first violation as text.
-    #[must_use]
     pub fn first_violation(&self) -> Option<String> {
         self.violations.first().map(ToString::to_string)
     }
 
     /// Whether `invariant` is violated.
-    #[must_use]
     pub fn violates(&self, invariant: Invariant) -> bool {
         self.violations.iter().any(|violation| violation.violated.contains(&invariant))
     }

@@ -48,17 +48,21 @@ fn describe_difference(
     later: &WriteAcknowledgement,
 ) -> Option<String> {
     let is_outcome_open_in = |acknowledgement: &WriteAcknowledgement, row: &u32| {
-        let mut rejected = acknowledgement.rejected.iter();
-        let is_not_written =
-            rejected.any(|rejection| rejection.row == *row && !rejection.is_permanent());
+        let is_not_written = acknowledgement
+            .rejected
+            .iter()
+            .any(|rejection| rejection.row == *row && !rejection.is_permanent());
         is_not_written || acknowledgement.unknown.contains(row)
     };
     let is_outcome_open =
         |row: &u32| is_outcome_open_in(first, row) || is_outcome_open_in(later, row);
     let permanent_rejections = |acknowledgement: &WriteAcknowledgement| {
-        let rows =
-            acknowledgement.rejected.iter().filter(|rejected| !is_outcome_open(&rejected.row));
-        let mut rows: Vec<RejectedRow> = rows.copied().collect();
+        let mut rows: Vec<RejectedRow> = acknowledgement
+            .rejected
+            .iter()
+            .filter(|rejected| !is_outcome_open(&rejected.row))
+            .copied()
+            .collect();
         rows.sort();
         rows
     };

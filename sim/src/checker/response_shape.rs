@@ -85,8 +85,7 @@ fn find_row_error(
             requested_cells.row
         ));
     }
-    let mut pairs = requested_cells.features.iter().zip(cells);
-    pairs.find_map(|(feature, cell)| {
+    requested_cells.features.iter().zip(cells).find_map(|(feature, cell)| {
         let error = find_cell_error(&requested_cells.row, *feature, cell, header)?;
         Some(format!("{} feature {feature}: {error}", requested_cells.row))
     })

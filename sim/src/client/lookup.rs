@@ -35,8 +35,8 @@ pub fn build_lookup(
     token: Option<&TokenBytes>,
     with_event_times: bool,
 ) -> RecordedLookup {
-    let key_numbers = requested_cells.iter().map(|cells| schema.key_number(&cells.row));
-    let key_numbers: BTreeSet<u64> = key_numbers.collect();
+    let key_numbers: BTreeSet<u64> =
+        requested_cells.iter().map(|cells| schema.key_number(&cells.row)).collect();
     let mut columns = BTreeSet::new();
     for view in WorkloadView::ALL {
         let cells_of_view =
@@ -75,8 +75,11 @@ fn build_requested_cells(
 ) -> Vec<RequestedCells> {
     let mut table = Vec::new();
     for view in WorkloadView::ALL {
-        let columns_of_view = columns.iter().filter(|(column_view, _)| *column_view == view);
-        let features: Vec<FeatureId> = columns_of_view.map(|(_, feature)| *feature).collect();
+        let features: Vec<FeatureId> = columns
+            .iter()
+            .filter(|(column_view, _)| *column_view == view)
+            .map(|(_, feature)| *feature)
+            .collect();
         if !features.is_empty() {
             table.extend(key_numbers.iter().map(|number| RequestedCells {
                 row: schema.row(view, *number),

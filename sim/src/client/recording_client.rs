@@ -98,7 +98,6 @@ pub struct RecordingClient {
 impl RecordingClient {
     /// Creates a client of the gateway behind `channel`. `random` decides how long it waits before
     /// retries.
-    #[must_use]
     pub fn new(
         channel: Channel,
         schema: WorkloadSchema,
@@ -136,7 +135,6 @@ impl RecordingClient {
     }
 
     /// The index of the gateway that the next call uses.
-    #[must_use]
     pub const fn gateway(&self) -> usize {
         self.current_gateway
     }
@@ -151,7 +149,6 @@ impl RecordingClient {
     }
 
     /// A token that covers everything that this client has read and written.
-    #[must_use]
     pub const fn token(&self) -> &ConsistencyToken {
         &self.token
     }
@@ -332,8 +329,11 @@ impl RecordingClient {
 fn to_lookup_completion(outcome: &LookupCallOutcome) -> LookupCompletion {
     match outcome {
         LookupCallOutcome::Values(values) => {
-            let cells = values.rows.iter().flatten();
-            let unavailable = cells.filter(|cell| cell.status == ReadCellStatus::Unavailable);
+            let unavailable = values
+                .rows
+                .iter()
+                .flatten()
+                .filter(|cell| cell.status == ReadCellStatus::Unavailable);
             LookupCompletion::Answered { unavailable_count: unavailable.count() }
         }
         LookupCallOutcome::Stale => LookupCompletion::Stale,

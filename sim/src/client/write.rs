@@ -56,8 +56,8 @@ pub fn build_requests(
 fn build_write(schema: &WorkloadSchema, rows: &[RecordedRowWrite], id: RequestId) -> RecordedWrite {
     let (mut ordered_rows, mut first_rows, mut writes) = (Vec::new(), Vec::new(), Vec::new());
     for view in WorkloadView::ALL {
-        let rows_of_view = rows.iter().filter(|row| row.row.view == schema.view_id(view));
-        let rows_of_view: Vec<RecordedRowWrite> = rows_of_view.cloned().collect();
+        let rows_of_view: Vec<RecordedRowWrite> =
+            rows.iter().filter(|row| row.row.view == schema.view_id(view)).cloned().collect();
         if !rows_of_view.is_empty() {
             first_rows.push(u32::try_from(ordered_rows.len()).expect("a write has few rows"));
             writes.push(build_view_rows(schema, view, &rows_of_view));

@@ -105,20 +105,17 @@ async fn with_timeout<T>(
 
 /// Whether an error says that the request is invalid. Faults of the cluster never cause such
 /// errors.
-#[must_use]
 pub fn is_invalid_request(status: &Status) -> bool {
     matches!(status.code(), Code::InvalidArgument | Code::Unimplemented)
 }
 
 /// The key column for these ids.
-#[must_use]
 pub fn build_key_column(ints: Vec<i64>) -> v1::KeyColumn {
     v1::KeyColumn { name: "id".into(), ints, ..v1::KeyColumn::default() }
 }
 
 /// Builds rows of a view, given as `(key, value, event time)`. All listed features get the same
 /// value.
-#[must_use]
 pub fn build_view_rows(view: &str, features: &[&str], rows: &[(i64, i64, i64)]) -> v1::ViewRows {
     let column = |feature: &&str| v1::Column {
         feature: (*feature).to_owned(),

@@ -32,13 +32,11 @@ pub struct JobCounts(Mutex<[[i64; ITEM_COUNT]; REGIONS.len()]>);
 
 impl JobCounts {
     /// The keys of the items.
-    #[must_use]
     pub fn items() -> Vec<i64> {
         (0..ITEM_COUNT as i64).collect()
     }
 
     /// The total count of each item over all regions.
-    #[must_use]
     pub fn total_counts(&self) -> Vec<i64> {
         let regions = self.0.lock();
         let sum = |item: usize| regions.iter().map(|counts| counts[item]).sum();

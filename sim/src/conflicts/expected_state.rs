@@ -42,7 +42,6 @@ pub struct WriterEventTimes {
 
 impl WriterEventTimes {
     /// Creates the generator of the writer with this number, which must be below 32.
-    #[must_use]
     pub fn for_writer(writer: usize) -> Self {
         let writer = i64::try_from(writer).expect("writer numbers are small");
         assert!(
@@ -96,12 +95,10 @@ pub struct ExpectedState(Mutex<Vec<[ExpectedCell; FEATURES.len()]>>);
 
 impl ExpectedState {
     /// Creates rows with the keys from 0 to `row_count` - 1.
-    #[must_use]
     pub fn with_rows(row_count: usize) -> Self {
         Self(Mutex::new(vec![Default::default(); row_count]))
     }
 
-    #[must_use]
     pub fn row_count(&self) -> usize {
         self.0.lock().len()
     }
@@ -125,22 +122,20 @@ impl ExpectedState {
 
     /// Returns a description of the first value that a row must not have. Returns `None` if all
     /// values are allowed.
-    #[must_use]
     pub fn find_mismatch(
         &self,
         row: usize,
         values: [Option<i64>; FEATURES.len()],
     ) -> Option<String> {
         let cells = &self.0.lock()[row];
-        let mut features = cells.iter().zip(FEATURES).zip(values);
-        let mismatch = features.find(|((cell, _), value)| !cell.allows(*value));
+        let mismatch =
+            cells.iter().zip(FEATURES).zip(values).find(|((cell, _), value)| !cell.allows(*value));
         mismatch.map(|((cell, name), value)| {
             format!("row {row}: {name} is {value:?}, but the expected events are {cell:?}")
         })
     }
 
     /// The number of features with writes whose outcome is unknown.
-    #[must_use]
     pub fn unresolved_feature_count(&self) -> usize {
         let rows = self.0.lock();
         rows.iter().flatten().filter(|cell| !cell.unresolved.is_empty()).count()

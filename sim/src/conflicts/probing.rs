@@ -178,8 +178,7 @@ impl RegionProbe {
             }
         }
         let write_region = REGIONS[self.write_region];
-        let mut claims = response.staleness.iter();
-        let origin_claim = claims.find(|claim| claim.origin == write_region);
+        let origin_claim = response.staleness.iter().find(|claim| claim.origin == write_region);
         Ok(origin_claim.and_then(|claim| claim.micros.map(Duration::from_micros)))
     }
 }
@@ -195,8 +194,7 @@ fn find_missing_write<'a>(
     // The staleness counts from the moment when the response was created. That was after the
     // request was sent, so the comparison with `sent_at` never reports a write that could be missing.
     let acknowledged_before = sent_at.0.checked_sub(claim.micros?)?;
-    let mut candidates = acknowledged_writes.iter().rev();
-    let newest = candidates.find(|write| {
+    let newest = acknowledged_writes.iter().rev().find(|write| {
         write.acknowledged_at.0 < acknowledged_before && write.origin == claim.origin
     })?;
     (returned_value < Some(newest.value)).then_some(newest)

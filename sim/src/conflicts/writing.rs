@@ -153,9 +153,10 @@ async fn send(
     }
     workload.count_acknowledged_rows(write.events.len() - unresolved_rows.len());
     for (index, (row, event)) in write.events.iter().enumerate() {
-        let acknowledgement = match unresolved_rows.contains(&index) {
-            true => Acknowledgement::Unknown,
-            false => Acknowledgement::Received,
+        let acknowledgement = if unresolved_rows.contains(&index) {
+            Acknowledgement::Unknown
+        } else {
+            Acknowledgement::Received
         };
         workload.expected_state.record_event(*row, &write.features, *event, acknowledgement);
     }

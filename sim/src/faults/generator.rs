@@ -31,7 +31,6 @@ pub struct FaultBudget {
 
 impl FaultBudget {
     /// The budget of a cluster of `hosts` replicas that tolerates the failure of one.
-    #[must_use]
     pub fn tolerating_one_failure(hosts: usize, healed_by: Duration) -> Self {
         Self {
             host_count: hosts,
@@ -61,7 +60,6 @@ struct FaultScheduleGenerator<'a> {
 }
 
 /// Generates the schedule of `seed` within `budget`.
-#[must_use]
 pub fn generate(seed: u64, budget: &FaultBudget) -> FaultSchedule {
     let mut generator = FaultScheduleGenerator {
         budget,
@@ -95,7 +93,7 @@ impl FaultScheduleGenerator<'_> {
         let other = Host(self.random.next_below(self.budget.host_count as u64) as usize);
         match self.random.next_below(10) {
             0..4 => {
-                self.take_down(now, end, host, HostFault::Crash(host), HostFault::Restart(host))
+                self.take_down(now, end, host, HostFault::Crash(host), HostFault::Restart(host));
             }
             4..6 => self.take_down(now, end, host, HostFault::Pause(host), HostFault::Resume(host)),
             6 => self.lose_disk(now, end, host),

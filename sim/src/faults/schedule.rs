@@ -55,14 +55,12 @@ pub struct FaultSchedule {
 
 impl FaultSchedule {
     /// Creates a schedule. Faults with the same time keep their order.
-    #[must_use]
     pub fn new(mut events: Vec<ScheduledFault>) -> Self {
         events.sort_by_key(|event| event.at);
         Self { events }
     }
 
     /// The faults, earliest first.
-    #[must_use]
     pub fn events(&self) -> &[ScheduledFault] {
         &self.events
     }
@@ -70,8 +68,7 @@ impl FaultSchedule {
     /// The faults later than `from` and no later than `to`.
     pub fn between(&self, from: Duration, to: Duration) -> impl Iterator<Item = HostFault> + '_ {
         let start = self.events.partition_point(|event| event.at <= from);
-        let due = self.events[start..].iter().take_while(move |event| event.at <= to);
-        due.map(|event| event.fault)
+        self.events[start..].iter().take_while(move |event| event.at <= to).map(|event| event.fault)
     }
 }
 

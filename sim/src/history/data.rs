@@ -31,12 +31,10 @@ pub type CellBytes = HexBytes;
 pub type TokenBytes = HexBytes;
 
 impl HexBytes {
-    #[must_use]
     pub fn from_slice(bytes: &[u8]) -> Self {
         Self(SmallVec::from_slice(bytes))
     }
 
-    #[must_use]
     pub fn as_slice(&self) -> &[u8] {
         &self.0
     }
@@ -84,7 +82,6 @@ pub struct RowKey {
 }
 
 impl RowKey {
-    #[must_use]
     pub fn new(view: ViewId, key: &EntityKey) -> Self {
         Self { view, key: HexBytes::from_slice(key.as_bytes()) }
     }

@@ -139,7 +139,6 @@ pub struct RejectedRow {
 impl RejectedRow {
     /// Whether the row itself is invalid, so that every attempt is rejected. Otherwise only this
     /// attempt could not write the row, and another attempt may have written it or may still do so.
-    #[must_use]
     pub fn is_permanent(&self) -> bool {
         self.reason.action() == CallerAction::Correct
     }

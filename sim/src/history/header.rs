@@ -36,7 +36,6 @@ pub struct HistoryHeader {
 
 impl HistoryHeader {
     /// The rules of a view, if the history declares it.
-    #[must_use]
     pub fn view(&self, view: ViewId) -> Option<&ViewRule> {
         self.views.iter().find(|rule| rule.view == view)
     }

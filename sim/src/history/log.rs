@@ -63,7 +63,6 @@ pub struct History {
 }
 
 impl History {
-    #[must_use]
     pub const fn new(header: HistoryHeader, limits: HistoryLimits) -> Self {
         Self {
             header,
@@ -89,13 +88,11 @@ impl History {
     }
 
     /// The facts that the checker needs.
-    #[must_use]
     pub const fn header(&self) -> &HistoryHeader {
         &self.header
     }
 
     /// The events in the order in which they were recorded.
-    #[must_use]
     pub fn entries(&self) -> &[HistoryLine] {
         &self.entries
     }
@@ -184,7 +181,6 @@ pub struct Recorder(Arc<Mutex<History>>);
 
 impl Recorder {
     /// Starts a history.
-    #[must_use]
     pub fn new(header: HistoryHeader, limits: HistoryLimits) -> Self {
         Self(Arc::new(Mutex::new(History::new(header, limits))))
     }
@@ -265,7 +261,6 @@ impl Recorder {
     }
 
     /// Returns a copy of the history so far.
-    #[must_use]
     pub fn snapshot(&self) -> History {
         self.with_history(|history| history.clone())
     }

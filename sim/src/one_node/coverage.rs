@@ -25,7 +25,6 @@ pub struct OneNodeCoverage {
 
 impl OneNodeCoverage {
     /// Counts the rare states in a history and its schedule.
-    #[must_use]
     pub fn from_history(
         history: &History,
         schedule: &FaultSchedule,

@@ -14,8 +14,7 @@ pub const CLOSED_TIMESTAMP_MESSAGE: &str = "a closed timestamp advanced";
 pub fn parse_closed_timestamps(
     lines: &[NodeLogLine],
 ) -> impl Iterator<Item = ClosedTimestampEvent> + '_ {
-    let closing_lines = lines.iter().filter(|line| line.message == CLOSED_TIMESTAMP_MESSAGE);
-    closing_lines.map(|line| {
+    lines.iter().filter(|line| line.message == CLOSED_TIMESTAMP_MESSAGE).map(|line| {
         parse_closed_timestamp(line).expect("the log line of a closed timestamp has all its fields")
     })
 }

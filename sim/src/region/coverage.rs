@@ -138,14 +138,12 @@ type ConfigurationSummary = (u64, u64, u64);
 
 impl RareStateCounts {
     /// Counts the states that can be seen in the log lines of a run.
-    #[must_use]
     pub fn from_log(lines: &[NodeLogLine]) -> Self {
         let mut counts = Self::default();
         for (state, message, role) in LOGGED_STATES {
             let matching = lines.iter().filter(|line| {
                 let is_role = |role: &str| {
-                    let mut fields = line.fields.iter();
-                    fields.any(|(name, value)| *name == "role" && value.contains(role))
+                    line.fields.iter().any(|(name, value)| *name == "role" && value.contains(role))
                 };
                 line.message == message && role.is_none_or(is_role)
             });
@@ -245,13 +243,11 @@ impl RareStateCounts {
     }
 
     /// Returns how often a state was reached.
-    #[must_use]
     pub fn count(&self, state: &str) -> usize {
         self.0.get(state).copied().unwrap_or_default()
     }
 
     /// Parses the text that [`fmt::Display`] writes. Ignores lines that are not counts.
-    #[must_use]
     pub fn parse(text: &str) -> Self {
         let mut counts = Self::default();
         for line in text.lines() {
@@ -267,7 +263,6 @@ impl RareStateCounts {
     }
 
     /// The states that were reached in no run.
-    #[must_use]
     pub fn missing(&self) -> BTreeSet<&'static str> {
         ALL_STATES.into_iter().filter(|state| self.count(state) == 0).collect()
     }

@@ -41,8 +41,7 @@ fn format_scenario_names() -> String {
 
 /// The names of all random and scripted scenarios.
 fn scenario_names() -> impl Iterator<Item = &'static str> {
-    let random = RANDOM_SCENARIOS.iter().chain(&VOLUME_SCENARIOS);
-    let random = random.map(|(name, _)| *name);
+    let random = RANDOM_SCENARIOS.iter().chain(&VOLUME_SCENARIOS).map(|(name, _)| *name);
     let scripted = SCRIPTED_SCENARIOS.iter().map(|scenario| scenario.name);
     random.chain(scripted)
 }
@@ -50,7 +49,6 @@ fn scenario_names() -> impl Iterator<Item = &'static str> {
 impl ScenarioName {
     /// Returns the scripted scenario with this name. Returns `None` if it is the name of a random
     /// scenario.
-    #[must_use]
     pub fn find_scripted(self) -> Option<ScriptedScenario> {
         SCRIPTED_SCENARIOS.into_iter().find(|scenario| scenario.name == self.0)
     }
@@ -74,7 +72,6 @@ const RANDOM_FAULTS_PERCENT: u64 = 20;
 /// Generates the faults of `seed`. With `scenario_name`, the random scenario of this name is repeated;
 /// without it, all random scenarios are mixed. A scripted scenario injects its faults during the
 /// run, so only the final crashes are generated for it.
-#[must_use]
 pub fn generate(
     seed: u64,
     times: &FaultTimes,
@@ -269,8 +266,11 @@ pub(super) mod tests {
             for seed in 0..20 {
                 let region_faults = generate(seed, &times(), Some(only));
                 check_replay(&region_faults);
-                let faults = region_faults.schedule.events().iter();
-                let faults = faults.filter(|event| !matches!(event.fault, HostFault::SetClock(..)));
+                let faults = region_faults
+                    .schedule
+                    .events()
+                    .iter()
+                    .filter(|event| !matches!(event.fault, HostFault::SetClock(..)));
                 assert!(faults.count() > 6, "{name}: {region_faults}");
             }
         }

@@ -81,8 +81,7 @@ impl FaultTriggers {
         let has_grown = in_sync > newest_epoch.1 && newest_epoch.0 > 0;
         *newest_epoch = (epoch, in_sync);
         let primary = line.id_field("primary").map(NodeId);
-        let mut machines = self.machines.iter();
-        let index = machines.position(|machine| machine.node_id() == primary)?;
+        let index = self.machines.iter().position(|machine| machine.node_id() == primary)?;
         (has_grown && crate::simulation::node::node_name(index) != line.host).then_some(Host(index))
     }
 
@@ -91,7 +90,6 @@ impl FaultTriggers {
         let others: Vec<Host> = others.collect();
         let repairs = others.iter().map(|other| (until, HostFault::Repair(host, *other)));
         self.scheduled_heals.extend(repairs);
-        let partitions = others.into_iter().map(|other| HostFault::Partition(host, other));
-        partitions.collect()
+        others.into_iter().map(|other| HostFault::Partition(host, other)).collect()
     }
 }

@@ -170,8 +170,11 @@ async fn is_joining(host: usize) -> bool {
         return false;
     };
     let host = node::node_name(host);
-    let mut replicas = response.shards.iter().flat_map(|shard| &shard.replicas);
-    replicas.any(|replica| replica.node == host && replica.role == "joining")
+    response
+        .shards
+        .iter()
+        .flat_map(|shard| &shard.replicas)
+        .any(|replica| replica.node == host && replica.role == "joining")
 }
 
 fn other_hosts(host: usize) -> impl Iterator<Item = usize> {

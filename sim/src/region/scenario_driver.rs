@@ -50,13 +50,11 @@ pub struct ObservedShards {
 
 impl ObservedShards {
     /// The newest configuration of a shard that any node knows.
-    #[must_use]
     pub fn newest_configuration(&self, shard: u64) -> KnownConfiguration {
         self.newest_configurations.get(&shard).copied().unwrap_or_default()
     }
 
     /// The newest configuration of a shard that `host` knows.
-    #[must_use]
     pub fn configuration_known_to(&self, host: Host, shard: u64) -> KnownConfiguration {
         let configuration = self.configurations_by_host.get(&(host.0, shard));
         configuration.copied().unwrap_or_default()
@@ -66,12 +64,12 @@ impl ObservedShards {
     pub fn shards_led_by(&self, host: Host) -> impl Iterator<Item = u64> + '_ {
         let is_led = move |configuration: &KnownConfiguration| configuration.primary == Some(host);
         let configurations = self.newest_configurations.range(..u64::from(node::SHARDS));
-        let led_shards = configurations.filter(move |(_, configuration)| is_led(configuration));
-        led_shards.map(|(shard, _)| *shard)
+        configurations
+            .filter(move |(_, configuration)| is_led(configuration))
+            .map(|(shard, _)| *shard)
     }
 
     /// The number of closed timestamps that `host` logged for a shard.
-    #[must_use]
     pub fn closed_timestamp_count(&self, host: Host, shard: u64) -> usize {
         self.closed_timestamps.get(&(host.0, shard)).copied().unwrap_or_default()
     }
@@ -127,7 +125,6 @@ struct ScenarioDriverState {
 impl ScenarioDriver {
     /// Creates the driver of a run. `disk_loss_kind` tells which data a machine loses when the disk
     /// of its store is replaced. `rare_states` receives the counts of lost disks.
-    #[must_use]
     pub fn new(
         machines: Vec<SimulatedMachine>,
         node_log: NodeLog,
@@ -138,7 +135,6 @@ impl ScenarioDriver {
     }
 
     /// Returns the faults that were injected since the last call.
-    #[must_use]
     pub fn take_faults(&self) -> Vec<HostFault> {
         std::mem::take(&mut self.state.borrow_mut().pending_faults)
     }
@@ -220,7 +216,6 @@ impl ScenarioDriver {
     }
 
     /// Copies the volume of a running host.
-    #[must_use]
     pub fn snapshot_volume(&self, host: Host) -> SimulatedMachine {
         self.machines[host.0].snapshot_volume()
     }

@@ -247,8 +247,10 @@ async fn stale_tail_promoted(driver: ScenarioDriver, mut random: Random) {
         .await;
     wait_random_millis(&mut random, 400..1_000).await;
     let count_led_shards = |shards: &ObservedShards, host: Host| {
-        let led = led_shards.iter();
-        led.filter(|shard| shards.newest_configuration(**shard).primary == Some(host)).count()
+        led_shards
+            .iter()
+            .filter(|shard| shards.newest_configuration(**shard).primary == Some(host))
+            .count()
     };
     let successor = driver
         .wait_for_some(|shards| {
@@ -282,8 +284,9 @@ async fn promise_of_old_epoch(driver: ScenarioDriver, mut random: Random) {
     driver.pause_all_clients();
     driver
         .wait_for(|shards| {
-            let mut led = led_shards.iter();
-            led.all(|shard| shards.configuration_known_to(primary, *shard).in_sync_replicas == 2)
+            led_shards
+                .iter()
+                .all(|shard| shards.configuration_known_to(primary, *shard).in_sync_replicas == 2)
         })
         .await;
     wait_random_millis(&mut random, 150..350).await;
@@ -291,8 +294,9 @@ async fn promise_of_old_epoch(driver: ScenarioDriver, mut random: Random) {
     driver.isolate(primary);
     driver
         .wait_for(|shards| {
-            let mut led = led_shards.iter();
-            led.all(|shard| shards.newest_configuration(*shard).primary != Some(primary))
+            led_shards
+                .iter()
+                .all(|shard| shards.newest_configuration(*shard).primary != Some(primary))
         })
         .await;
     driver.resume_clients_except(primary);

@@ -23,7 +23,6 @@ const STATUS_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_STATUS_AGE: Duration = Duration::from_millis(400);
 
 /// Generates faults that do not overlap.
-#[must_use]
 pub fn generate(seed: u64, times: &FaultTimes) -> RegionFaults {
     let mut random = Random::for_purpose(seed, "faults of a region that counts memory");
     let mut events = Vec::new();
@@ -90,7 +89,6 @@ struct CrashGuardState {
 impl CrashGuard {
     /// Returns whether a fault may be injected at `now`. If a crash was not allowed, the restart of
     /// that host is not allowed either.
-    #[must_use]
     pub fn is_allowed(&self, fault: HostFault, now: Duration) -> bool {
         let mut state = self.0.borrow_mut();
         match fault {
@@ -129,8 +127,10 @@ mod tests {
     fn faults_do_not_overlap() {
         for seed in 0..50 {
             let region_faults = generate(seed, &times());
-            let events = region_faults.schedule.events().iter();
-            let faults: Vec<HostFault> = events
+            let faults: Vec<HostFault> = region_faults
+                .schedule
+                .events()
+                .iter()
                 .map(|event| event.fault)
                 .filter(|fault| !matches!(fault, HostFault::SetClock(..)))
                 .collect();

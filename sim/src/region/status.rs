@@ -71,8 +71,7 @@ pub async fn wait_for_leader_among(hosts: impl Iterator<Item = Host> + Clone) ->
             let Ok(status) = fetch_status(host.0).await else {
                 continue;
             };
-            let mut groups = status.groups.into_iter();
-            let region = groups.find(|group| group.group.starts_with("region"));
+            let region = status.groups.into_iter().find(|group| group.group.starts_with("region"));
             let leads = |host: &Host| {
                 region.as_ref().is_some_and(|group| group.leader == node::node_name(host.0))
             };

@@ -40,7 +40,6 @@ pub struct MultiRegionCoverage {
 
 impl MultiRegionCoverage {
     /// Counts the outcomes of clients and the log lines of the nodes.
-    #[must_use]
     pub(super) fn from_run(
         workload: &ConflictWorkload,
         changelog: ChangelogCoverage,
@@ -93,18 +92,15 @@ impl MultiRegionCoverage {
     }
 
     /// The name of the first state that was reached in no run.
-    #[must_use]
     pub fn missing(&self) -> Option<&'static str> {
-        let mut counts = self.counts().into_iter();
-        counts.find(|(count, _)| *count == 0).map(|(_, name)| name)
+        self.counts().into_iter().find(|(count, _)| *count == 0).map(|(_, name)| name)
     }
 
     /// Parses a line that ends with the output of [`Display`]. Returns `None` for other lines.
-    #[must_use]
     pub fn parse(line: &str) -> Option<Self> {
         let parts = line.rsplit(": ").next()?.split(", ");
-        let counts = parts.map(|part| part.split(' ').next()?.parse().ok());
-        let counts: Vec<usize> = counts.collect::<Option<_>>()?;
+        let counts: Vec<usize> =
+            parts.map(|part| part.split(' ').next()?.parse().ok()).collect::<Option<_>>()?;
         let [
             rows,
             honoured_tokens,
@@ -140,8 +136,8 @@ fn count_promotions(lines: &[NodeLogLine]) -> usize {
             .filter(|host| region_of_host(Host(*host)) == region)
             .map(node::node_name)
             .collect();
-        let region_lines = lines.iter().filter(|line| hosts.contains(&line.host));
-        let region_lines: Vec<NodeLogLine> = region_lines.cloned().collect();
+        let region_lines: Vec<NodeLogLine> =
+            lines.iter().filter(|line| hosts.contains(&line.host)).cloned().collect();
         RareStateCounts::from_log(&region_lines).count(coverage::PROMOTION)
     };
     (0..REGIONS.len()).map(count_in_region).sum()

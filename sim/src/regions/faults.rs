@@ -131,7 +131,6 @@ const fn partition_and_repair(one: Host, other: Host) -> (HostFault, HostFault) 
 }
 
 /// Generates the schedule of `seed`. All faults begin and end within `period`.
-#[must_use]
 pub fn generate(seed: u64, period: &Range<Duration>) -> FaultSchedule {
     let mut random = Random::for_purpose(seed, "faults of regions");
     let mut next_outage_from = [Duration::ZERO; HOST_COUNT];

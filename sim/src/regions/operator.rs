@@ -224,10 +224,8 @@ async fn check_consistency() -> Result<ConsistencyCheckOutcome, BoxError> {
         AdminServiceClient::new(shared_history::gateway_channel(&gateway_address(host))?);
     let request = VerifyRequest { full: true };
     let response = timeout(CONSISTENCY_CHECK_TIMEOUT, admin.verify(request)).await??.into_inner();
-    let find_shard = |result: VerifyResult| {
-        let mut shards = response.shards.iter();
-        shards.find(|shard| shard.result() == result)
-    };
+    let find_shard =
+        |result: VerifyResult| response.shards.iter().find(|shard| shard.result() == result);
     if let Some(shard) = find_shard(VerifyResult::Different) {
         return Ok(ConsistencyCheckOutcome::Different(format!("{shard:?}")));
     }

@@ -34,7 +34,6 @@ const PAUSE: Duration = Duration::from_millis(150);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Creates an inspector that searches the traffic for the markers.
-#[must_use]
 pub fn traffic_inspector() -> TrafficInspector {
     let markers: Vec<SearchPattern> =
         VIEW_MARKERS.iter().map(|(_, marker)| marker.to_le_bytes()).collect();
@@ -117,8 +116,10 @@ pub fn find_leaks(inspector: &TrafficInspector) -> Vec<String> {
         hosts.find(|candidate| node::node_name(candidate.0) == host).map(region_of_host)
     };
     let connected_regions = |index: usize| {
-        let connections = inspector.connections_with_pattern(index).into_iter();
-        connections.map(|(from, to)| (region_of_name(&from), region_of_name(&to)))
+        inspector
+            .connections_with_pattern(index)
+            .into_iter()
+            .map(|(from, to)| (region_of_name(&from), region_of_name(&to)))
     };
     let mut violations = Vec::new();
     let owner = Some(OWNER_REGION);

@@ -23,7 +23,6 @@ use turmoil::net::{TcpListener, TcpStream};
 
 /// Builds the components of a host: its own randomness, a wall clock whose error `clock` sets, and
 /// `storage`, which survives crashes of the host.
-#[must_use]
 pub fn build_components(
     seed: u64,
     host: &str,
@@ -75,7 +74,6 @@ pub struct SeededEntropy(Mutex<Random>);
 
 impl SeededEntropy {
     /// The random bits of `host` under `seed`.
-    #[must_use]
     pub fn new(seed: u64, host: &str) -> Self {
         Self(Mutex::new(Random::for_purpose(seed, &format!("entropy of {host}"))))
     }

@@ -27,7 +27,6 @@ pub struct SimulationConfig {
 
 impl SimulationConfig {
     /// The default configuration for a seed.
-    #[must_use]
     pub const fn from_seed(seed: u64, max_duration: Duration) -> Self {
         let latency = Duration::from_micros(200)..Duration::from_millis(5);
         Self { seed, tick: Duration::from_millis(1), latency, max_duration }
@@ -49,7 +48,6 @@ pub enum SimulationError {
 
 impl SimulationError {
     /// Whether a node stopped itself although its machine was healthy, or ran on as a second process.
-    #[must_use]
     pub fn is_violation(&self) -> bool {
         let Self::Stopped { source, .. } = self;
         source.is::<NodeViolationError>()
@@ -73,7 +71,6 @@ impl Simulation {
     ///
     /// # Panics
     /// If the thread is not seeded, because the run could then not be reproduced.
-    #[must_use]
     pub fn new(config: &SimulationConfig, trace: RunTrace) -> Self {
         assert!(entropy::is_thread_seeded(), "a simulation needs a thread of run::run_seeded");
         // openraft does not use the thread's randomness for election timeouts, so it is seeded
@@ -124,7 +121,6 @@ impl Simulation {
     }
 
     /// The simulated time since the start.
-    #[must_use]
     pub fn elapsed(&self) -> Duration {
         self.sim.elapsed()
     }

@@ -70,7 +70,6 @@ struct MachineIdentity {
 impl SimulatedMachine {
     /// Creates a machine with an empty disk. `seed` decides which unsynced writes a crash loses,
     /// and whether all reads find their data in the page cache or none.
-    #[must_use]
     pub fn new(seed: u64) -> Self {
         let disk = FaultDisk::new(seed);
         disk.set_cached(Random::for_purpose(seed, "page cache").next_chance(50));
@@ -91,13 +90,11 @@ impl SimulatedMachine {
     }
 
     /// The cluster that the node joined, if it has joined one.
-    #[must_use]
     pub fn cluster(&self) -> Option<ClusterId> {
         self.identity().cluster
     }
 
     /// The id of the node, if it has started before.
-    #[must_use]
     pub fn node_id(&self) -> Option<NodeId> {
         self.identity().node
     }
@@ -112,7 +109,6 @@ impl SimulatedMachine {
     }
 
     /// Whether a power loss is scheduled or has happened. The node may stop itself in this case.
-    #[must_use]
     pub fn is_failing(&self) -> bool {
         self.has_power_loss.load(Ordering::Relaxed)
     }
@@ -145,7 +141,6 @@ impl SimulatedMachine {
     }
 
     /// Returns another machine with the identity and the durable files of this one.
-    #[must_use]
     pub fn snapshot_volume(&self) -> Self {
         Self {
             disk: self.disk.snapshot(),
@@ -191,13 +186,11 @@ impl SimulatedMachine {
     }
 
     /// Whether the disk of this machine was lost completely.
-    #[must_use]
     pub fn is_wiped(&self) -> bool {
         self.identity().is_wiped
     }
 
     /// The disk in its current state, for reading after the simulation has ended.
-    #[must_use]
     pub fn disk_after_run(&self) -> FaultDisk {
         // This invalidates the file handles that nodes of the run still have. No data is lost.
         self.disk.kill_process();

@@ -22,7 +22,6 @@ const SEGMENT_BYTES: u64 = 64 << 10;
 const ROW_CACHE_BYTES: u64 = 32 << 10;
 
 /// The configuration of a node that is a cluster by itself.
-#[must_use]
 pub fn single_node_config() -> (NodeConfig, ClusterConfig) {
     let (mut node, mut config) = single::config(Path::new("a simulated machine"), GRPC_PORT);
     node.store.segment_bytes.0 = SEGMENT_BYTES;
@@ -32,13 +31,11 @@ pub fn single_node_config() -> (NodeConfig, ClusterConfig) {
 }
 
 /// The configuration of a simulated node's store.
-#[must_use]
 pub fn store_config() -> store::StoreConfig {
     store::StoreConfig { segment_bytes: SEGMENT_BYTES, ..store::StoreConfig::default() }
 }
 
 /// The name of the node with this index. It is also the name of its host.
-#[must_use]
 pub fn node_name(index: usize) -> String {
     format!("node-{}", index + 1)
 }
@@ -46,7 +43,6 @@ pub fn node_name(index: usize) -> String {
 /// The configuration of the node with this index in a region with `node_count` nodes, each in a zone of
 /// its own. Every node is a gateway and a Raft voter. Nodes may delete log entries that are older
 /// than `dedup_window`.
-#[must_use]
 pub fn region_node_config(
     index: usize,
     node_count: usize,
@@ -67,7 +63,6 @@ pub fn region_node_config(
 }
 
 /// The addresses of a node on this host.
-#[must_use]
 pub fn advertise_host(host: &str) -> AdvertiseSection {
     let address = |offset: u16| Some(format!("{host}:{}", GRPC_PORT + offset));
     AdvertiseSection {
@@ -81,7 +76,6 @@ pub fn advertise_host(host: &str) -> AdvertiseSection {
 
 /// The configuration of the node with this index in a cluster of several regions. It knows the
 /// nodes of all regions.
-#[must_use]
 pub fn multi_region_node_config(
     index: usize,
     node_count: usize,
@@ -95,7 +89,6 @@ pub fn multi_region_node_config(
 
 /// The configuration with which the first node creates a cluster of several regions. `regions`
 /// contains the name and the number of replicas per shard of each region.
-#[must_use]
 pub fn multi_region_cluster_config(regions: &[(&str, u8)]) -> ClusterConfig {
     let (_, mut config) = single_node_config();
     let region = |(name, copies): &(&str, u8)| RegionSection {
@@ -113,7 +106,6 @@ fn region_name(region: &str) -> Name {
 
 /// The configuration with which the first node creates a region, with `copies` replicas of each
 /// shard.
-#[must_use]
 pub fn region_cluster_config(copies: u8) -> ClusterConfig {
     let (_, mut config) = single_node_config();
     config.regions[0].copies = copies;

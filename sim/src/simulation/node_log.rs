@@ -26,20 +26,17 @@ pub struct NodeLogLine {
 
 impl NodeLogLine {
     /// Returns the value of a field, if it is a decimal number.
-    #[must_use]
     pub fn number_field(&self, name: &str) -> Option<u64> {
         self.field(name)?.parse().ok()
     }
 
     /// Returns the value of a field, if it is a random id. These are logged in hexadecimal.
-    #[must_use]
     pub fn id_field(&self, name: &str) -> Option<u64> {
         u64::from_str_radix(self.field(name)?, 16).ok()
     }
 
     fn field(&self, name: &str) -> Option<&str> {
-        let mut fields = self.fields.iter();
-        let field = fields.find(|(field_name, _)| *field_name == name);
+        let field = self.fields.iter().find(|(field_name, _)| *field_name == name);
         field.map(|(_, value)| &**value)
     }
 }
@@ -48,8 +45,7 @@ impl fmt::Display for NodeLogLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (seconds, micros) = (self.at.as_secs(), self.at.subsec_micros());
         write!(f, "{seconds}.{micros:06} {}: {}", self.host, self.message)?;
-        let mut fields = self.fields.iter();
-        fields.try_for_each(|(name, value)| write!(f, " {name}={value}"))
+        self.fields.iter().try_for_each(|(name, value)| write!(f, " {name}={value}"))
     }
 }
 
@@ -75,13 +71,11 @@ impl NodeLog {
         tracing::dispatcher::with_default(&Dispatch::new(NodeLogSubscriber(self.clone())), work)
     }
 
-    #[must_use]
     pub fn lines(&self) -> Vec<NodeLogLine> {
         self.lock_state().lines.clone()
     }
 
     /// The lines after the first `start` ones.
-    #[must_use]
     pub fn lines_from(&self, start: usize) -> Vec<NodeLogLine> {
         self.lock_state().lines[start..].to_vec()
     }

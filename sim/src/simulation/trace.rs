@@ -45,12 +45,10 @@ impl RunTrace {
     }
 
     /// The events so far. Each line has the microseconds and then the event.
-    #[must_use]
     pub fn lines(&self) -> Vec<String> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    #[must_use]
     pub fn hash(&self) -> TraceHash {
         let lines = self.lines();
         let hash = lines.iter().fold(0, |hash, line| xxh3_64_with_seed(line.as_bytes(), hash));

@@ -32,7 +32,6 @@ pub struct TrafficInspector {
 
 impl TrafficInspector {
     /// Creates an inspector that searches for these patterns.
-    #[must_use]
     pub fn new(patterns: &[SearchPattern]) -> Self {
         Self {
             patterns: patterns.to_vec(),
@@ -41,13 +40,11 @@ impl TrafficInspector {
     }
 
     /// Returns a network for `host` that inspects all connections of the host.
-    #[must_use]
     pub fn network(&self, host: &str) -> Arc<dyn Network> {
         Arc::new(InspectedNetwork { host: host.to_owned(), inspector: self.clone() })
     }
 
     /// The connections that transferred the pattern at `pattern_index`.
-    #[must_use]
     pub fn connections_with_pattern(&self, pattern_index: usize) -> BTreeSet<ConnectionEnds> {
         self.connections_by_pattern.lock()[pattern_index].clone()
     }

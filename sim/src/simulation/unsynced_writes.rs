@@ -28,9 +28,7 @@ impl UnsyncedWriteMap {
             let read = disk.open(path).and_then(|file| file.read_at(offset, &mut found));
             read.is_ok() && found == bytes
         };
-        let lost_files =
-            files.iter().filter(|(path, (offset, bytes))| !is_on_disk(path, *offset, bytes));
-        lost_files.count()
+        files.iter().filter(|(path, (offset, bytes))| !is_on_disk(path, *offset, bytes)).count()
     }
 }
 
@@ -47,7 +45,6 @@ struct WriteTrackingFile {
 }
 
 impl WriteTrackingDisk {
-    #[must_use]
     pub const fn new(inner: Arc<dyn Disk>, unsynced: UnsyncedWriteMap) -> Self {
         Self { inner, unsynced }
     }

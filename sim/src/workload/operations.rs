@@ -78,7 +78,6 @@ pub struct WorkloadGenerator {
 impl WorkloadGenerator {
     /// Creates the generator of a client. The `client` numbers of a run must differ and be below
     /// 1,000.
-    #[must_use]
     pub fn new(schema: WorkloadSchema, config: WorkloadConfig, seed: u64, client: u64) -> Self {
         let random = Random::for_purpose(seed, &format!("load of client {client}"));
         Self { schema, config, random, value_count: 0, client, last_event_times: BTreeMap::new() }
@@ -98,7 +97,6 @@ impl WorkloadGenerator {
     }
 
     /// All cells of all rows, for the final reads of a run.
-    #[must_use]
     pub fn all_rows(schema: &WorkloadSchema, config: &WorkloadConfig) -> Vec<RequestedCells> {
         let probes = 0..config.key_count;
         probes

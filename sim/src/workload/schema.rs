@@ -38,7 +38,6 @@ impl WorkloadView {
     pub const ALL: [Self; 2] = [Self::State, Self::Notes];
 
     /// The name of the view in [`WorkloadSchema::definition`].
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::State => "probe_state",
@@ -47,7 +46,6 @@ impl WorkloadView {
     }
 
     /// Its features in the order of their ids.
-    #[must_use]
     pub const fn features(self) -> &'static [(&'static str, ScalarType)] {
         match self {
             Self::State => &[
@@ -69,7 +67,6 @@ impl WorkloadSchema {
     pub const KEY: &'static str = "probe_id";
 
     /// The schema as a definition file.
-    #[must_use]
     pub fn definition(&self) -> String {
         let mut text = format!(
             "project: {}\nentities:\n  - name: probe\n    keys: [{{ name: {}, type: int64 }}]\nviews:\n",
@@ -96,7 +93,6 @@ impl WorkloadSchema {
         text
     }
 
-    #[must_use]
     pub const fn view_id(&self, view: WorkloadView) -> ViewId {
         match view {
             WorkloadView::State => self.state,
@@ -105,7 +101,6 @@ impl WorkloadSchema {
     }
 
     /// The rules of the views for the header of a history.
-    #[must_use]
     pub fn view_rules(&self) -> Vec<ViewRule> {
         let rule = |view: WorkloadView| {
             let columns =
@@ -125,7 +120,6 @@ impl WorkloadSchema {
     }
 
     /// The row of an entity key in a view.
-    #[must_use]
     pub fn row(&self, view: WorkloadView, key_number: u64) -> RowKey {
         let mut key = EntityKey::new();
         key.push_number(key_number as i64).expect("a nine-byte key is below every key size limit");
@@ -136,7 +130,6 @@ impl WorkloadSchema {
     ///
     /// # Panics
     /// If `row` was created in another way.
-    #[must_use]
     pub fn key_number(&self, row: &RowKey) -> u64 {
         let values = EntityKey::from_canonical(row.key.as_slice()).values(&[ScalarType::Int64]);
         match values.as_deref() {
@@ -146,7 +139,6 @@ impl WorkloadSchema {
     }
 
     /// All cells of the row of an entity key.
-    #[must_use]
     pub fn all_cells(&self, view: WorkloadView, key_number: u64) -> RequestedCells {
         let features = (0..view.features().len() as u16).map(FeatureId).collect();
         RequestedCells { row: self.row(view, key_number), features }

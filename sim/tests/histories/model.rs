@@ -159,7 +159,7 @@ impl Model {
         match std::mem::replace(&mut self.clients[client].activity, ClientActivity::Idle) {
             ClientActivity::Idle => self.start_operation(client),
             ClientActivity::Writing { call, request, rows } => {
-                self.finish_write(client, call, request, rows)
+                self.finish_write(client, call, request, rows);
             }
             ClientActivity::Reading { call, requested_cells: wanted, token } => {
                 let replica = self.random.next_below(REPLICAS as u64) as usize;

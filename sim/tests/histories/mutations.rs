@@ -56,10 +56,11 @@ impl IndexedLookup<'_> {
     ) -> impl Iterator<Item = (&RowKey, FeatureId, &ReadCell, (usize, usize))> {
         self.requested_cells.iter().zip(&self.values.rows).enumerate().flat_map(
             |(row, (requested_cells, cells))| {
-                let pairs = requested_cells.features.iter().zip(cells).enumerate();
-                pairs.map(move |(column, (feature, cell))| {
-                    (&requested_cells.row, *feature, cell, (row, column))
-                })
+                requested_cells.features.iter().zip(cells).enumerate().map(
+                    move |(column, (feature, cell))| {
+                        (&requested_cells.row, *feature, cell, (row, column))
+                    },
+                )
             },
         )
     }
@@ -103,8 +104,11 @@ pub fn drop_an_acknowledged_write(run: &ModelRun) -> Option<ModelRun> {
     // The last writes are the ones that final reads show most often.
     for (index, _) in candidates.rev().take(40) {
         let mut state = BTreeMap::new();
-        let other_entries = run.log.iter().enumerate().filter(|(other, _)| *other != index);
-        other_entries.for_each(|(_, entry)| apply_entry(entry, &mut state));
+        run.log
+            .iter()
+            .enumerate()
+            .filter(|(other, _)| *other != index)
+            .for_each(|(_, entry)| apply_entry(entry, &mut state));
         let mut damaged = run.clone();
         let mut is_visible = false;
         for entry in &mut damaged.entries {
@@ -155,22 +159,22 @@ pub fn swap_two_reads(run: &ModelRun) -> Option<ModelRun> {
     for (index, first) in lookups.iter().enumerate() {
         // The second lookup must carry the token that the first one returned.
         let later_lookups = &lookups[index + 1..];
-        let mut with_token = later_lookups
+        let pair = later_lookups
             .iter()
-            .filter(|second| second.token.is_some() && second.token == first.values.token.as_ref());
-        let pair = with_token.find_map(|second| {
-            if second.values.stale {
-                return None;
-            }
-            first.values_with_position().find_map(|(row, feature, earlier_cell, position)| {
-                let (.., later_cell, later_position) = second
-                    .values_with_position()
-                    .find(|other| (other.0, other.1) == (row, feature))?;
-                let is_newer = earlier_cell.event_time.is_some()
-                    && later_cell.event_time > earlier_cell.event_time;
-                is_newer.then_some((second.index, position, later_position))
-            })
-        });
+            .filter(|second| second.token.is_some() && second.token == first.values.token.as_ref())
+            .find_map(|second| {
+                if second.values.stale {
+                    return None;
+                }
+                first.values_with_position().find_map(|(row, feature, earlier_cell, position)| {
+                    let (.., later_cell, later_position) = second
+                        .values_with_position()
+                        .find(|other| (other.0, other.1) == (row, feature))?;
+                    let is_newer = earlier_cell.event_time.is_some()
+                        && later_cell.event_time > earlier_cell.event_time;
+                    is_newer.then_some((second.index, position, later_position))
+                })
+            });
         if let Some((second, (row, column), (other_row, other_column))) = pair {
             let mut damaged = run.clone();
             let early = lookup_values_mut(&mut damaged, first.index).rows[row][column].clone();
@@ -188,8 +192,11 @@ pub fn swap_two_reads(run: &ModelRun) -> Option<ModelRun> {
 pub fn restore_deleted_row(run: &ModelRun) -> Option<ModelRun> {
     let acknowledged = find_acknowledged_requests(run);
     let rows = || {
-        let entries = run.log.iter().filter(|entry| acknowledged.contains(&entry.request));
-        entries.flat_map(|entry| &entry.rows).map(|(row, _)| row)
+        run.log
+            .iter()
+            .filter(|entry| acknowledged.contains(&entry.request))
+            .flat_map(|entry| &entry.rows)
+            .map(|(row, _)| row)
     };
     let mut damaged = run.clone();
     let reads = damaged.entries.iter_mut().filter_map(|entry| match &mut entry.event {
@@ -200,8 +207,9 @@ pub fn restore_deleted_row(run: &ModelRun) -> Option<ModelRun> {
         let writes_of_row = || rows().filter(|row| row.row == read.wanted.row);
         let last_event_time = writes_of_row().map(|row| row.event_time).max();
         let is_last = |row: &&proto::time::EventTime| Some(**row) == last_event_time;
-        let mut last_writes = writes_of_row().filter(|row| is_last(&&row.event_time));
-        let is_deleted = last_writes.all(|row| row.change == RecordedRowChange::Delete);
+        let is_deleted = writes_of_row()
+            .filter(|row| is_last(&&row.event_time))
+            .all(|row| row.change == RecordedRowChange::Delete);
         for (index, cell) in read.cells.iter_mut().enumerate() {
             let feature = FeatureId(index as u16);
             let older_value = writes_of_row().find_map(|row| match &row.change {
@@ -258,12 +266,17 @@ pub fn show_an_expired_value(run: &ModelRun) -> Option<ModelRun> {
 /// Returns a predicate that is true for rows without any deletion. The acknowledged values of such
 /// rows never disappear.
 fn build_never_deleted(run: &ModelRun) -> impl Fn(&RowKey) -> bool {
-    let writes = run.entries.iter().filter_map(|entry| match &entry.event {
-        HistoryEvent::WriteIssued(write) => Some(&write.rows),
-        _ => None,
-    });
-    let deleted = writes.flatten().filter(|row| row.change == RecordedRowChange::Delete);
-    let deleted: BTreeSet<RowKey> = deleted.map(|row| row.row.clone()).collect();
+    let deleted: BTreeSet<RowKey> = run
+        .entries
+        .iter()
+        .filter_map(|entry| match &entry.event {
+            HistoryEvent::WriteIssued(write) => Some(&write.rows),
+            _ => None,
+        })
+        .flatten()
+        .filter(|row| row.change == RecordedRowChange::Delete)
+        .map(|row| row.row.clone())
+        .collect();
     move |row| !deleted.contains(row)
 }
 
@@ -320,9 +333,9 @@ pub fn report_failure_as_missing(run: &ModelRun) -> Option<ModelRun> {
             continue;
         }
         // An earlier response with the same token contained the value, so it certainly exists.
-        let earlier_lookups =
-            lookups[..index].iter().filter(|other| other.values.token.as_ref() == lookup.token);
-        let known_cells: BTreeSet<_> = earlier_lookups
+        let known_cells: BTreeSet<_> = lookups[..index]
+            .iter()
+            .filter(|other| other.values.token.as_ref() == lookup.token)
             .flat_map(IndexedLookup::values_with_position)
             .filter(|(_, _, cell, _)| cell.status == ReadCellStatus::Present)
             .map(|(row, feature, ..)| (row, feature))

@@ -37,8 +37,12 @@ fn equal_seeds_have_equal_traces() {
     for seed in [1, 2] {
         let (first, second) =
             (run(&OneNodeScenario::from_seed(seed)), run(&OneNodeScenario::from_seed(seed)));
-        let mut entries = first.history.entries().iter().zip(second.history.entries());
-        let difference = entries.find(|(first, second)| first != second);
+        let difference = first
+            .history
+            .entries()
+            .iter()
+            .zip(second.history.entries())
+            .find(|(first, second)| first != second);
         assert_eq!(first.hash, second.hash, "seed {seed} differs at {difference:#?}");
     }
 }

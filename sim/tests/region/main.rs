@@ -49,8 +49,12 @@ fn equal_seeds_have_equal_traces() {
     {
         let run = || region::run(&scenario).unwrap_or_else(|error| panic!("{error}"));
         let (first, second) = (run(), run());
-        let mut entries = first.history.entries().iter().zip(second.history.entries());
-        let difference = entries.find(|(first, second)| first != second);
+        let difference = first
+            .history
+            .entries()
+            .iter()
+            .zip(second.history.entries())
+            .find(|(first, second)| first != second);
         assert_eq!(first.hash, second.hash, "{scenario:?} differs at {difference:#?}");
     }
 }
@@ -60,10 +64,12 @@ fn equal_seeds_have_equal_traces() {
 fn run_processes(runs: &[(u64, Vec<&str>)]) -> Vec<String> {
     let mut outputs = Vec::new();
     for batch in runs.chunks(PROCESSES as usize) {
-        let running = batch.iter().map(|(seeds, extra_arguments)| {
-            start_sim("region", FIRST_SEED, *seeds, extra_arguments)
-        });
-        let running: Vec<Child> = running.collect();
+        let running: Vec<Child> = batch
+            .iter()
+            .map(|(seeds, extra_arguments)| {
+                start_sim("region", FIRST_SEED, *seeds, extra_arguments)
+            })
+            .collect();
         outputs.extend(running.into_iter().map(wait_for_output));
     }
     outputs

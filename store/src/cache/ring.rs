@@ -111,9 +111,9 @@ impl Ring {
     /// wrongly predicted one would make the next rows wait for this bucket.
     pub(super) fn prefetch_record(&self, hash: u64, length: usize) {
         let id = RecordId { hash, address: 0 };
-        let entries = self.table[self.bucket(id)].iter();
-        let entry =
-            entries.fold(0, |found, entry| found | (entry * u64::from(*entry as u16 == id.tag())));
+        let entry = self.table[self.bucket(id)]
+            .iter()
+            .fold(0, |found, entry| found | (entry * u64::from(*entry as u16 == id.tag())));
         let start = self.offset(entry >> TAG_BITS);
         let length = (HEAD_BYTES + length + CACHE_LINE_BYTES).min(MAX_PREFETCH_BYTES);
         for offset in (start..start + length).step_by(CACHE_LINE_BYTES) {
@@ -246,8 +246,7 @@ impl Ring {
     fn find(&self, id: RecordId) -> Option<Way> {
         let bucket = self.bucket(id);
         let has_tag = |entry: u64| entry != 0 && entry as u16 == id.tag();
-        let mut ways = self.table[bucket].iter().enumerate();
-        ways.find_map(|(way, entry)| {
+        self.table[bucket].iter().enumerate().find_map(|(way, entry)| {
             let position = entry >> TAG_BITS;
             let is_match = has_tag(*entry) && self.id_at(position).hash == id.hash;
             is_match.then_some(Way { bucket, way, position })

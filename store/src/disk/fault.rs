@@ -57,7 +57,6 @@ struct FaultFile {
 
 impl FaultDisk {
     /// An empty disk of 1 TiB. `seed` determines what its crashes lose.
-    #[must_use]
     pub fn new(seed: u64) -> Self {
         let state = State {
             tree: FileTree::default(),
@@ -78,13 +77,11 @@ impl FaultDisk {
 
     /// The number of changing operations so far, failed ones included. It is also the number of the
     /// next one.
-    #[must_use]
     pub fn change_count(&self) -> u64 {
         self.state.lock().change_count
     }
 
     /// The number of reads so far, failed ones included. It is also the number of the next one.
-    #[must_use]
     pub fn read_count(&self) -> u64 {
         self.state.lock().read_count
     }
@@ -126,7 +123,6 @@ impl FaultDisk {
     }
 
     /// Returns a new disk with the durable data of this one, like a snapshot of a volume.
-    #[must_use]
     pub fn snapshot(&self) -> Self {
         let mut tree = self.state.lock().tree.clone();
         tree.apply_power_loss(|| false);
@@ -175,13 +171,11 @@ impl FaultDisk {
 
     /// The total duration of the operations since the last call. The driver advances its clock by
     /// it.
-    #[must_use]
     pub fn take_elapsed_micros(&self) -> u64 {
         std::mem::take(&mut self.state.lock().elapsed_micros)
     }
 
     /// All files with their lengths.
-    #[must_use]
     pub fn files(&self) -> Vec<(String, u64)> {
         let state = self.state.lock();
         let length = |inode| state.tree.inodes[inode].current.len() as u64;

@@ -110,7 +110,6 @@ pub trait DiskFile: Send + Sync {
 
 /// Whether an operation failed because disk space or file descriptors are used up. It can succeed
 /// later.
-#[must_use]
 pub fn is_resource_exhausted(error: &io::Error) -> bool {
     use rustix::io::Errno;
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)

@@ -93,8 +93,7 @@ fn every_row_is_found_and_walked_once_after_tables_split() {
     let walked = walk_all(&index);
     assert_eq!(walked.len(), 60_000);
     assert_eq!(walked.iter().map(|entry| entry.hash).collect::<BTreeSet<_>>().len(), 60_000);
-    let tables = index.tables.iter();
-    let allocated: usize = tables.map(|table| table.entries.allocation_size()).sum();
+    let allocated: usize = index.tables.iter().map(|table| table.entries.allocation_size()).sum();
     assert_eq!(index.entry_bytes, allocated);
     let per_row = index.bytes() / 60_000;
     assert!((25..60).contains(&per_row), "{per_row} bytes a row");

@@ -75,7 +75,6 @@ pub struct ColdRows(Vec<(usize, RecordCandidates)>);
 
 impl ColdRows {
     /// Whether the whole batch was in memory.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -131,7 +130,6 @@ fn find_only_entry(
 impl Store {
     /// Looks a row up in the index, without reading its record. The caller must check the
     /// uncommitted entries first, with [`crate::StoreWriter::newest_uncommitted`].
-    #[must_use]
     pub fn check_presence(&self, shard: ShardId, view: ViewId, hash: u64) -> RowPresence {
         let Some(shard) = self.shard(shard) else {
             return RowPresence::Absent;
@@ -156,7 +154,6 @@ impl Store {
     /// Returns the location of each row's committed record, without reading the records. `rows` has
     /// the view and the hash of each. `None` if only the records tell which row is meant, or if the
     /// shard cannot be read.
-    #[must_use]
     pub fn locate_rows(&self, shard: ShardId, rows: &[(ViewId, u64)]) -> Option<Vec<RowLocation>> {
         let Some(shard) = self.shard(shard) else {
             return Some(vec![RowLocation(None); rows.len()]);
@@ -196,7 +193,6 @@ impl Store {
     }
 
     /// Reads the rows that are in memory, and returns the others for [`Self::read_cold`].
-    #[must_use]
     pub fn read_cached(
         &self,
         requests: &[ReadRequest<'_>],
@@ -399,7 +395,7 @@ impl Store {
                     match (locations.next(), locations.next()) {
                         (None, _) => {}
                         (Some(location), None) => {
-                            indexed_rows.push(IndexedRow { request_index, location })
+                            indexed_rows.push(IndexedRow { request_index, location });
                         }
                         (Some(first), Some(second)) => {
                             let all = [first, second].into_iter().chain(locations);

@@ -41,19 +41,16 @@ pub struct StagingBuffer {
 
 impl StagingBuffer {
     /// An empty buffer.
-    #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
     /// The rows, in the order of the requests.
-    #[must_use]
     pub fn rows(&self) -> &[StagedRow] {
         &self.rows
     }
 
     /// The record of the row at index `index`, if it was read.
-    #[must_use]
     pub fn record(&self, index: usize) -> Option<RecordView<'_>> {
         let bytes = &self.records[self.rows[index].record.clone()];
         (!bytes.is_empty()).then(|| {
@@ -62,7 +59,6 @@ impl StagingBuffer {
     }
 
     /// The applied position at which each shard of the batch was read, in the order of the shards.
-    #[must_use]
     pub fn applied_positions(&self) -> &[(ShardId, Position)] {
         &self.applied
     }

@@ -110,8 +110,10 @@ impl ReplayedShard {
     fn apply_committed(&mut self, mut from_hints: Vec<CommittedEntry>) {
         let largest = from_hints.iter().map(|entry| entry.header.position).max();
         self.commit = self.commit.max(largest.unwrap_or_default());
-        let replayed = self.entries.iter().filter(|entry| entry.header.position <= self.commit);
-        let mut entries: Vec<CommittedEntry> = replayed
+        let mut entries: Vec<CommittedEntry> = self
+            .entries
+            .iter()
+            .filter(|entry| entry.header.position <= self.commit)
             .map(|entry| CommittedEntry {
                 header: entry.header,
                 start_extras: entry.start_extras(),

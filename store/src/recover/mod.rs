@@ -68,7 +68,6 @@ pub struct RecoveredShard {
 
 impl RecoveredShard {
     /// Whether the shard needs a new copy from a replica.
-    #[must_use]
     pub fn needs_snapshot(&self) -> bool {
         self.state.health != ShardHealth::Complete
     }
@@ -87,13 +86,11 @@ impl Store {
 
     /// Whether segment files were missing when the store was opened. Any shard may have had rows in
     /// them, so all shards need a new copy. False once the store has recorded that.
-    #[must_use]
     pub fn has_missing_segments(&self) -> bool {
         self.directory.has_missing_segments()
     }
 
     /// The [missing segments](Self::has_missing_segments) whose ids are known.
-    #[must_use]
     pub fn missing_segments(&self) -> Vec<SegmentId> {
         self.directory.missing_segments()
     }
@@ -134,8 +131,8 @@ impl Store {
                 });
             },
         )?;
-        let owners = opened.segments.iter().map(|(segment, _)| segment.header.owner);
-        let owners: Vec<u64> = owners.collect();
+        let owners: Vec<u64> =
+            opened.segments.iter().map(|(segment, _)| segment.header.owner).collect();
         let identity =
             identity::resolve_identity(&settings.directory, store_id, &owners, candidates)?;
         identity::persist_identity(opened.writer.directory(), identity.id, store_id)?;

@@ -217,7 +217,8 @@ impl ReplayedStoreLog {
                 }
             }
             Err(_) => {
-                self.losses.push(CorruptionLoss { shard: Some(header.shard), through_group: group })
+                self.losses
+                    .push(CorruptionLoss { shard: Some(header.shard), through_group: group });
             }
         }
     }
@@ -334,12 +335,15 @@ impl ReplayedShard {
     /// Keeps the entries after the commit point only up to the first gap.
     fn drop_entries_after_gap(&mut self) {
         let mut next = self.state.commit.position.next();
-        let consecutive = self.entries.iter().take_while(|entry| {
-            let follows = entry.header.position == next;
-            next = next.next();
-            follows
-        });
-        let consecutive_count = consecutive.count();
+        let consecutive_count = self
+            .entries
+            .iter()
+            .take_while(|entry| {
+                let follows = entry.header.position == next;
+                next = next.next();
+                follows
+            })
+            .count();
         self.entries.truncate(consecutive_count);
     }
 }

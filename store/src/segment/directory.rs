@@ -45,13 +45,11 @@ impl SegmentDirectory {
         }
     }
 
-    #[must_use]
     pub fn disk(&self) -> &Arc<dyn Disk> {
         &self.disk
     }
 
     /// The settings that the log was opened with.
-    #[must_use]
     pub fn settings(&self) -> &SegmentLogConfig {
         &self.settings
     }
@@ -63,21 +61,18 @@ impl SegmentDirectory {
     }
 
     /// The owner of new files; 0 if none was set.
-    #[must_use]
     pub fn owner(&self) -> u64 {
         self.new_file_owner.load(Ordering::Relaxed)
     }
 
     /// The segments that the manifest lists and whose files were not found when the log was opened.
     /// Empty once the log has continued without them.
-    #[must_use]
     pub fn missing_segments(&self) -> Vec<SegmentId> {
         self.manifest.missing()
     }
 
     /// Whether there are [missing segments](Self::missing_segments), or others that were lost together
     /// with their entries in the manifest.
-    #[must_use]
     pub fn has_missing_segments(&self) -> bool {
         self.manifest.has_missing()
     }
@@ -88,7 +83,6 @@ impl SegmentDirectory {
     }
 
     /// The path of the file with this id and extension.
-    #[must_use]
     pub fn path(&self, id: SegmentId, extension: &str) -> String {
         format!("{}/{id}.{extension}", self.settings.directory)
     }
@@ -110,7 +104,6 @@ impl SegmentDirectory {
     }
 
     /// The number of spare files.
-    #[must_use]
     pub fn spare_count(&self) -> usize {
         self.spares.lock().len()
     }

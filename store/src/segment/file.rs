@@ -56,7 +56,6 @@ pub struct SegmentHeader {
 
 impl SegmentHeader {
     /// The header of a base segment. It is not part of the log, so it has no predecessor.
-    #[must_use]
     pub const fn for_base_segment(id: SegmentId, created_after_group: u64, owner: u64) -> Self {
         Self {
             kind: SegmentKind::Sealed,
@@ -70,7 +69,6 @@ impl SegmentHeader {
     }
 
     /// The binary form of the header.
-    #[must_use]
     pub fn encode(&self) -> [u8; FILE_HEADER_BYTES as usize] {
         let mut out = [0; FILE_HEADER_BYTES as usize];
         out[..4].copy_from_slice(&MAGIC);
@@ -196,12 +194,10 @@ impl Segment {
         file.sync()
     }
 
-    #[must_use]
     pub fn path(&self) -> &str {
         &self.path
     }
 
-    #[must_use]
     pub fn size_bytes(&self) -> u64 {
         self.size_bytes
     }

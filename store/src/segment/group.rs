@@ -50,13 +50,11 @@ pub struct WriteGroup {
 
 impl WriteGroupHeader {
     /// The size of the whole group, in bytes.
-    #[must_use]
     pub fn group_bytes(&self) -> usize {
         self.payload_offset_in_group() + align16(self.payload_bytes as usize)
     }
 
     /// The offset of the payload in the group.
-    #[must_use]
     pub fn payload_offset_in_group(&self) -> usize {
         GROUP_HEADER_BYTES + align16(self.prefix_bytes as usize)
     }
@@ -128,38 +126,32 @@ impl WriteGroupHeader {
 
 impl WriteGroup {
     /// The user's data that the header's checksum covers.
-    #[must_use]
     pub fn prefix(&self) -> &[u8] {
         &self.bytes[GROUP_HEADER_BYTES..GROUP_HEADER_BYTES + self.header.prefix_bytes as usize]
     }
 
-    #[must_use]
     pub fn payload(&self) -> &[u8] {
         let start = self.header.payload_offset_in_group();
         &self.bytes[start..start + self.header.payload_bytes as usize]
     }
 
     /// The payload as shared bytes, without a copy.
-    #[must_use]
     pub fn payload_bytes(&self) -> Bytes {
         let start = self.header.payload_offset_in_group();
         self.bytes.slice(start..start + self.header.payload_bytes as usize)
     }
 
     /// The offset of the payload in the file.
-    #[must_use]
     pub fn payload_offset(&self) -> u64 {
         self.offset + self.header.payload_offset_in_group() as u64
     }
 
     /// The offset of the next group in the file.
-    #[must_use]
     pub fn end(&self) -> u64 {
         self.offset + self.header.group_bytes() as u64
     }
 
     /// Whether the payload matches the checksum in the header. `true` if the header has none.
-    #[must_use]
     pub fn has_valid_payload(&self) -> bool {
         self.header.payload_crc.is_none_or(|crc| crc == crc32c::crc32c(self.payload()))
     }

@@ -62,8 +62,10 @@ fn parse_id(text: &str) -> Option<SegmentId> {
 }
 
 fn checksum_name(segments: &BTreeSet<SegmentId>, changing: SegmentId) -> String {
-    let others = segments.iter().filter(|id| **id != changing);
-    let checksum = others.fold(0, |crc, id| crc32c::crc32c_append(crc, &id.0.to_le_bytes()));
+    let checksum = segments
+        .iter()
+        .filter(|id| **id != changing)
+        .fold(0, |crc, id| crc32c::crc32c_append(crc, &id.0.to_le_bytes()));
     format!("{CHECKSUM_PREFIX}{checksum:08x}-{changing}")
 }
 
@@ -79,8 +81,11 @@ impl Manifest {
 
     fn read_files(&self) -> io::Result<ManifestFiles> {
         let mut names = self.disk.list(&self.folder)?;
-        let ids = names.iter().filter_map(|name| name.strip_prefix(PREFIX));
-        let listed = ids.filter_map(parse_id).collect();
+        let listed = names
+            .iter()
+            .filter_map(|name| name.strip_prefix(PREFIX))
+            .filter_map(parse_id)
+            .collect();
         let has_version_file = names.iter().any(|name| name == VERSION_FILE);
         names.retain(|name| name.starts_with(CHECKSUM_PREFIX));
         Ok(ManifestFiles { listed, checksums: names, has_version_file })
@@ -172,7 +177,6 @@ impl Manifest {
         let losses = std::mem::take(&mut *self.losses.lock());
         // Any change also corrects the checksum.
         let checksum = losses.has_wrong_checksum.then_some(NO_SEGMENT);
-        let mut ids = losses.segments.into_iter().chain(checksum);
-        ids.try_for_each(|id| self.remove(id))
+        losses.segments.into_iter().chain(checksum).try_for_each(|id| self.remove(id))
     }
 }

@@ -97,7 +97,6 @@ pub enum SegmentDisposal {
 
 impl SegmentLogConfig {
     /// Segments of 64 MiB, two spare files, and payloads that contain their own checksums.
-    #[must_use]
     pub fn new(directory: impl Into<String>) -> Self {
         Self {
             directory: directory.into(),

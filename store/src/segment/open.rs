@@ -75,8 +75,8 @@ impl SegmentLogWriter {
         let listed = Manifest::new(Arc::clone(&disk), &settings.directory).read();
         let listed = listed.map_err(with_context("reading the manifest"))?;
         let files = names.iter().filter_map(|name| parse_file_name(name));
-        let ids = files.clone().map(|(id, _)| id).chain(listed);
-        let next_id = ids.map(|id| id.0.saturating_add(1)).max();
+        let next_id =
+            files.clone().map(|(id, _)| id).chain(listed).map(|id| id.0.saturating_add(1)).max();
         let base_segments = files.filter(|(_, extension)| *extension == "base");
         let spares = collect_spares(disk.as_ref(), &settings, &names)?;
         let directory =
@@ -105,8 +105,8 @@ impl SegmentLogWriter {
             };
             segments.push((Arc::clone(segment), segment_extent));
         }
-        let log_ids = files.iter().map(|segment| segment.id);
-        let existing = log_ids.chain(base_segments.map(|(id, _)| id)).collect();
+        let existing =
+            files.iter().map(|segment| segment.id).chain(base_segments.map(|(id, _)| id)).collect();
         let reconciled = directory.manifest.reconcile(&existing);
         reconciled.map_err(with_context("updating the manifest"))?;
         let last = segments.last().map(|(segment, extent)| (segment.id, *extent));

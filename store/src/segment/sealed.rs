@@ -32,13 +32,11 @@ impl SealedSegmentWriter {
         Ok(Self { directory, header, file, end: FILE_HEADER_BYTES, next_group: 1 })
     }
 
-    #[must_use]
     pub fn id(&self) -> SegmentId {
         self.header.id
     }
 
     /// The number of bytes written so far.
-    #[must_use]
     pub fn size_bytes(&self) -> u64 {
         self.end
     }

@@ -84,7 +84,6 @@ impl SegmentFileReader {
 
 impl SegmentFragment {
     /// The position at which the next fragment can begin.
-    #[must_use]
     pub fn end(&self) -> u64 {
         match self {
             Self::Group(group) | Self::Corrupt(group) => group.end(),

@@ -96,37 +96,31 @@ impl SegmentLogWriter {
     }
 
     /// The directory, which manages spare files and deletes segments.
-    #[must_use]
     pub fn directory(&self) -> &Arc<SegmentDirectory> {
         &self.directory
     }
 
     /// The number of the last appended group; 0 if there is none.
-    #[must_use]
     pub fn last_group(&self) -> u64 {
         self.next_group - 1
     }
 
     /// The last group that is known to be durable.
-    #[must_use]
     pub fn synced_through(&self) -> u64 {
         self.synced_through
     }
 
     /// Whether a write or sync failed.
-    #[must_use]
     pub fn has_failed(&self) -> bool {
         self.poisoned.load(Ordering::Acquire)
     }
 
     /// The segment that new groups are appended to, and its current end.
-    #[must_use]
     pub fn current(&self) -> Option<(&Arc<Segment>, u64)> {
         self.current.as_ref().map(|segment| (segment, self.end))
     }
 
     /// Whether a group of this size would start a new segment.
-    #[must_use]
     pub fn would_start_segment(&self, prefix_bytes: usize, payload_bytes: usize) -> bool {
         let bytes = group::encoded_bytes(prefix_bytes, payload_bytes);
         self.current.as_ref().is_none_or(|segment| self.end + bytes > segment.size_bytes())
@@ -253,13 +247,11 @@ impl SegmentLogWriter {
 
 impl SegmentWriteBatch {
     /// Whether there is nothing to write and sync.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.is_finished
     }
 
     /// The number of the last group in the batch.
-    #[must_use]
     pub fn last_group(&self) -> u64 {
         self.last_group
     }
@@ -274,7 +266,6 @@ impl SegmentWriteBatch {
     }
 
     /// The size of the batch's groups, and of the batches merged into it, in bytes.
-    #[must_use]
     pub fn bytes(&self) -> u64 {
         self.bytes
     }

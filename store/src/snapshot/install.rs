@@ -135,19 +135,16 @@ impl StoreWriter {
 
 impl SnapshotInstaller {
     /// The group that must be durable before the first rows are received.
-    #[must_use]
     pub fn reset_group(&self) -> u64 {
         self.reset_group
     }
 
     /// The last entry that the snapshot contains. `None` before the header was received.
-    #[must_use]
     pub fn log_end(&self) -> Option<LogPosition> {
         self.state.as_ref().map(|state| state.commit)
     }
 
     /// The rows may include entries up to this position. `None` before the trailer was received.
-    #[must_use]
     pub fn scan_end(&self) -> Option<Position> {
         self.trailer.map(|trailer| trailer.scan_end)
     }

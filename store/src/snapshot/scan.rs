@@ -70,7 +70,6 @@ impl Store {
 
 impl SnapshotReader {
     /// The number of rows that were read so far.
-    #[must_use]
     pub const fn row_count(&self) -> u64 {
         self.row_count
     }
@@ -144,8 +143,8 @@ impl SnapshotReader {
         let state = self
             .store
             .shard_state(self.shard)
-            .filter(|state| state.reset_group == self.reset_group);
-        let state = state.ok_or(SnapshotScanError::Incomplete(self.shard))?;
+            .filter(|state| state.reset_group == self.reset_group)
+            .ok_or(SnapshotScanError::Incomplete(self.shard))?;
         let scan_end: Position = state.commit.position;
         Ok(chunk::encode_trailer(&SnapshotTrailer {
             row_count: self.row_count,

@@ -82,19 +82,16 @@ impl CorruptRowMap {
 
 impl Store {
     /// The corrupt rows that are not repaired yet.
-    #[must_use]
     pub fn corrupt_rows(&self) -> Vec<CorruptRow> {
         self.corrupt_rows.lock().rows.keys().copied().collect()
     }
 
     /// Whether there are corrupt rows. This is cheap.
-    #[must_use]
     pub fn has_corrupt_rows(&self) -> bool {
         !self.corrupt_rows.lock().rows.is_empty()
     }
 
     /// The number of corrupt rows since the store was opened, and the results of their repair.
-    #[must_use]
     pub fn repair_counts(&self) -> RepairCounts {
         self.corrupt_rows.lock().counts
     }
@@ -119,7 +116,6 @@ impl Store {
 
     /// The shards with a row that cannot be repaired, or with too many corrupt rows to repair one
     /// by one.
-    #[must_use]
     pub fn unrepairable_shards(&self) -> BTreeSet<ShardId> {
         let corrupt_rows = self.corrupt_rows.lock();
         let shards: BTreeSet<ShardId> = corrupt_rows.rows.keys().map(|row| row.shard).collect();

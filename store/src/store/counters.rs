@@ -66,7 +66,6 @@ impl AtomicStoreCounters {
 
 impl Store {
     /// The counters since the store was opened.
-    #[must_use]
     pub fn counters(&self) -> StoreCounters {
         let load = |count: &AtomicU64| count.load(Ordering::Relaxed);
         StoreCounters {

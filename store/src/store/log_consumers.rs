@@ -28,8 +28,12 @@ impl LogConsumerMap {
     }
 
     fn drop_consumers_of(&mut self, hint: &HintFile) {
-        let consumers = self.retained_from.iter().filter(|(_, needs)| needs_any(needs, hint));
-        let ids: Vec<LogConsumerId> = consumers.map(|(id, _)| *id).collect();
+        let ids: Vec<LogConsumerId> = self
+            .retained_from
+            .iter()
+            .filter(|(_, needs)| needs_any(needs, hint))
+            .map(|(id, _)| *id)
+            .collect();
         for id in ids {
             self.retained_from.remove(&id);
             self.dropped.insert(id);
@@ -67,13 +71,11 @@ impl Store {
 
     /// The consumers that were dropped because they retained too much of the log. They must
     /// continue from a snapshot.
-    #[must_use]
     pub fn take_dropped_consumers(&self) -> Vec<LogConsumerId> {
         std::mem::take(&mut self.log_consumers.lock().dropped).into_iter().collect()
     }
 
     /// The size of the log segments that are retained for consumers, in bytes.
-    #[must_use]
     pub fn retained_log_bytes(&self) -> u64 {
         self.retained_segments().iter().map(|(bytes, _)| bytes).sum()
     }
@@ -93,8 +95,7 @@ impl Store {
     /// The log segments that a consumer needs, oldest first.
     fn retained_segments(&self) -> Vec<(u64, Arc<HintFile>)> {
         let all = self.segments.all();
-        let logs = all.iter().filter(|tracked| !tracked.is_base);
-        let hinted = logs.filter_map(|tracked| {
+        let hinted = all.iter().filter(|tracked| !tracked.is_base).filter_map(|tracked| {
             Some((tracked.segment.size_bytes(), tracked.lifecycle.lock().hint.clone()?))
         });
         // The log thread needs this lock too, so it is not held for all segments.

@@ -52,9 +52,11 @@ impl StoreWriter {
         if entry.is_some_and(|entry| entry.group <= written_group) {
             return Ok(());
         }
-        let written_entries =
-            write_state.into_iter().flat_map(|write_state| write_state.uncommitted.iter());
-        let written = written_entries.take_while(|entry| entry.group <= written_group).last();
+        let written = write_state
+            .into_iter()
+            .flat_map(|write_state| write_state.uncommitted.iter())
+            .take_while(|entry| entry.group <= written_group)
+            .last();
         let applied = self.store.applied_position(shard);
         let written = written.map_or(applied, |entry| entry.header.position);
         Err(CommitError::NotWritten { shard, written, position })

@@ -84,20 +84,17 @@ impl StoreWriter {
     }
 
     /// The state that is shared with readers and background steps.
-    #[must_use]
     pub fn store(&self) -> &Arc<Store> {
         &self.store
     }
 
     /// The last entry of a shard that was appended and not truncated.
-    #[must_use]
     pub fn log_end(&self, shard: ShardId) -> LogPosition {
         self.shards.get(&shard).map_or(LogPosition::default(), |shard| shard.last)
     }
 
     /// The newest uncommitted image of a row, which a merge must start from. `None` if the
     /// committed row is the newest.
-    #[must_use]
     pub fn newest_uncommitted(
         &self,
         shard: ShardId,
@@ -118,7 +115,6 @@ impl StoreWriter {
     }
 
     /// Whether a write or sync has failed. The process must then restart.
-    #[must_use]
     pub fn has_failed(&self) -> bool {
         self.log.has_failed()
     }
@@ -223,8 +219,11 @@ impl StoreWriter {
 
     /// The bookkeeping of the segment that is being written.
     pub(crate) fn current_segment(&mut self) -> Arc<TrackedSegment> {
-        let segment = self.log.current().map(|(segment, _)| Arc::clone(segment));
-        let segment = segment.expect("a group was appended before");
+        let segment = self
+            .log
+            .current()
+            .map(|(segment, _)| Arc::clone(segment))
+            .expect("a group was appended before");
         if let Some(tracked) =
             self.current_tracked.as_ref().filter(|tracked| tracked.segment.id == segment.id)
         {
@@ -265,7 +264,6 @@ pub(crate) fn split_into_groups(
 
 impl StoreWriteBatch {
     /// Whether there is nothing to write and sync.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.segment_batch.is_empty()
     }
@@ -282,13 +280,11 @@ impl StoreWriteBatch {
     }
 
     /// The number of the last group in the batch.
-    #[must_use]
     pub fn last_group(&self) -> u64 {
         self.segment_batch.last_group()
     }
 
     /// The size of the batch's groups, and of the batches merged into it, in bytes.
-    #[must_use]
     pub fn bytes(&self) -> u64 {
         self.segment_batch.bytes()
     }

@@ -13,8 +13,7 @@ const OTHER_SHARD: ShardId = ShardId(9);
 
 fn find_file(disk: &FaultDisk, extension: &str) -> String {
     let files = disk.files();
-    let mut named = files.into_iter().map(|(name, _)| name);
-    named.find(|name| name.ends_with(extension)).unwrap()
+    files.into_iter().map(|(name, _)| name).find(|name| name.ends_with(extension)).unwrap()
 }
 
 fn count_files(disk: &FaultDisk, extension: &str) -> usize {

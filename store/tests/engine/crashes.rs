@@ -52,10 +52,13 @@ impl ShardModel {
         position: usize,
         expiry_watermark: u64,
     ) -> BTreeMap<u64, i64> {
-        let written_rows = log[..position].iter().flat_map(|(_, puts)| puts);
-        let newest: BTreeMap<u64, &TestRow> = written_rows.map(|row| (row.key, row)).collect();
-        let unexpired = newest.into_values().filter(|row| row.event_time >= expiry_watermark);
-        unexpired.filter_map(|row| Some((row.key, row.value?))).collect()
+        let newest: BTreeMap<u64, &TestRow> =
+            log[..position].iter().flat_map(|(_, puts)| puts).map(|row| (row.key, row)).collect();
+        newest
+            .into_values()
+            .filter(|row| row.event_time >= expiry_watermark)
+            .filter_map(|row| Some((row.key, row.value?)))
+            .collect()
     }
 }
 
@@ -69,8 +72,7 @@ impl ShardModel {
         let has_tail = |log: &&Vec<(u32, Vec<TestRow>)>| {
             last <= log.len() && log[commit..last].iter().map(|(epoch, _)| epoch).eq(&epochs)
         };
-        let mut logs = std::iter::once(&self.log).chain(&self.unsynced_truncations);
-        let found = logs.find(has_tail);
+        let found = std::iter::once(&self.log).chain(&self.unsynced_truncations).find(has_tail);
         found.cloned().unwrap_or_else(|| panic!("no log has {commit}..{last} in epochs {epochs:?}"))
     }
 }

@@ -237,8 +237,7 @@ fn segment_that_was_lost_with_its_manifest_entry_is_noticed_until_the_log_contin
     };
     (1..=3).for_each(write_segment);
     let names = disk.list("store").unwrap();
-    let mut logs = names.iter().filter_map(|name| name.strip_suffix(".log"));
-    let middle = logs.nth(1).unwrap();
+    let middle = names.iter().filter_map(|name| name.strip_suffix(".log")).nth(1).unwrap();
     let files = [format!("{middle}.log"), format!("manifest-{middle}")];
     for name in &files {
         disk.rename(&format!("store/{name}"), name).unwrap();

@@ -46,8 +46,7 @@ fn inspect_path(disk: &FaultDisk, path: &str) -> InspectionSummary {
 }
 
 fn files(disk: &FaultDisk, ending: &str) -> Vec<String> {
-    let names = disk.files().into_iter().map(|(name, _)| name);
-    names.filter(|name| name.ends_with(ending)).collect()
+    disk.files().into_iter().map(|(name, _)| name).filter(|name| name.ends_with(ending)).collect()
 }
 
 /// The offset of the last non-zero byte in a file.

@@ -41,11 +41,11 @@ fn write_rows(writer: &mut StoreWriter, entries: u64, keys: u64) {
 }
 
 fn store_bytes(disk: &FaultDisk) -> u64 {
-    let segments = disk
-        .files()
+    disk.files()
         .into_iter()
-        .filter(|(name, _)| name.ends_with(".log") || name.ends_with(".base"));
-    segments.map(|(_, bytes)| bytes).sum()
+        .filter(|(name, _)| name.ends_with(".log") || name.ends_with(".base"))
+        .map(|(_, bytes)| bytes)
+        .sum()
 }
 
 #[test]
@@ -84,9 +84,11 @@ fn compact_earlier_entries(store: &Store, writer: &mut StoreWriter) {
 }
 
 fn base_segment_bytes(disk: &FaultDisk) -> Vec<u64> {
-    let files = disk.files().into_iter();
-    let bases = files.filter(|(name, _)| name.ends_with(".base"));
-    bases.map(|(_, bytes)| bytes).collect()
+    disk.files()
+        .into_iter()
+        .filter(|(name, _)| name.ends_with(".base"))
+        .map(|(_, bytes)| bytes)
+        .collect()
 }
 
 #[test]

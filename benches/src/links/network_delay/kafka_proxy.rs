@@ -102,9 +102,10 @@ impl BrokerConnection {
     }
 
     async fn send_delayed(&self, sender: &Sender<DelayedBytes>, chunk: Bytes) -> io::Result<()> {
-        let arrives_at = match self.is_remote.load(Ordering::Relaxed) {
-            true => self.network.next_arrival(),
-            false => tokio::time::Instant::now(),
+        let arrives_at = if self.is_remote.load(Ordering::Relaxed) {
+            self.network.next_arrival()
+        } else {
+            tokio::time::Instant::now()
         };
         sender.send((arrives_at, chunk)).await.map_err(io::Error::other)
     }

@@ -55,8 +55,8 @@ fn format_command(command: &Command, examples: &[&str], shared_ids: &[&str]) -> 
 }
 
 fn format_arguments<'a>(arguments: impl Iterator<Item = &'a Arg>) -> String {
-    let visible = arguments.filter(|argument| !argument.is_hide_set());
-    let rows: Vec<_> = visible.map(format_argument).collect();
+    let rows: Vec<_> =
+        arguments.filter(|argument| !argument.is_hide_set()).map(format_argument).collect();
     format_table(["argument", "default", "meaning"], &rows)
 }
 

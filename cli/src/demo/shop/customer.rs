@@ -108,13 +108,11 @@ impl Customer {
     }
 
     /// The time of the last event, which is the event time of the features.
-    #[must_use]
     pub fn last_event_at(&self) -> i64 {
         self.last_event_at
     }
 
     /// The features of view `customer_activity`.
-    #[must_use]
     pub fn activity(&self) -> Vec<CellInput> {
         let sums = self.windows.sums();
         let basket = self.last_order.map(|order| self.orders[&order]);
@@ -128,14 +126,12 @@ impl Customer {
         cells.push(
             basket.map_or(CellInput::Null, |basket| float_cell(pounds(basket.value_thousandths))),
         );
-        let items = self.recent_items.iter();
-        let items = items.map(|item| TypedValue::String(item.to_string()));
+        let items = self.recent_items.iter().map(|item| TypedValue::String(item.to_string()));
         cells.push(CellInput::Value(TypedValue::List(items.collect())));
         cells
     }
 
     /// The features of view `customer_profile`.
-    #[must_use]
     pub fn profile(&self) -> Vec<CellInput> {
         let orders = i64::try_from(self.orders.len()).expect("orders fit memory");
         vec![
@@ -160,7 +156,6 @@ impl Customer {
 
 /// The part of the week: 0 to 3 on weekdays, 4 to 7 on weekends, by the quarter of the day in the
 /// shop's local time.
-#[must_use]
 pub fn part_of_week(time_micros: i64) -> usize {
     let time = Timestamp::from_microsecond(time_micros)
         .expect("the shop's clock is in the valid range")
@@ -172,24 +167,20 @@ pub fn part_of_week(time_micros: i64) -> usize {
     }
 }
 
-#[must_use]
 pub fn integer_cell(value: i64) -> CellInput {
     CellInput::Value(TypedValue::Int64(value))
 }
 
-#[must_use]
 pub fn float_cell(value: f64) -> CellInput {
     CellInput::Value(TypedValue::Float64(value))
 }
 
 /// A cell of a timestamp, or null.
-#[must_use]
 pub fn time_cell(micros: Option<i64>) -> CellInput {
     micros.map_or(CellInput::Null, |micros| CellInput::Value(TypedValue::Timestamp(micros)))
 }
 
 /// A cell of a string, or null.
-#[must_use]
 pub fn text_cell(text: Option<&Arc<str>>) -> CellInput {
     text.map_or(CellInput::Null, |text| CellInput::Value(TypedValue::String(text.to_string())))
 }

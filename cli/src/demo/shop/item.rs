@@ -83,13 +83,11 @@ impl ShopItem {
     }
 
     /// The time of the last event, which is the event time of the features.
-    #[must_use]
     pub fn last_event_at(&self) -> i64 {
         self.last_event_at
     }
 
     /// The features of view `item_sales`.
-    #[must_use]
     pub fn sales(&self) -> Vec<CellInput> {
         let sums = self.windows.sums();
         let buyers = i64::try_from(self.buyers.len()).expect("buyers fit memory");
@@ -104,7 +102,6 @@ impl ShopItem {
     }
 
     /// The features of view `item_catalog`.
-    #[must_use]
     pub fn catalog(&self) -> Vec<CellInput> {
         let descriptions = i32::try_from(self.descriptions.len()).expect("descriptions fit memory");
         vec![

@@ -38,13 +38,11 @@ impl Shop {
     }
 
     /// The customers with at least one line, by id.
-    #[must_use]
     pub fn customers(&self) -> &BTreeMap<i64, Customer> {
         &self.customers
     }
 
     /// The items with at least one line, by stock code.
-    #[must_use]
     pub fn items(&self) -> &BTreeMap<Arc<str>, ShopItem> {
         &self.items
     }

@@ -108,10 +108,11 @@ fn recent_items(sales: &[&&TransactionLine]) -> Vec<TypedValue> {
 
 fn shares(sales: &[&&TransactionLine]) -> Vec<f32> {
     let sum = |part: Option<usize>| -> i64 {
-        let lines = sales
+        sales
             .iter()
-            .filter(|line| part.is_none_or(|part| part_of_week(line.time_micros) == part));
-        lines.map(|line| line.value_thousandths()).sum()
+            .filter(|line| part.is_none_or(|part| part_of_week(line.time_micros) == part))
+            .map(|line| line.value_thousandths())
+            .sum()
     };
     let share = |part| match sum(None) {
         0 => 0.0,
@@ -144,8 +145,12 @@ fn naive_item(lines: &[&TransactionLine]) -> BTreeMap<&'static str, CellInput> {
         features.insert(names[2], pounds(revenue.map(|line| line.value_thousandths()).sum()));
     }
     let recent = |line: &&&TransactionLine| line.time_micros > now - WINDOW_LENGTHS_MICROS[2];
-    let returned = lines.iter().filter(recent).filter(|line| line.kind == LineKind::Return);
-    let returned: i64 = returned.map(|line| -line.quantity).sum();
+    let returned: i64 = lines
+        .iter()
+        .filter(recent)
+        .filter(|line| line.kind == LineKind::Return)
+        .map(|line| -line.quantity)
+        .sum();
     features.insert("returned_30d", CellInput::Value(TypedValue::Int64(returned)));
     let buyers: BTreeSet<i64> =
         sales.iter().copied().filter(recent).filter_map(|line| line.customer).collect();

@@ -39,7 +39,6 @@ pub struct TransactionLine {
 
 impl TransactionLine {
     /// The value of the line in thousandths of a pound; negative for returns.
-    #[must_use]
     pub fn value_thousandths(&self) -> i64 {
         self.quantity * self.price_thousandths
     }
@@ -47,7 +46,6 @@ impl TransactionLine {
 
 impl LineKind {
     /// Derives the kind from the invoice number, which starts with C for returns, and the quantity.
-    #[must_use]
     pub fn from_invoice(invoice: &str, quantity: i64) -> Self {
         if invoice.starts_with('C') {
             Self::Return
@@ -60,7 +58,6 @@ impl LineKind {
 }
 
 /// Converts thousandths of a pound to pounds.
-#[must_use]
 pub fn pounds(thousandths: i64) -> f64 {
     thousandths as f64 / 1_000.0
 }

@@ -81,7 +81,6 @@ impl SlidingWindows {
     }
 
     /// The sum over each window of [`WINDOW_LENGTHS_MICROS`], as of the last event.
-    #[must_use]
     pub fn sums(&self) -> &[EventSums; 3] {
         &self.sums
     }

@@ -58,8 +58,7 @@ fn feast_registry_is_converted_to_valid_definitions() {
     assert_eq!(files.len(), 1, "{yaml}");
     let json = serde_json::to_value(&imported.definitions).unwrap();
     let find = |list: &str, name: &str| -> Value {
-        let mut all = json[list].as_array().unwrap().iter();
-        all.find(|object| object["name"] == name).unwrap().clone()
+        json[list].as_array().unwrap().iter().find(|object| object["name"] == name).unwrap().clone()
     };
     let activity = find("views", "customer_activity");
     assert_eq!(
@@ -229,8 +228,8 @@ fn registry_with_unusual_objects_is_converted() {
         { "name": "user_item_2", "keys": [{ "name": "pair", "type": "string" }] },
     ]);
     assert_eq!(json["entities"], expected);
-    let mut views = json["views"].as_array().unwrap().iter();
-    let clicks = views.find(|view| view["name"] == "clicks").unwrap();
+    let clicks =
+        json["views"].as_array().unwrap().iter().find(|view| view["name"] == "clicks").unwrap();
     let expected = json!({
         "name": "clicks", "entity": "user", "ttl": "5400s", "tags": ["core"],
         "features": [

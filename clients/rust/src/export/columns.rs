@@ -104,7 +104,6 @@ impl Float16Format {
 
 impl ExportColumns {
     /// Derives the columns from a view's schema.
-    #[must_use]
     pub fn new(view_schema: &ViewSchema, times: FeatureTimes, float16: Float16Format) -> Self {
         let keys = view_schema.keys.iter().map(|key| {
             let ty = data_type(FeatureType::Scalar(key.ty));
@@ -131,7 +130,6 @@ impl ExportColumns {
     }
 
     /// The Arrow schema of the files.
-    #[must_use]
     pub fn schema(&self) -> &SchemaRef {
         &self.schema
     }

@@ -40,7 +40,6 @@ pub struct CompletedShard {
 
 impl ExportIdentity {
     /// Creates an identity in the format that this program writes.
-    #[must_use]
     pub fn new(
         cluster: String,
         project: String,
@@ -53,19 +52,16 @@ impl ExportIdentity {
 }
 
 /// The name of the file that records a complete shard.
-#[must_use]
 pub fn completed_shard_file_name(part: u32) -> String {
     format!("{COMPLETED_SHARD_PREFIX}{part:05}.json")
 }
 
 /// The name of a Parquet file.
-#[must_use]
 pub fn parquet_file_name(part: u32, number: usize) -> String {
     format!("part-{part:05}-{number:04}.parquet")
 }
 
 /// Whether a file has a name that [`parquet_file_name`] returns.
-#[must_use]
 pub fn is_parquet_file_name(name: &str) -> bool {
     let numbers = name
         .strip_prefix("part-")

@@ -28,7 +28,6 @@ pub struct ParquetFileBuilder {
 impl ParquetFileBuilder {
     /// Creates a builder for files with the given schema, which are complete at about `limit`
     /// bytes.
-    #[must_use]
     pub fn new(schema: SchemaRef, limit: usize) -> Self {
         Self { schema, limit, writer: None }
     }

@@ -30,7 +30,6 @@ use proto::{
 pub(super) const DAY_SECONDS: i64 = 86_400;
 
 /// Whether a column of this Arrow type can be read as `ty`. Single values may still be refused.
-#[must_use]
 pub fn accepts_type(data_type: &DataType, ty: FeatureType) -> bool {
     match (data_type, ty) {
         (DataType::Null, _) => true,
@@ -79,7 +78,6 @@ fn is_text(data_type: &DataType) -> bool {
 }
 
 /// Whether a column contains timestamps or dates.
-#[must_use]
 pub fn is_time(data_type: &DataType) -> bool {
     match data_type {
         DataType::Dictionary(_, values) => is_time(values),
@@ -100,9 +98,10 @@ pub fn read(
     ty: FeatureType,
 ) -> Result<TypedValue, InvalidValueError> {
     if let Some(dictionary) = array.as_any_dictionary_opt() {
-        return match dictionary.is_null(row) {
-            true => Ok(TypedValue::Null),
-            false => read(dictionary.values(), dictionary_index(dictionary, row), ty),
+        return if dictionary.is_null(row) {
+            Ok(TypedValue::Null)
+        } else {
+            read(dictionary.values(), dictionary_index(dictionary, row), ty)
         };
     }
     if is_null(array, row) {
@@ -402,7 +401,6 @@ fn type_error(array: &dyn Array, ty: FeatureType) -> InvalidValueError {
 }
 
 /// A value as JSON, with its type in the file. Used for the rejects file.
-#[must_use]
 pub fn to_json(array: &dyn Array, row: usize) -> serde_json::Value {
     if let Some(number) = integer_at(array, row).filter(|_| !array.is_null(row)) {
         return match (i64::try_from(number), u64::try_from(number)) {

@@ -33,10 +33,8 @@ pub struct LoadBatch {
 pub struct ConflictHashes(HashTable<u64>);
 
 impl ConflictHashes {
-    #[must_use]
     pub fn contains_any(&self, batch: &LoadBatch) -> bool {
-        let mut hashes = batch.conflict_hashes.iter();
-        hashes.any(|hash| self.0.find(*hash, |other| other == hash).is_some())
+        batch.conflict_hashes.iter().any(|hash| self.0.find(*hash, |other| other == hash).is_some())
     }
 
     pub fn insert(&mut self, batch: &LoadBatch) {
@@ -71,7 +69,6 @@ pub enum SentRows {
 
 impl SentRows {
     /// The number of rows of the file.
-    #[must_use]
     pub fn count(&self) -> usize {
         match self {
             Self::Listed(rows) => rows.chunk_by(|row, next| row.0 == next.0).count(),
@@ -80,7 +77,6 @@ impl SentRows {
     }
 
     /// The number and the original of the row behind row `index` of the request.
-    #[must_use]
     pub fn get(&self, index: usize) -> Option<(u64, OriginalRow)> {
         match self {
             Self::Listed(rows) => rows.get(index).cloned(),
@@ -105,7 +101,6 @@ pub struct BatchReader {
 
 impl BatchReader {
     /// Starts after `last_row`, the last row that `source` skipped.
-    #[must_use]
     pub fn new(
         source: RowSource,
         view: String,
@@ -189,9 +184,10 @@ fn conflict_hashes(rows: &packed::ViewRows) -> Vec<u64> {
     let mut hashes: Vec<u64> = event_times.iter().map(|time| u64::from_le_bytes(*time)).collect();
     for key in &rows.keys {
         let numbers = codec::concat_pieces(&key.ints);
-        let starts = std::iter::once(0).chain(key.ends.iter().copied());
-        let texts = starts.zip(&key.ends);
-        let texts = texts.map(|(start, end)| &key.joined[start as usize..*end as usize]);
+        let texts = std::iter::once(0)
+            .chain(key.ends.iter().copied())
+            .zip(&key.ends)
+            .map(|(start, end)| &key.joined[start as usize..*end as usize]);
         for (hash, value) in hashes.iter_mut().zip(numbers.chunks(8).chain(texts)) {
             *hash = xxh3_64_with_seed(value, *hash);
         }

@@ -170,7 +170,6 @@ impl ColumnBinding {
     }
 
     /// Returns the field that a column with this name fills. `None` if the view has no such field.
-    #[must_use]
     pub fn target_of(&self, column: &str) -> Option<ColumnTarget> {
         let mapping = self.mappings.iter().find(|mapping| mapping.column == column);
         let value = match mapping {
@@ -201,7 +200,6 @@ impl ColumnBinding {
     }
 
     /// The type of a join key or feature.
-    #[must_use]
     pub fn type_of(&self, field: RowField) -> FeatureType {
         match field {
             RowField::Key(index) => FeatureType::Scalar(self.keys[index].ty),
@@ -215,7 +213,6 @@ impl ColumnBinding {
     }
 
     /// The name of a join key or feature.
-    #[must_use]
     pub fn name_of(&self, field: RowField) -> &str {
         match field {
             RowField::Key(index) => &self.keys[index].name,
@@ -269,8 +266,8 @@ impl ColumnBinding {
 
     /// Assigns only the columns that are part of the file's path, for files without a header.
     pub fn bind_partition(&mut self) -> Result<(), ColumnBindingError> {
-        let names = self.partition.iter().map(|partition| partition.name.clone());
-        let names: Vec<String> = names.collect();
+        let names: Vec<String> =
+            self.partition.iter().map(|partition| partition.name.clone()).collect();
         self.check_extra(&names, |_| false)?;
         let targets = self.resolve_targets(&names)?;
         self.bind_constants(&targets)
@@ -356,10 +353,11 @@ impl ColumnBinding {
         let names: Vec<&str> = extra.iter().map(|index| columns[*index].as_str()).collect();
         let mut advice = String::new();
         if !has_event_time {
-            let times = extra
+            let times: Vec<&str> = extra
                 .iter()
-                .filter(|index| has_times(**index) || is_named_like_a_time(&columns[**index]));
-            let times: Vec<&str> = times.map(|index| columns[*index].as_str()).collect();
+                .filter(|index| has_times(**index) || is_named_like_a_time(&columns[**index]))
+                .map(|index| columns[*index].as_str())
+                .collect();
             advice = advise_event_time(&times);
         }
         if names.iter().any(|name| name.contains(',')) {
@@ -385,8 +383,10 @@ impl ColumnBinding {
     }
 
     fn names(&self) -> impl Iterator<Item = &str> {
-        let keys = self.keys.iter().map(|key| key.name.as_str());
-        keys.chain(self.features.iter().map(|feature| feature.name.as_str()))
+        self.keys
+            .iter()
+            .map(|key| key.name.as_str())
+            .chain(self.features.iter().map(|feature| feature.name.as_str()))
     }
 }
 

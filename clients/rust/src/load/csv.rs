@@ -57,7 +57,6 @@ impl<R: Read> CsvSource<R> {
         Ok(source)
     }
 
-    #[must_use]
     pub fn binding(&self) -> &ColumnBinding {
         &self.binding
     }

@@ -28,10 +28,13 @@ impl EventTimeColumn {
 /// seconds with a fraction, which is rounded down to microseconds.
 pub fn parse_count(unit: TimeUnit, text: &str) -> Result<i64, InvalidValueError> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
-    let count = whole.parse().ok().filter(|_| fraction.bytes().all(|digit| digit.is_ascii_digit()));
-    let count = count.ok_or_else(|| {
-        InvalidValueError::new(text, format_args!("is not a number of {}", unit.as_str()))
-    })?;
+    let count = whole
+        .parse()
+        .ok()
+        .filter(|_| fraction.bytes().all(|digit| digit.is_ascii_digit()))
+        .ok_or_else(|| {
+            InvalidValueError::new(text, format_args!("is not a number of {}", unit.as_str()))
+        })?;
     let mut micros = from_count(unit, count)?;
     let mut place = unit.to_micros(1).unwrap_or_default();
     for digit in fraction.bytes() {

@@ -220,8 +220,9 @@ fn pad_numbers(name: &str) -> Vec<u8> {
 /// Reads the columns of a path such as `day=2026-11-20/country=DE/part-0.parquet`.
 fn parse_partition(name: &str) -> Vec<PartitionColumn> {
     let folders = name.rsplit_once('/').map_or("", |(folders, _)| folders);
-    let columns = folders.split('/').filter_map(|part| part.split_once('='));
-    columns
+    folders
+        .split('/')
+        .filter_map(|part| part.split_once('='))
         .map(|(name, value)| PartitionColumn {
             name: decode_percent(name),
             text: (value != NULL_PARTITION).then(|| decode_percent(value)),
@@ -244,7 +245,6 @@ fn decode_percent(text: &str) -> String {
 
 impl InputFile {
     /// The path or URL, for messages.
-    #[must_use]
     pub fn display_name(&self) -> String {
         match &self.location {
             FileLocation::Local(path) => path.display().to_string(),

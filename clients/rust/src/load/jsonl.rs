@@ -44,7 +44,6 @@ impl<R: BufRead> JsonlSource<R> {
         Ok(source)
     }
 
-    #[must_use]
     pub fn binding(&self) -> &ColumnBinding {
         &self.binding
     }
@@ -113,10 +112,11 @@ impl<R: BufRead> JsonlSource<R> {
             fields => fields,
         };
         let fields = fields.map_err(|error| {
-            let advice = match text.trim_start().starts_with('[') {
-                true => "; write one object in each line, in pandas with to_json(orient=\"records\", lines=True)",
-                false => "",
-            };
+            let advice = if text.trim_start().starts_with('[') {
+"; write one object in each line, in pandas with to_json(orient=\"records\", lines=True)"
+} else {
+""
+};
             RowError::new(ErrorReason::InvalidRequest, "", format!("the line is not a JSON object: {error}{advice}"))
         })?;
         let mut row = RowBuilder::new(&self.binding)?;
@@ -158,11 +158,12 @@ impl<R: BufRead> JsonlSource<R> {
         let target = target.filter(|target| target.feature_time.is_none());
         let Some(target) = target else {
             let is_time = is_named_like_a_time(name) || parse_time(json).is_ok();
-            let advice = match is_time && !self.binding.event_time_required {
-                true => format!(
+            let advice = if is_time && !self.binding.event_time_required {
+                format!(
                     "if it says when the row was true, name it event_time, or use atoll load --event-time {name}; else "
-                ),
-                false => String::new(),
+                )
+            } else {
+                String::new()
             };
             let message = format!(
                 "view {} has no join key or feature of this name; {advice}leave it out of the row, or add it to the view first",
@@ -194,9 +195,11 @@ impl<R: BufRead> JsonlSource<R> {
             }
             FeatureType::List(ScalarType::Timestamp) if json.starts_with('[') => {
                 let items: Vec<&RawValue> = serde_json::from_str(json).expect("the line is JSON");
-                let times =
-                    items.iter().map(|item| parse_time(item.get()).map(TypedValue::Timestamp));
-                times.collect::<Result<_, _>>().map(TypedValue::List)
+                items
+                    .iter()
+                    .map(|item| parse_time(item.get()).map(TypedValue::Timestamp))
+                    .collect::<Result<_, _>>()
+                    .map(TypedValue::List)
             }
             ty => value_json::parse(ty, json),
         };

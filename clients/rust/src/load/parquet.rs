@@ -102,13 +102,11 @@ impl ParquetSource {
         })
     }
 
-    #[must_use]
     pub fn binding(&self) -> &ColumnBinding {
         &self.binding
     }
 
     /// The number of rows in the file.
-    #[must_use]
     pub fn rows(&self) -> u64 {
         self.rows
     }
@@ -223,8 +221,8 @@ impl RangeIndex {
         let entries = metadata.file_metadata().key_value_metadata()?;
         let pandas = entries.iter().find(|entry| entry.key == "pandas")?;
         let pandas: Json = serde_json::from_str(pandas.value.as_deref()?).ok()?;
-        let mut indexes = pandas["index_columns"].as_array()?.iter();
-        let index = indexes.find(|index| index["kind"] == "range")?;
+        let index =
+            pandas["index_columns"].as_array()?.iter().find(|index| index["kind"] == "range")?;
         Some(Self {
             name: index["name"].as_str()?.to_owned(),
             start: index["start"].as_i64()?,
@@ -277,8 +275,7 @@ fn read_metadata(file: &File) -> Result<ArrowReaderMetadata, ParquetError> {
     if !columns.iter().any(|column| column.physical_type() == PhysicalType::INT96) {
         return Ok(metadata);
     }
-    let fields = metadata.schema().fields().iter().enumerate();
-    let fields = fields.map(|(index, field)| {
+    let fields = metadata.schema().fields().iter().enumerate().map(|(index, field)| {
         let mut leaves = leaf_types(metadata.parquet_schema(), index);
         if leaves.all(|leaf| leaf == PhysicalType::INT96) {
             let data_type = with_microseconds(field.data_type());
@@ -330,12 +327,17 @@ fn columns_without_values(metadata: &ParquetMetaData) -> Vec<usize> {
 }
 
 fn uuid_columns(schema: &SchemaDescriptor) -> Vec<usize> {
-    let fields = schema.root_schema().get_fields().iter().enumerate();
-    let uuids = fields.filter(|(_, field)| {
-        field.is_primitive()
-            && field.get_basic_info().logical_type_ref() == Some(&LogicalType::Uuid)
-    });
-    uuids.map(|(index, _)| index).collect()
+    schema
+        .root_schema()
+        .get_fields()
+        .iter()
+        .enumerate()
+        .filter(|(_, field)| {
+            field.is_primitive()
+                && field.get_basic_info().logical_type_ref() == Some(&LogicalType::Uuid)
+        })
+        .map(|(index, _)| index)
+        .collect()
 }
 
 /// Replaces columns of UUIDs by their usual text.

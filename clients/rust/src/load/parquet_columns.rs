@@ -33,7 +33,6 @@ const EXACT_FLOAT64: f64 = 9_007_199_254_740_992.0;
 /// Converts all rows of `batch`, with `default_event_time` if the file has no event times. Returns
 /// `None` if the rows must be read one by one: because one of them may be invalid, or because a
 /// column has a type that is rare or needs more care.
-#[must_use]
 pub fn convert(
     batch: &RecordBatch,
     binding: &ColumnBinding,
@@ -72,10 +71,10 @@ fn read_event_times(array: &dyn Array, unit: Option<EpochUnit>) -> Option<Vec<i6
         return None;
     }
     match unit {
-        Some(unit) => {
-            let counts = read_integers(array)?.into_iter();
-            counts.map(|count| event_time::from_count(unit, count).ok()).collect()
-        }
+        Some(unit) => read_integers(array)?
+            .into_iter()
+            .map(|count| event_time::from_count(unit, count).ok())
+            .collect(),
         None => read_times(array),
     }
 }
@@ -114,8 +113,11 @@ fn feature_column(feature: &ClientFeature, array: &dyn Array) -> Option<packed::
             column.bools = join_fixed(flags.map(|flag| [u8::from(flag.unwrap_or_default())]));
         }
         FeatureType::Scalar(ScalarType::Int32) => {
-            let numbers = read_integers(array)?.into_iter().map(i32::try_from);
-            let numbers: Vec<i32> = numbers.collect::<Result<_, _>>().ok()?;
+            let numbers: Vec<i32> = read_integers(array)?
+                .into_iter()
+                .map(i32::try_from)
+                .collect::<Result<_, _>>()
+                .ok()?;
             column.i32 = join_fixed(numbers.into_iter().map(i32::to_le_bytes));
         }
         FeatureType::Scalar(ScalarType::Int64) => {
@@ -132,8 +134,10 @@ fn feature_column(feature: &ClientFeature, array: &dyn Array) -> Option<packed::
         }
         FeatureType::Scalar(ScalarType::String) => {
             let (joined, ends) = join_texts(array)?;
-            let starts = std::iter::once(0).chain(ends.iter().copied());
-            let ranges = starts.zip(&ends).map(|(start, end)| start as usize..*end as usize);
+            let ranges = std::iter::once(0)
+                .chain(ends.iter().copied())
+                .zip(&ends)
+                .map(|(start, end)| start as usize..*end as usize);
             column.strings = ranges.map(|range| joined.slice(range)).collect();
         }
         FeatureType::Scalar(ScalarType::Timestamp) => {

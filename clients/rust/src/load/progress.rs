@@ -30,7 +30,6 @@ pub enum LoadProgress {
 
 impl LoadProgress {
     /// Chooses a bar if standard error is a terminal, or else lines.
-    #[must_use]
     pub fn new(total: Option<u64>, quiet: bool) -> Self {
         if quiet {
             return Self::Silent;

@@ -16,7 +16,6 @@ pub struct RowRateLimiter {
 
 impl RowRateLimiter {
     /// Starts at `now`. Without a rate, batches are never delayed.
-    #[must_use]
     pub fn new(rows_per_second: Option<f64>, now: Instant) -> Self {
         Self { rows_per_second, next_batch_at: now }
     }

@@ -57,7 +57,6 @@ impl RejectCounts {
     }
 
     /// Returns the counts, the highest first.
-    #[must_use]
     pub fn sorted(&self) -> Vec<&RejectCount> {
         let mut counts: Vec<&RejectCount> = self.0.iter().collect();
         counts.sort_by_key(|count| std::cmp::Reverse(count.rows));
@@ -130,12 +129,10 @@ impl RejectsFile {
     }
 
     /// The length of the file.
-    #[must_use]
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -159,8 +156,10 @@ fn row_to_json(raw: &OriginalRow) -> Json {
     match raw {
         OriginalRow::Arrow(batch, row) => {
             let schema = batch.schema();
-            let fields = schema.fields().iter().zip(batch.columns());
-            fields
+            schema
+                .fields()
+                .iter()
+                .zip(batch.columns())
                 .map(|(field, array)| (field.name().clone(), arrow_value::to_json(array, *row)))
                 .collect()
         }
@@ -170,8 +169,11 @@ fn row_to_json(raw: &OriginalRow) -> Json {
                 Some(name) => name.clone(),
                 None => format!("column {}", index + 1),
             };
-            let fields = record.iter().enumerate();
-            fields.map(|(index, text)| (column_name(index), Json::from(text))).collect()
+            record
+                .iter()
+                .enumerate()
+                .map(|(index, text)| (column_name(index), Json::from(text)))
+                .collect()
         }
         // Valid JSON is written as it is, with the original digits of numbers. Other text becomes a
         // string.

@@ -41,7 +41,6 @@ fn temporary_refusals(response: &v1::WriteResponse) -> impl Iterator<Item = &v1:
 }
 
 /// The number of rows without a final answer.
-#[must_use]
 pub fn count_unfinished_rows(response: &v1::WriteResponse) -> usize {
     response.unknown.len() + temporary_refusals(response).count()
 }
@@ -113,7 +112,6 @@ fn row_refusal(row: &v1::RejectedRow) -> GatewayError {
 }
 
 /// Creates the request for a batch.
-#[must_use]
 pub fn build_request(project: &str, rows: packed::ViewRows, id: RequestId) -> packed::WriteRequest {
     packed::WriteRequest {
         project: project.to_owned(),

@@ -180,7 +180,6 @@ impl RowSource {
     }
 
     /// The binding, without the features that the file does not contain.
-    #[must_use]
     pub fn binding(&self) -> &ColumnBinding {
         match &self.reader {
             FormatReader::Parquet(source) => source.binding(),
@@ -190,7 +189,6 @@ impl RowSource {
     }
 
     /// The number of rows, if it is known without reading the file.
-    #[must_use]
     pub fn rows(&self) -> Option<u64> {
         match &self.reader {
             FormatReader::Parquet(source) => Some(source.rows()),

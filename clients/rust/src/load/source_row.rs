@@ -21,7 +21,6 @@ pub struct SourceRow {
 
 impl SourceRow {
     /// Creates a row from what [`RowBuilder::finish`] returned.
-    #[must_use]
     pub fn new(
         number: u64,
         raw: OriginalRow,
@@ -60,7 +59,6 @@ pub struct RowError {
 
 impl RowError {
     /// A value has the wrong type.
-    #[must_use]
     pub fn for_value(field: &str, error: &InvalidValueError) -> Self {
         Self::new(ErrorReason::WrongType, field, error.to_string())
     }
@@ -137,14 +135,12 @@ impl<'a> RowBuilder<'a> {
     }
 
     /// The row as it is so far.
-    #[must_use]
     pub fn row(&self) -> &TypedRow {
         &self.row
     }
 
     /// Returns the row, and its values with other event times as rows of their own, because a row
     /// of a request has one event time.
-    #[must_use]
     pub fn finish(self) -> (TypedRow, Vec<TypedRow>) {
         let mut row = self.row;
         let mut others: Vec<TypedRow> = Vec::new();
@@ -176,7 +172,6 @@ impl<'a> RowBuilder<'a> {
 }
 
 /// The approximate size of a row in a request.
-#[must_use]
 pub fn size_bytes(row: &TypedRow) -> usize {
     let keys: usize = row.keys.iter().map(value_bytes).sum();
     let cells = row.cells.iter().map(|cell| match cell {

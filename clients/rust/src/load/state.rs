@@ -119,7 +119,6 @@ pub enum LoadStateError {
 
 impl LoadState {
     /// The state at the start of a load.
-    #[must_use]
     pub fn begin(identity: LoadIdentity, value_region: String, event_time_micros: i64) -> Self {
         Self {
             version: VERSION,
@@ -190,7 +189,6 @@ impl LoadState {
 
 impl SentBatch {
     /// The request id, if the cluster still remembers it at `now_millis`.
-    #[must_use]
     pub fn usable_id(&self, now_millis: u64) -> Option<RequestId> {
         let window =
             u64::try_from(REQUEST_ID_WINDOW.as_millis()).expect("the window fits into a u64");

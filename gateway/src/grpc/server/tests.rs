@@ -173,10 +173,6 @@ async fn inline_lookups_do_not_overtake_calls_that_wait_for_a_permit() {
     start_lookups(&lookups, 2, &sender);
     drop(only_permit);
     let mut runner = InlineRunner::new(&lookups, &limiter);
-    poll_fn(|context| match runner.run(context) {
-        true => Poll::Ready(()),
-        false => Poll::Pending,
-    })
-    .await;
+    poll_fn(|context| if runner.run(context) { Poll::Ready(()) } else { Poll::Pending }).await;
     assert!(ran.try_iter().eq([99, 0, 1]));
 }

@@ -88,8 +88,11 @@ impl DataFrame {
     /// Whether no feature of any row has a value. Feast's Python server accepts such a frame and
     /// writes nothing.
     pub fn has_only_nulls(&self, view: &GatewayView) -> bool {
-        let columns = view.feature_ids_by_name.keys().filter_map(|name| self.column(name.as_str()));
-        columns.flatten().all(Value::is_null)
+        view.feature_ids_by_name
+            .keys()
+            .filter_map(|name| self.column(name.as_str()))
+            .flatten()
+            .all(Value::is_null)
     }
 
     /// Checks that the frame has all columns that the view requires. Only `Spec` mode allows

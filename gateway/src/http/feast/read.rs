@@ -273,8 +273,8 @@ fn find_key<'a>(
     given_name: &str,
 ) -> Option<&'a GatewayJoinKey> {
     let name = Name::from_foreign(given_name);
-    let requested_entities = features.iter().map(|feature| &feature.view.entity);
-    let entities = requested_entities.chain(project.entities.values());
+    let entities =
+        features.iter().map(|feature| &feature.view.entity).chain(project.entities.values());
     let mut keys = entities.clone().flat_map(|entity| &entity.keys);
     let key_of_entity = || {
         let entity = { entities }.find(|entity| entity.name == name)?;
@@ -315,8 +315,7 @@ async fn look_up(
             requested_feature.view.name, requested_feature.view.version, requested_feature.feature
         )
     });
-    let columns = keys.columns.iter();
-    let rows = columns.map(|(name, key)| {
+    let rows = keys.columns.iter().map(|(name, key)| {
         let values = key.values.iter().map(|value| Ok(Cow::Borrowed(value)));
         new_typed_key_column(name.as_str(), values, key.ty, "entities")
     });
@@ -334,8 +333,7 @@ async fn look_up(
     let response = response.decode();
     // Each number becomes a JSON value of 32 bytes before it becomes text.
     let _memory = gateway.count_conversion(estimate_converted_bytes(&response, 16, 10))?;
-    let columns = response.columns.iter();
-    columns.map(|column| convert_column(column, &response, call.compat)).collect()
+    response.columns.iter().map(|column| convert_column(column, &response, call.compat)).collect()
 }
 
 fn convert_column(

@@ -18,10 +18,11 @@ pub fn convert_feature(
     match (value, ty) {
         (Value::Null, _) => Ok(Value::Null),
         (value, FeatureType::Scalar(ty)) => convert_scalar(value, ty, compat),
-        (Value::Array(items), FeatureType::List(ty)) => {
-            let items = items.iter().map(|item| convert_scalar(item, ty, compat));
-            items.collect::<Result<_, _>>().map(Value::Array)
-        }
+        (Value::Array(items), FeatureType::List(ty)) => items
+            .iter()
+            .map(|item| convert_scalar(item, ty, compat))
+            .collect::<Result<_, _>>()
+            .map(Value::Array),
         (value, FeatureType::List(_) | FeatureType::Vector(..)) => Ok(value.clone()),
     }
 }

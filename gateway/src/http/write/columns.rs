@@ -57,11 +57,14 @@ impl<'a> KeyColumnsBuilder<'a> {
             .collect();
         match &values {
             Ok(values) => {
-                values.iter().zip(&mut self.buffers).for_each(|(value, buffer)| buffer.push(value))
+                values.iter().zip(&mut self.buffers).for_each(|(value, buffer)| buffer.push(value));
             }
             Err(_) => {
-                let keys = self.entity.keys.iter().zip(&mut self.buffers);
-                keys.for_each(|(key, buffer)| buffer.push_placeholder(key.ty));
+                self.entity
+                    .keys
+                    .iter()
+                    .zip(&mut self.buffers)
+                    .for_each(|(key, buffer)| buffer.push_placeholder(key.ty));
             }
         }
         values.map(drop)
@@ -86,14 +89,17 @@ impl<'a> KeyColumnsBuilder<'a> {
     }
 
     pub fn finish(self) -> Vec<packed::KeyColumn> {
-        let keys = self.entity.keys.iter().zip(self.buffers);
-        keys.map(|(key, buffer)| {
-            let mut column =
-                packed::KeyColumn { name: key.name.as_str().to_owned(), ..Default::default() };
-            buffer.write_to(&mut column);
-            column
-        })
-        .collect()
+        self.entity
+            .keys
+            .iter()
+            .zip(self.buffers)
+            .map(|(key, buffer)| {
+                let mut column =
+                    packed::KeyColumn { name: key.name.as_str().to_owned(), ..Default::default() };
+                buffer.write_to(&mut column);
+                column
+            })
+            .collect()
     }
 }
 

@@ -78,9 +78,13 @@ pub(super) fn encode_matrix(
     mut arrays: ResponseArrays,
     options: LookupOptions,
 ) -> Result<EncodedColumns, ApiError> {
-    let columns = selection.columns.iter();
-    let column_bytes = columns.map(|column| column.encoding.head(true).len() + SMALL_FIELDS_BYTES);
-    let capacity = column_bytes.sum::<usize>() + layout.byte_count() + OTHER_FIELDS_BYTES;
+    let capacity = selection
+        .columns
+        .iter()
+        .map(|column| column.encoding.head(true).len() + SMALL_FIELDS_BYTES)
+        .sum::<usize>()
+        + layout.byte_count()
+        + OTHER_FIELDS_BYTES;
     let mut bytes = Vec::with_capacity(capacity);
     bytes.resize(FRAME_HEADER_BYTES, 0);
     put_packed(MATRIX_FIELD, layout.byte_count(), &mut bytes);
@@ -104,8 +108,7 @@ impl EncodedColumns {
         status_indexes: &[u32],
         arrays: ResponseArrays,
     ) -> Self {
-        let columns = selection.columns.iter().zip(status_indexes);
-        let columns = columns.map(|(column, statuses)| {
+        let columns = selection.columns.iter().zip(status_indexes).map(|(column, statuses)| {
             (column.view, views[column.view].row_count as u64, *statuses)
         });
         Self {
@@ -122,8 +125,11 @@ fn estimate_bytes(selection: &FeatureSelection, views: &[ResolvedView<'_>]) -> u
         let head = column.encoding.head(true).len();
         head + SMALL_FIELDS_BYTES + views[column.view].row_count * width
     });
-    let staging = views.iter().flat_map(|view| &view.rows_by_node);
-    let variable_bytes: usize = staging.map(|(_, rows)| rows.variable_bytes().len()).sum();
+    let variable_bytes: usize = views
+        .iter()
+        .flat_map(|view| &view.rows_by_node)
+        .map(|(_, rows)| rows.variable_bytes().len())
+        .sum();
     (columns.sum::<usize>() + variable_bytes + OTHER_FIELDS_BYTES).min(MESSAGE_BYTES)
 }
 
@@ -390,8 +396,10 @@ fn copy_tile<const WIDTH: usize>(
     match rows {
         // The indexes ascend, so this proves that they have no gaps, as when one node has all rows.
         [first, .., last] if (last - first) as usize == rows.len() - 1 => {
-            let cells = cells[*first as usize..].iter_mut();
-            cells.zip(tile_values).for_each(|(cell, value)| *cell = value);
+            cells[*first as usize..]
+                .iter_mut()
+                .zip(tile_values)
+                .for_each(|(cell, value)| *cell = value);
         }
         _ => (rows.iter().zip(tile_values)).for_each(|(row, value)| cells[*row as usize] = value),
     }

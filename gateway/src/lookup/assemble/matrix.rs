@@ -19,8 +19,7 @@ impl MatrixLayout {
         status_indexes: &[u32],
         statuses: &[Bytes],
     ) {
-        let columns = self.columns.iter().zip(status_indexes);
-        let sources = columns.map(|(column, index)| ColumnSource {
+        let sources = self.columns.iter().zip(status_indexes).map(|(column, index)| ColumnSource {
             column,
             view: &views[column.view],
             statuses: index.checked_sub(1).map_or(&[], |index| &statuses[index as usize]),
@@ -125,7 +124,7 @@ impl ColumnSource<'_> {
                 N::from_float(f32::from_le_bytes(bytes).into())
             }),
             NumberFormat::Float64 => {
-                self.convert(numbers, row_length, |bytes| N::from_float(f64::from_le_bytes(bytes)))
+                self.convert(numbers, row_length, |bytes| N::from_float(f64::from_le_bytes(bytes)));
             }
             NumberFormat::Float64AsFloat32 => self.convert(numbers, row_length, |bytes| {
                 N::from_float((f64::from_le_bytes(bytes) as f32).into())

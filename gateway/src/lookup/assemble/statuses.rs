@@ -30,7 +30,6 @@ impl ValueStatus {
         [Self::Present, Self::NullValue, Self::NotFound, Self::OutsideMaxAge, Self::Unavailable];
 
     /// Returns the name in JSON and metrics.
-    #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Present => "PRESENT",
@@ -42,7 +41,6 @@ impl ValueStatus {
     }
 
     /// Decodes a status byte. The `bool` says whether the response contains the default.
-    #[must_use]
     pub fn from_byte(byte: u8) -> Option<(Self, bool)> {
         let is_defaulted = byte & DEFAULTED != 0;
         let status = Self::ALL.into_iter().find(|status| *status as u8 == byte & !DEFAULTED)?;
@@ -51,7 +49,6 @@ impl ValueStatus {
 }
 
 /// Returns whether the response contains a value for a status byte: the stored one or the default.
-#[must_use]
 pub const fn has_value(byte: u8) -> bool {
     byte == ValueStatus::Present as u8 || byte & DEFAULTED != 0
 }

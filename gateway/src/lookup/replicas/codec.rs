@@ -98,7 +98,6 @@ pub struct DecodedRequest {
 }
 
 /// Encodes a request.
-#[must_use]
 pub fn encode_request(
     request: &NodeFetchRequest,
     version: FetchVersion,
@@ -262,15 +261,19 @@ pub enum DecodedResponse {
 
 /// Encodes a response. `known_views` tells for each view of each requested group whether the
 /// response has its rows.
-#[must_use]
 pub fn encode_response(
     response: &NodeFetchResponse,
     known_views: &[Vec<bool>],
     version: FetchVersion,
     cluster: ClusterId,
 ) -> Bytes {
-    let all_rows = response.rows.groups.iter().flat_map(|rows| &rows.views);
-    let row_bytes: usize = all_rows.map(StagedRows::estimate_encoded_bytes).sum();
+    let row_bytes: usize = response
+        .rows
+        .groups
+        .iter()
+        .flat_map(|rows| &rows.views)
+        .map(StagedRows::estimate_encoded_bytes)
+        .sum();
     let mut out = begin_message(version as u16, row_bytes.min(MESSAGE_BYTES) + (1 << 10));
     out.push(ROWS);
     for shard in &response.shards {
@@ -356,12 +359,12 @@ pub fn decode_response(
         shards.push(shard);
     }
     let applied = read_token(&mut reader, cluster)?;
-    let groups = request.fetch.groups.iter().zip(request.selection.key_indexes());
-    let groups = groups.map(|(group, keys)| {
-        let mut keys = keys.clone();
-        keys.retain(|key| is_read[usize::from(group.shard_indexes[*key as usize])]);
-        read_entity_rows(&mut reader, group, keys)
-    });
+    let groups =
+        request.fetch.groups.iter().zip(request.selection.key_indexes()).map(|(group, keys)| {
+            let mut keys = keys.clone();
+            keys.retain(|key| is_read[usize::from(group.shard_indexes[*key as usize])]);
+            read_entity_rows(&mut reader, group, keys)
+        });
     let rows = NodeRows { groups: groups.collect::<Result<_, _>>()? };
     reader.finish()?;
     Ok(DecodedResponse::Rows(NodeFetchResponse { rows, shards, token: applied }))
@@ -398,8 +401,11 @@ fn read_entity_rows(
     group: &EntityRead,
     keys: Vec<u32>,
 ) -> Result<EntityRows, DecodeError> {
-    let views = group.views.iter().map(|layout| read_rows(reader, layout, keys.len()));
-    let views = views.collect::<Result<_, _>>()?;
+    let views = group
+        .views
+        .iter()
+        .map(|layout| read_rows(reader, layout, keys.len()))
+        .collect::<Result<_, _>>()?;
     Ok(EntityRows { keys, views })
 }
 
@@ -466,7 +472,6 @@ pub struct UnknownFeatureError;
 
 impl<S: SchemaProvider> LayoutCache<S> {
     /// An empty cache for these definitions.
-    #[must_use]
     pub fn new(schemas: Arc<S>) -> Self {
         Self { schemas, layouts: RwLock::default() }
     }

@@ -67,8 +67,8 @@ impl ReplicaFetcher {
             let round_trip = self.other_regions.round_trip(*region);
             round_trip.is_none_or(|round_trip| round_trip < remaining)
         };
-        let regions = self.other_regions.nearest_first(regions).into_iter();
-        let regions = regions.filter(can_answer_in_time);
+        let regions =
+            self.other_regions.nearest_first(regions).into_iter().filter(can_answer_in_time);
         let select_node =
             |region| Some((*self.other_regions.nodes_to_call(region).first()?, region));
         regions.filter_map(select_node).collect()
@@ -134,7 +134,6 @@ pub struct CrossRegionFetchHandler {
 
 impl CrossRegionFetchHandler {
     /// Reads from this region's `replicas`.
-    #[must_use]
     pub fn new(replicas: Arc<ReplicaFetcher>, responses: Arc<PendingResponses>) -> Self {
         Self {
             layouts: CurrentLayoutCache::new(replicas.reader.catalog()),
@@ -295,7 +294,6 @@ impl<'a> CrossRegionRequest<'a> {
 
 impl CrossRegionResponse {
     /// Encodes the responses.
-    #[must_use]
     pub fn encode(&self) -> Bytes {
         let bytes: usize = self.0.iter().map(Bytes::len).sum();
         let mut out = begin_message(VERSION, 2 + bytes + 4 * self.0.len());
@@ -320,8 +318,7 @@ impl CrossRegionResponse {
             let length = reader.u32()? as usize;
             match decode_response(reader.take(length)?, request, cluster)? {
                 DecodedResponse::Rows(mut response) => {
-                    let shards = response.shards.iter_mut();
-                    shards.for_each(|shard| regions.convert_staleness(shard));
+                    response.shards.iter_mut().for_each(|shard| regions.convert_staleness(shard));
                     responses.push(response);
                 }
                 DecodedResponse::TooLarge => return Err(too_large_error()),

@@ -146,7 +146,7 @@ impl<'a> FetchDriver<'a> {
                 let used_other_region = best_attempts.iter().flatten().any(is_from_other_region);
                 match (used_other_region, self.was_behind) {
                     (true, true) => {
-                        routing_history.lookup_failover.start_failover(limit, now_micros)
+                        routing_history.lookup_failover.start_failover(limit, now_micros);
                     }
                     (false, false) => routing_history.lookup_failover.end_failover(limit),
                     (true, false) | (false, true) => {}
@@ -316,13 +316,13 @@ impl<'a> FetchRoutingContext<'a> {
 
     /// Selects the remote nodes again, and ranks all nodes.
     fn refresh(&mut self) {
-        let remote_nodes = match self.eligible_regions.includes_own_region
+        let remote_nodes = if self.eligible_regions.includes_own_region
             && !self.replicas.routing_history.lock().lookup_failover.can_try_other_region()
         {
-            true => Vec::new(),
-            false => self
-                .replicas
-                .select_remote_nodes(&self.eligible_regions.other_regions, self.fetch.deadline),
+            Vec::new()
+        } else {
+            self.replicas
+                .select_remote_nodes(&self.eligible_regions.other_regions, self.fetch.deadline)
         };
         let node_ids: Vec<NodeId> = remote_nodes.iter().map(|(node, _)| *node).collect();
         self.ranks = self.replicas.rank_nodes(&self.placement, &node_ids);
@@ -429,8 +429,13 @@ impl ReplicaFetcher {
             Some(member) if Some(&member.zone) == zone => Locality::Zone,
             Some(_) | None => Locality::Region,
         };
-        let others = placement.nodes.keys().copied().filter(|node| *node != own_node);
-        let nodes = others.chain([own_node]).map(|node| (node, locality(node)));
+        let nodes = placement
+            .nodes
+            .keys()
+            .copied()
+            .filter(|node| *node != own_node)
+            .chain([own_node])
+            .map(|node| (node, locality(node)));
         let regions = remote_nodes.iter().copied().zip((0..).map(Locality::OtherRegion));
         let mut routing_history = self.routing_history.lock();
         let is_member = |node| {

@@ -70,7 +70,6 @@ pub struct ShardReadStatus {
 
 impl NodeFetchRequest {
     /// Requests some shards of a fetch.
-    #[must_use]
     pub fn new(
         fetch: &Arc<FetchRequest>,
         shard_indexes: Vec<u16>,
@@ -91,15 +90,13 @@ impl NodeFetchRequest {
     }
 
     /// Requests all shards of a fetch.
-    #[must_use]
     pub fn all(fetch: &Arc<FetchRequest>, token: &ConsistencyToken, token_wait: Duration) -> Self {
         let shard_indexes = (0..).zip(&fetch.shards).map(|(index, _)| index).collect();
         Self::new(fetch, shard_indexes, token, token_wait)
     }
 
     pub fn shards(&self) -> impl Iterator<Item = ShardId> + '_ {
-        let indexes = self.shard_indexes.iter();
-        indexes.map(|index| self.fetch.shards[usize::from(*index)])
+        self.shard_indexes.iter().map(|index| self.fetch.shards[usize::from(*index)])
     }
 }
 
@@ -113,8 +110,8 @@ fn filter_token(
     if token.is_empty() {
         return filtered;
     }
-    let shards = shard_indexes.iter().map(|index| fetch.shards[usize::from(*index)]);
-    let shards: std::collections::BTreeSet<ShardId> = shards.collect();
+    let shards: std::collections::BTreeSet<ShardId> =
+        shard_indexes.iter().map(|index| fetch.shards[usize::from(*index)]).collect();
     for (stream, position) in token.streams().filter(|(stream, _)| shards.contains(&stream.shard)) {
         filtered.advance(stream, position, token.hlc());
     }

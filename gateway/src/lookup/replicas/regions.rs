@@ -42,7 +42,6 @@ pub struct EligibleRegions {
 
 impl EligibleRegions {
     /// Only this region's replicas may answer.
-    #[must_use]
     pub fn own_region_only() -> Self {
         Self { includes_own_region: true, other_regions: BTreeSet::new(), is_cacheable: false }
     }
@@ -102,8 +101,7 @@ pub fn split_by_residency(
     }
     let mut groups_by_residency: BTreeMap<BTreeSet<RegionId>, Vec<usize>> = BTreeMap::new();
     for (index, group) in fetch.groups.iter().enumerate() {
-        let views = group.views.iter();
-        let views = views.filter_map(|layout| catalog.view(layout.view()));
+        let views = group.views.iter().filter_map(|layout| catalog.view(layout.view()));
         let mut residency: BTreeSet<RegionId> = registry.regions.keys().copied().collect();
         for view in views {
             check_readable(view, registry, own_region_id)?;
@@ -113,9 +111,10 @@ pub fn split_by_residency(
     }
     let is_single_part = groups_by_residency.len() == 1;
     let parts = groups_by_residency.into_iter().map(|(residency, groups)| {
-        let part = match is_single_part {
-            true => Arc::clone(fetch),
-            false => Arc::new(select_groups(fetch, &groups)),
+        let part = if is_single_part {
+            Arc::clone(fetch)
+        } else {
+            Arc::new(select_groups(fetch, &groups))
         };
         let is_cacheable = !residency.contains(&own_region_id) && allows_caching(&part, catalog);
         let eligible_regions = EligibleRegions {
@@ -129,12 +128,12 @@ pub fn split_by_residency(
 
 /// Whether all views of a lookup allow their rows to be cached.
 fn allows_caching(fetch: &FetchRequest, catalog: &Catalog) -> bool {
-    let groups = fetch.groups.iter().filter(|group| !group.keys.is_empty());
-    let mut views = groups.flat_map(|group| &group.views);
-    views.all(|layout| {
-        let view = catalog.view(layout.view());
-        view.is_some_and(|view| view.view.settings.remote_reads == RemoteReads::Cache)
-    })
+    fetch.groups.iter().filter(|group| !group.keys.is_empty()).flat_map(|group| &group.views).all(
+        |layout| {
+            let view = catalog.view(layout.view());
+            view.is_some_and(|view| view.view.settings.remote_reads == RemoteReads::Cache)
+        },
+    )
 }
 
 fn check_readable(
@@ -147,9 +146,12 @@ fn check_readable(
     {
         return Ok(());
     }
-    let regions = view.regions.iter();
-    let regions = regions.filter_map(|region| registry.regions.get(region));
-    let names: Vec<&str> = regions.map(|region| region.settings.name.as_str()).collect();
+    let names: Vec<&str> = view
+        .regions
+        .iter()
+        .filter_map(|region| registry.regions.get(region))
+        .map(|region| region.settings.name.as_str())
+        .collect();
     let label = view.view.label();
     let message = format!(
         "view {label} is held only by {}; send the lookup to a gateway there, or set remote_reads: fetch on the view",
@@ -201,7 +203,6 @@ pub struct OriginRegions {
 impl OriginRegions {
     /// Finds the origin regions of a lookup. A view that was removed from the catalog may have been
     /// held by any region.
-    #[must_use]
     pub fn for_fetch(
         fetch: &FetchRequest,
         catalog: &Catalog,
@@ -210,9 +211,12 @@ impl OriginRegions {
     ) -> Self {
         let regions = catalog.registry().regions.values();
         let holds_any_view = |region: RegionId| {
-            let layouts = fetch.groups.iter().flat_map(|group| &group.views);
-            let mut views = layouts.map(|layout| catalog.view(layout.view()));
-            views.any(|view| view.is_none_or(|view| view.regions.contains(&region)))
+            fetch
+                .groups
+                .iter()
+                .flat_map(|group| &group.views)
+                .map(|layout| catalog.view(layout.view()))
+                .any(|view| view.is_none_or(|view| view.regions.contains(&region)))
         };
         let others = regions.filter(|region| {
             region.id != own_region_id && region.state.holds_data() && holds_any_view(region.id)
@@ -235,22 +239,20 @@ impl OriginRegions {
 
     /// The name of a region, or of this region for `None`. Returns `None` if the region does not
     /// count for the staleness.
-    #[must_use]
     pub fn region_name(&self, region: Option<RegionId>) -> Option<&String> {
         let Some(region) = region else {
             return self.own_region.as_ref();
         };
-        let mut others = self.other_regions.iter();
-        others.find(|(other, _)| *other == region).map(|(_, name)| name)
+        self.other_regions.iter().find(|(other, _)| *other == region).map(|(_, name)| name)
     }
 
     /// The version of the fetch between nodes whose response has the staleness relative to all of
     /// these regions.
-    #[must_use]
     pub fn fetch_version(&self) -> FetchVersion {
-        match self.other_regions.is_empty() {
-            true => FetchVersion::OwnRegionStaleness,
-            false => FetchVersion::AllRegionsStaleness,
+        if self.other_regions.is_empty() {
+            FetchVersion::OwnRegionStaleness
+        } else {
+            FetchVersion::AllRegionsStaleness
         }
     }
 }

@@ -8,6 +8,11 @@
 //! The cache files are deleted when the process starts. While it runs, they are recreated after
 //! half of the time within which erased bytes must disappear from the disk.
 
+#![allow(
+    clippy::disallowed_methods,
+    reason = "the cache library has real files, so the simulator runs without it"
+)]
+
 use super::regions::OriginRegions;
 use crate::{
     deadline::MonotonicInstant,
@@ -91,7 +96,6 @@ impl RemoteRowCache {
 
     /// Caches rows in `folder`. Bytes of a row disappear from its files within `erase_within`.
     /// Deletes the files of earlier process runs.
-    #[must_use]
     pub fn new(
         capacity: RemoteRowCacheCapacity,
         folder: PathBuf,
@@ -254,9 +258,11 @@ impl RemoteRowCache {
 
     /// Caches the rows of a response, if its staleness relative to every origin region is known.
     pub(super) async fn insert(&self, fetch: &FetchRequest, response: &FetchResponse) {
-        let complete_as_of = response.complete_as_of.iter();
-        let complete_as_of: Option<Vec<(String, MonotonicInstant)>> =
-            complete_as_of.map(|(origin, instant)| Some((origin.clone(), (*instant)?))).collect();
+        let complete_as_of: Option<Vec<(String, MonotonicInstant)>> = response
+            .complete_as_of
+            .iter()
+            .map(|(origin, instant)| Some((origin.clone(), (*instant)?)))
+            .collect();
         let Some(complete_as_of) =
             complete_as_of.filter(|_| !response.is_stale && response.failed_shards.is_empty())
         else {
@@ -402,17 +408,14 @@ struct CachedRow {
 
 impl CachedRow {
     /// Whether the row has every write that any origin region acknowledged before `instant`.
-    #[must_use]
     fn is_complete_through(&self, instant: MonotonicInstant, origins: &OriginRegions) -> bool {
         let is_complete = |name: &String| {
-            let mut complete_as_of = self.complete_as_of.iter();
-            complete_as_of.any(|(origin, at)| origin == name && *at >= instant)
+            self.complete_as_of.iter().any(|(origin, at)| origin == name && *at >= instant)
         };
         origins.region_names().all(is_complete)
     }
 
     /// Encodes the row.
-    #[must_use]
     fn encode(&self) -> Vec<u8> {
         let mut out = vec![self.complete_as_of.len() as u8];
         for (origin, at) in &self.complete_as_of {

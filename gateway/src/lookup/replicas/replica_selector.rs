@@ -90,7 +90,6 @@ pub struct ReplicaSelector {
 
 impl ReplicaSelector {
     /// Starts a lookup. `is_in_token` tells for each shard whether the consistency token names it.
-    #[must_use]
     pub fn new(is_in_token: &[bool], deadline_micros: u64) -> Self {
         Self {
             deadline_micros,
@@ -130,7 +129,6 @@ impl ReplicaSelector {
     }
 
     /// When to call [`Self::handle_timeout`] next; at the latest at the deadline.
-    #[must_use]
     pub fn next_timeout(&self) -> u64 {
         let attempts = self.attempts.iter().filter_map(FetchAttempt::next_timeout);
         let retries = self.shards.iter().filter_map(|fetch| fetch.retry_at_micros);
@@ -166,13 +164,11 @@ impl ReplicaSelector {
     }
 
     /// Whether the result is final, because waiting longer cannot improve it.
-    #[must_use]
     pub fn is_settled(&self) -> bool {
         self.shards.iter().all(ShardFetch::is_settled)
     }
 
     /// For each shard, the attempt whose response has the best rows so far.
-    #[must_use]
     pub fn best_attempts(&self) -> Vec<Option<usize>> {
         self.shards.iter().map(ShardFetch::best_attempt).collect()
     }
@@ -182,8 +178,10 @@ impl ReplicaSelector {
     pub fn overdue_attempts(&self) -> impl Iterator<Item = (NodeId, u64)> + '_ {
         let overdue =
             |attempt: &&FetchAttempt| !attempt.has_ended && attempt.hedge_at_micros.is_none();
-        let attempts = self.attempts.iter().filter(overdue);
-        attempts.map(|attempt| (attempt.node, attempt.started_at_micros))
+        self.attempts
+            .iter()
+            .filter(overdue)
+            .map(|attempt| (attempt.node, attempt.started_at_micros))
     }
 
     /// Starts a new round for some shards, in which every candidate may be asked again.
@@ -260,9 +258,10 @@ impl ReplicaSelector {
             let is_other_region = shards.iter().any(|(_, candidate)| candidate.is_other_region);
             let hedge_after_micros =
                 shards.iter().map(|(_, candidate)| candidate.hedge_after_micros).max();
-            let hedge_after_micros = match is_other_region {
-                true => 0,
-                false => wait_micros + hedge_after_micros.unwrap_or_default(),
+            let hedge_after_micros = if is_other_region {
+                0
+            } else {
+                wait_micros + hedge_after_micros.unwrap_or_default()
             };
             let shard_indexes: Vec<u16> = shards.iter().map(|(index, _)| *index).collect();
             self.attempts.push(FetchAttempt {
@@ -401,9 +400,10 @@ impl ShardFetch {
 
     /// Schedules the next round after all candidates failed, or gives up.
     fn schedule_next_round(&mut self, now_micros: u64, deadline_micros: u64) {
-        let (first, max) = match self.is_behind {
-            true => (2 * BEHIND_PAUSE_MICROS, MAX_BEHIND_PAUSE_MICROS),
-            false => (REFUSED_PAUSE_MICROS, MAX_REFUSED_PAUSE_MICROS),
+        let (first, max) = if self.is_behind {
+            (2 * BEHIND_PAUSE_MICROS, MAX_BEHIND_PAUSE_MICROS)
+        } else {
+            (REFUSED_PAUSE_MICROS, MAX_REFUSED_PAUSE_MICROS)
         };
         let doublings = self.rounds.saturating_sub(1).min(16);
         let pause = first.saturating_mul(1 << doublings).min(max);

@@ -21,7 +21,6 @@ pub struct ReplicaStatus {
 impl ReplicaStatus {
     /// Returns the instant before which every write that `region` acknowledged is applied here.
     /// `None` means unknown, also for a region that is not listed.
-    #[must_use]
     pub fn origin_complete_as_of(&self, region: RegionId) -> Option<MonotonicMicros> {
         let listed = self.origins.iter().find(|(origin, _)| *origin == region);
         listed.and_then(|(_, complete_as_of)| *complete_as_of)
@@ -29,7 +28,6 @@ impl ReplicaStatus {
 
     /// Returns the staleness with respect to this region's writes: every write that was
     /// acknowledged longer ago is applied. `None` means unknown.
-    #[must_use]
     pub fn staleness(&self, now_micros: u64) -> Option<Duration> {
         staleness_at(self.complete_as_of, now_micros)
     }
@@ -39,8 +37,7 @@ impl ReplicaStatus {
         &self,
         now_micros: u64,
     ) -> impl Iterator<Item = (RegionId, Option<Duration>)> + '_ {
-        let origins = self.origins.iter();
-        origins.map(move |(origin, complete_as_of)| {
+        self.origins.iter().map(move |(origin, complete_as_of)| {
             (*origin, staleness_at(*complete_as_of, now_micros))
         })
     }
@@ -59,15 +56,16 @@ pub struct ReplicaStatusMap(Vec<Option<ReplicaStatus>>);
 
 impl ReplicaStatusMap {
     /// Returns `None` if the node has no replica of the shard.
-    #[must_use]
     pub fn get(&self, shard: ShardId) -> Option<&ReplicaStatus> {
         self.0.get(usize::from(shard.0))?.as_ref()
     }
 
     /// The shards in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = (ShardId, &ReplicaStatus)> {
-        let statuses = self.0.iter().zip(0..=u16::MAX);
-        statuses.filter_map(|(status, shard)| Some((ShardId(shard), status.as_ref()?)))
+        self.0
+            .iter()
+            .zip(0..=u16::MAX)
+            .filter_map(|(status, shard)| Some((ShardId(shard), status.as_ref()?)))
     }
 
     pub fn values(&self) -> impl Iterator<Item = &ReplicaStatus> {

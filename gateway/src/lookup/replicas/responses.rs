@@ -48,14 +48,16 @@ fn complete_times<'a>(
     origins: &'a OriginRegions,
 ) -> impl Iterator<Item = Option<MonotonicInstant>> + 'a {
     let staleness_of = |region: RegionId| {
-        let mut origins = shard.staleness_by_origin.iter();
-        let found = origins.find(|(origin, _)| *origin == region);
+        let found = shard.staleness_by_origin.iter().find(|(origin, _)| *origin == region);
         found.and_then(|(_, staleness)| *staleness)
     };
-    let others = origins.other_regions.iter();
-    let others = others.map(move |(region, _)| staleness_of(*region));
-    let own = origins.own_region.iter().map(move |_| shard.staleness);
-    own.chain(others).map(move |staleness| complete_as_of(staleness, started_at_micros))
+    let others = origins.other_regions.iter().map(move |(region, _)| staleness_of(*region));
+    origins
+        .own_region
+        .iter()
+        .map(move |_| shard.staleness)
+        .chain(others)
+        .map(move |staleness| complete_as_of(staleness, started_at_micros))
 }
 
 /// The status of a shard that no node read.
@@ -133,8 +135,7 @@ impl AttemptResponse {
         for (index, mut shard) in request.shard_indexes.iter().zip(shards) {
             if shard.is_read && is_selected(*index) {
                 age(&mut shard.staleness);
-                let origins = shard.staleness_by_origin.iter_mut();
-                origins.for_each(|(_, staleness)| age(staleness));
+                shard.staleness_by_origin.iter_mut().for_each(|(_, staleness)| age(staleness));
                 statuses[usize::from(*index)] = shard;
             }
         }
@@ -172,8 +173,7 @@ impl AttemptResponse {
                 ResponseQuality::Good
             }
         };
-        let shards = self.request.shard_indexes.iter().zip(&self.shards);
-        shards.map(quality_of).collect()
+        self.request.shard_indexes.iter().zip(&self.shards).map(quality_of).collect()
     }
 
     /// Whether the response satisfies the request for every shard.
@@ -263,10 +263,8 @@ impl<'a> ResponseMerger<'a> {
             .region_names()
             .zip(&self.complete_as_of)
             .map(|(name, oldest)| (name.clone(), oldest.filter(|_| is_complete)));
-        let regions = self.regions.iter();
-        let regions = regions.filter_map(|region| self.origins.region_name(*region));
-        let shards = self.fetch.shards.iter().zip(&self.is_read);
-        let unread = shards.filter(|(_, is_read)| !**is_read);
+        let regions = self.regions.iter().filter_map(|region| self.origins.region_name(*region));
+        let unread = self.fetch.shards.iter().zip(&self.is_read).filter(|(_, is_read)| !**is_read);
         let not_ready_error = |shard| {
             let message = format!(
                 "no replica returned the rows of shard {shard} before the deadline; try again"
@@ -333,8 +331,7 @@ pub fn merge_fetch_responses(responses: Vec<FetchResponse>, cluster: ClusterId) 
 }
 
 fn add_missing(known: &mut Vec<String>, names: Vec<String>) {
-    let new = names.into_iter().filter(|name| !known.contains(name));
-    let new: Vec<String> = new.collect();
+    let new: Vec<String> = names.into_iter().filter(|name| !known.contains(name)).collect();
     known.extend(new);
 }
 

@@ -108,7 +108,6 @@ impl NodeHealthTable {
 
     /// The time to wait for a node before a request is hedged: the p95 of its latencies, within
     /// bounds.
-    #[must_use]
     pub fn hedge_after_micros(&self, node: NodeId) -> u64 {
         let recent = self.nodes.get(&node).map(|record| &record.latencies);
         let Some(recent) = recent.filter(|recent| recent.len() >= MIN_LATENCIES) else {

@@ -98,7 +98,6 @@ pub struct FetchClient {
 
 impl FetchClient {
     /// Sends calls over `mesh`.
-    #[must_use]
     pub fn new(cluster: ClusterId, mesh: Arc<Mesh>) -> Self {
         Self { cluster, mesh }
     }
@@ -144,7 +143,6 @@ pub struct FetchHandler {
 
 impl FetchHandler {
     /// Reads this node's shards, and logs fetches that take `slow_threshold` or longer.
-    #[must_use]
     pub fn new(
         cluster: ClusterId,
         reader: Arc<dyn LocalReplicas>,
@@ -217,13 +215,11 @@ pub struct CurrentLayoutCache(Mutex<Arc<LayoutCache<Catalog>>>);
 
 impl CurrentLayoutCache {
     /// Starts with the layouts of `catalog`.
-    #[must_use]
     pub fn new(catalog: Arc<Catalog>) -> Self {
         Self(Mutex::new(Arc::new(LayoutCache::new(catalog))))
     }
 
     /// Returns the layouts for `catalog`. If its definitions changed, the cache is empty again.
-    #[must_use]
     pub fn for_catalog(&self, catalog: Arc<Catalog>) -> Arc<LayoutCache<Catalog>> {
         let mut cache = self.0.lock();
         if cache.schemas.definitions_revision() != catalog.definitions_revision() {

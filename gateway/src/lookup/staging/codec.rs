@@ -29,7 +29,6 @@ const REGIONAL: u8 = 3;
 
 impl StagedRows {
     /// Returns the size of the encoded rows without the exceptional ones.
-    #[must_use]
     pub fn estimate_encoded_bytes(&self) -> usize {
         8 * self.times.len() + self.fixed_bytes.len() + self.variable_bytes.len()
     }

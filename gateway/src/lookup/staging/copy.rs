@@ -8,7 +8,6 @@ impl StagedRows {
     ///
     /// # Panics
     /// If there are fewer rows.
-    #[must_use]
     pub fn copy_row(&self, index: usize) -> Self {
         let mut single = Self::with_capacity(Arc::clone(&self.layout), 1);
         single.push_copy(self, index);

@@ -52,25 +52,23 @@ pub struct WriteAttempts {
 
 impl WriteAttempts {
     /// Creates the state of a part that this many regions may accept.
-    #[must_use]
     pub fn new(region_count: usize) -> Self {
         Self { may_be_written: false, backoff: INITIAL_BACKOFF, region_count, region_index: 0 }
     }
 
     /// The index of the region for the next attempt, in the list of regions that may accept the
     /// part.
-    #[must_use]
     pub fn region_index(&self) -> usize {
         self.region_index
     }
 
     /// How much of the remaining time an attempt in another region may take. If more regions can be
     /// tried after it, half of the time is reserved for them.
-    #[must_use]
     pub fn time_for_attempt(&self, remaining: Duration) -> Duration {
-        match self.may_be_written || self.region_index + 1 == self.region_count {
-            true => remaining,
-            false => remaining / 2,
+        if self.may_be_written || self.region_index + 1 == self.region_count {
+            remaining
+        } else {
+            remaining / 2
         }
     }
 

@@ -35,7 +35,6 @@ use proto::{codec::DecodeError, id::RegionId};
 use std::collections::BTreeSet;
 
 /// Encodes the response, and the regions that have the part.
-#[must_use]
 pub fn encode_forwarded(
     response: &WritePartOutcome,
     confirmed_regions: &BTreeSet<RegionId>,

@@ -50,7 +50,6 @@ impl Confirmations {
     }
 
     /// The regions that hold an entry and all entries before it.
-    #[must_use]
     pub fn regions_holding(
         &self,
         stream: OwnStreamKey,
@@ -62,8 +61,7 @@ impl Confirmations {
         let holds = |position: &StreamPosition| {
             position.incarnation == entry.incarnation && position.sequence >= entry.sequence
         };
-        let confirmed = known.filter(|(_, position)| holds(position));
-        confirmed.map(|(region, _)| *region).collect()
+        known.filter(|(_, position)| holds(position)).map(|(region, _)| *region).collect()
     }
 }
 
@@ -160,8 +158,7 @@ impl ConfirmationWaiter {
         let catalog = Arc::clone(&self.catalogs.borrow());
         let registry = catalog.registry();
         let regions = registry.residency_regions(residency);
-        let all = registry.regions.keys().copied();
-        all.filter(|region| !regions.contains(region)).collect()
+        registry.regions.keys().copied().filter(|region| !regions.contains(region)).collect()
     }
 
     /// The regions that hold every entry that they are to receive; `None` if a primary did not
@@ -189,8 +186,10 @@ impl ConfirmationWaiter {
         });
         let regions_by_node: Option<Vec<Vec<BTreeSet<RegionId>>>> =
             join_all(responses).await.into_iter().collect();
-        let regions_by_entry = regions_by_node?.into_iter().flatten();
-        regions_by_entry.reduce(|all, regions| all.intersection(&regions).copied().collect())
+        regions_by_node?
+            .into_iter()
+            .flatten()
+            .reduce(|all, regions| all.intersection(&regions).copied().collect())
     }
 
     /// Fetches, for each entry of a request, the regions that hold it; `None` if the node does not

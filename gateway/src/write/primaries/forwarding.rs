@@ -31,7 +31,6 @@ pub struct ForwardedWriteHandler {
 
 impl ForwardedWriteHandler {
     /// Creates the handler that accepts parts from other regions.
-    #[must_use]
     pub fn new(
         write_router: Arc<WriteRouter>,
         catalogs: watch::Receiver<Arc<Catalog>>,

@@ -76,6 +76,10 @@ pub fn deadline_response() -> WritePartOutcome {
 
 /// The approximate memory that the rows of a batch use.
 pub fn size_bytes(batch: &WriteBatch) -> usize {
-    let rows = batch.parts.iter().flat_map(|part| &part.rows);
-    rows.map(|row| ROW_OVERHEAD_BYTES + row.key.as_bytes().len() + row.change.value_bytes()).sum()
+    batch
+        .parts
+        .iter()
+        .flat_map(|part| &part.rows)
+        .map(|row| ROW_OVERHEAD_BYTES + row.key.as_bytes().len() + row.change.value_bytes())
+        .sum()
 }

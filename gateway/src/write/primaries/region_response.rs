@@ -135,7 +135,7 @@ mod tests {
 
     /// A part that `region` accepted and that the regions `confirmed` have.
     fn written(region: RegionId, sequence: u64, confirmed: &[u16]) -> RegionWriteResponse {
-        let receipt = WriteReceipt {
+        let receipt = replication::deduplication::WriteReceipt {
             position: Position(sequence),
             residency: ResidencyId(0),
             incarnation: Incarnation(1),

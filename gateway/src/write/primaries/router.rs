@@ -72,7 +72,6 @@ type AcceptingRegions = BTreeMap<ResidencyId, Vec<RegionId>>;
 
 impl WriteRouter {
     /// Creates a router for a cluster with a single region.
-    #[must_use]
     pub fn new(
         cluster: ClusterId,
         region: RegionView,
@@ -342,9 +341,10 @@ impl WriteRouter {
             let total = self.remaining_time(batch);
             let remaining = RemainingTime {
                 total,
-                primary_wait: match region == own_region_id {
-                    true => total.saturating_sub(reserved_for_others),
-                    false => Duration::ZERO,
+                primary_wait: if region == own_region_id {
+                    total.saturating_sub(reserved_for_others)
+                } else {
+                    Duration::ZERO
                 },
             };
             match attempts.record_response(region_write_response.response, remaining) {
@@ -413,9 +413,10 @@ impl WriteRouter {
     fn record_primary_state(&self, shard: ShardId, response: &WritePartOutcome) {
         let has_no_primary = matches!(response, WritePartOutcome::Refused { error, .. } if error.reason == ErrorReason::NoPrimary);
         let mut outages = self.primary_outages.lock();
-        match has_no_primary {
-            true => outages.record_missing_primary(shard, self.clock.now().monotonic_micros()),
-            false => outages.record_recovery(shard),
+        if has_no_primary {
+            outages.record_missing_primary(shard, self.clock.now().monotonic_micros());
+        } else {
+            outages.record_recovery(shard);
         }
     }
 }

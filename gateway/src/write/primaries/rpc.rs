@@ -126,7 +126,6 @@ pub struct WriteForwarder {
 
 impl WriteForwarder {
     /// Returns the regions in the order in which to try them, the nearest first.
-    #[must_use]
     pub fn order_regions(&self, regions: &BTreeSet<RegionId>) -> Vec<RegionId> {
         self.other_regions.nearest_first(regions)
     }
@@ -202,7 +201,6 @@ pub struct WriteHandler {
 impl WriteHandler {
     /// Creates a handler that passes parts to `shards`, and logs parts that take `slow_threshold`
     /// or longer.
-    #[must_use]
     pub fn new(
         shards: Arc<dyn LocalPrimaries>,
         catalogs: watch::Receiver<Arc<Catalog>>,

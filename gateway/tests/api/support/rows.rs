@@ -187,9 +187,13 @@ impl RowStoreState {
         };
         let rows = |group: &EntityRead| {
             assert_eq!(group.keys.len(), group.hashes.len());
-            let keys = group.shard_indexes.iter().zip(0..);
-            let keys: Vec<u32> =
-                keys.filter(|(index, _)| is_on_node(index)).map(|(_, key)| key).collect();
+            let keys: Vec<u32> = group
+                .shard_indexes
+                .iter()
+                .zip(0..)
+                .filter(|(index, _)| is_on_node(index))
+                .map(|(_, key)| key)
+                .collect();
             let stage = |layout| self.stage(request, group, &keys, layout);
             let views = group.views.iter().map(stage).collect();
             EntityRows { keys, views }

@@ -45,7 +45,6 @@ impl CertificateAuthority {
     }
 
     /// The private key, for storage.
-    #[must_use]
     pub fn key_pem(&self) -> String {
         self.key.serialize_pem()
     }
@@ -72,8 +71,8 @@ impl CertificateAuthority {
         let identity_names =
             [super::cluster_name(cluster), super::node_name(cluster, request.node)];
         // A node must not get a name that identifies another node.
-        let requested_names = request.names.iter().take(MAX_NAMES);
-        let requested_names = requested_names.filter(|name| !super::is_atoll_name(name));
+        let requested_names =
+            request.names.iter().take(MAX_NAMES).filter(|name| !super::is_atoll_name(name));
         let names: Vec<String> =
             identity_names.into_iter().chain(requested_names.cloned()).collect();
         let mut params =
@@ -116,7 +115,6 @@ impl CertificateAuthority {
     }
 
     /// Whether this authority issued `credentials`.
-    #[must_use]
     pub fn has_signed(&self, credentials: &NodeCredentials) -> bool {
         credentials.gossip == encode_hex(&self.gossip_key())
     }

@@ -36,7 +36,6 @@ pub enum GossipAuthentication {
 
 impl GossipAuthentication {
     /// Parses a key of 64 hexadecimal digits.
-    #[must_use]
     pub fn from_hex_key(digits: &str) -> Option<Self> {
         let bytes = super::node_identity::decode_hex(digits).filter(|bytes| bytes.len() == 32)?;
         let key = hmac::Key::new(hmac::HMAC_SHA256, &bytes);

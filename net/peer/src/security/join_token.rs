@@ -32,7 +32,6 @@ pub struct JoinTokenError;
 
 impl JoinToken {
     /// Encodes the token as text, which is shown only once.
-    #[must_use]
     pub fn encode(&self) -> String {
         let fields = JoinTokenFields {
             secret: self.secret.text(),
@@ -58,7 +57,6 @@ impl JoinToken {
     }
 
     /// Whether the token's authority issued `credentials`, for the token's cluster.
-    #[must_use]
     pub fn trusts_issuer_of(&self, credentials: &super::NodeCredentials) -> bool {
         let Ok(issuer) = super::peer_tls::parse_certificate(&credentials.authority) else {
             return false;

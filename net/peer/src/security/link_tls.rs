@@ -34,7 +34,6 @@ pub struct LinkTlsConfig {
 
 impl LinkTlsConfig {
     /// Whether the other end has to present a certificate.
-    #[must_use]
     pub const fn is_secured(&self) -> bool {
         self.secured
     }

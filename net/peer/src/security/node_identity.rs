@@ -97,7 +97,6 @@ impl NodeKey {
     }
 
     /// The public key, as hexadecimal digits.
-    #[must_use]
     pub fn public_key_hex(&self) -> String {
         encode_hex(self.0.der_bytes())
     }
@@ -122,14 +121,12 @@ impl NodeCredentials {
     }
 
     /// Whether the certificate has expired.
-    #[must_use]
     pub fn is_expired(&self, now_millis: u64) -> bool {
         now_millis >= self.not_after_millis
     }
 
     /// Whether the credentials should be renewed, which is the case when a third of their validity
     /// remains.
-    #[must_use]
     pub fn needs_renewal(&self, now_millis: u64) -> bool {
         let validity = self.not_after_millis.saturating_sub(self.signed_at_millis);
         now_millis + validity / 3 >= self.not_after_millis
@@ -152,7 +149,6 @@ pub(super) fn encode_hex(bytes: &[u8]) -> String {
 
 /// Decodes a public key from hexadecimal digits. Returns `None` if it is not an uncompressed P-256
 /// point.
-#[must_use]
 pub fn public_key_bytes(digits: &str) -> Option<Vec<u8>> {
     decode_hex(digits).filter(|bytes| bytes.len() == 65 && bytes[0] == 4)
 }

@@ -99,7 +99,6 @@ pub enum PeerProof {
 
 impl PeerProof {
     /// The node whose certificate the other side presented.
-    #[must_use]
     pub fn certified_node(&self) -> Option<NodeId> {
         match self {
             Self::NotRequired | Self::Missing => None,
@@ -108,7 +107,6 @@ impl PeerProof {
     }
 
     /// Whether the other side may claim to be `node`.
-    #[must_use]
     pub fn proves_node(&self, node: NodeId) -> bool {
         match self {
             Self::NotRequired => true,
@@ -166,7 +164,6 @@ impl TimeProvider for CertificateClock {
 
 impl PeerSecurity {
     /// The state of a node without credentials.
-    #[must_use]
     pub fn new(injected_bug: BugInjection) -> Self {
         let mut security = Self::default();
         security.process_runs.inject_bug(injected_bug);
@@ -174,24 +171,20 @@ impl PeerSecurity {
     }
 
     /// Refuses second processes of nodes, and tells whether this process is one.
-    #[must_use]
     pub const fn process_runs(&self) -> &super::ProcessRunTable {
         &self.process_runs
     }
 
-    #[must_use]
     pub const fn removed_nodes(&self) -> &RemovedNodeSet {
         &self.removed_nodes
     }
 
     /// Whether this node has a certificate.
-    #[must_use]
     pub fn has_certificate(&self) -> bool {
         matches!(&*self.state.read(), PeerSecurityState::Member(..))
     }
 
     /// When this node's certificate expires, in milliseconds since 1970; `None` if it has none.
-    #[must_use]
     pub fn certificate_expiry_millis(&self) -> Option<u64> {
         match &*self.state.read() {
             PeerSecurityState::Insecure | PeerSecurityState::Trusting(_) => None,
@@ -216,7 +209,6 @@ impl PeerSecurity {
 
     /// Whether this node belongs to a secure cluster, or wants to join one, and has no certificate
     /// yet.
-    #[must_use]
     pub fn needs_certificate(&self) -> bool {
         matches!(&*self.state.read(), PeerSecurityState::Trusting(_))
     }

@@ -18,7 +18,6 @@ impl PreviousCertificate<'_> {
     /// Whether `authority` (PEM) signed the certificate for `node` of `cluster` and for
     /// `public_key` (the bytes of the point). A new certificate for the same key is useless to
     /// anyone who does not have the private key.
-    #[must_use]
     pub fn is_signed_by(
         &self,
         authority: &str,

@@ -59,7 +59,6 @@ impl ProcessRunTable {
     }
 
     /// Whether second processes are kept out: always, unless a test has injected that bug.
-    #[must_use]
     pub const fn is_enforced(&self) -> bool {
         !self.injected_bug.has(InjectedBug::SecondProcessIsAccepted)
     }
@@ -120,7 +119,6 @@ impl ProcessRunTable {
 }
 
 /// Tells an operator why a process of `node` stops. `evidence` says how it knows of the other one.
-#[must_use]
 pub fn describe_second_process(node: NodeId, evidence: &str) -> String {
     format!(
         "another process runs as node {node}: {evidence}. One of the two uses a copy of the other's data directory, so this \

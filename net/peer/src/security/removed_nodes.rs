@@ -16,7 +16,6 @@ impl RemovedNodeSet {
         self.0.send_if_modified(|nodes| nodes.insert(node));
     }
 
-    #[must_use]
     pub fn contains(&self, node: NodeId) -> bool {
         self.0.borrow().contains(&node)
     }

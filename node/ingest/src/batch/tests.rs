@@ -58,8 +58,7 @@ fn change(record: usize, key: u8, (event_time, features): &Update) -> RecordChan
 }
 
 fn changes(updates: &[Update]) -> Vec<RecordChange> {
-    let updates = updates.iter().enumerate();
-    updates.map(|(record, update)| change(record, 1, update)).collect()
+    updates.iter().enumerate().map(|(record, update)| change(record, 1, update)).collect()
 }
 
 /// The row that results if these parts are written one after the other.
@@ -236,10 +235,7 @@ fn make_orderable(updates: &mut [Update], are_rows_complete: bool) {
     let mut newest = 0;
     for (time, features) in rows.filter(|(_, features)| !features.is_empty()) {
         newest = newest.max(*time);
-        match are_rows_complete {
-            true => *features = (0..FEATURES).collect(),
-            false => *time = newest,
-        }
+        if are_rows_complete { *features = (0..FEATURES).collect() } else { *time = newest }
     }
 }
 
@@ -254,8 +250,7 @@ proptest! {
         refused in prop::collection::vec(0_usize..12, 0..4),
         are_rows_complete: bool,
     ) {
-        let updates = updates.into_iter().map(|(time, features)| (time, features.into_iter().collect()));
-        let mut updates: Vec<Update> = updates.collect();
+        let mut updates: Vec<Update> = updates.into_iter().map(|(time, features)| (time, features.into_iter().collect())).collect();
         make_orderable(&mut updates, are_rows_complete);
         // A shard refuses rows for their cells, and a deletion has none.
         let has_cells = |record: &usize| updates.get(*record).is_some_and(|update| !update.1.is_empty());

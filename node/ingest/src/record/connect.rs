@@ -18,7 +18,6 @@ pub enum SemanticType {
 }
 
 /// Finds the type by its name in schemas. Times as text need none.
-#[must_use]
 pub fn find_semantic_type(name: &str) -> Option<SemanticType> {
     Some(match name {
         "org.apache.kafka.connect.data.Timestamp" => SemanticType::Time(TimeUnit::Milliseconds),
@@ -33,19 +32,16 @@ pub fn find_semantic_type(name: &str) -> Option<SemanticType> {
 }
 
 /// A time as a value. One that cannot be represented remains a number.
-#[must_use]
 pub fn timestamp_from(unit: TimeUnit, number: i64) -> FieldValue<'static> {
     unit.to_micros(number).map_or(FieldValue::Integer(number), FieldValue::Timestamp)
 }
 
 /// Like [`timestamp_from`], for a time without a zone.
-#[must_use]
 pub fn local_time_from(unit: TimeUnit, number: i64) -> FieldValue<'static> {
     unit.to_micros(number).map_or(FieldValue::Integer(number), FieldValue::LocalTime)
 }
 
 /// The first moment of a day as a value.
-#[must_use]
 pub fn date_from(days: i64) -> FieldValue<'static> {
     const DAY_SECONDS: i64 = 86_400;
     timestamp_from(TimeUnit::Seconds, days.saturating_mul(DAY_SECONDS))
@@ -53,7 +49,6 @@ pub fn date_from(days: i64) -> FieldValue<'static> {
 
 /// Whether the value is JSON that Kafka Connect writes with `schemas.enable=true`: the schema beside
 /// the contents.
-#[must_use]
 pub fn has_schema(value: &FieldValue<'_>) -> bool {
     let FieldValue::Record(fields) = value else {
         return false;
@@ -62,7 +57,6 @@ pub fn has_schema(value: &FieldValue<'_>) -> bool {
 }
 
 /// Returns the contents of a value that [`has_schema`], with the types that the schema gives them.
-#[must_use]
 pub fn apply_schema<'a>(mut value: FieldValue<'a>) -> FieldValue<'a> {
     let schema = value.take_field("schema").unwrap_or(FieldValue::Null);
     let payload = value.take_field("payload").unwrap_or(FieldValue::Null);
@@ -106,8 +100,7 @@ fn apply_type<'a>(schema: &FieldValue<'_>, value: FieldValue<'a>) -> FieldValue<
                     ty.field("field").and_then(FieldValue::as_text) == Some(&*name)
                 };
                 // Connect writes fields in the order of the schema.
-                let ty = types.get(index).filter(has_name);
-                let ty = ty.or_else(|| types.iter().find(has_name));
+                let ty = types.get(index).filter(has_name).or_else(|| types.iter().find(has_name));
                 let value = match ty {
                     Some(ty) => apply_type(ty, value),
                     None => value,

@@ -161,7 +161,6 @@ impl ContentsReader {
     }
 
     /// The number of a key that [`Self::read_key`] would read as a text of digits. `None` says nothing.
-    #[must_use]
     pub fn read_digits_of_key(&self, record: &SourceRecord<'_>) -> Option<i64> {
         let is_text = matches!(self.key_format, KeyFormat::Auto | KeyFormat::String)
             && self.key_schema.is_none()
@@ -214,7 +213,6 @@ impl ContentsReader {
 
     /// Whether keys may be Avro without a prefix, like the values. Such a key can look like any text:
     /// the number 25 is the text "2".
-    #[must_use]
     pub fn are_keys_ambiguous(&self) -> bool {
         self.key_format == KeyFormat::Auto
             && self.key_schema.is_none()

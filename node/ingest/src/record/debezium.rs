@@ -28,7 +28,6 @@ pub enum ChangeEvent<'v, 'a> {
 }
 
 /// Whether a value is a change event. Those of Flink have only `before`, `after` and `op`.
-#[must_use]
 pub fn is_change_event(value: &FieldValue<'_>) -> bool {
     let operation = value.field("op").and_then(FieldValue::as_text);
     let has = |name| value.field(name).is_some();
@@ -42,7 +41,6 @@ pub fn is_change_event(value: &FieldValue<'_>) -> bool {
 }
 
 /// Whether a row is a change event that the connector flattened, and to which it added a field.
-#[must_use]
 pub fn is_flat_event(row: &FieldValue<'_>) -> bool {
     let is_added = |name: &str| {
         name.strip_prefix("__").is_some_and(|name| {
@@ -53,13 +51,11 @@ pub fn is_flat_event(row: &FieldValue<'_>) -> bool {
 }
 
 /// Whether a row is a flattened change event that does not say that it is an insertion.
-#[must_use]
 pub fn may_be_flat_update(row: &FieldValue<'_>) -> bool {
     is_flat_event(row) && row.field("__op").is_none_or(|operation| operation.as_text() == Some("u"))
 }
 
 /// Whether a row is a deletion that the connector flattened, as an added field or header says.
-#[must_use]
 pub fn is_flat_deletion(record: &SourceRecord<'_>, row: &FieldValue<'_>) -> bool {
     match row.field("__deleted") {
         Some(FieldValue::Bool(is_deleted)) => *is_deleted,
@@ -72,7 +68,6 @@ pub fn is_flat_deletion(record: &SourceRecord<'_>, row: &FieldValue<'_>) -> bool
 }
 
 /// Whether a value may stand for a column that the database left out of a deleted row, and that cannot be null.
-#[must_use]
 pub fn is_zero(value: &FieldValue<'_>) -> bool {
     value.as_text() == Some("")
         || matches!(
@@ -86,7 +81,6 @@ pub fn is_zero(value: &FieldValue<'_>) -> bool {
 
 /// Whether the deleted rows of an event's database may lack columns. Flink's events name no source, and
 /// have whole rows. The connectors of MySQL and MariaDB require whole rows, and SQL Server has no others.
-#[must_use]
 pub fn may_lack_columns(event: &FieldValue<'_>) -> bool {
     event.field("source").is_some_and(|source| {
         let connector = source.field("connector").and_then(FieldValue::as_text);
@@ -95,7 +89,6 @@ pub fn may_lack_columns(event: &FieldValue<'_>) -> bool {
 }
 
 /// When the database committed the change.
-#[must_use]
 pub fn read_commit_time(event: &FieldValue<'_>) -> Option<EventTime> {
     match event.field("source")?.field("ts_ms")? {
         FieldValue::Integer(millis) => EventTime::from_micros(millis.checked_mul(1_000)?),
@@ -141,7 +134,6 @@ impl<'v, 'a> ChangeEvent<'v, 'a> {
 ///
 /// Arrays of floats have no placeholder: they are null. Such a null counts only if the value was
 /// another one before, which the event says if the table's replica identity is full.
-#[must_use]
 pub fn is_left_out(
     feature: &MappedFeature,
     value: &FieldValue<'_>,

@@ -129,7 +129,6 @@ impl RecordDecoder {
     }
 
     /// What the records so far have shown about their Kafka keys.
-    #[must_use]
     pub fn key_check(&self) -> KeyCheck {
         self.observations.key_check()
     }
@@ -140,7 +139,6 @@ impl RecordDecoder {
     }
 
     /// Whether the change events so far have shown that their table logs all columns of a deleted row.
-    #[must_use]
     pub fn has_whole_rows(&self) -> bool {
         self.observations.deleted_keys.has_whole_rows()
     }
@@ -153,7 +151,6 @@ impl RecordDecoder {
     }
 
     /// The features whose fields the schemas so far had: feature *i* is bit *i* % 64 of word *i* / 64.
-    #[must_use]
     pub fn seen_features(&self) -> Vec<u64> {
         self.observations.seen_features()
     }
@@ -164,7 +161,6 @@ impl RecordDecoder {
     }
 
     /// What the view misses of the records so far, although none of them was refused.
-    #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let lost = self.observations.lost_features(&self.mapping).map(|feature| {
             format!(
@@ -194,7 +190,6 @@ impl RecordDecoder {
 
     /// Decodes a record. `now` only serves to refuse event times that are in the wrong unit. The
     /// cells of its row share the buffer of `cells` with those of other records.
-    #[must_use]
     pub fn decode(
         &self,
         record: &SourceRecord<'_>,

@@ -55,7 +55,6 @@ pub(crate) struct RowFacts {
 
 impl RecordExplanation {
     /// Whether the record seems to be the result of a window.
-    #[must_use]
     pub fn is_window(&self) -> bool {
         self.row.as_ref().is_some_and(|row| row.window.is_some())
     }
@@ -75,7 +74,6 @@ impl RecordExplanation {
 
 impl RecordDecoder {
     /// Decodes a record, and shows how. The outcome is that of [`Self::decode`].
-    #[must_use]
     pub fn explain(&self, record: &SourceRecord<'_>, now: EventTime) -> RecordExplanation {
         catch_decoder_panic(|| self.build_explanation(record, now)).unwrap_or_else(|panic| {
             let outcome = IngestOutcome::Refuse(crate::record::invalid(panic.to_string()));
@@ -138,8 +136,11 @@ impl RecordDecoder {
         let event_time = self.mapping.event_time.as_ref().map(|time| &time.path);
         let time_paths = event_time.into_iter().chain(time_features.flat_map(MappedFeature::paths));
         let find_times = |is_wanted: &dyn Fn(&FieldValue<'_>) -> bool| {
-            let paths = time_paths.clone().filter(|path| fields.find(path).is_some_and(is_wanted));
-            paths.map(|path| path.text.clone()).collect()
+            time_paths
+                .clone()
+                .filter(|path| fields.find(path).is_some_and(is_wanted))
+                .map(|path| path.text.clone())
+                .collect()
         };
         let is_from_database = debezium::is_change_event(value) || debezium::is_flat_event(value);
         let is_used = |name: &str| {
@@ -177,8 +178,11 @@ impl RecordDecoder {
         let keys = &self.mapping.keys;
         let types: Vec<_> = keys.iter().map(|key| key.ty).collect();
         let values = key.values(&types).expect("the key was built with these types");
-        let names = keys.iter().map(|key| key.name.clone());
-        let mut fields: Map<_, _> = names.zip(values.iter().map(value_json::render)).collect();
+        let mut fields: Map<_, _> = keys
+            .iter()
+            .map(|key| key.name.clone())
+            .zip(values.iter().map(value_json::render))
+            .collect();
         let event_time = event_time.and_then(|time| i64::try_from(time.micros()).ok());
         fields.insert(EVENT_TIME.to_owned(), event_time.map(format_micros).into());
         fields

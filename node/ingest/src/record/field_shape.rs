@@ -44,26 +44,27 @@ impl FieldShape {
     }
 
     pub(crate) fn list_samples(items: Vec<FieldValue<'static>>) -> Vec<FieldValue<'static>> {
-        let items = items.into_iter();
-        items.map(|item| FieldValue::List(vec![item])).collect()
+        items.into_iter().map(|item| FieldValue::List(vec![item])).collect()
     }
 
     /// Compares the field with the type of a feature.
-    #[must_use]
     pub fn find_problem(&self, ty: FeatureType, rules: &ConversionRules) -> Option<FieldProblem> {
         // A field for times has no integers of the largest size.
         let is_time = ty == FeatureType::Scalar(ScalarType::Timestamp);
-        let samples = self.samples.iter();
-        let samples =
-            samples.filter(|sample| !is_time || **sample != FieldValue::Integer(i64::MAX));
-        let results = samples.map(|sample| match (sample, ty) {
-            // The length of a list is not in its schema.
-            (FieldValue::List(items), FeatureType::Vector(_, dimension)) if items.len() == 1 => {
-                let items = vec![items[0].clone(); dimension as usize];
-                convert(&FieldValue::List(items), ty, rules)
-            }
-            (sample, ty) => convert(sample, ty, rules),
-        });
+        let results = self
+            .samples
+            .iter()
+            .filter(|sample| !is_time || **sample != FieldValue::Integer(i64::MAX))
+            .map(|sample| match (sample, ty) {
+                // The length of a list is not in its schema.
+                (FieldValue::List(items), FeatureType::Vector(_, dimension))
+                    if items.len() == 1 =>
+                {
+                    let items = vec![items[0].clone(); dimension as usize];
+                    convert(&FieldValue::List(items), ty, rules)
+                }
+                (sample, ty) => convert(sample, ty, rules),
+            });
         let (accepted, refused): (Vec<_>, Vec<_>) = results.partition(Result::is_ok);
         let error = refused.into_iter().find_map(Result::err)?;
         Some(if accepted.is_empty() {

@@ -40,7 +40,6 @@ pub enum FieldValue<'a> {
 impl<'a> FieldValue<'a> {
     /// The field `name`, if this is a record that has it. Of several, the last one counts, as in
     /// most readers of JSON.
-    #[must_use]
     pub fn field(&self, name: &str) -> Option<&Self> {
         let Self::Record(fields) = self else {
             return None;
@@ -50,7 +49,6 @@ impl<'a> FieldValue<'a> {
     }
 
     /// Takes the field `name` out of a record.
-    #[must_use]
     pub fn take_field(&mut self, name: &str) -> Option<Self> {
         let Self::Record(fields) = self else {
             return None;
@@ -60,7 +58,6 @@ impl<'a> FieldValue<'a> {
     }
 
     /// The text, if it is one.
-    #[must_use]
     pub fn as_text(&self) -> Option<&str> {
         match self {
             Self::Text(text) => Some(text),
@@ -69,7 +66,6 @@ impl<'a> FieldValue<'a> {
     }
 
     /// What the clocks showed, if it is a time without a zone, with that type or as text.
-    #[must_use]
     pub fn as_local_time(&self) -> Option<i64> {
         match self {
             Self::LocalTime(micros) => Some(*micros),
@@ -79,7 +75,6 @@ impl<'a> FieldValue<'a> {
     }
 
     /// Converts the value to JSON, for people.
-    #[must_use]
     pub fn to_json(&self) -> Json {
         match self {
             Self::Null => Json::Null,
@@ -184,14 +179,12 @@ impl<'de> Visitor<'de> for FieldValueVisitor {
 struct FieldName<'a>(#[serde(borrow)] Cow<'a, str>);
 
 /// An integer without a sign in its narrowest form.
-#[must_use]
 pub fn integer_from(value: u64) -> FieldValue<'static> {
     i64::try_from(value).map_or(FieldValue::Unsigned(value), FieldValue::Integer)
 }
 
 /// The digits of a decimal number: `unscaled`, an integer in big-endian two's complement, divided by
 /// 10 to the power of `scale`. `None` if it has more than 38 digits or is malformed.
-#[must_use]
 pub fn decimal_digits(unscaled: &[u8], scale: i64) -> Option<String> {
     const MAX_SCALE: i64 = 1_000;
     if unscaled.is_empty()

@@ -25,7 +25,6 @@ pub struct NamedSchema<'a> {
 const PREFIX_BYTES: usize = 5;
 
 /// The header `name` of a record, if it has a value.
-#[must_use]
 pub fn find_header<'a>(record: &SourceRecord<'a>, name: &str) -> Option<&'a [u8]> {
     let found = record.headers.iter().find(|(header, _)| *header == name);
     found.and_then(|(_, value)| *value)
@@ -69,7 +68,6 @@ pub fn find_schema_in_headers<'a>(
 }
 
 /// Finds the schema that the first bytes name. Contents in text never begin with a zero.
-#[must_use]
 pub fn find_schema_in_prefix(contents: &[u8]) -> Option<NamedSchema<'_>> {
     let (prefix, rest) = contents.split_at_checked(PREFIX_BYTES)?;
     let (reference, _) = read_schema_name(prefix).filter(|_| prefix[0] == 0)?;
@@ -99,7 +97,6 @@ fn read_schema_name(name: &[u8]) -> Option<(SchemaReference, &[u8])> {
 
 /// Reads which message of its schema a Protobuf record is: the indexes of the message and those
 /// around it. Returns the bytes after them. Without indexes, it is the first message.
-#[must_use]
 pub fn read_message_indexes(bytes: &[u8]) -> Option<(Vec<usize>, &[u8])> {
     const MAX_DEPTH: usize = 32;
     if bytes.is_empty() {

@@ -10,19 +10,16 @@ use proto::reason::{ErrorReason, RequestError};
 const SCHEMA_ID: &str = "subjectId";
 
 /// Whether Hopsworks' client sent the record.
-#[must_use]
 pub fn is_from_hopsworks(record: &SourceRecord<'_>) -> bool {
     find_header(record, "featureGroupId").is_some() && find_header(record, SCHEMA_ID).is_some()
 }
 
 /// Whether the record deletes its row. Its features are null then.
-#[must_use]
 pub fn is_deletion(record: &SourceRecord<'_>) -> bool {
     is_from_hopsworks(record) && find_header(record, "operation") == Some(&b"delete"[..])
 }
 
 /// Whether the record is only for Hopsworks' offline store. Older clients write `0`.
-#[must_use]
 pub fn is_only_offline(record: &SourceRecord<'_>) -> bool {
     let storage = find_header(record, "storage");
     is_from_hopsworks(record) && matches!(storage, Some(b"offline" | b"0"))

@@ -9,13 +9,11 @@ use proto::{key::EntityKey, reason::RequestError, types::ScalarType};
 
 impl CompiledMapping {
     /// Whether all join keys are taken from the record's key.
-    #[must_use]
     pub fn is_keyed_by_record_key(&self) -> bool {
         self.keys.iter().all(|key| key.path.is_in_key)
     }
 
     /// Whether a Kafka key has each join key under the name of the key or of its field.
-    #[must_use]
     pub fn names_join_keys(&self, key: &FieldValue<'_>) -> bool {
         let is_named =
             |mapped: &MappedKey| mapped.path.find_in(key).or(key.field(&mapped.name)).is_some();
@@ -23,7 +21,6 @@ impl CompiledMapping {
     }
 
     /// Whether the join keys are this one integer.
-    #[must_use]
     pub fn is_key_of_number(&self, key: &EntityKey, number: i64) -> bool {
         let mut expected = EntityKey::new();
         matches!(&self.keys[..], [only] if only.ty == ScalarType::Int64)
@@ -89,7 +86,6 @@ impl CompiledMapping {
     }
 
     /// Whether a Kafka key shows that the view does not take its records.
-    #[must_use]
     pub fn is_key_filtered(&self, key: &FieldValue<'_>) -> bool {
         self.filters.iter().any(|filter| {
             let is_in_key = filter.path.is_in_key

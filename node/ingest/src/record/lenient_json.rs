@@ -30,7 +30,6 @@ fn rewrite(mut rest: &str, replace: impl Fn(&str) -> Option<(usize, String)>) ->
 }
 
 /// Removes `// …` and `/* … */`.
-#[must_use]
 pub fn remove_comments(text: &str) -> String {
     rewrite(text, |rest| {
         let length = match rest.strip_prefix("/*") {
@@ -43,7 +42,6 @@ pub fn remove_comments(text: &str) -> String {
 }
 
 /// Parses JSON that has `NaN` or `Infinity` without quotes.
-#[must_use]
 pub fn parse_with_non_finite(bytes: &[u8]) -> Option<FieldValue<'static>> {
     let text = rewrite(std::str::from_utf8(bytes).ok()?, |rest| {
         let (word, _) = NON_FINITE.iter().find(|(word, _)| rest.starts_with(word))?;
@@ -75,9 +73,9 @@ fn restore_numbers(value: FieldValue<'_>) -> FieldValue<'static> {
             FieldValue::List(items.into_iter().map(restore_numbers).collect())
         }
         FieldValue::Record(fields) => {
-            let fields = fields.into_iter();
-            let fields =
-                fields.map(|(name, value)| (Cow::Owned(name.into_owned()), restore_numbers(value)));
+            let fields = fields
+                .into_iter()
+                .map(|(name, value)| (Cow::Owned(name.into_owned()), restore_numbers(value)));
             FieldValue::Record(fields.collect())
         }
     }

@@ -90,7 +90,6 @@ pub struct RecordFilter {
 
 impl RecordFilter {
     /// Whether the field has one of the values. An integer equals the text of its digits.
-    #[must_use]
     pub fn matches(&self, field: &FieldValue<'_>) -> bool {
         self.values.iter().any(|value| match (value, field) {
             (FilterValue::Bool(value), FieldValue::Bool(field)) => value == field,
@@ -143,7 +142,6 @@ impl RecordPath {
 
     /// Finds the field in a value. A null parent yields null. Falls back to a top-level field whose
     /// name is the whole path, such as `a.b`.
-    #[must_use]
     pub fn find_in<'v, 'a>(&self, value: &'v FieldValue<'a>) -> Option<&'v FieldValue<'a>> {
         let mut found = value;
         for name in &self.names {
@@ -161,7 +159,6 @@ impl RecordPath {
 
 impl<'v, 'a> RecordFields<'v, 'a> {
     /// Finds a field in the value or in the key.
-    #[must_use]
     pub fn find(&self, path: &RecordPath) -> Option<&'v FieldValue<'a>> {
         path.find_in(if path.is_in_key { self.key? } else { self.value })
     }
@@ -266,13 +263,11 @@ impl CompiledMapping {
     }
 
     /// Whether a field is taken from the record's key.
-    #[must_use]
     pub fn needs_record_key(&self) -> bool {
         self.paths().any(|path| path.is_in_key)
     }
 
     /// Whether a record matches the view's `where`. `None` if it lacks a field, or has null in one.
-    #[must_use]
     pub fn matches_filters(&self, fields: RecordFields<'_, '_>) -> Option<bool> {
         self.filters.iter().try_fold(true, |is_match, filter| {
             let field = fields.find(&filter.path).filter(|field| **field != FieldValue::Null)?;
@@ -301,8 +296,7 @@ impl CompiledMapping {
         let mut entity_key = EntityKey::new();
         for key in &self.keys {
             let (name, field) = (&key.name, key.path.text.as_str());
-            let value = find(key).filter(|value| **value != FieldValue::Null);
-            let value = value.ok_or_else(|| {
+            let value = find(key).filter(|value| **value != FieldValue::Null).ok_or_else(|| {
                 let message = format!("the record has no {field}, which is join key {name}");
                 RequestError::for_field(ErrorReason::MissingKey, field, message)
             })?;
@@ -363,8 +357,8 @@ impl CompiledMapping {
             }
         }
         if !has_field {
-            let names = self.features.iter().map(|feature| feature.path.text.as_str());
-            let names: Vec<&str> = names.take(5).collect();
+            let names: Vec<&str> =
+                self.features.iter().map(|feature| feature.path.text.as_str()).take(5).collect();
             let message = format!(
                 "the record has no field of the view's features ({}); name the fields in from.features, or set from.missing: null if its \
                  producer leaves out nulls, or from.where if it is another type of event",

@@ -56,7 +56,6 @@ struct CheckedSchema<'a> {
 impl RecordDecoder {
     /// Compares the mapping with the newest registered schema of the topic, if there is one, and with
     /// a sample of its records, at the time `now`.
-    #[must_use]
     pub fn check(
         &self,
         registered: Option<&RegisteredSchema>,
@@ -80,8 +79,11 @@ impl RecordDecoder {
     ) -> MappingReport {
         let mut parsed = registered.map(RecordSchema::from_registered);
         if let Some(RecordSchema::Protobuf(schema)) = &mut parsed {
-            let paths = self.mapping.paths().filter(|path| !path.is_in_key);
-            let paths = paths.map(|path| path.names.iter().map(String::as_str).collect());
+            let paths = self
+                .mapping
+                .paths()
+                .filter(|path| !path.is_in_key)
+                .map(|path| path.names.iter().map(String::as_str).collect());
             schema.describe_message_with(&paths.collect::<Vec<_>>());
         }
         let schema = parsed.as_ref().or(self.reader.fixed_schema.as_deref());
@@ -141,8 +143,11 @@ impl RecordDecoder {
                 "without a registered schema, so fields are checked in each record".to_owned()
             }
         };
-        let readable = sample.iter().filter(|record| !record.value.is_null());
-        let found: BTreeSet<&str> = readable.map(|record| record.format.as_str()).collect();
+        let found: BTreeSet<&str> = sample
+            .iter()
+            .filter(|record| !record.value.is_null())
+            .map(|record| record.format.as_str())
+            .collect();
         if !found.is_empty() {
             format.push_str("; recent records: ");
             format.push_str(&Vec::from_iter(found).join(" and "));
@@ -203,8 +208,7 @@ impl RecordDecoder {
                 feature.name
             )
         };
-        let missing = self.mapping.features.iter().filter(is_missing);
-        missing.map(to_warning).collect()
+        self.mapping.features.iter().filter(is_missing).map(to_warning).collect()
     }
 
     fn warn_about_local_times(&self, sample: &[RecordExplanation]) -> Option<String> {
@@ -231,8 +235,13 @@ impl RecordDecoder {
     /// PostgreSQL stores long values apart from their row.
     fn warn_about_long_values(&self) -> Option<String> {
         let is_long = |feature: &&MappedFeature| feature.ty.width().is_none_or(|width| width > 8);
-        let features = self.mapping.features.iter().filter(is_long);
-        let names: Vec<&str> = features.map(|feature| feature.name.as_str()).collect();
+        let names: Vec<&str> = self
+            .mapping
+            .features
+            .iter()
+            .filter(is_long)
+            .map(|feature| feature.name.as_str())
+            .collect();
         (!names.is_empty()).then(|| {
             format!(
                 "PostgreSQL leaves long values out of updates that do not touch them, so {} can miss an update to null; set REPLICA IDENTITY FULL on the table",
@@ -243,8 +252,10 @@ impl RecordDecoder {
 }
 
 fn written_rows(sample: &[RecordExplanation]) -> impl Iterator<Item = &RowFacts> {
-    let written = sample.iter().filter(|record| matches!(record.outcome, IngestOutcome::Write(_)));
-    written.filter_map(|record| record.row.as_ref())
+    sample
+        .iter()
+        .filter(|record| matches!(record.outcome, IngestOutcome::Write(_)))
+        .filter_map(|record| record.row.as_ref())
 }
 
 impl<'a> CheckedSchema<'a> {

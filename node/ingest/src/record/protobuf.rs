@@ -110,7 +110,6 @@ impl ProtobufSchema {
 
     /// Finds a message by its place in the file: its index, and those of the messages around it
     /// before.
-    #[must_use]
     pub fn message(&self, indexes: &[usize]) -> Option<MessageDescriptor> {
         let (first, nested) = indexes.split_first()?;
         let mut message = self.file.messages().nth(*first)?;
@@ -181,12 +180,16 @@ impl ProtobufSchema {
                 FieldValue::List(items.map(|item| self.convert_value(item, kind)).collect())
             }
             Value::Map(entries) => {
-                let value_field = kind.as_message().map(MessageDescriptor::map_entry_value_field);
-                let value_kind = value_field.map_or_else(|| kind.clone(), |field| field.kind());
-                let entries = entries.into_iter().map(|(key, value)| {
-                    (Cow::<str>::Owned(key_text(key)), self.convert_value(value, &value_kind))
-                });
-                let mut entries: Vec<_> = entries.collect();
+                let value_kind = kind
+                    .as_message()
+                    .map(MessageDescriptor::map_entry_value_field)
+                    .map_or_else(|| kind.clone(), |field| field.kind());
+                let mut entries: Vec<_> = entries
+                    .into_iter()
+                    .map(|(key, value)| {
+                        (Cow::<str>::Owned(key_text(key)), self.convert_value(value, &value_kind))
+                    })
+                    .collect();
                 entries.sort_unstable_by(|(left, _), (right, _)| left.cmp(right));
                 FieldValue::Record(entries)
             }
@@ -194,7 +197,6 @@ impl ProtobufSchema {
     }
 
     /// The type of the field at `path`, if the described message has it.
-    #[must_use]
     pub fn field_shape(&self, path: &[&str]) -> Option<FieldShape> {
         let field = find_field(self.described_message.as_ref()?, path)?;
         let (ty, samples) = self.describe_kind(&field.kind());

@@ -72,7 +72,6 @@ impl RecordSchema {
     }
 
     /// Parses a registered schema.
-    #[must_use]
     pub fn from_registered(schema: &RegisteredSchema) -> Self {
         catch_decoder_panic(|| Self::parse_registered(schema))
             .unwrap_or_else(|panic| Self::Invalid(panic.to_string()))
@@ -81,10 +80,8 @@ impl RecordSchema {
     fn parse_registered(schema: &RegisteredSchema) -> Self {
         #[cfg(test)]
         crate::record::injected_panics::panic_at(schema.text.as_bytes());
-        let imports = || {
-            let imports = schema.imports.iter();
-            imports.map(|import| (import.name.as_str(), import.text.as_str()))
-        };
+        let imports =
+            || schema.imports.iter().map(|import| (import.name.as_str(), import.text.as_str()));
         let parsed = match schema.kind {
             SchemaKind::Avro => {
                 let texts = imports().map(|(_, text)| text);
@@ -126,7 +123,6 @@ impl RecordSchema {
     }
 
     /// The type of the field at `path`, if the schema has it.
-    #[must_use]
     pub fn field_shape(&self, path: &[&str]) -> Option<FieldShape> {
         match self {
             Self::Avro(schema) => schema.field_shape(path),

@@ -98,7 +98,6 @@ impl fmt::Display for RegisteredSchema {
 
 impl SchemaRegistryError {
     /// The refusal of a record whose schema is not found.
-    #[must_use]
     pub fn refusal(&self) -> RequestError {
         invalid(self.to_string())
     }
@@ -107,7 +106,6 @@ impl SchemaRegistryError {
 impl SchemaRegistryClient {
     /// Creates a client for the registry at `url`. `http` has the timeout, the certificates, and the
     /// header `Authorization` if the registry needs it.
-    #[must_use]
     pub fn new(url: &str, http: Client) -> Self {
         Self { url: url.trim_end_matches('/').to_owned(), http }
     }

@@ -162,18 +162,21 @@ impl SimulatedRegion {
         let state = self.state.lock();
         let source = state.placement.sources.get(&source);
         source.map_or(0, |source| {
-            let checkpoints = source.checkpoints.values();
-            checkpoints.map(|checkpoint| checkpoint.next_offset).sum()
+            source.checkpoints.values().map(|checkpoint| checkpoint.next_offset).sum()
         })
     }
 
     /// The last change of a row in the log of its shard.
     pub fn last_change(&self, view: ViewId, key: &EntityKey) -> Option<RowChange> {
         let state = self.state.lock();
-        let parts = state.logs.values().flatten();
-        let rows = parts.flat_map(|part| &part.rows);
-        let own_rows = rows.filter(|row| row.view == view && row.key == *key);
-        own_rows.last().map(|row| row.change.clone())
+        state
+            .logs
+            .values()
+            .flatten()
+            .flat_map(|part| &part.rows)
+            .filter(|row| row.view == view && row.key == *key)
+            .last()
+            .map(|row| row.change.clone())
     }
 
     /// Freezes nodes, and makes others the primaries of their shards.
@@ -260,8 +263,7 @@ impl SimulatedRegion {
             incarnation: config.incarnation,
             epoch: config.epoch,
         };
-        let shards = placement.shards.iter();
-        let fences = shards.map(|(shard, config)| (*shard, fence(config)));
+        let fences = placement.shards.iter().map(|(shard, config)| (*shard, fence(config)));
         if self.error != Some(InjectedError::UncheckedWrites)
             && let Err(WritePartOutcome::Refused { error, retry_after }) =
                 check_reader(&fences.collect(), batch.reader.unwrap())

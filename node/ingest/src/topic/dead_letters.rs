@@ -98,8 +98,8 @@ impl SentMark {
         letters: &[DeadLetter],
         now_millis: i64,
     ) -> Self {
-        let earlier = earlier.filter(|mark| mark.pass == *pass);
-        let earlier = earlier.and_then(|mark| mark.timestamp_millis);
+        let earlier =
+            earlier.filter(|mark| mark.pass == *pass).and_then(|mark| mark.timestamp_millis);
         let timestamps = letters.iter().map(|letter| letter.record.timestamp_millis);
         Self {
             pass: pass.clone(),

@@ -123,9 +123,10 @@ impl TopicClients {
     /// Describes an error with the last message of the library, which says more than the code.
     fn describe_error(&self, error: KafkaError) -> SourceTopicError {
         let message = self.consumer().context().message();
-        match message.is_empty() {
-            true => to_topic_error(error),
-            false => SourceTopicError(format!("topic {}: {error} ({message})", self.name)),
+        if message.is_empty() {
+            to_topic_error(error)
+        } else {
+            SourceTopicError(format!("topic {}: {error} ({message})", self.name))
         }
     }
 }
@@ -281,9 +282,10 @@ impl PartitionStream for KafkaRecords {
         let mut messages = self.queue.stream();
         while self.failure.is_none() && records.len() < MAX_BATCH_RECORDS && bytes < MAX_BATCH_BYTES
         {
-            let message = match records.is_empty() {
-                true => messages.next().await,
-                false => messages.next().now_or_never().flatten(),
+            let message = if records.is_empty() {
+                messages.next().await
+            } else {
+                messages.next().now_or_never().flatten()
             };
             let Some(message) = message else { break };
             match message {

@@ -60,7 +60,6 @@ impl MemoryPartition {
 
 impl MemoryTopics {
     /// Creates the topics of a process, whose readers get at most this many records at once.
-    #[must_use]
     pub fn with_batches_of(batch_records: usize) -> Self {
         Self { topics: Arc::default(), published: watch::Sender::new(0), batch_records }
     }
@@ -101,7 +100,6 @@ impl MemoryTopics {
     }
 
     /// The records that were diverted from a topic.
-    #[must_use]
     pub fn dead_letters(&self, name: &str) -> Vec<DeadLetter> {
         let topics = self.topics.lock();
         let topic = topics.get(name);
@@ -231,8 +229,7 @@ impl PartitionStream for MemoryRecords {
             let (next_offset, batch_records) = (self.next_offset, self.topics.batch_records);
             let read = |partition: &mut MemoryPartition| {
                 let first = next_offset.saturating_sub(partition.start) as usize;
-                let records = partition.records.iter().skip(first);
-                records.take(batch_records).cloned().collect()
+                partition.records.iter().skip(first).take(batch_records).cloned().collect()
             };
             let records: Vec<TopicRecord> =
                 self.topics.with_partition(&self.name, self.partition, read)?;

@@ -289,10 +289,11 @@ fn plan_warnings(
     values: &[&str],
 ) -> String {
     let mut topic = stock(settings, mapping);
-    let records =
-        values.iter().map(|value| json!({ "sku": 1, "units": 2, field: value }).to_string());
-    let sample: Vec<_> =
-        records.map(|value| topic.explain(&keyed(b"1", Some(value.as_bytes())))).collect();
+    let sample: Vec<_> = values
+        .iter()
+        .map(|value| json!({ "sku": 1, "units": 2, field: value }).to_string())
+        .map(|value| topic.explain(&keyed(b"1", Some(value.as_bytes()))))
+        .collect();
     topic.decoder.check(None, &sample, NOW).warnings.join("\n")
 }
 

@@ -109,9 +109,11 @@ impl<'a> RecordedTopic<'a> {
 
     /// Decodes a record, and fetches its schema if needed.
     pub fn explain(&mut self, record: &RecordedRecord) -> RecordExplanation {
-        let headers = record.headers.iter();
-        let headers = headers.map(|(name, value)| (name.as_str(), Some(value.0.as_slice())));
-        let headers: Vec<_> = headers.collect();
+        let headers: Vec<_> = record
+            .headers
+            .iter()
+            .map(|(name, value)| (name.as_str(), Some(value.0.as_slice())))
+            .collect();
         let source_record = SourceRecord {
             key: record.key.as_ref().map(|key| key.0.as_slice()),
             value: record.value.as_ref().map(|value| value.0.as_slice()),
@@ -152,8 +154,7 @@ pub fn view(key: &str, features: &[(&str, &str)]) -> ViewFields {
 /// A mapping with the fields of join keys and features.
 pub fn mapping(keys: &[(&str, &str)], features: &[(&str, &str)]) -> ViewMapping {
     let fields = |fields: &[(&str, &str)]| {
-        let fields = fields.iter();
-        fields.map(|(name, field)| ((*name).to_owned(), (*field).to_owned())).collect()
+        fields.iter().map(|(name, field)| ((*name).to_owned(), (*field).to_owned())).collect()
     };
     ViewMapping { keys: fields(keys), features: fields(features), ..ViewMapping::default() }
 }

@@ -129,8 +129,9 @@ fn read_items(recording: &Recording, format: &str) -> Vec<(String, Json)> {
     let mapping = mapping(&[("item_id", "id")], &[("written_at", "written_at:us")]);
     let items = view("item_id", ITEM);
     let mut topic = RecordedTopic::new(recording, &SourceSettings::default(), items, &mapping);
-    let records = recording.records.iter();
-    let results = records
+    let results = recording
+        .records
+        .iter()
         .filter(|record| record.format == format && !record.name.starts_with("shelf"))
         .map(|record| {
             let mut result = topic.explain(record).result;
@@ -228,8 +229,10 @@ fn decimal_number_without_its_scale_is_refused_with_the_setting() {
         let items = view("id", &[("price", "float64")]);
         let settings = SourceSettings::default();
         let mut topic = RecordedTopic::new(&recording, &settings, items, &ViewMapping::default());
-        let mut records = recording.records.iter();
-        let insert = records.find(|record| record.name == "insert" && record.format == format);
+        let insert = recording
+            .records
+            .iter()
+            .find(|record| record.name == "insert" && record.format == format);
         let result = topic.explain(insert.unwrap()).result;
         match price {
             Some(price) => assert_eq!(result["write"]["price"], price, "{format}"),
@@ -266,8 +269,12 @@ fn deletion_is_as_late_as_its_commit_even_if_the_row_has_an_event_time() {
 #[test]
 fn schema_that_only_apicurio_can_resolve_is_explained() {
     let recording = Recording::parse(DEBEZIUM);
-    let records = recording.records.iter();
-    let record = records.clone().find(|record| record.format == "avro by apicurio header").unwrap();
+    let record = recording
+        .records
+        .iter()
+        .clone()
+        .find(|record| record.format == "avro by apicurio header")
+        .unwrap();
     let items = || view("id", &[("stock", "int64")]);
     let mut settings = SourceSettings::default();
     let mapping = ViewMapping::default();

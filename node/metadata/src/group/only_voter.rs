@@ -49,7 +49,6 @@ impl<S: StateMachine> MetadataGroup<S> {
     }
 
     /// The nodes that have polled this one while it was unconfirmed as the only voter.
-    #[must_use]
     pub fn followers(&self) -> BTreeMap<NodeId, PeerAddress> {
         self.0.followers.lock().clone()
     }
@@ -79,8 +78,8 @@ impl<S: StateMachine> MetadataGroup<S> {
         } else {
             GroupInfo::default()
         };
-        let states = report.state.into_iter().chain([self.latest()]);
-        let newest = states.max_by_key(|state| state.revision());
+        let newest =
+            report.state.into_iter().chain([self.latest()]).max_by_key(|state| state.revision());
         MetadataStateResponse::new(info, newest.as_deref().filter(|state| state.revision() > known))
     }
 }

@@ -40,12 +40,10 @@ pub struct RebuildPlan {
 impl RebuildPlan {
     /// The voters that do not answer.
     pub fn lost_voters(&self) -> impl Iterator<Item = NodeId> + '_ {
-        let voters = self.description.voters.keys().copied();
-        voters.filter(|voter| self.lost_nodes.contains(voter))
+        self.description.voters.keys().copied().filter(|voter| self.lost_nodes.contains(voter))
     }
 
     /// Whether more than half of the voters answer, so that the group needs no rebuild.
-    #[must_use]
     pub fn has_majority(&self) -> bool {
         self.lost_voters().count() * 2 < self.description.voters.len()
     }

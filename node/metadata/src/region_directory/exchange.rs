@@ -79,10 +79,7 @@ impl RegionDirectory {
     pub async fn run_exchange(self, mesh: Arc<Mesh>) {
         let mut round = 0;
         loop {
-            let pause = match self.has_unknown_region() {
-                true => SEARCH_INTERVAL,
-                false => EXCHANGE_INTERVAL,
-            };
+            let pause = if self.has_unknown_region() { SEARCH_INTERVAL } else { EXCHANGE_INTERVAL };
             wait_for_next_period(pause).await;
             if self.global.latest().regions.len() < 2 {
                 continue;
@@ -115,9 +112,13 @@ impl RegionDirectory {
 
     /// Chooses the node to call in a round.
     fn peer_to_call(&self, round: usize, me: NodeId) -> Option<(NodeId, String)> {
-        let voters = self.global.voters().into_iter();
-        let voters = voters.filter(|(node, _)| *node != me);
-        let voters: Vec<_> = voters.map(|(node, peer)| (node, peer.address)).collect();
+        let voters: Vec<_> = self
+            .global
+            .voters()
+            .into_iter()
+            .filter(|(node, _)| *node != me)
+            .map(|(node, peer)| (node, peer.address))
+            .collect();
         let others = self.others();
         let select = |list: &[(NodeId, String)], turn: usize| {
             let index = turn.checked_rem(list.len())?;
@@ -125,13 +126,16 @@ impl RegionDirectory {
         };
         let other_region_node = || {
             let index = (round / 2).checked_rem(others.len())?;
-            let members = others[index].members.values();
-            let members = members.map(|member| (member.node, member.addresses.peer.clone()));
+            let members = others[index]
+                .members
+                .values()
+                .map(|member| (member.node, member.addresses.peer.clone()));
             select(&members.collect::<Vec<_>>(), round / 2 / others.len())
         };
-        match round.is_multiple_of(2) {
-            true => select(&voters, round / 2).or_else(other_region_node),
-            false => other_region_node().or_else(|| select(&voters, round)),
+        if round.is_multiple_of(2) {
+            select(&voters, round / 2).or_else(other_region_node)
+        } else {
+            other_region_node().or_else(|| select(&voters, round))
         }
     }
 

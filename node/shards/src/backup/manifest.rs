@@ -106,7 +106,6 @@ struct ManifestFormat {
 }
 
 /// Serializes a manifest, together with its checksum.
-#[must_use]
 pub fn seal(manifest: &impl Serialize) -> Vec<u8> {
     let text = serde_json::to_string_pretty(manifest).expect("a manifest serializes to JSON");
     let backup = RawValue::from_string(text).expect("the text was just written as JSON");
@@ -135,7 +134,6 @@ pub fn open_sealed<T: DeserializeOwned>(text: &[u8]) -> Result<(T, String), Mani
 
 impl BackupManifest {
     /// Serializes the manifest, together with its checksum.
-    #[must_use]
     pub fn seal(&self) -> Vec<u8> {
         seal(self)
     }
@@ -147,16 +145,18 @@ impl BackupManifest {
     }
 
     /// The number of rows in all parts.
-    #[must_use]
     pub fn rows(&self) -> u64 {
         self.parts.iter().map(|part| part.rows).sum()
     }
 
     /// The total size of all objects.
-    #[must_use]
     pub fn bytes(&self) -> u64 {
-        let objects = self.parts.iter().flat_map(|part| &part.objects);
-        objects.chain([&self.registry]).map(|object| object.bytes).sum()
+        self.parts
+            .iter()
+            .flat_map(|part| &part.objects)
+            .chain([&self.registry])
+            .map(|object| object.bytes)
+            .sum()
     }
 }
 
@@ -166,7 +166,6 @@ fn checksum(text: &RawValue) -> String {
 
 impl BackupPart {
     /// The name of the record of a finished part while the backup is incomplete.
-    #[must_use]
     pub fn file_name(shard: u32, residency: u32) -> String {
         format!("{FINISHED_PARTS}/{shard:05}-{residency:05}.json")
     }

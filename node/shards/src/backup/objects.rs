@@ -105,19 +105,16 @@ pub async fn read_row_object(
 }
 
 /// Returns the records of an object, or `None` if it does not start like an object with rows.
-#[must_use]
 pub fn strip_header(bytes: &Bytes) -> Option<Bytes> {
     bytes.starts_with(&HEADER).then(|| bytes.slice(HEADER.len()..))
 }
 
 /// The name of an object with rows.
-#[must_use]
 pub fn row_object_name(shard: u32, residency: u32, number: usize) -> String {
     format!("{ROWS}/{shard:05}-{residency:05}-{number:04}")
 }
 
 /// Parses the shard from the name of an object with rows.
-#[must_use]
 pub fn parse_shard(name: &str) -> Option<u32> {
     let (folder, object) = name.rsplit_once('/')?;
     let shard = object.split('-').next()?.parse().ok()?;

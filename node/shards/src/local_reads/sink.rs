@@ -86,8 +86,7 @@ impl<'a> LookupSink<'a> {
 
     /// Adds the growth of the staged rows to the memory of the lookup.
     fn count_memory(&mut self) {
-        let views = self.views.iter();
-        let bytes: usize = views.map(|view| view.rows.unplanned_bytes()).sum();
+        let bytes: usize = self.views.iter().map(|view| view.rows.unplanned_bytes()).sum();
         match self.memory.add(bytes - self.counted_bytes) {
             Ok(()) => (self.counted_bytes, self.uncounted_bytes) = (bytes, 0),
             Err(_) => self.is_refused = true,
@@ -114,11 +113,11 @@ impl<'a> LookupSink<'a> {
             rows.sort_exceptional_rows();
         }
         let mut views = self.views.into_iter().map(|view| view.rows);
-        let groups = fetch.groups.iter().zip(selection.key_indexes());
-        let groups = groups.map(|(group, keys)| EntityRows {
-            views: views.by_ref().take(group.views.len()).collect(),
-            keys: keys.clone(),
-        });
+        let groups =
+            fetch.groups.iter().zip(selection.key_indexes()).map(|(group, keys)| EntityRows {
+                views: views.by_ref().take(group.views.len()).collect(),
+                keys: keys.clone(),
+            });
         let mut rows = NodeRows { groups: groups.collect() };
         let has_shard = |shard| self.shards.binary_search(shard).is_ok();
         let has_shard: Vec<bool> = fetch.shards.iter().map(has_shard).collect();
@@ -160,9 +159,10 @@ impl RowSink for LookupSink<'_> {
             view.rows.set_absent(row);
             return;
         }
-        let schema = match view.schema.version() == record.schema_version() {
-            true => Some(view.schema),
-            false => catalog.schema(record.view(), record.schema_version()),
+        let schema = if view.schema.version() == record.schema_version() {
+            Some(view.schema)
+        } else {
+            catalog.schema(record.view(), record.schema_version())
         };
         let Some(schema) = schema else {
             tracing::warn!(view = %record.view(), schema = %record.schema_version(), "a row has an unknown schema version and is unavailable");

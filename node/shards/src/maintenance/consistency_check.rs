@@ -103,9 +103,7 @@ struct DivergentRows {
 impl ConsistencyChecker {
     /// Creates a checker that reads the shards of `store` that `reader` reports as readable, and
     /// calls other nodes over `mesh`.
-    #[must_use]
     pub fn new(
-        store: Arc<Store>,
         reader: LocalShardReader,
         region: RegionView,
         region_directory: RegionDirectory,
@@ -115,7 +113,7 @@ impl ConsistencyChecker {
         blocking: BlockingExecutor,
     ) -> Self {
         Self {
-            store,
+            store: Arc::clone(reader.store()),
             reader,
             region,
             region_directory,
@@ -129,7 +127,6 @@ impl ConsistencyChecker {
     }
 
     /// The number of differing rows that this node has found since it started.
-    #[must_use]
     pub fn divergent_row_count(&self) -> u64 {
         self.divergent_rows_total.load(Ordering::Relaxed)
     }
@@ -157,15 +154,15 @@ impl ConsistencyChecker {
     pub fn list_replicas(&self, shard: ShardId) -> Vec<ReplicaNode> {
         let placement = self.region.placement();
         let config = placement.shards.get(&shard);
-        let in_sync = config.into_iter().flat_map(|config| &config.in_sync);
-        let own_replicas = in_sync.filter_map(|replica| {
-            let member = placement.nodes.get(&replica.node)?;
-            Some(ReplicaNode {
-                region: self.region.name(),
-                name: member.name.clone(),
-                node: member.node,
-            })
-        });
+        let own_replicas =
+            config.into_iter().flat_map(|config| &config.in_sync).filter_map(|replica| {
+                let member = placement.nodes.get(&replica.node)?;
+                Some(ReplicaNode {
+                    region: self.region.name(),
+                    name: member.name.clone(),
+                    node: member.node,
+                })
+            });
         let mut replica_nodes: Vec<ReplicaNode> = own_replicas.collect();
         let catalog = self.reader.catalog();
         let regions = &catalog.registry().regions;
@@ -196,12 +193,14 @@ impl ConsistencyChecker {
         let residencies = registry.residencies.keys().copied();
         let all_residencies = std::iter::once(ALL_REGIONS).chain(residencies);
         let with_regions = |residency| {
-            let region_ids = registry.residency_regions(residency).into_iter();
-            let regions = region_ids.filter_map(|region| registry.regions.get(&region));
-            let regions = regions.map(|region| {
-                let is_compared = region.state.can_have_unreplicated_writes();
-                (region.settings.name.to_string(), is_compared)
-            });
+            let regions = registry
+                .residency_regions(residency)
+                .into_iter()
+                .filter_map(|region| registry.regions.get(&region))
+                .map(|region| {
+                    let is_compared = region.state.can_have_unreplicated_writes();
+                    (region.settings.name.to_string(), is_compared)
+                });
             (residency, regions.collect())
         };
         all_residencies.map(with_regions).collect()

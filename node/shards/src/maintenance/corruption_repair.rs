@@ -58,7 +58,6 @@ pub struct CorruptionRepairer {
 
 impl CorruptionRepairer {
     /// Repairs rows of `store` with copies from the in-sync peers.
-    #[must_use]
     pub fn new(
         store: Arc<Store>,
         mesh: Arc<Mesh>,
@@ -154,8 +153,9 @@ impl CorruptionRepairer {
                 tracing::warn!(%shard, %peer, %error, "a node returned no copies of corrupt rows");
                 Vec::new()
             });
-        let copies = copies.into_iter().filter(|(_, copy)| copy.len() <= ROW_BYTES);
         copies
+            .into_iter()
+            .filter(|(_, copy)| copy.len() <= ROW_BYTES)
             .filter_map(|(index, copy)| Some((*candidates.get(usize::from(index))?, copy)))
             .collect()
     }

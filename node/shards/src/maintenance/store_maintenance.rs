@@ -120,7 +120,6 @@ pub struct StoreMaintenance {
 
 impl StoreMaintenance {
     /// Runs one step. `appended_bytes` is the total so far. Returns whether there was work.
-    #[must_use]
     pub fn step(mut self, store: &Store, appended_bytes: u64) -> (Self, bool) {
         let had_work = self.prepare_segment(store)
             | self.write_hint_file(store)

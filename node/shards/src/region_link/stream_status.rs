@@ -27,12 +27,10 @@ impl ShardStreamReports {
         &self,
         own_region: RegionId,
     ) -> impl Iterator<Item = (RegionId, &StreamProblem)> {
-        let links = self.links.iter();
-        let links = links.map(|link| (link.origin, link.problem.as_ref()));
-        let outboxes = self.outboxes.iter();
-        let outboxes = outboxes.map(move |outbox| (own_region, outbox.problem.as_ref()));
-        let streams = links.chain(outboxes);
-        streams.filter_map(|(origin, problem)| Some((origin, problem?)))
+        let links = self.links.iter().map(|link| (link.origin, link.problem.as_ref()));
+        let outboxes =
+            self.outboxes.iter().map(move |outbox| (own_region, outbox.problem.as_ref()));
+        links.chain(outboxes).filter_map(|(origin, problem)| Some((origin, problem?)))
     }
 }
 
@@ -44,18 +42,18 @@ impl StreamStatusCache {
     /// Stores the streams' part of a report. Logs each new reason why streams of another region make
     /// no progress.
     pub fn update(&self, report: &NodeReport, registry: &Registry) {
-        let primaries = report.shards.iter();
-        let primaries = primaries.filter(|shard| shard.role == ReplicaRole::Primary);
-        let streams = primaries.map(|shard| ShardStreamReports {
-            shard: shard.shard,
-            links: shard.links.clone(),
-            outboxes: shard.outboxes.clone(),
-        });
+        let streams =
+            report.shards.iter().filter(|shard| shard.role == ReplicaRole::Primary).map(|shard| {
+                ShardStreamReports {
+                    shard: shard.shard,
+                    links: shard.links.clone(),
+                    outboxes: shard.outboxes.clone(),
+                }
+            });
         let streams: Vec<ShardStreamReports> = streams.collect();
         let problems = incoming_problems(&streams);
         let previous = self.0.write().replace(Arc::new(streams));
-        let previous = previous.map(|streams| incoming_problems(&streams));
-        let previous = previous.unwrap_or_default();
+        let previous = previous.map(|streams| incoming_problems(&streams)).unwrap_or_default();
         let region_name = |origin: &RegionId| {
             let region = registry.regions.get(origin);
             region.map_or_else(|| origin.to_string(), |region| region.settings.name.to_string())
@@ -84,7 +82,6 @@ impl StreamStatusCache {
     }
 
     /// The streams of the shards whose primary is this node; `None` while unknown.
-    #[must_use]
     pub fn read(&self) -> Option<Arc<Vec<ShardStreamReports>>> {
         self.0.read().clone()
     }
@@ -94,10 +91,12 @@ impl StreamStatusCache {
 fn incoming_problems(
     streams: &[ShardStreamReports],
 ) -> BTreeMap<(RegionId, &'static str), StreamProblem> {
-    let links = streams.iter().flat_map(|streams| &streams.links);
-    let problems = links.filter_map(|link| {
-        let problem = link.problem.clone()?;
-        Some(((link.origin, problem.label()), problem))
-    });
-    problems.collect()
+    streams
+        .iter()
+        .flat_map(|streams| &streams.links)
+        .filter_map(|link| {
+            let problem = link.problem.clone()?;
+            Some(((link.origin, problem.label()), problem))
+        })
+        .collect()
 }

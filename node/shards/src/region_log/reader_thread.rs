@@ -89,7 +89,6 @@ impl ReaderCommandReceiver {
 
 impl LogReaderHandle {
     /// Creates a handle and its receiver. Nothing reads yet.
-    #[must_use]
     pub fn new() -> (Self, ReaderCommandReceiver) {
         let commands = Arc::new(Mutex::new(PendingReaderCommands::default()));
         (Self(Arc::clone(&commands)), ReaderCommandReceiver(commands))
@@ -151,7 +150,6 @@ where
     O: Fn() -> Result<R, String>,
 {
     /// Creates the loop. It opens a reader only once there is a partition to read.
-    #[must_use]
     pub const fn new(commands: ReaderCommandReceiver, clock: Arc<dyn Clock>, open: O) -> Self {
         Self {
             commands,
@@ -243,9 +241,10 @@ where
             let read = reader.read(partition, self.next_positions[&partition]);
             read.map_err(|error| error.to_string())?;
             // A partition may still be paused from an earlier use.
-            let flow = match self.paused.contains(&partition) {
-                true => PartitionFlow::Paused,
-                false => PartitionFlow::Open,
+            let flow = if self.paused.contains(&partition) {
+                PartitionFlow::Paused
+            } else {
+                PartitionFlow::Open
             };
             let _ = reader.set_flow(partition, flow);
             self.pending_seeks.remove(&partition);

@@ -45,7 +45,6 @@ pub struct BackupPartReader {
 impl BackupReader {
     /// Creates a reader that uses `handler` if this node has the part, and otherwise calls other
     /// nodes over `mesh`.
-    #[must_use]
     pub fn new(
         handler: Arc<ScanHandler>,
         region: RegionView,
@@ -88,8 +87,11 @@ impl BackupReader {
         if regions.contains(&own_region_id) {
             let placement = self.region.placement();
             if let Some(config) = placement.shards.get(&shard) {
-                let in_sync = config.in_sync.iter().map(|replica| replica.node);
-                let secondaries = in_sync.filter(|node| *node != config.primary.node);
+                let secondaries = config
+                    .in_sync
+                    .iter()
+                    .map(|replica| replica.node)
+                    .filter(|node| *node != config.primary.node);
                 nodes.push((own_region_id, config.primary.node));
                 nodes.extend(secondaries.map(|node| (own_region_id, node)));
             }

@@ -60,7 +60,6 @@ struct ScanSession {
 
 impl ScanHandler {
     /// Creates a handler that scans this node's `store` if `reader` reports the shard as readable.
-    #[must_use]
     pub fn new(
         store: Arc<Store>,
         reader: LocalShardReader,
@@ -91,9 +90,12 @@ impl ScanHandler {
             }
             ShardScanRequest::OpenResidency { residency, shard } => {
                 let catalog = self.reader.catalog();
-                let views = catalog.views().map(|catalog_view| &catalog_view.view);
-                let views_in_residency = views.filter(|view| view.residency == residency);
-                let views = views_in_residency.map(|view| view.id).collect();
+                let views = catalog
+                    .views()
+                    .map(|catalog_view| &catalog_view.view)
+                    .filter(|view| view.residency == residency)
+                    .map(|view| view.id)
+                    .collect();
                 self.open_scan(from, shard, views, TombstoneMode::Included).await
             }
             ShardScanRequest::Next { session } => self.read_page(from, session).await,
@@ -171,10 +173,7 @@ impl ScanHandler {
             })
         };
         let response = self.blocking.run(read_watermarks).await;
-        match readable.is_unchanged() {
-            true => response,
-            false => unreadable(shard),
-        }
+        if readable.is_unchanged() { response } else { unreadable(shard) }
     }
 
     /// Closes idle sessions, and returns whether one more may be opened.

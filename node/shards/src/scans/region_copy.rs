@@ -91,7 +91,6 @@ enum CopyBoundary {
 impl RegionCopyFetcher {
     /// Creates a fetcher that copies over `mesh` from nodes of other regions, for the shards in
     /// this node's store.
-    #[must_use]
     pub fn new(
         mesh: Arc<Mesh>,
         region_directory: RegionDirectory,
@@ -223,9 +222,11 @@ impl RegionCopyFetcher {
         if copy.removes_missing_rows() {
             self.begin_sweep(command, &copy).await?;
         }
-        let views_in_residency =
-            catalog.views().filter(|view| view.view.residency == command.residency);
-        let views: Vec<ViewId> = views_in_residency.map(|view| view.view.id).collect();
+        let views: Vec<ViewId> = catalog
+            .views()
+            .filter(|view| view.view.residency == command.residency)
+            .map(|view| view.view.id)
+            .collect();
         let mut rows = 0;
         for view in views {
             rows += self.fetch_view(source, command, view, &copy).await?;

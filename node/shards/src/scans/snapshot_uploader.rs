@@ -108,12 +108,14 @@ impl SnapshotUploader {
         let retention = Duration::from_millis(settings.kafka.as_ref()?.retention_millis);
         let is_shared =
             |regions: &BTreeSet<RegionId>| regions.contains(&own_region_id) && regions.len() > 1;
-        let shared_views = catalog.views().filter(|view| is_shared(&view.regions));
-        let residencies: BTreeSet<_> = shared_views.map(|view| view.view.residency).collect();
+        let residencies: BTreeSet<_> = catalog
+            .views()
+            .filter(|view| is_shared(&view.regions))
+            .map(|view| view.view.residency)
+            .collect();
         let me = self.region.node_id();
         let placement = self.region.placement();
-        let shards = placement.shards.iter();
-        let led_shards = shards.filter(|(_, config)| config.primary.node == me);
+        let led_shards = placement.shards.iter().filter(|(_, config)| config.primary.node == me);
         let sources_of_shard =
             |shard: ShardId| residencies.iter().map(move |residency| (shard, *residency));
         Some(UploadPlan {
@@ -169,8 +171,10 @@ impl SnapshotUploader {
             return Ok(());
         }
         let catalog = Arc::clone(&self.catalogs.borrow());
-        let views = catalog.views().map(|catalog_view| &catalog_view.view);
-        let views_in_residency = views.filter(|view| view.residency == residency);
+        let views_in_residency = catalog
+            .views()
+            .map(|catalog_view| &catalog_view.view)
+            .filter(|view| view.residency == residency);
         let mut snapshot_views = Vec::new();
         for view in views_in_residency.map(|view| view.id) {
             let snapshot_view = self.upload_view(folder, began_at_us, shard, view).await?;

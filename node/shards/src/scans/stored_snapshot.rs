@@ -73,14 +73,12 @@ pub fn folder(
 }
 
 /// Returns the prefix of all object names of the snapshot that began at this time.
-#[must_use]
 pub fn object_prefix(began_at_us: u64) -> String {
     format!("{began_at_us:017}")
 }
 
 /// Parses an object name. Returns when its snapshot began, in microseconds since 1970, and whether
 /// the object is the manifest.
-#[must_use]
 pub fn parse_object_name(name: &str) -> Option<(u64, bool)> {
     match name.split_once('/') {
         Some((began_at_us, _)) => Some((began_at_us.parse().ok()?, false)),
@@ -144,21 +142,22 @@ impl StoredSnapshot {
     }
 
     /// The watermark of a stream before the first row was read, if the snapshot has that stream.
-    #[must_use]
     pub fn stream(&self, origin: RegionId, residency: ResidencyId) -> Option<&StreamWatermark> {
-        let mut streams = self.watermarks_before.streams.iter();
-        streams.find(|watermark| (watermark.origin, watermark.residency) == (origin, residency))
+        self.watermarks_before
+            .streams
+            .iter()
+            .find(|watermark| (watermark.origin, watermark.residency) == (origin, residency))
     }
 
     /// The objects with the rows of a view. There are none for a view that was defined after the
     /// snapshot.
     pub fn objects(&self, view: ViewId) -> impl Iterator<Item = &BackupObject> {
-        let snapshot_views =
-            self.views.iter().filter(move |snapshot_view| snapshot_view.view == view.0);
-        snapshot_views.flat_map(|snapshot_view| &snapshot_view.objects)
+        self.views
+            .iter()
+            .filter(move |snapshot_view| snapshot_view.view == view.0)
+            .flat_map(|snapshot_view| &snapshot_view.objects)
     }
 
-    #[must_use]
     pub const fn folder(&self) -> &ObjectLocation {
         &self.folder
     }

@@ -200,7 +200,6 @@ pub struct ShardDriverDependencies {
 
 impl ShardDriver {
     /// Creates a driver with a replica for each shard that the store holds.
-    #[must_use]
     pub fn new(dependencies: ShardDriverDependencies) -> Self {
         let ShardDriverDependencies {
             host,
@@ -350,7 +349,6 @@ impl ShardDriver {
     }
 
     /// Returns the reason why the process must stop, if there is one.
-    #[must_use]
     pub fn fatal_error(&self) -> Option<&str> {
         self.fatal_error.as_deref()
     }
@@ -408,8 +406,12 @@ impl ShardDriver {
         is_selected: impl Fn(&ReplicaProtocol) -> bool,
         event: &ReplicaEvent,
     ) {
-        let selected = self.replicas.iter().filter(|(_, replica)| is_selected(replica));
-        let shards: Vec<ShardId> = selected.map(|(shard, _)| *shard).collect();
+        let shards: Vec<ShardId> = self
+            .replicas
+            .iter()
+            .filter(|(_, replica)| is_selected(replica))
+            .map(|(shard, _)| *shard)
+            .collect();
         for shard in shards {
             self.step(shard, event.clone());
         }
@@ -435,9 +437,11 @@ impl ShardDriver {
 
     /// Whether a shard of this node has a replica on another one.
     pub(super) fn has_peers(&self) -> bool {
-        let configurations = self.replicas.values().filter_map(ReplicaProtocol::configuration);
-        let mut members = configurations.flat_map(ReplicaSetConfig::members);
-        members.any(|(member, _)| member.node != self.host.node)
+        self.replicas
+            .values()
+            .filter_map(ReplicaProtocol::configuration)
+            .flat_map(ReplicaSetConfig::members)
+            .any(|(member, _)| member.node != self.host.node)
     }
 
     /// Asks for the next tick soon.
@@ -472,8 +476,8 @@ impl ShardDriver {
     /// Drops the rows of removed views. Nobody can read them again, because a new view of the same
     /// name gets another id.
     fn drop_removed_views(&mut self, catalog: &Catalog) {
-        let views = self.writer.store().views().into_iter();
-        let removed = views.filter(|view| catalog.was_removed(*view));
+        let removed =
+            self.writer.store().views().into_iter().filter(|view| catalog.was_removed(*view));
         // The watermark `EventTime::MAX` marks a view whose rows are dropped.
         let is_not_dropped =
             |view: &ViewId| self.writer.store().expiry_watermark(*view) < EventTime::MAX;

@@ -67,7 +67,6 @@ pub enum ShardDriverEvent {
 impl ShardDriverEvent {
     /// Returns the amount of work that the event causes, in units of a small event. Entries of
     /// another region count by their size.
-    #[must_use]
     pub const fn weight(&self) -> usize {
         match self {
             Self::Link(RegionLinkEvent::Received(batch)) => {
@@ -79,7 +78,6 @@ impl ShardDriverEvent {
 
     /// Whether the driver needs a tick soon after the event, because the event can change the state
     /// of a shard. The tick publishes the state. For messages, the driver checks what has changed.
-    #[must_use]
     pub const fn is_activity(&self) -> bool {
         match self {
             Self::Write(_)
@@ -120,13 +118,11 @@ pub struct PartWriteRequest {
 }
 
 impl PartWriteRequest {
-    #[must_use]
     pub fn part(&self) -> &WritePart {
         &self.batch.parts[self.part_index]
     }
 
     /// The number of the part within its shard.
-    #[must_use]
     pub fn request_part(&self) -> RequestPartNumber {
         self.part().number
     }

@@ -73,7 +73,6 @@ impl LogRequester {
 
 impl LogRead {
     /// Reads the log, and waits for the disk if necessary.
-    #[must_use]
     pub fn run(self) -> LogReadResult {
         let mut remaining = self.range;
         let entries = match self.reader {
@@ -97,8 +96,7 @@ fn read_committed(store: &Store, range: CommittedRange, max_bytes: usize) -> Opt
     let entries = store.read_committed(shard, Position(from.0.saturating_sub(1)), max_bytes).inspect_err(|error| {
 if let LogReadError::Disk(error) = error { tracing::warn!(%shard, %error, "the log could not be read for another replica or region"); } }).ok()?;
     let committed_count = usize::try_from(through.0 - from.0 + 1).unwrap_or(usize::MAX);
-    let committed = entries.into_iter().take(committed_count);
-    committed.map(|bytes| LogEntry::decode(bytes).ok()).collect()
+    entries.into_iter().take(committed_count).map(|bytes| LogEntry::decode(bytes).ok()).collect()
 }
 
 /// Reads the next entries of a stream of this region. Removes the entries before them from the

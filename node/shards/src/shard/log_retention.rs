@@ -77,7 +77,7 @@ impl LogRetention {
     fn log_dropped_hold(&self, dropped: LogConsumerId) {
         match self.peer_holds.iter().find(|(_, hold)| hold.id == dropped) {
             Some(((shard, peer), _)) => {
-                tracing::warn!(%shard, node = %peer.node, "a replica lags too far behind to retain the log for it; it will need a snapshot")
+                tracing::warn!(%shard, node = %peer.node, "a replica lags too far behind to retain the log for it; it will need a snapshot");
             }
             None => tracing::warn!(
                 "a reader of the log, such as another region, lags too far behind to retain the log for it; it will need a copy of the rows"

@@ -84,7 +84,6 @@ pub struct PeerMessageBuffer {
 
 impl PeerMessageBuffer {
     /// Creates an empty buffer.
-    #[must_use]
     pub fn new(mesh: Arc<Mesh>) -> Self {
         Self { mesh, frames: BTreeMap::new() }
     }

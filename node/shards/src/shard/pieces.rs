@@ -51,7 +51,6 @@ impl PartPieces {
 
     /// Whether the next piece may be submitted. After a refused piece none may follow, because a
     /// repeated request expects the first few pieces without a gap.
-    #[must_use]
     pub fn can_submit_next(&self) -> bool {
         self.refusal.is_none() && !self.is_unknown
     }

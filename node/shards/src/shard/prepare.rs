@@ -115,7 +115,6 @@ pub struct PreparedPart {
 
 /// Prepares the first rows of a part, as many as fit one entry. No two of the rows may have the
 /// same key.
-#[must_use]
 pub fn prepare(
     rows: &[WriteRow],
     context: &ValidationContext<'_>,
@@ -469,11 +468,15 @@ fn latest_event_time(stored: &Row, sent: &Row) -> Option<EventTime> {
     let is_concerned = |index: usize| {
         sent.deletion.is_some() || sent.cells.get(index).is_some_and(Option::is_some)
     };
-    let cells = stored.cells.iter().enumerate();
-    let versions = cells
+    stored
+        .cells
+        .iter()
+        .enumerate()
         .filter(|(index, _)| is_concerned(*index))
-        .filter_map(|(_, cell)| cell.as_ref().map(Cell::version));
-    versions.chain(stored.deletion).map(|version| version.event_time).max()
+        .filter_map(|(_, cell)| cell.as_ref().map(Cell::version))
+        .chain(stored.deletion)
+        .map(|version| version.event_time)
+        .max()
 }
 
 pub(super) fn encode_row(

@@ -73,8 +73,12 @@ fn recover_shard(
     region: RegionId,
 ) -> Result<RecoveredLog, String> {
     let state = &recovered.state;
-    let tail = recovered.tail.iter().map(|bytes| LogEntry::decode(bytes.clone()));
-    let tail = tail.collect::<Result<_, _>>().map_err(|error| format!("shard {shard}: {error}"))?;
+    let tail = recovered
+        .tail
+        .iter()
+        .map(|bytes| LogEntry::decode(bytes.clone()))
+        .collect::<Result<_, _>>()
+        .map_err(|error| format!("shard {shard}: {error}"))?;
     let checkpoint =
         decode_snapshot_checkpoint(recovered).map_err(|error| format!("shard {shard}: {error}"))?;
     let base = ShardCheckpoint {
@@ -112,7 +116,6 @@ fn restore_stream_heads(state: &ShardState, region: RegionId) -> StreamHeadMap {
 
 /// Builds the head of a stream from its watermark and from the extras of the entry that started its
 /// incarnation.
-#[must_use]
 pub fn stream_head(watermark: &StoredWatermark, start: Option<&[u8]>) -> StreamHead {
     let (incarnation, sequence) = (watermark.incarnation, watermark.sequence);
     let head = start.and_then(|extras| StreamHead::from_extras(incarnation, sequence, extras).ok());
@@ -122,8 +125,13 @@ pub fn stream_head(watermark: &StoredWatermark, start: Option<&[u8]>) -> StreamH
 /// Returns the newest incarnation of the shard. A shard with entries has at least the first one,
 /// even if none of its streams has entries.
 fn find_incarnation(state: &ShardState, region: RegionId) -> Incarnation {
-    let own_streams = state.streams.iter().filter(|(stream, _)| stream.origin == region);
-    let newest = own_streams.map(|(_, watermark)| watermark.incarnation).max().unwrap_or_default();
+    let newest = state
+        .streams
+        .iter()
+        .filter(|(stream, _)| stream.origin == region)
+        .map(|(_, watermark)| watermark.incarnation)
+        .max()
+        .unwrap_or_default();
     newest.max(Incarnation(u32::from(state.commit.position.0 > 0)))
 }
 

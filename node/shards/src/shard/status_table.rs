@@ -30,7 +30,6 @@ struct ShardStatusTableState {
 
 impl ShardStatusTable {
     /// Returns the state of all shards of this node.
-    #[must_use]
     pub fn read(&self) -> Arc<ReplicaStatusMap> {
         Arc::clone(&self.0.statuses.read())
     }
@@ -44,7 +43,6 @@ impl ShardStatusTable {
     /// Returns how often a shard was emptied here to install a snapshot. A reader that checks
     /// whether a shard is readable and then reads has seen all rows if this count is the same
     /// before and after.
-    #[must_use]
     pub fn reset_count(&self) -> u64 {
         self.0.reset_count.load(Ordering::SeqCst)
     }
@@ -56,7 +54,6 @@ impl ShardStatusTable {
     }
 
     /// Returns the bytes that were appended to the log since the process started.
-    #[must_use]
     pub fn appended_bytes(&self) -> u64 {
         self.0.appended_bytes.load(Ordering::Relaxed)
     }
@@ -67,7 +64,6 @@ impl ShardStatusTable {
 
     /// Returns the bytes that were read from the log for lagging replicas since the process
     /// started.
-    #[must_use]
     pub fn catch_up_bytes(&self) -> u64 {
         self.0.catch_up_bytes.load(Ordering::Relaxed)
     }
@@ -77,7 +73,6 @@ impl ShardStatusTable {
     }
 
     /// Returns how many messages the replicas ignored since the process started, by reason.
-    #[must_use]
     pub fn ignored_messages(&self) -> BTreeMap<IgnoreReason, u64> {
         self.0.ignored_messages.lock().clone()
     }
@@ -91,7 +86,6 @@ impl ShardStatusTable {
     }
 
     /// Returns the counters of replication between regions.
-    #[must_use]
     pub fn replication_counters(&self) -> &ReplicationCounters {
         &self.0.replication_counters
     }

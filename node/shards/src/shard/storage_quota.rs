@@ -17,7 +17,6 @@ use store::{StorageUsage, Store};
 pub type ProjectUsageMap = BTreeMap<ProjectId, StorageUsage>;
 
 /// Measures what each project stores in these shards. Rows of removed views do not count.
-#[must_use]
 pub fn measure_projects(
     store: &Store,
     catalog: &Catalog,
@@ -33,7 +32,6 @@ pub fn measure_projects(
 }
 
 /// Adds up what the nodes store for each project.
-#[must_use]
 pub fn sum_projects<'a>(nodes: impl Iterator<Item = &'a ProjectUsageMap>) -> ProjectUsageMap {
     let mut totals = ProjectUsageMap::new();
     for (project, usage) in nodes.flatten() {
@@ -55,7 +53,6 @@ pub struct StorageQuotaCheck(BTreeMap<ProjectId, (String, StorageLimit)>);
 
 impl StorageQuotaCheck {
     /// Compares the quotas with the sum of what each node stores as a primary.
-    #[must_use]
     pub fn new<'a>(catalog: &Catalog, nodes: impl Iterator<Item = &'a ProjectUsageMap>) -> Self {
         let totals = sum_projects(nodes);
         let registry = catalog.registry();

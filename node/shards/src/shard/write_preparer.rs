@@ -80,7 +80,6 @@ struct PrepareTask {
 }
 
 impl WritePreparer {
-    #[must_use]
     pub fn new(
         store: Arc<Store>,
         region: RegionId,
@@ -188,8 +187,8 @@ impl PrepareTask {
 }
 
 pub(super) fn locate_rows(store: &Store, part: &WritePart) -> Option<Vec<RowLocation>> {
-    let keys = part.rows.iter().map(IndexedRowKey::from_write);
-    let rows: Vec<_> = keys.map(|key| (key.view, key.hash)).collect();
+    let rows: Vec<_> =
+        part.rows.iter().map(IndexedRowKey::from_write).map(|key| (key.view, key.hash)).collect();
     store.locate_rows(part.shard, &rows)
 }
 
@@ -217,19 +216,16 @@ pub struct PrimaryRows<'a> {
 }
 
 impl<'a> CommittedRows<'a> {
-    #[must_use]
     pub const fn new(store: &'a Store, shard: ShardId, access: DiskAccess) -> Self {
         Self { store, shard, access, has_cold_row: Cell::new(false) }
     }
 
-    #[must_use]
     pub const fn has_cold_row(&self) -> bool {
         self.has_cold_row.get()
     }
 }
 
 impl<'a> PrimaryRows<'a> {
-    #[must_use]
     pub fn new(writer: &'a StoreWriter, shard: ShardId) -> Self {
         Self { writer, committed: CommittedRows::new(writer.store(), shard, DiskAccess::Allowed) }
     }

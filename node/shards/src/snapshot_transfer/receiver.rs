@@ -44,7 +44,6 @@ pub struct SnapshotReceiver {
 
 impl SnapshotReceiver {
     /// Creates a receiver of snapshots for the shards that `shard_events` leads to.
-    #[must_use]
     pub fn new(shard_events: mpsc::Sender<ShardDriverEvent>, executor: BlockingExecutor) -> Self {
         Self { shard_events, blocking: executor, snapshots: Mutex::default() }
     }
@@ -237,7 +236,8 @@ impl ReceiveTask {
     }
 
     fn take_installer(&mut self) -> Result<Box<SnapshotInstaller>, String> {
-        let installer = self.installer.take();
-        installer.ok_or_else(|| "the snapshot has not begun; begin a new one".to_owned())
+        self.installer
+            .take()
+            .ok_or_else(|| "the snapshot has not begun; begin a new one".to_owned())
     }
 }

@@ -54,7 +54,6 @@ pub struct SnapshotSender {
 impl SnapshotSender {
     /// Creates a sender that sends snapshots over `mesh`. `shard_events` leads to the thread of the
     /// log.
-    #[must_use]
     pub fn new(
         mesh: Arc<Mesh>,
         shard_events: mpsc::Sender<ShardDriverEvent>,

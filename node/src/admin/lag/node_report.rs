@@ -79,11 +79,11 @@ impl NodeLagReport {
         streams: Option<&[ShardStreamReports]>,
         now_micros: u64,
     ) -> Self {
-        let readable = statuses.iter().filter(|(_, status)| status.is_readable);
-        let readable: Vec<(ShardId, &ReplicaStatus)> = readable.collect();
+        let readable: Vec<(ShardId, &ReplicaStatus)> =
+            statuses.iter().filter(|(_, status)| status.is_readable).collect();
         let max_staleness = |staleness_of: &dyn Fn(&ReplicaStatus) -> Option<Duration>| {
-            let stalenesses = readable.iter().map(|(_, status)| staleness_of(status));
-            let stalenesses: Option<Vec<Duration>> = stalenesses.collect();
+            let stalenesses: Option<Vec<Duration>> =
+                readable.iter().map(|(_, status)| staleness_of(status)).collect();
             stalenesses?.into_iter().max()
         };
         let staleness_of_other = |region: RegionId| {
@@ -115,9 +115,10 @@ impl NodeLagReport {
                 *worst = link;
             }
         }
-        let outboxes = streams.outboxes.iter();
-        let outboxes =
-            outboxes.map(|report| ((shard, report.residency), OutboxBacklog::from_report(report)));
+        let outboxes = streams
+            .outboxes
+            .iter()
+            .map(|report| ((shard, report.residency), OutboxBacklog::from_report(report)));
         self.outboxes.extend(outboxes);
         let problems = streams.outboxes.iter().filter_map(|report| {
             let problem = report.problem.as_ref()?;
@@ -138,8 +139,8 @@ impl NodeLagReport {
         origin: RegionId,
     ) -> [u64; ReportedLinkState::STATE_NAMES.len()] {
         let link = |shard: &ShardId| self.links.get(&(*shard, origin));
-        let states = self.primaries.iter().map(|shard| ReportedLinkState::state_name(link(shard)));
-        let states: Vec<&str> = states.collect();
+        let states: Vec<&str> =
+            self.primaries.iter().map(|shard| ReportedLinkState::state_name(link(shard))).collect();
         ReportedLinkState::STATE_NAMES
             .map(|state| states.iter().filter(|other| **other == state).count() as u64)
     }

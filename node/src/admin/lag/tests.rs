@@ -105,8 +105,7 @@ fn node_report(
     statuses: &[(u16, ReplicaStatus)],
     streams: Option<&[ShardStreamReports]>,
 ) -> NodeLagReport {
-    let statuses = statuses.iter().cloned();
-    let statuses = statuses.map(|(shard, status)| (ShardId(shard), status));
+    let statuses = statuses.iter().cloned().map(|(shard, status)| (ShardId(shard), status));
     let other_regions = writing_regions(&registry(), EU).collect::<Vec<_>>();
     NodeLagReport::new(EU, other_regions.into_iter(), &statuses.collect(), streams, NOW)
 }
@@ -115,8 +114,7 @@ fn node_report(
 /// second on node 2.
 fn lag(reports: &[(u64, NodeLagReport)]) -> v1::LagResponse {
     let placement = region(2, &[&[1, 2], &[2, 1]]);
-    let reports = reports.iter().cloned();
-    let reports = reports.map(|(node, report)| (NodeId(node), report)).collect();
+    let reports = reports.iter().cloned().map(|(node, report)| (NodeId(node), report)).collect();
     let inputs = LagInputs {
         registry: &registry(),
         own_region_id: EU,
@@ -152,10 +150,11 @@ fn staleness_relative_to_an_origin_is_the_maximum_over_all_shards_and_nodes() {
     assert_eq!(staleness_micros(&response), [Some(400 + 1 + 5), Some(800 + 1 + 5)]);
     assert_eq!(response.excluded_regions, ["ap"]);
     let node_stalenesses = |node: usize| {
-        let stalenesses = response.nodes[node].staleness.iter();
-        let stalenesses =
-            stalenesses.map(|staleness| (staleness.origin.as_str(), staleness.staleness_us));
-        stalenesses.collect::<Vec<_>>()
+        response.nodes[node]
+            .staleness
+            .iter()
+            .map(|staleness| (staleness.origin.as_str(), staleness.staleness_us))
+            .collect::<Vec<_>>()
     };
     assert_eq!(node_stalenesses(1), [("eu", Some(30 + 6)), ("us", Some(60 + 6))]);
 }
@@ -192,9 +191,11 @@ fn links_are_counted_by_the_report_of_each_shards_primary() {
         (2, node_report(&both_shards(1, 1), Some(&second))),
     ]);
     let counts = |response: &v1::LagResponse| {
-        let links = response.origins[1].links.iter();
-        let links = links.map(|count| (count.state.clone(), count.shards));
-        links.collect::<Vec<_>>()
+        response.origins[1]
+            .links
+            .iter()
+            .map(|count| (count.state.clone(), count.shards))
+            .collect::<Vec<_>>()
     };
     let named = |state: &str, shards| (state.to_owned(), shards);
     assert_eq!(counts(&response), [named("blocked", 1), named("replay", 1)]);

@@ -73,9 +73,8 @@ struct ProjectContext<'a> {
 impl ProjectContext<'_> {
     fn entity(&self, definition: &EntityDefinition) -> Option<v1::RegistryObject> {
         let entity = self.registry.entity(self.id, definition.name.as_str())?;
-        let keys = definition.keys.iter();
         let keys: Vec<String> =
-            keys.map(|key| format!("{} {}", key.name, key.ty.as_str())).collect();
+            definition.keys.iter().map(|key| format!("{} {}", key.name, key.ty.as_str())).collect();
         let description = ObjectDescription {
             object: "entity",
             project: self.name.as_str(),

@@ -73,8 +73,8 @@ pub fn plan_response(plan: RegistryPlan, files: &[v1::DefinitionFile]) -> v1::Pl
 /// Combines several refusals into one error. The first one decides the reason; the message has all
 /// of them.
 pub fn refusals_to_error(refusals: Vec<RequestError>, files: &[v1::DefinitionFile]) -> ApiError {
-    let refusals = refusals.into_iter();
-    let refusals: Vec<RequestError> = refusals.map(|error| with_location(error, files)).collect();
+    let refusals: Vec<RequestError> =
+        refusals.into_iter().map(|error| with_location(error, files)).collect();
     let Some(first) = refusals.first() else {
         return ApiError::internal("the registry refused without a reason");
     };

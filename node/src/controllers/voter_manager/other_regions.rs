@@ -27,8 +27,8 @@ impl VoterManager {
         let registry = self.global.latest();
         let mut voters = self.global.voters();
         voters.retain(|_, peer| peer.location != self.region);
-        let regions = registry.regions.values();
-        let others = regions.filter(|region| region.settings.name.as_str() != self.region);
+        let others =
+            registry.regions.values().filter(|region| region.settings.name.as_str() != self.region);
         let candidates =
             |region: &Arc<Region>| self.region_candidates(region, &voters, unresponsive);
         others.flat_map(candidates).collect()
@@ -50,10 +50,12 @@ impl VoterManager {
             return current.map(|(node, peer)| (*node, peer.clone())).collect();
         };
         // The member list may be older than the election of a voter.
-        let unlisted = voters.iter().filter(|(node, peer)| {
-            peer.location == region_name && !region_members.members.contains_key(node)
-        });
-        let unlisted = unlisted.map(|(node, peer)| (*node, peer.clone()));
+        let unlisted = voters
+            .iter()
+            .filter(|(node, peer)| {
+                peer.location == region_name && !region_members.members.contains_key(node)
+            })
+            .map(|(node, peer)| (*node, peer.clone()));
         let mut listed: Vec<&Arc<RegisteredNode>> = region_members.voters().collect();
         listed.sort_by_key(|member| {
             let node = member.node;
@@ -64,8 +66,7 @@ impl VoterManager {
             let location = region_name.clone();
             (member.node, PeerAddress { address, location })
         };
-        let listed = listed.into_iter().take(CALLS_PER_REGION).map(peer);
-        listed.chain(unlisted).collect()
+        listed.into_iter().take(CALLS_PER_REGION).map(peer).chain(unlisted).collect()
     }
 
     /// Whether a voter in another region was removed, or the region itself is lost or removed.

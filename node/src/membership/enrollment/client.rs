@@ -66,8 +66,12 @@ pub fn certificate_request(
     let advertised = [&advertise.grpc, &advertise.http, &advertise.peer];
     let advertised = advertised.into_iter().flatten().map(host);
     let listening = [listen.grpc, listen.http].map(|address| address.ip());
-    let listening = listening.iter().filter(|ip| !ip.is_unspecified());
-    let mut names: Vec<String> = listening.map(ToString::to_string).chain(advertised).collect();
+    let mut names: Vec<String> = listening
+        .iter()
+        .filter(|ip| !ip.is_unspecified())
+        .map(ToString::to_string)
+        .chain(advertised)
+        .collect();
     names.extend(["localhost".to_owned(), "127.0.0.1".to_owned()]);
     names.sort();
     names.dedup();

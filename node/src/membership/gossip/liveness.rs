@@ -40,13 +40,11 @@ impl Liveness {
     }
 
     /// Whether a node is alive. An unknown node is not.
-    #[must_use]
     pub fn is_alive(&self, node: NodeId) -> bool {
         self.0.borrow().get(&node).is_some_and(|liveness| liveness.is_alive)
     }
 
     /// Whether a member is so new to this node that its first heartbeat may still be on its way.
-    #[must_use]
     pub fn is_joining(&self, node: NodeId, now_micros: u64) -> bool {
         let timeout_micros = JOIN_TIMEOUT.as_micros() as u64;
         self.0.borrow().get(&node).is_none_or(|liveness| {
@@ -56,21 +54,23 @@ impl Liveness {
     }
 
     /// The nodes that are alive and reported that their disks are nearly full.
-    #[must_use]
     pub fn nearly_full_nodes(&self) -> BTreeSet<NodeId> {
         let livenesses = self.0.borrow();
-        let full = livenesses
+        livenesses
             .iter()
-            .filter(|(_, liveness)| liveness.is_alive && liveness.info.usage.is_nearly_full);
-        full.map(|(node, _)| *node).collect()
+            .filter(|(_, liveness)| liveness.is_alive && liveness.info.usage.is_nearly_full)
+            .map(|(node, _)| *node)
+            .collect()
     }
 
     /// The usage of the nodes that are alive, including this one.
-    #[must_use]
     pub fn usages(&self) -> BTreeMap<NodeId, NodeUsage> {
         let livenesses = self.0.borrow();
-        let alive = livenesses.iter().filter(|(_, liveness)| liveness.is_alive);
-        alive.map(|(node, liveness)| (*node, liveness.info.usage.clone())).collect()
+        livenesses
+            .iter()
+            .filter(|(_, liveness)| liveness.is_alive)
+            .map(|(node, liveness)| (*node, liveness.info.usage.clone()))
+            .collect()
     }
 
     /// Waits for the next update. Returns false if gossip has stopped.
@@ -79,7 +79,6 @@ impl Liveness {
     }
 
     /// The state of a node, if it is known.
-    #[must_use]
     pub fn node(&self, node: NodeId) -> Option<NodeLiveness> {
         self.0.borrow().get(&node).cloned()
     }

@@ -51,7 +51,6 @@ pub struct NodeInfo {
 
 impl NodeInfo {
     /// Creates the information of a node at its start.
-    #[must_use]
     pub fn from_member(member: &RegisteredNode) -> Self {
         let roles = roles(member).into_iter().map(str::to_owned);
         Self {
@@ -68,7 +67,6 @@ impl NodeInfo {
     }
 
     /// Converts the information into key-value pairs.
-    #[must_use]
     pub fn to_pairs(&self) -> Vec<(String, String)> {
         let mut pairs = vec![
             ("name", self.name.clone()),
@@ -87,7 +85,6 @@ impl NodeInfo {
 
     /// Reads the information from key-value pairs. Missing or invalid values get their defaults,
     /// because other releases may send fewer or other pairs.
-    #[must_use]
     pub fn from_pairs<'a>(value: impl Fn(&str) -> Option<&'a str>) -> Self {
         let string = |name: &str| value(name).unwrap_or_default().to_owned();
         let number = |name: &str| value(name).and_then(|text| text.parse().ok());
@@ -124,7 +121,6 @@ impl NodeInfo {
 
 impl NodeUsage {
     /// Converts the usage into key-value pairs. These values change while the node runs.
-    #[must_use]
     pub fn to_pairs(&self) -> [(&'static str, String); 7] {
         let staleness = self.staleness.map(|staleness| staleness.as_millis().to_string());
         let nearly_full = if self.is_nearly_full { TRUE } else { "" };
@@ -133,8 +129,9 @@ impl NodeUsage {
             IndexSpace::NearlyFull => "nearly_full",
             IndexSpace::Full => "full",
         };
-        let projects = self.projects.iter();
-        let projects = projects
+        let projects = self
+            .projects
+            .iter()
             .map(|(project, usage)| format!("{}:{}:{}", project.0, usage.rows, usage.bytes));
         let unreachable = self.unreachable_nodes.iter().map(NodeId::to_string);
         [
@@ -158,15 +155,13 @@ fn parse_project_usage(text: &str) -> Option<(ProjectId, StorageUsage)> {
 }
 
 /// The roles of a member, by their names in the settings.
-#[must_use]
 pub fn roles(member: &RegisteredNode) -> Vec<&'static str> {
     let roles = [
         (member.store.is_some(), "node"),
         (member.is_gateway, "gateway"),
         (member.can_vote, "voter"),
     ];
-    let assigned = roles.into_iter().filter(|(is_assigned, _)| *is_assigned);
-    assigned.map(|(_, role)| role).collect()
+    roles.into_iter().filter(|(is_assigned, _)| *is_assigned).map(|(_, role)| role).collect()
 }
 
 #[cfg(test)]

@@ -39,7 +39,6 @@ pub struct UsageMeter {
 
 impl UsageMeter {
     /// Returns a function that measures the usage, and logs when the disk fills up.
-    #[must_use]
     pub fn into_function(self) -> Box<dyn Fn() -> NodeUsage + Send + Sync> {
         let (was_nearly_full, had_other_files) = (AtomicBool::new(false), AtomicBool::new(false));
         Box::new(move || {
@@ -61,11 +60,13 @@ impl UsageMeter {
         let statuses = self.table.read();
         let placement = self.region.placement();
         // A replica that has moved away, or is still joining, answers no lookups.
-        let in_sync = placement.shards.iter().filter(|(_, config)| {
-            let mut members = config.in_sync.iter();
-            members.any(|member| member.node == self.region.node_id())
-        });
-        let complete_through = in_sync.map(|(shard, _)| statuses.get(*shard)?.complete_as_of);
+        let complete_through = placement
+            .shards
+            .iter()
+            .filter(|(_, config)| {
+                config.in_sync.iter().any(|member| member.node == self.region.node_id())
+            })
+            .map(|(shard, _)| statuses.get(*shard)?.complete_as_of);
         // If the staleness of one shard is unknown, the maximum is unknown too.
         let staleness_base = complete_through.min().flatten();
         let unreachable = self.clocks.reachability().unreachable_nodes(&placement);
@@ -88,17 +89,20 @@ impl UsageMeter {
         if !registry.quotas.values().any(|quota| quota.limits_storage()) {
             return ProjectUsageMap::new();
         }
-        let shards = placement.shards.iter();
-        let led = shards.filter(|(_, config)| config.primary.node == self.region.node_id());
+        let led = placement
+            .shards
+            .iter()
+            .filter(|(_, config)| config.primary.node == self.region.node_id());
         let usages = measure_projects(&self.store, &catalog, led.map(|(shard, _)| *shard));
-        let limited =
-            usages.into_iter().filter(|(project, _)| registry.quota(*project).limits_storage());
-        limited.take(MAX_PROJECTS).collect()
+        usages
+            .into_iter()
+            .filter(|(project, _)| registry.quota(*project).limits_storage())
+            .take(MAX_PROJECTS)
+            .collect()
     }
 }
 
 /// Compares the quotas on stored data with what the region's nodes report.
-#[must_use]
 pub fn check_storage_quotas(liveness: &Liveness, catalog: &Catalog) -> StorageQuotaCheck {
     let usages = liveness.usages();
     StorageQuotaCheck::new(catalog, usages.values().map(|usage| &usage.projects))

@@ -28,8 +28,7 @@ const SILENT_NODE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The node's seeds without itself: it would only repeat what its own disk says.
 pub(super) fn other_seeds(settings: &NodeConfig) -> Vec<String> {
     let own = [settings.peer_address(), settings.listen.peer.to_string()];
-    let seeds = settings.cluster.seeds.iter();
-    seeds.filter(|seed| !own.contains(seed)).cloned().collect()
+    settings.cluster.seeds.iter().filter(|seed| !own.contains(seed)).cloned().collect()
 }
 
 /// Finds the nodes that can confirm the only voter.
@@ -112,8 +111,9 @@ impl OnlyVoterCheck {
 
     fn registered_nodes(&self) -> BTreeMap<NodeId, PeerAddress> {
         let placement = self.regional.get().map(MetadataGroup::latest);
-        let members = placement.iter().flat_map(|placement| placement.nodes.values());
-        members
+        placement
+            .iter()
+            .flat_map(|placement| placement.nodes.values())
             .map(|member| {
                 let (address, location) = (member.addresses.peer.clone(), member.zone.clone());
                 (member.node, PeerAddress { address, location })

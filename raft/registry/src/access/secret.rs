@@ -36,7 +36,6 @@ impl fmt::Debug for TokenSecret {
 
 impl TokenSecret {
     /// Creates a token from random bits.
-    #[must_use]
     pub const fn new(id: TokenId, bits: [u8; SECRET_BYTES]) -> Self {
         Self { id, bits }
     }
@@ -55,13 +54,11 @@ impl TokenSecret {
         Ok(Self { id, bits })
     }
 
-    #[must_use]
     pub const fn id(&self) -> TokenId {
         self.id
     }
 
     /// Returns the hash that the registry stores.
-    #[must_use]
     pub fn hash(&self, cluster: ClusterId) -> TokenHash {
         let mut context = ring::digest::Context::new(&ring::digest::SHA256);
         context.update(PURPOSE);
@@ -74,13 +71,11 @@ impl TokenSecret {
     }
 
     /// Returns whether `hash` belongs to this token.
-    #[must_use]
     pub fn matches(&self, hash: &TokenHash, cluster: ClusterId) -> bool {
         are_equal(hash, &self.hash(cluster))
     }
 
     /// Returns the text that callers send.
-    #[must_use]
     pub fn text(&self) -> String {
         format!("{PREFIX}{}_{}", self.id, URL_SAFE_NO_PAD.encode(self.bits))
     }
@@ -88,8 +83,8 @@ impl TokenSecret {
 
 /// Compares two hashes in constant time, so that the duration does not reveal where they differ.
 fn are_equal(one: &TokenHash, other: &TokenHash) -> bool {
-    let byte_pairs = one.0.iter().zip(&other.0);
-    let differing_bits = byte_pairs.fold(0, |bits, (one, other)| bits | (one ^ other));
+    let differing_bits =
+        one.0.iter().zip(&other.0).fold(0, |bits, (one, other)| bits | (one ^ other));
     std::hint::black_box(differing_bits) == 0
 }
 

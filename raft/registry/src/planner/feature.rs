@@ -91,10 +91,11 @@ impl PlanDraft {
             }
             (None, _) => {
                 // Another project may never have had the former name. Then the file omits no feature.
-                let omitted = present
+                let mut omitted = present
                     .iter()
-                    .filter(|feature| !feature.deprecated && !is_listed(view, feature));
-                let mut omitted = omitted.map(|feature| feature.name.as_str()).peekable();
+                    .filter(|feature| !feature.deprecated && !is_listed(view, feature))
+                    .map(|feature| feature.name.as_str())
+                    .peekable();
                 match definition.renamed_from.first().filter(|_| omitted.peek().is_some()) {
                     Some(former) => Err(format!(
                         "{name} is renamed from {former}, which is no feature; {}",
@@ -315,9 +316,10 @@ impl PlanDraft {
             } else if !feature.deprecated {
                 self.omitted_features.insert((view.id, feature_id(index)));
                 let readers = self.readers_of(view, &feature).join(", ");
-                self.plan.unlisted.push(match readers.is_empty() {
-                    true => label,
-                    false => format!("{label} (read by {readers})"),
+                self.plan.unlisted.push(if readers.is_empty() {
+                    label
+                } else {
+                    format!("{label} (read by {readers})")
                 });
             }
         }

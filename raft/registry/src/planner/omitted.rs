@@ -31,9 +31,13 @@ impl PlanDraft {
     }
 
     fn handle_omitted_services(&mut self, project: ProjectId) {
-        let services = self.registry.services.values();
-        let services = services.filter(|service| service.project == project);
-        let services: Vec<_> = services.cloned().collect();
+        let services: Vec<_> = self
+            .registry
+            .services
+            .values()
+            .filter(|service| service.project == project)
+            .cloned()
+            .collect();
         for service in services {
             let object = format!("service {}", service.name);
             if self.must_remove(project, &object) {
@@ -45,9 +49,8 @@ impl PlanDraft {
 
     /// Returns the views that stay because the files define or read them.
     fn handle_omitted_views(&mut self, project: ProjectId) -> Vec<Arc<View>> {
-        let views = self.registry.views.values();
-        let views = views.filter(|view| view.project == project);
-        let views: Vec<_> = views.cloned().collect();
+        let views: Vec<_> =
+            self.registry.views.values().filter(|view| view.project == project).cloned().collect();
         let mut needed_views = Vec::new();
         for view in views {
             let object = format!("view {}", view.label());
@@ -88,9 +91,13 @@ impl PlanDraft {
 
     /// A source holds no rows, so it is also removed by a rollback, unless a view still needs it.
     fn handle_omitted_sources(&mut self, project: ProjectId) {
-        let sources = self.registry.sources.values();
-        let sources = sources.filter(|source| source.project == project);
-        let sources: Vec<_> = sources.cloned().collect();
+        let sources: Vec<_> = self
+            .registry
+            .sources
+            .values()
+            .filter(|source| source.project == project)
+            .cloned()
+            .collect();
         for source in sources {
             let object = format!("source {}", source.name);
             let view = self.registry.views_of_source(source.id).next();
@@ -108,13 +115,16 @@ impl PlanDraft {
         if self.omitted_objects == OmittedObjects::Deprecate {
             return;
         }
-        let entities = self.registry.entities.values();
-        let entities = entities.filter(|entity| entity.project == project);
-        let entities: Vec<_> = entities.cloned().collect();
+        let entities: Vec<_> = self
+            .registry
+            .entities
+            .values()
+            .filter(|entity| entity.project == project)
+            .cloned()
+            .collect();
         for entity in entities {
             let object = format!("entity {}", entity.name);
-            let mut views = needed_views.iter();
-            let view = views.find(|view| view.entity == entity.id);
+            let view = needed_views.iter().find(|view| view.entity == entity.id);
             if let Some(view) = view.filter(|_| !self.is_defined(project, &object)) {
                 self.note_needed(&object, &format!("the entity of view {}", view.label()));
             } else if self.must_remove(project, &object) {

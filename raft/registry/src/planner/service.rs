@@ -225,8 +225,7 @@ impl PlanDraft {
             columns.push(new);
         }
         let is_new = |name: &str| requested_by_name.contains_key(name);
-        let added = names.iter().zip(requested);
-        let added = added.filter(|(name, _)| is_new(name.as_str()));
+        let added = names.iter().zip(requested).filter(|(name, _)| is_new(name.as_str()));
         if can_add {
             columns.extend(added.map(|(_, column)| *column));
         } else {
@@ -309,8 +308,9 @@ impl fmt::Display for ColumnDifference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let parts =
             [("adds", &self.added), ("leaves out", &self.left_out), ("changes", &self.retyped)];
-        let parts = parts.into_iter().filter(|(_, names)| !names.is_empty());
         let mut parts: Vec<String> = parts
+            .into_iter()
+            .filter(|(_, names)| !names.is_empty())
             .map(|(verb, names)| format!("{verb} {}", shorten_list(&names.join(", "))))
             .collect();
         if self.is_reordered {

@@ -53,12 +53,8 @@ impl PlanDraft {
         present: Option<RegionId>,
         object: &str,
     ) -> Option<RegionId> {
-        let regions = self.registry.regions.values();
-        let mut regions = regions.filter(|region| region.state.holds_data());
-        let names = || {
-            let names = self.registry.regions.values();
-            names.map(|region| region.settings.name.as_str())
-        };
+        let mut regions = self.registry.regions.values().filter(|region| region.state.holds_data());
+        let names = || self.registry.regions.values().map(|region| region.settings.name.as_str());
         let message = match &definition.region {
             Some(name) => match regions.find(|region| region.settings.name == *name) {
                 Some(region) => return Some(region.id),
@@ -68,8 +64,8 @@ impl PlanDraft {
                 }
             },
             None => {
-                let only_region = regions.next().map(|region| region.id);
-                let only_region = only_region.filter(|_| regions.next().is_none());
+                let only_region =
+                    regions.next().map(|region| region.id).filter(|_| regions.next().is_none());
                 if let Some(region) = present.or(only_region) {
                     return Some(region);
                 }
@@ -124,8 +120,7 @@ impl PlanDraft {
         let settings = self.resolve_source_options(definition, &present.settings);
         let (from, to) = (describe_options(&present.settings), describe_options(&settings));
         let regions = ("region", self.region_name(present.region), self.region_name(region));
-        let fields = from.into_iter().zip(to);
-        let fields = fields.map(|((field, from), (_, to))| (field, from, to));
+        let fields = from.into_iter().zip(to).map(|((field, from), (_, to))| (field, from, to));
         for (field, from, to) in std::iter::once(regions).chain(fields) {
             self.add_setting_change(present.project, object, field, from, to);
         }
@@ -190,8 +185,8 @@ impl PlanDraft {
             return Some(ViewSource { id: source.id, definition: requested.clone() });
         }
         let sources = self.registry.sources.values();
-        let names = sources.filter(|source| source.project == project);
-        let names = names.map(|source| source.name.as_str());
+        let names =
+            sources.filter(|source| source.project == project).map(|source| source.name.as_str());
         let hint = suggestion::suggest_names(requested.source.as_str(), names, "sources");
         let message = format!(
             "{object} names source {}, which does not exist; define it ({hint})",
@@ -237,12 +232,11 @@ impl PlanDraft {
         }
         let entity = Arc::clone(&self.registry.entities[&view.entity]);
         let keys: Vec<&str> = entity.keys.iter().map(|key| key.name.as_str()).collect();
-        let features = view.features.iter().map(|feature| feature.name.as_str());
-        let features: Vec<&str> = features.collect();
+        let features: Vec<&str> =
+            view.features.iter().map(|feature| feature.name.as_str()).collect();
         let definition = &view_source.definition;
         let named_keys = definition.keys.keys().map(|name| (name, &keys, "join keys"));
-        let named_features = definition.features.keys();
-        let named_features = named_features.map(|name| (name, &features, "features"));
+        let named_features = definition.features.keys().map(|name| (name, &features, "features"));
         for (name, known, kind) in named_keys.chain(named_features) {
             if !known.contains(&name.as_str()) {
                 let hint = suggestion::suggest_names(name.as_str(), known.iter().copied(), kind);

@@ -40,9 +40,10 @@ impl PlanDraft {
                 self.refuse_entity(project, &definition.entity, &object);
                 continue;
             };
-            let features = definition.features.iter();
-            let mut names =
-                features.flat_map(|feature| feature.renamed_from.iter().chain([&feature.name]));
+            let mut names = definition
+                .features
+                .iter()
+                .flat_map(|feature| feature.renamed_from.iter().chain([&feature.name]));
             if let Some(name) = names.find(|name| entity.keys.iter().any(|key| key.name == **name))
             {
                 let message = format!(
@@ -97,8 +98,8 @@ impl PlanDraft {
 
     fn refuse_entity(&mut self, project: ProjectId, entity: &Name, object: &str) {
         let entities = self.registry.entities.values();
-        let names = entities.filter(|other| other.project == project);
-        let names = names.map(|other| other.name.as_str());
+        let names =
+            entities.filter(|other| other.project == project).map(|other| other.name.as_str());
         let hint = suggestion::suggest_names(entity.as_str(), names, "entities");
         let message =
             format!("{object} names entity {entity}, which does not exist; define it ({hint})");
@@ -336,10 +337,9 @@ impl PlanDraft {
             Some(ViewResidency::Only(names)) => names,
         };
         let find_region = |name: &Name| {
-            let known_region_id = self.registry.region(name.as_str()).map(|region| region.id);
-            known_region_id.ok_or_else(|| {
-                let known = self.registry.regions.values();
-                let known = known.map(|region| region.settings.name.as_str());
+            self.registry.region(name.as_str()).map(|region| region.id).ok_or_else(|| {
+                let known =
+                    self.registry.regions.values().map(|region| region.settings.name.as_str());
                 let hint = suggestion::suggest_names(name.as_str(), known, "regions");
                 let message = format!("{object}: there is no region {name}; {hint}");
                 RequestError::for_field(ErrorReason::InvalidDefinition, object, message)

@@ -106,7 +106,6 @@ pub struct OperationProgress {
 }
 
 /// Evaluates the progress of the operation on `region`. Without an operation, the result is empty.
-#[must_use]
 pub fn evaluate_progress(
     registry: &Registry,
     region: &Region,
@@ -154,8 +153,7 @@ impl<'a> ProgressEvaluator<'a> {
     /// The other regions whose agreement is required.
     fn other_required_regions(&self) -> impl Iterator<Item = &'a Region> + use<'a> {
         let own_region_id = self.region.id;
-        let regions = self.registry.regions.values().map(AsRef::as_ref);
-        regions.filter(move |region| {
+        self.registry.regions.values().map(AsRef::as_ref).filter(move |region| {
             region.id != own_region_id && region.state.is_required_for_operations()
         })
     }
@@ -169,8 +167,7 @@ impl<'a> ProgressEvaluator<'a> {
     }
 
     fn shards(&self) -> impl Iterator<Item = ShardId> + use<'a> {
-        let founding = self.registry.cluster_settings.iter();
-        founding.flat_map(|record| record.sharding.shard_ids())
+        self.registry.cluster_settings.iter().flat_map(|record| record.sharding.shard_ids())
     }
 
     /// Adds a blocker if no node of a region answers, or if some of its shards have no primary that

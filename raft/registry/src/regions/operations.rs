@@ -38,7 +38,6 @@ pub struct RegionOperationPlan {
 
 impl RegionOperation {
     /// Finds the operation that the command line calls `name`.
-    #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         Some(match name {
             "drain" => Self::Drain,
@@ -170,9 +169,10 @@ fn describe_steps(
         )],
         (Evacuated | Recovering, _) => Vec::new(),
     };
-    match current_state == new_state && current_state == target_state {
-        true => vec![format!("{name} is {} already", current_state.name())],
-        false => steps,
+    if current_state == new_state && current_state == target_state {
+        vec![format!("{name} is {} already", current_state.name())]
+    } else {
+        steps
     }
 }
 
@@ -184,7 +184,10 @@ fn views_only_in(registry: &Registry, own_region_id: RegionId) -> Vec<String> {
         regions.contains(&own_region_id)
             && !others.any(|region| registry.regions[region].state.is_required_for_operations())
     };
-    let views = registry.views.values();
-    let matching = views.filter(|view| is_only_region(view.residency));
-    matching.map(|view| view.label()).collect()
+    registry
+        .views
+        .values()
+        .filter(|view| is_only_region(view.residency))
+        .map(|view| view.label())
+        .collect()
 }

@@ -62,8 +62,9 @@ impl ShardStreamReport {
     /// The streams of a region that have at least one entry. A report may also have positions of
     /// streams that have not started.
     pub(super) fn streams_of(&self, origin: RegionId) -> impl Iterator<Item = &StreamReport> {
-        let streams = self.streams.iter();
-        streams.filter(move |stream| stream.origin == origin && stream.sequence > Sequence(0))
+        self.streams
+            .iter()
+            .filter(move |stream| stream.origin == origin && stream.sequence > Sequence(0))
     }
 
     pub(super) fn stream(&self, key: StreamKey) -> Option<&StreamReport> {

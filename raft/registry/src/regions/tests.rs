@@ -108,8 +108,7 @@ impl ReportedPositions {
     }
 
     fn regions(&self) -> BTreeMap<RegionId, RegionStreamReport> {
-        let regions = self.positions.keys();
-        regions.map(|region| (*region, self.region(*region))).collect()
+        self.positions.keys().map(|region| (*region, self.region(*region))).collect()
     }
 
     fn region(&self, region: RegionId) -> RegionStreamReport {

@@ -17,8 +17,12 @@ fn file(features: &[&str], services: &[&str]) -> String {
 /// The name of each column of a service, and the id of its feature.
 fn columns(registry: &Registry, service: &str) -> Vec<String> {
     let service = registry.service(registry.project("shop").unwrap(), service);
-    let columns = service.unwrap().columns.iter();
-    columns.map(|it| format!("{} {}", registry.column_name(*it), it.feature.0)).collect()
+    service
+        .unwrap()
+        .columns
+        .iter()
+        .map(|it| format!("{} {}", registry.column_name(*it), it.feature.0))
+        .collect()
 }
 
 fn registry_with(features: &[&str]) -> Registry {

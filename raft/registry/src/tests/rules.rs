@@ -74,8 +74,7 @@ fn service_of_another_store_grows_at_its_end() {
     assert_eq!(apply(&mut registry, &grown).unwrap(), Vec::<String>::new());
     let columns = |registry: &Registry| {
         let service = registry.services.values().next().unwrap();
-        let columns = service.columns.iter();
-        columns.map(|column| column.feature.0).collect::<Vec<_>>()
+        service.columns.iter().map(|column| column.feature.0).collect::<Vec<_>>()
     };
     assert_eq!(columns(&registry), [0, 1, 2, 3]);
     check_refused(
@@ -100,8 +99,11 @@ fn order_in_a_file_means_nothing_for_an_existing_view() {
         ["create feature activity@1:spend (float64)"]
     );
     let names = |registry: &Registry| {
-        let features = registry.views[&ViewId(1)].features.iter();
-        features.map(|feature| feature.name.to_string()).collect::<Vec<_>>()
+        registry.views[&ViewId(1)]
+            .features
+            .iter()
+            .map(|feature| feature.name.to_string())
+            .collect::<Vec<_>>()
     };
     let expected = ["orders", "views", "embedding", "spend"];
     assert_eq!(names(&registry), expected);
@@ -118,8 +120,8 @@ fn service_of_an_earlier_release_has_the_present_types_of_its_features() {
     *service = Arc::new(serde_json::from_value(stored).unwrap());
     let catalog = Catalog::from_registry(&registry, &Catalog::default());
     let service = catalog.project("shop").unwrap().service("model_v1");
-    let columns = service.unwrap().columns.iter();
-    let types: Vec<String> = columns.map(|column| column.ty.to_string()).collect();
+    let types: Vec<String> =
+        service.unwrap().columns.iter().map(|column| column.ty.to_string()).collect();
     assert_eq!(types, ["int32", "int64", "vector<float32, 4>"]);
 }
 
@@ -403,9 +405,11 @@ fn expiry_watermarks_rise_in_steps() {
     let day = 86_400_000;
     let now = 1_700_000_000_000;
     let due = |registry: &Registry, at| {
-        let watermarks = registry.due_expiry_watermarks(at).into_iter();
-        let mut watermarks = watermarks.filter(|(view, _)| *view == ViewId(1));
-        watermarks.next().map(|(_, watermark)| watermark.micros() / 1_000)
+        registry
+            .due_expiry_watermarks(at)
+            .into_iter()
+            .find(|(view, _)| *view == ViewId(1))
+            .map(|(_, watermark)| watermark.micros() / 1_000)
     };
     assert_eq!(due(&registry, now), Some(now - 37 * day));
     let watermarks = registry.due_expiry_watermarks(now);

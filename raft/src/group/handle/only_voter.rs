@@ -14,13 +14,11 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl<S: StateMachine> RaftGroup<S> {
     /// Whether this member waits for [`Self::resume_as_only_voter`].
-    #[must_use]
     pub fn needs_confirmation(&self) -> bool {
         self.elections.validation.lock().only_voter == Some(OnlyVoterState::Unconfirmed)
     }
 
     /// Whether this member's disk names it as the only voter, and that may be or is out of date.
-    #[must_use]
     pub fn has_doubtful_voters(&self) -> bool {
         self.elections.validation.lock().only_voter.is_some()
     }

@@ -74,7 +74,6 @@ impl<S: StateMachine> RaftGroup<S> {
     }
 
     /// The voters and their addresses.
-    #[must_use]
     pub fn voters(&self) -> BTreeMap<NodeId, PeerAddress> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();

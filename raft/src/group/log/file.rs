@@ -102,7 +102,6 @@ impl DurableSnapshotIndex {
     }
 
     /// The index up to which a durable snapshot file covers everything.
-    #[must_use]
     pub fn index(&self) -> u64 {
         self.0.load(Ordering::Acquire)
     }

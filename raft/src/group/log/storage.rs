@@ -129,8 +129,10 @@ impl RaftLog {
     /// The number of voters according to the newest entry that names them, if the log has one.
     pub(crate) fn voter_count(&self) -> Option<usize> {
         let view = self.view.read();
-        let mut entries = view.entries.values().rev();
-        entries.find_map(|entry| Some(entry.get_membership()?.voter_ids().count()))
+        view.entries
+            .values()
+            .rev()
+            .find_map(|entry| Some(entry.get_membership()?.voter_ids().count()))
     }
 
     /// Makes a member that was the leader of other voters start as a candidate. openraft would let it
@@ -143,7 +145,6 @@ impl RaftLog {
     }
 
     /// The last entry, including purged ones.
-    #[must_use]
     pub fn last(&self) -> Option<LogId> {
         self.view.read().last()
     }

@@ -99,8 +99,9 @@ impl PlacementController {
     /// The secondaries that can become primary. A node with a wrong clock would give the primary
     /// away again.
     fn promotable<'a>(&'a self, config: &'a ShardConfig) -> impl Iterator<Item = &'a ReplicaId> {
-        let secondaries = config.in_sync.iter();
-        secondaries
+        config
+            .in_sync
+            .iter()
             .filter(move |member| **member != config.primary && !self.has_wrong_clock(member.node))
     }
 
@@ -133,9 +134,12 @@ impl PlacementController {
                 (round.replica_counts.replica_count(replica.node), Reverse(replica.node))
             };
             let most = round.available_replicas.iter().max_by_key(by_copies).copied();
-            let with_space = round.available_replicas.iter();
-            let with_space = with_space.filter(|replica| self.has_disk_space(replica.node));
-            let least = with_space.min_by_key(by_copies).copied();
+            let least = round
+                .available_replicas
+                .iter()
+                .filter(|replica| self.has_disk_space(replica.node))
+                .min_by_key(by_copies)
+                .copied();
             let (Some(most), Some(least)) = (most, least) else {
                 break;
             };

@@ -121,8 +121,12 @@ impl PlacementController {
         let copies = usize::from(round.policy.copies);
         let placement = &self.placement;
         let has_too_few = |config: &ShardConfig| self.expected_replicas(config).len() < copies;
-        let under_replicated = placement.shards.iter().filter(|(_, config)| has_too_few(config));
-        let shards: Vec<ShardId> = under_replicated.map(|(shard, _)| *shard).collect();
+        let shards: Vec<ShardId> = placement
+            .shards
+            .iter()
+            .filter(|(_, config)| has_too_few(config))
+            .map(|(shard, _)| *shard)
+            .collect();
         self.under_replicated_since_millis.retain(|shard, _| shards.binary_search(shard).is_ok());
         for shard in shards {
             self.under_replicated_since_millis.entry(shard).or_insert(round.now_millis);
@@ -132,12 +136,15 @@ impl PlacementController {
     /// The replicas of a configuration that can stay or become in sync. Silent ones are included,
     /// because they may return.
     fn expected_replicas(&self, config: &ShardConfig) -> Vec<ReplicaId> {
-        let all = config.in_sync.iter().chain(&config.joining);
-        all.filter(|replica| {
-            self.placement.is_current(**replica) && !self.is_draining(replica.node)
-        })
-        .copied()
-        .collect()
+        config
+            .in_sync
+            .iter()
+            .chain(&config.joining)
+            .filter(|replica| {
+                self.placement.is_current(**replica) && !self.is_draining(replica.node)
+            })
+            .copied()
+            .collect()
     }
 
     fn create_shard(&self, round: &mut DecisionRound) -> Option<ShardChange> {

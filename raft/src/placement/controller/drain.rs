@@ -27,8 +27,12 @@ impl PlacementController {
 
     /// The first draining node among a shard's members.
     fn find_draining_member(&self, config: &ShardConfig) -> Option<NodeId> {
-        let nodes = config.in_sync.iter().map(|member| member.node);
-        nodes.into_iter().find(|node| self.is_draining(*node))
+        config
+            .in_sync
+            .iter()
+            .map(|member| member.node)
+            .into_iter()
+            .find(|node| self.is_draining(*node))
     }
 
     /// If a shard has all its replicas and only has to move one, returns the draining node that the

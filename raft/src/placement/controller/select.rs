@@ -53,10 +53,10 @@ impl ReplicaCounts {
 impl PlacementController {
     /// The replicas on healthy nodes with a store, without draining nodes.
     pub(super) fn available_replicas(&self, now_millis: u64) -> Vec<ReplicaId> {
-        let members = self.placement.nodes.values();
-        let ready =
-            members.filter(|member| !member.draining && self.is_healthy(now_millis, member.node));
-        ready
+        self.placement
+            .nodes
+            .values()
+            .filter(|member| !member.draining && self.is_healthy(now_millis, member.node))
             .filter_map(|member| self.placement.replica_of(member.node))
             .filter(|replica| self.placement.is_current(*replica))
             .collect()
@@ -81,10 +81,10 @@ impl PlacementController {
         };
         let has_data =
             |replica: &ReplicaId| self.log_end(*replica, shard).incarnation == config.incarnation;
-        let candidates = available.iter().filter(|replica| !is_replica(replica));
-        let candidates =
-            candidates.filter(|replica| self.has_disk_space(replica.node) || has_data(replica));
-        candidates
+        available
+            .iter()
+            .filter(|replica| !is_replica(replica))
+            .filter(|replica| self.has_disk_space(replica.node) || has_data(replica))
             .min_by_key(|replica| {
                 (
                     zones.contains(self.zone(replica.node)),
@@ -115,15 +115,16 @@ impl PlacementController {
             available.iter().min_by_key(by_load).copied().into_iter().collect();
         while chosen.len() < copies {
             let zones: BTreeSet<_> = chosen.iter().map(|replica| self.zone(replica.node)).collect();
-            let remaining = available.iter().filter(|replica| !chosen.contains(replica));
-            let next = remaining.min_by_key(|replica| {
-                (
-                    !self.has_disk_space(replica.node),
-                    zones.contains(self.zone(replica.node)),
-                    replica_counts.replica_count(replica.node),
-                    replica.node,
-                )
-            });
+            let next = available.iter().filter(|replica| !chosen.contains(replica)).min_by_key(
+                |replica| {
+                    (
+                        !self.has_disk_space(replica.node),
+                        zones.contains(self.zone(replica.node)),
+                        replica_counts.replica_count(replica.node),
+                        replica.node,
+                    )
+                },
+            );
             match next {
                 Some(next) => chosen.push(*next),
                 None => break,

@@ -20,8 +20,8 @@ impl PlacementController {
         // Removed nodes lose their vote, even if no other node can replace them. Before the first
         // node of a group registers, the group has no members.
         let members = &self.placement.nodes;
-        let present = self.voters.iter().filter(|node| members.contains_key(node));
-        let present: BTreeSet<NodeId> = present.copied().collect();
+        let present: BTreeSet<NodeId> =
+            self.voters.iter().filter(|node| members.contains_key(node)).copied().collect();
         if present.is_empty() || is_change_pending {
             return;
         }
@@ -36,9 +36,10 @@ impl PlacementController {
     }
 
     fn candidates(&self, now_millis: u64) -> Vec<VoterCandidate> {
-        let members = self.placement.nodes.values();
-        let eligible = members.filter(|member| self.placement.may_vote(member));
-        eligible
+        self.placement
+            .nodes
+            .values()
+            .filter(|member| self.placement.may_vote(member))
             .map(|member| VoterCandidate {
                 node: member.node,
                 domain: member.zone.clone(),

@@ -29,8 +29,7 @@ fn complete_joins(harness: &mut ControllerHarness) {
 }
 
 fn count_joiners(harness: &ControllerHarness) -> usize {
-    let shards = harness.placement.shards.values();
-    shards.map(|config| config.joining.len()).sum()
+    harness.placement.shards.values().map(|config| config.joining.len()).sum()
 }
 
 #[test]

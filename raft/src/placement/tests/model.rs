@@ -321,8 +321,12 @@ impl RegionModel {
         }
         // Proposes to remove as many silent members as the minimum allows, as a real primary does.
         let max_removed = config.in_sync.len() - self.min_in_sync;
-        let leavers = silent.iter().filter(|member| config.in_sync.contains(member));
-        let leavers: BTreeSet<_> = leavers.copied().take(max_removed.max(1)).collect();
+        let leavers: BTreeSet<_> = silent
+            .iter()
+            .filter(|member| config.in_sync.contains(member))
+            .copied()
+            .take(max_removed.max(1))
+            .collect();
         match leavers.len() {
             // A proposed joiner is silent. Only another epoch shows that its proposal has failed.
             0 => self.proposals.push(change(ShardChange::Renew { process_run })),
@@ -542,8 +546,7 @@ impl RegionModel {
                 config.in_sync.iter().filter(|member| self.committed.is_current(**member)).count();
             // Commands can be lost, so several nodes may be draining at once. Then there are too
             // few other nodes for all replicas, and those on draining nodes stay there.
-            let members = self.committed.nodes.values();
-            let available = members.filter(|member| !member.draining).count();
+            let available = self.committed.nodes.values().filter(|member| !member.draining).count();
             assert!(
                 present >= usize::from(copies).min(available),
                 "{shard} has {present} copies: {config:?}"

@@ -29,8 +29,7 @@ fn region_with_shards() -> RegionModel {
 }
 
 fn index_of(model: &RegionModel, node: NodeId) -> usize {
-    let mut nodes = model.nodes.iter();
-    nodes.position(|other| other.id == node.0).unwrap()
+    model.nodes.iter().position(|other| other.id == node.0).unwrap()
 }
 
 /// The node to drain: one that has a primary.
@@ -84,14 +83,12 @@ fn check_crash(participant: Participant, revisions_before_crash: u64) -> bool {
         }
     }
     (0..ENOUGH_TICKS).for_each(|_| model.tick(false));
-    let before = model.acknowledged.iter();
-    let before = before.map(|(shard, writes)| (*shard, writes.len()));
-    let before = before.collect();
+    let before = model.acknowledged.iter().map(|(shard, writes)| (*shard, writes.len())).collect();
     (0..10).for_each(|_| model.tick(false));
     model.check_recovered(&before);
     assert!(model.committed.is_drained(node), "{participant:?} after {revisions_before_crash}");
-    let sizes = model.committed.shards.values();
-    let sizes: BTreeSet<usize> = sizes.map(|config| config.in_sync.len()).collect();
+    let sizes: BTreeSet<usize> =
+        model.committed.shards.values().map(|config| config.in_sync.len()).collect();
     assert_eq!(sizes, BTreeSet::from([2]), "no surplus copy remains");
     true
 }

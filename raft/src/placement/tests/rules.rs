@@ -225,8 +225,11 @@ fn removed_node_cannot_register_again_with_another_store_or_none() {
     use proto::state_machine::StateMachine as _;
     let mut placement = placement_with_shard(2, 1);
     apply_successfully(&mut placement, PlacementCommand::Remove { node: NodeId(3) });
-    let changes = Placement::default().changes_to(&placement).into_iter();
-    let entries = changes.map(|(key, value)| (key, value.unwrap())).collect();
+    let entries = Placement::default()
+        .changes_to(&placement)
+        .into_iter()
+        .map(|(key, value)| (key, value.unwrap()))
+        .collect();
     let reloaded = Placement::from_entries(&entries).unwrap();
     for store in [Some(StoreId(503)), None] {
         let mut node = registered_node(3, 503, 303, "z3");

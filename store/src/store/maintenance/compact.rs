@@ -107,7 +107,6 @@ impl Store {
 
     /// The compaction budget for this number of appended bytes: 0.5 times as many at 20 % garbage,
     /// and up to 4 times on a nearly full disk.
-    #[must_use]
     pub fn compaction_budget(&self, appended_bytes: u64) -> u64 {
         let (used, live) = self.used_and_live_bytes();
         let dead_fraction = if used == 0 { 0.0 } else { 1.0 - live as f64 / used as f64 };
@@ -118,7 +117,6 @@ impl Store {
 
     /// Whether some segments must be compacted even if that frees little space, because they
     /// contain rows that have been dead for too long.
-    #[must_use]
     pub fn has_overdue_segments(&self) -> bool {
         let all = self.segments.all();
         all.iter().any(|tracked| self.is_overdue(tracked))

@@ -21,11 +21,13 @@ impl Store {
         let synced = self.progress.synced_group.load(Ordering::Acquire);
         // A restart reads the shard states at the head of the newest log segment. So the newest
         // segment whose head is durable gets no hint file.
-        let logs = all.iter().filter(|tracked| !tracked.is_base);
-        let durable_segments = logs
+        let newest_durable = all
+            .iter()
+            .filter(|tracked| !tracked.is_base)
             .map(|tracked| &tracked.segment)
-            .filter(|segment| segment.header.first_group <= synced);
-        let newest_durable = durable_segments.map(|segment| segment.id).max();
+            .filter(|segment| segment.header.first_group <= synced)
+            .map(|segment| segment.id)
+            .max();
         let next_segment = all.iter().find(|tracked| {
             let lifecycle = tracked.lifecycle.lock();
             let is_complete = lifecycle.hint.is_none()

@@ -36,7 +36,6 @@ impl Store {
     }
 
     /// Whether one of these rows is not in the shard's index yet.
-    #[must_use]
     pub fn has_new_key(&self, shard: ShardId, hashes: &[u64]) -> bool {
         let indexed_shard = self.shard(shard);
         let rows = indexed_shard.as_ref().map(|shard| shard.rows.read());
@@ -44,12 +43,13 @@ impl Store {
     }
 
     /// How close the index is to refusing new keys. It may visit every shard.
-    #[must_use]
     pub fn index_space(&self) -> IndexSpace {
         let (used, limit) = (self.index_bytes(), self.max_index_bytes());
         let after_growth = || {
-            let shards = self.all_shards().into_iter();
-            let bytes = shards.map(|shard| shard.rows.read().index.bytes_after_growth() as u64);
+            let bytes = self
+                .all_shards()
+                .into_iter()
+                .map(|shard| shard.rows.read().index.bytes_after_growth() as u64);
             bytes.sum::<u64>()
         };
         if used > limit {
@@ -85,7 +85,6 @@ impl Store {
     /// Whether other files have filled the disk: it became nearly full while they took more than half
     /// of it. This lasts until they shrink or the disk grows. It does not end if the store drops rows,
     /// because it would then get the same rows back.
-    #[must_use]
     pub fn is_disk_filled_by_other_files(&self) -> bool {
         let spares = self.directory.spare_count() as u64 * self.settings.segment_bytes;
         let free = self.progress.free_bytes.load(Ordering::Relaxed).saturating_add(spares);
@@ -103,20 +102,17 @@ impl Store {
     }
 
     /// The memory that the indexes use, in bytes.
-    #[must_use]
     pub fn index_bytes(&self) -> u64 {
         self.progress.index_bytes.load(Ordering::Relaxed)
     }
 
     /// The size of all segment files, in bytes.
-    #[must_use]
     pub fn used_bytes(&self) -> u64 {
         self.segments.size_bytes()
     }
 
     /// The size of all segment files, and the size of the live rows in them, in bytes. It visits
     /// every segment.
-    #[must_use]
     pub fn used_and_live_bytes(&self) -> (u64, u64) {
         let segments = self.segments.all();
         let live = segments.iter().map(|tracked| tracked.live_bytes()).sum();
@@ -124,7 +120,6 @@ impl Store {
     }
 
     /// The memory that the newest log entries use, in bytes.
-    #[must_use]
     pub fn tail_bytes(&self) -> u64 {
         self.tail.lock().bytes()
     }
@@ -139,7 +134,6 @@ impl Store {
 
     /// The number of bytes that can still be written, and the total. Both the file system and
     /// `max_bytes` limit them.
-    #[must_use]
     pub fn free_and_total_bytes(&self) -> (u64, u64) {
         let spares = self.directory.spare_count() as u64 * self.settings.segment_bytes;
         let remaining_quota = self.settings.max_bytes.saturating_sub(self.used_bytes());

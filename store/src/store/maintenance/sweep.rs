@@ -61,7 +61,6 @@ impl Store {
     }
 
     /// The number of tombstones that the last complete sweep found.
-    #[must_use]
     pub fn tombstone_count(&self) -> u64 {
         self.progress.tombstone_count.load(Ordering::Relaxed)
     }

@@ -111,14 +111,16 @@ fn rows(layout: &Arc<RowLayout>, keys: usize) -> StagedRows {
 
 fn response_to(request: &NodeFetchRequest, is_read: [bool; 2]) -> NodeFetchResponse {
     let is_key_read = |index: &u16| is_read[request.shard_indexes.binary_search(index).unwrap()];
-    let groups = request.fetch.groups.iter().zip(request.selection.key_indexes());
-    let groups = groups.map(|(group, keys)| {
-        let keys = keys.iter().copied();
-        let keys: Vec<u32> =
-            keys.filter(|key| is_key_read(&group.shard_indexes[*key as usize])).collect();
-        let views = group.views.iter().map(|layout| rows(layout, keys.len()));
-        EntityRows { views: views.collect(), keys }
-    });
+    let groups =
+        request.fetch.groups.iter().zip(request.selection.key_indexes()).map(|(group, keys)| {
+            let keys: Vec<u32> = keys
+                .iter()
+                .copied()
+                .filter(|key| is_key_read(&group.shard_indexes[*key as usize]))
+                .collect();
+            let views = group.views.iter().map(|layout| rows(layout, keys.len()));
+            EntityRows { views: views.collect(), keys }
+        });
     let shard = |is_read, coverage, staleness| ShardReadStatus {
         is_read,
         coverage,
@@ -201,8 +203,7 @@ fn response_has_the_version_that_the_caller_reads() {
     let (older, newer) =
         (read(FetchVersion::OwnRegionStaleness), read(FetchVersion::AllRegionsStaleness));
     assert_eq!(newer, DecodedResponse::Rows(response.clone()));
-    let shards = response.shards.iter_mut();
-    shards.for_each(|shard| shard.staleness_by_origin.clear());
+    response.shards.iter_mut().for_each(|shard| shard.staleness_by_origin.clear());
     assert_eq!(
         older,
         DecodedResponse::Rows(response),

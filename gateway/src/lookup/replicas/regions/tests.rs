@@ -128,9 +128,8 @@ fn check(catalog: &Catalog, views: &[&str], expected: &[(u16, &str)]) {
     };
     let views: Vec<ViewId> = views.iter().map(id).collect();
     let origins = OriginRegions::for_fetch(&fetch(&views), catalog, RegionId(1), "eu".into());
-    let expected = expected.iter();
     let expected: Vec<(RegionId, String)> =
-        expected.map(|(id, name)| (RegionId(*id), (*name).to_owned())).collect();
+        expected.iter().map(|(id, name)| (RegionId(*id), (*name).to_owned())).collect();
     assert_eq!((origins.own_region, origins.other_regions), (Some("eu".into()), expected));
 }
 
@@ -230,8 +229,7 @@ fn lookup_of_several_residencies_is_split_into_parts_that_match_the_full_lookup(
     let full_fetch = fetch_with_keys(&catalog, &["all", "eu_fetch", "all"]);
     let parts = split_by_residency(&full_fetch, &catalog, RegionId(2)).unwrap();
     let keys = |fetch: &FetchRequest| -> Vec<usize> {
-        let groups = fetch.groups.iter();
-        groups.map(|group| group.keys.len()).collect()
+        fetch.groups.iter().map(|group| group.keys.len()).collect()
     };
     let summaries: Vec<_> =
         parts.iter().map(|(fetch, _)| (keys(fetch), fetch.shards.clone())).collect();

@@ -298,9 +298,8 @@ fn merged_response_has_the_largest_staleness_relative_to_each_origin() {
     let first = fetch_response(1, "us", &[("us", Some(9)), ("eu", Some(5)), ("sa", None)]);
     let second = fetch_response(2, "eu", &[("eu", Some(3)), ("sa", Some(8)), ("af", Some(1))]);
     let merged = merge_fetch_responses(vec![first, second], CLUSTER);
-    let complete_as_of = merged.complete_as_of.iter();
     let complete_as_of: Vec<_> =
-        complete_as_of.map(|(origin, at)| (&**origin, at.map(|at| at.0))).collect();
+        merged.complete_as_of.iter().map(|(origin, at)| (&**origin, at.map(|at| at.0))).collect();
     let expected = [("us", Some(9)), ("eu", Some(3)), ("sa", None), ("af", Some(1))];
     assert_eq!(complete_as_of, expected);
     assert!(merged.is_stale);

@@ -24,7 +24,6 @@ const NO_RETRY_AFTER: u64 = u64::MAX;
 /// The maximum size of each text in a refusal. Longer texts are truncated.
 const MAX_TEXT_BYTES: usize = 1 << 10;
 
-#[must_use]
 pub fn encode_response(response: &WritePartOutcome) -> Bytes {
     let mut out = begin_message(VERSION, 256);
     match response {

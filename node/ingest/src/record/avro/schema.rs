@@ -74,7 +74,6 @@ impl AvroSchema {
     }
 
     /// The type of the field at `path`, if the schema has it.
-    #[must_use]
     pub fn field_shape(&self, path: &[&str]) -> Option<FieldShape> {
         let mut candidates = vec![self.root];
         for name in path {
@@ -165,12 +164,11 @@ impl AvroSchema {
                 }
                 _ => FieldShape::list_samples(self.samples(self.without_null(*item))),
             },
-            AvroType::Union(alternatives) => {
-                let values = alternatives
-                    .iter()
-                    .filter(|ty| !matches!(self.types[**ty], AvroType::Null | AvroType::Union(_)));
-                values.flat_map(|ty| self.samples(*ty)).collect()
-            }
+            AvroType::Union(alternatives) => alternatives
+                .iter()
+                .filter(|ty| !matches!(self.types[**ty], AvroType::Null | AvroType::Union(_)))
+                .flat_map(|ty| self.samples(*ty))
+                .collect(),
             AvroType::Record(fields) if fields.iter().any(|(name, _)| name == "scale") => {
                 FieldShape::decimal_samples(1)
             }
@@ -208,8 +206,10 @@ impl SchemaParser {
         match json {
             Json::String(name) => self.parse_name(name, namespace),
             Json::Array(alternatives) => {
-                let alternatives = alternatives.iter().map(|json| self.parse(json, namespace));
-                let alternatives = alternatives.collect::<Result<_, _>>()?;
+                let alternatives = alternatives
+                    .iter()
+                    .map(|json| self.parse(json, namespace))
+                    .collect::<Result<_, _>>()?;
                 Ok(self.add(AvroType::Union(alternatives)))
             }
             Json::Object(_) => self.parse_object(json, namespace),
@@ -314,8 +314,11 @@ impl SchemaParser {
 /// The former names of a record's fields that no field has now, each with the index of its field.
 fn find_aliases(fields: &[Json]) -> Vec<(String, usize)> {
     let aliases = fields.iter().enumerate().flat_map(|(index, field)| {
-        let names = field["aliases"].as_array().into_iter().flatten();
-        names.filter_map(move |name| Some((name.as_str()?.to_owned(), index)))
+        field["aliases"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(move |name| Some((name.as_str()?.to_owned(), index)))
     });
     aliases.filter(|(alias, _)| fields.iter().all(|field| field["name"] != *alias)).collect()
 }

@@ -20,8 +20,11 @@ pub(super) fn to_proto2(text: &str) -> Result<Option<String>, String> {
         );
     }
     let statements = split_statements(&tokens);
-    let mut file_options = statements.iter().filter(|it| it[0] == "option");
-    let has_presence = file_options.find_map(|it| find_presence(it)).unwrap_or(true);
+    let has_presence = statements
+        .iter()
+        .filter(|it| it[0] == "option")
+        .find_map(|it| find_presence(it))
+        .unwrap_or(true);
     let (mut out, mut scopes) = (Vec::<&str>::new(), Vec::new());
     for statement in statements {
         match statement {

@@ -81,14 +81,15 @@ pub(super) fn compare_digests(
                 format!("{} has rows of views that its region does not hold", replica.name);
             comparison.misplaced_rows_reason = Some(reason);
         }
-        let compared = digests
+        let compared: Vec<(&ReplicaNode, &ShardDigest)> = digests
             .iter()
-            .filter(|(replica, _)| is_compared(regions_by_residency, *residency, replica));
-        let compared: Vec<(&ReplicaNode, &ShardDigest)> = compared.collect();
+            .filter(|(replica, _)| is_compared(regions_by_residency, *residency, replica))
+            .collect();
         let has_answered =
             |region: &str| compared.iter().any(|(replica, _)| replica.region == region);
-        let compared_regions = regions.iter().filter(|(_, is_compared)| **is_compared);
-        let missing_regions: Vec<&str> = compared_regions
+        let missing_regions: Vec<&str> = regions
+            .iter()
+            .filter(|(_, is_compared)| **is_compared)
             .map(|(region, _)| region.as_str())
             .filter(|region| !has_answered(region))
             .collect();
@@ -164,8 +165,8 @@ pub(super) fn compare_rows(
     let comparer = RowComparer::from_watermarks(watermarks, BugInjection::NONE);
     let mut comparison =
         ListingComparison { compared_through: comparer.through(), ..ListingComparison::default() };
-    let hashes = listings.values().flat_map(|listing| listing.rows.keys());
-    let hashes: BTreeSet<u64> = hashes.copied().collect();
+    let hashes: BTreeSet<u64> =
+        listings.values().flat_map(|listing| listing.rows.keys()).copied().collect();
     for hash in hashes {
         let row_digest =
             |listing: &RowListing| listing.rows.get(&hash).copied().unwrap_or_default();
@@ -186,10 +187,14 @@ fn complete_through(
     listing: &RowListing,
     listings: &BTreeMap<ReplicaNode, RowListing>,
 ) -> Hlc {
-    let region_listings = listings.iter().filter(|(other, _)| other.region == replica.region);
-    let reported = region_listings.filter_map(|(_, region_listing)| region_listing.complete);
-    let applied = reported.filter(|complete| complete.applied <= listing.applied);
-    applied.map(|complete| complete.through).max().unwrap_or_default()
+    listings
+        .iter()
+        .filter(|(other, _)| other.region == replica.region)
+        .filter_map(|(_, region_listing)| region_listing.complete)
+        .filter(|complete| complete.applied <= listing.applied)
+        .map(|complete| complete.through)
+        .max()
+        .unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -207,8 +212,11 @@ mod tests {
 
     fn regions_by_residency() -> RegionsByResidency {
         let names = |names: &[&str]| {
-            let all = names.iter().map(|name| ((*name).to_owned(), true));
-            all.chain([("old".to_owned(), false)]).collect()
+            names
+                .iter()
+                .map(|name| ((*name).to_owned(), true))
+                .chain([("old".to_owned(), false)])
+                .collect()
         };
         [(ALL, names(&["eu", "us"])), (EU_ONLY, names(&["eu"]))].into()
     }

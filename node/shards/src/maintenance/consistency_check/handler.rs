@@ -106,8 +106,8 @@ impl ConsistencyChecker {
         let digest = self.read(shard, read_digests).await?;
         let placement = self.region.placement();
         let config = placement.shards.get(&shard).into_iter();
-        let replicas = config.flat_map(|config| &config.in_sync);
-        let in_sync = replicas.map(|replica| replica.node).collect();
+        let in_sync =
+            config.flat_map(|config| &config.in_sync).map(|replica| replica.node).collect();
         Ok(ShardDigest { in_sync, ..digest })
     }
 

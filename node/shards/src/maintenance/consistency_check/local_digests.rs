@@ -165,9 +165,12 @@ impl LocalRows {
     }
 
     fn views_in_residency(&self, residency: ResidencyId) -> BTreeSet<ViewId> {
-        let views = self.catalog.views().map(|view| &view.view);
-        let in_residency = views.filter(|view| view.residency == residency);
-        in_residency.map(|view| view.id).collect()
+        self.catalog
+            .views()
+            .map(|view| &view.view)
+            .filter(|view| view.residency == residency)
+            .map(|view| view.id)
+            .collect()
     }
 
     fn scan(&self, views: BTreeSet<ViewId>, hash_ranges: HashRangeSet) -> Result<ViewScan, String> {
@@ -217,18 +220,17 @@ fn digest_row(record: &RecordView<'_>, view: &CatalogView) -> Result<RowDigest, 
     if view.view.longest_lateness().is_some() {
         row.retain_deletion(|_| false);
     }
-    let digest = match row.is_empty() {
-        true => 0,
-        false => {
-            // The log position and the checksum differ between replicas, so they are left out.
-            let encoded = encode(&row, RecordKind::Image, record.key(), newest);
-            let encoded = encoded.map_err(|error| error.to_string())?;
-            let mut hasher = Xxh3::new();
-            hasher.update(&view.view.id.0.to_le_bytes());
-            hasher.update(&encoded.bytes);
-            // 0 means that there is no row.
-            hasher.digest().max(1)
-        }
+    let digest = if row.is_empty() {
+        0
+    } else {
+        // The log position and the checksum differ between replicas, so they are left out.
+        let encoded = encode(&row, RecordKind::Image, record.key(), newest);
+        let encoded = encoded.map_err(|error| error.to_string())?;
+        let mut hasher = Xxh3::new();
+        hasher.update(&view.view.id.0.to_le_bytes());
+        hasher.update(&encoded.bytes);
+        // 0 means that there is no row.
+        hasher.digest().max(1)
     };
     Ok(RowDigest { digest, newest: newest_write_time })
 }

@@ -108,13 +108,11 @@ pub struct RowListing {
 
 impl ShardDigest {
     /// Whether each residency has a digest for every hash range.
-    #[must_use]
     pub fn is_complete(&self) -> bool {
         self.digests.values().all(|digests| digests.len() == HASH_RANGES)
     }
 
     /// The digest of all rows.
-    #[must_use]
     pub fn total(&self) -> RowSetDigest {
         let mut total = RowSetDigest::default();
         self.digests.values().flatten().for_each(|digest| total.add(*digest));

@@ -51,10 +51,8 @@ impl ShardRepair {
         }
         let is_equal = last_result.result() == VerifyResult::Equal;
         let views: Vec<String> = self.views.into_iter().collect();
-        let of_views = match views.is_empty() {
-            true => String::new(),
-            false => format!(" of {}", views.join(", ")),
-        };
+        let of_views =
+            if views.is_empty() { String::new() } else { format!(" of {}", views.join(", ")) };
         let outcome = match (is_equal, self.error) {
             (true, _) => "were merged and are equal now".to_owned(),
             (false, Some(error)) => format!("could not be merged: {error}"),
@@ -137,8 +135,10 @@ impl ConsistencyChecker {
     /// The names of the views to which the records belong.
     fn view_names(&self, records: &Bytes) -> BTreeSet<String> {
         let catalog = self.reader.catalog();
-        let views = parse_records(records).filter_map(|record| catalog.view(record.view()));
-        views.map(|view| view.view.label()).collect()
+        parse_records(records)
+            .filter_map(|record| catalog.view(record.view()))
+            .map(|view| view.view.label())
+            .collect()
     }
 
     /// Lists the states that a row has on different nodes: the nodes with that state, and the
@@ -156,9 +156,11 @@ impl ConsistencyChecker {
             let state = row.map_or_else(|| "no row".to_owned(), |row| describe_row(&row));
             nodes_by_state.entry(state).or_default().push(node.to_string());
         }
-        let descriptions = nodes_by_state.into_iter();
-        let descriptions = descriptions.map(|(row, nodes)| format!("{}: {row}", nodes.join(", ")));
-        descriptions.collect::<Vec<_>>().join("; ")
+        nodes_by_state
+            .into_iter()
+            .map(|(row, nodes)| format!("{}: {row}", nodes.join(", ")))
+            .collect::<Vec<_>>()
+            .join("; ")
     }
 }
 

@@ -152,8 +152,9 @@ async fn digest_is_cached_until_a_row_in_its_hash_range_is_written() {
     regions.settle().await;
     let changed = replicas[0].digests(&mut cache).unwrap();
     assert_eq!(changed, replicas[1].digests(&mut DigestCache::default()).unwrap());
-    let range_digests = first.digests[&ALL_REGIONS].iter().zip(&changed.digests[&ALL_REGIONS]);
-    let changed_ranges: Vec<usize> = range_digests
+    let changed_ranges: Vec<usize> = first.digests[&ALL_REGIONS]
+        .iter()
+        .zip(&changed.digests[&ALL_REGIONS])
         .enumerate()
         .filter(|(_, (before, after))| before != after)
         .map(|(hash_range, _)| hash_range)

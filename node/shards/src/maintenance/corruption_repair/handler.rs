@@ -36,7 +36,6 @@ pub struct RepairHandler {
 
 impl RepairHandler {
     /// Creates a handler that reads the copies from this node's store.
-    #[must_use]
     pub fn new(store: Arc<Store>, executor: BlockingExecutor) -> Self {
         Self { store, blocking: executor, concurrency_limit: Semaphore::new(CONCURRENT_CALLS) }
     }

@@ -198,18 +198,25 @@ impl DirectLogReader {
                 now.saturating_sub(*requested_at) < REQUEST_RETRY_DELAY
             })
         };
-        let missing = self.next_starts.keys().filter(|shard| !is_requested(shard));
-        let missing: Vec<ShardId> =
-            missing.filter(|shard| !was_just_requested(shard)).copied().collect();
+        let missing: Vec<ShardId> = self
+            .next_starts
+            .keys()
+            .filter(|shard| !is_requested(shard))
+            .filter(|shard| !was_just_requested(shard))
+            .copied()
+            .collect();
         if missing.is_empty() {
             return;
         }
         let Some(region_members) = self.logs.region_directory.members_of(self.origin) else {
             return;
         };
-        let store_nodes = region_members.members.values().filter(|member| member.store.is_some());
-        let addresses: Vec<String> =
-            store_nodes.map(|member| member.addresses.link.clone()).collect();
+        let addresses: Vec<String> = region_members
+            .members
+            .values()
+            .filter(|member| member.store.is_some())
+            .map(|member| member.addresses.link.clone())
+            .collect();
         self.request_rounds += 1;
         for shard in missing {
             let next_address = addresses
@@ -299,7 +306,7 @@ impl DirectLogReader {
                 }
             }
             Ok(ServerFrame::Heartbeat { positions, heartbeat }) => {
-                self.handle_heartbeat(session, positions, &heartbeat, log_events)
+                self.handle_heartbeat(session, positions, &heartbeat, log_events);
             }
             Ok(ServerFrame::Started(shard)) => {
                 if let Some(session) = self.find_open_session(session) {

@@ -340,8 +340,12 @@ impl ReaderSession<'_> {
         let has_more = |(shard, cursor): &(&ShardId, &ShardCursor)| {
             cursor.is_flowing && self.server.store.applied_position(**shard) > cursor.read_through
         };
-        let due = self.cursors.iter().filter(has_more);
-        let mut due: Vec<_> = due.map(|(shard, cursor)| (*shard, cursor.read_through)).collect();
+        let mut due: Vec<_> = self
+            .cursors
+            .iter()
+            .filter(has_more)
+            .map(|(shard, cursor)| (*shard, cursor.read_through))
+            .collect();
         let served_count = due.partition_point(|(shard, _)| *shard <= self.last_served);
         due.rotate_left(served_count);
         Ok(due)

@@ -104,10 +104,8 @@ impl OpenSession {
     /// Counts a heartbeat. Returns whether the node has sent many of them without starting a
     /// requested shard. This happens if the network loses everything in one direction only.
     pub fn count_heartbeat(&mut self) -> bool {
-        self.heartbeats_without_start = match self.pending_requests.is_empty() {
-            true => 0,
-            false => self.heartbeats_without_start + 1,
-        };
+        self.heartbeats_without_start =
+            if self.pending_requests.is_empty() { 0 } else { self.heartbeats_without_start + 1 };
         self.heartbeats_without_start >= MAX_HEARTBEATS_WITHOUT_START
     }
 }

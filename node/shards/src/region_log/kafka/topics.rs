@@ -43,7 +43,6 @@ pub struct TopicConfig {
 }
 
 /// The name of a region's topic. Views that only some regions hold have a topic per residency.
-#[must_use]
 pub fn topic_name(cluster: &str, region: &str, residency: Option<&str>) -> String {
     let residency = residency.map_or_else(String::new, |residency| format!(".{residency}"));
     format!("atoll.{cluster}.{region}{residency}")
@@ -234,9 +233,10 @@ impl TopicAdmin<'_> {
         Ok(match self.run("create", call)? {
             None | Some(RDKafkaErrorCode::TopicAlreadyExists) => None,
             Some(code) => {
-                let settings = settings.iter();
-                let settings = settings.map(|(key, value)| format!(" --config {key}={value}"));
-                let settings: String = settings.collect();
+                let settings: String = settings
+                    .iter()
+                    .map(|(key, value)| format!(" --config {key}={value}"))
+                    .collect();
                 let action = format!(
                     "--create --topic {name} --partitions {partitions} --replication-factor {replication}{settings}"
                 );
@@ -392,8 +392,8 @@ impl TopicAdmin<'_> {
             format!("{key} = {} and needs {needed}", value.unwrap_or("unknown"))
         });
         let problems: Vec<String> = problems.collect();
-        let changes = unsuitable.iter().map(|(key, needed)| format!("{key}={needed}"));
-        let changes: Vec<String> = changes.collect();
+        let changes: Vec<String> =
+            unsuitable.iter().map(|(key, needed)| format!("{key}={needed}")).collect();
         let command = format!(
             "kafka-configs.sh --alter --entity-type topics --entity-name {} --add-config {}",
             self.topic.name,

@@ -52,7 +52,6 @@ impl ShardDriver {
     }
 
     /// Whether a written batch is reported to the driver before it is synced.
-    #[must_use]
     pub fn reports_written_batches(&self) -> bool {
         self.disk_schedule.reports_written_batches()
     }

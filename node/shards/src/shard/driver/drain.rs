@@ -49,8 +49,12 @@ impl ShardDriver {
             let never_ended = state == DrainState::default() && !target.is_ended;
             replica.can_append() && state.revision < target.revision && !never_ended
         };
-        let behind = self.replicas.iter().filter(|(_, replica)| is_behind(replica));
-        let behind: Vec<ShardId> = behind.map(|(shard, _)| *shard).collect();
+        let behind: Vec<ShardId> = self
+            .replicas
+            .iter()
+            .filter(|(_, replica)| is_behind(replica))
+            .map(|(shard, _)| *shard)
+            .collect();
         for shard in behind {
             self.step(shard, ReplicaEvent::DrainStateChanged(target, ALL_REGIONS));
         }
@@ -67,9 +71,10 @@ impl ShardDriver {
         let name = &region.settings.name;
         // A region that was founded with the cluster becomes active by itself.
         let is_starting = region.state == RegionState::Joining && region.operation.is_none();
-        let (reason, retry_after) = match is_starting {
-            true => (ErrorReason::NotReady, Some(RETRY_AFTER)),
-            false => (ErrorReason::NoWritesHere, None),
+        let (reason, retry_after) = if is_starting {
+            (ErrorReason::NotReady, Some(RETRY_AFTER))
+        } else {
+            (ErrorReason::NoWritesHere, None)
         };
         let message = format!(
             "region {name} is {} and does not accept writes; send the write to another region",

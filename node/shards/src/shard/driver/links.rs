@@ -151,7 +151,7 @@ impl ShardDriver {
                 }
             }
             RegionLinkEvent::CopyProgress { command, event, reply } => {
-                self.handle_copy_event(command, event, reply)
+                self.handle_copy_event(command, event, reply);
             }
             RegionLinkEvent::GetCompletePosition { shard, reply } => {
                 let _ = reply.send(self.complete_position(shard));
@@ -181,8 +181,10 @@ impl ShardDriver {
             return;
         }
         self.links.ticks += 1;
-        let led_shards = self.replicas.iter().filter(|(_, replica)| replica.can_append());
-        let newly_led: Vec<ShardId> = led_shards
+        let newly_led: Vec<ShardId> = self
+            .replicas
+            .iter()
+            .filter(|(_, replica)| replica.can_append())
             .map(|(shard, _)| *shard)
             .filter(|shard| !self.links.shards.contains_key(shard))
             .collect();
@@ -253,11 +255,14 @@ impl ShardDriver {
     }
 
     fn step_all_links(&mut self, event: &LinkEvent) {
-        let streams = self.links.shards.iter().flat_map(|(shard, links)| {
-            let keys = links.incoming_streams.keys();
-            keys.map(|stream| (*shard, *stream))
-        });
-        let streams: Vec<(ShardId, StreamKey)> = streams.collect();
+        let streams: Vec<(ShardId, StreamKey)> = self
+            .links
+            .shards
+            .iter()
+            .flat_map(|(shard, links)| {
+                links.incoming_streams.keys().map(|stream| (*shard, *stream))
+            })
+            .collect();
         for (shard, stream) in streams {
             self.handle_local_event(shard, stream, event.clone());
         }

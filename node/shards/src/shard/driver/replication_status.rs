@@ -22,15 +22,16 @@ impl ShardDriver {
     }
 
     fn shard_status(&self, shard: ShardId, replica: &ReplicaProtocol) -> ShardStreamReport {
-        let links = self.link_reports(shard).into_iter();
-        let link_states: BTreeMap<StreamKey, LinkState> = links
+        let link_states: BTreeMap<StreamKey, LinkState> = self
+            .link_reports(shard)
+            .into_iter()
             .map(|link| {
                 let stream = StreamKey { origin: link.origin, residency: link.residency };
                 (stream, link.state)
             })
             .collect();
-        let stored_watermarks = self.writer.store().applied_watermarks(shard).into_iter();
-        let mut watermarks: BTreeMap<StreamKey, StoredWatermark> = stored_watermarks.collect();
+        let mut watermarks: BTreeMap<StreamKey, StoredWatermark> =
+            self.writer.store().applied_watermarks(shard).into_iter().collect();
         for stream in link_states.keys() {
             watermarks.entry(*stream).or_default();
         }

@@ -63,10 +63,10 @@ impl ShardDriver {
                 self.step(request.snapshot.shard, ReplicaEvent::SnapshotEnded { peer });
             }
             SnapshotEvent::Begin { snapshot, process_run, reply } => {
-                self.begin_install(snapshot, process_run, reply)
+                self.begin_install(snapshot, process_run, reply);
             }
             SnapshotEvent::Finish { snapshot, installer, checkpoint, reply } => {
-                self.finish_install(snapshot, installer, checkpoint, reply)
+                self.finish_install(snapshot, installer, checkpoint, reply);
             }
             SnapshotEvent::Aborted(snapshot) => self.abort_install(snapshot),
         }

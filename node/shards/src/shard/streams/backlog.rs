@@ -29,7 +29,6 @@ impl ReceiveBacklog {
     pub const PAUSE: Duration = Duration::from_millis(2);
 
     /// Whether the reader must pause.
-    #[must_use]
     pub fn is_full(&self) -> bool {
         self.0.load(Ordering::Relaxed) >= MAX_BACKLOG_BYTES
     }
@@ -50,7 +49,6 @@ impl ReceiveBacklog {
 }
 
 impl BacklogPermit {
-    #[must_use]
     pub const fn bytes(&self) -> usize {
         self.bytes
     }

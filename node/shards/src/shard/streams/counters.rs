@@ -22,7 +22,6 @@ impl RecordOutcome {
     pub const ALL: [Self; 4] = [Self::Sent, Self::Applied, Self::Duplicate, Self::Deferred];
 
     /// Returns the direction and the result, as the metrics name them.
-    #[must_use]
     pub const fn labels(self) -> (&'static str, &'static str) {
         match self {
             Self::Sent => ("out", "sent"),
@@ -49,7 +48,6 @@ pub struct ReplicationCounters(Arc<Mutex<ReplicationCounts>>);
 
 impl ReplicationCounters {
     /// Returns the current counts.
-    #[must_use]
     pub fn read(&self) -> ReplicationCounts {
         self.0.lock().clone()
     }

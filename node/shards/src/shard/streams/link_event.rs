@@ -93,7 +93,6 @@ pub struct NodeHeartbeat {
 
 impl RemoteLogEvent {
     /// Decodes an event of a reader.
-    #[must_use]
     pub fn from_read_event(event: LogReadEvent) -> Self {
         match event {
             LogReadEvent::Record { partition, position, record } => {

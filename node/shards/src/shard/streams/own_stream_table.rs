@@ -62,7 +62,6 @@ impl Default for OwnStreamTable {
 
 impl OwnStreamTable {
     /// Returns a receiver that is notified when there is something new to send.
-    #[must_use]
     pub fn watch(&self) -> watch::Receiver<u64> {
         self.0.change_counter.subscribe()
     }
@@ -72,7 +71,6 @@ impl OwnStreamTable {
     }
 
     /// Whether this node leads a shard, and so can report its streams.
-    #[must_use]
     pub fn is_leading(&self, shard: ShardId) -> bool {
         self.0.content.read().shards.contains_key(&shard)
     }
@@ -121,14 +119,12 @@ impl OwnStreamTable {
     }
 
     /// Returns the newest heartbeat, or `None` before the first one.
-    #[must_use]
     pub fn heartbeat(&self) -> Option<Heartbeat> {
         self.0.content.read().heartbeat.clone()
     }
 
     /// Returns the newest closed timestamp for a region that was sent the log up to `sent_through`.
     /// `clock_micros` is the clock reading of the heartbeat.
-    #[must_use]
     pub fn closed_timestamp(
         &self,
         shard: ShardId,

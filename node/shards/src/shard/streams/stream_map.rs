@@ -14,7 +14,6 @@ pub struct StreamMap(BTreeMap<ResidencyId, BTreeSet<RegionId>>);
 impl StreamMap {
     /// Derives the streams of region `own_region_id` from the registry. Regions whose streams have
     /// ended are omitted. A region that is lost or removed has no streams at all.
-    #[must_use]
     pub fn from_registry(registry: &Registry, own_region_id: RegionId) -> Self {
         let has_stream = |region: &RegionId| {
             let region = registry.regions.get(region);
@@ -25,8 +24,7 @@ impl StreamMap {
             return Self::default();
         }
         let residencies = registry.residencies.keys().copied();
-        let all = std::iter::once(ALL_REGIONS).chain(residencies);
-        let streams = all.filter_map(|residency| {
+        let streams = std::iter::once(ALL_REGIONS).chain(residencies).filter_map(|residency| {
             let mut regions = registry.residency_regions(residency);
             let is_resident = regions.remove(&own_region_id);
             regions.retain(has_stream);
@@ -36,7 +34,6 @@ impl StreamMap {
     }
 
     /// Whether there is no other region to replicate with.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -54,7 +51,6 @@ impl StreamMap {
     }
 
     /// Returns the other regions that exchange streams with this region.
-    #[must_use]
     pub fn regions(&self) -> BTreeSet<RegionId> {
         self.0.values().flatten().copied().collect()
     }

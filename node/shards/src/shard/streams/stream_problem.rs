@@ -29,7 +29,6 @@ pub enum StreamProblem {
 
 impl StreamProblem {
     /// The name of the reason in metrics.
-    #[must_use]
     pub const fn label(&self) -> &'static str {
         match self {
             Self::Blocked(BlockReason::UnknownView(_)) => "unknown_view",

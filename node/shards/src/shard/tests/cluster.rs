@@ -307,17 +307,20 @@ impl TestCluster {
 
     /// Returns the decoded rows of each in-sync replica.
     pub fn rows(&self) -> Vec<BTreeMap<u64, Row>> {
-        let members = self.region.configuration().in_sync.into_iter();
-        let nodes = members.map(|member| &self.nodes[(member.node.0 - 1) as usize]);
-        let nodes = nodes.filter(|node| node.running.is_some());
+        let nodes = self
+            .region
+            .configuration()
+            .in_sync
+            .into_iter()
+            .map(|member| &self.nodes[(member.node.0 - 1) as usize])
+            .filter(|node| node.running.is_some());
         let decode = |bytes: &[u8]| {
             let record = RecordView::parse(bytes).unwrap();
             let schema = self.catalog.schema(record.view(), record.schema_version());
             record.to_row(schema.unwrap()).unwrap()
         };
         let rows = |node: &TestNode| {
-            let rows = node.rows().into_iter();
-            rows.map(|(hash, bytes)| (hash, decode(&bytes))).collect()
+            node.rows().into_iter().map(|(hash, bytes)| (hash, decode(&bytes))).collect()
         };
         nodes.map(rows).collect()
     }

@@ -105,8 +105,7 @@ async fn copy_deletes_rows_whose_tombstones_the_source_has_collected() {
     let live_row_count = |regions: &LinkedTestRegions| {
         let replicas = regions.eu.rows();
         assert_eq!(replicas[0], replicas[1]);
-        let rows = replicas[0].values();
-        rows.filter(|row| row.has_cells()).count()
+        replicas[0].values().filter(|row| row.has_cells()).count()
     };
     assert!((40..=41).contains(&live_row_count(&regions)));
     let secondary = &regions.eu.nodes[1].running().store;

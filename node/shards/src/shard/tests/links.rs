@@ -367,12 +367,13 @@ async fn lost_rows_are_recovered_from_the_other_region_and_sent_again() {
     let recovered = before.iter().filter(|(key, row)| replicas[0].get(key) == Some(row));
     assert_eq!(recovered.count(), 140);
     regions.check_logs();
-    let records = regions.topics.written(EU).into_iter();
-    let entries = records.filter_map(|record| match decode(&record).unwrap() {
-        LinkRecord::Entry(entry) if entry.kind() == EntryKind::Reissued => {
-            Some(entry.rows().count())
+    let entries = regions.topics.written(EU).into_iter().filter_map(|record| {
+        match decode(&record).unwrap() {
+            LinkRecord::Entry(entry) if entry.kind() == EntryKind::Reissued => {
+                Some(entry.rows().count())
+            }
+            LinkRecord::Entry(_) | LinkRecord::Heartbeat(_) => None,
         }
-        LinkRecord::Entry(_) | LinkRecord::Heartbeat(_) => None,
     });
     // The other region wrote the newest versions of the first 50 rows.
     assert_eq!(entries.sum::<usize>(), 90);

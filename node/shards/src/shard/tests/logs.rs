@@ -177,19 +177,21 @@ impl RegionLogWriter for MemoryWriter {
                 return Vec::new();
             }
             let is_broken = topic.broken_through >= session;
-            let all = unreported.drain(..).enumerate();
-            all.map(|(index, (tag, record))| {
-                // In a broken session, only every second record arrives.
-                if !is_broken || index % 2 == 0 {
-                    topic.records.push((millis, record));
-                }
-                if is_broken {
-                    DeliveryReport::Unknown(tag, "the connection broke".into())
-                } else {
-                    DeliveryReport::Delivered(tag)
-                }
-            })
-            .collect()
+            unreported
+                .drain(..)
+                .enumerate()
+                .map(|(index, (tag, record))| {
+                    // In a broken session, only every second record arrives.
+                    if !is_broken || index % 2 == 0 {
+                        topic.records.push((millis, record));
+                    }
+                    if is_broken {
+                        DeliveryReport::Unknown(tag, "the connection broke".into())
+                    } else {
+                        DeliveryReport::Delivered(tag)
+                    }
+                })
+                .collect()
         })
     }
 }
@@ -225,8 +227,12 @@ impl RegionLogReader for MemoryReader {
             if next < topic.first {
                 return (vec![LogReadEvent::PositionUnavailable(partition)], None);
             }
-            let records = topic.records.iter().skip(next as usize);
-            let records: Vec<_> = records.map(|(_, record)| record.clone()).collect();
+            let records: Vec<_> = topic
+                .records
+                .iter()
+                .skip(next as usize)
+                .map(|(_, record)| record.clone())
+                .collect();
             let next_position = next + records.len() as u64;
             let arrival = |(index, record)| LogReadEvent::Record {
                 partition,

@@ -353,8 +353,12 @@ impl TestNode {
     /// Returns why the streams that the node receives make no progress.
     pub async fn link_problems(&self) -> Vec<StreamProblem> {
         let report = self.report().await;
-        let links = report.shards.into_iter().flat_map(|shard| shard.links);
-        links.filter_map(|link| link.problem).collect()
+        report
+            .shards
+            .into_iter()
+            .flat_map(|shard| shard.links)
+            .filter_map(|link| link.problem)
+            .collect()
     }
 
     async fn report(&self) -> NodeReport {

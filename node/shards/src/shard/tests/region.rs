@@ -52,9 +52,13 @@ impl TestRegionalGroup {
     pub fn in_sync_peers_of(&self, own_node: NodeId) -> InSyncPeers {
         let region = self.clone();
         Arc::new(move |_| {
-            let in_sync = region.configuration().in_sync.into_iter();
-            let nodes = in_sync.map(|member| member.node);
-            nodes.filter(|node| *node != own_node).collect()
+            region
+                .configuration()
+                .in_sync
+                .into_iter()
+                .map(|member| member.node)
+                .filter(|node| *node != own_node)
+                .collect()
         })
     }
 

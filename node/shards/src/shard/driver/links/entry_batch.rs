@@ -120,8 +120,7 @@ impl ShardDriver {
         let Some(last) = batch.entries.last() else {
             return;
         };
-        let hlcs = batch.entries.iter().map(LinkEntry::hlc);
-        let hlc = hlcs.max().unwrap_or(Hlc::ZERO);
+        let hlc = batch.entries.iter().map(LinkEntry::hlc).max().unwrap_or(Hlc::ZERO);
         let source = RowOrigin {
             shard,
             origin: stream.origin,

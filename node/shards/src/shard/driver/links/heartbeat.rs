@@ -136,10 +136,12 @@ impl ShardDriver {
     ) -> Option<Hlc> {
         let closed_by = |region: &RegionId| {
             let links = self.links.shards.get(&shard).into_iter();
-            let streams = links.flat_map(|links| &links.incoming_streams);
-            let streams = streams.filter(|(key, _)| key.origin == *region);
-            let timestamps = streams.map(|(_, stream)| stream.closed_timestamp());
-            timestamps.min().unwrap_or_default()
+            links
+                .flat_map(|links| &links.incoming_streams)
+                .filter(|(key, _)| key.origin == *region)
+                .map(|(_, stream)| stream.closed_timestamp())
+                .min()
+                .unwrap_or_default()
         };
         regions.iter().map(closed_by).min()
     }
@@ -166,8 +168,8 @@ impl ShardDriver {
         // If other regions read this node's log directly, they report what they lack.
         let links = self.links.shards.get(&shard);
         let links = links.filter(|_| self.links.has_shared_log()).into_iter();
-        let streams = links.flat_map(|links| &links.outgoing_streams);
-        streams
+        links
+            .flat_map(|links| &links.outgoing_streams)
             .map(|(residency, stream)| OutboxReport {
                 residency: *residency,
                 end: stream.outbox.end(),
@@ -199,8 +201,7 @@ impl ShardDriver {
                 let streams = links.incoming_streams.iter().filter(|(key, _)| key.origin == origin);
                 // `None` is less than every instant, so one unknown stream makes the result
                 // unknown.
-                let instants = streams.map(|(_, stream)| stream.complete_as_of(self.now));
-                instants.min().flatten()
+                streams.map(|(_, stream)| stream.complete_as_of(self.now)).min().flatten()
             }
             None => replica.and_then(|replica| replica.origin_complete_as_of(origin)),
         };

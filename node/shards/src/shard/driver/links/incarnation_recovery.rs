@@ -34,8 +34,9 @@ impl ShardDriver {
     /// Whether a stream of the shard is still recovering lost writes from other regions.
     pub(in crate::shard::driver) fn is_recovering(&self, shard: ShardId) -> bool {
         let links = self.links.shards.get(&shard).into_iter();
-        let mut outgoing_streams = links.flat_map(|links| links.outgoing_streams.values());
-        outgoing_streams.any(|stream| stream.recovery.is_some())
+        links
+            .flat_map(|links| links.outgoing_streams.values())
+            .any(|stream| stream.recovery.is_some())
     }
 
     /// Finds the streams that must recover lost writes, and starts a new incarnation for each.
@@ -149,11 +150,11 @@ impl ShardDriver {
 
     pub(super) fn tick_recovery(&mut self) {
         let streams = self.links.shards.iter().flat_map(|(shard, links)| {
-            let recovering = links
+            links
                 .outgoing_streams
                 .iter()
-                .filter(|(_, outgoing_stream)| outgoing_stream.recovery.is_some());
-            recovering.map(|(residency, _)| (*shard, *residency))
+                .filter(|(_, outgoing_stream)| outgoing_stream.recovery.is_some())
+                .map(|(residency, _)| (*shard, *residency))
         });
         let streams: Vec<(ShardId, ResidencyId)> = streams.collect();
         for (shard, residency) in streams {

@@ -156,7 +156,7 @@ impl ShardDriver {
         for event in batch.events {
             match event {
                 RemoteLogEvent::Record { partition, position, record } => {
-                    self.handle_record(source, partition, position, record)
+                    self.handle_record(source, partition, position, record);
                 }
                 RemoteLogEvent::PositionUnavailable(partition) => {
                     self.handle_partition_event(source, partition, &LinkEvent::PositionUnavailable);

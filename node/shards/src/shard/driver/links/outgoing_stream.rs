@@ -128,13 +128,13 @@ impl ShardDriver {
 
     /// Opens the outboxes of a shard for the existing sessions.
     pub(super) fn start_sending(&mut self, shard: ShardId) {
-        let open_logs = self
+        let sessions: Vec<(ResidencyId, u64)> = self
             .links
             .outgoing_logs
             .iter()
-            .filter(|(_, outgoing_log)| outgoing_log.writer.is_some());
-        let sessions: Vec<(ResidencyId, u64)> =
-            open_logs.map(|(residency, outgoing_log)| (*residency, outgoing_log.session)).collect();
+            .filter(|(_, outgoing_log)| outgoing_log.writer.is_some())
+            .map(|(residency, outgoing_log)| (*residency, outgoing_log.session))
+            .collect();
         for (residency, session) in sessions {
             let opened = OutboxEvent::Opened { session, from: None };
             self.step_outbox(shard, residency, opened);

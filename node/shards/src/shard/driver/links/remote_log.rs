@@ -123,7 +123,6 @@ pub(super) struct PausedPartitions(BTreeMap<LogPartition, BTreeSet<ShardId>>);
 impl PausedPartitions {
     /// Records whether a shard pauses a partition. Returns the new flow of the partition if it
     /// changes. A shard that no longer reads the partition must open it.
-    #[must_use]
     pub(super) fn update(
         &mut self,
         partition: LogPartition,

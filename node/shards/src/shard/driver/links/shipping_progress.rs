@@ -136,11 +136,14 @@ impl ShardDriver {
     /// from there.
     pub(super) fn log_shipping_progress(&mut self) {
         let now = step_time(self.now).monotonic;
-        let streams = self.links.shards.iter().flat_map(|(shard, links)| {
-            let residencies = links.outgoing_streams.keys();
-            residencies.map(|residency| (*shard, *residency))
-        });
-        let streams: Vec<(ShardId, ResidencyId)> = streams.collect();
+        let streams: Vec<(ShardId, ResidencyId)> = self
+            .links
+            .shards
+            .iter()
+            .flat_map(|(shard, links)| {
+                links.outgoing_streams.keys().map(|residency| (*shard, *residency))
+            })
+            .collect();
         for (shard, residency) in streams {
             self.log_stream_progress(shard, residency, now);
         }
