@@ -22,6 +22,7 @@ use crate::{
     start_error::{NodeRemovedError, StartError, io},
     storage::NodeStorage,
 };
+use anyhow::anyhow;
 use bound_listeners::{ClientListeners, PreJoinServers};
 use futures::future::BoxFuture;
 use gateway::{
@@ -257,23 +258,22 @@ async fn stay_removed(
 
 fn check_settings(settings: &NodeConfig) -> Result<(), StartError> {
     if settings.node.roles.is_empty() {
-        return Err(StartError::Setting(
+        return Err(StartError::Setting(anyhow!(
             "node.roles is empty; set it to one or more of \"node\", \"gateway\" and \"voter\""
-                .into(),
-        ));
+        )));
     }
     for (name, credentials) in &settings.credentials {
         let result = credentials.check(name);
-        result.map_err(|error| StartError::Setting(error.to_string()))?;
+        result.map_err(|error| StartError::Setting(error.into()))?;
     }
     for (name, brokers) in &settings.kafka {
         let result = brokers.check();
-        result.map_err(|error| StartError::Setting(format!("[kafka.{name}]: {error}")))?;
+        result.map_err(|error| StartError::Setting(anyhow!("[kafka.{name}]: {error}")))?;
     }
     let unsecured_address = settings.listen.unsecured_client_address();
     match unsecured_address {
         Some((key, address)) if settings.tls.is_none() && !settings.listen.allow_insecure => {
-            Err(StartError::Setting(format!(
+            Err(StartError::Setting(anyhow!(
                 "listen.{key} is {address}, which other machines can reach, and clients would connect to it without TLS; add a \
                  section [tls], listen on loopback, or set listen.allow_insecure = true if only trusted machines can reach it"
             )))
@@ -518,7 +518,9 @@ fn load_gossip_authentication(
         return Ok(GossipAuthentication::Disabled);
     };
     let missing_key = || {
-        StartError::Setting("secrets/identity.json in the data directory has no gossip key; restore the file, or let the node join again with a new join token".into())
+        StartError::Setting(anyhow!(
+            "secrets/identity.json in the data directory has no gossip key; restore the file, or let the node join again with a new join token"
+        ))
     };
     GossipAuthentication::from_hex_key(&identity.credentials.gossip).ok_or_else(missing_key)
 }

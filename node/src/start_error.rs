@@ -38,7 +38,7 @@ pub enum StartError {
     MissingSegments(String),
     /// A setting is not valid.
     #[error("{0}")]
-    Setting(String),
+    Setting(anyhow::Error),
     /// The gateway cannot load the definitions.
     #[error("could not load the definitions into the gateway: {0}")]
     Definitions(#[from] gateway::error::ApiError),
@@ -47,7 +47,7 @@ pub enum StartError {
     Security(#[from] CredentialsError),
     /// The shards cannot be recovered, because the contents of the store are inconsistent.
     #[error("could not recover the shards: {0}")]
-    Recover(String),
+    Recover(shards::shard::RecoveryError),
 }
 
 /// This node was removed from its cluster.

@@ -51,14 +51,21 @@ pub enum MissingHandling {
     Null,
 }
 
-impl TryFrom<Option<String>> for MissingHandling {
-    type Error = String;
+/// The setting `missing` has an unknown value.
+#[derive(Debug, thiserror::Error)]
+#[error("missing is keep or null, not {word:?}")]
+pub struct UnknownMissingHandlingError {
+    word: String,
+}
 
-    fn try_from(word: Option<String>) -> Result<Self, String> {
+impl TryFrom<Option<String>> for MissingHandling {
+    type Error = UnknownMissingHandlingError;
+
+    fn try_from(word: Option<String>) -> Result<Self, Self::Error> {
         match word.as_deref() {
             None | Some("null") => Ok(Self::Null),
             Some("keep") => Ok(Self::Keep),
-            Some(other) => Err(format!("missing is keep or null, not {other:?}")),
+            Some(other) => Err(UnknownMissingHandlingError { word: other.to_owned() }),
         }
     }
 }

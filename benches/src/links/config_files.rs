@@ -91,10 +91,10 @@ mod tests {
     #[test]
     fn cluster_config_is_valid_with_either_transport() {
         let direct = build_cluster_config(TransportArgument::Direct, &[]);
-        assert_eq!(direct.check(), Ok(()));
+        direct.check().unwrap();
         let kafka =
             build_cluster_config(TransportArgument::Kafka, &vec!["127.0.0.1:9092".to_owned(); 2]);
-        assert_eq!(kafka.check(), Ok(()));
+        kafka.check().unwrap();
         assert!(build_cluster_config(TransportArgument::Kafka, &[]).check().is_err());
     }
 }

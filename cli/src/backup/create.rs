@@ -4,6 +4,7 @@
 //! The definitions are read after the rows, so they include every schema with which a row was
 //! written.
 
+use anyhow::bail;
 use client::{
     calls::COMMAND_DEADLINE,
     gateway_client::{ClientError, GatewayClient},
@@ -176,7 +177,7 @@ impl BackupRun<'_> {
         while let Some(read) = reading.next().await {
             match read {
                 Ok(part) => parts.push(part),
-                Err(reason) => unreadable.push(reason),
+                Err(error) => unreadable.push(error.to_string()),
             }
             if unreadable.len() >= MAX_UNREADABLE_PARTS {
                 unreadable.push("the remaining parts were not tried".into());
@@ -188,8 +189,8 @@ impl BackupRun<'_> {
         if unreadable.is_empty() { Ok(parts) } else { Err(BackupError::Unreadable(unreadable)) }
     }
 
-    /// Reads one part, and repeats failed attempts. Returns the error as text.
-    async fn read_part(&self, shard: u32, residency: u32) -> Result<BackupPart, String> {
+    /// Reads one part, and repeats failed attempts.
+    async fn read_part(&self, shard: u32, residency: u32) -> anyhow::Result<BackupPart> {
         let mut pause = FIRST_PAUSE;
         for attempt in 1.. {
             let part_error = match self.read_part_once(shard, residency).await {
@@ -201,12 +202,12 @@ impl BackupRun<'_> {
                 PartError::Incomplete | PartError::Rows(_) | PartError::ObjectStore(_) => false,
             };
             if is_permanent || attempt == MAX_ATTEMPTS {
-                return Err(format!("shard {shard} could not be backed up: {part_error}"));
+                bail!("shard {shard} could not be backed up: {part_error}");
             }
             tokio::time::sleep(pause).await;
             pause *= 2;
         }
-        Err(format!("shard {shard} was not tried"))
+        bail!("shard {shard} was not tried")
     }
 
     async fn read_part_once(&self, shard: u32, residency: u32) -> Result<BackupPart, PartError> {

@@ -2,6 +2,7 @@
 //! the manifest. The cluster itself stores the progress, so another run can continue.
 
 use super::open::{Backup, OpenBackupError};
+use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use client::{
     calls::CHANGE_DEADLINE,
@@ -173,14 +174,14 @@ async fn retry<A, F: Future<Output = Result<A, ClientError>>>(
 
 /// Derives the settings of a new cluster from the backup's definitions, for a restore without a
 /// settings file. Fails if the cluster used Kafka, because its brokers have to be given in a file.
-pub fn template_from_registry(registry: &Registry) -> Result<ClusterConfig, String> {
+pub fn template_from_registry(registry: &Registry) -> anyhow::Result<ClusterConfig> {
     let record = registry.cluster_settings.as_ref();
-    let record = record.ok_or(
+    let record = record.context(
         "the backup has no settings of its cluster; give those of the new cluster with --config",
     )?;
     if record.transport == LinkTransport::Kafka {
-        return Err(
-            "the cluster in the backup used Kafka; give the new cluster's settings, with its brokers, with --config".into(),
+        bail!(
+            "the cluster in the backup used Kafka; give the new cluster's settings, with its brokers, with --config"
         );
     }
     let mut settings = ClusterConfig::single();

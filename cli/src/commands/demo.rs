@@ -86,7 +86,7 @@ impl DemoArguments {
 pub async fn run(arguments: DemoArguments) -> anyhow::Result<()> {
     let (layout, options) = (arguments.cluster_layout(), arguments.options());
     for outage in &options.outages {
-        outage.check(&layout).map_err(UsageError)?;
+        outage.check(&layout).map_err(|error| UsageError(error.to_string()))?;
     }
     crate::output::print_paragraph(&format!("Atoll demo: {}, in this process.", layout.describe()));
     let regions = layout.regions();

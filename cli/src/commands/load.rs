@@ -92,18 +92,18 @@ pub struct LoadArguments {
     pub access: AccessArguments,
 }
 
-fn parse_batch_rows(text: &str) -> Result<usize, String> {
+fn parse_batch_rows(text: &str) -> anyhow::Result<usize> {
     parse_up_to(text, ROWS_PER_WRITE)
 }
 
-fn parse_in_flight(text: &str) -> Result<usize, String> {
+fn parse_in_flight(text: &str) -> anyhow::Result<usize> {
     parse_up_to(text, 64)
 }
 
-fn parse_up_to(text: &str, limit: usize) -> Result<usize, String> {
+fn parse_up_to(text: &str, limit: usize) -> anyhow::Result<usize> {
     match text.parse() {
         Ok(number) if (1..=limit).contains(&number) => Ok(number),
-        _ => Err(format!("expected a number from 1 to {limit}")),
+        _ => bail!("expected a number from 1 to {limit}"),
     }
 }
 

@@ -51,7 +51,7 @@ impl AddRegionArguments {
                 );
             }
         };
-        RegionConfigFile::parse(&text).map_err(UsageError)?;
+        RegionConfigFile::parse(&text).map_err(|error| UsageError(error.to_string()))?;
         Ok(text)
     }
 }

@@ -166,7 +166,7 @@ async fn initialize_cluster(
         Some(file) => config::load(file, std::iter::empty())?.0,
         None => {
             let (_, registry) = backup.definitions().await?;
-            restore::template_from_registry(&registry).map_err(|reason| anyhow!(reason))?
+            restore::template_from_registry(&registry)?
         }
     };
     if let Some(shards) = arguments.shards {

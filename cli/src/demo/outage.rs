@@ -2,6 +2,7 @@
 //! causes.
 
 use super::members::{ClusterLayout, DemoMember, DemoRegion};
+use anyhow::bail;
 use client::duration;
 use std::{fmt, str::FromStr, time::Duration};
 
@@ -58,7 +59,7 @@ fn parse_outage<T: FromStr<Err: fmt::Display>>(
 
 impl Outage {
     /// Checks that the cluster has the node or region. The error says what to change.
-    pub fn check(&self, layout: &ClusterLayout) -> Result<(), String> {
+    pub fn check(&self, layout: &ClusterLayout) -> anyhow::Result<()> {
         let list_names = |all: Vec<String>| format!("there are {}", all.join(", "));
         match self.target {
             OutageTarget::Node(member) if !layout.members().contains(&member) => {
@@ -68,15 +69,14 @@ impl Outage {
                     .map(|member| member.to_string())
                     .filter(|name| !name.ends_with("gateway"))
                     .collect();
-                Err(format!("--kill: there is no node {member}; {}", list_names(nodes)))
+                bail!("--kill: there is no node {member}; {}", list_names(nodes))
             }
             OutageTarget::Region(_) if layout.regions().len() == 1 => {
-                Err("--cut: a single region cannot be isolated from others; remove --regions 1"
-                    .into())
+                bail!("--cut: a single region cannot be isolated from others; remove --regions 1")
             }
             OutageTarget::Region(region) if !layout.regions().contains(&region) => {
                 let regions = layout.regions().iter().map(ToString::to_string).collect();
-                Err(format!("--cut: there is no region {region}; {}", list_names(regions)))
+                bail!("--cut: there is no region {region}; {}", list_names(regions))
             }
             OutageTarget::Node(_) | OutageTarget::Region(_) => Ok(()),
         }
@@ -107,7 +107,7 @@ mod tests {
     fn outages_of_missing_nodes_and_regions_are_refused() {
         let layout = |regions| ClusterLayout { port: 6570, regions, nodes: 2 };
         let check = |outage: Result<Outage, InvalidOutageError>, regions| {
-            outage.unwrap().check(&layout(regions))
+            outage.unwrap().check(&layout(regions)).map_err(|error| error.to_string())
         };
         assert_eq!(check(parse_node_outage("us/2:1s"), 2), Ok(()));
         assert_eq!(check(parse_region_outage("us:1s"), 2), Ok(()));

@@ -189,14 +189,14 @@ fn add_definitions(
 ) {
     let item = InspectedItem::new("registry", 0, bytes.len() as u64);
     let item = with_object_checksum(item, path, objects, bytes);
-    let text = std::str::from_utf8(bytes).map_err(|error| error.to_string());
-    let read = text.and_then(|text| Registry::from_backup(text).map_err(|error| error.to_string()));
+    let text = std::str::from_utf8(bytes).map_err(anyhow::Error::from);
+    let read = text.and_then(|text| Ok(Registry::from_backup(text)?));
     report.add(match read {
         Ok(registry) => item
             .with_property("revision", registry.revision.0)
             .with_property("projects", registry.projects.len())
             .with_property("views", registry.views.len())
             .with_property("services", registry.services.len()),
-        Err(error) => item.damaged(Some(error)),
+        Err(error) => item.damaged(Some(error.to_string())),
     });
 }

@@ -41,7 +41,7 @@ impl GatewayAddress {
     pub fn host(&self) -> &str {
         self.authority
             .rsplit_once(':')
-            .map_or(&self.authority, |(host, _)| host)
+            .map_or(self.authority.as_str(), |(host, _)| host)
             .trim_matches(['[', ']'])
     }
 

@@ -21,7 +21,7 @@ use axum::{
 };
 use bytes::Bytes;
 use proto::{
-    conversion::value_json,
+    conversion::{InvalidValueError, value_json},
     limits::{FEATURES_PER_LOOKUP, ROWS_PER_LOOKUP},
     reason::{ErrorReason, RequestError},
     types::{FeatureType, ScalarType},
@@ -278,19 +278,31 @@ fn join_plain_strings(name: &str, values: &[&RawValue]) -> Option<packed::KeyCol
     })
 }
 
+/// Why a JSON value is not a value of a join key.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum KeyValueError {
+    #[error("one value is expected, but an array or object is given")]
+    NotScalar,
+    #[error("a key cannot be null")]
+    Null,
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error(transparent)]
+    Value(#[from] InvalidValueError),
+}
+
 /// Parses the JSON of a join key. An array or object is never valid, and could need much memory.
-fn parse_key_json(value: &RawValue) -> Result<Cow<'static, Json>, String> {
+fn parse_key_json(value: &RawValue) -> Result<Cow<'static, Json>, KeyValueError> {
     let text = value.get();
     if text.len() > MAX_PARSED_BYTES && text.starts_with(['[', '{']) {
-        return Err("one value is expected, but an array or object is given".to_owned());
+        return Err(KeyValueError::NotScalar);
     }
-    let parsed = serde_json::from_str(text);
-    parsed.map(Cow::Owned).map_err(|error| error.to_string())
+    Ok(Cow::Owned(serde_json::from_str(text)?))
 }
 
 pub(super) fn new_typed_key_column<'a>(
     name: &str,
-    values: impl Iterator<Item = Result<Cow<'a, Json>, String>>,
+    values: impl Iterator<Item = Result<Cow<'a, Json>, KeyValueError>>,
     ty: ScalarType,
     location: &str,
 ) -> Result<packed::KeyColumn, RequestError> {
@@ -317,11 +329,11 @@ pub(super) fn new_typed_key_column<'a>(
 }
 
 /// Parses the value of a join key, which must not be null.
-pub(super) fn parse_key_value(json: &Json, ty: ScalarType) -> Result<TypedValue, String> {
+pub(super) fn parse_key_value(json: &Json, ty: ScalarType) -> Result<TypedValue, KeyValueError> {
     if json.is_null() {
-        Err("a key cannot be null".to_owned())
+        Err(KeyValueError::Null)
     } else {
-        value_json::convert(FeatureType::Scalar(ty), json).map_err(|error| error.0)
+        Ok(value_json::convert(FeatureType::Scalar(ty), json)?)
     }
 }
 

@@ -161,7 +161,7 @@ fn parse_data(
             format!("feature {name}: {error}"),
         )
     };
-    check_lengths(&column.ends, feature_type).map_err(|error| malformed(&error))?;
+    check_lengths(&column.ends, feature_type).map_err(|error| malformed(&error.to_string()))?;
     match feature_type {
         FeatureType::Scalar(scalar) => match scalar.width() {
             Some(width) => new_fixed_width_data(expected.bytes(column), width)
@@ -191,22 +191,27 @@ fn parse_data(
     }
 }
 
+/// Why the lists of a column do not fit the type of its feature.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum ListLengthError {
+    #[error("it is {feature_type}, and lists are given")]
+    Scalar { feature_type: FeatureType },
+    #[error("the vector of row {row} does not have {dimension} elements")]
+    Vector { row: usize, dimension: u32 },
+}
+
 /// Checks the ends of lists that a client sends for a feature that is no list. Without this check,
 /// elements would move to the next row.
-fn check_lengths(ends: &[u32], feature_type: FeatureType) -> Result<(), String> {
+fn check_lengths(ends: &[u32], feature_type: FeatureType) -> Result<(), ListLengthError> {
     match feature_type {
-        FeatureType::Scalar(_) if !ends.is_empty() => {
-            Err(format!("it is {feature_type}, and lists are given"))
-        }
+        FeatureType::Scalar(_) if !ends.is_empty() => Err(ListLengthError::Scalar { feature_type }),
         FeatureType::Vector(_, dimension) => {
             let starts = [0].into_iter().chain(ends.iter().copied());
             ends.iter()
                 .zip(starts)
                 .map(|(end, start)| end.wrapping_sub(start))
                 .position(|length| length != dimension)
-                .map_or(Ok(()), |row| {
-                    Err(format!("the vector of row {row} does not have {dimension} elements"))
-                })
+                .map_or(Ok(()), |row| Err(ListLengthError::Vector { row, dimension }))
         }
         FeatureType::Scalar(_) | FeatureType::List(_) => Ok(()),
     }
@@ -441,7 +446,7 @@ mod tests {
         assert_eq!(check(&[2, 4], "vector<float32, 2>"), Ok(()));
         assert_eq!(check(&[], "vector<float32, 2>"), Ok(()));
         let error = check(&[2, 5, 6], "vector<float32, 2>").unwrap_err();
-        assert_eq!(error, "the vector of row 1 does not have 2 elements");
+        assert_eq!(error.to_string(), "the vector of row 1 does not have 2 elements");
         assert!(check(&[2, 2], "int64").is_err());
     }
 }

@@ -7,15 +7,15 @@ use registry::region::KafkaConfig;
 /// files of the credentials again. An error says what to change in the settings.
 pub trait KafkaSettings: Send + Sync {
     /// The brokers that carry the writes of `region` to other regions.
-    fn region_brokers(&self, region: &str, kafka: &KafkaConfig) -> Result<BrokerConfig, String>;
+    fn region_brokers(&self, region: &str, kafka: &KafkaConfig) -> anyhow::Result<BrokerConfig>;
 
     /// The brokers of a source: those with this name, or else those of the node's region.
     fn source_brokers(
         &self,
         name: Option<&str>,
         region_kafka: Option<&KafkaConfig>,
-    ) -> Result<BrokerConfig, String>;
+    ) -> anyhow::Result<BrokerConfig>;
 
     /// The URL of a schema registry, and an HTTP client for it.
-    fn schema_registry(&self, name: &str) -> Result<(String, reqwest::Client), String>;
+    fn schema_registry(&self, name: &str) -> anyhow::Result<(String, reqwest::Client)>;
 }

@@ -9,6 +9,7 @@ use super::{
     },
 };
 use crate::security::{AcceptedPeerConnection, ConnectedRun, PeerProof, RemovedNodeSet};
+use anyhow::bail;
 use futures::{FutureExt as _, future::BoxFuture};
 use net::{
     connection_limits::ConnectionTasks,
@@ -115,8 +116,8 @@ async fn complete_handshake(
     let first = read_frame_limited(&mut reader, NON_MEMBER_FRAME_BYTES).await?;
     let (hello, peer) = match admit(&first, local_node, &proof) {
         Ok(admitted) => admitted,
-        Err(reason) => {
-            reject(&mut writer, reason).await?;
+        Err(error) => {
+            reject(&mut writer, error.to_string()).await?;
             return Ok(None);
         }
     };
@@ -189,39 +190,39 @@ fn admit(
     first: &Frame,
     local_node: &LocalNode,
     proof: &PeerProof,
-) -> Result<(Hello, ConnectingPeer), String> {
+) -> anyhow::Result<(Hello, ConnectingPeer)> {
     if first.kind != FrameKind::Hello {
-        return Err("the first frame is not a hello".into());
+        bail!("the first frame is not a hello");
     }
-    let hello = Hello::decode(&first.payload).map_err(|error| error.to_string())?;
+    let hello = Hello::decode(&first.payload)?;
     // A node may be its own seed.
     if local_node.cluster.is_initializing() && hello.node != local_node.node {
-        return Err(INITIALIZING.into());
+        bail!(INITIALIZING);
     }
     let own_cluster_id = local_node.cluster.id_or_zero();
     if hello.cluster != own_cluster_id && hello.cluster != ClusterId(0) {
-        return Err(match local_node.cluster.cluster() {
+        match local_node.cluster.cluster() {
             Some(own_cluster_id) => {
-                format!("this node belongs to cluster {own_cluster_id}, not to {}", hello.cluster)
+                bail!("this node belongs to cluster {own_cluster_id}, not to {}", hello.cluster)
             }
-            None => "this node belongs to no cluster yet".into(),
-        });
+            None => bail!("this node belongs to no cluster yet"),
+        }
     }
     let peer = ConnectingPeer::from_hello(&hello, proof);
     if matches!(peer, ConnectingPeer::Member) && !proof.proves_node(hello.node) {
-        return Err(format!(
+        bail!(
             "node {} did not present its certificate; a node joins with a token in cluster.join_token_file",
             hello.node
-        ));
+        );
     }
     if hello.target != local_node.node && hello.target != NodeId(0) {
-        return Err(format!("this is node {}, not {}", local_node.node, hello.target));
+        bail!("this is node {}, not {}", local_node.node, hello.target);
     }
     let process_runs = local_node.security.process_runs();
     if matches!(peer, ConnectingPeer::Member)
         && process_runs.hears_other_run(hello.node, hello.process_run)
     {
-        return Err(SECOND_PROCESS.into());
+        bail!(SECOND_PROCESS);
     }
     Ok((hello, peer))
 }

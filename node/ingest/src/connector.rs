@@ -3,7 +3,7 @@
 use super::{assignment::SourceReadPlan, decoder::SourceDecoder};
 use crate::{
     record::schema_registry::SchemaRegistryClient,
-    topic::{SourceTopic, SourceTopicConfig, TopicProvider},
+    topic::{SourceTopic, SourceTopicConfig, SourceTopicError, TopicProvider},
 };
 use kafka::settings::KafkaSettings;
 use proto::{
@@ -28,7 +28,10 @@ pub struct SourceConnector {
 
 impl SourceConnector {
     /// Opens the topic of a source. Does not wait for the brokers.
-    pub fn open_topic(&self, plan: &SourceReadPlan) -> Result<Arc<dyn SourceTopic>, String> {
+    pub fn open_topic(
+        &self,
+        plan: &SourceReadPlan,
+    ) -> Result<Arc<dyn SourceTopic>, SourceTopicError> {
         let catalog = self.catalogs.borrow();
         let region = catalog.registry().regions.get(&self.region);
         let region_kafka = region.and_then(|region| region.settings.kafka.as_ref());
@@ -42,7 +45,7 @@ impl SourceConnector {
             dead_letter_topic: format!("atoll.dead.{name}"),
             owner: format!("{cluster}.{}.{}", self.region, plan.source.id),
         };
-        self.topics.open(config).map_err(|error| error.0)
+        self.topics.open(config)
     }
 
     /// Creates the decoder of a source.
@@ -62,7 +65,7 @@ impl SourceConnector {
         let (url, client) = self
             .settings
             .schema_registry(name)
-            .map_err(|message| RequestError::new(ErrorReason::NotReady, message))?;
+            .map_err(|error| RequestError::new(ErrorReason::NotReady, error.to_string()))?;
         Ok(SchemaRegistryClient::new(&url, client))
     }
 }

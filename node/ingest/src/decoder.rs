@@ -12,6 +12,7 @@ use crate::{
     },
     topic::TopicRecord,
 };
+use anyhow::bail;
 use gateway::write::{
     event_time_limits::check_event_time,
     primaries::rpc::shard_of,
@@ -220,7 +221,7 @@ impl SourceDecoder {
         records: &[&TopicRecord],
         catalog: &Catalog,
         now: EventTime,
-    ) -> Result<Vec<Vec<(String, RecordExplanation)>>, String> {
+    ) -> anyhow::Result<Vec<Vec<(String, RecordExplanation)>>> {
         let mut missing = MissingSchemas::new();
         loop {
             let checks_before = self.key_checks();
@@ -237,7 +238,7 @@ impl SourceDecoder {
                 Err(
                     MissingSchemaError::Absent(refusal) | MissingSchemaError::NoRegistry(refusal),
                 ) => drop(missing.insert(schema, refusal)),
-                Err(MissingSchemaError::Unavailable(message)) => return Err(message),
+                Err(MissingSchemaError::Unavailable(message)) => bail!(message),
             }
         }
     }

@@ -35,7 +35,10 @@ use assignment::{SourceReadPlan, plan_sources};
 use async_trait::async_trait;
 use metadata::group::MetadataGroup;
 use proto::id::{RegionId, SourceId};
-use raft::placement::{Placement, PlacementCommand, source::SourceCommand};
+use raft::{
+    group::ProposeError,
+    placement::{Placement, PlacementCommand, source::SourceCommand},
+};
 use registry::Catalog;
 use replication::PrimaryId;
 use runtime::workers::Workers;
@@ -55,14 +58,13 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Proposes changes of the region's placement, which also has the checkpoints of sources.
 #[async_trait]
 pub trait PlacementProposer: Send + Sync {
-    async fn propose(&self, command: &PlacementCommand) -> Result<(), String>;
+    async fn propose(&self, command: &PlacementCommand) -> Result<(), ProposeError>;
 }
 
 #[async_trait]
 impl PlacementProposer for MetadataGroup<Placement> {
-    async fn propose(&self, command: &PlacementCommand) -> Result<(), String> {
-        let proposed = Self::propose(self, command, PROPOSE_TIMEOUT).await;
-        proposed.map(drop).map_err(|error| error.to_string())
+    async fn propose(&self, command: &PlacementCommand) -> Result<(), ProposeError> {
+        Self::propose(self, command, PROPOSE_TIMEOUT).await.map(drop)
     }
 }
 
@@ -130,7 +132,7 @@ impl IngestService {
             let command = PlacementCommand::ChangeSource { source, command: SourceCommand::Forget };
             if let Err(error) = self.proposer.propose(&command).await {
                 // The next change of definitions tries again.
-                tracing::debug!(%source, error, "the state of a removed source stays for now");
+                tracing::debug!(%source, error = error.to_string(), "the state of a removed source stays for now");
             }
         }
     }
@@ -154,7 +156,10 @@ impl IngestService {
         match self.proposer.propose(&command).await {
             Ok(()) => self.table.mark_saved(&checkpoints),
             Err(error) => {
-                tracing::debug!(error, "the checkpoints of sources were not stored; trying again");
+                tracing::debug!(
+                    error = error.to_string(),
+                    "the checkpoints of sources were not stored; trying again"
+                );
             }
         }
     }

@@ -16,6 +16,7 @@ use crate::record::{
     FieldProblem, FieldReport, IngestOutcome, MappingReport, RecordExplanation, SkipReason,
     schema_registry::RegisteredSchema,
 };
+use anyhow::{anyhow, bail};
 use futures::{StreamExt as _, stream};
 use gateway::write::event_time_limits::is_too_old;
 use proto::{
@@ -118,12 +119,10 @@ async fn check_source(
     let sample = async {
         if plan.source.region != connector.region {
             // Its brokers may be unknown here.
-            return Err(
-                "another region reads the source; send the command to that region".to_owned()
-            );
+            bail!("another region reads the source; send the command to that region");
         }
         if !reads_records {
-            return Err("that needs a token with the roles registrar and reader".to_owned());
+            bail!("that needs a token with the roles registrar and reader");
         }
         decode_sample(connector, catalog, &plan).await
     };
@@ -132,10 +131,10 @@ async fn check_source(
         timeout_at(deadline, sample)
     );
     let schema =
-        schema.unwrap_or_else(|_| Err("the schema registry did not answer in time".to_owned()));
+        schema.unwrap_or_else(|_| Err(anyhow!("the schema registry did not answer in time")));
     let sample = sample.unwrap_or_else(|_| {
         let topic = &plan.source.settings.topic;
-        Err(format!("topic {topic} did not answer in time; check the brokers of the source"))
+        Err(anyhow!("topic {topic} did not answer in time; check the brokers of the source"))
     });
     let mut checked = CheckedMappings::default();
     for view in &plan.views {
@@ -148,13 +147,12 @@ async fn decode_sample(
     connector: &SourceConnector,
     catalog: &Catalog,
     plan: &SourceReadPlan,
-) -> Result<DecodedSample, String> {
+) -> anyhow::Result<DecodedSample> {
     let topic = connector.open_topic(plan)?;
-    let decoder = connector.open_decoder(plan).map_err(|error| error.message)?;
-    let records = read_sample(&*topic, None, SAMPLE_RECORDS).await;
-    let records = records.map_err(|error| error.0)?;
+    let decoder = connector.open_decoder(plan)?;
+    let records = read_sample(&*topic, None, SAMPLE_RECORDS).await?;
     if records.is_empty() {
-        return Err(format!("topic {} returned no records", plan.source.settings.topic));
+        bail!("topic {} returned no records", plan.source.settings.topic);
     }
     let now = EventTime::saturating(connector.clock.now().wall_micros);
     let contents = Vec::from_iter(records.iter().map(|(_, record)| record));
@@ -247,23 +245,22 @@ impl DecodedSample {
 async fn find_newest_schema(
     connector: &SourceConnector,
     plan: &SourceReadPlan,
-) -> Result<Option<RegisteredSchema>, String> {
+) -> anyhow::Result<Option<RegisteredSchema>> {
     let options = &plan.source.settings;
     let Some(name) = &options.registry else {
         return Ok(None);
     };
-    let registry = connector.open_schema_registry(name);
-    let registry = registry.map_err(|error| error.message)?;
+    let registry = connector.open_schema_registry(name)?;
     let newest = registry.newest(&options.topic).await;
-    newest.map_err(|error| error.refusal().message)
+    newest.map_err(|error| error.refusal().into())
 }
 
 fn check_mapping(
     catalog: &Catalog,
     plan: &SourceReadPlan,
     view: &FedView,
-    schema: &Result<Option<RegisteredSchema>, String>,
-    sample: &Result<DecodedSample, String>,
+    schema: &anyhow::Result<Option<RegisteredSchema>>,
+    sample: &anyhow::Result<DecodedSample>,
     checked: &mut CheckedMappings,
 ) {
     let object = format!("view {}", view.label);

@@ -34,7 +34,7 @@ use raft::placement::{
 };
 use registry::{Catalog, source::Source};
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fmt::Display, sync::Arc, time::Duration};
 use tokio::time::timeout;
 use wire::v1;
 
@@ -119,9 +119,7 @@ impl SourceOperator {
         };
         let command = PlacementCommand::ChangeSource { source: source.id, command }.with_key(key);
         let proposed = self.regional.propose(&command, PROPOSE_TIMEOUT);
-        let applied = proposed
-            .await
-            .map_err(|error| ApiError::new(ErrorReason::NotReady, error.to_string()))?;
+        let applied = proposed.await.map_err(unavailable)?;
         let (PlacementOutcome::Done { revision, .. } | PlacementOutcome::Refused { revision, .. }) =
             applied.outcome;
         let mut placements = self.regional.watch();
@@ -137,15 +135,14 @@ impl SourceOperator {
         catalog: &Catalog,
         source: &Arc<Source>,
     ) -> Result<BTreeMap<SourcePartition, u64>, ApiError> {
-        let unavailable = |message: String| ApiError::new(ErrorReason::NotReady, message);
         let topic = self.connector.open_topic(&plan_source(catalog, source));
         let topic = topic.map_err(unavailable)?;
         let description = topic.describe().await;
-        let description = description.map_err(|error| unavailable(error.0))?;
+        let description = description.map_err(unavailable)?;
         let mut end_offsets = BTreeMap::new();
         for partition in (0..description.partitions).map(SourcePartition) {
             let offsets = topic.offsets(partition).await;
-            let offsets = offsets.map_err(|error| unavailable(error.0))?;
+            let offsets = offsets.map_err(unavailable)?;
             end_offsets.insert(partition, offsets.end);
         }
         Ok(end_offsets)
@@ -170,7 +167,6 @@ impl SourceOperator {
             0 => DEFAULT_PEEK_RECORDS,
             limit => limit.min(MAX_PEEK_RECORDS),
         };
-        let unavailable = |message: String| ApiError::new(ErrorReason::NotReady, message);
         let topic = self.connector.open_topic(&plan).map_err(unavailable)?;
         let decoder = self.connector.open_decoder(&plan)?;
         let state = self.regional.latest().sources.get(&source.id).cloned().unwrap_or_default();
@@ -178,7 +174,7 @@ impl SourceOperator {
             decoder.record_checkpoint(checkpoint);
         }
         let records = read_sample(&*topic, Some(&state), limit).await;
-        let records = records.map_err(|error| unavailable(error.0))?;
+        let records = records.map_err(unavailable)?;
         let now = EventTime::saturating(self.connector.clock.now().wall_micros);
         let contents = Vec::from_iter(records.iter().map(|(_, record)| record));
         let explanations = decoder.explain(&contents, &catalog, now).await;
@@ -349,6 +345,10 @@ fn describe_record(
             })
             .collect(),
     }
+}
+
+fn unavailable(error: impl Display) -> ApiError {
+    ApiError::new(ErrorReason::NotReady, error.to_string())
 }
 
 /// Refuses a replay that would bring old values back for a while.

@@ -97,7 +97,7 @@ mod tests {
         }
         let config = SourceTopicConfig {
             name: "clicks".to_owned(),
-            brokers: Err(String::new()),
+            brokers: Err(anyhow::anyhow!("no brokers")),
             group: String::new(),
             dead_letter_topic: String::new(),
             owner: String::new(),

@@ -11,6 +11,7 @@ mod region;
 
 use super::{IngestService, ReaderEnvironment, SourceConnector, SourceProgressTable};
 use crate::topic::{MemoryTopics, SourceTopicError, TopicRecord};
+use anyhow::bail;
 use gateway::{
     admission::{AdmissionController, RejectionMetrics},
     write::writer::RowChange,
@@ -66,20 +67,20 @@ views:
 struct NoKafka;
 
 impl KafkaSettings for NoKafka {
-    fn region_brokers(&self, _: &str, _: &KafkaConfig) -> Result<BrokerConfig, String> {
-        Err("no brokers".into())
+    fn region_brokers(&self, _: &str, _: &KafkaConfig) -> anyhow::Result<BrokerConfig> {
+        bail!("no brokers")
     }
 
     fn source_brokers(
         &self,
         _: Option<&str>,
         _: Option<&KafkaConfig>,
-    ) -> Result<BrokerConfig, String> {
-        Err("no brokers".into())
+    ) -> anyhow::Result<BrokerConfig> {
+        bail!("no brokers")
     }
 
-    fn schema_registry(&self, _: &str) -> Result<(String, reqwest::Client), String> {
-        Err("no schema registry".into())
+    fn schema_registry(&self, _: &str) -> anyhow::Result<(String, reqwest::Client)> {
+        bail!("no schema registry")
     }
 }
 

@@ -50,7 +50,7 @@ pub async fn supervise_source(service: Arc<IngestService>, mut plans: SourcePlan
         match SourceSupervisor::open(&service, plan, &progress) {
             Ok(supervisor) => supervisor.run(&mut plans).await,
             Err(error) => {
-                service.report_error(&progress, &error);
+                service.report_error(&progress, &error.to_string());
                 tokio::select! {
                     _ = plans.changed() => {}
                     () = sleep(TOPIC_CHECK_INTERVAL) => {}
@@ -100,14 +100,14 @@ impl SourceSupervisor {
         service: &Arc<IngestService>,
         plan: Arc<SourceReadPlan>,
         progress: &Arc<SourceProgress>,
-    ) -> Result<Self, String> {
+    ) -> anyhow::Result<Self> {
         let connector = &service.connector;
         let decoder = connector.open_decoder(&plan);
         Ok(Self {
             service: Arc::clone(service),
             progress: Arc::clone(progress),
             topic: connector.open_topic(&plan)?,
-            decoder: Arc::new(decoder.map_err(|error| error.message)?),
+            decoder: Arc::new(decoder?),
             description: None,
             readers: BTreeMap::new(),
             tasks: JoinSet::new(),
@@ -312,7 +312,7 @@ impl SourceSupervisor {
             if timeout(RETRY_BACKOFF, has_ended).await.is_ok() {
                 return;
             }
-            self.service.report_error(&self.progress, &error);
+            self.service.report_error(&self.progress, &error.to_string());
         }
         let _ = timeout(TOPIC_CHECK_INTERVAL, placements.wait_for(has_ended)).await;
     }

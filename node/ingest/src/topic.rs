@@ -33,11 +33,11 @@ pub trait TopicProvider: Send + Sync {
 }
 
 /// How to reach a source's topic.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug)]
 pub struct SourceTopicConfig {
     pub name: String,
     /// The brokers, or why this node has no settings for them.
-    pub brokers: Result<BrokerConfig, String>,
+    pub brokers: anyhow::Result<BrokerConfig>,
     /// The consumer group to which offsets are committed for monitoring.
     pub group: String,
     /// The topic for records that cannot be used.

@@ -30,15 +30,15 @@ pub use event::{
 };
 pub use local_writes::LocalShardWriter;
 pub use peer_messages::PeerMessageBuffer;
-pub use recovery::{RecoveredShards, recover_shards, stream_head};
+pub use recovery::{RecoveredShards, RecoveryError, recover_shards, stream_head};
 pub use row_merge::row_hash;
 pub use snapshot_event::{OpenSnapshot, SnapshotEvent, SnapshotId, SnapshotRequest};
 pub use status_table::ShardStatusTable;
 pub use streams::{
     BacklogPermit, CompletePosition, CopiedStreamPosition, NodeHeartbeat, OwnStreamTable,
     ReceiveBacklog, RecordOutcome, RegionCopyCommand, RegionCopyError, RegionCopyEvent,
-    RegionLinkEvent, RemoteLogBatch, RemoteLogEvent, ReplicationCounts, RowRepairCommand,
-    StreamMap, StreamProblem,
+    RegionLinkEvent, RemoteLogBatch, RemoteLogEvent, ReplicationCounts, RowMergeError,
+    RowRepairCommand, StreamMap, StreamProblem,
 };
 pub use write_preparer::WritePreparer;
 

@@ -6,6 +6,7 @@ use super::{
     AdminHandler, node_name,
     replica_positions::{LogValidity, ReplicaPosition, ReplicaPositions},
 };
+use anyhow::bail;
 use gateway::error::ApiError;
 use metadata::registry_client::idempotency_key;
 use proto::{
@@ -15,7 +16,10 @@ use proto::{
 };
 use raft::{
     group::ProposeError,
-    placement::{Placement, PlacementCommand, PlacementOutcome, ShardChange, ShardConfig},
+    placement::{
+        Placement, PlacementCommand, PlacementOutcome, ShardChange, ShardConfig,
+        command::PlacementError,
+    },
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -185,7 +189,7 @@ impl AdminHandler {
             let voters: Vec<NodeId> = self.node.regional.voters().into_keys().collect();
             let answering = self.node.regional.find_answering_voters(VOTER_TIMEOUT).await;
             check_quorum(&voters, &answering, &placement)
-                .map_err(|reason| ApiError::new(ErrorReason::NotReady, reason))?;
+                .map_err(|error| ApiError::new(ErrorReason::NotReady, error.to_string()))?;
         }
         // After one proposal has failed, the others would wait as long and outlast the request.
         let mut has_failed = false;
@@ -196,7 +200,7 @@ impl AdminHandler {
             } else if !confirmed_name.is_empty() {
                 match self.accept_loss(&lost_shard, key).await {
                     Ok(Ok(incarnation)) => shard.incarnation = incarnation.0,
-                    Ok(Err(refusal)) => shard.error = refusal,
+                    Ok(Err(refusal)) => shard.error = refusal.to_string(),
                     Err(error) => (shard.error, has_failed) = (error.to_string(), true),
                 }
             }
@@ -247,7 +251,7 @@ impl AdminHandler {
         &self,
         lost_shard: &LostShard,
         key: Option<IdempotencyKey>,
-    ) -> Result<Result<Incarnation, String>, ProposeError> {
+    ) -> Result<Result<Incarnation, PlacementError>, ProposeError> {
         let command = PlacementCommand::Change {
             shard: lost_shard.shard,
             expected: Some(lost_shard.expected_configuration),
@@ -267,7 +271,7 @@ impl AdminHandler {
                 );
                 Ok(config.map_or(lost_shard.expected_configuration.0, |config| config.incarnation))
             }
-            PlacementOutcome::Refused { refusal, .. } => Err(refusal.to_string()),
+            PlacementOutcome::Refused { refusal, .. } => Err(refusal),
         })
     }
 }
@@ -278,7 +282,7 @@ fn check_quorum(
     voters: &[NodeId],
     alive: &BTreeSet<NodeId>,
     placement: &Placement,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let unreachable: Vec<String> = voters
         .iter()
         .filter(|voter| !alive.contains(voter))
@@ -288,12 +292,12 @@ fn check_quorum(
     if alive_count * 2 > voters.len() {
         return Ok(());
     }
-    Err(format!(
+    bail!(
         "the region's Raft group has no quorum: {alive_count} of its {} voters answer, and more than half must; start {} \
          first, or rebuild the group with `atoll recover --group`. Nothing was changed",
         voters.len(),
         unreachable.join(" or ")
-    ))
+    )
 }
 
 fn describe_recovery(shard: &LostShard, placement: &Placement) -> v1::RecoveredShard {
@@ -381,9 +385,9 @@ mod tests {
             let alive = alive.iter().map(|node| NodeId(*node)).collect();
             check_quorum(&voters, &alive, &placement([9, 9]))
         };
-        assert_eq!(check(&[1, 2, 3]), Ok(()));
-        assert_eq!(check(&[1, 3]), Ok(()));
-        let reason = check(&[2]).unwrap_err();
+        check(&[1, 2, 3]).unwrap();
+        check(&[1, 3]).unwrap();
+        let reason = check(&[2]).unwrap_err().to_string();
         assert!(reason.contains("1 of its 3 voters answer"), "{reason}");
         assert!(reason.contains("Nothing was changed"), "{reason}");
         let two = check_quorum(&voters[..2], &[NodeId(1)].into(), &placement([9, 9]));

@@ -179,7 +179,8 @@ impl AdminHandler {
     ) -> Result<v1::RegionOperation, ApiError> {
         note.write(format!("add a region{}", dry_run_suffix(add_region_request.dry_run)));
         let invalid = |message| region_error(ErrorReason::InvalidDefinition, message);
-        let region = RegionConfigFile::parse(&add_region_request.settings).map_err(invalid)?;
+        let region = RegionConfigFile::parse(&add_region_request.settings)
+            .map_err(|error| invalid(error.to_string()))?;
         let name = region.name.to_string();
         note.write(format!("add region {name}{}", dry_run_suffix(add_region_request.dry_run)));
         let catalog = self.node.global.catalog();

@@ -5,6 +5,7 @@ use super::{
     region::{KafkaSection, ObjectStoreSection},
     units::ConfigDuration,
 };
+use anyhow::{anyhow, bail, ensure};
 use proto::{limits, name::Name};
 use registry::region::LinkTransport;
 use serde::{Deserialize, Serialize};
@@ -92,13 +93,13 @@ fn default_min_in_sync() -> u8 {
 impl RegionSection {
     /// Checks the rules that types do not express. The error says what to change, without the
     /// region's name.
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> anyhow::Result<()> {
         let (copies, min_in_sync) = (self.copies, self.min_in_sync);
         if !(1..=5).contains(&copies) || !(1..=copies).contains(&min_in_sync) {
-            return Err(format!(
+            bail!(
                 "copies is {copies} and min_in_sync {min_in_sync}; choose copies from 1 to 5 and min_in_sync from 1 \
                  to copies"
-            ));
+            );
         }
         self.kafka.as_ref().map_or(Ok(()), KafkaSection::check)?;
         self.object_store.as_ref().map_or(Ok(()), ObjectStoreSection::check)
@@ -120,12 +121,14 @@ impl RegionConfigFile {
     }
 
     /// Parses and checks the file. The error says what to change.
-    pub fn parse(text: &str) -> Result<RegionSection, String> {
-        let file: Self = toml::from_str(text).map_err(|error| error.to_string())?;
+    pub fn parse(text: &str) -> anyhow::Result<RegionSection> {
+        let file: Self = toml::from_str(text)?;
         let [region] = &file.regions[..] else {
-            return Err("the file must have exactly one [[region]]; add further regions with files of their own".into());
+            bail!(
+                "the file must have exactly one [[region]]; add further regions with files of their own"
+            );
         };
-        region.check().map_err(|reason| format!("region {}: {reason}", region.name))?;
+        region.check().map_err(|reason| anyhow!("region {}: {reason}", region.name))?;
         Ok(region.clone())
     }
 }
@@ -144,57 +147,54 @@ impl RegionSection {
 
 impl ClusterConfig {
     /// Checks the rules that types do not express. The error says what to change.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> anyhow::Result<()> {
         let shards = self.cluster.shards;
         if shards == 0 || shards > limits::SHARDS {
-            return Err(format!("cluster.shards is {shards}; choose 1 to {}", limits::SHARDS));
+            bail!("cluster.shards is {shards}; choose 1 to {}", limits::SHARDS);
         }
         if self.regions.is_empty() || self.regions.len() > limits::REGIONS {
-            return Err(format!(
+            bail!(
                 "the settings have {} [[region]] sections; give 1 to {}",
                 self.regions.len(),
                 limits::REGIONS
-            ));
+            );
         }
         // NTP does not keep clocks much nearer than the lower limit on a busy machine.
         let offsets = Duration::from_millis(100)..=Duration::from_secs(60);
-        if !offsets.contains(&self.cluster.max_offset.0) {
-            return Err("cluster.max_offset must be between 100ms and 60s".into());
-        }
+        ensure!(
+            offsets.contains(&self.cluster.max_offset.0),
+            "cluster.max_offset must be between 100ms and 60s"
+        );
         for region in &self.regions {
             let is_same = |other: &&RegionSection| other.name == region.name;
             if self.regions.iter().filter(is_same).count() > 1 {
-                return Err(format!(
-                    "region {} has two [[region]] sections; remove one",
-                    region.name
-                ));
+                bail!("region {} has two [[region]] sections; remove one", region.name);
             }
-            region.check().map_err(|reason| format!("region {}: {reason}", region.name))?;
+            region.check().map_err(|reason| anyhow!("region {}: {reason}", region.name))?;
         }
         self.check_transport()
     }
 
     /// Checks that the transport can connect all regions.
-    fn check_transport(&self) -> Result<(), String> {
+    fn check_transport(&self) -> anyhow::Result<()> {
         if self.cluster.transport != LinkTransport::Kafka || self.regions.len() < 2 {
             return Ok(());
         }
         if let Some(region) = self.regions.iter().find(|region| region.kafka.is_none()) {
-            return Err(format!(
+            bail!(
                 "region {}: cluster.transport is \"kafka\" but the region has no [region.kafka]; add one with brokers = \
                  [\"HOST:PORT\"], or set cluster.transport to \"direct\"",
                 region.name
-            ));
+            );
         }
         // Topic names contain the cluster's name.
         let name = &self.cluster.name;
         let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
-        if !name.chars().all(is_plain) {
-            return Err(format!(
-                "cluster.name is {name:?}, which Kafka does not allow in topic names; use letters, digits, \".\", \"_\" \
+        ensure!(
+            name.chars().all(is_plain),
+            "cluster.name is {name:?}, which Kafka does not allow in topic names; use letters, digits, \".\", \"_\" \
                  and \"-\" only"
-            ));
-        }
+        );
         Ok(())
     }
 
@@ -244,16 +244,16 @@ mod tests {
         credentials = "kafka-us"
     "#;
 
-    fn check(from: &str, to: &str) -> Result<(), String> {
+    fn check(from: &str, to: &str) -> anyhow::Result<()> {
         let text = TWO.replacen(from, to, 1);
         assert!(from == to || text != TWO, "{from} not found");
-        let settings: ClusterConfig = toml::from_str(&text).map_err(|error| error.to_string())?;
+        let settings: ClusterConfig = toml::from_str(&text)?;
         settings.check()
     }
 
     #[test]
     fn documented_region_settings_are_accepted() {
-        assert_eq!(check("", ""), Ok(()));
+        check("", "").unwrap();
         let settings: ClusterConfig = toml::from_str(TWO).unwrap();
         let kafka = |index: usize| settings.regions[index].kafka.as_ref().unwrap().to_registry();
         assert_eq!((kafka(0).partitions, kafka(0).retention_millis), (64, 604_800_000));
@@ -284,7 +284,7 @@ mod tests {
             ("shop-prod", "shop prod", "Kafka does not allow in topic names"),
         ];
         for (from, to, expected) in wrong {
-            let reason = check(from, to).unwrap_err();
+            let reason = check(from, to).unwrap_err().to_string();
             assert!(reason.contains(expected), "{from} -> {to}: {reason}");
         }
     }
@@ -295,12 +295,12 @@ mod tests {
         let end = TWO.find("[region.object_store]").unwrap();
         let without = format!("{}{}", &TWO[..start], &TWO[end..]);
         let settings = |text: &str| toml::from_str::<ClusterConfig>(text).unwrap();
-        let reason = settings(&without).check().unwrap_err();
+        let reason = settings(&without).check().unwrap_err().to_string();
         assert!(
             reason.contains("region eu") && reason.contains("add one with brokers"),
             "{reason}"
         );
         let direct = without.replace("transport = \"kafka\"", "transport = \"direct\"");
-        assert_eq!(settings(&direct).check(), Ok(()));
+        settings(&direct).check().unwrap();
     }
 }

@@ -2,6 +2,7 @@
 //! key. The file overrides the defaults, and the environment overrides the file.
 
 use super::{NodeConfig, node::is_same_key};
+use anyhow::bail;
 use serde::de::DeserializeOwned;
 use std::{
     collections::BTreeMap,
@@ -49,7 +50,7 @@ pub fn load<T: DeserializeOwned>(
         .map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
     let invalid = |message: String| ConfigError::Invalid { path: path.to_owned(), message };
     let mut table: Table = toml::from_str(&text).map_err(|error| invalid(one_line(&error)))?;
-    refuse_passwords(&table).map_err(invalid)?;
+    refuse_passwords(&table).map_err(|error| invalid(error.to_string()))?;
     let mut sources = BTreeMap::new();
     record_sources("", &table, &path.display().to_string(), &mut sources);
     set_from_environment(&mut table, environment, &mut sources);
@@ -139,16 +140,16 @@ fn print_section(
 
 /// Rejects passwords in the settings file, which many people can read. A secret belongs in a file
 /// of its own or in the environment.
-fn refuse_passwords(table: &Table) -> Result<(), String> {
+fn refuse_passwords(table: &Table) -> anyhow::Result<()> {
     let sections = table.get(CREDENTIALS).and_then(Value::as_table);
     let mut sections = sections.into_iter().flatten();
     let has_password = |section: &Value| section.get("password").is_some();
     match sections.find(|(_, section)| has_password(section)) {
-        Some((name, _)) => Err(format!(
+        Some((name, _)) => bail!(
             "credentials.{name}.password must not be in the settings file; put it into a file of its own and name that in credentials.{name}.password_file, \
              or set {PREFIX}CREDENTIALS__{}__PASSWORD in the environment",
             name.to_uppercase().replace('-', "_")
-        )),
+        ),
         None => Ok(()),
     }
 }
@@ -308,7 +309,7 @@ mod tests {
         let text =
             "[cluster]\nname = \"c\"\n[[region]]\nname = \"eu\"\ncopies = 2\nmin_in_sync = 3\n";
         let (settings, _): (ClusterConfig, _) = load(file(text).path(), environment(&[])).unwrap();
-        assert!(settings.check().unwrap_err().contains("min_in_sync from 1 to copies"));
-        assert_eq!(ClusterConfig::single().check(), Ok(()));
+        assert!(settings.check().unwrap_err().to_string().contains("min_in_sync from 1 to copies"));
+        ClusterConfig::single().check().unwrap();
     }
 }

@@ -3,6 +3,7 @@
 //! `docs/reference/limits.md` has the same shares as a table.
 
 use super::{node::NodeConfig, units::ByteSize};
+use anyhow::bail;
 use gateway::admission::{MAX_PENDING_REQUEST_BYTES, MAX_PENDING_RESPONSE_BYTES, MAX_SCANS};
 use store::StoreConfig;
 
@@ -73,18 +74,18 @@ impl MemoryBudget {
     }
 
     /// Fails if the node may use more than its memory. The error says what to change.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> anyhow::Result<()> {
         let (total, sum) = (self.total / MIB, self.sum().div_ceil(MIB));
         if self.total < MIN_BYTES {
-            return Err(format!(
+            bail!(
                 "node.memory is {total} MiB, and a node needs {} MiB; give it more memory",
                 MIN_BYTES / MIB
-            ));
+            );
         }
         if self.sum() > self.total {
-            return Err(format!(
+            bail!(
                 "node.memory is {total} MiB, but with store.index_memory, store.row_cache and remote_read_cache.memory the node may use {sum} MiB; remove or lower these settings, or give the node more memory"
-            ));
+            );
         }
         Ok(())
     }
@@ -128,7 +129,8 @@ mod tests {
     fn shares_are_those_of_the_reference() {
         let shares = |total_mib| {
             let budget = MemoryBudget::new(&settings(), total_mib * MIB);
-            assert_eq!((budget.check(), budget.sum()), (Ok(()), total_mib * MIB));
+            budget.check().unwrap();
+            assert_eq!(budget.sum(), total_mib * MIB);
             let sizes = [
                 budget.requests,
                 budget.responses,
@@ -164,7 +166,7 @@ mod tests {
     #[test]
     fn too_little_memory_is_reported_and_divided_like_the_minimum() {
         let budget = MemoryBudget::new(&settings(), 256 * MIB);
-        assert!(budget.check().unwrap_err().contains("needs 512 MiB"));
+        assert!(budget.check().unwrap_err().to_string().contains("needs 512 MiB"));
         assert_eq!(budget.index, 60 * MIB);
     }
 }

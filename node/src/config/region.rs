@@ -1,6 +1,7 @@
 //! The Kafka and the object store of a region, as `cluster.toml` configures them.
 
 use super::units::ConfigDuration;
+use anyhow::{bail, ensure};
 use kafka::SaslMechanism;
 use registry::region;
 use serde::{Deserialize, Serialize};
@@ -103,57 +104,52 @@ impl KafkaSecurity {
 impl KafkaSection {
     /// Checks the rules that types do not express. The error says what to change, without the
     /// region's name.
-    pub(super) fn check(&self) -> Result<(), String> {
+    pub(super) fn check(&self) -> anyhow::Result<()> {
         if self.brokers.is_empty() {
-            return Err(
-                "kafka.brokers is empty; name some brokers, as in [\"kafka-1:9092\"]".into()
-            );
+            bail!("kafka.brokers is empty; name some brokers, as in [\"kafka-1:9092\"]");
         }
         if let Some(broker) = self.brokers.iter().find(|broker| !is_host_and_port(broker)) {
-            return Err(format!(
+            bail!(
                 "kafka.brokers has {broker:?}, which is not HOST:PORT; write it as \"kafka-1:9092\""
-            ));
-        }
-        if !(1..=u32::from(u16::MAX)).contains(&self.partitions) {
-            return Err(format!(
-                "kafka.partitions is {}; choose 1 to {}",
-                self.partitions,
-                u16::MAX
-            ));
-        }
-        if self.replication == 0 {
-            return Err(
-                "kafka.replication is 0; choose 1 or more brokers for each partition".into()
             );
         }
+        ensure!(
+            (1..=u32::from(u16::MAX)).contains(&self.partitions),
+            "kafka.partitions is {}; choose 1 to {}",
+            self.partitions,
+            u16::MAX
+        );
+        if self.replication == 0 {
+            bail!("kafka.replication is 0; choose 1 or more brokers for each partition");
+        }
         if self.retention.0 < Duration::from_secs(60) {
-            return Err(format!(
+            bail!(
                 "kafka.retention is {}; choose 1m or more: regions that are cut off for longer catch up by snapshot",
                 self.retention
-            ));
+            );
         }
         self.check_security()
     }
 
-    fn check_security(&self) -> Result<(), String> {
+    fn check_security(&self) -> anyhow::Result<()> {
         let security = self.security.name();
         match (self.security.requires_password(), self.mechanism) {
-            (true, None) => Err(format!(
+            (true, None) => bail!(
                 "kafka.security is \"{security}\" and kafka.mechanism is not set; choose {}",
                 SaslMechanism::ALL
                     .map(|mechanism| format!("\"{}\"", mechanism.name()))
                     .join(" or ")
-            )),
-            (false, Some(mechanism)) => Err(format!(
+            ),
+            (false, Some(mechanism)) => bail!(
                 "kafka.mechanism is \"{}\" and kafka.security \"{security}\", which uses no password; set \
                  kafka.security to \"sasl_ssl\" or \"sasl_plaintext\", or leave kafka.mechanism out",
                 mechanism.name()
-            )),
+            ),
             (true, Some(_)) if self.credentials.as_ref().is_none_or(String::is_empty) => {
-                Err(format!(
+                bail!(
                     "kafka.security is \"{security}\" and kafka.credentials is not set; set it to the NAME of a [credentials.NAME] section in the \
                  nodes' own files"
-                ))
+                )
             }
             (true, Some(_)) | (false, None) => Ok(()),
         }
@@ -176,21 +172,21 @@ impl KafkaSection {
 impl ObjectStoreSection {
     /// Checks the rules that types do not express. The error says what to change, without the
     /// region's name.
-    pub(super) fn check(&self) -> Result<(), String> {
+    pub(super) fn check(&self) -> anyhow::Result<()> {
         let rest = SCHEMES.iter().find_map(|scheme| self.url.strip_prefix(scheme));
         if rest.is_none_or(str::is_empty) {
-            return Err(format!(
+            bail!(
                 "object_store.url is {:?}; write s3://BUCKET/PATH, gs://BUCKET/PATH, az://CONTAINER/PATH or file:///PATH",
                 self.url
-            ));
+            );
         }
         let has_http_scheme = |endpoint: &String| {
             ["http://", "https://"].iter().any(|scheme| endpoint.starts_with(scheme))
         };
         match &self.endpoint {
-            Some(endpoint) if !has_http_scheme(endpoint) => Err(format!(
+            Some(endpoint) if !has_http_scheme(endpoint) => bail!(
                 "object_store.endpoint is {endpoint:?}; write it as \"http://HOST:PORT\" or \"https://HOST\", or leave it out"
-            )),
+            ),
             Some(_) | None => Ok(()),
         }
     }

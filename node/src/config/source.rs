@@ -4,6 +4,7 @@ use super::{
     NodeConfig, SourceBrokersSection, credentials::broker_config, node::is_same_key,
     region::KafkaSection, units::ConfigDuration,
 };
+use anyhow::{Context as _, anyhow, bail};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use kafka::{BrokerConfig, settings::KafkaSettings};
 use registry::region::KafkaConfig;
@@ -18,7 +19,7 @@ const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl SourceBrokersSection {
     /// Checks the rules that types do not express. The error says what to change.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> anyhow::Result<()> {
         self.as_region_kafka().check()
     }
 
@@ -37,36 +38,36 @@ impl SourceBrokersSection {
 }
 
 impl KafkaSettings for NodeConfig {
-    fn region_brokers(&self, region: &str, kafka: &KafkaConfig) -> Result<BrokerConfig, String> {
-        broker_config(&format!("region {region}"), kafka, self).map_err(|error| error.to_string())
+    fn region_brokers(&self, region: &str, kafka: &KafkaConfig) -> anyhow::Result<BrokerConfig> {
+        Ok(broker_config(&format!("region {region}"), kafka, self)?)
     }
 
     fn source_brokers(
         &self,
         name: Option<&str>,
         region_kafka: Option<&KafkaConfig>,
-    ) -> Result<BrokerConfig, String> {
+    ) -> anyhow::Result<BrokerConfig> {
         let region = &self.node.region;
         let Some(name) = name else {
             return match region_kafka {
                 Some(kafka) => self.region_brokers(region.as_str(), kafka),
-                None => Err(format!(
+                None => bail!(
                     "the source names no brokers, and region {region} has no Kafka of its own; add brokers: NAME to the \
                      source, and a section [kafka.NAME] to the settings of the region's nodes"
-                )),
+                ),
             };
         };
         let section = self.kafka.iter().find(|(section, _)| is_same_key(section, name));
-        let (_, section) = section.ok_or_else(|| {
+        let (_, section) = section.with_context(|| {
             format!("this node has no section [kafka.{name}]; add it to the settings of the region's nodes")
         })?;
         let kafka = section.as_region_kafka().to_registry();
-        broker_config(&format!("[kafka.{name}]"), &kafka, self).map_err(|error| error.to_string())
+        Ok(broker_config(&format!("[kafka.{name}]"), &kafka, self)?)
     }
 
-    fn schema_registry(&self, name: &str) -> Result<(String, Client), String> {
+    fn schema_registry(&self, name: &str) -> anyhow::Result<(String, Client)> {
         let section = self.schema_registry.iter().find(|(section, _)| is_same_key(section, name));
-        let (_, section) = section.ok_or_else(|| {
+        let (_, section) = section.with_context(|| {
             format!(
                 "this node has no section [schema_registry.{name}]; add it to the settings of the region's nodes"
             )
@@ -75,29 +76,27 @@ impl KafkaSettings for NodeConfig {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let mut client = Client::builder().timeout(REGISTRY_TIMEOUT);
         if let Some(credentials_name) = &section.credentials {
-            let credentials = self.find_credentials(credentials_name).ok_or_else(|| {
+            let credentials = self.find_credentials(credentials_name).with_context(|| {
                 format!(
                     "[schema_registry.{name}] names credentials {credentials_name:?}, which this node does not have; add \
                      [credentials.{credentials_name}]"
                 )
             })?;
-            let password = credentials.password(credentials_name);
-            let password = password.map_err(|error| error.to_string())?;
+            let password = credentials.password(credentials_name)?;
             if let Some((username, password)) = credentials.username.as_ref().zip(password) {
                 client = client.default_headers(basic_authorization(username, &password));
             }
             if let Some(file) = &credentials.ca_file {
-                let authorities = fs::read(file).map_err(|error| error.to_string());
-                let authorities = authorities.and_then(|pem| {
-                    Certificate::from_pem_bundle(&pem).map_err(|error| error.to_string())
-                });
+                let authorities = fs::read(file)
+                    .map_err(anyhow::Error::from)
+                    .and_then(|pem| Ok(Certificate::from_pem_bundle(&pem)?));
                 let authorities = authorities.map_err(|error| {
-                    format!("credentials.{credentials_name}.ca_file cannot be used: {error}")
+                    anyhow!("credentials.{credentials_name}.ca_file cannot be used: {error}")
                 })?;
                 client = client.tls_certs_merge(authorities);
             }
         }
-        let client = client.build().map_err(|error| error.to_string())?;
+        let client = client.build()?;
         Ok((section.url.clone(), client))
     }
 }

@@ -10,6 +10,7 @@ use crate::{
     start_error::StartError,
     storage::NodeStorage,
 };
+use anyhow::anyhow;
 use net::network::Listener;
 use peer::security::{
     CredentialsError, NodeIdentity, ServerTlsIdentity, SharedTlsAcceptor, TlsListener,
@@ -143,7 +144,7 @@ fn names_files(tls: &TlsSection) -> Result<bool, StartError> {
         (None, None) => Ok(false),
         _ => {
             let message = "give both tls.certificate_file and tls.key_file, or neither for a certificate of the cluster's authority";
-            Err(StartError::Setting(message.into()))
+            Err(StartError::Setting(anyhow!(message)))
         }
     }
 }
@@ -170,7 +171,7 @@ fn load_own_certificate(storage: &dyn NodeStorage) -> Result<(String, String), S
     let identity = loaded?.ok_or_else(|| {
         let message = "[tls] names no files, and the cluster is open, so it has no authority that could issue a certificate; \
                        set tls.certificate_file and tls.key_file";
-        StartError::Setting(message.into())
+        StartError::Setting(anyhow!(message))
     })?;
     let chain = format!("{}{}", identity.credentials.certificate, identity.credentials.authority);
     Ok((chain, identity.key))

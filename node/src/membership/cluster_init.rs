@@ -5,6 +5,7 @@ use crate::config::{
     ClusterConfig, Durability, KafkaSection, NodeConfig, NodeRole, ObjectStoreSection,
     RegionSection, TlsSection,
 };
+use anyhow::{bail, ensure};
 use async_trait::async_trait;
 use futures::future::join_all;
 use metadata::group::MetadataGroup;
@@ -69,7 +70,7 @@ pub struct InitializedCluster {
 pub enum InitError {
     /// The cluster's settings are invalid.
     #[error("{0}")]
-    Settings(String),
+    Settings(anyhow::Error),
     /// No node answers at the address.
     #[error(
         "no node answers at {address}: {reason}; start one with `atoll serve --config FILE` and use its listen.peer address"
@@ -174,7 +175,7 @@ pub async fn check_seeds(
     settings: &NodeConfig,
     network: &dyn Network,
     me: &LocalNode,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let seeds = &settings.cluster.seeds;
     let outcomes = join_all(seeds.iter().map(|seed| probe(network, me, seed))).await;
     for (seed, outcome) in seeds.iter().zip(outcomes) {
@@ -190,9 +191,9 @@ pub async fn check_seeds(
             }
             Some(ClusterProbeOutcome::Refused(reason)) => format!("may belong to a cluster: {reason}"),
         };
-        return Err(format!(
+        bail!(
             "its seed {seed} {finding}. For a separate cluster, remove that seed from cluster.seeds"
-        ));
+        );
     }
     Ok(())
 }
@@ -201,7 +202,7 @@ pub async fn check_seeds(
 pub struct InitRequest {
     pub options: InitOptions,
     /// Receives the new cluster, or why the node refused.
-    pub reply: oneshot::Sender<Result<InitializedCluster, String>>,
+    pub reply: oneshot::Sender<Result<InitializedCluster, PeerHandlerError>>,
 }
 
 /// Handles the calls of `atoll init`. It passes them on to the node's start, which initializes the
@@ -233,7 +234,7 @@ impl Handler<InitOptions> for InitHandler {
             Err(TrySendError::Full(_)) => return Err(PeerHandlerError(INITIALIZING.into())),
             Err(TrySendError::Closed(_)) => return Err(self.closed_error()),
         }
-        response.await.map_err(|_| self.closed_error())?.map_err(PeerHandlerError)
+        response.await.map_err(|_| self.closed_error())?
     }
 }
 
@@ -265,7 +266,8 @@ impl Handler<InitOptions> for RepeatedInitHandler {
         options: InitOptions,
     ) -> Result<InitializedCluster, PeerHandlerError> {
         Ok(InitializedCluster {
-            cluster: check_repetition(&self.global.latest(), &options).map_err(PeerHandlerError)?,
+            cluster: check_repetition(&self.global.latest(), &options)
+                .map_err(|error| PeerHandlerError(error.to_string()))?,
             node: self.node,
             gateway: self.gateway.clone(),
             first_token: None,
@@ -276,7 +278,7 @@ impl Handler<InitOptions> for RepeatedInitHandler {
 
 /// Returns the id of the cluster if `options` agree with its name and with the settings that cannot
 /// change. The cluster may have got further regions since.
-fn check_repetition(registry: &Registry, options: &InitOptions) -> Result<ClusterId, String> {
+fn check_repetition(registry: &Registry, options: &InitOptions) -> anyhow::Result<ClusterId> {
     let existing = registry.cluster_settings.as_ref();
     let existing = existing.expect("the handler is registered once the node has the registry");
     let (cluster, regions) = (&options.config.cluster, &options.config.regions);
@@ -298,10 +300,10 @@ fn check_repetition(registry: &Registry, options: &InitOptions) -> Result<Cluste
     } else {
         return Ok(existing.id);
     };
-    Err(format!(
+    bail!(
         "it already belongs to cluster {}{difference}; a cluster can be initialized only once, at a node with an empty data directory",
         existing.id
-    ))
+    )
 }
 
 /// The node's address for clients, with `https://` in front if it uses TLS.
@@ -312,70 +314,72 @@ pub fn gateway_address(settings: &NodeConfig) -> String {
 
 /// Checks whether this node can initialize a cluster with these settings. The error says what to
 /// change.
-pub fn check_can_init(settings: &NodeConfig, config: &ClusterConfig) -> Result<(), String> {
+pub fn check_can_init(settings: &NodeConfig, config: &ClusterConfig) -> anyhow::Result<()> {
     config.check()?;
     let region = &settings.node.region;
     if config.regions.iter().all(|section| section.name != *region) {
-        return Err(format!(
+        bail!(
             "the node is in region {region}, which the cluster's settings do not define; add a [[region]] for it, or use a node in one of the defined regions"
-        ));
+        );
     }
     let name = &settings.cluster.name;
     if !name.is_empty() && *name != config.cluster.name {
-        return Err(format!(
+        bail!(
             "the node belongs to a cluster named {name:?} (cluster.name in its settings), not {:?}",
             config.cluster.name
-        ));
+        );
     }
     if config.cluster.secure == Some(false) {
         check_security_settings(settings)?;
     }
     let has_no_files = |tls: &TlsSection| tls.certificate_file.is_none();
     if !is_secured(settings, config) && settings.tls.as_ref().is_some_and(has_no_files) {
-        return Err(
-            "the node's [tls] names no files, and an open cluster has no authority that could sign a certificate; set tls.certificate_file and tls.key_file there, or initialize the cluster with cluster.secure = true".into(),
+        bail!(
+            "the node's [tls] names no files, and an open cluster has no authority that could sign a certificate; set tls.certificate_file and tls.key_file there, or initialize the cluster with cluster.secure = true"
         );
     }
-    if !settings.node.roles.contains(&NodeRole::Voter) {
-        return Err("the node does not have the role voter; use a node that has it".into());
-    }
+    ensure!(
+        settings.node.roles.contains(&NodeRole::Voter),
+        "the node does not have the role voter; use a node that has it"
+    );
     check_copies(settings, config)?;
     Ok(())
 }
 
 /// Replicated durability counts copies in memory, so every region needs several of them.
-fn check_copies(settings: &NodeConfig, config: &ClusterConfig) -> Result<(), String> {
+fn check_copies(settings: &NodeConfig, config: &ClusterConfig) -> anyhow::Result<()> {
     if settings.store.durability == Durability::Fsync {
         return Ok(());
     }
     let mut regions = config.regions.iter();
     match regions.find(|region| region.copies < 2) {
-        Some(region) => Err(format!(
+        Some(region) => bail!(
             "store.durability is \"replicated\", which relies on copies in the memory of several nodes, but region {} has copies = {}; set copies to 2 or more, or store.durability to \"fsync\"",
-            region.name, region.copies
-        )),
+            region.name,
+            region.copies
+        ),
         None => Ok(()),
     }
 }
 
 /// Checks whether the node may belong to an open cluster. The error says what to change.
-pub fn check_security_settings(settings: &NodeConfig) -> Result<(), String> {
+pub fn check_security_settings(settings: &NodeConfig) -> anyhow::Result<()> {
     match settings.listen.unsecured_address() {
-        Some((key, address)) if !settings.listen.allow_insecure => Err(format!(
+        Some((key, address)) if !settings.listen.allow_insecure => bail!(
             "listen.{key} is {address}, which other machines can reach, and the cluster is open: it requires no \
              certificates and no tokens; initialize it with cluster.secure = true, listen on loopback, or \
              set listen.allow_insecure = true if only trusted machines are in the network"
-        )),
+        ),
         Some(_) | None => Ok(()),
     }
 }
 
 /// Checks whether the node's region still belongs to the cluster. The error says what to change.
-pub fn check_region(settings: &NodeConfig, registry: &Registry) -> Result<(), String> {
+pub fn check_region(settings: &NodeConfig, registry: &Registry) -> anyhow::Result<()> {
     let region = registry.region(settings.node.region.as_str());
     match region.filter(|region| region.state.is_lost_or_removed()) {
         None => Ok(()),
-        Some(region) => Err(removed_region_message(region)),
+        Some(region) => bail!(removed_region_message(region)),
     }
 }
 
@@ -392,7 +396,7 @@ pub fn removed_region_message(region: &region::Region) -> String {
 /// Checks whether the node has the same durability setting as its region. The error says what to
 /// change. The in-sync set counts durable copies, so all nodes of a region must agree on what
 /// "durable" means.
-pub fn check_durability(settings: &NodeConfig, registry: &Registry) -> Result<(), String> {
+pub fn check_durability(settings: &NodeConfig, registry: &Registry) -> anyhow::Result<()> {
     let name = &settings.node.region;
     let region = registry.regions.values().find(|region| region.settings.name == *name);
     let node_durability = settings.store.durability;
@@ -405,11 +409,11 @@ pub fn check_durability(settings: &NodeConfig, registry: &Registry) -> Result<()
                 Durability::Fsync => "fsync",
                 Durability::Replicated => "replicated",
             };
-            Err(format!(
+            bail!(
                 "store.durability is \"{}\" here, but region {name} was initialized with \"{}\", which cannot change; use that value in this node's settings",
                 text(node_durability),
                 text(region_durability)
-            ))
+            )
         }
         Some(_) | None => Ok(()),
     }
@@ -421,13 +425,13 @@ pub fn check_security(
     settings: &NodeConfig,
     registry: &Registry,
     me: &LocalNode,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     match (registry.access.authority.is_some(), me.security.has_certificate()) {
-        (true, false) => Err(format!(
+        (true, false) => bail!(
             "the cluster is secured, but secrets/ in {} has no certificate for this node; put a join token in \
              cluster.join_token_file",
             settings.node.data_dir.display()
-        )),
+        ),
         (false, _) => check_security_settings(settings),
         (true, true) => Ok(()),
     }
@@ -443,14 +447,14 @@ pub fn is_secured(settings: &NodeConfig, config: &ClusterConfig) -> bool {
 
 /// Checks whether the node's data belongs to the cluster that its settings name. The error says
 /// what to change.
-pub fn check_name(settings: &NodeConfig, registry: &Registry) -> Result<(), String> {
+pub fn check_name(settings: &NodeConfig, registry: &Registry) -> anyhow::Result<()> {
     let name = &settings.cluster.name;
     match &registry.cluster_settings {
-        Some(founding) if !name.is_empty() && *name != founding.name => Err(format!(
+        Some(founding) if !name.is_empty() && *name != founding.name => bail!(
             "data directory {} belongs to a cluster named {:?}, not {name:?}; correct cluster.name, or choose another node.data_dir",
             settings.node.data_dir.display(),
             founding.name
-        )),
+        ),
         Some(_) | None => Ok(()),
     }
 }
@@ -509,16 +513,16 @@ mod tests {
             crate::config::single::config(std::path::Path::new("/tmp/x"), 6570);
         config.regions[0].copies = 2;
         node.store.durability = Durability::Replicated;
-        assert_eq!(check_can_init(&node, &config), Ok(()));
+        check_can_init(&node, &config).unwrap();
         let mut other = config.regions[0].clone();
         other.name = proto::name::Name::new("other").unwrap();
         config.regions.push(other);
-        assert_eq!(check_can_init(&node, &config), Ok(()));
+        check_can_init(&node, &config).unwrap();
         config.regions[1].copies = 1;
-        let reason = check_can_init(&node, &config).unwrap_err();
+        let reason = check_can_init(&node, &config).unwrap_err().to_string();
         assert!(reason.contains("region other has copies = 1"), "{reason}");
         node.store.durability = Durability::Fsync;
-        assert_eq!(check_can_init(&node, &config), Ok(()));
+        check_can_init(&node, &config).unwrap();
     }
 
     #[tokio::test]

@@ -3,6 +3,7 @@
 
 use super::cluster_init::removed_region_message;
 use crate::{components::Components, config::NodeConfig};
+use anyhow::bail;
 use async_trait::async_trait;
 use metadata::{group::MetadataGroup, region_directory::RegionDirectory, state_feed::GroupInfo};
 use peer::{
@@ -71,7 +72,7 @@ pub async fn find_groups_through_seeds(
     settings: &NodeConfig,
     components: &Components,
     me: &LocalNode,
-) -> Result<JoinResponse, String> {
+) -> anyhow::Result<JoinResponse> {
     let mut errors = Vec::new();
     for seed in &settings.cluster.seeds {
         match call_seed(seed, settings, components, me).await {
@@ -79,7 +80,7 @@ pub async fn find_groups_through_seeds(
             Err(error) => errors.push(format!("{seed}: {error}")),
         }
     }
-    Err(errors.join("; "))
+    bail!(errors.join("; "))
 }
 
 /// Asks one seed for the peers of the groups. Also returns the seed's id.
@@ -120,35 +121,36 @@ impl Handler<JoinRequest> for JoinHandler {
         _: NodeId,
         request: JoinRequest,
     ) -> Result<JoinResponse, PeerHandlerError> {
-        self.find_groups(&request).map_err(PeerHandlerError)
+        self.find_groups(&request).map_err(|error| PeerHandlerError(error.to_string()))
     }
 }
 
 impl JoinHandler {
-    fn find_groups(&self, request: &JoinRequest) -> Result<JoinResponse, String> {
+    fn find_groups(&self, request: &JoinRequest) -> anyhow::Result<JoinResponse> {
         let registry = self.global.latest();
         let (Some(cluster), Some(founding)) =
             (self.me.cluster.cluster(), &registry.cluster_settings)
         else {
-            return Err("this node belongs to no cluster yet".into());
+            bail!("this node belongs to no cluster yet");
         };
         if !request.cluster_name.is_empty() && request.cluster_name != founding.name {
-            return Err(format!(
+            bail!(
                 "the cluster is named {:?}, not {:?}; correct cluster.name or cluster.seeds",
-                founding.name, request.cluster_name
-            ));
+                founding.name,
+                request.cluster_name
+            );
         }
         let Some(region) = registry.region(&request.region) else {
             let known: Vec<_> =
                 registry.regions.values().map(|region| region.settings.name.to_string()).collect();
-            return Err(format!(
+            bail!(
                 "the cluster has no region {:?}, only {}; correct node.region",
                 request.region,
                 known.join(", ")
-            ));
+            );
         };
         if region.state.is_lost_or_removed() {
-            return Err(removed_region_message(region));
+            bail!(removed_region_message(region));
         }
         let regional = if request.region == self.region {
             self.regional.voters()

@@ -11,6 +11,7 @@ mod renewal;
 pub use client::{certificate_request, load_credentials, request_credentials};
 
 use crate::{start_error::NodeRemovedError, storage::NodeStorage};
+use anyhow::{Context as _, bail, ensure};
 use async_trait::async_trait;
 use futures::future::join_all;
 use metadata::{group::MetadataGroup, region_directory::RegionDirectory};
@@ -18,8 +19,8 @@ use parking_lot::RwLock;
 use peer::{
     Call, Dispatcher, Handler, Json, LocalNode, Mesh, PeerHandlerError, TrafficClass,
     security::{
-        CertificateAuthority, CertificateRequest, NodeCredentials, PreviousCertificate,
-        load_authority, public_key_bytes,
+        CertificateAuthority, CertificateRequest, CredentialsError, NodeCredentials,
+        PreviousCertificate, load_authority, public_key_bytes,
     },
 };
 use proto::{
@@ -59,8 +60,8 @@ pub struct SigningAuthority(Arc<RwLock<Option<Arc<CertificateAuthority>>>>);
 
 impl SigningAuthority {
     /// Loads the authority's key from `storage`, if it is there.
-    pub fn load(storage: &dyn NodeStorage) -> Result<Self, String> {
-        let authority = load_authority(storage).map_err(|error| error.to_string())?;
+    pub fn load(storage: &dyn NodeStorage) -> Result<Self, CredentialsError> {
+        let authority = load_authority(storage)?;
         let signing = Self::default();
         *signing.0.write() = authority.map(Arc::new);
         Ok(signing)
@@ -106,7 +107,9 @@ impl Handler<EnrollmentRequest> for CertificateIssuer {
             return self.forward_to_voters(from, &enrollment).await;
         };
 
-        self.use_join_token(&enrollment).await.map_err(PeerHandlerError)?;
+        self.use_join_token(&enrollment)
+            .await
+            .map_err(|error| PeerHandlerError(error.to_string()))?;
         self.sign(&authority, &enrollment.asks)
     }
 }
@@ -214,7 +217,9 @@ impl CertificateIssuer {
         authority: &CertificateAuthority,
         request: &CertificateRequest,
     ) -> Result<NodeCredentials, PeerHandlerError> {
-        let credentials = self.issue_credentials(authority, request).map_err(PeerHandlerError)?;
+        let credentials = self
+            .issue_credentials(authority, request)
+            .map_err(|error| PeerHandlerError(error.to_string()))?;
 
         tracing::info!(node = %request.node, "signed a node's certificate");
         Ok(credentials)
@@ -224,14 +229,13 @@ impl CertificateIssuer {
         &self,
         authority: &CertificateAuthority,
         request: &CertificateRequest,
-    ) -> Result<NodeCredentials, String> {
+    ) -> anyhow::Result<NodeCredentials> {
         if self.has_removal_record(request.node) {
-            return Err(NodeRemovedError(request.node).to_string());
+            bail!(NodeRemovedError(request.node));
         }
-        let cluster = self.me.cluster.cluster().ok_or("this node belongs to no cluster yet")?;
+        let cluster = self.me.cluster.cluster().context("this node belongs to no cluster yet")?;
         let now = self.clock.now().wall_millis();
-        let credentials = authority.issue_credentials(cluster, request, now);
-        let credentials = credentials.map_err(|error| error.to_string())?;
+        let credentials = authority.issue_credentials(cluster, request, now)?;
         Ok(credentials.with_authority(self.global.latest().access.authority.as_deref()))
     }
 
@@ -317,22 +321,21 @@ impl CertificateIssuer {
     }
 
     /// Checks the join token of a node, and binds the token to that node in the registry.
-    async fn use_join_token(&self, enrollment: &EnrollmentRequest) -> Result<(), String> {
-        let cluster = self.me.cluster.cluster().ok_or("this node belongs to no cluster yet")?;
-        let secret = TokenSecret::parse(&enrollment.token).map_err(|error| error.to_string())?;
+    async fn use_join_token(&self, enrollment: &EnrollmentRequest) -> anyhow::Result<()> {
+        let cluster = self.me.cluster.cluster().context("this node belongs to no cluster yet")?;
+        let secret = TokenSecret::parse(&enrollment.token)?;
         let registry = self.global.latest();
         let token = registry.access.tokens.get(&secret.id());
         let token = token.filter(|token| secret.matches(&token.hash, cluster));
         let token = token.filter(|token| matches!(token.purpose, TokenPurpose::Join { .. }));
         let unknown = "the join token is unknown or revoked; create another one";
-        let id = token.ok_or(unknown)?.id;
-        if !self.may_use_node_id(&registry, cluster, enrollment) {
-            return Err(format!(
-                "node {} is already a member, and the caller has neither its key nor its last certificate; empty the caller's \
+        let id = token.context(unknown)?.id;
+        ensure!(
+            self.may_use_node_id(&registry, cluster, enrollment),
+            "node {} is already a member, and the caller has neither its key nor its last certificate; empty the caller's \
                  data directory, so that it joins as a new node",
-                enrollment.asks.node
-            ));
-        }
+            enrollment.asks.node
+        );
         let joined_node = JoinedNode {
             node: enrollment.asks.node,
             public_key: enrollment.asks.public_key.clone(),
@@ -343,13 +346,13 @@ impl CertificateIssuer {
             at_millis: self.clock.now().wall_millis(),
             request: RegistryRequest::UseJoinToken { id, node: joined_node },
         };
-        let applied = self.global.propose(&command, PROPOSE_TIMEOUT).await;
-        match applied.map_err(|error| error.to_string())?.outcome {
+        let applied = self.global.propose(&command, PROPOSE_TIMEOUT).await?;
+        match applied.outcome {
             RegistryOutcome::Done { .. } => Ok(()),
             RegistryOutcome::Refused { refusals, .. } => {
                 let reasons: Vec<_> =
                     refusals.iter().map(|request_error| request_error.message.as_str()).collect();
-                Err(reasons.join("; "))
+                bail!(reasons.join("; "))
             }
         }
     }

@@ -116,7 +116,8 @@ pub(super) fn start(
             region_directory: region_directory.clone(),
             mesh: Arc::clone(&node.mesh),
             clock: node.clock(),
-            signing: SigningAuthority::load(&**storage).map_err(StartError::Setting)?,
+            signing: SigningAuthority::load(&**storage)
+                .map_err(|error| StartError::Setting(error.into()))?,
         };
         issuer.register(peers);
         workers.spawn_consumer(

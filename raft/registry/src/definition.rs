@@ -13,7 +13,7 @@ use super::{
 };
 use proto::{
     limits::{FEATURES_PER_VIEW, KEYS_PER_ENTITY},
-    name::{Name, one_or_many},
+    name::{InvalidNameError, Name, one_or_many},
     schema::Combine,
     shard::EntityDistribution,
     types::{FeatureType, ScalarType},
@@ -254,20 +254,25 @@ enum ViewResidencyText {
     List(Vec<String>),
 }
 
+/// Why the regions of a view are invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidResidencyError {
+    #[error("regions are the word all or a list of names, not {word:?}")]
+    UnknownWord { word: String },
+    #[error(transparent)]
+    Name(#[from] InvalidNameError),
+}
+
 impl TryFrom<ViewResidencyText> for ViewResidency {
-    type Error = String;
+    type Error = InvalidResidencyError;
 
     fn try_from(text: ViewResidencyText) -> Result<Self, Self::Error> {
         match text {
             ViewResidencyText::Word(word) if word == "all" => Ok(Self::All),
-            ViewResidencyText::Word(word) => {
-                Err(format!("regions are the word all or a list of names, not {word:?}"))
+            ViewResidencyText::Word(word) => Err(InvalidResidencyError::UnknownWord { word }),
+            ViewResidencyText::List(names) => {
+                Ok(Self::Only(names.iter().map(|name| Name::new(name)).collect::<Result<_, _>>()?))
             }
-            ViewResidencyText::List(names) => names
-                .iter()
-                .map(|name| Name::new(name).map_err(|error| error.to_string()))
-                .collect::<Result<_, _>>()
-                .map(Self::Only),
         }
     }
 }

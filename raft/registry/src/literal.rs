@@ -30,6 +30,14 @@ pub enum Literal {
     List(Vec<Literal>),
 }
 
+/// A literal does not fit the type of its feature.
+#[derive(Debug, thiserror::Error)]
+#[error("{literal} is not a value of type {ty}")]
+pub struct LiteralTypeError {
+    literal: Literal,
+    ty: FeatureType,
+}
+
 impl Literal {
     fn float(number: f64) -> Self {
         if number.is_finite() {
@@ -39,9 +47,9 @@ impl Literal {
         }
     }
 
-    /// Converts the literal to a value of a type, or returns an error message.
-    pub fn value(&self, ty: FeatureType) -> Result<TypedValue, String> {
-        self.convert(ty).ok_or_else(|| format!("{self} is not a value of type {ty}"))
+    /// Converts the literal to a value of a type.
+    pub fn value(&self, ty: FeatureType) -> Result<TypedValue, LiteralTypeError> {
+        self.convert(ty).ok_or_else(|| LiteralTypeError { literal: self.clone(), ty })
     }
 
     /// Follows the rules for JSON, but is stricter about numbers, and takes an integer for a time as

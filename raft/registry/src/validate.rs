@@ -334,7 +334,7 @@ impl DefinitionValidator {
             return;
         };
         match default.value(feature.ty).map(|value| value.encode(feature.ty)) {
-            Err(message) => self.add_error_at("default", message),
+            Err(error) => self.add_error_at("default", error.to_string()),
             Ok(Ok(bytes)) if bytes.len() > DEFAULT_BYTES => {
                 self.add_error_at(
                     "default",

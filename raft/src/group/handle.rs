@@ -326,7 +326,8 @@ impl<S: StateMachine> RaftGroup<S> {
         match request {
             RaftRequest::Describe => RaftResponse::Describe(self.describe()),
             RaftRequest::Rebuild { address, commands } => {
-                RaftResponse::Rebuild(self.rebuild(address, commands).await)
+                let rebuilt = self.rebuild(address, commands).await;
+                RaftResponse::Rebuild(rebuilt.map_err(|error| error.to_string()))
             }
             RaftRequest::Append(request) => {
                 if let Err(error) = self.elections.log.check_committed_entries(&request) {

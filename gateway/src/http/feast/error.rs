@@ -31,8 +31,8 @@ impl FeastError {
     }
 
     /// An error of the caller for which the Python server raises an internal exception.
-    pub fn caller(message: impl Into<String>) -> Self {
-        Self::Other { status: StatusCode::BAD_REQUEST, message: message.into() }
+    pub fn caller(message: impl ToString) -> Self {
+        Self::Other { status: StatusCode::BAD_REQUEST, message: message.to_string() }
     }
 
     /// An exception class of Feast.

@@ -8,28 +8,38 @@ use proto::{
 };
 use serde_json::Value;
 
+/// Why a value is not an `event_timestamp`.
+#[derive(Debug, thiserror::Error)]
+pub enum EventTimeError {
+    #[error("an event_timestamp is null")]
+    Null,
+    #[error("{value} is not an event_timestamp; it looks like {} since 1970, so write it as text in ISO 8601", unit.as_str())]
+    Number { value: Value, unit: TimeUnit },
+    #[error("{value} is not an event_timestamp")]
+    NotText { value: Value },
+    #[error("Unknown datetime string format, unable to parse: {text}, at position 0")]
+    UnknownFormat { text: String },
+}
+
 /// Parses an event time into microseconds: ISO 8601 with a time zone, or without one in UTC.
-pub fn parse_event_time(value: &Value) -> Result<i64, String> {
+pub fn parse_event_time(value: &Value) -> Result<i64, EventTimeError> {
     let text = match value {
         Value::String(text) => text.trim(),
-        Value::Null => return Err("an event_timestamp is null".to_owned()),
+        Value::Null => return Err(EventTimeError::Null),
         other => {
-            let unit = other.as_i64().and_then(TimeUnit::guess);
-            let hint = unit.map(|(unit, _)| {
-                format!(
-                    "; it looks like {} since 1970, so write it as text in ISO 8601",
-                    unit.as_str()
-                )
+            let value = other.clone();
+            return Err(match other.as_i64().and_then(TimeUnit::guess) {
+                Some((unit, _)) => EventTimeError::Number { value, unit },
+                None => EventTimeError::NotText { value },
             });
-            return Err(format!("{other} is not an event_timestamp{}", hint.unwrap_or_default()));
         }
     };
     let instant = text.parse::<jiff::Timestamp>().ok();
     let civil = || text.parse::<DateTime>().ok()?.to_zoned(Offset::UTC.to_time_zone()).ok();
     let instant = instant.or_else(|| civil().map(|zoned| zoned.timestamp()));
-    instant.map(jiff::Timestamp::as_microsecond).ok_or_else(|| {
-        format!("Unknown datetime string format, unable to parse: {text}, at position 0")
-    })
+    instant
+        .map(jiff::Timestamp::as_microsecond)
+        .ok_or_else(|| EventTimeError::UnknownFormat { text: text.to_owned() })
 }
 
 /// Formats a time as Atoll's own requests contain it. If RFC 3339 cannot represent the time, the
@@ -70,7 +80,7 @@ mod tests {
             "2026-11-20T12:00:00+02:00",
             "2026-11-20T10:00:00.000000+00:00",
         ] {
-            assert_eq!(parse_event_time(&json!(text)), Ok(1_795_168_800_000_000), "{text}");
+            assert_eq!(parse_event_time(&json!(text)).ok(), Some(1_795_168_800_000_000), "{text}");
         }
         assert!(parse_event_time(&json!("soon")).is_err());
         assert!(parse_event_time(&Value::Null).is_err());

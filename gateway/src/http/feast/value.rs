@@ -3,18 +3,35 @@
 
 use super::time;
 use crate::FeastCompatibility;
-use proto::time::TimeUnit;
-use proto::types::{FeatureType, ScalarType};
-use serde_json::{Value, json};
+use proto::{
+    time::TimeUnit,
+    types::{FeatureType, ScalarType},
+};
+use serde_json::{Number, Value, json};
 
 const MICROS_PER_SECOND: i64 = 1_000_000;
+
+/// Why a value cannot be converted to the type of its feature.
+#[derive(Debug, thiserror::Error)]
+pub enum ConversionError {
+    #[error("Type `<class 'str'>` not in {{<class 'bytes'>}}")]
+    TextAsBytes,
+    #[error("{seconds} is out of range as seconds since 1970, the unit of Feast; it looks like {}", unit.as_str())]
+    NotSeconds { seconds: i64, unit: TimeUnit },
+    #[error("Value out of range: {number}")]
+    OutOfRange { number: Number },
+    #[error("invalid literal for int() with base 10: '{text}'")]
+    InvalidInteger { text: String },
+    #[error("int() argument must be a string or a real number, not {value}")]
+    NotNumber { value: Value },
+}
 
 /// Converts the value of a feature.
 pub fn convert_feature(
     value: &Value,
     ty: FeatureType,
     compat: FeastCompatibility,
-) -> Result<Value, String> {
+) -> Result<Value, ConversionError> {
     match (value, ty) {
         (Value::Null, _) => Ok(Value::Null),
         (value, FeatureType::Scalar(ty)) => convert_scalar(value, ty, compat),
@@ -32,7 +49,7 @@ pub fn convert_scalar(
     value: &Value,
     ty: ScalarType,
     compat: FeastCompatibility,
-) -> Result<Value, String> {
+) -> Result<Value, ConversionError> {
     match (ty, compat) {
         (ScalarType::Timestamp, FeastCompatibility::Spec) => {
             value.as_i64().map_or_else(|| Ok(value.clone()), convert_seconds)
@@ -49,42 +66,39 @@ pub fn convert_scalar(
             other => other.clone(),
         }),
         (ScalarType::Bytes, FeastCompatibility::Python) if value.is_string() => {
-            Err("Type `<class 'str'>` not in {<class 'bytes'>}".to_owned())
+            Err(ConversionError::TextAsBytes)
         }
         _ => Ok(value.clone()),
     }
 }
 
 /// Converts a timestamp of Feast, which is in seconds.
-fn convert_seconds(seconds: i64) -> Result<Value, String> {
+fn convert_seconds(seconds: i64) -> Result<Value, ConversionError> {
     match (
         time::to_request_value(seconds.saturating_mul(MICROS_PER_SECOND)),
         TimeUnit::guess(seconds),
     ) {
-        (Value::Number(_), Some((unit, _))) => Err(format!(
-            "{seconds} is out of range as seconds since 1970, the unit of Feast; it looks like {}",
-            unit.as_str()
-        )),
+        (Value::Number(_), Some((unit, _))) => Err(ConversionError::NotSeconds { seconds, unit }),
         (time, _) => Ok(time),
     }
 }
 
 /// Converts a value as Python's `int()` does.
-fn to_integer(value: &Value) -> Result<Value, String> {
+fn to_integer(value: &Value) -> Result<Value, ConversionError> {
     match value {
         Value::Bool(flag) => Ok(i64::from(*flag).into()),
         Value::Number(number) => match (number.as_i64(), number.as_f64()) {
             (Some(_), _) => Ok(value.clone()),
             (None, Some(float)) if float.abs() < 9.2e18 => Ok((float.trunc() as i64).into()),
-            _ => Err(format!("Value out of range: {number}")),
+            _ => Err(ConversionError::OutOfRange { number: number.clone() }),
         },
         Value::String(text) => text
             .trim()
             .parse::<i64>()
             .map(|number| json!(number))
-            .map_err(|_| format!("invalid literal for int() with base 10: '{text}'")),
+            .map_err(|_| ConversionError::InvalidInteger { text: text.clone() }),
         Value::Null | Value::Array(_) | Value::Object(_) => {
-            Err(format!("int() argument must be a string or a real number, not {value}"))
+            Err(ConversionError::NotNumber { value: value.clone() })
         }
     }
 }
@@ -124,9 +138,11 @@ mod tests {
             for (cell, is_accepted) in [(exact, true), (rounded, true), (refused, false)] {
                 for example in cell.split('`').skip(1).step_by(2) {
                     let value = serde_json::from_str(example).unwrap();
-                    let result = convert_feature(&value, ty, FeastCompatibility::Spec).and_then(
-                        |converted| value_json::convert(ty, &converted).map_err(|error| error.0),
-                    );
+                    let result = convert_feature(&value, ty, FeastCompatibility::Spec)
+                        .map_err(|error| error.to_string())
+                        .and_then(|converted| {
+                            value_json::convert(ty, &converted).map_err(|error| error.0)
+                        });
                     assert_eq!(result.is_ok(), is_accepted, "{example} as {ty}: {result:?}");
                 }
             }

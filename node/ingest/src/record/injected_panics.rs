@@ -34,10 +34,12 @@ fn decoder() -> RecordDecoder {
 
 #[test]
 fn schema_that_makes_its_parser_panic_is_invalid() {
-    let fixed = RecordSchema::parse_fixed(TRIGGER).unwrap_err();
+    let fixed = RecordSchema::parse_fixed(TRIGGER).unwrap_err().to_string();
     assert!(fixed.contains("injected panic"), "{fixed}");
     let schema = RecordSchema::from_registered(&registered_trigger());
-    assert!(matches!(schema, RecordSchema::Invalid(reason) if reason.contains("injected panic")));
+    assert!(
+        matches!(schema, RecordSchema::Invalid(reason) if reason.to_string().contains("injected panic"))
+    );
 }
 
 #[test]

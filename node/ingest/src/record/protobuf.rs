@@ -10,7 +10,9 @@ use crate::record::{
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use prost_reflect::{
     Cardinality, DynamicMessage, FieldDescriptor, FileDescriptor, Kind, MapKey, MessageDescriptor,
-    Value, prost::Message as _, prost_types::FileDescriptorProto,
+    Value,
+    prost::{DecodeError, Message as _},
+    prost_types::FileDescriptorProto,
 };
 use protox::{
     Compiler, Error,
@@ -69,7 +71,7 @@ impl ProtobufSchema {
     pub fn parse<'a>(
         text: &'a str,
         imports: impl IntoIterator<Item = (&'a str, &'a str)>,
-    ) -> Result<Self, String> {
+    ) -> anyhow::Result<Self> {
         let imports = imports.into_iter().chain([(ROOT_FILE, text)]);
         let (mut files, mut edition_files) = (BTreeMap::new(), BTreeSet::new());
         for (name, text) in imports {
@@ -82,7 +84,7 @@ impl ProtobufSchema {
             files,
             google: GoogleFileResolver::new(),
         });
-        compiler.open_file(ROOT_FILE).map_err(|error| error.to_string())?;
+        compiler.open_file(ROOT_FILE)?;
         let pool = compiler.descriptor_pool();
         let messages = pool.all_messages().map(|message| {
             let shape = MessageShape {
@@ -125,10 +127,8 @@ impl ProtobufSchema {
         &'a self,
         bytes: &[u8],
         message: MessageDescriptor,
-    ) -> Result<FieldValue<'a>, String> {
-        DynamicMessage::decode(message, bytes)
-            .map(|message| self.convert_message(message))
-            .map_err(|error| error.to_string())
+    ) -> Result<FieldValue<'a>, DecodeError> {
+        DynamicMessage::decode(message, bytes).map(|message| self.convert_message(message))
     }
 
     fn convert_message(&self, mut message: DynamicMessage) -> FieldValue<'_> {

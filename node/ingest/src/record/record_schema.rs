@@ -10,6 +10,7 @@ use crate::record::{
     protobuf::ProtobufSchema,
     schema_registry::{RegisteredSchema, SchemaKind},
 };
+use anyhow::{Context as _, bail};
 use proto::panic_guard::catch_decoder_panic;
 use serde_json::Value as Json;
 use std::fmt;
@@ -53,12 +54,12 @@ pub enum RecordSchema {
     /// JSON is read without it. It only tells the types of fields.
     Json(Json),
     /// The schema cannot be used, for this reason.
-    Invalid(String),
+    Invalid(anyhow::Error),
 }
 
 impl RecordSchema {
     /// Parses a schema that is not from a registry. Protobuf is the only kind that is not JSON.
-    pub fn parse_fixed(text: &str) -> Result<Self, String> {
+    pub fn parse_fixed(text: &str) -> anyhow::Result<Self> {
         let parsed = catch_decoder_panic(|| {
             #[cfg(test)]
             crate::record::injected_panics::panic_at(text.as_bytes());
@@ -68,13 +69,13 @@ impl RecordSchema {
                 ProtobufSchema::parse(text, []).map(Self::Protobuf)
             }
         });
-        parsed.map_err(|panic| panic.to_string())?
+        parsed?
     }
 
     /// Parses a registered schema.
     pub fn from_registered(schema: &RegisteredSchema) -> Self {
         catch_decoder_panic(|| Self::parse_registered(schema))
-            .unwrap_or_else(|panic| Self::Invalid(panic.to_string()))
+            .unwrap_or_else(|panic| Self::Invalid(panic.into()))
     }
 
     fn parse_registered(schema: &RegisteredSchema) -> Self {
@@ -90,9 +91,9 @@ impl RecordSchema {
             SchemaKind::Protobuf => {
                 ProtobufSchema::parse(&schema.text, imports()).map(Self::Protobuf)
             }
-            SchemaKind::Json => serde_json::from_str(&schema.text)
-                .map(Self::Json)
-                .map_err(|error| error.to_string()),
+            SchemaKind::Json => {
+                serde_json::from_str(&schema.text).map(Self::Json).map_err(Into::into)
+            }
         };
         parsed.unwrap_or_else(Self::Invalid)
     }
@@ -104,20 +105,22 @@ impl RecordSchema {
         contents: &'a [u8],
         header_rest: Option<&'a [u8]>,
         encoding: AvroEncoding,
-    ) -> Result<DecodedContents<'a>, String> {
+    ) -> anyhow::Result<DecodedContents<'a>> {
         let (format, value) = match self {
-            Self::Avro(schema) => (ContentsFormat::Avro, schema.read(contents, encoding)?),
+            Self::Avro(schema) => {
+                (ContentsFormat::Avro, schema.read(contents, encoding).map_err(anyhow::Error::msg)?)
+            }
             Self::Protobuf(schema) => {
                 let indexes = header_rest.unwrap_or(contents);
                 let (indexes, rest) =
-                    read_message_indexes(indexes).ok_or("it does not say which message it is")?;
+                    read_message_indexes(indexes).context("it does not say which message it is")?;
                 let message = schema.message(&indexes);
-                let message = message.ok_or("it is a message that is not in the schema")?;
+                let message = message.context("it is a message that is not in the schema")?;
                 let contents = header_rest.map_or(rest, |_| contents);
                 (ContentsFormat::Protobuf, schema.read(contents, message)?)
             }
             Self::Json(_) => return read_json(contents),
-            Self::Invalid(error) => return Err(format!("the schema is invalid: {error}")),
+            Self::Invalid(error) => bail!("the schema is invalid: {error}"),
         };
         Ok(DecodedContents { format, value })
     }
@@ -179,11 +182,11 @@ fn describe_json(schema: &Json, field: &Json) -> Option<FieldShape> {
 }
 
 /// Reads a JSON object.
-pub fn read_json(bytes: &[u8]) -> Result<DecodedContents<'_>, String> {
-    let contents = parse_json(bytes).map_err(|error| error.to_string())?;
+pub fn read_json(bytes: &[u8]) -> anyhow::Result<DecodedContents<'_>> {
+    let contents = parse_json(bytes)?;
     match contents.value {
         FieldValue::Record(_) => Ok(contents),
-        value => Err(format!("{value} is not an object")),
+        value => bail!("{value} is not an object"),
     }
 }
 

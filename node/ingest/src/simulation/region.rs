@@ -14,9 +14,12 @@ use proto::{
     reason::{ErrorReason, RequestError},
     request::{RequestId, RequestPartNumber},
 };
-use raft::placement::{
-    Placement, PlacementCommand, RegisteredNode, ShardChange, ShardConfig,
-    state::{NodeAddresses, PlacementPolicy},
+use raft::{
+    group::ProposeError,
+    placement::{
+        Placement, PlacementCommand, RegisteredNode, ShardChange, ShardConfig,
+        state::{NodeAddresses, PlacementPolicy},
+    },
 };
 use replication::FencingToken;
 use shards::shard::check_reader;
@@ -372,7 +375,7 @@ pub struct SimulatedProposer {
 
 #[async_trait]
 impl PlacementProposer for SimulatedProposer {
-    async fn propose(&self, command: &PlacementCommand) -> Result<(), String> {
+    async fn propose(&self, command: &PlacementCommand) -> Result<(), ProposeError> {
         let (region, node, command) = (Arc::clone(&self.region), self.node, command.clone());
         let call = tokio::spawn(async move {
             region.deliver(node).await;
@@ -380,8 +383,8 @@ impl PlacementProposer for SimulatedProposer {
             region.deliver(node).await;
         });
         match timeout(WRITE_TIMEOUT, call).await {
-            Ok(outcome) => outcome.map_err(|error| error.to_string()),
-            Err(_) => Err("no response".into()),
+            Ok(outcome) => outcome.map_err(|error| ProposeError::Stopped(error.to_string())),
+            Err(_) => Err(ProposeError::OutcomeUnknown),
         }
     }
 }

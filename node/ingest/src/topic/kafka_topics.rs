@@ -36,7 +36,7 @@ pub struct KafkaTopics;
 impl TopicProvider for KafkaTopics {
     fn open(&self, config: SourceTopicConfig) -> Result<Arc<dyn SourceTopic>, SourceTopicError> {
         let SourceTopicConfig { name, brokers, group, dead_letter_topic, owner } = config;
-        let brokers = brokers.map_err(SourceTopicError)?;
+        let brokers = brokers.map_err(|error| SourceTopicError(error.to_string()))?;
         let consumer = open_consumer(&brokers, &group).map_err(to_topic_error)?;
         Ok(Arc::new(KafkaTopic(Arc::new(TopicClients {
             name,

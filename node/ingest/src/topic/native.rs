@@ -5,6 +5,7 @@
 //! the old topic would skip records of the new one without an error.
 
 use super::{SourceTopicError, TopicDescription};
+use anyhow::bail;
 use bytes::Bytes;
 use raft::placement::source::TopicIdentity;
 use rdkafka::{
@@ -40,7 +41,7 @@ pub(super) fn describe_topic<C: ClientContext>(
 fn request_description<C: ClientContext>(
     client: &Client<C>,
     name: &CStr,
-) -> Result<(String, usize), String> {
+) -> anyhow::Result<(String, usize)> {
     let handle = client.native_ptr();
     let mut names = [name.as_ptr()];
     let timeout = i32::try_from(TIMEOUT.as_millis()).expect("the timeout is short");
@@ -81,29 +82,29 @@ fn request_description<C: ClientContext>(
 /// # Safety
 /// `event` is null or an event of the library.
 #[expect(unsafe_code, reason = "calls C functions with raw pointers")]
-unsafe fn read_event(event: *mut c::rd_kafka_event_t) -> Result<(String, usize), String> {
+unsafe fn read_event(event: *mut c::rd_kafka_event_t) -> anyhow::Result<(String, usize)> {
     if event.is_null() {
-        return Err("the brokers did not answer in time".to_owned());
+        bail!("the brokers did not answer in time");
     }
     // SAFETY: the library returns null or pointers to memory of the event, which the caller keeps.
     // Texts end with a null byte.
     unsafe {
         let to_text = |text: *const c_char| CStr::from_ptr(text).to_string_lossy().into_owned();
         if c::rd_kafka_event_error(event) != c::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR {
-            return Err(to_text(c::rd_kafka_event_error_string(event)));
+            bail!(to_text(c::rd_kafka_event_error_string(event)));
         }
         let result = c::rd_kafka_event_DescribeTopics_result(event);
         let mut count = 0;
         let topics = c::rd_kafka_DescribeTopics_result_topics(result, &raw mut count);
         if count != 1 {
-            return Err(format!("the brokers described {count} topics instead of one"));
+            bail!("the brokers described {count} topics instead of one");
         }
         let topic = *topics;
         let error = c::rd_kafka_TopicDescription_error(topic);
         if !error.is_null()
             && c::rd_kafka_error_code(error) != c::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR
         {
-            return Err(to_text(c::rd_kafka_error_string(error)));
+            bail!(to_text(c::rd_kafka_error_string(error)));
         }
         let mut partitions = 0;
         c::rd_kafka_TopicDescription_partitions(topic, &raw mut partitions);

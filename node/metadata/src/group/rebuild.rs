@@ -3,6 +3,7 @@
 
 use super::{MetadataGroup, StateQuery};
 use crate::{raft_groups::MeshRaftNetwork, state_feed::GroupInfo};
+use anyhow::{Context as _, bail};
 use futures::future::join_all;
 use proto::{
     id::{NodeId, Revision},
@@ -134,7 +135,7 @@ impl<S: StateMachine> MetadataGroup<S> {
         &self,
         plan: &RebuildPlan,
         first_command: Option<S::Command>,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let latest = self.latest();
         let is_newer = latest.revision() > plan.description.revision;
         let state = is_newer.then(|| encode_newer_state(&*latest));
@@ -144,8 +145,8 @@ impl<S: StateMachine> MetadataGroup<S> {
             commands: state.into_iter().chain(command).collect(),
         };
         match self.call_member(plan.survivor, &plan.address, request).await? {
-            RaftResponse::Rebuild(result) => result?,
-            _ => return Err("its response is of another kind".into()),
+            RaftResponse::Rebuild(result) => result.map_err(anyhow::Error::msg)?,
+            _ => bail!("its response is of another kind"),
         }
         self.update_info(GroupInfo {
             voters: [(plan.survivor, plan.address.clone())].into(),
@@ -160,13 +161,12 @@ impl<S: StateMachine> MetadataGroup<S> {
         node: NodeId,
         address: &PeerAddress,
         request: RaftRequest,
-    ) -> Result<RaftResponse, String> {
+    ) -> anyhow::Result<RaftResponse> {
         if node == self.0.me {
-            let member = self.member().ok_or("it does not have the role voter")?;
+            let member = self.member().context("it does not have the role voter")?;
             return Ok(member.handle_request(request).await);
         }
         let network = MeshRaftNetwork(Arc::clone(&self.0.mesh));
-        let response = network.call(node, address, self.0.id, request).await;
-        response.map_err(|error| error.to_string())
+        Ok(network.call(node, address, self.0.id, request).await?)
     }
 }

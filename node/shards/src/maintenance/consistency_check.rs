@@ -18,6 +18,7 @@ mod messages;
 mod repair;
 
 use crate::{local_reads::LocalShardReader, shard::ShardDriverEvent};
+use anyhow::bail;
 use comparison::{
     ListingComparison, RegionsByResidency, compare_digests, compare_rows, is_compared,
 };
@@ -280,7 +281,7 @@ impl ConsistencyChecker {
                         || rows.comparison.compared_through >= check_started_at => {}
                 Ok(rows) => incomplete_reasons
                     .push(format!("writes to {} rows are in transit", rows.comparison.in_transit)),
-                Err(reason) => incomplete_reasons.push(reason),
+                Err(error) => incomplete_reasons.push(error.to_string()),
             }
         }
         let (result, reason) = match digest_comparison.misplaced_rows_reason {
@@ -317,16 +318,16 @@ impl ConsistencyChecker {
         replica_nodes: &[ReplicaNode],
         residency: ResidencyId,
         hash_ranges: HashRangeSet,
-    ) -> Result<DivergentRows, String> {
+    ) -> anyhow::Result<DivergentRows> {
         let request = ConsistencyRequest::Rows { residency, hash_ranges };
         let mut listings: BTreeMap<ReplicaNode, RowListing> = BTreeMap::new();
         for (replica, response) in self.request_all(shard, replica_nodes, &request).await {
             match response {
                 ConsistencyResponse::Rows(listing) => drop(listings.insert(replica, listing)),
                 ConsistencyResponse::Failed(reason) => {
-                    return Err(format!("{}: {reason}", replica.name));
+                    bail!("{}: {reason}", replica.name);
                 }
-                _ => return Err(format!("{}: {UNEXPECTED_RESPONSE}", replica.name)),
+                _ => bail!("{}: {UNEXPECTED_RESPONSE}", replica.name),
             }
         }
         let comparison = compare_rows(&listings)?;

@@ -9,6 +9,7 @@ use crate::{
     },
     shard::{ReceiveBacklog, RegionLinkEvent, RemoteLogBatch, RemoteLogEvent, ShardDriverEvent},
 };
+use anyhow::Context as _;
 use kafka::{BrokerConfig, settings::KafkaSettings};
 use proto::{
     environment::Clock,
@@ -53,25 +54,25 @@ struct ResidencyTopic {
 }
 
 impl KafkaRegionLogs {
-    fn region(&self, id: RegionId) -> Result<Arc<Region>, String> {
+    fn region(&self, id: RegionId) -> anyhow::Result<Arc<Region>> {
         let catalog = self.catalogs.borrow();
         let region = catalog.registry().regions.get(&id);
-        region.cloned().ok_or_else(|| format!("region {id} is unknown on this node"))
+        region.cloned().with_context(|| format!("region {id} is unknown on this node"))
     }
 
-    fn kafka_settings(&self, id: RegionId) -> Result<(Arc<Region>, KafkaConfig), String> {
+    fn kafka_settings(&self, id: RegionId) -> anyhow::Result<(Arc<Region>, KafkaConfig)> {
         let region = self.region(id)?;
         let name = &region.settings.name;
         let kafka = region.settings.kafka.clone();
-        let kafka = kafka.ok_or_else(|| format!("region {name} has no [region.kafka]"))?;
+        let kafka = kafka.with_context(|| format!("region {name} has no [region.kafka]"))?;
         Ok((region, kafka))
     }
 
-    fn topic(&self, id: RegionId, residency: ResidencyId) -> Result<ResidencyTopic, String> {
+    fn topic(&self, id: RegionId, residency: ResidencyId) -> anyhow::Result<ResidencyTopic> {
         let (region, kafka) = self.kafka_settings(id)?;
         let cluster =
             self.catalogs.borrow().cluster_settings().map(|founding| founding.name.clone());
-        let cluster = cluster.ok_or("this node does not know the cluster's name yet")?;
+        let cluster = cluster.context("this node does not know the cluster's name yet")?;
         let suffix = (residency != ALL_REGIONS).then(|| format!("p{}", residency.0));
         let name = topic_name(&cluster, region.settings.name.as_str(), suffix.as_deref());
         Ok(ResidencyTopic {
@@ -93,26 +94,23 @@ impl KafkaRegionLogs {
         residency: ResidencyId,
         shard: ShardId,
         millis: u64,
-    ) -> Result<bool, String> {
+    ) -> anyhow::Result<bool> {
         let topic = self.topic(origin, residency)?;
-        let reader = KafkaReader::open(&topic.brokers, &topic.topic.name);
-        let reader = reader.map_err(|error| error.to_string())?;
-        let has_records = reader.has_records_before(self.partition(origin, shard), millis);
-        has_records.map_err(|error| error.to_string())
+        let reader = KafkaReader::open(&topic.brokers, &topic.topic.name)?;
+        Ok(reader.has_records_before(self.partition(origin, shard), millis)?)
     }
 
     /// Creates the topic, or repairs the existing one, and opens a writer for it.
-    fn open_writer(&self, residency: ResidencyId) -> Result<KafkaWriter, String> {
+    fn open_writer(&self, residency: ResidencyId) -> anyhow::Result<KafkaWriter> {
         let topic = self.topic(self.own_region_id, residency)?;
-        let ensured = topic.topic.ensure(&topic.brokers, &self.runtime);
-        ensured.map_err(|error| error.to_string())?;
-        KafkaWriter::open(&topic.brokers, &topic.topic.name).map_err(|error| error.to_string())
+        topic.topic.ensure(&topic.brokers, &self.runtime)?;
+        Ok(KafkaWriter::open(&topic.brokers, &topic.topic.name)?)
     }
 
     fn open_writer_with_retries(self, residency: ResidencyId) {
         let (mut last_reason, mut logged_reasons) = (String::new(), BTreeSet::new());
         loop {
-            match self.open_writer(residency) {
+            match self.open_writer(residency).map_err(|error| error.to_string()) {
                 Ok(writer) => {
                     let writer = Box::new(writer);
                     let opened = RegionLinkEvent::WriterOpened { residency, writer };
@@ -159,8 +157,7 @@ impl RegionLogs for KafkaRegionLogs {
         let logs = self.clone();
         let open = move || {
             let topic = logs.topic(origin, residency)?;
-            let reader = KafkaReader::open(&topic.brokers, &topic.topic.name);
-            reader.map_err(|error| error.to_string())
+            Ok(KafkaReader::open(&topic.brokers, &topic.topic.name)?)
         };
         let (shard_events, backlog) = (self.shard_events.clone(), ReceiveBacklog::default());
         let sink = move |poll_result: PollResult| {

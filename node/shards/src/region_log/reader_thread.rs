@@ -100,7 +100,7 @@ impl LogReaderHandle {
 pub fn spawn_reader<R: RegionLogReader + 'static>(
     name: String,
     clock: Arc<dyn Clock>,
-    open: impl Fn() -> Result<R, String> + Send + 'static,
+    open: impl Fn() -> anyhow::Result<R> + Send + 'static,
     mut sink: impl FnMut(PollResult) -> bool + Send + 'static,
 ) -> LogReaderHandle {
     let (handle, commands) = LogReaderHandle::new();
@@ -147,7 +147,7 @@ pub struct ReaderLoop<R, O> {
 impl<R, O> ReaderLoop<R, O>
 where
     R: RegionLogReader,
-    O: Fn() -> Result<R, String>,
+    O: Fn() -> anyhow::Result<R>,
 {
     /// Creates the loop. It opens a reader only once there is a partition to read.
     pub const fn new(commands: ReaderCommandReceiver, clock: Arc<dyn Clock>, open: O) -> Self {
@@ -171,7 +171,7 @@ where
         self.apply(commands);
         let (events, pause) = self
             .poll(wait)
-            .unwrap_or_else(|error| (vec![LogReadEvent::Warning(error)], RETRY_PAUSE));
+            .unwrap_or_else(|error| (vec![LogReadEvent::Warning(error.to_string())], RETRY_PAUSE));
         Some(PollResult { events, read_generation: self.generation, pause })
     }
 
@@ -224,7 +224,7 @@ where
 
     /// Opens a reader if necessary, polls it, and returns the events and the pause before the next
     /// poll.
-    fn poll(&mut self, wait: Duration) -> Result<(Vec<LogReadEvent>, Duration), String> {
+    fn poll(&mut self, wait: Duration) -> anyhow::Result<(Vec<LogReadEvent>, Duration)> {
         if self.next_positions.is_empty() {
             self.last_record_at = self.now_micros();
             return Ok((Vec::new(), POLL_WAIT));
@@ -238,8 +238,7 @@ where
         }
         let reader = self.reader.as_mut().expect("the reader was just opened");
         while let Some(partition) = self.pending_seeks.first().copied() {
-            let read = reader.read(partition, self.next_positions[&partition]);
-            read.map_err(|error| error.to_string())?;
+            reader.read(partition, self.next_positions[&partition])?;
             // A partition may still be paused from an earlier use.
             let flow = if self.paused.contains(&partition) {
                 PartitionFlow::Paused

@@ -8,16 +8,19 @@ use super::{
     PAGE_TIMEOUT, ScanHandler,
     codec::{ReplicaWatermarks, ShardScanRequest, ShardScanResponse},
 };
+use anyhow::bail;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use gateway::{error::ApiError, routing::region_view::RegionView};
 use metadata::{region_directory::RegionDirectory, registry_client::RegistryClient};
-use peer::Mesh;
+use peer::{Mesh, PeerCallError};
 use proto::{
     id::{NodeId, Position, RegionId, ResidencyId, ShardId},
     reason::ErrorReason,
 };
 use std::sync::Arc;
+
+const UNEXPECTED_RESPONSE: &str = "the node sent a response of an unexpected type";
 
 /// Opens parts for backups.
 #[derive(Clone)]
@@ -67,7 +70,7 @@ impl BackupReader {
             for (region, node) in self.find_nodes(shard, residency) {
                 match self.open_part_on(node, region, shard, residency).await {
                     Ok(part) => return Ok(part),
-                    Err(reason) => last_error = reason,
+                    Err(error) => last_error = error.to_string(),
                 }
             }
             let message = format!(
@@ -115,16 +118,16 @@ impl BackupReader {
         region: RegionId,
         shard: ShardId,
         residency: ResidencyId,
-    ) -> Result<BackupPartReader, String> {
+    ) -> anyhow::Result<BackupPartReader> {
         // The watermarks are read before the scan begins, so that the rows contain everything that
         // the watermarks cover.
         let watermarks =
             match self.send_request(node, ShardScanRequest::Watermarks { shard }).await? {
                 ShardScanResponse::Watermarks(watermarks) => watermarks,
-                ShardScanResponse::Failed(reason) => return Err(reason),
+                ShardScanResponse::Failed(reason) => bail!(reason),
                 ShardScanResponse::Opened { .. }
                 | ShardScanResponse::Page(_)
-                | ShardScanResponse::End => return Err(unexpected_response()),
+                | ShardScanResponse::End => bail!(UNEXPECTED_RESPONSE),
             };
         let open = ShardScanRequest::OpenResidency { residency, shard };
         match self.send_request(node, open).await? {
@@ -136,10 +139,10 @@ impl BackupReader {
                 applied,
                 watermarks,
             }),
-            ShardScanResponse::Failed(reason) => Err(reason),
+            ShardScanResponse::Failed(reason) => bail!(reason),
             ShardScanResponse::Watermarks(_)
             | ShardScanResponse::Page(_)
-            | ShardScanResponse::End => Err(unexpected_response()),
+            | ShardScanResponse::End => bail!(UNEXPECTED_RESPONSE),
         }
     }
 
@@ -147,11 +150,11 @@ impl BackupReader {
         &self,
         node: NodeId,
         request: ShardScanRequest,
-    ) -> Result<ShardScanResponse, String> {
+    ) -> Result<ShardScanResponse, PeerCallError> {
         if node == self.region.node_id() {
             return Ok(self.handler.handle(node, request).await);
         }
-        self.mesh.call(node, &request, PAGE_TIMEOUT).await.map_err(|error| error.to_string())
+        self.mesh.call(node, &request, PAGE_TIMEOUT).await
     }
 }
 
@@ -167,9 +170,10 @@ impl BackupPartReader {
             {
                 Ok(ShardScanResponse::Page(records)) => return Ok(Some(records)),
                 Ok(ShardScanResponse::End) => return Ok(None),
-                Ok(ShardScanResponse::Failed(reason)) | Err(reason) => reason,
+                Ok(ShardScanResponse::Failed(reason)) => reason,
+                Err(error) => error.to_string(),
                 Ok(ShardScanResponse::Opened { .. } | ShardScanResponse::Watermarks(_)) => {
-                    unexpected_response()
+                    UNEXPECTED_RESPONSE.to_owned()
                 }
             };
             let message =
@@ -177,8 +181,4 @@ impl BackupPartReader {
             Err(ApiError::new(ErrorReason::NotReady, message))
         })
     }
-}
-
-fn unexpected_response() -> String {
-    "the node sent a response of an unexpected type".into()
 }

@@ -20,8 +20,9 @@ use crate::{
 use bytes::Bytes;
 use metadata::region_directory::RegionDirectory;
 use parking_lot::Mutex;
-use peer::Mesh;
+use peer::{Mesh, PeerCallError};
 use proto::{
+    codec::DecodeError,
     id::{ClusterId, NodeId, ViewId},
     record::RecordView,
 };
@@ -150,7 +151,7 @@ impl RegionCopyFetcher {
                 // This node no longer leads the shard in the same epoch. The current leader
                 // requests its own copy.
                 Err(RegionCopyError::Superseded) => return,
-                Err(RegionCopyError::TryAgain(reason)) => last_error = reason,
+                Err(error) => last_error = error.to_string(),
             }
             drop(permit);
             sleep(COPY_RETRY_DELAY).await;
@@ -170,25 +171,29 @@ impl RegionCopyFetcher {
                 return Ok(rows);
             }
             Some(Err(RegionCopyError::Superseded)) => return Err(RegionCopyError::Superseded),
-            Some(Err(RegionCopyError::TryAgain(reason))) => {
+            Some(Err(error)) => {
+                let reason = error.to_string();
                 tracing::warn!(%shard, source_region, reason, "a snapshot in an object store cannot be used; copying from a node instead");
             }
             None => {}
         }
         let Some(region_members) = self.region_directory.members_of(command.source_region) else {
-            return Err("this node does not know the region's nodes yet".into());
+            return Err(RegionCopyError::UnknownNodes);
         };
         let store_nodes = region_members.members.values().filter(|member| member.store.is_some());
-        let mut last_error = "the region has no nodes that store rows".to_owned();
+        let mut last_error = RegionCopyError::NoStoreNodes;
         for member in store_nodes {
             self.mesh.suggest_address(member.node, &member.addresses.peer);
             match self.fetch_from(&CopySource::Node(member.node), command).await {
                 Ok(rows) => return Ok(rows),
                 Err(RegionCopyError::Superseded) => return Err(RegionCopyError::Superseded),
-                Err(error) => last_error = format!("node {}: {error}", member.node),
+                Err(error) => {
+                    last_error =
+                        RegionCopyError::Node { node: member.node, error: Box::new(error) };
+                }
             }
         }
-        Err(last_error.into())
+        Err(last_error)
     }
 
     /// Copies all rows of the command's residency from one source. Returns the number of rows.
@@ -201,23 +206,23 @@ impl RegionCopyFetcher {
         let catalog = Arc::clone(&self.catalogs.borrow());
         // The watermarks may cover views that this node does not know yet.
         if catalog.revision() < watermarks.revision {
-            return Err("this node does not have the source's definitions yet".into());
+            return Err(RegionCopyError::MissingDefinitions);
         }
         let own_watermarks = self.store.tombstone_watermarks(command.shard);
         let origins = watermarks.streams.iter().map(|watermark| watermark.origin).collect();
-        let copy = RegionCopy::begin(own_watermarks, watermarks.deletions, origins);
-        let copy = Arc::new(copy.map_err(|error| error.to_string())?);
+        let copy = RegionCopy::begin(own_watermarks, watermarks.deletions, origins)?;
+        let copy = Arc::new(copy);
         let streams = streams_after_copy(command, &watermarks, &copy);
         let requested_stream = streams.iter().find(|stream| stream.origin == command.origin);
         let Some(requested_stream) = requested_stream else {
-            return Err("it has no entries of the stream".into());
+            return Err(RegionCopyError::MissingStream);
         };
         // Until it knows the new incarnation, the source may still apply entries of the lost one.
         let incarnation = requested_stream.watermark.stream_position.incarnation;
         if command.origin == self.region_directory.region()
             && incarnation < command.fence.incarnation
         {
-            return Err("it does not know the stream's new incarnation yet".into());
+            return Err(RegionCopyError::UnknownIncarnation);
         }
         if copy.removes_missing_rows() {
             self.begin_sweep(command, &copy).await?;
@@ -233,7 +238,7 @@ impl RegionCopyFetcher {
         }
         let source_watermarks =
             self.source_watermarks(source, command, CopyBoundary::After).await?.deletions;
-        let deletions = copy.finish(source_watermarks).map_err(|error| error.to_string())?;
+        let deletions = copy.finish(source_watermarks)?;
         let event = RegionCopyEvent::Complete { streams, tombstone_watermarks: deletions, copy };
         self.send_event(command, event).await?;
         Ok(rows)
@@ -276,12 +281,10 @@ impl RegionCopyFetcher {
         };
         match self.send_request(node, &ShardScanRequest::Watermarks { shard }).await? {
             ShardScanResponse::Watermarks(watermarks) => Ok(watermarks),
-            ShardScanResponse::Failed(reason) => Err(reason.into()),
+            ShardScanResponse::Failed(reason) => Err(RegionCopyError::Source { reason }),
             ShardScanResponse::Opened { .. }
             | ShardScanResponse::Page(_)
-            | ShardScanResponse::End => {
-                Err("the node sent a response of an unexpected type".into())
-            }
+            | ShardScanResponse::End => Err(RegionCopyError::UnexpectedResponse),
         }
     }
 
@@ -317,16 +320,18 @@ impl RegionCopyFetcher {
         copy: &Arc<RegionCopy>,
     ) -> Result<Vec<u64>, RegionCopyError> {
         let shard = command.shard;
-        let session =
-            match self.send_request(node, &ShardScanRequest::OpenCopy { view, shard }).await? {
-                ShardScanResponse::Opened { session, .. } => session,
-                ShardScanResponse::Failed(reason) => return Err(reason.into()),
-                ShardScanResponse::Page(_)
-                | ShardScanResponse::Watermarks(_)
-                | ShardScanResponse::End => {
-                    return Err("the node sent a response of an unexpected type".into());
-                }
-            };
+        let session = match self
+            .send_request(node, &ShardScanRequest::OpenCopy { view, shard })
+            .await?
+        {
+            ShardScanResponse::Opened { session, .. } => session,
+            ShardScanResponse::Failed(reason) => return Err(RegionCopyError::Source { reason }),
+            ShardScanResponse::Page(_)
+            | ShardScanResponse::Watermarks(_)
+            | ShardScanResponse::End => {
+                return Err(RegionCopyError::UnexpectedResponse);
+            }
+        };
         let fetched = self.fetch_pages(node, session, command, copy).await;
         if fetched.is_err() {
             // Without this, the session would occupy one of the node's few sessions until it times
@@ -352,9 +357,11 @@ impl RegionCopyFetcher {
                     self.send_page(command, &page, copy).await?;
                 }
                 ShardScanResponse::End => return Ok(hashes),
-                ShardScanResponse::Failed(reason) => return Err(reason.into()),
+                ShardScanResponse::Failed(reason) => {
+                    return Err(RegionCopyError::Source { reason });
+                }
                 ShardScanResponse::Opened { .. } | ShardScanResponse::Watermarks(_) => {
-                    return Err("the node sent a response of an unexpected type".into());
+                    return Err(RegionCopyError::UnexpectedResponse);
                 }
             }
         }
@@ -391,8 +398,7 @@ impl RegionCopyFetcher {
     ) -> Result<(), RegionCopyError> {
         let (store, executor) = (Arc::clone(&self.store), self.blocking);
         let shard = command.shard;
-        let scan = executor.run(move || store.scan_view(shard, view)).await;
-        let mut scan = scan.map_err(|error| error.to_string())?;
+        let mut scan = executor.run(move || store.scan_view(shard, view)).await?;
         loop {
             let read_page = move || {
                 let page = scan.next_records(PAGE_BYTES);
@@ -400,7 +406,7 @@ impl RegionCopyFetcher {
             };
             let (next_scan, page) = executor.run(read_page).await;
             scan = next_scan;
-            let Some(page) = page.map_err(|error| error.to_string())? else {
+            let Some(page) = page? else {
                 return Ok(());
             };
             let rows: Vec<Bytes> = records(&page)
@@ -417,7 +423,7 @@ impl RegionCopyFetcher {
     }
 
     /// Verifies the records of a page and returns the hashes of their rows in the index.
-    fn row_hashes(&self, page: &Bytes) -> Result<Vec<u64>, String> {
+    fn row_hashes(&self, page: &Bytes) -> Result<Vec<u64>, DecodeError> {
         let catalog = Arc::clone(&self.catalogs.borrow());
         verify_records(page)?;
         let hashes = records(page).map(|record| row_hash(&record, &catalog));
@@ -429,8 +435,8 @@ impl RegionCopyFetcher {
         &self,
         node: NodeId,
         request: &ShardScanRequest,
-    ) -> Result<ShardScanResponse, String> {
-        self.mesh.call(node, request, PAGE_TIMEOUT).await.map_err(|error| error.to_string())
+    ) -> Result<ShardScanResponse, PeerCallError> {
+        self.mesh.call(node, request, PAGE_TIMEOUT).await
     }
 
     /// Passes an event to the shard and waits until it is processed, so that only one page at a
@@ -442,21 +448,20 @@ impl RegionCopyFetcher {
     ) -> Result<(), RegionCopyError> {
         let (done, outcome) = oneshot::channel();
         let input = RegionLinkEvent::CopyProgress { command, event, reply: done };
-        let stopped = |_| "the node stops".to_owned();
         self.shard_events
             .send(ShardDriverEvent::Link(input))
             .await
-            .map_err(|_| "the node stops".to_owned())?;
-        outcome.await.map_err(stopped)?
+            .map_err(|_| RegionCopyError::Stopped)?;
+        outcome.await.map_err(|_| RegionCopyError::Stopped)?
     }
 }
 
 /// Verifies the checksums of all records of a page.
-fn verify_records(page: &Bytes) -> Result<(), String> {
+fn verify_records(page: &Bytes) -> Result<(), DecodeError> {
     let mut rest = &page[..];
     while !rest.is_empty() {
-        let record = RecordView::parse(rest).map_err(|error| error.to_string())?;
-        record.verify().map_err(|error| error.to_string())?;
+        let record = RecordView::parse(rest)?;
+        record.verify()?;
         rest = &rest[record.bytes().len()..];
     }
     Ok(())

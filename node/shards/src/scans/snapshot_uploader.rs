@@ -12,6 +12,7 @@ use super::{
     stored_snapshot::{self, SnapshotSource, SnapshotView},
 };
 use crate::backup::objects::{self, RowObjectBuilder};
+use anyhow::anyhow;
 use gateway::routing::region_view::RegionView;
 use net::object_location::ObjectLocation;
 use proto::{
@@ -81,6 +82,7 @@ impl SnapshotUploader {
             match self
                 .upload_due_snapshots(&plan, &mut newest)
                 .await
+                .map_err(|error| error.to_string())
                 .inspect_err(|reason| record_error(reason))
             {
                 Ok(()) => last_error.clear(),
@@ -129,18 +131,15 @@ impl SnapshotUploader {
         &self,
         plan: &UploadPlan,
         newest: &mut BTreeMap<SnapshotSource, u64>,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let region = self.region.name();
         for source in &plan.sources {
             let (shard, residency) = *source;
             let folder =
-                stored_snapshot::folder(&plan.objects, self.cluster, &region, shard, residency);
-            let folder = folder.map_err(|error| error.to_string())?;
+                stored_snapshot::folder(&plan.objects, self.cluster, &region, shard, residency)?;
             let last = match newest.get(source) {
                 Some(last) => Some(*last),
-                None => stored_snapshot::newest_snapshot(&folder)
-                    .await
-                    .map_err(|error| error.to_string())?,
+                None => stored_snapshot::newest_snapshot(&folder).await?,
             };
             let now = self.clock.now().wall_micros;
             let age = last.map(|last| Duration::from_micros(now.saturating_sub(last)));
@@ -164,7 +163,7 @@ impl SnapshotUploader {
         folder: &ObjectLocation,
         source: SnapshotSource,
         began_at_us: u64,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let (shard, residency) = source;
         let before = self.watermarks(shard).await?;
         if !before.streams.iter().any(|watermark| watermark.residency == residency) {
@@ -181,9 +180,8 @@ impl SnapshotUploader {
             snapshot_views.push(snapshot_view);
         }
         let after = self.watermarks(shard).await?;
-        let result =
-            stored_snapshot::write_manifest(folder, began_at_us, &before, &after, snapshot_views);
-        result.await.map_err(|error| error.to_string())?;
+        stored_snapshot::write_manifest(folder, began_at_us, &before, &after, snapshot_views)
+            .await?;
         tracing::debug!(%shard, residency = residency.0, "uploaded a snapshot to the region's object store");
         self.remove_older_snapshots(folder, began_at_us).await
     }
@@ -194,7 +192,7 @@ impl SnapshotUploader {
         began_at_us: u64,
         shard: ShardId,
         view: ViewId,
-    ) -> Result<SnapshotView, String> {
+    ) -> anyhow::Result<SnapshotView> {
         let session = match self.send_request(ShardScanRequest::OpenCopy { view, shard }).await {
             ShardScanResponse::Opened { session, .. } => session,
             other => return Err(response_error(other)),
@@ -210,8 +208,7 @@ impl SnapshotUploader {
             if let Some(bytes) = object {
                 let prefix = stored_snapshot::object_prefix(began_at_us);
                 let name = format!("{prefix}/{}-{:04}", view.0, view_objects.len());
-                let put = objects::write_object(folder, name, bytes).await;
-                view_objects.push(put.map_err(|error| error.to_string())?);
+                view_objects.push(objects::write_object(folder, name, bytes).await?);
             }
             if is_last {
                 return Ok(SnapshotView { view: view.0, objects: view_objects });
@@ -226,19 +223,18 @@ impl SnapshotUploader {
         &self,
         folder: &ObjectLocation,
         began_at_us: u64,
-    ) -> Result<(), String> {
-        let names = folder.list().await.map_err(|error| error.to_string())?;
+    ) -> anyhow::Result<()> {
+        let names = folder.list().await?;
         let is_older = |name: &&String| {
             stored_snapshot::parse_object_name(name).is_some_and(|(began, _)| began < began_at_us)
         };
         for name in names.iter().filter(is_older) {
-            let deleted = folder.join(name).delete().await;
-            deleted.map_err(|error| error.to_string())?;
+            folder.join(name).delete().await?;
         }
         Ok(())
     }
 
-    async fn watermarks(&self, shard: ShardId) -> Result<ReplicaWatermarks, String> {
+    async fn watermarks(&self, shard: ShardId) -> anyhow::Result<ReplicaWatermarks> {
         match self.send_request(ShardScanRequest::Watermarks { shard }).await {
             ShardScanResponse::Watermarks(watermarks) => Ok(watermarks),
             other => Err(response_error(other)),
@@ -250,12 +246,12 @@ impl SnapshotUploader {
     }
 }
 
-fn response_error(response: ShardScanResponse) -> String {
+fn response_error(response: ShardScanResponse) -> anyhow::Error {
     match response {
-        ShardScanResponse::Failed(reason) => reason,
+        ShardScanResponse::Failed(reason) => anyhow!(reason),
         ShardScanResponse::Opened { .. }
         | ShardScanResponse::Page(_)
         | ShardScanResponse::Watermarks(_)
-        | ShardScanResponse::End => "the node sent a response of an unexpected type".into(),
+        | ShardScanResponse::End => anyhow!("the node sent a response of an unexpected type"),
     }
 }

@@ -16,6 +16,7 @@ use crate::backup::{
     manifest::{BackupObject, FORMAT, open_sealed, seal},
     objects::parse_checked_record,
 };
+use anyhow::{Context as _, anyhow};
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
 use net::object_location::{ObjectLocation, ObjectStoreError};
@@ -115,24 +116,23 @@ fn encode_watermarks(watermarks: &ReplicaWatermarks) -> String {
     BASE64.encode(codec::encode_watermarks(watermarks))
 }
 
-fn decode_watermarks(text: &str) -> Result<ReplicaWatermarks, String> {
-    let bytes = BASE64.decode(text).map_err(|error| error.to_string())?;
-    codec::decode_watermarks(&bytes).map_err(|error| error.to_string())
+fn decode_watermarks(text: &str) -> anyhow::Result<ReplicaWatermarks> {
+    let bytes = BASE64.decode(text)?;
+    Ok(codec::decode_watermarks(&bytes)?)
 }
 
 impl StoredSnapshot {
     /// Opens the snapshot in `folder` that began at `began_at_us`.
-    pub async fn open(folder: ObjectLocation, began_at_us: u64) -> Result<Self, String> {
+    pub async fn open(folder: ObjectLocation, began_at_us: u64) -> anyhow::Result<Self> {
         let location = folder.join(&format!("{}.json", object_prefix(began_at_us)));
-        let text = location.get().await.map_err(|error| error.to_string())?;
-        let text = text.ok_or_else(|| format!("{} no longer exists", location.url()))?;
+        let text = location.get().await?;
+        let text = text.with_context(|| format!("{} no longer exists", location.url()))?;
         Self::read(folder, &text)
-            .map_err(|reason| format!("{} cannot be used: {reason}", location.url()))
+            .map_err(|reason| anyhow!("{} cannot be used: {reason}", location.url()))
     }
 
-    fn read(folder: ObjectLocation, text: &[u8]) -> Result<Self, String> {
-        let (manifest, _) =
-            open_sealed::<SnapshotManifest>(text).map_err(|error| error.to_string())?;
+    fn read(folder: ObjectLocation, text: &[u8]) -> anyhow::Result<Self> {
+        let (manifest, _) = open_sealed::<SnapshotManifest>(text)?;
         Ok(Self {
             folder,
             watermarks_before: decode_watermarks(&manifest.before)?,
@@ -243,7 +243,7 @@ mod tests {
         assert_eq!(stored.objects(ViewId(4)).count(), 0);
         let has_stream_from = |origin| stored.stream(RegionId(origin), SOURCE.1).is_some();
         assert!(has_stream_from(2) && !has_stream_from(1));
-        let error = StoredSnapshot::open(folder, 6).await.unwrap_err();
+        let error = StoredSnapshot::open(folder, 6).await.unwrap_err().to_string();
         assert!(error.contains("no longer exists"), "{error}");
     }
 

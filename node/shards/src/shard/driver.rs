@@ -503,7 +503,7 @@ impl ShardDriver {
                 WorkItem::Event(event) => self.step_replica(shard, event),
                 WorkItem::Effect(effect) => {
                     if let Err(error) = self.execute_effect(shard, effect) {
-                        self.fatal_error = Some(error);
+                        self.fatal_error = Some(error.to_string());
                     }
                 }
             }

@@ -20,6 +20,7 @@ use replication::{
     FencingToken, MonotonicMicros, ReplicaMessage, ReplicaSetConfig, link::LinkState,
 };
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use store::segment::SegmentWriteError;
 use tokio::sync::oneshot;
 
 /// The number of bytes of another region's entries that take as much work as one other event.
@@ -40,9 +41,9 @@ pub enum ShardDriverEvent {
     /// The replication connection to a peer broke.
     PeerDown(NodeId),
     /// The disk wrote a batch that is synced later, or failed permanently.
-    Written(Result<store::StoreWriteBatch, String>),
+    Written(Result<store::StoreWriteBatch, SegmentWriteError>),
     /// The disk synced a batch, or failed permanently.
-    Synced(Result<store::segment::SyncReceipt, String>),
+    Synced(Result<store::segment::SyncReceipt, SegmentWriteError>),
     /// Old entries of the log were read for another replica or region.
     LogRead(LogReadResult),
     /// The nodes that report a nearly full disk.

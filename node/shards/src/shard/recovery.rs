@@ -10,7 +10,7 @@ use replication::{
     deduplication::{DeduplicationTable, WriteReceipt},
     streams::{StreamHead, StreamHeadMap},
 };
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, io};
 use store::{LogReadOutcome, RecentRequest, RecoveredShard, ShardState, Store, StoredWatermark};
 
 /// The size of one read of the log.
@@ -28,12 +28,21 @@ pub struct RecoveredShards {
     pub has_missing_segments: bool,
 }
 
+/// Why the state of the shards cannot be recovered from the store.
+#[derive(Debug, thiserror::Error)]
+pub enum RecoveryError {
+    #[error("shard {shard}: {error}")]
+    Decode { shard: ShardId, error: DecodeError },
+    #[error(transparent)]
+    Read(#[from] io::Error),
+}
+
 /// Recovers the state and the uncommitted tail of each shard in the store.
 pub fn recover_shards(
     store: &Store,
     shards: BTreeMap<ShardId, RecoveredShard>,
     region: RegionId,
-) -> Result<RecoveredShards, String> {
+) -> Result<RecoveredShards, RecoveryError> {
     let mut recovered = RecoveredShards {
         has_missing_segments: store.has_missing_segments(),
         ..RecoveredShards::default()
@@ -71,16 +80,16 @@ fn recover_shard(
     shard: ShardId,
     recovered: &RecoveredShard,
     region: RegionId,
-) -> Result<RecoveredLog, String> {
+) -> Result<RecoveredLog, RecoveryError> {
     let state = &recovered.state;
     let tail = recovered
         .tail
         .iter()
         .map(|bytes| LogEntry::decode(bytes.clone()))
         .collect::<Result<_, _>>()
-        .map_err(|error| format!("shard {shard}: {error}"))?;
-    let checkpoint =
-        decode_snapshot_checkpoint(recovered).map_err(|error| format!("shard {shard}: {error}"))?;
+        .map_err(|error| RecoveryError::Decode { shard, error })?;
+    let checkpoint = decode_snapshot_checkpoint(recovered)
+        .map_err(|error| RecoveryError::Decode { shard, error })?;
     let base = ShardCheckpoint {
         committed: state.commit,
         incarnation: find_incarnation(state, region).max(checkpoint.incarnation),
@@ -143,7 +152,7 @@ fn restore_requests(
     shard: ShardId,
     recovered: &RecoveredShard,
     mut table: DeduplicationTable,
-) -> Result<DeduplicationTable, String> {
+) -> Result<DeduplicationTable, RecoveryError> {
     let committed = recovered
         .requests
         .iter()
@@ -154,7 +163,7 @@ fn restore_requests(
     }
     while let Some((first, _)) = requests_by_position.first_key_value() {
         let first = *first;
-        let read = store.read_log(shard, first, READ_BYTES).map_err(|error| error.to_string())?;
+        let read = store.read_log(shard, first, READ_BYTES)?;
         let entries = match read {
             LogReadOutcome::Entries(entries) => entries,
             LogReadOutcome::End | LogReadOutcome::Unavailable => Vec::new(),
@@ -164,7 +173,7 @@ fn restore_requests(
                 continue;
             };
             let entry =
-                LogEntry::decode(bytes).map_err(|error| format!("shard {shard}: {error}"))?;
+                LogEntry::decode(bytes).map_err(|error| RecoveryError::Decode { shard, error })?;
             for request in requests {
                 if let Some(receipt) = WriteReceipt::from_entry(&entry) {
                     table.restore((request.request, request.part), receipt);

@@ -18,7 +18,7 @@ use std::{
     thread::{self, JoinHandle, Thread},
     time::Duration,
 };
-use store::{StoreWriteBatch, segment::SegmentWriteError};
+use store::StoreWriteBatch;
 use tokio::{
     runtime::Handle,
     sync::{Notify, mpsc},
@@ -172,19 +172,13 @@ impl DiskJob {
         match self {
             Self::WriteAndSync(mut batch) => {
                 let written = batch.write();
-                ShardDriverEvent::Synced(error_to_string(written.and_then(|()| batch.sync())))
+                ShardDriverEvent::Synced(written.and_then(|()| batch.sync()))
             }
-            Self::Write(mut batch) => {
-                ShardDriverEvent::Written(error_to_string(batch.write().map(|()| batch)))
-            }
-            Self::Sync(batch) => ShardDriverEvent::Synced(error_to_string(batch.sync())),
+            Self::Write(mut batch) => ShardDriverEvent::Written(batch.write().map(|()| batch)),
+            Self::Sync(batch) => ShardDriverEvent::Synced(batch.sync()),
             Self::Read(read) => ShardDriverEvent::LogRead(read.run()),
         }
     }
-}
-
-fn error_to_string<T>(result: Result<T, SegmentWriteError>) -> Result<T, String> {
-    result.map_err(|error| error.to_string())
 }
 
 fn run_on_threads(

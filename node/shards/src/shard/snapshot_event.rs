@@ -44,7 +44,7 @@ pub enum SnapshotEvent {
     Open {
         request: SnapshotRequest,
         /// Receives the opened snapshot.
-        reply: oneshot::Sender<Result<OpenSnapshot, String>>,
+        reply: oneshot::Sender<anyhow::Result<OpenSnapshot>>,
     },
     /// A snapshot was sent, or failed.
     Ended(SnapshotRequest),
@@ -54,7 +54,7 @@ pub enum SnapshotEvent {
         /// The process run that should receive the snapshot.
         process_run: ProcessRunId,
         /// Receives the installer for the rows once the emptied shard is durable.
-        reply: oneshot::Sender<Result<Box<SnapshotInstaller>, String>>,
+        reply: oneshot::Sender<anyhow::Result<Box<SnapshotInstaller>>>,
     },
     /// All rows of a snapshot are on disk.
     Finish {
@@ -64,7 +64,7 @@ pub enum SnapshotEvent {
         /// The replication state of the shard at the sender.
         checkpoint: Box<ShardCheckpoint>,
         /// Receives the result once the installation is durable.
-        reply: oneshot::Sender<Result<(), String>>,
+        reply: oneshot::Sender<anyhow::Result<()>>,
     },
     /// The transfer of an arriving snapshot failed.
     Aborted(SnapshotId),

@@ -12,7 +12,8 @@ pub use backlog::{BacklogPermit, ReceiveBacklog};
 pub use counters::{RecordOutcome, ReplicationCounters, ReplicationCounts};
 pub use link_event::{
     CompletePosition, CopiedStreamPosition, NodeHeartbeat, RegionCopyCommand, RegionCopyError,
-    RegionCopyEvent, RegionLinkEvent, RemoteLogBatch, RemoteLogEvent, RowRepairCommand,
+    RegionCopyEvent, RegionLinkEvent, RemoteLogBatch, RemoteLogEvent, RowMergeError,
+    RowRepairCommand,
 };
 pub use own_stream_table::OwnStreamTable;
 pub use stream_map::StreamMap;

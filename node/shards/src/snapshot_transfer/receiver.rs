@@ -4,6 +4,7 @@
 
 use super::piece::{SnapshotPiece, SnapshotPieceContent};
 use crate::shard::{ShardDriverEvent, SnapshotEvent, SnapshotId};
+use anyhow::{Context as _, anyhow, bail};
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -27,7 +28,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// second.
 const CHECKPOINT_BYTES: usize = 256 << 20;
 
-type PieceReply = oneshot::Sender<Result<(), String>>;
+type PieceReply = oneshot::Sender<anyhow::Result<()>>;
 
 /// A piece, and where to report its result.
 type PieceDelivery = (SnapshotPiece, PieceReply);
@@ -54,19 +55,19 @@ impl SnapshotReceiver {
         &self,
         from: NodeId,
         piece: &SnapshotPiece,
-    ) -> Result<mpsc::Sender<PieceDelivery>, String> {
+    ) -> anyhow::Result<mpsc::Sender<PieceDelivery>> {
         let mut snapshots = self.snapshots.lock();
         snapshots.retain(|_, (_, pieces)| !pieces.is_closed());
         let snapshot = piece.snapshot;
         let running = snapshots.get(&snapshot).filter(|(sender, _)| *sender == from);
         match (&piece.content, running) {
             (SnapshotPieceContent::Begin(_), Some(_)) => {
-                Err("the snapshot has already begun".to_owned())
+                bail!("the snapshot has already begun")
             }
             (SnapshotPieceContent::Begin(_), None) if snapshots.len() >= CONCURRENT_SNAPSHOTS => {
-                Err(format!(
+                bail!(
                     "this node already receives {CONCURRENT_SNAPSHOTS} snapshots; try again later"
-                ))
+                )
             }
             (SnapshotPieceContent::Begin(process_run), None) => {
                 let (pieces, deliveries) = mpsc::channel(1);
@@ -85,7 +86,7 @@ impl SnapshotReceiver {
             }
             (_, Some((_, pieces))) => Ok(pieces.clone()),
             (_, None) => {
-                Err("this node is not receiving this snapshot; begin a new one".to_owned())
+                bail!("this node is not receiving this snapshot; begin a new one")
             }
         }
     }
@@ -101,11 +102,12 @@ impl Call for SnapshotPiece {
 #[async_trait]
 impl Handler<SnapshotPiece> for SnapshotReceiver {
     async fn call(&self, from: NodeId, piece: SnapshotPiece) -> Result<(), PeerHandlerError> {
-        let pieces = self.piece_channel(from, &piece).map_err(PeerHandlerError)?;
+        let refused = |error: anyhow::Error| PeerHandlerError(error.to_string());
+        let pieces = self.piece_channel(from, &piece).map_err(refused)?;
         let (reply, result) = oneshot::channel();
         let aborted = || PeerHandlerError("the snapshot was aborted here; begin a new one".into());
         pieces.send((piece, reply)).await.map_err(|_| aborted())?;
-        result.await.map_err(|_| aborted())?.map_err(PeerHandlerError)
+        result.await.map_err(|_| aborted())?.map_err(refused)
     }
 }
 
@@ -149,12 +151,13 @@ impl ReceiveTask {
         let _ = self.shard_events.send(aborted).await;
     }
 
-    async fn handle_piece(&mut self, piece: SnapshotPiece) -> Result<ReceiveState, String> {
+    async fn handle_piece(&mut self, piece: SnapshotPiece) -> anyhow::Result<ReceiveState> {
         if piece.number != self.next_number {
-            return Err(format!(
+            bail!(
                 "received piece {} instead of {}; begin a new one",
-                piece.number, self.next_number
-            ));
+                piece.number,
+                self.next_number
+            );
         }
         self.next_number += 1;
         match piece.content {
@@ -162,7 +165,7 @@ impl ReceiveTask {
             SnapshotPieceContent::Base(bytes)
                 if self.checkpoint.len() + bytes.len() > CHECKPOINT_BYTES =>
             {
-                return Err("the shard's checkpoint is larger than this release accepts".into());
+                bail!("the shard's checkpoint is larger than this release accepts");
             }
             SnapshotPieceContent::Base(bytes) => self.checkpoint.extend(bytes),
             SnapshotPieceContent::Rows(bytes) => self.receive_rows(bytes).await?,
@@ -174,14 +177,14 @@ impl ReceiveTask {
         Ok(ReceiveState::Incomplete)
     }
 
-    async fn begin(&mut self) -> Result<(), String> {
+    async fn begin(&mut self) -> anyhow::Result<()> {
         let (snapshot, process_run) = (self.snapshot, self.process_run);
         let begin = |reply| SnapshotEvent::Begin { snapshot, process_run, reply };
         self.installer = Some(self.send_event(begin).await?);
         Ok(())
     }
 
-    async fn receive_rows(&mut self, bytes: Bytes) -> Result<(), String> {
+    async fn receive_rows(&mut self, bytes: Bytes) -> anyhow::Result<()> {
         let mut installer = self.take_installer()?;
         let work = move || {
             let result = installer.receive_chunk(&bytes);
@@ -189,22 +192,20 @@ impl ReceiveTask {
         };
         let (installer, result) = self.blocking.run(work).await;
         self.installer = Some(installer);
-        result.map_err(|error| error.to_string())
+        Ok(result?)
     }
 
     /// Completes the snapshot. The checkpoint and the rows must belong to the same log position,
     /// because the log continues after both.
-    async fn end(&mut self) -> Result<(), String> {
+    async fn end(&mut self) -> anyhow::Result<()> {
         let mut installer = self.take_installer()?;
-        let mut checkpoint =
-            decode_checkpoint(&self.checkpoint).map_err(|error| error.to_string())?;
+        let mut checkpoint = decode_checkpoint(&self.checkpoint)?;
         let (Some(end), Some(scan_end)) = (installer.log_end(), installer.scan_end()) else {
-            return Err("the snapshot's rows are incomplete; begin a new one".into());
+            bail!("the snapshot's rows are incomplete; begin a new one");
         };
         if end != checkpoint.committed {
-            return Err(
+            bail!(
                 "the snapshot's checkpoint and rows have different log positions; begin a new one"
-                    .into(),
             );
         }
         checkpoint.readable_from = checkpoint.readable_from.max(scan_end);
@@ -212,8 +213,7 @@ impl ReceiveTask {
             let sealed = installer.seal(&encode_checkpoint(&checkpoint));
             sealed.map(|()| (installer, checkpoint))
         };
-        let sealed = self.blocking.run(work).await;
-        let (installer, base) = sealed.map_err(|error| error.to_string())?;
+        let (installer, base) = self.blocking.run(work).await?;
         let snapshot = self.snapshot;
         let finish = |reply| SnapshotEvent::Finish {
             snapshot,
@@ -226,18 +226,16 @@ impl ReceiveTask {
 
     async fn send_event<T>(
         &self,
-        to_event: impl FnOnce(oneshot::Sender<Result<T, String>>) -> SnapshotEvent,
-    ) -> Result<T, String> {
+        to_event: impl FnOnce(oneshot::Sender<anyhow::Result<T>>) -> SnapshotEvent,
+    ) -> anyhow::Result<T> {
         let (reply, response) = oneshot::channel();
-        let stopped = || "the node is stopping".to_owned();
+        let stopped = || anyhow!("the node is stopping");
         let event = ShardDriverEvent::Snapshot(to_event(reply));
         self.shard_events.send(event).await.map_err(|_| stopped())?;
         response.await.map_err(|_| stopped())?
     }
 
-    fn take_installer(&mut self) -> Result<Box<SnapshotInstaller>, String> {
-        self.installer
-            .take()
-            .ok_or_else(|| "the snapshot has not begun; begin a new one".to_owned())
+    fn take_installer(&mut self) -> anyhow::Result<Box<SnapshotInstaller>> {
+        self.installer.take().context("the snapshot has not begun; begin a new one")
     }
 }

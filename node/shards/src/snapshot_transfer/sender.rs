@@ -32,7 +32,7 @@ const PAUSE_AFTER_ERROR: Duration = Duration::from_secs(1);
 #[derive(Debug, thiserror::Error)]
 enum SnapshotSendError {
     #[error("could not open the snapshot: {0}")]
-    Open(String),
+    Open(anyhow::Error),
     #[error("could not read rows: {0}")]
     Read(#[from] SnapshotScanError),
     #[error("could not send a piece: {0}")]

@@ -1,6 +1,7 @@
 //! Converts the replicas' records of a row to a readable report. Pure.
 
 use super::{ReplicaRowRequest, ReplicaRowResponse};
+use anyhow::{Context as _, anyhow};
 use proto::{
     conversion::value_json,
     id::RegionId,
@@ -73,26 +74,26 @@ fn explain_replica(
     let row = match response {
         ReplicaRowResponse::Row(record) => decode_row(&record, view),
         ReplicaRowResponse::Absent | ReplicaRowResponse::NoReplica => Ok(Row::default()),
-        ReplicaRowResponse::Unreadable(reason) => Err(reason),
+        ReplicaRowResponse::Unreadable(reason) => Err(anyhow!(reason)),
     };
     match row {
         Ok(row) => {
             replica.deletion = row.deletion.map(|version| encode_version(version, context));
             replica.cells = explain_cells(&row, view, context);
         }
-        Err(reason) => replica.error = reason,
+        Err(error) => replica.error = error.to_string(),
     }
     replica
 }
 
-fn decode_row(record: &[u8], view: &CatalogView) -> Result<Row, String> {
-    let record = RecordView::parse(record).map_err(|error| error.to_string())?;
-    record.verify().map_err(|error| error.to_string())?;
+fn decode_row(record: &[u8], view: &CatalogView) -> anyhow::Result<Row> {
+    let record = RecordView::parse(record)?;
+    record.verify()?;
     let version = record.schema_version();
     let schema = view
         .schema(version)
-        .ok_or_else(|| format!("this node does not know schema version {version} yet"))?;
-    let row = record.to_row(schema).map_err(|error| error.to_string())?;
+        .with_context(|| format!("this node does not know schema version {version} yet"))?;
+    let row = record.to_row(schema)?;
     Ok(row.widened(schema, view.newest_schema()))
 }
 

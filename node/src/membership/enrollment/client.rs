@@ -5,15 +5,16 @@ use super::EnrollmentRequest;
 use crate::{
     components::Components, config::NodeConfig, start_error::StartError, storage::NodeStorage,
 };
+use anyhow::{Context as _, anyhow, bail};
 use peer::{
     LocalNode, call_address,
     security::{
-        CertificateRequest, JoinToken, NodeCredentials, NodeIdentity, NodeKey, PeerSecurity,
-        load_authority_certificate,
+        CertificateRequest, CredentialsError, JoinToken, NodeCredentials, NodeIdentity, NodeKey,
+        PeerSecurity, load_authority_certificate,
     },
 };
 use proto::{environment::Clock, id::NodeId};
-use std::{io, path::Path, sync::Arc, time::Duration};
+use std::{fmt::Display, io, path::Path, sync::Arc, time::Duration};
 use tokio::time::sleep;
 
 /// How long a seed may take. It may have to call another node and the global group.
@@ -37,7 +38,7 @@ pub fn load_credentials(
     };
     let credentials = &identity.credentials;
     if cluster.is_some_and(|cluster| cluster != credentials.cluster) {
-        return Err(StartError::Setting(format!(
+        return Err(StartError::Setting(anyhow!(
             "secrets/identity.json belongs to cluster {}, but the data directory belongs to another one; restore both from the same node",
             credentials.cluster
         )));
@@ -56,8 +57,8 @@ pub fn certificate_request(
     storage: &dyn NodeStorage,
     node: NodeId,
     settings: &NodeConfig,
-) -> Result<CertificateRequest, String> {
-    let key = NodeKey::load_or_create(storage).map_err(|error| error.to_string())?;
+) -> Result<CertificateRequest, CredentialsError> {
+    let key = NodeKey::load_or_create(storage)?;
     let (listen, advertise) = (&settings.listen, &settings.advertise);
     let host = |address: &String| {
         let host = address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
@@ -86,18 +87,16 @@ pub async fn request_credentials(
     me: &LocalNode,
     storage: &dyn NodeStorage,
     report: impl Fn(String),
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let file = settings.cluster.join_token_file.as_ref();
-    let file = file.ok_or("cluster.join_token_file is not set")?;
+    let file = file.context("cluster.join_token_file is not set")?;
     let request = certificate_request(storage, me.node, settings)?;
-    let previous = NodeIdentity::load(storage).map_err(|error| error.to_string())?;
+    let previous = NodeIdentity::load(storage)?;
     let previous = previous
         .map(|identity| (identity.credentials.certificate, identity.credentials.signed_at_millis));
     loop {
         if let Some(token) = read_token(file, &report)? {
-            let trust =
-                me.security.trust_authority(token.cluster, &token.authority, &components.clock);
-            trust.map_err(|error| error.to_string())?;
+            me.security.trust_authority(token.cluster, &token.authority, &components.clock)?;
             let enrollment = EnrollmentRequest {
                 token: token.secret.text(),
                 asks: request.clone(),
@@ -105,12 +104,10 @@ pub async fn request_credentials(
             };
             match request_from_seeds(settings, components, me, &token, &enrollment).await {
                 Ok(credentials) => {
-                    let identity = NodeIdentity::save(storage, credentials)
-                        .map_err(|error| error.to_string())?;
-                    let result = me.security.use_identity(&identity, &components.clock);
-                    return result.map_err(|error| error.to_string());
+                    let identity = NodeIdentity::save(storage, credentials)?;
+                    return Ok(me.security.use_identity(&identity, &components.clock)?);
                 }
-                Err(reasons) => report(reasons),
+                Err(error) => report(error.to_string()),
             }
         }
         sleep(RETRY_INTERVAL).await;
@@ -118,19 +115,19 @@ pub async fn request_credentials(
 }
 
 /// Reads the join token; `None` if the file does not exist yet.
-fn read_token(file: &Path, report: &impl Fn(String)) -> Result<Option<JoinToken>, String> {
+fn read_token(file: &Path, report: &impl Fn(String)) -> anyhow::Result<Option<JoinToken>> {
     let with_file =
-        |reason: String| format!("cluster.join_token_file {}: {reason}", file.display());
+        |reason: &dyn Display| anyhow!("cluster.join_token_file {}: {reason}", file.display());
     match std::fs::read_to_string(file) {
         Ok(text) => {
             let token = JoinToken::parse(&text);
-            token.map(Some).map_err(|error| with_file(error.to_string()))
+            token.map(Some).map_err(|error| with_file(&error))
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            report(with_file("the file does not exist".into()));
+            report(with_file(&"the file does not exist").to_string());
             Ok(None)
         }
-        Err(error) => Err(with_file(error.to_string())),
+        Err(error) => Err(with_file(&error)),
     }
 }
 
@@ -141,7 +138,7 @@ async fn request_from_seeds(
     me: &LocalNode,
     token: &JoinToken,
     enrollment: &EnrollmentRequest,
-) -> Result<NodeCredentials, String> {
+) -> anyhow::Result<NodeCredentials> {
     let mut errors = Vec::new();
     for seed in &settings.cluster.seeds {
         match call_address(&*components.network, me, seed, enrollment, ENROLLMENT_TIMEOUT).await {
@@ -150,5 +147,5 @@ async fn request_from_seeds(
             Err(error) => errors.push(format!("{seed}: {error}")),
         }
     }
-    Err(errors.join("; "))
+    bail!(errors.join("; "))
 }

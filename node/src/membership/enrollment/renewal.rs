@@ -3,6 +3,7 @@
 
 use super::{CertificateIssuer, FetchAuthorityKey, RenewCertificate, certificate_request};
 use crate::{config::NodeConfig, storage::NodeStorage};
+use anyhow::ensure;
 use peer::security::{
     CertificateAuthority, CertificateRequest, NodeCredentials, NodeIdentity, save_authority,
 };
@@ -29,7 +30,8 @@ impl CertificateIssuer {
                 return;
             };
             if let Err(reason) = self.renew_if_needed(&*storage, &settings).await {
-                record_error(&reason);
+                // As text, so that the worker's status does not repeat the causes.
+                record_error(reason.to_string());
                 tracing::warn!(%reason, "the node's certificate could not be renewed; retrying");
             }
         }
@@ -39,8 +41,8 @@ impl CertificateIssuer {
         &self,
         storage: &dyn NodeStorage,
         settings: &NodeConfig,
-    ) -> Result<(), String> {
-        let identity = NodeIdentity::load(storage).map_err(|error| error.to_string())?;
+    ) -> anyhow::Result<()> {
+        let identity = NodeIdentity::load(storage)?;
         let Some(identity) = identity else {
             return Ok(());
         };
@@ -54,22 +56,19 @@ impl CertificateIssuer {
             return Ok(());
         }
         let credentials = self.renew(&request).await?;
-        let renewed =
-            NodeIdentity::save(storage, credentials).map_err(|error| error.to_string())?;
+        let renewed = NodeIdentity::save(storage, credentials)?;
         let result = self.me.security.use_identity(&renewed, &self.clock);
         tracing::info!("the node's certificate was renewed");
-        result.map_err(|error| error.to_string())
+        Ok(result?)
     }
 
-    async fn renew(&self, request: &CertificateRequest) -> Result<NodeCredentials, String> {
+    async fn renew(&self, request: &CertificateRequest) -> anyhow::Result<NodeCredentials> {
         if let Some(authority) = self.signing.authority() {
             return self.issue_credentials(&authority, request);
         }
 
         // Node 0 stands for no caller, so the request is forwarded even if this node is a voter.
-        self.forward_to_voters(NodeId(0), &RenewCertificate(request.clone()))
-            .await
-            .map_err(|error| error.0)
+        Ok(self.forward_to_voters(NodeId(0), &RenewCertificate(request.clone())).await?)
     }
 
     /// Fetches the authority's key from another voter. Refuses the key if it did not sign this
@@ -88,13 +87,13 @@ impl CertificateIssuer {
             }));
         }
         let response = self.call_in_turn(&signers, &FetchAuthorityKey).await;
-        let fetched = response.map_err(|error| error.0).and_then(|pem| {
-            let authority =
-                CertificateAuthority::from_key_pem(&pem).map_err(|error| error.to_string())?;
-            if !authority.has_signed(&identity.credentials) {
-                return Err("the key belongs to another authority".into());
-            }
-            save_authority(storage, &authority).map_err(|error| error.to_string())?;
+        let fetched = response.map_err(anyhow::Error::from).and_then(|pem| {
+            let authority = CertificateAuthority::from_key_pem(&pem)?;
+            ensure!(
+                authority.has_signed(&identity.credentials),
+                "the key belongs to another authority"
+            );
+            save_authority(storage, &authority)?;
             *self.signing.0.write() = Some(Arc::new(authority));
             Ok(())
         });

@@ -11,7 +11,10 @@ use crate::{
     start_error::MetadataError,
 };
 use metadata::{group::MetadataGroup, raft_groups::LocalRaftGroups};
-use peer::security::{self, FIRST_TOKEN, NodeIdentity};
+use peer::{
+    PeerHandlerError,
+    security::{self, FIRST_TOKEN, NodeIdentity},
+};
 use proto::id::ClusterId;
 use registry::{Registry, RegistryRequest, access::ClusterSecurity};
 use runtime::workers::Workers;
@@ -100,8 +103,10 @@ impl MetadataStartup<'_> {
         let result =
             enrollment::request_credentials(settings, components, self.me, self.storage, report)
                 .await;
-        result
-            .map_err(|reason| MetadataError::Refused { operation: "join the cluster", reason })?;
+        result.map_err(|error| MetadataError::Refused {
+            operation: "join the cluster",
+            reason: error.to_string(),
+        })?;
         Ok(())
     }
 
@@ -133,9 +138,10 @@ impl MetadataStartup<'_> {
         let attempt = async {
             match self.check_init_request(&options.config).await {
                 Ok(()) => self.init_cluster(&options, group, startup).await,
-                Err(reason) => {
-                    Err(MetadataError::Refused { operation: "initialize the cluster", reason })
-                }
+                Err(error) => Err(MetadataError::Refused {
+                    operation: "initialize the cluster",
+                    reason: error.to_string(),
+                }),
             }
         };
         let result = self.me.cluster.while_initializing(attempt).await;
@@ -146,23 +152,21 @@ impl MetadataStartup<'_> {
                 Ok(Some(global))
             }
             Err(MetadataError::Refused { reason, .. }) => {
-                let _ = reply.send(Err(reason));
+                let _ = reply.send(Err(PeerHandlerError(reason)));
                 Ok(None)
             }
             Err(error) => {
-                let _ = reply.send(Err(error.to_string()));
+                let _ = reply.send(Err(PeerHandlerError(error.to_string())));
                 Err(error)
             }
         }
     }
 
-    async fn check_init_request(&self, config: &ClusterConfig) -> Result<(), String> {
+    async fn check_init_request(&self, config: &ClusterConfig) -> anyhow::Result<()> {
         cluster_init::check_can_init(self.settings, config)?;
         // After an interrupted initialization, this node may be a seed that looks like a member.
-        let authority = security::load_authority(self.storage);
-        if authority.map_err(|error| error.to_string())?.is_some()
-            && self.me.security.has_certificate()
-        {
+        let authority = security::load_authority(self.storage)?;
+        if authority.is_some() && self.me.security.has_certificate() {
             return Ok(());
         }
         cluster_init::check_seeds(self.settings, &*self.components.network, self.me).await
@@ -237,7 +241,7 @@ impl MetadataStartup<'_> {
         let missing = || refused("the authority's key is not in secrets/".into());
         let authority = security::load_authority(self.storage)?.ok_or_else(missing)?;
         let request = enrollment::certificate_request(self.storage, self.me.node, self.settings)
-            .map_err(refused)?;
+            .map_err(|error| refused(error.to_string()))?;
         let clock = &self.components.clock;
         let credentials =
             authority.issue_credentials(cluster, &request, clock.now().wall_millis())?;

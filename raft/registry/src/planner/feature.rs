@@ -21,6 +21,21 @@ use proto::{
     types::FeatureType,
 };
 
+/// Why a definition cannot be matched with a feature that the view has.
+#[derive(Debug, thiserror::Error)]
+enum RenameError {
+    #[error(
+        "{one} and {other} are two features with values of their own, so both cannot become {name}; remove renamed_from"
+    )]
+    TwoFeatures { one: Name, other: Name, name: Name },
+    #[error(
+        "{name} leads to the values of feature {existing}; to rename that, add renamed_from: {existing}, and otherwise choose another name"
+    )]
+    Undeclared { name: Name, existing: Name },
+    #[error("{name} is renamed from {former}, which is no feature; {suggestion}")]
+    UnknownFormerName { name: Name, former: Name, suggestion: String },
+}
+
 impl PlanDraft {
     pub(super) fn alter_features(
         &mut self,
@@ -70,24 +85,25 @@ impl PlanDraft {
         present: &[Feature],
         view: &ViewDefinition,
         definition: &FeatureDefinition,
-    ) -> Result<Option<usize>, String> {
+    ) -> Result<Option<usize>, RenameError> {
         let name = &definition.name;
         let mut found =
             present.iter().enumerate().filter(|(_, feature)| defines(definition, feature));
         match (found.next(), found.next()) {
-            (Some((_, one)), Some((_, other))) => Err(format!(
-                "{} and {} are two features with values of their own, so both cannot become {name}; remove renamed_from",
-                one.name, other.name
-            )),
+            (Some((_, one)), Some((_, other))) => Err(RenameError::TwoFeatures {
+                one: one.name.clone(),
+                other: other.name.clone(),
+                name: name.clone(),
+            }),
             (Some((index, feature)), None) => {
                 let is_meant =
                     feature.name == *name || definition.renamed_from.contains(&feature.name);
-                (is_meant || self.omitted_objects == OmittedObjects::Deprecate).then_some(Some(index)).ok_or_else(|| {
-                    format!(
-                        "{name} leads to the values of feature {0}; to rename that, add renamed_from: {0}, and otherwise choose another name",
-                        feature.name
-                    )
-                })
+                (is_meant || self.omitted_objects == OmittedObjects::Deprecate)
+                    .then_some(Some(index))
+                    .ok_or_else(|| RenameError::Undeclared {
+                        name: name.clone(),
+                        existing: feature.name.clone(),
+                    })
             }
             (None, _) => {
                 // Another project may never have had the former name. Then the file omits no feature.
@@ -97,10 +113,15 @@ impl PlanDraft {
                     .map(|feature| feature.name.as_str())
                     .peekable();
                 match definition.renamed_from.first().filter(|_| omitted.peek().is_some()) {
-                    Some(former) => Err(format!(
-                        "{name} is renamed from {former}, which is no feature; {}",
-                        suggest_names(former.as_str(), omitted, "features that the file omits")
-                    )),
+                    Some(former) => Err(RenameError::UnknownFormerName {
+                        name: name.clone(),
+                        former: former.clone(),
+                        suggestion: suggest_names(
+                            former.as_str(),
+                            omitted,
+                            "features that the file omits",
+                        ),
+                    }),
                     None => Ok(None),
                 }
             }

@@ -10,6 +10,7 @@ use crate::group::{
     outcome::RaftGroupStatus,
     types::{EncodedCommand, EntryPayload, LogId, NO_NODE, PeerAddress, RaftEntry, Vote},
 };
+use anyhow::{Context as _, bail};
 use openraft::{
     CommittedLeaderId, LogIdOptionExt as _, Membership,
     raft::{AppendEntriesRequest, AppendEntriesResponse},
@@ -34,10 +35,10 @@ impl<S: StateMachine> RaftGroup<S> {
         &self,
         address: PeerAddress,
         commands: Vec<EncodedCommand>,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let limit = self.settings.max_command_bytes();
         if commands.iter().any(|command| command.0.len() > limit) {
-            return Err(format!("the newest metadata is larger than {limit} bytes"));
+            bail!("the newest metadata is larger than {limit} bytes");
         }
         let term = (self.rebuild_count() + 1) << ELECTION_BITS;
         let last = self.elections.log.last();
@@ -55,10 +56,9 @@ impl<S: StateMachine> RaftGroup<S> {
             entries: payloads.zip(last.next_index()..).map(to_entry).collect(),
             leader_commit: None,
         };
-        match self.raft.append_entries(request).await {
-            Ok(AppendEntriesResponse::Success) => {}
-            Ok(response) => return Err(format!("its log changed meanwhile: {response}")),
-            Err(error) => return Err(error.to_string()),
+        match self.raft.append_entries(request).await? {
+            AppendEntriesResponse::Success => {}
+            response => bail!("its log changed meanwhile: {response}"),
         }
         tracing::warn!(group = %self.id, "this node is the only voter of the rebuilt metadata group");
         self.elections.validation.lock().trust_disk();
@@ -67,7 +67,7 @@ impl<S: StateMachine> RaftGroup<S> {
             status.is_leader && status.applied_index >= status.last_index
         };
         let applied = self.wait_for_status(super::FORWARDED_REQUEST_TIMEOUT, has_applied_all);
-        applied.await.map(drop).ok_or_else(|| "it does not lead the group yet".into())
+        applied.await.map(drop).context("it does not lead the group yet")
     }
 
     fn rebuild_count(&self) -> u64 {

@@ -6,6 +6,7 @@ use crate::record::{
     field_value::FieldValue,
     lenient_json::remove_comments,
 };
+use anyhow::{Context as _, bail};
 use proto::time::TimeUnit;
 use serde_json::Value as Json;
 use std::{borrow::Cow, collections::BTreeMap};
@@ -63,7 +64,7 @@ impl AvroSchema {
     pub fn parse<'a>(
         text: &str,
         imports: impl IntoIterator<Item = &'a str>,
-    ) -> Result<Self, String> {
+    ) -> anyhow::Result<Self> {
         let mut parser = SchemaParser::default();
         for import in imports {
             parser.parse_text(import)?;
@@ -191,9 +192,8 @@ struct SchemaParser {
 }
 
 impl SchemaParser {
-    fn parse_text(&mut self, text: &str) -> Result<TypeIndex, String> {
-        let json: Json =
-            serde_json::from_str(&remove_comments(text)).map_err(|error| error.to_string())?;
+    fn parse_text(&mut self, text: &str) -> anyhow::Result<TypeIndex> {
+        let json: Json = serde_json::from_str(&remove_comments(text))?;
         self.parse(&json, "")
     }
 
@@ -202,7 +202,7 @@ impl SchemaParser {
         self.types.len() - 1
     }
 
-    fn parse(&mut self, json: &Json, namespace: &str) -> Result<TypeIndex, String> {
+    fn parse(&mut self, json: &Json, namespace: &str) -> anyhow::Result<TypeIndex> {
         match json {
             Json::String(name) => self.parse_name(name, namespace),
             Json::Array(alternatives) => {
@@ -213,20 +213,20 @@ impl SchemaParser {
                 Ok(self.add(AvroType::Union(alternatives)))
             }
             Json::Object(_) => self.parse_object(json, namespace),
-            _ => Err(format!("{json} is not a type")),
+            _ => bail!("{json} is not a type"),
         }
     }
 
-    fn parse_name(&mut self, name: &str, namespace: &str) -> Result<TypeIndex, String> {
+    fn parse_name(&mut self, name: &str, namespace: &str) -> anyhow::Result<TypeIndex> {
         if let Some(primitive) = primitive_type(name) {
             return Ok(self.add(primitive));
         }
         let known = [full_name(name, namespace), name.to_owned()];
         let known = known.iter().find_map(|name| self.names.get(name));
-        known.copied().ok_or_else(|| format!("the type {name:?} is not defined"))
+        known.copied().with_context(|| format!("the type {name:?} is not defined"))
     }
 
-    fn parse_object(&mut self, json: &Json, namespace: &str) -> Result<TypeIndex, String> {
+    fn parse_object(&mut self, json: &Json, namespace: &str) -> anyhow::Result<TypeIndex> {
         let ty = &json["type"];
         let Some(name) = ty.as_str() else {
             return self.parse(ty, namespace);
@@ -251,8 +251,8 @@ impl SchemaParser {
         }
     }
 
-    fn parse_named(&mut self, json: &Json, kind: &str, outer: &str) -> Result<TypeIndex, String> {
-        let name = json["name"].as_str().ok_or("a type has no name")?;
+    fn parse_named(&mut self, json: &Json, kind: &str, outer: &str) -> anyhow::Result<TypeIndex> {
+        let name = json["name"].as_str().context("a type has no name")?;
         let namespace = match (name.rsplit_once('.'), json["namespace"].as_str()) {
             (Some((namespace, _)), _) | (None, Some(namespace)) => namespace,
             (None, None) => outer,
@@ -263,13 +263,13 @@ impl SchemaParser {
         let text = |json: &Json| json.as_str().map(str::to_owned);
         let list = |key: &str| {
             let list = json[key].as_array();
-            list.ok_or_else(|| format!("the type {name:?} has no {key}"))
+            list.with_context(|| format!("the type {name:?} has no {key}"))
         };
         let ty = match kind {
             "enum" => AvroType::Enum(list("symbols")?.iter().filter_map(text).collect()),
             "fixed" => {
                 let size = json["size"].as_u64().and_then(|size| size.try_into().ok());
-                let size = size.ok_or_else(|| format!("the type {name:?} has no size"))?;
+                let size = size.with_context(|| format!("the type {name:?} has no size"))?;
                 with_meaning(AvroType::Fixed(size), json)
             }
             _ => {
@@ -278,8 +278,8 @@ impl SchemaParser {
                     self.aliases.insert(index, aliases);
                 }
                 let fields = list("fields")?.iter().map(|field| {
-                    let name = text(&field["name"]).ok_or("a field has no name")?;
-                    Ok::<_, String>((name, self.parse(&field["type"], namespace)?))
+                    let name = text(&field["name"]).context("a field has no name")?;
+                    anyhow::Ok((name, self.parse(&field["type"], namespace)?))
                 });
                 AvroType::Record(fields.collect::<Result<_, _>>()?)
             }
@@ -386,7 +386,7 @@ mod tests {
             (r#"{"type": "fixed", "name": "Id"}"#, "has no size"),
             ("7", "7 is not a type"),
         ] {
-            let error = AvroSchema::parse(text, []).unwrap_err();
+            let error = AvroSchema::parse(text, []).unwrap_err().to_string();
             assert!(error.contains(reason), "{error}");
         }
     }

@@ -4,8 +4,10 @@
 //! if it is not set. proto2 has no label for that, so the rewritten text calls such fields `required`, and
 //! all others `optional`. Other features, defaults and reserved names do not change how bytes are read.
 
+use anyhow::bail;
+
 /// Returns the text in proto2; `None` if it names no edition.
-pub(super) fn to_proto2(text: &str) -> Result<Option<String>, String> {
+pub(super) fn to_proto2(text: &str) -> anyhow::Result<Option<String>> {
     let tokens = split_tokens(text);
     if !tokens.starts_with(&["edition", "="]) {
         return Ok(None);
@@ -14,10 +16,7 @@ pub(super) fn to_proto2(text: &str) -> Result<Option<String>, String> {
         .windows(3)
         .any(|it| it[0].ends_with("message_encoding") && ["DELIMITED", "2"].contains(&it[2]))
     {
-        return Err(
-            "messages with message_encoding = DELIMITED cannot be read; use LENGTH_PREFIXED"
-                .to_owned(),
-        );
+        bail!("messages with message_encoding = DELIMITED cannot be read; use LENGTH_PREFIXED");
     }
     let statements = split_statements(&tokens);
     let has_presence = statements
@@ -158,7 +157,7 @@ mod tests {
     #[test]
     fn delimited_messages_are_refused() {
         let text = OFFER.replace("package shop;", "option features.message_encoding = DELIMITED;");
-        assert!(to_proto2(&text).unwrap_err().contains("LENGTH_PREFIXED"));
+        assert!(to_proto2(&text).unwrap_err().to_string().contains("LENGTH_PREFIXED"));
     }
 
     proptest! {

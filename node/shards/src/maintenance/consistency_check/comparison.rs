@@ -6,6 +6,7 @@ use super::{
     ReplicaNode,
     messages::{RowListing, RowSetDigest, ShardDigest},
 };
+use anyhow::ensure;
 use proto::{hlc::Hlc, id::ResidencyId, tombstone::TombstoneWatermarks};
 use replication::{
     injected_bug::BugInjection,
@@ -154,10 +155,8 @@ fn group_differing_ranges(replicas: &[Vec<RowSetDigest>]) -> Vec<HashRangeSet> {
 /// Compares the rows that replicas have in the same hash ranges.
 pub(super) fn compare_rows(
     listings: &BTreeMap<ReplicaNode, RowListing>,
-) -> Result<ListingComparison, String> {
-    if !are_equal(listings.values().map(|listing| listing.revision)) {
-        return Err(DIFFERENT_DEFINITIONS.into());
-    }
+) -> anyhow::Result<ListingComparison> {
+    ensure!(are_equal(listings.values().map(|listing| listing.revision)), DIFFERENT_DEFINITIONS);
     let watermarks = listings.iter().map(|(replica, listing)| TombstoneWatermarks {
         complete: complete_through(replica, listing, listings),
         collected: listing.collected,
@@ -339,6 +338,6 @@ mod tests {
         let listing_with =
             |revision| RowListing { revision: Revision(revision), ..RowListing::default() };
         let two = [(replica("eu", 1), listing_with(3)), (replica("us", 2), listing_with(4))].into();
-        assert_eq!(compare_rows(&two), Err(DIFFERENT_DEFINITIONS.into()));
+        assert_eq!(compare_rows(&two).unwrap_err().to_string(), DIFFERENT_DEFINITIONS);
     }
 }

@@ -6,6 +6,7 @@ use super::{
     messages::{ConsistencyRequest, ConsistencyResponse, RowListing, ShardDigest},
 };
 use crate::shard::{RegionLinkEvent, RowRepairCommand, ShardDriverEvent};
+use anyhow::{anyhow, bail};
 use async_trait::async_trait;
 use futures::future::join_all;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
@@ -81,7 +82,7 @@ impl ConsistencyChecker {
                     })
                 };
                 let repaired = self.send_event(to_event).await;
-                repaired.and_then(|merged| merged).map(|()| ConsistencyResponse::Repaired)
+                repaired.and_then(|merged| Ok(merged?)).map(|()| ConsistencyResponse::Repaired)
             }
         };
         if !readable.is_unchanged() {
@@ -90,11 +91,11 @@ impl ConsistencyChecker {
                 "the replica of shard {shard} was removed or reset during the check"
             ));
         }
-        response.unwrap_or_else(ConsistencyResponse::Failed)
+        response.unwrap_or_else(|error| ConsistencyResponse::Failed(error.to_string()))
     }
 
     /// Returns the digests of this node's replica, and the shard's in-sync set in this region.
-    async fn digests(&self, shard: ShardId, ignore_cache: bool) -> Result<ShardDigest, String> {
+    async fn digests(&self, shard: ShardId, ignore_cache: bool) -> anyhow::Result<ShardDigest> {
         let cache = Arc::clone(self.caches.lock().entry(shard).or_default());
         let read_digests = move |rows: &LocalRows| {
             let mut cache = cache.lock();
@@ -116,7 +117,7 @@ impl ConsistencyChecker {
         shard: ShardId,
         residency: ResidencyId,
         hash_ranges: HashRangeSet,
-    ) -> Result<RowListing, String> {
+    ) -> anyhow::Result<RowListing> {
         // This is determined before the first row is read, so the rows contain all of these writes.
         let complete =
             self.send_event(|reply| RegionLinkEvent::GetCompletePosition { shard, reply }).await?;
@@ -124,7 +125,7 @@ impl ConsistencyChecker {
         let listing = self.read(shard, list_rows).await?;
         // With newer definitions, rows below a raised expiry watermark may already be missing.
         if self.reader.catalog().revision() != listing.revision {
-            return Err("the definitions changed during the check; try again".into());
+            bail!("the definitions changed during the check; try again");
         }
         Ok(RowListing { complete, ..listing })
     }
@@ -133,8 +134,8 @@ impl ConsistencyChecker {
     async fn read<T: Send + 'static>(
         &self,
         shard: ShardId,
-        read: impl FnOnce(&LocalRows) -> Result<T, String> + Send + 'static,
-    ) -> Result<T, String> {
+        read: impl FnOnce(&LocalRows) -> anyhow::Result<T> + Send + 'static,
+    ) -> anyhow::Result<T> {
         let rows =
             LocalRows { store: Arc::clone(&self.store), catalog: self.reader.catalog(), shard };
         self.blocking.run(move || read(&rows)).await
@@ -144,10 +145,10 @@ impl ConsistencyChecker {
     async fn send_event<T>(
         &self,
         to_event: impl FnOnce(oneshot::Sender<T>) -> RegionLinkEvent,
-    ) -> Result<T, String> {
+    ) -> anyhow::Result<T> {
         let (reply, response) = oneshot::channel();
         let sent = self.shard_events.send(ShardDriverEvent::Link(to_event(reply))).await;
-        let stopped = || "the node stops".to_owned();
+        let stopped = || anyhow!("the node stops");
         sent.map_err(|_| stopped())?;
         response.await.map_err(|_| stopped())
     }

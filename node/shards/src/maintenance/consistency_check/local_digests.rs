@@ -3,6 +3,7 @@
 
 use super::messages::{RowListing, RowSetDigest, ShardDigest};
 use crate::shard::row_hash;
+use anyhow::Context as _;
 use bytes::{Bytes, BytesMut};
 use proto::{
     id::{Position, ResidencyId, Revision, ShardId, ViewId},
@@ -93,7 +94,7 @@ impl DigestCache {
 impl LocalRows {
     /// Returns the digests of all hash ranges. It reads only the ranges that were written since
     /// they were cached.
-    pub(super) fn digests(&self, cache: &mut DigestCache) -> Result<ShardDigest, String> {
+    pub(super) fn digests(&self, cache: &mut DigestCache) -> anyhow::Result<ShardDigest> {
         let revision = self.catalog.revision();
         cache.drop_outdated(revision, &self.store.hash_range_writes(self.shard));
         let rows_per_range = self.store.row_count(self.shard).div_ceil(HASH_RANGES);
@@ -127,7 +128,7 @@ impl LocalRows {
         &self,
         residency: ResidencyId,
         hash_ranges: HashRangeSet,
-    ) -> Result<RowListing, String> {
+    ) -> anyhow::Result<RowListing> {
         let scan = self.scan(self.views_in_residency(residency), hash_ranges)?;
         let mut listing = RowListing {
             revision: self.catalog.revision(),
@@ -151,7 +152,7 @@ impl LocalRows {
         &self,
         residency: ResidencyId,
         hashes: &BTreeSet<u64>,
-    ) -> Result<Bytes, String> {
+    ) -> anyhow::Result<Bytes> {
         let hash_ranges = hashes.iter().map(|hash| hash_range_of(*hash)).collect();
         let scan = self.scan(self.views_in_residency(residency), hash_ranges)?;
         let mut records = BytesMut::new();
@@ -173,9 +174,8 @@ impl LocalRows {
             .collect()
     }
 
-    fn scan(&self, views: BTreeSet<ViewId>, hash_ranges: HashRangeSet) -> Result<ViewScan, String> {
-        let scan = self.store.scan_hash_ranges(self.shard, views, hash_ranges);
-        Ok(scan.map_err(|error| error.to_string())?.with_tombstones())
+    fn scan(&self, views: BTreeSet<ViewId>, hash_ranges: HashRangeSet) -> anyhow::Result<ViewScan> {
+        Ok(self.store.scan_hash_ranges(self.shard, views, hash_ranges)?.with_tombstones())
     }
 
     /// Calls `visit` for each row with its residency, its hash in the index, its digest and its
@@ -184,11 +184,11 @@ impl LocalRows {
         &self,
         mut scan: ViewScan,
         mut visit: impl FnMut(ResidencyId, u64, RowDigest, &RecordView<'_>) -> bool,
-    ) -> Result<(), String> {
-        while let Some(page) = scan.next_records(PAGE_BYTES).map_err(|error| error.to_string())? {
+    ) -> anyhow::Result<()> {
+        while let Some(page) = scan.next_records(PAGE_BYTES)? {
             let mut rest = &page[..];
             while !rest.is_empty() {
-                let record = RecordView::parse(rest).map_err(|error| error.to_string())?;
+                let record = RecordView::parse(rest)?;
                 rest = &rest[record.bytes().len()..];
                 let view = self.catalog.view(record.view());
                 let Some((view, hash)) = view.zip(row_hash(&record, &self.catalog)) else {
@@ -205,14 +205,14 @@ impl LocalRows {
 
 /// Hashes the cells and versions in the view's newest schema, not the stored bytes. A row that lies
 /// entirely below the expiry watermark of its view has the digest 0.
-fn digest_row(record: &RecordView<'_>, view: &CatalogView) -> Result<RowDigest, String> {
+fn digest_row(record: &RecordView<'_>, view: &CatalogView) -> anyhow::Result<RowDigest> {
     let version = record.schema_version();
-    let schema = view.schema(version).ok_or_else(|| {
+    let schema = view.schema(version).with_context(|| {
         let label = view.view.label();
         format!("this node does not have schema {version} of view {label} yet; try again")
     })?;
     let newest = view.newest_schema();
-    let row = record.to_row(schema).map_err(|error| error.to_string())?;
+    let row = record.to_row(schema)?;
     let mut row = row.widened(schema, newest);
     let newest_write_time = row.newest_write_time();
     row.drop_expired(view.view.expiry_watermark);
@@ -224,8 +224,7 @@ fn digest_row(record: &RecordView<'_>, view: &CatalogView) -> Result<RowDigest, 
         0
     } else {
         // The log position and the checksum differ between replicas, so they are left out.
-        let encoded = encode(&row, RecordKind::Image, record.key(), newest);
-        let encoded = encoded.map_err(|error| error.to_string())?;
+        let encoded = encode(&row, RecordKind::Image, record.key(), newest)?;
         let mut hasher = Xxh3::new();
         hasher.update(&view.view.id.0.to_le_bytes());
         hasher.update(&encoded.bytes);

@@ -7,6 +7,7 @@ use super::{
     messages::{ConsistencyRequest, ConsistencyResponse},
 };
 use crate::shard::row_hash;
+use anyhow::bail;
 use bytes::Bytes;
 use proto::{
     id::{NodeId, ResidencyId, ShardId},
@@ -86,6 +87,7 @@ impl ConsistencyChecker {
             "rows differ between replicas although no write is in transit; they are being repaired. This is a bug in Atoll: please report it"
         );
         if let Err(error) = self.merge_rows(divergent_rows, hashes, shard_repair).await {
+            let error = error.to_string();
             tracing::warn!(shard = %shard_repair.shard, error, "repairing differing rows failed");
             shard_repair.error = Some(error);
         }
@@ -97,15 +99,15 @@ impl ConsistencyChecker {
         divergent_rows: &DivergentRows,
         hashes: Vec<u64>,
         shard_repair: &mut ShardRepair,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let DivergentRows { residency, replicas, primaries, comparison } = divergent_rows;
         let request = ConsistencyRequest::Records { residency: *residency, hashes };
         let mut records_by_node = Vec::new();
         for node in replicas {
             match self.request(*node, shard_repair.shard, &request).await {
                 ConsistencyResponse::Records(records) => records_by_node.push((*node, records)),
-                ConsistencyResponse::Failed(reason) => return Err(reason),
-                _ => return Err(super::UNEXPECTED_RESPONSE.into()),
+                ConsistencyResponse::Failed(reason) => bail!(reason),
+                _ => bail!(super::UNEXPECTED_RESPONSE),
             }
         }
         for hash in comparison.divergent.iter().take(MAX_LOGGED_ROWS) {
@@ -125,7 +127,7 @@ impl ConsistencyChecker {
                 if let ConsistencyResponse::Failed(reason) =
                     self.request(*node, shard_repair.shard, &request).await
                 {
-                    return Err(reason);
+                    bail!(reason);
                 }
             }
         }

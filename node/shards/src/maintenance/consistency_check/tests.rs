@@ -94,7 +94,7 @@ async fn repair(cluster: &TestCluster, records: &Bytes, through: Hlc) -> Result<
     assert!(
         inputs.send(ShardDriverEvent::Link(RegionLinkEvent::RepairRows(command))).await.is_ok()
     );
-    merged.await.unwrap()
+    merged.await.unwrap().map_err(|error| error.to_string())
 }
 
 #[tokio::test(start_paused = true)]

@@ -26,7 +26,7 @@ impl RegionCopyFetcher {
         match self.find_snapshot(command).await {
             Ok(Some(stored)) => Some(self.fetch_from(&CopySource::Stored(&stored), command).await),
             Ok(None) => None,
-            Err(reason) => Some(Err(reason.into())),
+            Err(error) => Some(Err(RegionCopyError::StoredSnapshot(error))),
         }
     }
 
@@ -34,7 +34,7 @@ impl RegionCopyFetcher {
     async fn find_snapshot(
         &self,
         command: RegionCopyCommand,
-    ) -> Result<Option<StoredSnapshot>, String> {
+    ) -> anyhow::Result<Option<StoredSnapshot>> {
         let catalog = Arc::clone(&self.catalogs.borrow());
         let region = catalog.registry().regions.get(&command.source_region);
         let settings = region.map(|region| &region.settings);
@@ -54,10 +54,8 @@ impl RegionCopyFetcher {
             region_name,
             command.shard,
             command.residency,
-        );
-        let folder = folder.map_err(|error| error.to_string())?;
-        let newest = stored_snapshot::newest_snapshot(&folder).await;
-        let Some(began_at_us) = newest.map_err(|error| error.to_string())? else {
+        )?;
+        let Some(began_at_us) = stored_snapshot::newest_snapshot(&folder).await? else {
             return Ok(None);
         };
         // A snapshot that did not close the gap the first time does not close it the second time.
@@ -85,8 +83,7 @@ impl RegionCopyFetcher {
         let has_records = move || {
             logs.has_records_since(command.origin, command.residency, command.shard, since_millis)
         };
-        let covers_gap = tokio::task::spawn_blocking(has_records).await;
-        let covers_gap = covers_gap.map_err(|error| error.to_string())??;
+        let covers_gap = tokio::task::spawn_blocking(has_records).await??;
         Ok(covers_gap.then_some(stored))
     }
 
@@ -100,10 +97,8 @@ impl RegionCopyFetcher {
     ) -> Result<Vec<u64>, RegionCopyError> {
         let mut hashes = Vec::new();
         for object in stored.objects(view) {
-            let rows = read_row_object(stored.folder(), object).await;
-            let rows = rows.map_err(|error| error.to_string())?;
-            let pages = stored_snapshot::split_records(&rows, PAGE_BYTES)
-                .map_err(|error| error.to_string())?;
+            let rows = read_row_object(stored.folder(), object).await?;
+            let pages = stored_snapshot::split_records(&rows, PAGE_BYTES)?;
             for page in pages {
                 hashes.extend(self.row_hashes(&page)?);
                 self.send_page(command, &page, copy).await?;

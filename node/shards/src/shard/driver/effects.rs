@@ -8,6 +8,7 @@ use crate::{
         snapshot_event::{SnapshotId, SnapshotRequest},
     },
 };
+use anyhow::{Context as _, anyhow};
 use proto::{
     entry::EntryView,
     hlc::{Hlc, HybridClock},
@@ -32,13 +33,13 @@ impl ShardDriver {
         &mut self,
         shard: ShardId,
         effect: ReplicaEffect,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         match effect {
             ReplicaEffect::Append { write_id, entry } => self.append(shard, write_id, &entry),
             ReplicaEffect::Truncate { write_id, after } => {
                 let role = self.replicas.get(&shard).map(ReplicaProtocol::role);
                 tracing::info!(%shard, %after, ?role, "an uncommitted log tail was truncated");
-                self.writer.truncate(shard, after).map_err(|error| error.to_string())?;
+                self.writer.truncate(shard, after)?;
                 self.track_write_in_last_group(shard, write_id);
                 Ok(())
             }
@@ -46,7 +47,7 @@ impl ShardDriver {
             ReplicaEffect::Commit { through } => {
                 let committed = self.writer.commit(shard, through.position);
                 self.publish_newly_readable(shard);
-                committed.map_err(|error| error.to_string())
+                Ok(committed?)
             }
             ReplicaEffect::Send { to, message } => {
                 self.peer_messages.push(to, shard, &message);
@@ -95,19 +96,18 @@ impl ShardDriver {
                 }
                 Ok(())
             }
-            ReplicaEffect::Stop(violation) => Err(violation.to_string()),
+            ReplicaEffect::Stop(violation) => Err(violation.into()),
         }
     }
 
     /// Drops the shard's rows and log, because a snapshot replaces them.
-    fn reset_shard(&mut self, shard: ShardId, write_id: LogWriteId) -> Result<(), String> {
+    fn reset_shard(&mut self, shard: ShardId, write_id: LogWriteId) -> anyhow::Result<()> {
         tracing::info!(%shard, "the shard was emptied to install a snapshot");
         // The protocol already treats the shard as unreadable. Lookups must know it before the rows
         // disappear.
         self.publish_status();
         self.status_table.record_reset();
-        let installer = self.writer.begin_install(shard);
-        let installer = installer.map_err(|error| error.to_string())?;
+        let installer = self.writer.begin_install(shard)?;
         self.snapshots.add_reset_shard(shard, Box::new(installer));
         self.track_write_in_last_group(shard, write_id);
         Ok(())
@@ -118,10 +118,10 @@ impl ShardDriver {
         shard: ShardId,
         write_id: LogWriteId,
         entry: &LogEntry,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let hashes = index_hashes(entry, &self.catalog)?;
         let new_entry = NewEntry { bytes: entry.bytes().clone(), hashes: &hashes };
-        let appended = self.writer.append(&[new_entry]).map_err(|error| error.to_string())?;
+        let appended = self.writer.append(&[new_entry])?;
         self.status_table.add_appended_bytes(entry.bytes().len());
         self.track_log_write(appended.group, shard, write_id);
         Ok(())
@@ -132,12 +132,12 @@ impl ShardDriver {
         self.track_log_write(self.writer.store().appended_through(), shard, write_id);
     }
 
-    fn raise_clock_bound(&mut self, above: Hlc) -> Result<(), String> {
+    fn raise_clock_bound(&mut self, above: Hlc) -> anyhow::Result<()> {
         let new_bound =
             self.clock.next_bound(self.now.wall_millis(), HEADROOM).max(Hlc(above.0 + 1));
         self.bound
             .write(new_bound)
-            .map_err(|error| format!("the clock's bound could not be written: {error}"))?;
+            .map_err(|error| anyhow!("the clock's bound could not be written: {error}"))?;
         self.clock.raise_bound(new_bound);
         Ok(())
     }
@@ -182,7 +182,7 @@ impl ShardDriver {
         self.bytes_at_last_clock_bound = appended_bytes;
         match self.raise_clock_bound(min_bound) {
             Ok(()) => self.notify_clock_raised(),
-            Err(error) => self.fatal_error = Some(error),
+            Err(error) => self.fatal_error = Some(error.to_string()),
         }
     }
 
@@ -200,11 +200,11 @@ pub(super) fn max_clock_lead(clock: &HybridClock) -> Duration {
 }
 
 /// Returns the index hashes of an entry's indexed records.
-fn index_hashes(entry: &LogEntry, catalog: &Catalog) -> Result<Vec<u64>, String> {
-    let view = EntryView::parse(entry.bytes()).map_err(|error| error.to_string())?;
+fn index_hashes(entry: &LogEntry, catalog: &Catalog) -> anyhow::Result<Vec<u64>> {
+    let view = EntryView::parse(entry.bytes())?;
     let indexed = view.records().filter(|(_, record)| record.kind().is_indexed());
     let hash = |(_, record): (usize, proto::record::RecordView<'_>)| {
-        row_hash(&record, catalog).ok_or_else(|| {
+        row_hash(&record, catalog).with_context(|| {
             let view = record.view();
             format!("a log entry has a row of view {view}, which the registry lacks")
         })

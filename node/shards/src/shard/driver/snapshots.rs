@@ -4,6 +4,7 @@
 
 use super::{ShardDriver, step_time};
 use crate::shard::snapshot_event::{OpenSnapshot, SnapshotEvent, SnapshotId, SnapshotRequest};
+use anyhow::{Context as _, anyhow};
 use proto::id::{ProcessRunId, ShardId};
 use replication::{ReplicaEvent, ShardCheckpoint};
 use std::{collections::BTreeMap, mem};
@@ -24,12 +25,12 @@ enum DeferredReply {
     Begun {
         snapshot: SnapshotId,
         installer: Box<SnapshotInstaller>,
-        reply: oneshot::Sender<Result<Box<SnapshotInstaller>, String>>,
+        reply: oneshot::Sender<anyhow::Result<Box<SnapshotInstaller>>>,
     },
     Installed {
         snapshot: SnapshotId,
         checkpoint: Box<ShardCheckpoint>,
-        reply: oneshot::Sender<Result<(), String>>,
+        reply: oneshot::Sender<anyhow::Result<()>>,
     },
 }
 
@@ -74,13 +75,12 @@ impl ShardDriver {
 
     /// Opens a snapshot. Events are handled one after the other, so the replica protocol and the
     /// store have the same commit point here.
-    fn open_snapshot(&mut self, request: SnapshotRequest) -> Result<OpenSnapshot, String> {
+    fn open_snapshot(&mut self, request: SnapshotRequest) -> anyhow::Result<OpenSnapshot> {
         let shard = request.snapshot.shard;
         let replica = self.replicas.get(&shard);
-        let replica = replica.ok_or_else(|| format!("shard {shard} is not on this node"))?;
-        let opened = self.writer.store().snapshot(shard);
-        let mut reader = opened.map_err(|error| error.to_string())?;
-        let header = reader.next_chunk(0).map_err(|error| error.to_string())?;
+        let replica = replica.with_context(|| format!("shard {shard} is not on this node"))?;
+        let mut reader = self.writer.store().snapshot(shard)?;
+        let header = reader.next_chunk(0)?;
         let checkpoint = replica.checkpoint().clone();
         let from = checkpoint.committed.position.next();
         self.log_retention.hold_for_snapshot(self.writer.store(), shard, request.to, from);
@@ -96,13 +96,13 @@ impl ShardDriver {
         &mut self,
         snapshot: SnapshotId,
         process_run: ProcessRunId,
-        reply: oneshot::Sender<Result<Box<SnapshotInstaller>, String>>,
+        reply: oneshot::Sender<anyhow::Result<Box<SnapshotInstaller>>>,
     ) {
         let SnapshotId { shard, fence, session } = snapshot;
         let event = ReplicaEvent::SnapshotBegun { fence, process_run, session };
         self.step(shard, event);
         let Some(installer) = self.snapshots.reset_shards.remove(&shard) else {
-            let error = format!("shard {shard} on this node does not expect this snapshot");
+            let error = anyhow!("shard {shard} on this node does not expect this snapshot");
             let _ = reply.send(Err(error));
             return;
         };
@@ -116,7 +116,7 @@ impl ShardDriver {
         snapshot: SnapshotId,
         installer: Box<SnapshotInstaller>,
         checkpoint: Box<ShardCheckpoint>,
-        reply: oneshot::Sender<Result<(), String>>,
+        reply: oneshot::Sender<anyhow::Result<()>>,
     ) {
         match self.writer.finish_install(*installer) {
             Ok(installed) => {
@@ -124,7 +124,7 @@ impl ShardDriver {
                 self.snapshots.deferred_replies.push((installed.group, deferred));
             }
             Err(error) => {
-                let _ = reply.send(Err(error.to_string()));
+                let _ = reply.send(Err(error.into()));
                 self.abort_install(snapshot);
             }
         }

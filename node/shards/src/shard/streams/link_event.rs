@@ -2,21 +2,28 @@
 //! copy, and the requests of operations.
 
 use super::backlog::BacklogPermit;
-use crate::region_log::{LogPartition, LogReadEvent, RegionLogWriter};
+use crate::{
+    backup::objects::BackupObjectError,
+    region_log::{LogPartition, LogReadEvent, RegionLogWriter},
+};
 use bytes::Bytes;
+use peer::PeerCallError;
 use proto::{
+    codec::DecodeError,
     hlc::Hlc,
-    id::{Position, RegionId, ResidencyId, ShardId},
+    id::{NodeId, Position, RegionId, ResidencyId, ShardId},
     link::{Heartbeat, LinkRecord, LinkRecordError},
+    reason::RequestError,
     tombstone::TombstoneWatermarks,
 };
 use registry::regions::StreamCopyRequest;
 use replication::{
     FencingToken,
-    link::{AppliedWatermark, RegionCopy},
+    link::{AppliedWatermark, InvalidCopyError, RegionCopy},
 };
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
+use store::SnapshotScanError;
 use tokio::sync::oneshot;
 
 /// An event of the transport between regions, or of an operation on streams.
@@ -120,27 +127,71 @@ pub struct RegionCopyCommand {
     pub fence: FencingToken,
 }
 
-/// The reason why a step of a copy failed.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+/// The reason why a step of a copy failed. Unless the copy is superseded, the step may succeed if
+/// it is repeated a moment later.
+#[derive(Debug, thiserror::Error)]
 pub enum RegionCopyError {
     /// The shard's new primary requests its own copy.
     #[error("the shard's configuration changed since the copy was requested")]
     Superseded,
-    /// The step may succeed if it is repeated a moment later.
-    #[error("{0}")]
-    TryAgain(String),
+    #[error("this node does not know the region's nodes yet")]
+    UnknownNodes,
+    #[error("this node does not have the source's definitions yet")]
+    MissingDefinitions,
+    #[error("it has no entries of the stream")]
+    MissingStream,
+    #[error("it does not know the stream's new incarnation yet")]
+    UnknownIncarnation,
+    #[error("the node sent a response of an unexpected type")]
+    UnexpectedResponse,
+    #[error("the region has no nodes that store rows")]
+    NoStoreNodes,
+    #[error("the node stops")]
+    Stopped,
+    #[error("node {node}: {error}")]
+    Node { node: NodeId, error: Box<Self> },
+    /// The node that provides the copy answered with this reason.
+    #[error("{reason}")]
+    Source { reason: String },
+    #[error(transparent)]
+    StoredSnapshot(anyhow::Error),
+    #[error(transparent)]
+    Object(#[from] BackupObjectError),
+    #[error(transparent)]
+    Call(#[from] PeerCallError),
+    #[error(transparent)]
+    Scan(#[from] SnapshotScanError),
+    #[error(transparent)]
+    Decode(#[from] DecodeError),
+    #[error(transparent)]
+    InvalidCopy(#[from] InvalidCopyError),
+    #[error(transparent)]
+    Merge(#[from] RowMergeError),
 }
 
-impl From<String> for RegionCopyError {
-    fn from(reason: String) -> Self {
-        Self::TryAgain(reason)
-    }
-}
-
-impl From<&str> for RegionCopyError {
-    fn from(reason: &str) -> Self {
-        Self::TryAgain(reason.into())
-    }
+/// The reason why rows of another region or replica cannot be merged into a shard now.
+#[derive(Debug, thiserror::Error)]
+pub enum RowMergeError {
+    #[error("this node cannot append to the shard now")]
+    CannotAppend,
+    #[error("too many bytes wait for their commit on this node")]
+    TooManyUncommittedBytes,
+    #[error("the stream is paused until a copy ends")]
+    StreamPaused,
+    #[error("earlier entries are not committed yet")]
+    UncommittedEntries,
+    #[error("other streams were resumed during the copy")]
+    StreamsResumed,
+    #[error("this region's stream has not started its new incarnation yet")]
+    IncarnationNotStarted,
+    #[error("tombstones were collected during the check; run the consistency check again")]
+    TombstonesCollected,
+    #[error("a row's write time is too far ahead of this node's clock")]
+    WriteTimeAhead,
+    #[error(transparent)]
+    Decode(#[from] DecodeError),
+    #[error(transparent)]
+    Row(#[from] RequestError),
 }
 
 /// A step of a copy.
@@ -192,7 +243,7 @@ pub struct RowRepairCommand {
     /// The records, one after another.
     pub records: Bytes,
     /// Receives the result once the merged rows are appended.
-    pub reply: oneshot::Sender<Result<(), String>>,
+    pub reply: oneshot::Sender<Result<(), RowMergeError>>,
 }
 
 /// The position up to which a shard's primary has all writes of all regions.

@@ -3,6 +3,7 @@
 
 use super::{ShardDriver, step_time};
 use crate::shard::{
+    RowMergeError,
     prepare::{CurrentRows, IndexedRowKey, KnownRowState},
     row_merge::{MergeConflict, MergeOptions, MergeOutcome, MergedRow, merge_row, row_hash},
     streams::RowRepairCommand,
@@ -166,7 +167,7 @@ impl ShardDriver {
         &mut self,
         source: &RowOrigin<'_>,
         records: impl Iterator<Item = RecordView<'a>>,
-    ) -> Result<Vec<UnsealedRecord>, String> {
+    ) -> Result<Vec<UnsealedRecord>, RowMergeError> {
         let shard = source.shard;
         self.check_can_append(shard)?;
         let recovering_region = self.may_miss_own_writes(shard).then_some(self.host.region);
@@ -192,9 +193,7 @@ impl ShardDriver {
                 complete_copy: source.complete_copy,
                 always_write: source.always_write,
             };
-            let merged = merge_row(&record, view, hash, &overlay, options);
-            let MergeOutcome { row, conflict } =
-                merged.map_err(|error: RequestError| error.message)?;
+            let MergeOutcome { row, conflict } = merge_row(&record, view, hash, &overlay, options)?;
             if let Some(conflict) = conflict {
                 self.record_conflict(view, &conflict);
             }
@@ -232,7 +231,11 @@ impl ShardDriver {
     }
 
     /// Appends all merged rows. Rows with recovered cells become entries of this region's own stream.
-    fn append_all(&mut self, source: &RowOrigin<'_>, rows: MergedRows) -> Result<(), String> {
+    fn append_all(
+        &mut self,
+        source: &RowOrigin<'_>,
+        rows: MergedRows,
+    ) -> Result<(), RowMergeError> {
         self.append_merged_rows(source, rows.rows)?;
         if rows.recovered.is_empty() {
             return Ok(());
@@ -245,7 +248,7 @@ impl ShardDriver {
         &mut self,
         source: &RowOrigin<'_>,
         rows: Vec<UnsealedRecord>,
-    ) -> Result<(), String> {
+    ) -> Result<(), RowMergeError> {
         if rows.is_empty() {
             return Ok(());
         }
@@ -255,14 +258,14 @@ impl ShardDriver {
         self.check_can_append(shard)
     }
 
-    pub(super) fn check_can_append(&self, shard: ShardId) -> Result<(), String> {
+    pub(super) fn check_can_append(&self, shard: ShardId) -> Result<(), RowMergeError> {
         let can_append = self.replicas.get(&shard).is_some_and(ReplicaProtocol::can_append);
         if !can_append {
-            return Err("this node cannot append to the shard now".into());
+            return Err(RowMergeError::CannotAppend);
         }
         // The rest of the budget is for writes of this region.
         if self.budget.uncommitted_bytes() > MAX_UNCOMMITTED_BYTES / 4 {
-            return Err("too many bytes wait for their commit on this node".into());
+            return Err(RowMergeError::TooManyUncommittedBytes);
         }
         Ok(())
     }
@@ -276,14 +279,11 @@ impl ShardDriver {
         let _ = command.reply.send(merged);
     }
 
-    fn merge_replica_rows(&mut self, command: &RowRepairCommand) -> Result<(), String> {
+    fn merge_replica_rows(&mut self, command: &RowRepairCommand) -> Result<(), RowMergeError> {
         let shard = command.shard;
         let collected = self.writer.store().tombstone_watermarks(shard).collected;
         if self.links.paused_shards.contains(&shard) || !can_repair(command.through, collected) {
-            return Err(
-                "tombstones were collected during the check; run the consistency check again"
-                    .into(),
-            );
+            return Err(RowMergeError::TombstonesCollected);
         }
         let (records, hlc) = parse_page(&command.records, self.now, self.clock.max_offset())?;
         let source = RowOrigin {
@@ -304,17 +304,17 @@ pub(super) fn parse_page(
     page: &Bytes,
     now: ClockReading,
     max_offset: Duration,
-) -> Result<(Vec<RecordView<'_>>, Hlc), String> {
+) -> Result<(Vec<RecordView<'_>>, Hlc), RowMergeError> {
     let mut records = Vec::new();
     let (mut rest, mut hlc) = (&page[..], Hlc::ZERO);
     while !rest.is_empty() {
-        let record = RecordView::parse(rest).map_err(|error| error.to_string())?;
+        let record = RecordView::parse(rest)?;
         hlc = hlc.max(record.version().write_time);
         rest = &rest[record.bytes().len()..];
         records.push(record);
     }
     if hlc.ahead_of(now.wall_millis()) > max_offset {
-        return Err("a row's write time is too far ahead of this node's clock".into());
+        return Err(RowMergeError::WriteTimeAhead);
     }
     Ok((records, hlc))
 }

@@ -4,6 +4,7 @@
 
 use super::{ShardDriver, apply::RowOrigin};
 use crate::shard::{
+    RowMergeError,
     row_merge::{remove_cells_deleted_at_source, row_hash},
     streams::RegionCopyCommand,
     write_preparer::PrimaryRows,
@@ -29,7 +30,7 @@ impl ShardDriver {
         &mut self,
         shard: ShardId,
         copy: &RegionCopy,
-    ) -> Result<(), String> {
+    ) -> Result<(), RowMergeError> {
         self.links.paused_shards.insert(shard);
         let has_covered_rows = |entry: &Bytes| {
             let view =
@@ -37,7 +38,7 @@ impl ShardDriver {
             view.records().any(|(_, record)| copy.covers(&record.version()))
         };
         if self.writer.uncommitted_entries(shard).any(|entry| has_covered_rows(&entry)) {
-            return Err("earlier entries are not committed yet".into());
+            return Err(RowMergeError::UncommittedEntries);
         }
         Ok(())
     }
@@ -49,9 +50,9 @@ impl ShardDriver {
     }
 
     /// Fails if other streams were resumed since the copy began.
-    pub(super) fn check_other_streams_paused(&self, shard: ShardId) -> Result<(), String> {
+    pub(super) fn check_other_streams_paused(&self, shard: ShardId) -> Result<(), RowMergeError> {
         if !self.are_other_streams_paused(shard) {
-            return Err("other streams were resumed during the copy".into());
+            return Err(RowMergeError::StreamsResumed);
         }
         Ok(())
     }
@@ -62,7 +63,7 @@ impl ShardDriver {
         command: &RegionCopyCommand,
         rows: &[Bytes],
         copy: &RegionCopy,
-    ) -> Result<(), String> {
+    ) -> Result<(), RowMergeError> {
         let shard = command.shard;
         self.check_can_append(shard)?;
         self.check_other_streams_paused(shard)?;
@@ -95,18 +96,18 @@ impl ShardDriver {
         shard: ShardId,
         rows: &[Bytes],
         copy: &RegionCopy,
-    ) -> Result<Vec<UnsealedRecord>, String> {
+    ) -> Result<Vec<UnsealedRecord>, RowMergeError> {
         let catalog = Arc::clone(&self.catalog);
         let primary_rows = PrimaryRows::new(&self.writer, shard);
         let mut updated_rows = Vec::new();
         for row in rows {
-            let record = RecordView::parse(row).map_err(|error| error.to_string())?;
+            let record = RecordView::parse(row)?;
             let known = catalog.view(record.view()).zip(row_hash(&record, &catalog));
             let Some((view, hash)) = known else {
                 continue;
             };
             let row = remove_cells_deleted_at_source(&record, view, hash, &primary_rows, copy);
-            updated_rows.extend(row.map_err(|request_error| request_error.message)?);
+            updated_rows.extend(row?);
         }
         Ok(updated_rows)
     }

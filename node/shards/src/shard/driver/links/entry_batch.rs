@@ -7,7 +7,10 @@ use super::{
     apply::{RETRY_INTERVAL, RowOrigin},
     step_time,
 };
-use crate::{failpoint, shard::streams::RecordOutcome};
+use crate::{
+    failpoint,
+    shard::{RowMergeError, streams::RecordOutcome},
+};
 use proto::{
     hlc::Hlc,
     id::{ShardId, StreamKey},
@@ -131,7 +134,7 @@ impl ShardDriver {
         };
         let is_copying = self.links.paused_shards.contains(&shard);
         let merged_rows = if is_copying {
-            Err("the stream is paused until a copy ends".to_owned())
+            Err(RowMergeError::StreamPaused)
         } else {
             let rows = batch.entries.iter().flat_map(LinkEntry::rows);
             self.merge_rows(&source, rows)
@@ -147,7 +150,8 @@ impl ShardDriver {
                 failpoint::reach("link-appended");
                 RecordOutcome::Applied
             }
-            Err(reason) => {
+            Err(error) => {
+                let reason = error.to_string();
                 tracing::debug!(%shard, origin = stream.origin.0, reason, "entries of another region could not be appended yet");
                 let now = step_time(self.now).monotonic;
                 if let Some(incoming_stream) = self.links.incoming_stream(shard, stream) {

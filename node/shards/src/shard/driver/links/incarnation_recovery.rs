@@ -3,7 +3,7 @@
 //! with their original versions. Until then, its streams have no closed timestamps.
 
 use super::{ShardDriver, apply::RowOrigin};
-use crate::shard::streams::RegionCopyCommand;
+use crate::shard::{RowMergeError, streams::RegionCopyCommand};
 use proto::{
     id::{Incarnation, Position, RegionId, ResidencyId, ShardId},
     record::UnsealedRecord,
@@ -118,7 +118,7 @@ impl ShardDriver {
     pub(super) fn record_recovered_source(
         &mut self,
         command: &RegionCopyCommand,
-    ) -> Result<(), String> {
+    ) -> Result<(), RowMergeError> {
         self.check_can_append(command.shard)?;
         let end = self.replicas.get(&command.shard).map(ReplicaProtocol::log_end);
         let stream = self.links.outgoing_stream(command.shard, command.residency);
@@ -134,14 +134,14 @@ impl ShardDriver {
         &mut self,
         source: &RowOrigin<'_>,
         rows: Vec<SmallVec<[UnsealedRecord; 2]>>,
-    ) -> Result<(), String> {
+    ) -> Result<(), RowMergeError> {
         let RowOrigin { shard, residency, hlc, .. } = *source;
         // The stream accepts entries only after the first entry of its incarnation, which may have
         // to wait for the clock's bound.
         self.step(shard, ReplicaEvent::StreamCommand(residency, StreamCommand::StartIncarnation));
         let replica = self.replicas.get(&shard);
         if !replica.is_some_and(|replica| replica.has_started_stream(residency)) {
-            return Err("this region's stream has not started its new incarnation yet".into());
+            return Err(RowMergeError::IncarnationNotStarted);
         }
         let rows = StreamCommand::ReissueRows { hlc, rows };
         self.step(shard, ReplicaEvent::StreamCommand(residency, rows));

@@ -7,7 +7,10 @@ use super::{
 };
 use crate::{
     failpoint,
-    shard::streams::{CopiedStreamPosition, RegionCopyCommand, RegionCopyError, RegionCopyEvent},
+    shard::{
+        RowMergeError,
+        streams::{CopiedStreamPosition, RegionCopyCommand, RegionCopyError, RegionCopyEvent},
+    },
 };
 use bytes::Bytes;
 use proto::{
@@ -94,7 +97,7 @@ impl ShardDriver {
             }
         };
         // If the copying task no longer exists, the link requests another copy.
-        let _ = reply.send(result.map_err(RegionCopyError::TryAgain));
+        let _ = reply.send(result.map_err(RegionCopyError::Merge));
     }
 
     fn merge_page(
@@ -102,7 +105,7 @@ impl ShardDriver {
         command: &RegionCopyCommand,
         page: &Bytes,
         copy: &RegionCopy,
-    ) -> Result<(), String> {
+    ) -> Result<(), RowMergeError> {
         let complete_copy = copy.removes_missing_rows().then_some(copy);
         if complete_copy.is_some() {
             self.check_other_streams_paused(command.shard)?;
@@ -126,7 +129,7 @@ impl ShardDriver {
         streams: Vec<CopiedStreamPosition>,
         tombstone_watermarks: TombstoneWatermarks,
         copy: &RegionCopy,
-    ) -> Result<(), String> {
+    ) -> Result<(), RowMergeError> {
         self.check_can_append(command.shard)?;
         if copy.removes_missing_rows() {
             self.check_other_streams_paused(command.shard)?;
