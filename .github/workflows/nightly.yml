@@ -26,6 +26,11 @@ jobs:
       - run: rustup toolchain install nightly --profile minimal
       - run: cargo +nightly install --locked cargo-fuzz
       - run: chaos/fuzz/run.sh 300
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: fuzz-inputs
+          path: chaos/fuzz/artifacts/
 
   advisories:
     runs-on: ubuntu-24.04

@@ -9,6 +9,20 @@ permissions:
   contents: read
 
 jobs:
+  checks:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 240
+    steps:
+      - uses: actions/checkout@v4
+      - name: Check that the tag is the version of each package
+        run: |
+          for file in Cargo.toml clients/*/pyproject.toml; do
+            grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" "$file"
+          done
+      - uses: ./.github/actions/ci
+        with:
+          arguments: --full
+
   server:
     strategy:
       matrix:
@@ -22,8 +36,6 @@ jobs:
       ARCHITECTURE: ${{ matrix.architecture }}
     steps:
       - uses: actions/checkout@v4
-      - name: Check that the tag is the version of Cargo.toml
-        run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - run: rustup toolchain install
       - run: deploy/package.sh
       - name: Collect the files
@@ -49,7 +61,7 @@ jobs:
           path: release/
 
   draft:
-    needs: [server, wheels]
+    needs: [checks, server, wheels]
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions:

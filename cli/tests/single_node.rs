@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod single_node {
+    mod admin_calls;
     mod articles;
     mod backup;
     mod bad_files;

@@ -233,6 +233,21 @@ impl AccessGuard {
         });
     }
 
+    /// Begins the entry of a call that was authorized.
+    pub(crate) fn begin_audit_entry(
+        &self,
+        endpoint: Endpoint,
+        caller: Caller,
+    ) -> PendingAuditEntry {
+        PendingAuditEntry {
+            guard: self.clone(),
+            endpoint,
+            caller,
+            note: AuditNote::empty(),
+            outcome: None,
+        }
+    }
+
     fn check_expiry(&self, token: &AccessToken) -> Result<(), ApiError> {
         if token.is_expired(self.wall_millis()) {
             return Err(unauthenticated(
@@ -320,6 +335,32 @@ enum CallerKind {
     Unauthenticated,
     /// The caller sent this token.
     Token(Arc<AccessToken>),
+}
+
+/// A call that is written to the audit log when this is dropped: also if its caller disconnects, since the change may
+/// be committed all the same.
+pub(crate) struct PendingAuditEntry {
+    guard: AccessGuard,
+    endpoint: Endpoint,
+    caller: Caller,
+    pub note: AuditNote,
+    outcome: Option<AuditOutcome>,
+}
+
+impl PendingAuditEntry {
+    pub fn finish(mut self, outcome: AuditOutcome) {
+        self.outcome = Some(outcome);
+    }
+}
+
+impl Drop for PendingAuditEntry {
+    fn drop(&mut self) {
+        let outcome = self.outcome.take().unwrap_or_else(|| AuditOutcome::Refused {
+            reason: "CANCELLED".into(),
+            message: "the caller left before the call ended; it may have taken effect".into(),
+        });
+        self.guard.write_audit_log(&self.endpoint, &self.caller, &self.note, outcome);
+    }
 }
 
 impl Caller {

@@ -4,7 +4,7 @@
 //! `access/endpoints.rs` that says who may call it and whether it is audited. Without any of the three, the build fails.
 
 use crate::{
-    access::{AuditNote, Caller},
+    access::{AccessGuard, AccessRequirement, AuditNote, Caller, Permission, find_endpoint},
     error::{ApiError, guard},
 };
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use futures::{
     stream::{self, BoxStream},
 };
 use prost::Message as _;
-use proto::reason::ErrorReason;
+use proto::{limits::MESSAGE_BYTES, reason::ErrorReason};
 use std::{collections::BTreeMap, sync::Arc};
 use wire::admin::{AdminCall, AdminMethod};
 
@@ -84,12 +84,30 @@ impl AdminCalls {
     /// Handles an encoded request, and returns the encoded responses.
     pub(crate) async fn call(
         &self,
+        guard: &AccessGuard,
         method: &AdminMethod,
         context: AdminContext,
         request: Bytes,
     ) -> Result<Responses<Bytes>, ApiError> {
         let unhandled = || ApiError::internal(format!("the call {} has no handler", method.name));
-        self.0.get(method.name).ok_or_else(unhandled)?(context, request).await
+        let (guard, caller) = (guard.clone(), context.caller.clone());
+        let responses = self.0.get(method.name).ok_or_else(unhandled)?(context, request).await?;
+        if !method.is_streaming {
+            return Ok(responses);
+        }
+        // A stream ends when its token is revoked.
+        Ok(responses.map(move |response| guard.recheck(&caller).and(response)).boxed())
+    }
+}
+
+/// The size limit of a request. A decoded one can take a hundred times as much memory, so only those who administer the
+/// cluster may send large ones, such as the definitions and rows of a backup.
+pub(crate) fn max_request_bytes(method: &AdminMethod) -> usize {
+    let requirement = find_endpoint(method.grpc_path).map(|endpoint| endpoint.requirement);
+    if requirement == Some(AccessRequirement::InCluster(Permission::Administer)) {
+        MESSAGE_BYTES
+    } else {
+        256 << 10
     }
 }
 

@@ -193,6 +193,10 @@ fn operate_cluster(runbook: &mut Runbook) {
     assert!(output.contains("exported: all"), "{output}");
     runbook.run_block("troubleshooting", "--stored-rows", &[]);
     runbook.run_block("troubleshooting", "--lookups-per-second", &[]);
+    let workers = runbook.run_block("troubleshooting", "--workers", &[]);
+    let gossips =
+        workers.lines().filter(|line| line.contains(" gossip ") && line.contains("running"));
+    assert!(gossips.count() > 1 && !workers.contains("does not answer"), "{workers}");
     runbook.run_block("troubleshooting", "atoll debug bundle", &[]);
     runbook.run_block("troubleshooting", "atoll recover", &[]);
     runbook.run_block("erase-data", "atoll erase", &[]);

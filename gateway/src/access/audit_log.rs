@@ -70,7 +70,11 @@ impl AuditLog {
         newest.iter().rev().take(limit).cloned().collect()
     }
 
-    pub(super) fn append(&self, entry: AuditLogEntry) {
+    pub(super) fn append(&self, mut entry: AuditLogEntry) {
+        shorten(&mut entry.what);
+        if let AuditOutcome::Refused { message, .. } = &mut entry.outcome {
+            shorten(message);
+        }
         let mut newest = self.newest.lock();
         newest.push_back(entry.clone());
         if newest.len() > Self::MAX_ENTRIES_IN_MEMORY {
@@ -82,6 +86,14 @@ impl AuditLog {
                 "an audit log entry was lost, because the disk is too slow or the node is stopping"
             );
         }
+    }
+}
+
+/// Cuts off a long text. It may quote the request, and large entries would displace the others.
+fn shorten(text: &mut String) {
+    const MAX_BYTES: usize = 8 << 10;
+    if text.len() > MAX_BYTES {
+        *text = format!("{}…", &text[..text.floor_char_boundary(MAX_BYTES)]);
     }
 }
 

@@ -83,3 +83,17 @@ fn unauthenticated_has_no_permission_and_unrestricted_has_all() {
         assert!(Caller::unrestricted().require_in_cluster(permission).is_ok());
     }
 }
+
+#[test]
+fn audit_log_has_a_call_whose_caller_left_and_only_the_start_of_a_long_request() {
+    let log = Arc::new(AuditLog::new(Default::default()).0);
+    let guard =
+        AccessGuard::new(Arc::new(runtime::clock::SystemClock)).with_audit_log(Arc::clone(&log));
+    let endpoint = find_endpoint("/atoll.v1.AdminService/RemoveNode").unwrap();
+    let entry = guard.begin_audit_entry(*endpoint, Caller::unrestricted());
+    entry.note.write("node ".repeat(10_000));
+    drop(entry);
+    let entry = log.newest(2).pop().unwrap();
+    assert!(matches!(entry.outcome, AuditOutcome::Refused { reason, .. } if reason == "CANCELLED"));
+    assert!(entry.what.starts_with("node ") && entry.what.len() < 9_000, "{}", entry.what.len());
+}

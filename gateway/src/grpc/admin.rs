@@ -4,12 +4,11 @@ use super::status::to_status;
 use crate::{
     Gateway,
     access::{AuditNote, Caller},
-    admin::AdminContext,
+    admin::{AdminContext, max_request_bytes},
 };
 use axum::http;
 use bytes::Bytes;
 use futures::{TryStreamExt as _, future::BoxFuture};
-use proto::limits::MESSAGE_BYTES;
 use std::{
     convert::Infallible,
     sync::Arc,
@@ -53,13 +52,16 @@ impl tower::Service<http::Request<Body>> for AdminService {
                         caller: Caller::from_request(&request),
                         note: AuditNote::from_request(&request),
                     };
-                    let responses =
-                        gateway.admin().call(method, context, request.into_inner()).await;
+                    let responses = gateway
+                        .admin()
+                        .call(gateway.guard(), method, context, request.into_inner())
+                        .await;
                     Ok(Response::new(responses.map_err(to_status)?.map_err(to_status)))
                 }
             });
-            // A backup's definitions may be larger than the library's default limit.
-            let mut grpc = Grpc::new(BytesCodec).max_decoding_message_size(MESSAGE_BYTES);
+
+            let mut grpc =
+                Grpc::new(BytesCodec).max_decoding_message_size(max_request_bytes(method));
             // On the wire, the response of a unary call is a stream of one message.
             Ok(grpc.server_streaming(handler, request).await)
         })

@@ -91,19 +91,14 @@ impl Service<Request<Body>> for Middleware {
                 self.admit(endpoint, request)
             }
             (Ok(caller), AuditLogging::Record) => {
-                let note = AuditNote::empty();
+                let entry = self.guard.begin_audit_entry(*endpoint, caller.clone());
                 let extensions = request.extensions_mut();
-                extensions.insert(caller.clone());
-                extensions.insert(note.clone());
-                let (guard, response) = (self.guard.clone(), self.admit(endpoint, request));
+                extensions.insert(caller);
+                extensions.insert(entry.note.clone());
+                let response = self.admit(endpoint, request);
                 Either::Right(Box::pin(async move {
                     let response = response.await?;
-                    guard.write_audit_log(
-                        endpoint,
-                        &caller,
-                        &note,
-                        read_outcome(response.headers()),
-                    );
+                    entry.finish(read_outcome(response.headers()));
                     Ok(response)
                 }))
             }

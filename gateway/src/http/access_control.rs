@@ -54,11 +54,10 @@ async fn authorize(
         return run_admitted(&gateway, endpoint, caller, request, next).await;
     }
     request.extensions_mut().insert(caller.clone());
-    let note = AuditNote::empty();
-    request.extensions_mut().insert(note.clone());
+    let entry = guard.begin_audit_entry(endpoint, caller);
+    request.extensions_mut().insert(entry.note.clone());
     let response = next.run(request).await;
-    let audit_outcome = response.extensions().get::<AuditOutcome>().cloned();
-    guard.write_audit_log(&endpoint, &caller, &note, audit_outcome.unwrap_or(AuditOutcome::Done));
+    entry.finish(response.extensions().get().cloned().unwrap_or(AuditOutcome::Done));
     response
 }
 

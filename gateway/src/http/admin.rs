@@ -10,7 +10,7 @@ use super::{
 use crate::{
     Gateway,
     access::{Endpoint, find_endpoint},
-    admin::AdminContext,
+    admin::{AdminContext, max_request_bytes},
     api_method::ADMIN_ERRORS,
     error::{ApiError, guard},
 };
@@ -18,7 +18,7 @@ use axum::{
     Json,
     body::Body,
     extract::State,
-    http::header,
+    http::{HeaderMap, header},
     response::{IntoResponse as _, Response},
     routing::post,
 };
@@ -40,8 +40,8 @@ pub(super) fn operations() -> impl Iterator<Item = HttpOperation> {
         let response = json_body_with_schema(reference(&descriptor.output()), &[]);
         HttpOperation {
             endpoint: Endpoint { path: method.http_path, ..*grpc },
-            handler: post(move |State(gateway), caller, note, body| {
-                handle(method, gateway, AdminContext { caller, note }, body)
+            handler: post(move |State(gateway), caller, note, headers, body| {
+                handle(method, gateway, AdminContext { caller, note }, headers, body)
             }),
             description: OperationDescription {
                 id: method.name,
@@ -63,8 +63,21 @@ async fn handle(
     method: &'static AdminMethod,
     gateway: Arc<Gateway>,
     context: AdminContext,
+    headers: HeaderMap,
     TextBody(body, _pending): TextBody,
 ) -> Result<Response, HttpError> {
+    if is_from_other_site(&headers) {
+        return Err(ApiError::new(
+            ErrorReason::Forbidden,
+            "a page of another site may not make administrative calls",
+        )
+        .into());
+    }
+    let max_bytes = max_request_bytes(method);
+    if body.len() > max_bytes {
+        let message = format!("a request of {} has at most {max_bytes} bytes", method.name);
+        return Err(ApiError::new(ErrorReason::TooLarge, message).into());
+    }
     let json: &[u8] = if body.is_empty() { b"{}" } else { &body };
     let request = guard(|| {
         method.request_from_json(json).map_err(|error| {
@@ -75,13 +88,27 @@ async fn handle(
             ApiError::new(ErrorReason::InvalidRequest, message)
         })
     })?;
-    let responses = gateway.admin().call(method, context, request).await?;
+    let responses = gateway.admin().call(gateway.guard(), method, context, request).await?;
     let mut responses = responses.map_ok(|response| method.response_to_json(&response));
     if method.is_streaming {
         let lines = Body::from_stream(responses.map_ok(|response| format!("{response}\n")));
         return Ok(([(header::CONTENT_TYPE, JSON_LINES)], lines).into_response());
     }
     Ok(Json(responses.try_next().await?.expect("a unary call has one response")).into_response())
+}
+
+/// Whether a browser sends the request for a page of another origin. Without access control, any page could otherwise
+/// change a cluster that the browser can reach.
+fn is_from_other_site(headers: &HeaderMap) -> bool {
+    let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
+    match (text("sec-fetch-site"), text("origin")) {
+        (Some(site), _) => site != "same-origin",
+        // Browsers leave the first header out for HTTP without TLS.
+        (None, Some(origin)) => {
+            origin.split_once("://").is_none_or(|(_, host)| Some(host) != text("host"))
+        }
+        (None, None) => false,
+    }
 }
 
 /// The JSON schemas of all messages of the calls, by their full names.

@@ -198,15 +198,21 @@ impl Workers {
     }
 
     /// Stops the servers, waits for their running calls, and then aborts all other workers.
-    pub async fn stop(self) {
+    pub async fn stop(mut self) {
         self.stop.send_replace(true);
         let deadline = Instant::now() + STOP_TIMEOUT;
-        for mut server in self.servers.into_inner() {
+        for mut server in std::mem::take(self.servers.get_mut()) {
             if timeout_at(deadline, &mut server).await.is_err() {
                 server.abort();
             }
         }
-        self.tasks.into_inner().iter().for_each(JoinHandle::abort);
+    }
+}
+
+/// A start that fails must release its ports and files too.
+impl Drop for Workers {
+    fn drop(&mut self) {
+        self.tasks.get_mut().iter().for_each(JoinHandle::abort);
     }
 }
 
@@ -282,6 +288,14 @@ mod tests {
             last_error: Some(("no bucket".into(), Duration::from_secs(2))),
         };
         assert_eq!(workers.table().statuses(), [expected]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn workers_end_with_their_supervisor() {
+        let (workers, (sender, mut receiver)) = (Workers::default(), mpsc::channel::<()>(1));
+        workers.spawn("holder", sender, |_sender| pending::<()>());
+        drop(workers);
+        assert_eq!(receiver.recv().await, None);
     }
 
     #[tokio::test(start_paused = true)]

@@ -71,7 +71,11 @@ impl ClusterBackend for AdminHandler {
                 .into_iter()
                 .map(|(name, status)| self.group_status(name, &status, &placement))
                 .collect(),
-            warnings: self.warnings(&placement, unvalidated, blocked_streams),
+            warnings: [
+                self.warnings(&placement, unvalidated, blocked_streams),
+                self.describe_failed_workers(),
+            ]
+            .concat(),
             shards: counts.shards,
             shards_without_primary: counts.without_primary,
             shards_under_replicated: counts.under_replicated,

@@ -5,7 +5,7 @@ use async_trait::async_trait;
 use futures::future::join_all;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use proto::id::NodeId;
-use runtime::workers::{WorkerStatus, WorkerTable};
+use runtime::workers::{WorkerState, WorkerStatus, WorkerTable};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use wire::v1;
@@ -50,6 +50,11 @@ impl AdminHandler {
             }
         }
         response
+    }
+
+    /// The warnings of `atoll status` about this node's workers.
+    pub(super) fn describe_failed_workers(&self) -> Vec<String> {
+        self.node.workers.statuses().iter().filter(|worker| worker.state == WorkerState::Failed).map(|worker| format!("the worker {} of the node that answers has failed; see `atoll status --workers`, and restart the node", worker.name)).collect()
     }
 
     async fn fetch_workers(&self, node: NodeId) -> Option<Vec<WorkerStatus>> {
