@@ -15,7 +15,7 @@ use proto::{
     state_machine::StateMachine,
 };
 use raft::{
-    group::PeerAddress,
+    group::{PeerAddress, RaftGroupStatus},
     placement::{
         ControllerEffect, ControllerEvent, Placement, PlacementCommand, PlacementController,
         ShardChange, ShardConfig, ShardUpdate,
@@ -257,6 +257,7 @@ impl PlacementDriver {
         let mut placements = self.group.watch();
         let mut is_stopping = self.is_stopping.clone();
         let mut was_leader = false;
+        let mut known_leader = None;
         loop {
             let mut events = Vec::new();
             tokio::select! {
@@ -273,7 +274,9 @@ impl PlacementDriver {
                 () = sleep_until(next_report) => match self.collect_report().await {
                     Some(report) => {
                         next_report = Instant::now() + self.report_interval();
-                        was_leader = self.group.status().is_leader;
+                        let status = self.group.status();
+                        was_leader = status.is_leader;
+                        log_new_leader(&status, &mut known_leader);
                         events.extend(self.report_status(report));
                     }
                     None => return,
@@ -530,6 +533,14 @@ pub async fn maintain_voters<S: StateMachine>(
     };
     if let Ok(Err(error)) = timeout(CHANGE_VOTERS_TIMEOUT, update).await {
         tracing::debug!(group = %group.id(), %error, "the voters could not be updated; retrying");
+    }
+}
+
+/// Logs the leader of the regional group if it has changed; 0 stands for none. The simulation reads these lines.
+fn log_new_leader(status: &RaftGroupStatus, known: &mut Option<(NodeId, u64)>) {
+    let (leader, term) = (status.leader.unwrap_or(NodeId(0)), status.term);
+    if known.replace((leader, term)) != Some((leader, term)) {
+        tracing::debug!(%leader, term, "the regional group has a new leader");
     }
 }
 

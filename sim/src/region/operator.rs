@@ -6,7 +6,7 @@ use super::{
     clients::{WORKLOAD, connect_client},
     coverage::{self, CONFIGURED_MESSAGE, RareStateCounts},
     faults::{DiskLoss, NODES},
-    status::{fetch_shards, fetch_status, gateway_address, wait_until_in_sync},
+    status::{fetch_shards, gateway_address, is_answering, wait_until_in_sync},
 };
 use crate::{
     client::WriteCompletion,
@@ -122,7 +122,8 @@ pub async fn lose_disk(context: DiskLossContext) -> Result<(), Box<dyn Error>> {
     let host = disk_loss.host.0;
     // The other nodes must answer while the host is down.
     let deadline = start + disk_loss.restarts_at - Duration::from_millis(50);
-    let has_leader = timeout_at(deadline, have_others_settled_leader(host));
+    let has_leader =
+        timeout_at(deadline, have_others_settled_leader(host, machine.node_id(), &node_log));
     if has_leader.await != Ok(true)
         || !has_other_in_sync_replicas(&node_log.lines(), machine.node_id())
     {
@@ -139,8 +140,8 @@ pub async fn lose_disk(context: DiskLossContext) -> Result<(), Box<dyn Error>> {
 
 /// Returns whether the other nodes agree on a leader. Waits for a moment, so that the leader has
 /// applied and published everything that was committed before.
-async fn have_others_settled_leader(host: usize) -> bool {
-    let is_agreed = do_others_agree_on_leader(host).await;
+async fn have_others_settled_leader(host: usize, node: Option<NodeId>, node_log: &NodeLog) -> bool {
+    let is_agreed = do_others_agree_on_leader(host, node, node_log).await;
     sleep(Duration::from_millis(400)).await;
     is_agreed
 }
@@ -181,17 +182,23 @@ fn other_hosts(host: usize) -> impl Iterator<Item = usize> {
     (0..NODES).filter(move |index| *index != host)
 }
 
-/// Returns whether both other nodes report the same leader and term, and this leader is one of
-/// them.
-async fn do_others_agree_on_leader(host: usize) -> bool {
+/// Returns whether both other nodes run and have logged the same leader and term, and this leader is not `node`.
+/// `atoll status` would wait for the node that is down.
+async fn do_others_agree_on_leader(host: usize, node: Option<NodeId>, node_log: &NodeLog) -> bool {
     let mut leaders = Vec::new();
     for index in other_hosts(host) {
-        let Ok(status) = fetch_status(index).await else {
+        if !is_answering(index).await {
             return false;
-        };
-        let region = status.groups.into_iter().find(|group| group.group.starts_with("region"));
-        leaders.extend(region.map(|group| (group.leader, group.term)));
+        }
+        let (name, lines) = (node::node_name(index), node_log.lines());
+        let newest = lines.iter().rfind(|line| {
+            line.host == name && line.message == "the regional group has a new leader"
+        });
+        leaders.extend(
+            newest.and_then(|line| {
+                Some((NodeId(line.id_field("leader")?), line.number_field("term")?))
+            }),
+        );
     }
-    let is_other = |leader: &str| other_hosts(host).any(|index| node::node_name(index) == leader);
-    leaders.len() == NODES - 1 && leaders[0] == leaders[1] && is_other(&leaders[0].0)
+    matches!(leaders[..], [one, other] if one == other && one.0 != NodeId(0) && Some(one.0) != node)
 }

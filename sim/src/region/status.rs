@@ -5,7 +5,7 @@ use crate::{faults::Host, shared_history, simulation::node};
 use std::{error::Error, time::Duration};
 use tokio::time::{sleep, timeout};
 use wire::v1::{
-    ShardsRequest, ShardsResponse, StatusRequest, StatusResponse,
+    ListQuotasRequest, ShardsRequest, ShardsResponse, StatusRequest, StatusResponse,
     admin_service_client::AdminServiceClient,
 };
 
@@ -88,6 +88,15 @@ pub async fn fetch_status(index: usize) -> Result<StatusResponse, Box<dyn Error>
         AdminServiceClient::new(shared_history::gateway_channel(&gateway_address(index))?);
     let response = timeout(STATUS_TIMEOUT, admin.status(StatusRequest {})).await??;
     Ok(response.into_inner())
+}
+
+/// Whether a node answers a call for which it needs no other node.
+pub async fn is_answering(index: usize) -> bool {
+    let Ok(channel) = shared_history::gateway_channel(&gateway_address(index)) else {
+        return false;
+    };
+    let mut admin = AdminServiceClient::new(channel);
+    matches!(timeout(STATUS_TIMEOUT, admin.list_quotas(ListQuotasRequest {})).await, Ok(Ok(_)))
 }
 
 pub async fn fetch_shards(index: usize) -> Option<ShardsResponse> {
