@@ -34,6 +34,8 @@ static RUN_LOCK: Mutex<()> = Mutex::new(());
 pub fn run_seeded<T: Send>(seed: u64, work: impl FnOnce() -> T + Send) -> T {
     // A run that panicked leaves no shared state, because all its state belonged to its thread.
     let _guard = RUN_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    // The first use of the API's schema creates hash maps, which would shift the hash keys of the first run only.
+    wire::admin::METHODS[0].descriptor();
     align_task_ids();
     on_fresh_thread(seed, clocks_at(Duration::ZERO), work)
 }

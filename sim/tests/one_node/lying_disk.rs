@@ -47,6 +47,17 @@ pub fn lying_disk_wrapper() -> DiskWrapper {
             sync_count: Arc::default(),
             is_disabled: process_count.fetch_add(1, Ordering::Relaxed) > 0,
         };
+        if cache.is_disabled {
+            // The store notices the segments that lost their headers, and asks for this before it starts without them.
+            for name in inner
+                .list("store")
+                .expect("the disk works")
+                .iter()
+                .filter(|name| name.starts_with("manifest-"))
+            {
+                inner.delete(&format!("store/{name}")).expect("the disk works");
+            }
+        }
         Arc::new(LyingDisk { inner, cache })
     })
 }
