@@ -21,7 +21,7 @@ use shards::{
     local_reads::LocalShardReader,
     region_link::stream_status::StreamStatusCache,
     scans::ScanHandler,
-    shard::{LocalShardWriter, ShardDriverEvent, ShardStatusTable},
+    shard::{LocalShardWriter, LogThreadEvent, ShardStatusTable},
     snapshot_transfer::SnapshotProgressMap,
 };
 use std::sync::Arc;
@@ -58,7 +58,7 @@ pub struct Node {
 
     pub store: Arc<Store>,
     /// The queue of the `log` thread, which owns the shards.
-    pub shard_events: mpsc::Sender<ShardDriverEvent>,
+    pub shard_events: mpsc::Sender<LogThreadEvent>,
     pub shard_status_table: ShardStatusTable,
     pub reader: LocalShardReader,
     pub writer: Arc<LocalShardWriter>,

@@ -8,6 +8,7 @@ mod event;
 mod local_writes;
 mod log_reads;
 mod log_retention;
+mod log_thread;
 pub mod peer_messages;
 mod pieces;
 mod prepare;
@@ -26,9 +27,10 @@ pub use driver::{
     check_reader,
 };
 pub use event::{
-    LinkReport, NodeReport, OutboxReport, PartWriteRequest, ShardDriverEvent, ShardReport,
+    LinkReport, LogThreadEvent, NodeReport, OutboxReport, PartWriteRequest, ShardReport,
 };
 pub use local_writes::LocalShardWriter;
+pub use log_thread::LogThread;
 pub use peer_messages::PeerMessageBuffer;
 pub use recovery::{RecoveredShards, RecoveryError, recover_shards, stream_head};
 pub use row_merge::row_hash;

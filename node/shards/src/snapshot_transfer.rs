@@ -11,7 +11,7 @@ mod piece;
 mod receiver;
 mod sender;
 
-use crate::shard::{ShardDriverEvent, SnapshotRequest};
+use crate::shard::{LogThreadEvent, SnapshotRequest};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use peer::{Dispatcher, Mesh};
@@ -37,7 +37,7 @@ const PIECE_BYTES: usize = 1 << 20;
 pub fn start(
     mesh: Arc<Mesh>,
     peers: &Dispatcher,
-    shard_events: mpsc::Sender<ShardDriverEvent>,
+    shard_events: mpsc::Sender<LogThreadEvent>,
     requests: mpsc::UnboundedReceiver<SnapshotRequest>,
     progress: SnapshotProgressMap,
     executor: BlockingExecutor,

@@ -7,7 +7,7 @@ use peer::{Call, Handler, Mesh, PeerHandlerError, Postcard, TrafficClass};
 use proto::id::{Epoch, NodeId, Position, ShardId};
 use serde::{Deserialize, Serialize};
 use shards::{
-    shard::ShardDriverEvent,
+    shard::LogThreadEvent,
     snapshot_transfer::{SnapshotProgress, SnapshotProgressMap},
 };
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -55,7 +55,7 @@ pub struct PositionReport {
 /// Requests the positions of other nodes, and reports those of this node.
 #[derive(Clone)]
 pub struct PositionCollector {
-    shards: mpsc::Sender<ShardDriverEvent>,
+    shards: mpsc::Sender<LogThreadEvent>,
     mesh: Arc<Mesh>,
     progress: SnapshotProgressMap,
 }
@@ -63,7 +63,7 @@ pub struct PositionCollector {
 impl PositionCollector {
     /// Reports on these shards and snapshots, and calls other nodes over `mesh`.
     pub fn new(
-        shards: mpsc::Sender<ShardDriverEvent>,
+        shards: mpsc::Sender<LogThreadEvent>,
         mesh: Arc<Mesh>,
         progress: SnapshotProgressMap,
     ) -> Self {
@@ -89,7 +89,7 @@ impl PositionCollector {
 
     async fn local_report(&self) -> Option<PositionReport> {
         let (reply, response) = oneshot::channel();
-        self.shards.send(ShardDriverEvent::Report(reply)).await.ok()?;
+        self.shards.send(LogThreadEvent::Report(reply)).await.ok()?;
         let report = timeout(RESPONSE_TIMEOUT, response).await.ok()?.ok()?;
         let replicas = report.shards.into_iter().map(|report| {
             let position = ReplicaPosition {

@@ -30,7 +30,7 @@ use runtime::{wait_for_next_period, workers::Workers};
 use serde::{Deserialize, Serialize};
 use shards::{
     region_link::stream_status::StreamStatusCache,
-    shard::{NodeReport, ShardDriverEvent, ShardProposal, ShardReport},
+    shard::{LogThreadEvent, NodeReport, ShardProposal, ShardReport},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -99,7 +99,7 @@ pub struct PlacementDriver {
     pub node: NodeId,
     /// Identifies this run of the process.
     pub process_run: ProcessRunId,
-    pub shard_events: mpsc::Sender<ShardDriverEvent>,
+    pub shard_events: mpsc::Sender<LogThreadEvent>,
     /// The connections to the other nodes.
     pub mesh: Arc<Mesh>,
     pub clock: Arc<dyn Clock>,
@@ -196,7 +196,7 @@ impl PlacementDriver {
             if !configurations.is_empty()
                 && self
                     .shard_events
-                    .send(ShardDriverEvent::Configurations(configurations))
+                    .send(LogThreadEvent::Configurations(configurations))
                     .await
                     .is_err()
             {
@@ -393,7 +393,7 @@ impl PlacementDriver {
     async fn collect_report(&self) -> Option<NodeStatusReport> {
         let (reply, report) = oneshot::channel();
         let request = async {
-            self.shard_events.send(ShardDriverEvent::Report(reply)).await.ok()?;
+            self.shard_events.send(LogThreadEvent::Report(reply)).await.ok()?;
             report.await.ok()
         };
         match timeout(SYNC_TIMEOUT, request).await {

@@ -21,7 +21,7 @@ use registry::{
 };
 use runtime::{wait_for_next_period, workers::Workers};
 use serde::{Deserialize, Serialize};
-use shards::shard::{RegionLinkEvent, ShardDriverEvent};
+use shards::shard::{LogThreadEvent, RegionLinkEvent};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{
     sync::{mpsc, oneshot},
@@ -39,16 +39,16 @@ pub struct RegionOperationDriver {
     global: Arc<RegistryClient>,
     region_directory: RegionDirectory,
     mesh: Arc<Mesh>,
-    shard_events: mpsc::Sender<ShardDriverEvent>,
+    shard_events: mpsc::Sender<LogThreadEvent>,
 }
 
 /// Reports how far this node's shards have applied the replication streams. Has the channel to the
 /// shards.
-struct ReplicationStatusHandler(mpsc::Sender<ShardDriverEvent>);
+struct ReplicationStatusHandler(mpsc::Sender<LogThreadEvent>);
 
 /// Passes requests to copy data from other regions on to this node's shards. Has the channel to the
 /// shards.
-struct RegionCopyHandler(mpsc::Sender<ShardDriverEvent>);
+struct RegionCopyHandler(mpsc::Sender<LogThreadEvent>);
 
 /// Asks how far the callee's shards have applied the replication streams of other regions.
 #[derive(Serialize, Deserialize)]
@@ -99,19 +99,18 @@ impl Handler<CopyStreams> for RegionCopyHandler {
 
 /// Sends copy requests to this node's shards. A lost request is repeated at the next check.
 async fn request_copies(
-    shard_events: &mpsc::Sender<ShardDriverEvent>,
+    shard_events: &mpsc::Sender<LogThreadEvent>,
     requests: Vec<StreamCopyRequest>,
 ) {
-    let _ =
-        shard_events.send(ShardDriverEvent::Link(RegionLinkEvent::RequestCopies(requests))).await;
+    let _ = shard_events.send(LogThreadEvent::Link(RegionLinkEvent::RequestCopies(requests))).await;
 }
 
 /// Collects the report of this node's shards; `None` if they have stopped.
 async fn collect_own_report(
-    shard_events: &mpsc::Sender<ShardDriverEvent>,
+    shard_events: &mpsc::Sender<LogThreadEvent>,
 ) -> Option<NodeStreamReport> {
     let (reply, response) = oneshot::channel();
-    shard_events.send(ShardDriverEvent::ReplicationStatus(reply)).await.ok()?;
+    shard_events.send(LogThreadEvent::ReplicationStatus(reply)).await.ok()?;
     response.await.ok()
 }
 
@@ -123,7 +122,7 @@ impl RegionOperationDriver {
         region_directory: &RegionDirectory,
         mesh: &Arc<Mesh>,
         peers: &Dispatcher,
-        shard_events: &mpsc::Sender<ShardDriverEvent>,
+        shard_events: &mpsc::Sender<LogThreadEvent>,
         workers: &Workers,
     ) -> Self {
         peers.register(ReplicationStatusHandler(shard_events.clone()));

@@ -5,7 +5,7 @@ use gateway::{catalog::GatewayCatalog, error::ApiError};
 use metadata::registry_client::RegistryClient;
 use proto::id::Revision;
 use runtime::workers::{Workers, record_error};
-use shards::shard::ShardDriverEvent;
+use shards::shard::LogThreadEvent;
 use std::{sync::Arc, time::Duration};
 use tokio::{
     sync::{mpsc, watch},
@@ -23,7 +23,7 @@ impl CatalogFeed {
     /// gateway.
     pub fn start(
         global: &RegistryClient,
-        shard_events: mpsc::Sender<ShardDriverEvent>,
+        shard_events: mpsc::Sender<LogThreadEvent>,
         workers: &Workers,
     ) -> Result<Arc<Self>, ApiError> {
         let mut catalogs = global.catalogs();
@@ -34,7 +34,7 @@ impl CatalogFeed {
                 let newest = Arc::clone(&catalogs.borrow_and_update());
                 let gateway_catalog = GatewayCatalog::from_registry(&newest);
                 if shard_events
-                    .send(ShardDriverEvent::Catalog(newest))
+                    .send(LogThreadEvent::Catalog(newest))
                     .await
                     .is_err()
                 {

@@ -7,7 +7,7 @@ use metadata::MetadataGroups;
 use peer::security::RemovedNodeSet;
 use proto::id::NodeId;
 use runtime::workers::{STOP_TIMEOUT, Workers};
-use shards::shard::ShardDriverEvent;
+use shards::shard::LogThreadEvent;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -42,7 +42,7 @@ pub struct RunningNode {
     /// The address of the HTTP listener.
     pub http: SocketAddr,
     pub(crate) readiness: watch::Receiver<Readiness>,
-    pub(crate) shard_events: mpsc::Sender<ShardDriverEvent>,
+    pub(crate) shard_events: mpsc::Sender<LogThreadEvent>,
     /// Receives a value when the shard driver has ended: the error, if there was one.
     pub(crate) shards_end: watch::Receiver<Option<Option<String>>>,
     /// Receives a reason if the node must stop because its registration was refused for good.
@@ -149,7 +149,7 @@ impl RunningNode {
     pub async fn simulate_crash(self) {
         let (reply, _) = oneshot::channel();
         // The shards have their own thread, which holds the disk and the ports for other regions.
-        let _ = self.shard_events.send(ShardDriverEvent::Stop(reply)).await;
+        let _ = self.shard_events.send(LogThreadEvent::Stop(reply)).await;
         let mut shards_end = self.shards_end.clone();
         let _ = timeout(STOP_TIMEOUT, shards_end.wait_for(Option::is_some)).await;
     }
@@ -159,7 +159,7 @@ impl RunningNode {
     pub async fn stop(self) {
         self.workers.stop().await;
         let (reply, stopped) = oneshot::channel();
-        let stop = ShardDriverEvent::Stop(reply);
+        let stop = LogThreadEvent::Stop(reply);
         if self.shard_events.send(stop).await.is_ok() {
             // A disk that hangs must not block the process. Writes that it did not sync were not
             // acknowledged.

@@ -25,8 +25,8 @@ use shards::{
     region_log::RegionLogs,
     scans::{RegionCopyFetcher, SnapshotUploader},
     shard::{
-        self, OwnStreamTable, PeerMessageBuffer, RegionLinkDependencies, ReplicaHost, ShardDriver,
-        ShardDriverDependencies, ShardDriverEvent,
+        self, LogThread, LogThreadEvent, OwnStreamTable, PeerMessageBuffer, RegionLinkDependencies,
+        ReplicaHost, ShardDriver, ShardDriverDependencies,
     },
     snapshot_transfer,
 };
@@ -44,7 +44,7 @@ const MAX_QUEUED_COPIES: usize = 4_096;
 pub(super) async fn start(
     node: &Arc<Node>,
     files: ShardFiles,
-    event_queue: mpsc::Receiver<ShardDriverEvent>,
+    event_queue: mpsc::Receiver<LogThreadEvent>,
     placements: watch::Sender<Arc<Placement>>,
     workers: &Workers,
 ) -> Result<watch::Receiver<Option<Option<String>>>, StartError> {
@@ -69,12 +69,12 @@ pub(super) async fn start(
     workers.spawn_consumer("snapshot-sender", snapshots);
 
     let (proposals, proposal_queue) = mpsc::unbounded_channel();
+    let links = start_links(node, workers).await?;
     let driver = ShardDriver::new(ShardDriverDependencies {
         host: ReplicaHost { region, node: me.node, store: store.id(), process_run: me.process_run },
         writer: files.writer,
         clock: files.clock,
         bound: files.hlc_bound,
-        links: start_links(node, workers).await?,
         shards: shard::recover_shards(store, files.recovered.shards, region)
             .map_err(StartError::Recover)?,
         catalog: node.global.catalog(),
@@ -94,8 +94,8 @@ pub(super) async fn start(
     }
     let (end_sender, end) = watch::channel(None);
     let report_end = Box::new(move |error: Option<String>| drop(end_sender.send(Some(error))));
-    shard::runner::spawn_driver(
-        driver,
+    shard::runner::spawn(
+        LogThread::new(driver, links),
         shard_events.clone(),
         event_queue,
         node.clock(),
@@ -160,6 +160,8 @@ async fn start_links(node: &Node, workers: &Workers) -> Result<RegionLinkDepende
     );
     fetcher.start(copy_queue, workers);
     Ok(RegionLinkDependencies {
+        counters: node.shard_status_table.replication_counters().clone(),
+        injected_bug: node.components.injected_bug,
         cluster: node.cluster,
         logs: Some(logs),
         own_streams,

@@ -17,7 +17,7 @@ mod local_digests;
 mod messages;
 mod repair;
 
-use crate::{local_reads::LocalShardReader, shard::ShardDriverEvent};
+use crate::{local_reads::LocalShardReader, shard::LogThreadEvent};
 use anyhow::bail;
 use comparison::{
     ListingComparison, RegionsByResidency, compare_digests, compare_rows, is_compared,
@@ -71,7 +71,7 @@ pub struct ConsistencyChecker {
     pub mesh: Arc<Mesh>,
     pub blocking: BlockingExecutor,
     clock: Arc<dyn Clock>,
-    shard_events: mpsc::Sender<ShardDriverEvent>,
+    shard_events: mpsc::Sender<LogThreadEvent>,
     caches: Arc<Mutex<BTreeMap<ShardId, Arc<Mutex<DigestCache>>>>>,
     divergent_rows_total: Arc<AtomicU64>,
 }
@@ -109,7 +109,7 @@ impl ConsistencyChecker {
         region: RegionView,
         region_directory: RegionDirectory,
         mesh: Arc<Mesh>,
-        shard_events: mpsc::Sender<ShardDriverEvent>,
+        shard_events: mpsc::Sender<LogThreadEvent>,
         clock: Arc<dyn Clock>,
         blocking: BlockingExecutor,
     ) -> Self {

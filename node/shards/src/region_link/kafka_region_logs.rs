@@ -7,7 +7,7 @@ use crate::{
         kafka::{KafkaReader, KafkaWriter, TopicConfig, topic_name},
         spawn_reader,
     },
-    shard::{ReceiveBacklog, RegionLinkEvent, RemoteLogBatch, RemoteLogEvent, ShardDriverEvent},
+    shard::{LogThreadEvent, ReceiveBacklog, RegionLinkEvent, RemoteLogBatch, RemoteLogEvent},
 };
 use anyhow::Context as _;
 use kafka::{BrokerConfig, settings::KafkaSettings};
@@ -41,7 +41,7 @@ pub struct KafkaRegionLogs {
     /// This node's settings, which have the Kafka credentials.
     pub settings: Arc<dyn KafkaSettings>,
     /// Passes received records to the shards.
-    pub shard_events: mpsc::Sender<ShardDriverEvent>,
+    pub shard_events: mpsc::Sender<LogThreadEvent>,
     pub clock: Arc<dyn Clock>,
     /// Runs requests to brokers. Other threads wait for the responses.
     pub runtime: Handle,
@@ -115,7 +115,7 @@ impl KafkaRegionLogs {
                     let writer = Box::new(writer);
                     let opened = RegionLinkEvent::WriterOpened { residency, writer };
                     // If the shards have stopped, nobody needs the writer.
-                    let _ = self.shard_events.blocking_send(ShardDriverEvent::Link(opened));
+                    let _ = self.shard_events.blocking_send(LogThreadEvent::Link(opened));
                     return;
                 }
                 Err(reason) if reason != last_reason => {
@@ -132,7 +132,7 @@ impl KafkaRegionLogs {
                     last_reason.clone_from(&reason);
                     let unavailable = RegionLinkEvent::WriterUnavailable { residency, reason };
                     // If the shards have stopped, the next check ends this thread.
-                    let _ = self.shard_events.blocking_send(ShardDriverEvent::Link(unavailable));
+                    let _ = self.shard_events.blocking_send(LogThreadEvent::Link(unavailable));
                 }
                 Err(_) => {}
             }
@@ -176,7 +176,7 @@ impl RegionLogs for KafkaRegionLogs {
             };
             failpoint::reach("link-read");
             shard_events
-                .blocking_send(ShardDriverEvent::Link(RegionLinkEvent::Received(batch)))
+                .blocking_send(LogThreadEvent::Link(RegionLinkEvent::Received(batch)))
                 .is_ok()
         };
         let name = format!("link-{}", origin.0);

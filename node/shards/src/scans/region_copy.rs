@@ -13,8 +13,8 @@ use super::{
 use crate::{
     region_link::kafka_region_logs::KafkaRegionLogs,
     shard::{
-        CopiedStreamPosition, RegionCopyCommand, RegionCopyError, RegionCopyEvent, RegionLinkEvent,
-        ShardDriverEvent, row_hash,
+        CopiedStreamPosition, LogThreadEvent, RegionCopyCommand, RegionCopyError, RegionCopyEvent,
+        RegionLinkEvent, row_hash,
     },
 };
 use bytes::Bytes;
@@ -60,7 +60,7 @@ pub struct RegionCopyFetcher {
     mesh: Arc<Mesh>,
     region_directory: RegionDirectory,
     catalogs: watch::Receiver<Arc<Catalog>>,
-    shard_events: mpsc::Sender<ShardDriverEvent>,
+    shard_events: mpsc::Sender<LogThreadEvent>,
     store: Arc<Store>,
     blocking: BlockingExecutor,
     in_progress: Arc<Mutex<BTreeSet<RegionCopyCommand>>>,
@@ -96,7 +96,7 @@ impl RegionCopyFetcher {
         mesh: Arc<Mesh>,
         region_directory: RegionDirectory,
         catalogs: watch::Receiver<Arc<Catalog>>,
-        shard_events: mpsc::Sender<ShardDriverEvent>,
+        shard_events: mpsc::Sender<LogThreadEvent>,
         store: Arc<Store>,
         executor: BlockingExecutor,
         kafka: Option<KafkaRegionLogs>,
@@ -449,7 +449,7 @@ impl RegionCopyFetcher {
         let (done, outcome) = oneshot::channel();
         let input = RegionLinkEvent::CopyProgress { command, event, reply: done };
         self.shard_events
-            .send(ShardDriverEvent::Link(input))
+            .send(LogThreadEvent::Link(input))
             .await
             .map_err(|_| RegionCopyError::Stopped)?;
         outcome.await.map_err(|_| RegionCopyError::Stopped)?

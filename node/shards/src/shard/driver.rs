@@ -3,7 +3,8 @@
 //! their effects in order.
 //!
 //! The child modules add its methods by subject: `admit` handles writes, `effects` carries out
-//! effects, and `links` replicates between regions. `shard::runner` runs the driver's loop.
+//! effects, and `primaries` is all that region links see of it. `shard::log_thread` passes it the
+//! events.
 
 mod admit;
 mod disk_batches;
@@ -12,18 +13,18 @@ mod effects;
 mod housekeeping;
 mod links;
 mod log_requests;
-mod replication_status;
+mod primaries;
 mod reports;
 mod snapshots;
-mod tombstone_collectors;
 
 pub use admit::check_reader;
-pub use links::RegionLinkDependencies;
+pub use links::{RegionLinkDependencies, RegionLinks};
+pub use primaries::{Origins, PrimaryEvent};
 
 use super::{
     disk_schedule::{DiskSchedule, SyncPolicy},
     disk_space::DiskSpaceCheck,
-    event::{PartWriteRequest, ShardDriverEvent},
+    event::PartWriteRequest,
     log_reads::LogReadQueue,
     log_retention::LogRetention,
     peer_messages::PeerMessageBuffer,
@@ -36,7 +37,6 @@ use super::{
 use crate::hlc_bound::HlcBound;
 use disk_batches::PendingLogWrites;
 use gateway::write::writer::WritePartOutcome;
-use links::RegionLinks;
 use proto::{
     environment::ClockReading,
     hlc::HybridClock,
@@ -46,7 +46,7 @@ use proto::{
 use registry::Catalog;
 use replication::{
     ConfigProposal, FencingToken, InFlightBudget, MonotonicMicros, ReplicaEffect, ReplicaEvent,
-    ReplicaMessage, ReplicaProtocol, ReplicaSetConfig, ShardReplicaId, StepContext,
+    ReplicaMessage, ReplicaProtocol, ReplicaRole, ReplicaSetConfig, ShardReplicaId, StepContext,
     injected_bug::BugInjection, write::ReplyId,
 };
 use reports::UnpublishedChanges;
@@ -56,9 +56,8 @@ use std::{
     ops::Range,
     sync::Arc,
 };
-use store::{StoreWriteBatch, StoreWriter};
+use store::{StoreWriteBatch, StoreWriter, segment::SegmentWriteError};
 use tokio::sync::{Notify, mpsc, oneshot};
-use tombstone_collectors::TombstoneCollectorMap;
 
 /// How often the driver does its housekeeping.
 const HOUSEKEEPING_INTERVAL: MonotonicMicros = MonotonicMicros(1_000_000);
@@ -139,8 +138,8 @@ pub struct ShardDriver {
     answered_parts: Vec<(oneshot::Sender<WritePartOutcome>, WritePartOutcome)>,
     pending_pieces: BTreeMap<ReplyId, PendingPiece>,
     next_reply_id: u64,
-    disk_space: DiskSpaceCheck,
-    storage_quotas: StorageQuotaCheck,
+    pub(super) disk_space: DiskSpaceCheck,
+    pub(super) storage_quotas: StorageQuotaCheck,
     /// Log writes whose write group is not synced yet.
     unsynced_log_writes: PendingLogWrites,
     /// Effects and events that are not handled yet. An event that follows from an effect waits
@@ -164,8 +163,9 @@ pub struct ShardDriver {
     activity: Arc<Notify>,
     /// What has changed since the state of the shards was published.
     changes: UnpublishedChanges,
-    links: RegionLinks,
-    tombstone_collectors: TombstoneCollectorMap,
+    /// What happened at the primaries during the current event.
+    primary_events: VecDeque<(ShardId, PrimaryEvent)>,
+    origins: Origins,
     fatal_error: Option<String>,
 }
 
@@ -190,8 +190,6 @@ pub struct ShardDriverDependencies {
     pub now: ClockReading,
     /// Shows readers the state of the shards.
     pub status_table: ShardStatusTable,
-    /// The dependencies of the links to other regions.
-    pub links: RegionLinkDependencies,
     /// When written batches are synced.
     pub sync_policy: SyncPolicy,
     /// The bug that a test injects.
@@ -213,7 +211,6 @@ impl ShardDriver {
             snapshot_requests,
             now,
             status_table,
-            links,
             sync_policy,
             injected_bug,
         } = dependencies;
@@ -254,11 +251,10 @@ impl ShardDriver {
             bytes_at_last_clock_bound: 0,
             activity: Arc::default(),
             changes: UnpublishedChanges::default(),
-            links: RegionLinks::new(links, host.region, host.node, host.process_run),
-            tombstone_collectors: TombstoneCollectorMap::default(),
+            primary_events: VecDeque::new(),
+            origins: Origins::default(),
             fatal_error: None,
         };
-        driver.links.inject_bug(injected_bug);
         driver.update_catalog(catalog);
         for (shard, log) in shards.shards {
             driver.open_replica(shard, log);
@@ -300,52 +296,22 @@ impl ShardDriver {
         self.step(shard, ReplicaEvent::StoreDamaged);
     }
 
-    /// Handles one event.
-    pub fn handle_event(&mut self, event: ShardDriverEvent, now: ClockReading) {
+    /// Begins to handle an event at the time `now`.
+    pub(super) fn begin_event(&mut self, now: ClockReading) {
         self.now = now;
         self.align_clock();
-        if event.is_activity() {
-            self.request_tick();
-        }
-        match event {
-            ShardDriverEvent::Write(write) => self.admit_write(write),
-            ShardDriverEvent::Messages { from, messages } => {
-                self.handle_messages(from, messages);
-                self.publish_changes();
-            }
-            ShardDriverEvent::Configurations(configurations) => {
-                self.apply_configurations(configurations);
-            }
-            ShardDriverEvent::Catalog(catalog) => self.update_catalog(catalog),
-            ShardDriverEvent::PeerUp(node) => self.step_all_replicas(&ReplicaEvent::PeerUp(node)),
-            ShardDriverEvent::PeerDown(node) => {
-                self.step_all_replicas(&ReplicaEvent::PeerDown(node));
-            }
-            ShardDriverEvent::Written(Ok(batch)) => self.handle_written_batch(batch),
-            ShardDriverEvent::Synced(Ok(synced)) => self.handle_sync(synced),
-            ShardDriverEvent::Written(Err(error)) | ShardDriverEvent::Synced(Err(error)) => {
-                self.fatal_error = Some(format!("writing to the disk failed: {error}"));
-            }
-            ShardDriverEvent::LogRead(result) => self.handle_log_read(result),
-            ShardDriverEvent::NearlyFull(nodes) => self.disk_space.nearly_full_nodes = nodes,
-            ShardDriverEvent::StorageQuotas(check) => self.storage_quotas = check,
-            ShardDriverEvent::Link(event) => self.handle_link_event(event),
-            ShardDriverEvent::Snapshot(event) => self.handle_snapshot_event(event),
-            ShardDriverEvent::Tick => self.tick(),
-            ShardDriverEvent::Report(reply) => {
-                // It is no error if the requester no longer exists.
-                let _ = reply.send(self.node_report());
-            }
-            ShardDriverEvent::ReplicationStatus(reply) => {
-                let _ = reply.send(self.replication_status());
-            }
-            ShardDriverEvent::Stop(reply) => {
-                let _ = reply.send(());
-            }
-        }
+    }
+
+    /// Answers the writes that the event has completed.
+    pub(super) fn finish_event(&mut self) {
         for (reply, response) in self.answered_parts.drain(..) {
             let _ = reply.send(response);
         }
+    }
+
+    /// Stops the process, because the disk failed permanently.
+    pub(super) fn handle_disk_error(&mut self, error: &SegmentWriteError) {
+        self.fatal_error = Some(format!("writing to the disk failed: {error}"));
     }
 
     /// Returns the reason why the process must stop, if there is one.
@@ -355,7 +321,11 @@ impl ShardDriver {
 
     /// Handles messages from a peer. Drops an append with rows of an unknown schema: the sender
     /// repeats it, and the newer catalog is on its way.
-    fn handle_messages(&mut self, from: NodeId, messages: Vec<(ShardId, ReplicaMessage)>) {
+    pub(super) fn handle_messages(
+        &mut self,
+        from: NodeId,
+        messages: Vec<(ShardId, ReplicaMessage)>,
+    ) {
         for (shard, message) in messages {
             if !self.replicas.contains_key(&shard) {
                 self.open_empty_replica(shard);
@@ -370,12 +340,17 @@ impl ShardDriver {
                 );
             }
         }
+        self.publish_changes();
     }
 
-    fn apply_configurations(&mut self, configurations: Vec<(ShardId, ReplicaSetConfig)>) {
+    pub(super) fn apply_configurations(
+        &mut self,
+        configurations: Vec<(ShardId, ReplicaSetConfig)>,
+    ) {
         let own_node = self.host.node;
-        let fences = configurations.iter();
-        self.fences.extend(fences.map(|(shard, configuration)| (*shard, configuration.fence)));
+        self.fences.extend(
+            configurations.iter().map(|(shard, configuration)| (*shard, configuration.fence)),
+        );
         for (shard, configuration) in configurations {
             let is_member = configuration.members().any(|(member, _)| member.node == own_node);
             if !self.replicas.contains_key(&shard) {
@@ -397,7 +372,7 @@ impl ShardDriver {
         }
     }
 
-    fn step_all_replicas(&mut self, event: &ReplicaEvent) {
+    pub(super) fn step_all_replicas(&mut self, event: &ReplicaEvent) {
         self.step_replicas(|_| true, event);
     }
 
@@ -417,12 +392,12 @@ impl ShardDriver {
         }
     }
 
-    fn tick(&mut self) {
+    pub(super) fn tick(&mut self) {
         self.extend_clock_bound();
-        self.tick_links();
+        self.pass_origins_to_primaries();
         self.step_replicas(ReplicaProtocol::needs_ticks, &ReplicaEvent::Tick);
         self.publish_status();
-        let now = step_time(self.now).monotonic;
+        let now = self.monotonic();
         if now >= self.next_housekeeping_at {
             self.next_housekeeping_at = now.plus(HOUSEKEEPING_INTERVAL);
             self.run_housekeeping();
@@ -430,7 +405,7 @@ impl ShardDriver {
         let has_pending_writes = !self.pending_parts.is_empty()
             || !self.unsynced_log_writes.is_empty()
             || self.unsynced_batch.is_some();
-        if has_pending_writes || !self.links.is_idle() {
+        if has_pending_writes {
             self.request_tick();
         }
     }
@@ -445,7 +420,7 @@ impl ShardDriver {
     }
 
     /// Asks for the next tick soon.
-    fn request_tick(&self) {
+    pub fn request_tick(&self) {
         self.activity.notify_one();
     }
 
@@ -454,8 +429,8 @@ impl ShardDriver {
         Arc::clone(&self.activity)
     }
 
-    /// Adopts a newer catalog, which changes tombstone retention, expiry watermarks and streams.
-    fn update_catalog(&mut self, catalog: Arc<Catalog>) {
+    /// Adopts a newer catalog, which changes tombstone retention, expiry watermarks and the drain state.
+    pub(super) fn update_catalog(&mut self, catalog: Arc<Catalog>) {
         for catalog_view in catalog.views() {
             let view = &catalog_view.view;
             self.writer.store().set_longest_lateness(view.id, view.longest_lateness());
@@ -467,9 +442,7 @@ impl ShardDriver {
             }
         }
         self.drop_removed_views(&catalog);
-        self.tombstone_collectors.update_catalog(&catalog, self.host.region);
         self.catalog = catalog;
-        self.update_streams();
         self.update_drain_state();
     }
 
@@ -490,7 +463,7 @@ impl ShardDriver {
 
     /// Passes an event to one replica's protocol, then carries out its effects and handles the
     /// events that follow from them. A call from within an effect only queues its event.
-    fn step(&mut self, shard: ShardId, event: ReplicaEvent) {
+    pub fn step(&mut self, shard: ShardId, event: ReplicaEvent) {
         self.work_queue.push_back((shard, WorkItem::Event(event)));
         if self.is_stepping {
             return;
@@ -539,8 +512,9 @@ impl ShardDriver {
         }
         self.changes.has_new_state |= (replica.role(), replica.committed()) != before;
         self.changes.has_new_staleness |= replica.complete_as_of() != complete_before;
-        self.update_links_for_role(shard);
-        self.drop_stale_tombstone_collector(shard);
+        if before.0 == ReplicaRole::Primary && replica.role() != ReplicaRole::Primary {
+            self.report_demotion(shard);
+        }
         // The effects of one step come before all other pending work.
         for effect in effects.into_iter().rev() {
             self.work_queue.push_front((shard, WorkItem::Effect(effect)));
@@ -549,7 +523,7 @@ impl ShardDriver {
 }
 
 /// Converts a clock reading for the replication protocols.
-fn step_time(now: ClockReading) -> replication::StepTime {
+pub fn step_time(now: ClockReading) -> replication::StepTime {
     replication::StepTime {
         monotonic: MonotonicMicros(now.monotonic_micros()),
         wall_millis: now.wall_millis(),

@@ -27,7 +27,7 @@ use tokio::sync::oneshot;
 const LINK_BYTES_PER_EVENT: usize = 1 << 10;
 
 /// An event for the log thread.
-pub enum ShardDriverEvent {
+pub enum LogThreadEvent {
     /// A part of a write. This node should be the shard's primary.
     Write(PartWriteRequest),
     /// Messages from a peer's replicas.
@@ -65,7 +65,7 @@ pub enum ShardDriverEvent {
     Stop(oneshot::Sender<()>),
 }
 
-impl ShardDriverEvent {
+impl LogThreadEvent {
     /// Returns the amount of work that the event causes, in units of a small event. Entries of
     /// another region count by their size.
     pub const fn weight(&self) -> usize {

@@ -1,7 +1,7 @@
 //! Passes the parts of writes to the `log` thread.
 
 use super::{
-    event::{PartWriteRequest, ShardDriverEvent},
+    event::{LogThreadEvent, PartWriteRequest},
     write_preparer::WritePreparer,
 };
 use async_trait::async_trait;
@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 
 /// Writes parts to the shards of this process.
 pub struct LocalShardWriter {
-    pub shards: mpsc::Sender<ShardDriverEvent>,
+    pub shards: mpsc::Sender<LogThreadEvent>,
     pub preparer: WritePreparer,
 }
 
@@ -31,7 +31,7 @@ impl LocalPrimaries for LocalShardWriter {
             prepared: prepared.map(Box::new),
             reply,
         };
-        if self.shards.try_send(ShardDriverEvent::Write(write)).is_err() {
+        if self.shards.try_send(LogThreadEvent::Write(write)).is_err() {
             return overloaded_response(
                 "the shard's primary has too many writes in progress; try again later",
             );

@@ -1,7 +1,7 @@
 //! The frames of replica messages between peers. A frame collects the messages to one peer during a
 //! turn of the driver. Each has the shard (2 bytes), the length (4 bytes) and the message.
 
-use super::event::ShardDriverEvent;
+use super::event::LogThreadEvent;
 use async_trait::async_trait;
 use bytes::{BufMut, Bytes, BytesMut};
 use peer::{
@@ -52,26 +52,26 @@ impl Encoding<()> for ReplicationFrame {
     }
 }
 
-struct FrameReceiver(mpsc::Sender<ShardDriverEvent>);
+struct FrameReceiver(mpsc::Sender<LogThreadEvent>);
 
 #[async_trait]
 impl Handler<ReplicationFrame> for FrameReceiver {
     async fn call(&self, from: NodeId, frame: ReplicationFrame) -> Result<(), PeerHandlerError> {
         let messages = decode(&frame.0).map_err(PeerDecodeError::from)?;
         // The thread of the log stops only with the process.
-        let _ = self.0.send(ShardDriverEvent::Messages { from, messages }).await;
+        let _ = self.0.send(LogThreadEvent::Messages { from, messages }).await;
         Ok(())
     }
 }
 
 /// Passes the messages of other nodes, and what happens to the connections, to the shards.
-pub fn register(peers: &Dispatcher, shard_events: mpsc::Sender<ShardDriverEvent>) {
+pub fn register(peers: &Dispatcher, shard_events: mpsc::Sender<LogThreadEvent>) {
     peers.register(FrameReceiver(shard_events.clone()));
     peers.observe_connections(TrafficClass::Replication, move |node, event| {
         // If the queue is full, the shards detect the change by their ticks.
         let _ = shard_events.try_send(match event {
-            ConnectionEvent::Opened => ShardDriverEvent::PeerUp(node),
-            ConnectionEvent::Lost => ShardDriverEvent::PeerDown(node),
+            ConnectionEvent::Opened => LogThreadEvent::PeerUp(node),
+            ConnectionEvent::Lost => LogThreadEvent::PeerDown(node),
         });
     });
 }

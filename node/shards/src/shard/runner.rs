@@ -1,11 +1,13 @@
-//! Runs a [`ShardDriver`]: on a log thread and a disk thread, or inline in one task for
+//! Runs a [`LogThread`]: on a thread of its own and a disk thread, or inline in one task for
 //! simulations, where one seed decides every order of events.
 //!
 //! While the disk writes and syncs one batch, the driver collects the next one. This is group
 //! commit without a timer. With `durability = "replicated"`, writes count as durable in memory, and
 //! a third thread syncs what the disk thread has written. Another thread reads old log entries.
 
-use super::{driver::ShardDriver, event::ShardDriverEvent, log_reads::LogRead};
+use super::{
+    driver::ShardDriver, event::LogThreadEvent, log_reads::LogRead, log_thread::LogThread,
+};
 use futures::FutureExt as _;
 use proto::environment::Clock;
 use raft::group::BlockingExecutor;
@@ -28,12 +30,12 @@ use tokio::{
 
 /// Capacity of the log thread's event queue. A sender waits while the queue is full.
 pub const EVENT_QUEUE_CAPACITY: usize = 4_096;
-/// The total [weight](ShardDriverEvent::weight) of the events that the driver handles before it
+/// The total [weight](LogThreadEvent::weight) of the events that the driver handles before it
 /// hands the next batch to the disk. The limit keeps the disk and the peers busy while the queue is
 /// long.
 const MAX_TURN_WEIGHT: usize = 512;
 
-/// The interval of [`ShardDriverEvent::Tick`] while the driver is active.
+/// The interval of [`LogThreadEvent::Tick`] while the driver is active.
 const TICK_INTERVAL: Duration = Duration::from_millis(25);
 /// The longest interval. It is a little longer than that of heartbeats, so that one is due with each
 /// tick.
@@ -41,10 +43,10 @@ const IDLE_TICK_INTERVAL: Duration = Duration::from_millis(255);
 
 /// Sends ticks to a driver that runs inline, until it stops. `activity` is notified when the driver
 /// needs the next one soon.
-pub async fn send_ticks(events: mpsc::Sender<ShardDriverEvent>, activity: Arc<Notify>) {
+pub async fn send_ticks(events: mpsc::Sender<LogThreadEvent>, activity: Arc<Notify>) {
     loop {
         let sent_at = Instant::now();
-        if events.send(ShardDriverEvent::Tick).await.is_err() {
+        if events.send(LogThreadEvent::Tick).await.is_err() {
             return;
         }
         let is_active = timeout_at(sent_at + IDLE_TICK_INTERVAL, activity.notified()).await;
@@ -56,9 +58,9 @@ pub async fn send_ticks(events: mpsc::Sender<ShardDriverEvent>, activity: Arc<No
 
 /// The events of the log thread: those of its queue, and ticks. The thread times the ticks itself, so
 /// an idle node without peers wakes up only one thread for each tick.
-struct LogThreadEvents {
-    queue: mpsc::Receiver<ShardDriverEvent>,
-    sender: mpsc::Sender<ShardDriverEvent>,
+struct EventSource {
+    queue: mpsc::Receiver<LogThreadEvent>,
+    sender: mpsc::Sender<LogThreadEvent>,
     runtime: Handle,
     /// The task that passes the latest tick through the runtime.
     tick_task: Option<task::JoinHandle<()>>,
@@ -77,11 +79,11 @@ impl Wake for ThreadWaker {
     }
 }
 
-impl LogThreadEvents {
+impl EventSource {
     /// Must be called on the thread that waits for the events.
     fn new(
-        queue: mpsc::Receiver<ShardDriverEvent>,
-        sender: mpsc::Sender<ShardDriverEvent>,
+        queue: mpsc::Receiver<LogThreadEvent>,
+        sender: mpsc::Sender<LogThreadEvent>,
         runtime: Handle,
         activity: Arc<Notify>,
     ) -> Self {
@@ -104,13 +106,13 @@ impl LogThreadEvents {
             let sender = self.sender.clone();
             self.tick_task = Some(self.runtime.spawn(async move {
                 // This fails only after the log thread has ended.
-                let _ = sender.send(ShardDriverEvent::Tick).await;
+                let _ = sender.send(LogThreadEvent::Tick).await;
             }));
         }
     }
 
     /// Waits for the next event. Returns `None` if the queue is closed.
-    fn wait(&mut self, driver: &ShardDriver) -> Option<ShardDriverEvent> {
+    fn wait(&mut self, driver: &ShardDriver) -> Option<LogThreadEvent> {
         if self.activity.notified().now_or_never().is_some() {
             self.tick_interval = self.tick_interval.min(TICK_INTERVAL);
         }
@@ -119,7 +121,7 @@ impl LogThreadEvents {
             if remaining.is_zero() {
                 (self.ticked_at, self.tick_interval) = (Instant::now(), IDLE_TICK_INTERVAL);
                 if !driver.has_peers() {
-                    return Some(ShardDriverEvent::Tick);
+                    return Some(LogThreadEvent::Tick);
                 }
                 self.send_tick_through_runtime();
                 continue;
@@ -132,20 +134,20 @@ impl LogThreadEvents {
     }
 }
 
-/// Starts a driver. The callback runs when the driver stops, and receives the fatal error if there
-/// was one.
-pub fn spawn_driver(
-    driver: ShardDriver,
-    event_sender: mpsc::Sender<ShardDriverEvent>,
-    events: mpsc::Receiver<ShardDriverEvent>,
+/// Starts the log thread. The callback runs when it stops, and receives the fatal error if there was
+/// one.
+pub fn spawn(
+    log: LogThread,
+    event_sender: mpsc::Sender<LogThreadEvent>,
+    events: mpsc::Receiver<LogThreadEvent>,
     clock: Arc<dyn Clock>,
     executor: BlockingExecutor,
     on_stop: Box<dyn FnOnce(Option<String>) + Send>,
 ) {
     match executor {
-        BlockingExecutor::Threads => run_on_threads(driver, event_sender, events, clock, on_stop),
+        BlockingExecutor::Threads => run_on_threads(log, event_sender, events, clock, on_stop),
         BlockingExecutor::Inline => {
-            tokio::spawn(run_inline(driver, events, clock, on_stop));
+            tokio::spawn(run_inline(log, events, clock, on_stop));
         }
     }
 }
@@ -168,23 +170,23 @@ impl DiskJob {
         }
     }
 
-    fn run(self) -> ShardDriverEvent {
+    fn run(self) -> LogThreadEvent {
         match self {
             Self::WriteAndSync(mut batch) => {
                 let written = batch.write();
-                ShardDriverEvent::Synced(written.and_then(|()| batch.sync()))
+                LogThreadEvent::Synced(written.and_then(|()| batch.sync()))
             }
-            Self::Write(mut batch) => ShardDriverEvent::Written(batch.write().map(|()| batch)),
-            Self::Sync(batch) => ShardDriverEvent::Synced(batch.sync()),
-            Self::Read(read) => ShardDriverEvent::LogRead(read.run()),
+            Self::Write(mut batch) => LogThreadEvent::Written(batch.write().map(|()| batch)),
+            Self::Sync(batch) => LogThreadEvent::Synced(batch.sync()),
+            Self::Read(read) => LogThreadEvent::LogRead(read.run()),
         }
     }
 }
 
 fn run_on_threads(
-    mut driver: ShardDriver,
-    event_sender: mpsc::Sender<ShardDriverEvent>,
-    events: mpsc::Receiver<ShardDriverEvent>,
+    mut log: LogThread,
+    event_sender: mpsc::Sender<LogThreadEvent>,
+    events: mpsc::Receiver<LogThreadEvent>,
     clock: Arc<dyn Clock>,
     on_stop: Box<dyn FnOnce(Option<String>) + Send>,
 ) {
@@ -193,28 +195,28 @@ fn run_on_threads(
     let (read_jobs, read_thread) = spawn_disk_thread("log-read", event_sender.clone());
     let runtime = Handle::current();
     let run_log_thread = move || {
-        let mut events = LogThreadEvents::new(events, event_sender, runtime, driver.activity());
-        while let Some(first) = events.wait(&driver) {
+        let mut events = EventSource::new(events, event_sender, runtime, log.shards.activity());
+        while let Some(first) = events.wait(&log.shards) {
             let mut turn = DriverTurn::default();
-            turn.handle_event(&mut driver, first, &*clock);
+            turn.handle_event(&mut log, first, &*clock);
             while turn.weight < MAX_TURN_WEIGHT
                 && let Ok(event) = events.queue.try_recv()
             {
-                turn.handle_event(&mut driver, event, &*clock);
+                turn.handle_event(&mut log, event, &*clock);
             }
-            if driver.fatal_error().is_some() || turn.is_last {
+            if log.shards.fatal_error().is_some() || turn.is_last {
                 break;
             }
-            if let Some(batch) = driver.take_batch() {
-                let job = DiskJob::from_batch(batch, &driver);
+            if let Some(batch) = log.shards.take_batch() {
+                let job = DiskJob::from_batch(batch, &log.shards);
                 disk_jobs.send(job).expect("the disk thread outlives the log thread");
             }
-            if let Some(batch) = driver.take_batch_to_sync() {
+            if let Some(batch) = log.shards.take_batch_to_sync() {
                 sync_jobs
                     .send(DiskJob::Sync(batch))
                     .expect("the sync thread outlives the log thread");
             }
-            if let Some(read) = driver.take_log_read() {
+            if let Some(read) = log.shards.take_log_read() {
                 read_jobs
                     .send(DiskJob::Read(read))
                     .expect("the reading thread outlives the log thread");
@@ -222,12 +224,12 @@ fn run_on_threads(
         }
         // After a fatal error the disk may hang, so the driver reports the error without waiting
         // for the disk threads. After a normal stop it first syncs everything that it acknowledged.
-        if driver.fatal_error().is_none() {
+        if log.shards.fatal_error().is_none() {
             drop((disk_jobs, sync_jobs, read_jobs, events));
             let _ = (disk_thread.join(), sync_thread.join(), read_thread.join());
-            sync_remaining_writes(&mut driver);
+            sync_remaining_writes(&mut log.shards);
         }
-        on_stop(driver.fatal_error().map(str::to_owned));
+        on_stop(log.shards.fatal_error().map(str::to_owned));
     };
     spawn_thread("log", run_log_thread);
 }
@@ -235,7 +237,7 @@ fn run_on_threads(
 /// Starts a thread that executes disk jobs and sends their results to the driver.
 fn spawn_disk_thread(
     name: &str,
-    event_sender: mpsc::Sender<ShardDriverEvent>,
+    event_sender: mpsc::Sender<LogThreadEvent>,
 ) -> (SyncSender<DiskJob>, JoinHandle<()>) {
     let (job_sender, jobs) = sync_channel::<DiskJob>(1);
     let work = move || {
@@ -264,33 +266,33 @@ fn sync_remaining_writes(driver: &mut ShardDriver) {
 }
 
 pub(super) async fn run_inline(
-    mut driver: ShardDriver,
-    mut events: mpsc::Receiver<ShardDriverEvent>,
+    mut log: LogThread,
+    mut events: mpsc::Receiver<LogThreadEvent>,
     clock: Arc<dyn Clock>,
     on_stop: Box<dyn FnOnce(Option<String>) + Send>,
 ) {
     while let Some(first) = events.recv().await {
         let mut turn = DriverTurn::default();
-        turn.handle_event(&mut driver, first, &*clock);
+        turn.handle_event(&mut log, first, &*clock);
         while turn.weight < MAX_TURN_WEIGHT
             && let Ok(event) = events.try_recv()
         {
-            turn.handle_event(&mut driver, event, &*clock);
+            turn.handle_event(&mut log, event, &*clock);
         }
-        while let Some(job) = next_inline_job(&mut driver) {
-            driver.handle_event(job.run(), clock.now());
+        while let Some(job) = next_inline_job(&mut log.shards) {
+            log.handle_event(job.run(), clock.now());
         }
-        if let Some(batch) = driver.take_batch_to_sync() {
-            driver.handle_event(DiskJob::Sync(batch).run(), clock.now());
+        if let Some(batch) = log.shards.take_batch_to_sync() {
+            log.handle_event(DiskJob::Sync(batch).run(), clock.now());
         }
         if turn.is_last {
-            sync_remaining_writes(&mut driver);
+            sync_remaining_writes(&mut log.shards);
         }
-        if driver.fatal_error().is_some() || turn.is_last {
+        if log.shards.fatal_error().is_some() || turn.is_last {
             break;
         }
     }
-    on_stop(driver.fatal_error().map(str::to_owned));
+    on_stop(log.shards.fatal_error().map(str::to_owned));
 }
 
 fn next_inline_job(driver: &mut ShardDriver) -> Option<DiskJob> {
@@ -312,14 +314,9 @@ struct DriverTurn {
 }
 
 impl DriverTurn {
-    fn handle_event(
-        &mut self,
-        driver: &mut ShardDriver,
-        event: ShardDriverEvent,
-        clock: &dyn Clock,
-    ) {
+    fn handle_event(&mut self, log: &mut LogThread, event: LogThreadEvent, clock: &dyn Clock) {
         self.weight += event.weight();
-        self.is_last |= matches!(event, ShardDriverEvent::Stop(_));
-        driver.handle_event(event, clock.now());
+        self.is_last |= matches!(event, LogThreadEvent::Stop(_));
+        log.handle_event(event, clock.now());
     }
 }

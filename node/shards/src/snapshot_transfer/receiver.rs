@@ -3,7 +3,7 @@
 //! snapshot.
 
 use super::piece::{SnapshotPiece, SnapshotPieceContent};
-use crate::shard::{ShardDriverEvent, SnapshotEvent, SnapshotId};
+use crate::shard::{LogThreadEvent, SnapshotEvent, SnapshotId};
 use anyhow::{Context as _, anyhow, bail};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -38,14 +38,14 @@ type IncomingSnapshot = (NodeId, mpsc::Sender<PieceDelivery>);
 
 /// Receives the pieces of snapshots from other nodes.
 pub struct SnapshotReceiver {
-    shard_events: mpsc::Sender<ShardDriverEvent>,
+    shard_events: mpsc::Sender<LogThreadEvent>,
     blocking: BlockingExecutor,
     snapshots: Mutex<BTreeMap<SnapshotId, IncomingSnapshot>>,
 }
 
 impl SnapshotReceiver {
     /// Creates a receiver of snapshots for the shards that `shard_events` leads to.
-    pub fn new(shard_events: mpsc::Sender<ShardDriverEvent>, executor: BlockingExecutor) -> Self {
+    pub fn new(shard_events: mpsc::Sender<LogThreadEvent>, executor: BlockingExecutor) -> Self {
         Self { shard_events, blocking: executor, snapshots: Mutex::default() }
     }
 
@@ -121,7 +121,7 @@ enum ReceiveState {
 
 /// Receives one snapshot.
 struct ReceiveTask {
-    shard_events: mpsc::Sender<ShardDriverEvent>,
+    shard_events: mpsc::Sender<LogThreadEvent>,
     blocking: BlockingExecutor,
     snapshot: SnapshotId,
     process_run: ProcessRunId,
@@ -146,7 +146,7 @@ impl ReceiveTask {
                 break;
             }
         }
-        let aborted = ShardDriverEvent::Snapshot(SnapshotEvent::Aborted(self.snapshot));
+        let aborted = LogThreadEvent::Snapshot(SnapshotEvent::Aborted(self.snapshot));
         // The thread of the log stops only with the process.
         let _ = self.shard_events.send(aborted).await;
     }
@@ -230,7 +230,7 @@ impl ReceiveTask {
     ) -> anyhow::Result<T> {
         let (reply, response) = oneshot::channel();
         let stopped = || anyhow!("the node is stopping");
-        let event = ShardDriverEvent::Snapshot(to_event(reply));
+        let event = LogThreadEvent::Snapshot(to_event(reply));
         self.shard_events.send(event).await.map_err(|_| stopped())?;
         response.await.map_err(|_| stopped())?
     }

@@ -5,7 +5,7 @@ use super::{
     PIECE_BYTES, SnapshotProgress, SnapshotProgressMap,
     piece::{SnapshotPiece, SnapshotPieceContent},
 };
-use crate::shard::{OpenSnapshot, ShardDriverEvent, SnapshotEvent, SnapshotRequest};
+use crate::shard::{LogThreadEvent, OpenSnapshot, SnapshotEvent, SnapshotRequest};
 use bytes::Bytes;
 use peer::{Mesh, PeerCallError};
 use raft::group::BlockingExecutor;
@@ -45,7 +45,7 @@ enum SnapshotSendError {
 #[derive(Clone)]
 pub struct SnapshotSender {
     mesh: Arc<Mesh>,
-    shard_events: mpsc::Sender<ShardDriverEvent>,
+    shard_events: mpsc::Sender<LogThreadEvent>,
     blocking: BlockingExecutor,
     progress: SnapshotProgressMap,
     concurrency_limit: Arc<Semaphore>,
@@ -56,7 +56,7 @@ impl SnapshotSender {
     /// log.
     pub fn new(
         mesh: Arc<Mesh>,
-        shard_events: mpsc::Sender<ShardDriverEvent>,
+        shard_events: mpsc::Sender<LogThreadEvent>,
         executor: BlockingExecutor,
         progress: SnapshotProgressMap,
     ) -> Self {
@@ -95,7 +95,7 @@ impl SnapshotSender {
         }
         // The thread of the log stops only with the process.
         let event = SnapshotEvent::Ended(request);
-        let _ = self.shard_events.send(ShardDriverEvent::Snapshot(event)).await;
+        let _ = self.shard_events.send(LogThreadEvent::Snapshot(event)).await;
     }
 
     async fn send(&self, request: SnapshotRequest) -> Result<u64, SnapshotSendError> {
@@ -137,7 +137,7 @@ impl SnapshotSender {
     /// possible.
     async fn open(&self, request: SnapshotRequest) -> Result<OpenSnapshot, SnapshotSendError> {
         let (reply, response) = oneshot::channel();
-        let event = ShardDriverEvent::Snapshot(SnapshotEvent::Open { request, reply });
+        let event = LogThreadEvent::Snapshot(SnapshotEvent::Open { request, reply });
         let sent = self.shard_events.send(event).await;
         sent.map_err(|_| SnapshotSendError::Stopped)?;
         let snapshot = response.await.map_err(|_| SnapshotSendError::Stopped)?;

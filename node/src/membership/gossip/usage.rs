@@ -8,7 +8,7 @@ use proto::{environment::Clock as _, id::NodeId};
 use raft::placement::Placement;
 use registry::Catalog;
 use shards::shard::{
-    ShardDriverEvent, ShardStatusTable,
+    LogThreadEvent, ShardStatusTable,
     storage_quota::{ProjectUsageMap, StorageQuotaCheck, measure_projects},
 };
 use std::{
@@ -113,7 +113,7 @@ pub fn check_storage_quotas(liveness: &Liveness, catalog: &Catalog) -> StorageQu
 pub async fn report_storage_quotas(
     mut liveness: Liveness,
     catalogs: watch::Receiver<Arc<Catalog>>,
-    shard_events: mpsc::Sender<ShardDriverEvent>,
+    shard_events: mpsc::Sender<LogThreadEvent>,
 ) {
     let mut reported = StorageQuotaCheck::default();
     while liveness.wait_for_change().await {
@@ -123,7 +123,7 @@ pub async fn report_storage_quotas(
             continue;
         }
         reported.clone_from(&check);
-        let event = ShardDriverEvent::StorageQuotas(check);
+        let event = LogThreadEvent::StorageQuotas(check);
         if shard_events.send(event).await.is_err() {
             return;
         }
@@ -133,7 +133,7 @@ pub async fn report_storage_quotas(
 /// Reports the other nodes that are nearly out of disk space to the shards, each time that changes.
 pub async fn report_nearly_full_nodes(
     mut liveness: Liveness,
-    shard_events: mpsc::Sender<ShardDriverEvent>,
+    shard_events: mpsc::Sender<LogThreadEvent>,
 ) {
     let mut reported: BTreeSet<NodeId> = BTreeSet::new();
     while liveness.wait_for_change().await {
@@ -142,7 +142,7 @@ pub async fn report_nearly_full_nodes(
             continue;
         }
         reported.clone_from(&nearly_full);
-        if shard_events.send(ShardDriverEvent::NearlyFull(nearly_full)).await.is_err() {
+        if shard_events.send(LogThreadEvent::NearlyFull(nearly_full)).await.is_err() {
             return;
         }
     }

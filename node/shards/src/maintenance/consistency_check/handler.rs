@@ -5,7 +5,7 @@ use super::{
     local_digests::{DigestCache, LocalRows},
     messages::{ConsistencyRequest, ConsistencyResponse, RowListing, ShardDigest},
 };
-use crate::shard::{RegionLinkEvent, RowRepairCommand, ShardDriverEvent};
+use crate::shard::{LogThreadEvent, RegionLinkEvent, RowRepairCommand};
 use anyhow::{anyhow, bail};
 use async_trait::async_trait;
 use futures::future::join_all;
@@ -147,7 +147,7 @@ impl ConsistencyChecker {
         to_event: impl FnOnce(oneshot::Sender<T>) -> RegionLinkEvent,
     ) -> anyhow::Result<T> {
         let (reply, response) = oneshot::channel();
-        let sent = self.shard_events.send(ShardDriverEvent::Link(to_event(reply))).await;
+        let sent = self.shard_events.send(LogThreadEvent::Link(to_event(reply))).await;
         let stopped = || anyhow!("the node stops");
         sent.map_err(|_| stopped())?;
         response.await.map_err(|_| stopped())

@@ -9,7 +9,7 @@ use super::{
     messages::RowListing,
 };
 use crate::shard::{
-    CompletePosition, RegionLinkEvent, RowRepairCommand, ShardDriverEvent,
+    CompletePosition, LogThreadEvent, RegionLinkEvent, RowRepairCommand,
     tests::{
         cluster::TestCluster,
         links::LinkedTestRegions,
@@ -41,7 +41,7 @@ fn local_rows(cluster: &TestCluster, node: &TestNode) -> LocalRows {
 async fn complete_position(node: &TestNode) -> Option<CompletePosition> {
     let (reply, response) = oneshot::channel();
     let event = RegionLinkEvent::GetCompletePosition { shard: SHARD, reply };
-    let sent = node.running().event_sender.send(ShardDriverEvent::Link(event)).await;
+    let sent = node.running().event_sender.send(LogThreadEvent::Link(event)).await;
     assert!(sent.is_ok());
     response.await.unwrap()
 }
@@ -91,9 +91,7 @@ async fn repair(cluster: &TestCluster, records: &Bytes, through: Hlc) -> Result<
         reply: done,
     };
     let inputs = &cluster.nodes[cluster.primary()].running().event_sender;
-    assert!(
-        inputs.send(ShardDriverEvent::Link(RegionLinkEvent::RepairRows(command))).await.is_ok()
-    );
+    assert!(inputs.send(LogThreadEvent::Link(RegionLinkEvent::RepairRows(command))).await.is_ok());
     merged.await.unwrap().map_err(|error| error.to_string())
 }
 

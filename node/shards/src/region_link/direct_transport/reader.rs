@@ -11,8 +11,8 @@ use crate::{
         RegionLogWriter, RegionLogs,
     },
     shard::{
-        NodeHeartbeat, ReceiveBacklog, RegionLinkEvent, RemoteLogBatch, RemoteLogEvent,
-        ShardDriverEvent,
+        LogThreadEvent, NodeHeartbeat, ReceiveBacklog, RegionLinkEvent, RemoteLogBatch,
+        RemoteLogEvent,
     },
 };
 use bytes::Bytes;
@@ -56,7 +56,7 @@ pub struct DirectRegionLogs {
     /// Opens connections to other regions.
     pub endpoint: Arc<dyn LinkEndpoint>,
     /// Receives the records.
-    pub shard_events: mpsc::Sender<ShardDriverEvent>,
+    pub shard_events: mpsc::Sender<LogThreadEvent>,
     pub clock: Arc<dyn Clock>,
     /// Runs the readers. They are started from the log thread, which has no runtime of its own.
     pub runtime: Handle,
@@ -150,7 +150,7 @@ impl DirectLogReader {
                 events: log_events,
                 backlog: receive_backlog.add(bytes),
             };
-            let event = ShardDriverEvent::Link(RegionLinkEvent::Received(batch));
+            let event = LogThreadEvent::Link(RegionLinkEvent::Received(batch));
             if self.logs.shard_events.send(event).await.is_err() {
                 return;
             }

@@ -35,7 +35,7 @@ const LAST_ATTEMPT: Duration = Duration::from_millis(500);
 const RETRY_AFTER_WHEN_FULL: Duration = Duration::from_secs(1);
 
 impl ShardDriver {
-    pub(super) fn admit_write(&mut self, write: PartWriteRequest) {
+    pub(in crate::shard) fn admit_write(&mut self, write: PartWriteRequest) {
         let is_repeat = self.logged_row_count(&write, 0).is_some();
         if !is_repeat && let Err(response) = self.check_admission(&write) {
             // It is no error if the caller no longer exists.

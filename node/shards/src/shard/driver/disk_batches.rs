@@ -65,7 +65,7 @@ impl ShardDriver {
         }
     }
 
-    pub(super) fn handle_written_batch(&mut self, mut batch: StoreWriteBatch) {
+    pub(in crate::shard) fn handle_written_batch(&mut self, mut batch: StoreWriteBatch) {
         self.disk_schedule.finish_write(batch.bytes(), self.now.monotonic_micros());
         let group = batch.last_group();
         if let Some(earlier) = self.unsynced_batch.take() {
@@ -77,7 +77,7 @@ impl ShardDriver {
         }
     }
 
-    pub(super) fn handle_sync(&mut self, receipt: SyncReceipt) {
+    pub(in crate::shard) fn handle_sync(&mut self, receipt: SyncReceipt) {
         self.disk_schedule.finish_sync();
         self.writer.note_synced(receipt);
         for (shard, through) in

@@ -1,6 +1,6 @@
 //! Carries out the effects that a replica protocol requests. Makes no decisions.
 
-use super::{ShardDriver, ShardProposal};
+use super::{PrimaryEvent, ShardDriver, ShardProposal};
 use crate::{
     hlc_bound::{HEADROOM, LOW_HEADROOM},
     shard::{
@@ -18,7 +18,7 @@ use proto::{
 use registry::Catalog;
 use replication::{
     LogEntry, LogWriteId, ReplicaEffect, ReplicaEvent, ReplicaMessage, ReplicaProtocol,
-    message::ReplicaMessageBody,
+    closed_timestamps::ClosedTimestamp, message::ReplicaMessageBody,
 };
 use std::time::Duration;
 use store::NewEntry;
@@ -80,11 +80,12 @@ impl ShardDriver {
                 Ok(())
             }
             ReplicaEffect::CloseRoundCompleted { round, sent_at } => {
-                self.handle_closed_round(shard, &round, sent_at);
+                round.closed_timestamps().for_each(|closed| log_closed_timestamp(shard, closed));
+                self.report(shard, PrimaryEvent::RoundClosed { round, sent_at });
                 Ok(())
             }
             ReplicaEffect::StreamEntryCommitted(entry) => {
-                self.handle_committed_entry(shard, entry);
+                self.report(shard, PrimaryEvent::Committed(entry));
                 Ok(())
             }
             ReplicaEffect::MessageIgnored(reason) => {
@@ -192,6 +193,18 @@ impl ShardDriver {
             self.step(shard, ReplicaEvent::ClockBoundRaised);
         }
     }
+}
+
+/// Logs a closed timestamp: four per second and shard. The simulation's checker reads these lines.
+fn log_closed_timestamp(shard: ShardId, timestamp: ClosedTimestamp) {
+    tracing::trace!(
+        %shard,
+        residency = timestamp.residency.0,
+        incarnation = timestamp.incarnation.0,
+        sequence = timestamp.sequence.0,
+        hlc = timestamp.hlc.0,
+        "a closed timestamp advanced"
+    );
 }
 
 /// Returns how far timestamps may be ahead of the wall clock if all clocks are right.

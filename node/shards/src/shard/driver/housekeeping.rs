@@ -14,12 +14,11 @@ impl ShardDriver {
         if let Err(error) = logged.and_then(|()| self.writer.rotate_old_segment()) {
             self.fatal_error = Some(error.to_string());
         }
-        let now = step_time(self.now).monotonic;
+        let now = self.monotonic();
         self.log_retention.release_expired(self.writer.store(), now);
         self.update_drain_state();
         self.report_damaged_rows();
         self.drop_unused_replica();
-        self.log_tombstone_watermarks();
     }
 
     /// Drops the data of one shard whose replicas are on other nodes now. One shard per call,

@@ -2,8 +2,9 @@
 //! a link per incoming stream, an outbox per outgoing stream, and heartbeats for both.
 //!
 //! This module makes no decisions: the link and outbox protocols do. Reader threads deliver records
-//! as events and receive commands; writers never block. A shard's protocols exist as long as this
-//! node is its primary.
+//! as events and receive commands; writers never block. The links append through the
+//! [`ShardDriver`], and learn from its [`PrimaryEvent`]s what is committed. A shard's protocols exist
+//! as long as this node is its primary.
 
 mod apply;
 mod copy_deletions;
@@ -14,20 +15,24 @@ mod incoming_stream;
 mod outgoing_stream;
 mod region_copy;
 mod remote_log;
+mod replication_status;
 mod shipping_progress;
+mod tombstone_collectors;
 
-use super::{ShardDriver, step_time};
+use super::{PrimaryEvent, ShardDriver, step_time};
 use crate::{
     region_log::{LogPartition, PartitionFlow, RegionLogs},
-    shard::streams::{OwnStreamTable, RegionCopyCommand, RegionLinkEvent, StreamMap},
+    shard::streams::{
+        OwnStreamTable, RegionCopyCommand, RegionLinkEvent, ReplicationCounters, StreamMap,
+    },
 };
 use gateway::write::primaries::confirmations::Confirmations;
 use incoming_stream::IncomingStream;
 use outgoing_stream::{OutgoingLog, OutgoingStream};
-use proto::id::{ClusterId, NodeId, ProcessRunId, RegionId, ResidencyId, ShardId, StreamKey};
+use proto::id::{ClusterId, RegionId, ResidencyId, ShardId, StreamKey};
 use remote_log::RemoteLog;
 use replication::{
-    MonotonicMicros, ReplicaRole,
+    MonotonicMicros,
     injected_bug::BugInjection,
     limits::HEARTBEAT_INTERVAL,
     link::{HeartbeatProtocol, LinkEvent},
@@ -37,9 +42,12 @@ use std::{
     sync::Arc,
 };
 use tokio::sync::mpsc;
+use tombstone_collectors::TombstoneCollectorMap;
 
 /// Links receive a tick once per this many ticks of the driver.
 const LINK_TICK_INTERVAL: u64 = 4;
+/// How often new tombstone watermarks are looked for.
+const WATERMARK_INTERVAL: MonotonicMicros = MonotonicMicros(1_000_000);
 
 /// The dependencies of the links to other regions.
 pub struct RegionLinkDependencies {
@@ -52,6 +60,10 @@ pub struct RegionLinkDependencies {
     pub copy_commands: mpsc::Sender<RegionCopyCommand>,
     /// How far other regions have confirmed this region's streams.
     pub confirmations: Confirmations,
+    /// Counts the entries that are sent and received.
+    pub counters: ReplicationCounters,
+    /// The bug that a test injects.
+    pub injected_bug: BugInjection,
 }
 
 /// The streams of one shard.
@@ -61,15 +73,18 @@ pub(super) struct ShardLinks {
 }
 
 /// The replication streams of the shards that this node leads; see the module.
-pub(super) struct RegionLinks {
+pub struct RegionLinks {
     cluster: ClusterId,
+    region: RegionId,
     logs: Option<Arc<dyn RegionLogs>>,
     own_streams: OwnStreamTable,
     copy_commands: mpsc::Sender<RegionCopyCommand>,
     confirmations: Confirmations,
+    counters: ReplicationCounters,
+    injected_bug: BugInjection,
     heartbeats: HeartbeatProtocol,
     streams: StreamMap,
-    shards: BTreeMap<ShardId, ShardLinks>,
+    led_shards: BTreeMap<ShardId, ShardLinks>,
     remote_logs: BTreeMap<StreamKey, RemoteLog>,
     /// Streams with a batch that is not appended yet.
     pending_batches: BTreeSet<(ShardId, StreamKey)>,
@@ -77,6 +92,8 @@ pub(super) struct RegionLinks {
     /// Shards that install a copy which also deletes rows. They accept nothing from other streams
     /// until the copy ends.
     paused_shards: BTreeSet<ShardId>,
+    tombstone_collectors: TombstoneCollectorMap,
+    next_watermarks_at: MonotonicMicros,
     next_heartbeat_at: MonotonicMicros,
     /// When the next conflict may be logged.
     next_conflict_log_at: MonotonicMicros,
@@ -86,41 +103,41 @@ pub(super) struct RegionLinks {
 }
 
 impl RegionLinks {
-    /// Injects a bug, for a test.
-    pub(super) const fn inject_bug(&mut self, bug: BugInjection) {
-        self.heartbeats.inject_bug(bug);
-    }
-
-    pub(super) fn new(
-        dependencies: RegionLinkDependencies,
-        region: RegionId,
-        node: NodeId,
-        process_run: ProcessRunId,
-    ) -> Self {
-        let RegionLinkDependencies { cluster, logs, own_streams, copy_commands, confirmations } =
-            dependencies;
-        Self {
-            cluster,
-            logs,
-            own_streams,
-            copy_commands,
-            confirmations,
-            heartbeats: HeartbeatProtocol::new(cluster, region, node, process_run),
+    /// Creates the links of `shards`. Those of a shard open once this node leads it.
+    pub fn new(dependencies: RegionLinkDependencies, shards: &mut ShardDriver) -> Self {
+        let host = shards.host();
+        let mut heartbeats =
+            HeartbeatProtocol::new(dependencies.cluster, host.region, host.node, host.process_run);
+        heartbeats.inject_bug(dependencies.injected_bug);
+        let mut links = Self {
+            cluster: dependencies.cluster,
+            region: host.region,
+            logs: dependencies.logs,
+            own_streams: dependencies.own_streams,
+            copy_commands: dependencies.copy_commands,
+            confirmations: dependencies.confirmations,
+            counters: dependencies.counters,
+            injected_bug: dependencies.injected_bug,
+            heartbeats,
             streams: StreamMap::default(),
-            shards: BTreeMap::new(),
+            led_shards: BTreeMap::new(),
             remote_logs: BTreeMap::new(),
             pending_batches: BTreeSet::new(),
             outgoing_logs: BTreeMap::new(),
             paused_shards: BTreeSet::new(),
+            tombstone_collectors: TombstoneCollectorMap::default(),
+            next_watermarks_at: MonotonicMicros(0),
             next_heartbeat_at: MonotonicMicros(0),
             next_conflict_log_at: MonotonicMicros(0),
             next_foreign_cluster_warning_at: MonotonicMicros(0),
             ticks: 0,
-        }
+        };
+        links.update_catalog(shards);
+        links
     }
 
     /// Whether there is no other region to replicate with.
-    pub(super) fn is_idle(&self) -> bool {
+    fn is_idle(&self) -> bool {
         self.streams.is_empty() || self.logs.is_none()
     }
 
@@ -134,137 +151,152 @@ impl RegionLinks {
         let logs = self.logs.as_ref();
         logs.map_or(LogPartition(shard.0), |logs| logs.partition(region, shard))
     }
-}
 
-impl ShardDriver {
     /// Handles an event of the transport or of an operation.
-    pub(super) fn handle_link_event(&mut self, event: RegionLinkEvent) {
+    pub fn handle_event(&mut self, shards: &mut ShardDriver, event: RegionLinkEvent) {
         match event {
-            RegionLinkEvent::Received(batch) => self.handle_remote_records(batch),
-            RegionLinkEvent::RequestCopies(requests) => self.request_copies(&requests),
+            RegionLinkEvent::Received(batch) => self.handle_remote_records(shards, batch),
+            RegionLinkEvent::RequestCopies(requests) => self.request_copies(shards, &requests),
             RegionLinkEvent::WriterOpened { residency, writer } => {
-                self.handle_writer_opened(residency, writer);
+                self.handle_writer_opened(shards, residency, writer);
             }
             RegionLinkEvent::WriterUnavailable { residency, reason } => {
-                if let Some(outgoing_log) = self.links.outgoing_logs.get_mut(&residency) {
+                if let Some(outgoing_log) = self.outgoing_logs.get_mut(&residency) {
                     outgoing_log.unavailable = Some(reason.into());
                 }
             }
             RegionLinkEvent::CopyProgress { command, event, reply } => {
-                self.handle_copy_event(command, event, reply);
+                self.handle_copy_event(shards, command, event, reply);
             }
             RegionLinkEvent::GetCompletePosition { shard, reply } => {
-                let _ = reply.send(self.complete_position(shard));
+                let _ = reply.send(self.complete_position(shards, shard));
             }
-            RegionLinkEvent::RepairRows(command) => self.repair_rows(command),
+            RegionLinkEvent::RepairRows(command) => self.repair_rows(shards, command),
         }
     }
 
-    /// Reads the streams from a newer catalog, and retries entries that it may unblock.
-    pub(super) fn update_streams(&mut self) {
-        let streams = StreamMap::from_registry(self.catalog.registry(), self.host.region);
-        if streams != self.links.streams {
-            self.links.streams = streams;
-            let shards: Vec<ShardId> = self.links.shards.keys().copied().collect();
-            for shard in shards {
+    /// Handles what happened in a shard that this node leads.
+    pub fn handle_primary_event(
+        &mut self,
+        shards: &mut ShardDriver,
+        shard: ShardId,
+        event: PrimaryEvent,
+    ) {
+        match event {
+            PrimaryEvent::Committed(entry) => self.handle_committed_entry(shards, shard, entry),
+            PrimaryEvent::RoundClosed { round, sent_at } => {
+                self.handle_closed_round(shards, shard, &round, sent_at);
+            }
+            PrimaryEvent::StreamRead { residency, after, positions, entries } => {
+                self.handle_stream_entries(shards, shard, residency, after, positions, entries);
+            }
+            // Another primary may append entries before this node leads again.
+            PrimaryEvent::Demoted => {
+                self.close_links(shard);
+                self.tombstone_collectors.remove(shard);
+            }
+        }
+    }
+
+    /// Reads the streams from the shards' new catalog, and retries entries that it may unblock.
+    pub fn update_catalog(&mut self, shards: &mut ShardDriver) {
+        self.tombstone_collectors.update_catalog(shards.catalog(), self.region);
+        let streams = StreamMap::from_registry(shards.catalog().registry(), self.region);
+        if streams != self.streams {
+            self.streams = streams;
+            for shard in self.led_shards.keys().copied().collect::<Vec<_>>() {
                 self.close_links(shard);
             }
             self.reset_transports();
         }
-        self.step_all_links(&LinkEvent::CatalogChanged);
+        self.step_all_links(shards, &LinkEvent::CatalogChanged);
+        self.share_staleness(shards);
     }
 
-    /// Opens and closes the links of shards when this node starts or stops leading them, and passes
-    /// time to the links.
-    pub(super) fn tick_links(&mut self) {
-        if self.links.is_idle() {
+    /// Opens the links of the shards that this node has begun to lead, and passes time to all links.
+    pub fn tick(&mut self, shards: &mut ShardDriver) {
+        let now = shards.monotonic();
+        if now >= self.next_watermarks_at {
+            self.next_watermarks_at = now.plus(WATERMARK_INTERVAL);
+            self.log_tombstone_watermarks(shards);
+        }
+        if self.is_idle() {
             return;
         }
-        self.links.ticks += 1;
-        let newly_led: Vec<ShardId> = self
-            .replicas
-            .iter()
-            .filter(|(_, replica)| replica.can_append())
-            .map(|(shard, _)| *shard)
-            .filter(|shard| !self.links.shards.contains_key(shard))
+        self.ticks += 1;
+        let newly_led: Vec<ShardId> = shards
+            .primaries()
+            .map(|(shard, _)| shard)
+            .filter(|shard| !self.led_shards.contains_key(shard))
             .collect();
         for shard in newly_led {
-            self.open_links(shard);
+            self.open_links(shards, shard);
         }
-        self.handle_delivery_reports();
-        if self.links.ticks.is_multiple_of(LINK_TICK_INTERVAL) {
-            self.step_all_links(&LinkEvent::Tick);
-            self.log_shipping_progress();
-            self.tick_recovery();
+        self.handle_delivery_reports(shards);
+        if self.ticks.is_multiple_of(LINK_TICK_INTERVAL) {
+            self.step_all_links(shards, &LinkEvent::Tick);
+            self.log_shipping_progress(shards);
+            self.tick_recovery(shards);
         }
         self.send_read_positions();
-        let now = step_time(self.now).monotonic;
-        if now >= self.links.next_heartbeat_at {
-            self.links.next_heartbeat_at = now.plus(HEARTBEAT_INTERVAL);
-            self.send_heartbeats();
+        if now >= self.next_heartbeat_at {
+            self.next_heartbeat_at = now.plus(HEARTBEAT_INTERVAL);
+            self.send_heartbeats(shards);
         }
-        self.update_primary_staleness(now);
+        self.share_staleness(shards);
+        shards.request_tick();
     }
 
-    /// Closes a shard's links as soon as this node is no longer its primary: another primary may
-    /// append entries before this node leads again.
-    pub(super) fn update_links_for_role(&mut self, shard: ShardId) {
-        let replica = self.replicas.get(&shard);
-        let is_primary = replica.is_some_and(|replica| replica.role() == ReplicaRole::Primary);
-        if !is_primary && self.links.shards.contains_key(&shard) {
-            self.close_links(shard);
-        }
-    }
-
-    fn open_links(&mut self, shard: ShardId) {
+    fn open_links(&mut self, shards: &mut ShardDriver, shard: ShardId) {
         let mut links =
             ShardLinks { incoming_streams: BTreeMap::new(), outgoing_streams: BTreeMap::new() };
-        let streams = self.links.streams.clone();
+        let streams = self.streams.clone();
         for residency in streams.own_residencies() {
-            links.outgoing_streams.insert(residency, self.open_outgoing_stream(shard, residency));
-            if self.links.has_shared_log() {
+            links
+                .outgoing_streams
+                .insert(residency, self.open_outgoing_stream(shards, shard, residency));
+            if self.has_shared_log() {
                 self.open_writer(residency);
             }
         }
         for stream in streams.remote_streams() {
-            let incoming_stream = self.open_incoming_stream(shard, stream);
+            let incoming_stream = self.open_incoming_stream(shards, shard, stream);
             links.incoming_streams.insert(stream, incoming_stream);
-            self.links.start_reader(stream);
+            self.start_reader(stream);
         }
-        self.links.shards.insert(shard, links);
-        self.start_recovery(shard);
-        self.start_sending(shard);
+        self.led_shards.insert(shard, links);
+        self.start_recovery(shards, shard);
+        self.start_sending(shards, shard);
     }
 
     fn close_links(&mut self, shard: ShardId) {
         // Resumes the partitions of the shard, so that other shards in them are not blocked.
-        let links = self.links.shards.get(&shard).into_iter();
+        let links = self.led_shards.get(&shard).into_iter();
         let streams = links.flat_map(|links| links.incoming_streams.keys().copied());
         for stream in streams.collect::<Vec<_>>() {
-            self.links.set_partition_flow(shard, stream, PartitionFlow::Open);
+            self.set_partition_flow(shard, stream, PartitionFlow::Open);
         }
-        let Some(links) = self.links.shards.remove(&shard) else {
+        let Some(links) = self.led_shards.remove(&shard) else {
             return;
         };
-        self.links.own_streams.stop_leading(shard);
-        self.links.paused_shards.remove(&shard);
+        self.own_streams.stop_leading(shard);
+        self.paused_shards.remove(&shard);
 
         for stream in links.incoming_streams.keys() {
             self.stop_unused_reader(*stream, shard);
         }
     }
 
-    fn step_all_links(&mut self, event: &LinkEvent) {
+    fn step_all_links(&mut self, shards: &mut ShardDriver, event: &LinkEvent) {
         let streams: Vec<(ShardId, StreamKey)> = self
-            .links
-            .shards
+            .led_shards
             .iter()
             .flat_map(|(shard, links)| {
                 links.incoming_streams.keys().map(|stream| (*shard, *stream))
             })
             .collect();
         for (shard, stream) in streams {
-            self.handle_local_event(shard, stream, event.clone());
+            self.handle_local_event(shards, shard, stream, event.clone());
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Queues requests for the thread that reads the log, and passes its results to the replicas and
 //! streams that lack the entries.
 
-use super::{ShardDriver, step_time};
+use super::{PrimaryEvent, ShardDriver};
 use crate::shard::log_reads::{
     CommittedRange, LocalStreamId, LogRead, LogReadResult, LogRequester,
 };
@@ -21,7 +21,7 @@ impl ShardDriver {
         from: Position,
         max_bytes: usize,
     ) {
-        let now = step_time(self.now).monotonic;
+        let now = self.monotonic();
         self.log_retention.hold_for_reader(self.writer.store(), shard, peer, from, now);
         let Some(replica) = self.replicas.get(&shard) else {
             return;
@@ -31,8 +31,8 @@ impl ShardDriver {
     }
 
     /// Requests the entries of one of this region's streams after a position of the stream. `from`
-    /// is the position in the shard's log at which to start.
-    pub(super) fn read_log_for_other_regions(
+    /// is the position in the shard's log at which to start. [`PrimaryEvent::StreamRead`] has the result.
+    pub fn read_stream(
         &mut self,
         shard: ShardId,
         residency: ResidencyId,
@@ -66,7 +66,7 @@ impl ShardDriver {
         read
     }
 
-    pub(super) fn handle_log_read(&mut self, result: LogReadResult) {
+    pub(in crate::shard) fn handle_log_read(&mut self, result: LogReadResult) {
         self.log_reads.is_reading = false;
         let LogReadResult { range, reader, entries, next } = result;
         let (shard, from) = (range.shard, range.from);
@@ -89,7 +89,11 @@ impl ShardDriver {
                 self.step(shard, event);
             }
             LogRequester::OtherRegions { stream, after } => {
-                self.handle_stream_entries(shard, stream.residency, after, from..next, entries);
+                let (residency, positions) = (stream.residency, from..next);
+                self.report(
+                    shard,
+                    PrimaryEvent::StreamRead { residency, after, positions, entries },
+                );
             }
         }
     }

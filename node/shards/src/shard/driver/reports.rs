@@ -27,7 +27,7 @@ impl ShardDriver {
     /// Publishes what the messages of peers have changed: at once if they are only heartbeats, so
     /// that an idle node needs no further tick for them, and otherwise with the next tick.
     pub(super) fn publish_changes(&mut self) {
-        let now = MonotonicMicros(self.now.monotonic_micros());
+        let now = self.monotonic();
         let UnpublishedChanges { published_at, has_new_state, has_new_staleness } = self.changes;
         if has_new_state || has_new_staleness && now.since(published_at) < PUBLISH_INTERVAL {
             self.request_tick();
@@ -38,13 +38,13 @@ impl ShardDriver {
 
     /// Publishes the state of all shards to readers.
     pub(super) fn publish_status(&mut self) {
-        let now = MonotonicMicros(self.now.monotonic_micros());
+        let now = self.monotonic();
         self.changes = UnpublishedChanges { published_at: now, ..UnpublishedChanges::default() };
         let to_status = |shard: ShardId, replica: &ReplicaProtocol| ReplicaStatus {
             role: replica.role(),
             is_readable: replica.is_readable(),
             complete_as_of: replica.staleness(now).map(|staleness| now.since(staleness)),
-            origins: self.complete_as_of_by_region(shard),
+            origins: self.origins.of_replica(shard, replica),
         };
         self.status_table.write(
             self.replicas
@@ -64,7 +64,8 @@ impl ShardDriver {
         }
     }
 
-    pub(super) fn node_report(&self) -> NodeReport {
+    /// Reports the replicas and the disk. The reports of region links are left empty.
+    pub(in crate::shard) fn node_report(&self) -> NodeReport {
         let report = |(shard, replica): (&ShardId, &ReplicaProtocol)| ShardReport {
             shard: *shard,
             role: replica.role(),
@@ -73,8 +74,8 @@ impl ShardDriver {
             committed: replica.committed(),
             is_damaged: replica.is_damaged(),
             is_validated: replica.is_validated(),
-            links: self.link_reports(*shard),
-            outboxes: self.outbox_reports(*shard),
+            links: Vec::new(),
+            outboxes: Vec::new(),
         };
         let now_micros = self.now.monotonic_micros();
         let disk_busy_micros =

@@ -2,7 +2,7 @@
 //! this node receives, it empties the shard and completes the installation. The rows themselves do
 //! not pass through this thread.
 
-use super::{ShardDriver, step_time};
+use super::ShardDriver;
 use crate::shard::snapshot_event::{OpenSnapshot, SnapshotEvent, SnapshotId, SnapshotRequest};
 use anyhow::{Context as _, anyhow};
 use proto::id::{ProcessRunId, ShardId};
@@ -52,14 +52,14 @@ impl PendingSnapshots {
 }
 
 impl ShardDriver {
-    pub(super) fn handle_snapshot_event(&mut self, event: SnapshotEvent) {
+    pub(in crate::shard) fn handle_snapshot_event(&mut self, event: SnapshotEvent) {
         match event {
             SnapshotEvent::Open { request, reply } => {
                 // It is no error if the transfer task no longer exists, here and below.
                 let _ = reply.send(self.open_snapshot(request));
             }
             SnapshotEvent::Ended(request) => {
-                let (peer, now) = (request.to, step_time(self.now).monotonic);
+                let (peer, now) = (request.to, self.monotonic());
                 self.log_retention.start_expiry(request.snapshot.shard, peer, now);
                 self.step(request.snapshot.shard, ReplicaEvent::SnapshotEnded { peer });
             }

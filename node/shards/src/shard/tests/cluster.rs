@@ -7,8 +7,8 @@ use super::{
     region::TestRegionalGroup,
 };
 use crate::shard::{
-    PartWriteRequest, RegionCopyCommand, RegionCopyError, RegionCopyEvent, RegionLinkEvent,
-    ShardDriverEvent,
+    LogThreadEvent, PartWriteRequest, RegionCopyCommand, RegionCopyError, RegionCopyEvent,
+    RegionLinkEvent,
     prepare::tests::{row, set},
     write_preparer::PreparedWrite,
 };
@@ -166,7 +166,7 @@ impl TestCluster {
     pub async fn update_catalog(&self, nodes: &[usize], catalog: &Arc<Catalog>) {
         for index in nodes {
             let inputs = &self.nodes[*index].running().event_sender;
-            let sent = inputs.send(ShardDriverEvent::Catalog(Arc::clone(catalog))).await;
+            let sent = inputs.send(LogThreadEvent::Catalog(Arc::clone(catalog))).await;
             assert!(sent.is_ok());
         }
     }
@@ -195,7 +195,7 @@ impl TestCluster {
             reply,
         };
         let primary = self.nodes[self.primary()].running.as_ref()?;
-        let _ = primary.event_sender.send(ShardDriverEvent::Write(write)).await;
+        let _ = primary.event_sender.send(LogThreadEvent::Write(write)).await;
         let response = timeout(Duration::from_secs(2), response).await;
         response.ok()?.ok()
     }
@@ -220,7 +220,7 @@ impl TestCluster {
         let (reply, response) = oneshot::channel();
         let event = RegionLinkEvent::CopyProgress { command, event, reply };
         let primary = &self.nodes[self.primary()];
-        let sent = primary.running().event_sender.send(ShardDriverEvent::Link(event)).await;
+        let sent = primary.running().event_sender.send(LogThreadEvent::Link(event)).await;
         assert!(sent.is_ok());
         response.await.unwrap()
     }

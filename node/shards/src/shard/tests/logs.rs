@@ -7,7 +7,7 @@ use crate::{
         PartitionReadError, ReaderLoop, RecordSendError, RecordTag, RegionLogReader,
         RegionLogWriter, RegionLogs,
     },
-    shard::{ReceiveBacklog, RegionLinkEvent, RemoteLogBatch, RemoteLogEvent, ShardDriverEvent},
+    shard::{LogThreadEvent, ReceiveBacklog, RegionLinkEvent, RemoteLogBatch, RemoteLogEvent},
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -85,7 +85,7 @@ impl Topics {
 pub struct MemoryLogs {
     pub own_region_id: RegionId,
     pub topics: Topics,
-    pub event_sender: mpsc::Sender<ShardDriverEvent>,
+    pub event_sender: mpsc::Sender<LogThreadEvent>,
     pub clock: Arc<dyn Clock>,
 }
 
@@ -110,7 +110,7 @@ impl RegionLogs for MemoryLogs {
                     backlog: backlog.add(1),
                 };
                 if event_sender
-                    .send(ShardDriverEvent::Link(RegionLinkEvent::Received(batch)))
+                    .send(LogThreadEvent::Link(RegionLinkEvent::Received(batch)))
                     .await
                     .is_err()
                 {
@@ -138,7 +138,7 @@ impl RegionLogs for MemoryLogs {
         tokio::spawn(async move {
             sleep(Duration::from_millis(20)).await;
             let opened = RegionLinkEvent::WriterOpened { residency, writer };
-            let _ = event_sender.send(ShardDriverEvent::Link(opened)).await;
+            let _ = event_sender.send(LogThreadEvent::Link(opened)).await;
         });
     }
 

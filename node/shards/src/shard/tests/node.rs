@@ -11,9 +11,9 @@ use crate::{
     maintenance::corruption_repair::{CorruptionRepairer, RepairHandler},
     region_log::RegionLogs,
     shard::{
-        CopiedStreamPosition, NodeReport, OwnStreamTable, PeerMessageBuffer, RegionCopyCommand,
-        RegionLinkDependencies, ReplicaHost, ShardDriver, ShardDriverDependencies,
-        ShardDriverEvent, ShardStatusTable, StreamProblem, SyncPolicy, WritePreparer,
+        CopiedStreamPosition, LogThread, LogThreadEvent, NodeReport, OwnStreamTable,
+        PeerMessageBuffer, RegionCopyCommand, RegionLinkDependencies, ReplicaHost, ShardDriver,
+        ShardDriverDependencies, ShardStatusTable, StreamProblem, SyncPolicy, WritePreparer,
         prepare::tests::{catalog, row, set},
         recover_shards, runner,
     },
@@ -84,7 +84,7 @@ impl Clock for TestClock {
 
 /// The tasks and state of a running node.
 pub struct RunningTestNode {
-    pub event_sender: mpsc::Sender<ShardDriverEvent>,
+    pub event_sender: mpsc::Sender<LogThreadEvent>,
     pub store: Arc<Store>,
     pub table: ShardStatusTable,
     pub preparer: WritePreparer,
@@ -189,7 +189,7 @@ impl TestNode {
         let repairer = self.new_repairer(region, &store, &mesh, &peers);
         let table = ShardStatusTable::default();
         let region_id = self.environment.region;
-        let links = self.link_dependencies(&event_sender);
+        let links = self.link_dependencies(&event_sender, &table);
         let driver = ShardDriver::new(ShardDriverDependencies {
             host: ReplicaHost {
                 region: region_id,
@@ -202,7 +202,6 @@ impl TestNode {
             bound,
             shards: recover_shards(&store, recovered_store.shards, region_id).unwrap(),
             catalog: Arc::clone(&self.environment.catalog),
-            links,
             peer_messages: PeerMessageBuffer::new(mesh),
             proposals,
             snapshot_requests,
@@ -225,7 +224,12 @@ impl TestNode {
         tasks.spawn(send_snapshots);
         tasks.spawn(repairer.run());
         tasks.spawn(runner::send_ticks(event_sender.clone(), driver.activity()));
-        tasks.spawn(runner::run_inline(driver, events, clock, Box::new(|_| {})));
+        tasks.spawn(runner::run_inline(
+            LogThread::new(driver, links),
+            events,
+            clock,
+            Box::new(|_| {}),
+        ));
         tasks.spawn(region.clone().apply_proposals(proposal_queue));
         region.subscribe(self.id, event_sender.clone()).await;
         self.running =
@@ -245,7 +249,8 @@ impl TestNode {
 
     fn link_dependencies(
         &self,
-        event_sender: &mpsc::Sender<ShardDriverEvent>,
+        event_sender: &mpsc::Sender<LogThreadEvent>,
+        table: &ShardStatusTable,
     ) -> RegionLinkDependencies {
         let logs = self.environment.topics.clone().map(|topics| {
             let logs = MemoryLogs {
@@ -262,6 +267,8 @@ impl TestNode {
             own_streams: OwnStreamTable::default(),
             copy_commands: self.environment.copy_commands.clone(),
             confirmations: Confirmations::default(),
+            counters: table.replication_counters().clone(),
+            injected_bug: BugInjection::NONE,
         }
     }
 
@@ -363,7 +370,7 @@ impl TestNode {
 
     async fn report(&self) -> NodeReport {
         let (reply, report) = oneshot::channel();
-        self.running().event_sender.send(ShardDriverEvent::Report(reply)).await.unwrap();
+        self.running().event_sender.send(LogThreadEvent::Report(reply)).await.unwrap();
         report.await.unwrap()
     }
 

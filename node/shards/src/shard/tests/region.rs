@@ -4,7 +4,7 @@
 use super::node::SHARD;
 use crate::{
     maintenance::corruption_repair::InSyncPeers,
-    shard::{ShardDriverEvent, ShardProposal},
+    shard::{LogThreadEvent, ShardProposal},
 };
 use parking_lot::Mutex;
 use proto::id::{Epoch, Incarnation, NodeId, ProcessRunId, ReplicaId, Revision};
@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 struct State {
     configuration: ReplicaSetConfig,
     member_ids: Vec<ReplicaId>,
-    subscribers: BTreeMap<NodeId, mpsc::Sender<ShardDriverEvent>>,
+    subscribers: BTreeMap<NodeId, mpsc::Sender<LogThreadEvent>>,
 }
 
 /// The simulated group; see the module. Clones share the same state.
@@ -63,7 +63,7 @@ impl TestRegionalGroup {
     }
 
     /// Sends the configuration to `node`, now and after each change.
-    pub async fn subscribe(&self, node: NodeId, event_sender: mpsc::Sender<ShardDriverEvent>) {
+    pub async fn subscribe(&self, node: NodeId, event_sender: mpsc::Sender<LogThreadEvent>) {
         let configuration = {
             let mut state = self.0.lock();
             state.subscribers.insert(node, event_sender.clone());
@@ -160,9 +160,9 @@ fn apply_proposal(configuration: &mut ReplicaSetConfig, proposal: ConfigProposal
 }
 
 async fn send_configuration(
-    event_sender: &mpsc::Sender<ShardDriverEvent>,
+    event_sender: &mpsc::Sender<LogThreadEvent>,
     configuration: ReplicaSetConfig,
 ) {
     // A node that is down receives the configuration when it starts.
-    let _ = event_sender.send(ShardDriverEvent::Configurations(vec![(SHARD, configuration)])).await;
+    let _ = event_sender.send(LogThreadEvent::Configurations(vec![(SHARD, configuration)])).await;
 }

@@ -1,7 +1,7 @@
 //! Merges rows of other regions with the current rows, and appends the merged rows to the shard's
 //! log. A repair merges the rows of other replicas in the same way.
 
-use super::{ShardDriver, step_time};
+use super::{RegionLinks, ShardDriver};
 use crate::shard::{
     RowMergeError,
     prepare::{CurrentRows, IndexedRowKey, KnownRowState},
@@ -142,22 +142,23 @@ pub(super) struct RowOrigin<'a> {
     pub(super) always_write: bool,
 }
 
-impl ShardDriver {
+impl RegionLinks {
     /// Appends the transport position at which reading of a stream continues to the shard's log.
     pub(super) fn append_transport_position(
         &mut self,
+        shards: &mut ShardDriver,
         shard: ShardId,
         stream: StreamKey,
         position: u64,
     ) {
         // The position implies that everything before it is in the log.
-        self.append_batch(shard, stream);
-        let incoming_stream = self.links.incoming_stream(shard, stream);
+        self.append_batch(shards, shard, stream);
+        let incoming_stream = self.incoming_stream(shard, stream);
         if incoming_stream.is_some_and(|incoming_stream| incoming_stream.retry_at.is_some()) {
             return;
         }
         let remote = RemoteEntry::transport_position(stream.origin, stream.residency, position);
-        self.step(shard, ReplicaEvent::Remote(remote));
+        shards.step(shard, ReplicaEvent::Remote(remote));
     }
 
     /// Merges received rows with the current rows. Returns the merged rows that fit one entry, for
@@ -165,14 +166,15 @@ impl ShardDriver {
     /// again if the last entry fails.
     pub(super) fn merge_rows<'a>(
         &mut self,
+        shards: &mut ShardDriver,
         source: &RowOrigin<'_>,
         records: impl Iterator<Item = RecordView<'a>>,
     ) -> Result<Vec<UnsealedRecord>, RowMergeError> {
         let shard = source.shard;
-        self.check_can_append(shard)?;
-        let recovering_region = self.may_miss_own_writes(shard).then_some(self.host.region);
+        self.check_can_append(shards, shard)?;
+        let recovering_region = self.may_miss_own_writes(shards, shard).then_some(self.region);
         let mut merged_rows = MergedRows::default();
-        let catalog = Arc::clone(&self.catalog);
+        let catalog = Arc::clone(shards.catalog());
         for record in records {
             let view = catalog.view(record.view());
             let hash = row_hash(&record, &catalog);
@@ -182,10 +184,10 @@ impl ShardDriver {
             };
             let key = HashedRowKey { view: record.view(), hash };
             if merged_rows.must_append_first(key, &record) {
-                self.append_all(source, mem::take(&mut merged_rows))?;
+                self.append_all(shards, source, mem::take(&mut merged_rows))?;
             }
             let overlay = PendingRowOverlay {
-                rows: PrimaryRows::new(&self.writer, shard),
+                rows: PrimaryRows::new(shards.writer(), shard),
                 newest: merged_rows.newest(key),
             };
             let options = MergeOptions {
@@ -195,30 +197,35 @@ impl ShardDriver {
             };
             let MergeOutcome { row, conflict } = merge_row(&record, view, hash, &overlay, options)?;
             if let Some(conflict) = conflict {
-                self.record_conflict(view, &conflict);
+                self.record_conflict(shards, view, &conflict);
             }
             let Some(row) = row else {
                 continue;
             };
             if !merged_rows.has_capacity_for(&row) {
-                self.append_all(source, mem::take(&mut merged_rows))?;
+                self.append_all(shards, source, mem::take(&mut merged_rows))?;
             }
             merged_rows.add(key, row);
         }
         let last_rows = mem::take(&mut merged_rows.rows);
-        self.append_all(source, merged_rows)?;
+        self.append_all(shards, source, merged_rows)?;
         Ok(last_rows)
     }
 
     /// Counts a conflict, and logs one from time to time.
-    fn record_conflict(&mut self, view: &CatalogView, conflict: &MergeConflict) {
+    fn record_conflict(
+        &mut self,
+        shards: &ShardDriver,
+        view: &CatalogView,
+        conflict: &MergeConflict,
+    ) {
         let MergeConflict { cell_count, existing, incoming } = *conflict;
-        self.status_table.replication_counters().add_conflicts(view.view.id, cell_count as u64);
-        let now = step_time(self.now).monotonic;
-        if now < self.links.next_conflict_log_at {
+        self.counters.add_conflicts(view.view.id, cell_count as u64);
+        let now = shards.monotonic();
+        if now < self.next_conflict_log_at {
             return;
         }
-        self.links.next_conflict_log_at = now.plus(CONFLICT_LOG_INTERVAL);
+        self.next_conflict_log_at = now.plus(CONFLICT_LOG_INTERVAL);
         tracing::info!(
             view = view.view.label(),
             cells = cell_count,
@@ -233,19 +240,21 @@ impl ShardDriver {
     /// Appends all merged rows. Rows with recovered cells become entries of this region's own stream.
     fn append_all(
         &mut self,
+        shards: &mut ShardDriver,
         source: &RowOrigin<'_>,
         rows: MergedRows,
     ) -> Result<(), RowMergeError> {
-        self.append_merged_rows(source, rows.rows)?;
+        self.append_merged_rows(shards, source, rows.rows)?;
         if rows.recovered.is_empty() {
             return Ok(());
         }
-        self.reissue_rows(source, rows.recovered)
+        self.reissue_rows(shards, source, rows.recovered)
     }
 
     /// Appends merged rows as one entry. The entry does not advance the position of a stream.
     pub(super) fn append_merged_rows(
         &mut self,
+        shards: &mut ShardDriver,
         source: &RowOrigin<'_>,
         rows: Vec<UnsealedRecord>,
     ) -> Result<(), RowMergeError> {
@@ -254,17 +263,21 @@ impl ShardDriver {
         }
         let RowOrigin { shard, origin, residency, hlc, .. } = *source;
         let remote = RemoteEntry::from_merged_rows(origin, residency, hlc, rows);
-        self.step(shard, ReplicaEvent::Remote(remote));
-        self.check_can_append(shard)
+        shards.step(shard, ReplicaEvent::Remote(remote));
+        self.check_can_append(shards, shard)
     }
 
-    pub(super) fn check_can_append(&self, shard: ShardId) -> Result<(), RowMergeError> {
-        let can_append = self.replicas.get(&shard).is_some_and(ReplicaProtocol::can_append);
+    pub(super) fn check_can_append(
+        &self,
+        shards: &ShardDriver,
+        shard: ShardId,
+    ) -> Result<(), RowMergeError> {
+        let can_append = shards.replica(shard).is_some_and(ReplicaProtocol::can_append);
         if !can_append {
             return Err(RowMergeError::CannotAppend);
         }
         // The rest of the budget is for writes of this region.
-        if self.budget.uncommitted_bytes() > MAX_UNCOMMITTED_BYTES / 4 {
+        if shards.uncommitted_bytes() > MAX_UNCOMMITTED_BYTES / 4 {
             return Err(RowMergeError::TooManyUncommittedBytes);
         }
         Ok(())
@@ -273,29 +286,33 @@ impl ShardDriver {
     /// Repairs rows that differ permanently between replicas. The primary merges the versions of
     /// all replicas and logs every merged row, even if its own row does not change, so that the
     /// secondaries get the same row.
-    pub(super) fn repair_rows(&mut self, command: RowRepairCommand) {
-        let merged = self.merge_replica_rows(&command);
+    pub(super) fn repair_rows(&mut self, shards: &mut ShardDriver, command: RowRepairCommand) {
+        let merged = self.merge_replica_rows(shards, &command);
         // The requester may no longer exist.
         let _ = command.reply.send(merged);
     }
 
-    fn merge_replica_rows(&mut self, command: &RowRepairCommand) -> Result<(), RowMergeError> {
+    fn merge_replica_rows(
+        &mut self,
+        shards: &mut ShardDriver,
+        command: &RowRepairCommand,
+    ) -> Result<(), RowMergeError> {
         let shard = command.shard;
-        let collected = self.writer.store().tombstone_watermarks(shard).collected;
-        if self.links.paused_shards.contains(&shard) || !can_repair(command.through, collected) {
+        let collected = shards.store().tombstone_watermarks(shard).collected;
+        if self.paused_shards.contains(&shard) || !can_repair(command.through, collected) {
             return Err(RowMergeError::TombstonesCollected);
         }
-        let (records, hlc) = parse_page(&command.records, self.now, self.clock.max_offset())?;
+        let (records, hlc) = parse_page(&command.records, shards.now(), shards.max_offset())?;
         let source = RowOrigin {
             shard,
-            origin: self.host.region,
+            origin: self.region,
             residency: command.residency,
             hlc,
             complete_copy: None,
             always_write: true,
         };
-        let last_rows = self.merge_rows(&source, records.into_iter())?;
-        self.append_merged_rows(&source, last_rows)
+        let last_rows = self.merge_rows(shards, &source, records.into_iter())?;
+        self.append_merged_rows(shards, &source, last_rows)
     }
 }
 

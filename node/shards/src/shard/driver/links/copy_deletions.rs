@@ -2,7 +2,7 @@
 //! that region lacks such rows, so they are deleted here too. Other streams are paused until the
 //! copy ends, and then continue from the positions that they had at the copy's source.
 
-use super::{ShardDriver, apply::RowOrigin};
+use super::{RegionLinks, ShardDriver, apply::RowOrigin};
 use crate::shard::{
     RowMergeError,
     row_merge::{remove_cells_deleted_at_source, row_hash},
@@ -23,21 +23,22 @@ use std::{mem, sync::Arc};
 /// The space that an entry needs besides its rows.
 const ENTRY_OVERHEAD_BYTES: usize = 4_096;
 
-impl ShardDriver {
+impl RegionLinks {
     /// Pauses the shard's other streams. Fails while earlier entries are uncommitted, because only
     /// committed rows are compared with the copy.
     pub(super) fn pause_other_streams(
         &mut self,
+        shards: &ShardDriver,
         shard: ShardId,
         copy: &RegionCopy,
     ) -> Result<(), RowMergeError> {
-        self.links.paused_shards.insert(shard);
+        self.paused_shards.insert(shard);
         let has_covered_rows = |entry: &Bytes| {
             let view =
                 EntryView::parse(entry).expect("entries are validated when they are received");
             view.records().any(|(_, record)| copy.covers(&record.version()))
         };
-        if self.writer.uncommitted_entries(shard).any(|entry| has_covered_rows(&entry)) {
+        if shards.writer().uncommitted_entries(shard).any(|entry| has_covered_rows(&entry)) {
             return Err(RowMergeError::UncommittedEntries);
         }
         Ok(())
@@ -45,8 +46,8 @@ impl ShardDriver {
 
     /// Whether the shard installs a copy that deletes rows, and accepts nothing from other streams
     /// meanwhile.
-    pub(in crate::shard::driver) fn are_other_streams_paused(&self, shard: ShardId) -> bool {
-        self.links.paused_shards.contains(&shard)
+    pub(super) fn are_other_streams_paused(&self, shard: ShardId) -> bool {
+        self.paused_shards.contains(&shard)
     }
 
     /// Fails if other streams were resumed since the copy began.
@@ -60,14 +61,15 @@ impl ShardDriver {
     /// Deletes the cells of `rows` that the source once had and has deleted.
     pub(super) fn delete_rows_missing_at_source(
         &mut self,
+        shards: &mut ShardDriver,
         command: &RegionCopyCommand,
         rows: &[Bytes],
         copy: &RegionCopy,
     ) -> Result<(), RowMergeError> {
         let shard = command.shard;
-        self.check_can_append(shard)?;
+        self.check_can_append(shards, shard)?;
         self.check_other_streams_paused(shard)?;
-        let updated_rows = self.delete_missing_cells(shard, rows, copy)?;
+        let updated_rows = self.delete_missing_cells(shards, shard, rows, copy)?;
         if !updated_rows.is_empty() {
             tracing::info!(%shard, rows = updated_rows.len(), "deleting rows that another region has deleted");
         }
@@ -75,30 +77,31 @@ impl ShardDriver {
             shard,
             origin: command.source_region,
             residency: command.residency,
-            hlc: self.writer.store().tombstone_watermarks(shard).complete,
+            hlc: shards.store().tombstone_watermarks(shard).complete,
             complete_copy: None,
             always_write: false,
         };
         let (mut entry_rows, mut bytes) = (Vec::new(), ENTRY_OVERHEAD_BYTES);
         for row in updated_rows {
             if entry_rows.len() == ROWS_PER_ENTRY || bytes + row.bytes.len() > ENTRY_BYTES {
-                self.append_merged_rows(&source, mem::take(&mut entry_rows))?;
+                self.append_merged_rows(shards, &source, mem::take(&mut entry_rows))?;
                 bytes = ENTRY_OVERHEAD_BYTES;
             }
             bytes += row.bytes.len();
             entry_rows.push(row);
         }
-        self.append_merged_rows(&source, entry_rows)
+        self.append_merged_rows(shards, &source, entry_rows)
     }
 
     fn delete_missing_cells(
         &self,
+        shards: &ShardDriver,
         shard: ShardId,
         rows: &[Bytes],
         copy: &RegionCopy,
     ) -> Result<Vec<UnsealedRecord>, RowMergeError> {
-        let catalog = Arc::clone(&self.catalog);
-        let primary_rows = PrimaryRows::new(&self.writer, shard);
+        let catalog = Arc::clone(shards.catalog());
+        let primary_rows = PrimaryRows::new(shards.writer(), shard);
         let mut updated_rows = Vec::new();
         for row in rows {
             let record = RecordView::parse(row)?;
@@ -115,18 +118,19 @@ impl ShardDriver {
     /// Adopts the tombstone watermarks of the copy's source, and resumes the other streams.
     pub(super) fn adopt_tombstone_watermarks(
         &mut self,
+        shards: &mut ShardDriver,
         shard: ShardId,
         watermarks: TombstoneWatermarks,
     ) {
         // If views have different residencies, the copy covers only some of them, and the
         // tombstones of the others are still needed here.
-        let has_one_residency = self.links.streams.own_residencies().count() == 1;
-        let store = self.writer.store();
+        let has_one_residency = self.streams.own_residencies().count() == 1;
+        let store = shards.store();
         let is_behind = watermarks.collected > store.tombstone_watermarks(shard).collected;
         if has_one_residency && is_behind {
-            let remote = RemoteEntry::tombstone_watermarks(self.host.region, watermarks);
-            self.step(shard, ReplicaEvent::Remote(remote));
+            let remote = RemoteEntry::tombstone_watermarks(self.region, watermarks);
+            shards.step(shard, ReplicaEvent::Remote(remote));
         }
-        self.links.paused_shards.remove(&shard);
+        self.paused_shards.remove(&shard);
     }
 }

@@ -3,9 +3,8 @@
 //! rows, and not as the number of writes.
 
 use super::{
-    ShardDriver,
+    RegionLinks, ShardDriver,
     apply::{RETRY_INTERVAL, RowOrigin},
-    step_time,
 };
 use crate::{
     failpoint,
@@ -64,16 +63,17 @@ impl EntryBatch {
     }
 }
 
-impl ShardDriver {
+impl RegionLinks {
     /// Adds the next entry of a stream to its batch.
     pub(super) fn add_to_batch(
         &mut self,
+        shards: &mut ShardDriver,
         shard: ShardId,
         stream: StreamKey,
         entry: LinkEntry,
         position: u64,
     ) {
-        let Some(incoming_stream) = self.links.incoming_stream(shard, stream) else {
+        let Some(incoming_stream) = self.incoming_stream(shard, stream) else {
             return;
         };
         // A copy that was merged in the meantime already has the entry.
@@ -83,10 +83,10 @@ impl ShardDriver {
         }
         let batch = incoming_stream.batch.as_ref();
         if batch.is_some_and(|batch| !batch.has_capacity_for(&entry)) {
-            self.append_batch(shard, stream);
+            self.append_batch(shards, shard, stream);
         }
-        let retry_at = step_time(self.now).monotonic.plus(RETRY_INTERVAL);
-        let Some(incoming_stream) = self.links.incoming_stream(shard, stream) else {
+        let retry_at = shards.monotonic().plus(RETRY_INTERVAL);
+        let Some(incoming_stream) = self.incoming_stream(shard, stream) else {
             return;
         };
         // The previous batch may just have been refused.
@@ -103,19 +103,24 @@ impl ShardDriver {
             mem::replace(&mut incoming_stream.position, entry.stream_position());
         let batch = incoming_stream.batch.get_or_insert_with(|| EntryBatch::new(previous_position));
         batch.push(entry, position);
-        self.links.pending_batches.insert((shard, stream));
+        self.pending_batches.insert((shard, stream));
     }
 
     /// Appends all batches.
-    pub(super) fn append_batches(&mut self) {
-        for (shard, stream) in mem::take(&mut self.links.pending_batches) {
-            self.append_batch(shard, stream);
+    pub(super) fn append_batches(&mut self, shards: &mut ShardDriver) {
+        for (shard, stream) in mem::take(&mut self.pending_batches) {
+            self.append_batch(shards, shard, stream);
         }
     }
 
     /// Appends the batch of a stream. If this fails, the entries are read again after a moment.
-    pub(super) fn append_batch(&mut self, shard: ShardId, stream: StreamKey) {
-        let incoming_stream = self.links.incoming_stream(shard, stream);
+    pub(super) fn append_batch(
+        &mut self,
+        shards: &mut ShardDriver,
+        shard: ShardId,
+        stream: StreamKey,
+    ) {
+        let incoming_stream = self.incoming_stream(shard, stream);
         let Some(batch) = incoming_stream.and_then(|incoming_stream| incoming_stream.batch.take())
         else {
             return;
@@ -132,19 +137,19 @@ impl ShardDriver {
             complete_copy: None,
             always_write: false,
         };
-        let is_copying = self.links.paused_shards.contains(&shard);
+        let is_copying = self.paused_shards.contains(&shard);
         let merged_rows = if is_copying {
             Err(RowMergeError::StreamPaused)
         } else {
             let rows = batch.entries.iter().flat_map(LinkEntry::rows);
-            self.merge_rows(&source, rows)
+            self.merge_rows(shards, &source, rows)
         };
         let outcome = match merged_rows {
             Ok(rows) => {
                 let remote =
                     RemoteEntry::from_stream_entries(last, hlc, batch.transport_position, rows);
-                self.step(shard, ReplicaEvent::Remote(remote));
-                if let Some(incoming_stream) = self.links.incoming_stream(shard, stream) {
+                shards.step(shard, ReplicaEvent::Remote(remote));
+                if let Some(incoming_stream) = self.incoming_stream(shard, stream) {
                     incoming_stream.progress.refused = None;
                 }
                 failpoint::reach("link-appended");
@@ -153,8 +158,8 @@ impl ShardDriver {
             Err(error) => {
                 let reason = error.to_string();
                 tracing::debug!(%shard, origin = stream.origin.0, reason, "entries of another region could not be appended yet");
-                let now = step_time(self.now).monotonic;
-                if let Some(incoming_stream) = self.links.incoming_stream(shard, stream) {
+                let now = shards.monotonic();
+                if let Some(incoming_stream) = self.incoming_stream(shard, stream) {
                     incoming_stream.position = batch.previous_position;
                     incoming_stream.retry_at = Some(now.plus(RETRY_INTERVAL));
                     if !is_copying {
@@ -164,7 +169,6 @@ impl ShardDriver {
                 RecordOutcome::Deferred
             }
         };
-        let counters = self.status_table.replication_counters();
-        counters.add_records(stream.origin, outcome, batch.entries.len() as u64);
+        self.counters.add_records(stream.origin, outcome, batch.entries.len() as u64);
     }
 }

@@ -3,11 +3,13 @@
 //! and the clock readings that it received.
 
 use super::{
-    RegionLinks, ShardDriver, incoming_stream::IncomingStream, outgoing_stream::HEARTBEAT_TAG,
+    RegionLinks, ShardDriver, ShardLinks, incoming_stream::IncomingStream,
+    outgoing_stream::HEARTBEAT_TAG,
 };
 use crate::{
     region_log::{LogPartition, RecordSendError},
     shard::{
+        driver::Origins,
         event::{LinkReport, OutboxReport},
         streams::{RecordOutcome, StreamProblem},
     },
@@ -37,14 +39,14 @@ struct HeartbeatContent {
     durability_reports: Vec<DurabilityReport>,
 }
 
-impl ShardDriver {
+impl RegionLinks {
     /// Sends a heartbeat to each log that this node writes. A log whose queue is full misses this
     /// heartbeat and gets the next one.
-    pub(super) fn send_heartbeats(&mut self) {
+    pub(super) fn send_heartbeats(&mut self, shards: &ShardDriver) {
         let mut contents: BTreeMap<(ResidencyId, LogPartition), HeartbeatContent> = BTreeMap::new();
-        for (shard, links) in &self.links.shards {
-            let complete = self.writer.store().tombstone_watermarks(*shard).complete;
-            let partition = self.links.partition(self.host.region, *shard);
+        for (shard, links) in &self.led_shards {
+            let complete = shards.store().tombstone_watermarks(*shard).complete;
+            let partition = self.partition(self.region, *shard);
             for (residency, outgoing_stream) in &links.outgoing_streams {
                 let content = contents.entry((*residency, partition)).or_default();
                 let (position, hlc, sent_at) = outgoing_stream.newest_closed_timestamp();
@@ -70,28 +72,23 @@ impl ShardDriver {
                 }
             }
         }
-        let now = MonotonicMicros(self.now.monotonic_micros());
-        if !self.links.has_shared_log() {
+        let now = shards.monotonic();
+        if !self.has_shared_log() {
             let reports = contents.into_values().flat_map(|content| content.durability_reports);
-            let heartbeat = self.links.heartbeats.next_heartbeat(now, [], reports);
-            self.links.own_streams.set_heartbeat(heartbeat);
-            let sent_entries = self.links.own_streams.take_sent_entry_count();
-            let own_region_id = self.host.region;
-            self.status_table.replication_counters().add_records(
-                own_region_id,
-                RecordOutcome::Sent,
-                sent_entries,
-            );
+            let heartbeat = self.heartbeats.next_heartbeat(now, [], reports);
+            self.own_streams.set_heartbeat(heartbeat);
+            let sent_entries = self.own_streams.take_sent_entry_count();
+            self.counters.add_records(self.region, RecordOutcome::Sent, sent_entries);
             return;
         }
         for ((residency, partition), content) in contents {
-            let Some(outgoing_log) = self.links.outgoing_logs.get_mut(&residency) else {
+            let Some(outgoing_log) = self.outgoing_logs.get_mut(&residency) else {
                 continue;
             };
             let Some(writer) = outgoing_log.writer.as_mut() else {
                 continue;
             };
-            let heartbeat = self.links.heartbeats.next_heartbeat(
+            let heartbeat = self.heartbeats.next_heartbeat(
                 now,
                 content.closed_timestamps,
                 content.durability_reports,
@@ -104,38 +101,29 @@ impl ShardDriver {
         }
     }
 
-    /// Passes the staleness of other regions' streams to primaries that are about to close their
-    /// timestamps. Their secondaries receive it with the closed timestamp.
-    pub(super) fn update_primary_staleness(&mut self, now: MonotonicMicros) {
-        for (shard, replica) in &mut self.replicas {
-            if !replica.is_heartbeat_due(now) {
-                continue;
-            }
-            let Some(links) = self.links.shards.get(shard) else {
-                continue;
-            };
-            let mut origins: BTreeMap<RegionId, Option<MonotonicMicros>> = BTreeMap::new();
-            for (key, stream) in &links.incoming_streams {
-                let complete_as_of = stream.complete_as_of(self.now);
-                let earliest = origins.entry(key.origin).or_insert(complete_as_of);
-                *earliest = (*earliest).min(complete_as_of);
-            }
-            let known_origins = origins
-                .into_iter()
-                .filter_map(|(origin, complete_as_of)| Some((origin, complete_as_of?)));
-            replica.update_origins(known_origins.collect());
-        }
+    /// Tells the shards how far each that this node leads has the writes of each other region.
+    pub(super) fn share_staleness(&self, shards: &mut ShardDriver) {
+        let (now, regions) = (shards.now(), self.streams.regions());
+        let complete_as_of = |links: &ShardLinks, origin: RegionId| {
+            let streams = links.incoming_streams.iter().filter(|(key, _)| key.origin == origin);
+            // `None` is less than every instant, so one unknown stream makes the result unknown.
+            streams.map(|(_, stream)| stream.complete_as_of(now)).min().flatten()
+        };
+        let origins = |links| regions.iter().map(|at| (*at, complete_as_of(links, *at))).collect();
+        let led_shards =
+            self.led_shards.iter().map(|(shard, links)| (*shard, origins(links))).collect();
+        shards.set_origins(Origins { regions, led_shards });
     }
 
     /// Returns the lowest closed timestamp of the streams of `regions` at a shard that this node
     /// leads. It is zero if one of them has no stream here, and `None` if `regions` is empty.
-    pub(in crate::shard::driver) fn closed_timestamp(
+    pub(super) fn closed_timestamp(
         &self,
         shard: ShardId,
         regions: &BTreeSet<RegionId>,
     ) -> Option<Hlc> {
         let closed_by = |region: &RegionId| {
-            let links = self.links.shards.get(&shard).into_iter();
+            let links = self.led_shards.get(&shard).into_iter();
             links
                 .flat_map(|links| &links.incoming_streams)
                 .filter(|(key, _)| key.origin == *region)
@@ -147,27 +135,27 @@ impl ShardDriver {
     }
 
     /// Reports the incoming streams of a shard that this node leads.
-    pub(in crate::shard::driver) fn link_reports(&self, shard: ShardId) -> Vec<LinkReport> {
-        let links = self.links.shards.get(&shard).into_iter();
+    pub fn link_reports(&self, shards: &ShardDriver, shard: ShardId) -> Vec<LinkReport> {
+        let links = self.led_shards.get(&shard).into_iter();
         let streams = links.flat_map(|links| &links.incoming_streams);
-        let now = MonotonicMicros(self.now.monotonic_micros());
+        let now = shards.monotonic();
         streams
             .map(|(key, stream)| LinkReport {
                 origin: key.origin,
                 residency: key.residency,
                 state: stream.link.state(),
-                problem: self.links.find_problem(*key, stream, now),
-                complete_as_of: stream.complete_as_of(self.now),
+                problem: self.find_problem(*key, stream, now),
+                complete_as_of: stream.complete_as_of(shards.now()),
                 position: stream.link.committed(),
             })
             .collect()
     }
 
     /// Reports the outgoing streams of a shard that this node leads.
-    pub(in crate::shard::driver) fn outbox_reports(&self, shard: ShardId) -> Vec<OutboxReport> {
+    pub fn outbox_reports(&self, shard: ShardId) -> Vec<OutboxReport> {
         // If other regions read this node's log directly, they report what they lack.
-        let links = self.links.shards.get(&shard);
-        let links = links.filter(|_| self.links.has_shared_log()).into_iter();
+        let links = self.led_shards.get(&shard);
+        let links = links.filter(|_| self.has_shared_log()).into_iter();
         links
             .flat_map(|links| &links.outgoing_streams)
             .map(|(residency, stream)| OutboxReport {
@@ -182,35 +170,11 @@ impl ShardDriver {
 
     /// Returns why this region's log of a residency cannot be written, if it cannot.
     fn find_log_problem(&self, residency: ResidencyId) -> Option<StreamProblem> {
-        let outgoing_log = self.links.outgoing_logs.get(&residency)?;
+        let outgoing_log = self.outgoing_logs.get(&residency)?;
         let reason = outgoing_log.unavailable.as_ref()?;
         Some(StreamProblem::LogUnavailable(Arc::clone(reason)))
     }
 
-    /// Returns, for each other region that may write to the shard, the instant of this node's clock
-    /// before which every write acknowledged there is applied here. `None` means unknown.
-    pub(in crate::shard::driver) fn complete_as_of_by_region(
-        &self,
-        shard: ShardId,
-    ) -> Vec<(RegionId, Option<MonotonicMicros>)> {
-        let regions = self.links.streams.regions();
-        let links = self.links.shards.get(&shard);
-        let replica = self.replicas.get(&shard);
-        let complete_as_of = |origin: RegionId| match links {
-            Some(links) => {
-                let streams = links.incoming_streams.iter().filter(|(key, _)| key.origin == origin);
-                // `None` is less than every instant, so one unknown stream makes the result
-                // unknown.
-                streams.map(|(_, stream)| stream.complete_as_of(self.now)).min().flatten()
-            }
-            None => replica.and_then(|replica| replica.origin_complete_as_of(origin)),
-        };
-        let to_pair = |origin| (origin, complete_as_of(origin));
-        regions.into_iter().map(to_pair).collect()
-    }
-}
-
-impl RegionLinks {
     /// Returns why an incoming stream makes no progress, if it makes none.
     fn find_problem(
         &self,

@@ -2,7 +2,7 @@
 //! still have writes that were acknowledged here. This region copies them back and sends them again
 //! with their original versions. Until then, its streams have no closed timestamps.
 
-use super::{ShardDriver, apply::RowOrigin};
+use super::{RegionLinks, ShardDriver, apply::RowOrigin};
 use crate::shard::{RowMergeError, streams::RegionCopyCommand};
 use proto::{
     id::{Incarnation, Position, RegionId, ResidencyId, ShardId},
@@ -24,39 +24,39 @@ pub(super) struct StreamRecovery {
     merged_through: BTreeMap<RegionId, Position>,
 }
 
-impl ShardDriver {
+impl RegionLinks {
     /// Whether other regions may have writes that this region acknowledged and lost.
-    pub(super) fn may_miss_own_writes(&self, shard: ShardId) -> bool {
-        let replica = self.replicas.get(&shard);
+    pub(super) fn may_miss_own_writes(&self, shards: &ShardDriver, shard: ShardId) -> bool {
+        let replica = shards.replica(shard);
         replica.is_some_and(|replica| replica.fence().incarnation > Incarnation(1))
     }
 
     /// Whether a stream of the shard is still recovering lost writes from other regions.
-    pub(in crate::shard::driver) fn is_recovering(&self, shard: ShardId) -> bool {
-        let links = self.links.shards.get(&shard).into_iter();
+    pub(super) fn is_recovering(&self, shard: ShardId) -> bool {
+        let links = self.led_shards.get(&shard).into_iter();
         links
             .flat_map(|links| links.outgoing_streams.values())
             .any(|stream| stream.recovery.is_some())
     }
 
     /// Finds the streams that must recover lost writes, and starts a new incarnation for each.
-    pub(super) fn start_recovery(&mut self, shard: ShardId) {
+    pub(super) fn start_recovery(&mut self, shards: &mut ShardDriver, shard: ShardId) {
         let mut recovering = BTreeSet::new();
-        if self.may_miss_own_writes(shard) {
-            for residency in self.links.streams.clone().own_residencies() {
-                let replica = self.replicas.get(&shard);
+        if self.may_miss_own_writes(shards, shard) {
+            for residency in self.streams.clone().own_residencies() {
+                let replica = shards.replica(shard);
                 let head = replica.and_then(|replica| replica.head(residency));
                 let incarnation = replica.map(|replica| replica.fence().incarnation);
                 let current = head.filter(|head| Some(head.incarnation) == incarnation);
                 if current.is_some_and(|head| !head.needs_recovery()) {
                     continue;
                 }
-                let streams = self.links.streams.remote_streams();
+                let streams = self.streams.remote_streams();
                 let source_regions: Vec<RegionId> = streams
                     .filter(|stream| stream.residency == residency)
                     .map(|stream| stream.origin)
                     .collect();
-                if let Some(stream) = self.links.outgoing_stream(shard, residency) {
+                if let Some(stream) = self.outgoing_stream(shard, residency) {
                     stream.recovery = Some(StreamRecovery {
                         protocol: IncarnationRecovery::new(
                             incarnation.unwrap_or_default(),
@@ -68,9 +68,9 @@ impl ShardDriver {
                 }
             }
         }
-        self.links.own_streams.start_leading(shard, recovering.clone());
+        self.own_streams.start_leading(shard, recovering.clone());
         for residency in recovering {
-            self.step(
+            shards.step(
                 shard,
                 ReplicaEvent::StreamCommand(residency, StreamCommand::StartIncarnation),
             );
@@ -81,6 +81,7 @@ impl ShardDriver {
     /// streams.
     pub(super) fn handle_confirmed_position(
         &mut self,
+        shards: &ShardDriver,
         shard: ShardId,
         residency: ResidencyId,
         region: RegionId,
@@ -88,20 +89,15 @@ impl ShardDriver {
     ) {
         let event = IncarnationRecoveryEvent::Reported(region, position);
         let effects = self.step_recovery(shard, residency, event);
-        let Some(replica) = self.replicas.get(&shard).filter(|_| !effects.is_empty()) else {
+        let Some(replica) = shards.replica(shard).filter(|_| !effects.is_empty()) else {
             return;
         };
         let fence = replica.fence();
         for IncarnationRecoveryEffect::MergeFrom(source_region) in effects {
             tracing::info!(%shard, source = source_region.0, "copying back rows that this region lost from another region");
-            let command = RegionCopyCommand {
-                shard,
-                origin: self.host.region,
-                residency,
-                source_region,
-                fence,
-            };
-            if self.links.copy_commands.try_send(command).is_err() {
+            let command =
+                RegionCopyCommand { shard, origin: self.region, residency, source_region, fence };
+            if self.copy_commands.try_send(command).is_err() {
                 self.record_recovery_failure(&command);
             }
         }
@@ -117,11 +113,12 @@ impl ShardDriver {
     /// Records that all rows of a copy's source region are in this log.
     pub(super) fn record_recovered_source(
         &mut self,
+        shards: &ShardDriver,
         command: &RegionCopyCommand,
     ) -> Result<(), RowMergeError> {
-        self.check_can_append(command.shard)?;
-        let end = self.replicas.get(&command.shard).map(ReplicaProtocol::log_end);
-        let stream = self.links.outgoing_stream(command.shard, command.residency);
+        self.check_can_append(shards, command.shard)?;
+        let end = shards.replica(command.shard).map(ReplicaProtocol::log_end);
+        let stream = self.outgoing_stream(command.shard, command.residency);
         let recovery = stream.and_then(|stream| stream.recovery.as_mut());
         if let Some((recovery, end)) = recovery.zip(end) {
             recovery.merged_through.insert(command.source_region, end.position);
@@ -132,24 +129,25 @@ impl ShardDriver {
     /// Appends recovered rows as entries of this region's own stream.
     pub(super) fn reissue_rows(
         &mut self,
+        shards: &mut ShardDriver,
         source: &RowOrigin<'_>,
         rows: Vec<SmallVec<[UnsealedRecord; 2]>>,
     ) -> Result<(), RowMergeError> {
         let RowOrigin { shard, residency, hlc, .. } = *source;
         // The stream accepts entries only after the first entry of its incarnation, which may have
         // to wait for the clock's bound.
-        self.step(shard, ReplicaEvent::StreamCommand(residency, StreamCommand::StartIncarnation));
-        let replica = self.replicas.get(&shard);
+        shards.step(shard, ReplicaEvent::StreamCommand(residency, StreamCommand::StartIncarnation));
+        let replica = shards.replica(shard);
         if !replica.is_some_and(|replica| replica.has_started_stream(residency)) {
             return Err(RowMergeError::IncarnationNotStarted);
         }
         let rows = StreamCommand::ReissueRows { hlc, rows };
-        self.step(shard, ReplicaEvent::StreamCommand(residency, rows));
-        self.check_can_append(shard)
+        shards.step(shard, ReplicaEvent::StreamCommand(residency, rows));
+        self.check_can_append(shards, shard)
     }
 
-    pub(super) fn tick_recovery(&mut self) {
-        let streams = self.links.shards.iter().flat_map(|(shard, links)| {
+    pub(super) fn tick_recovery(&mut self, shards: &mut ShardDriver) {
+        let streams = self.led_shards.iter().flat_map(|(shard, links)| {
             links
                 .outgoing_streams
                 .iter()
@@ -158,17 +156,22 @@ impl ShardDriver {
         });
         let streams: Vec<(ShardId, ResidencyId)> = streams.collect();
         for (shard, residency) in streams {
-            self.advance_recovery(shard, residency);
+            self.advance_recovery(shards, shard, residency);
         }
     }
 
-    fn advance_recovery(&mut self, shard: ShardId, residency: ResidencyId) {
-        let Some(replica) = self.replicas.get(&shard) else {
+    fn advance_recovery(
+        &mut self,
+        shards: &mut ShardDriver,
+        shard: ShardId,
+        residency: ResidencyId,
+    ) {
+        let Some(replica) = shards.replica(shard) else {
             return;
         };
         let (committed, head) = (replica.committed().position, replica.head(residency));
         let is_complete = head.is_some_and(|head| !head.needs_recovery());
-        let Some(outgoing_stream) = self.links.outgoing_stream(shard, residency) else {
+        let Some(outgoing_stream) = self.outgoing_stream(shard, residency) else {
             return;
         };
         let Some(recovery) = &mut outgoing_stream.recovery else {
@@ -181,16 +184,16 @@ impl ShardDriver {
         }
         if !recovery.protocol.can_close_timestamps() {
             // The first entry of the incarnation may have waited for the clock's bound.
-            self.step(
+            shards.step(
                 shard,
                 ReplicaEvent::StreamCommand(residency, StreamCommand::StartIncarnation),
             );
         } else if is_complete {
             outgoing_stream.recovery = None;
-            self.links.own_streams.finish_recovery(shard, residency);
+            self.own_streams.finish_recovery(shard, residency);
             tracing::info!(%shard, residency = residency.0, "recovered this region's lost rows from the other regions");
         } else {
-            self.step(
+            shards.step(
                 shard,
                 ReplicaEvent::StreamCommand(residency, StreamCommand::CompleteRecovery),
             );
@@ -204,7 +207,7 @@ impl ShardDriver {
         event: IncarnationRecoveryEvent,
     ) -> Vec<IncarnationRecoveryEffect> {
         let mut effects = Vec::new();
-        let stream = self.links.outgoing_stream(shard, residency);
+        let stream = self.outgoing_stream(shard, residency);
         if let Some(recovery) = stream.and_then(|stream| stream.recovery.as_mut()) {
             recovery.protocol.step(event, &mut effects);
         }

@@ -35,7 +35,7 @@ struct RecordSource {
 }
 
 /// One incoming stream.
-pub(in crate::shard::driver) struct IncomingStream {
+pub(super) struct IncomingStream {
     pub(super) link: RegionLink,
     pub(super) partition: LogPartition,
     /// The [generation](RemoteLogBatch::read_generation) of the last read position that the link
@@ -56,24 +56,25 @@ pub(in crate::shard::driver) struct IncomingStream {
     pub(super) progress: StreamProgress,
 }
 
-impl ShardDriver {
+impl RegionLinks {
     pub(super) fn open_incoming_stream(
         &mut self,
+        shards: &ShardDriver,
         shard: ShardId,
         stream: StreamKey,
     ) -> IncomingStream {
-        let (watermark, committed_through) = self.logged_watermark(shard, stream);
-        let now = step_time(self.now);
+        let (watermark, committed_through) = self.logged_watermark(shards, shard, stream);
+        let now = step_time(shards.now());
         let mut effects = Vec::new();
         let mut link = RegionLink::open(watermark, committed_through, now, &mut effects);
-        link.set_max_offset(self.clock.max_offset());
+        link.set_max_offset(shards.max_offset());
         // Only tests inject bugs: without the feature `injected-bugs` this does nothing.
         link.inject_bug(self.injected_bug);
-        let partition = self.links.partition(stream.origin, shard);
+        let partition = self.partition(stream.origin, shard);
         let mut read_generation = 0;
         for effect in effects {
             if let LinkEffect::Read(from) = effect {
-                read_generation = self.links.request_read(stream, partition, from);
+                read_generation = self.request_read(stream, partition, from);
             }
         }
         IncomingStream {
@@ -92,10 +93,11 @@ impl ShardDriver {
     /// entries, and the stream's committed position.
     pub(super) fn logged_watermark(
         &self,
+        shards: &ShardDriver,
         shard: ShardId,
         stream: StreamKey,
     ) -> (AppliedWatermark, StreamPosition) {
-        let committed = self.writer.store().applied_watermark(shard, stream).unwrap_or_default();
+        let committed = shards.store().applied_watermark(shard, stream).unwrap_or_default();
         let committed_through =
             StreamPosition { incarnation: committed.incarnation, sequence: committed.sequence };
         let mut watermark = AppliedWatermark {
@@ -103,7 +105,7 @@ impl ShardDriver {
             hlc: committed.hlc,
             transport_position: committed.transport_position,
         };
-        for bytes in self.writer.uncommitted_entries(shard) {
+        for bytes in shards.writer().uncommitted_entries(shard) {
             apply_uncommitted_entry(&mut watermark, &bytes, stream);
         }
         (watermark, committed_through)
@@ -111,12 +113,12 @@ impl ShardDriver {
 
     /// Stops reading a stream's partition if no shard of this node needs it any more.
     pub(super) fn stop_unused_reader(&mut self, stream: StreamKey, shard: ShardId) {
-        let partition = self.links.partition(stream.origin, shard);
-        let is_needed = self.links.shards.values().any(|links| {
+        let partition = self.partition(stream.origin, shard);
+        let is_needed = self.led_shards.values().any(|links| {
             let incoming_stream = links.incoming_streams.get(&stream);
             incoming_stream.is_some_and(|incoming_stream| incoming_stream.partition == partition)
         });
-        let remote_log = self.links.remote_logs.get_mut(&stream);
+        let remote_log = self.remote_logs.get_mut(&stream);
         if let Some(remote_log) = remote_log.filter(|_| !is_needed) {
             remote_log.stop(partition);
         }
@@ -124,9 +126,9 @@ impl ShardDriver {
 
     /// Closes all readers and writers. New ones are opened for the current streams.
     pub(super) fn reset_transports(&mut self) {
-        self.links.remote_logs.clear();
-        for outgoing_log in std::mem::take(&mut self.links.outgoing_logs).into_values() {
-            if let Some(logs) = &self.links.logs {
+        self.remote_logs.clear();
+        for outgoing_log in std::mem::take(&mut self.outgoing_logs).into_values() {
+            if let Some(logs) = &self.logs {
                 logs.close_writer(outgoing_log.writer);
             }
         }
@@ -134,15 +136,19 @@ impl ShardDriver {
 
     /// Sends the requested read positions to all readers.
     pub(super) fn send_read_positions(&mut self) {
-        self.links.remote_logs.values_mut().for_each(RemoteLog::send_positions);
+        self.remote_logs.values_mut().for_each(RemoteLog::send_positions);
     }
 
-    pub(super) fn handle_remote_records(&mut self, batch: RemoteLogBatch) {
+    pub(super) fn handle_remote_records(
+        &mut self,
+        shards: &mut ShardDriver,
+        batch: RemoteLogBatch,
+    ) {
         let source = RecordSource {
             stream: StreamKey { origin: batch.origin, residency: batch.residency },
             read_generation: batch.read_generation,
         };
-        if let Some(remote_log) = self.links.remote_logs.get_mut(&source.stream) {
+        if let Some(remote_log) = self.remote_logs.get_mut(&source.stream) {
             remote_log.last_error = match batch.events.last() {
                 Some(RemoteLogEvent::Warning(error)) => Some(error.as_str().into()),
                 Some(
@@ -156,13 +162,18 @@ impl ShardDriver {
         for event in batch.events {
             match event {
                 RemoteLogEvent::Record { partition, position, record } => {
-                    self.handle_record(source, partition, position, record);
+                    self.handle_record(shards, source, partition, position, record);
                 }
                 RemoteLogEvent::PositionUnavailable(partition) => {
-                    self.handle_partition_event(source, partition, &LinkEvent::PositionUnavailable);
+                    self.handle_partition_event(
+                        shards,
+                        source,
+                        partition,
+                        &LinkEvent::PositionUnavailable,
+                    );
                 }
                 RemoteLogEvent::Heartbeat(NodeHeartbeat { positions, heartbeat }) => {
-                    self.handle_heartbeat(source, &heartbeat, |shard| {
+                    self.handle_heartbeat(shards, source, &heartbeat, |shard| {
                         positions.get(&shard).copied()
                     });
                 }
@@ -175,21 +186,22 @@ impl ShardDriver {
                 }
             }
         }
-        self.append_batches();
+        self.append_batches(shards);
         self.send_read_positions();
     }
 
     fn handle_record(
         &mut self,
+        shards: &mut ShardDriver,
         source: RecordSource,
         partition: LogPartition,
         position: u64,
         record: Result<LinkRecord, LinkRecordError>,
     ) {
         match record {
-            Ok(LinkRecord::Entry(entry)) => self.handle_entry(source, entry, position),
+            Ok(LinkRecord::Entry(entry)) => self.handle_entry(shards, source, entry, position),
             Ok(LinkRecord::Heartbeat(heartbeat)) => {
-                self.handle_heartbeat(source, &heartbeat, |_| Some(position));
+                self.handle_heartbeat(shards, source, &heartbeat, |_| Some(position));
             }
             Err(LinkRecordError::Malformed(error)) => {
                 tracing::warn!(
@@ -199,27 +211,41 @@ impl ShardDriver {
                     %error,
                     "a record of another region is malformed; its streams are read again"
                 );
-                self.handle_partition_event(source, partition, &LinkEvent::Unreadable(position));
+                self.handle_partition_event(
+                    shards,
+                    source,
+                    partition,
+                    &LinkEvent::Unreadable(position),
+                );
             }
-            Err(LinkRecordError::Unsupported { head, .. })
-                if head.cluster != self.links.cluster =>
-            {
-                self.warn_foreign_cluster(source);
+            Err(LinkRecordError::Unsupported { head, .. }) if head.cluster != self.cluster => {
+                self.warn_foreign_cluster(shards, source);
             }
             Err(LinkRecordError::Unsupported { head, .. }) => {
                 let stream_id = head.stream;
                 if stream_id.shard != LinkRecordHeader::NO_SHARD
                     && StreamKey::from(stream_id) == source.stream
                 {
-                    self.handle_remote_event(source, stream_id.shard, LinkEvent::UnsupportedRecord);
+                    self.handle_remote_event(
+                        shards,
+                        source,
+                        stream_id.shard,
+                        LinkEvent::UnsupportedRecord,
+                    );
                 }
             }
         }
     }
 
-    fn handle_entry(&mut self, source: RecordSource, entry: LinkEntry, position: u64) {
-        if entry.cluster() != self.links.cluster {
-            return self.warn_foreign_cluster(source);
+    fn handle_entry(
+        &mut self,
+        shards: &mut ShardDriver,
+        source: RecordSource,
+        entry: LinkEntry,
+        position: u64,
+    ) {
+        if entry.cluster() != self.cluster {
+            return self.warn_foreign_cluster(shards, source);
         }
         let stream = source.stream;
         let stream_id = entry.stream();
@@ -228,11 +254,11 @@ impl ShardDriver {
         if StreamKey::from(stream_id) != stream {
             return;
         }
-        let block_reason = find_block_reason(&entry, &self.catalog);
+        let block_reason = find_block_reason(&entry, shards.catalog());
         let stream_position = entry.stream_position();
         let event = LinkEvent::Entry { entry, position, block_reason };
         let was_logged = self.is_logged(stream_id.shard, stream, stream_position);
-        self.handle_remote_event(source, stream_id.shard, event);
+        self.handle_remote_event(shards, source, stream_id.shard, event);
         let is_logged = self.is_logged(stream_id.shard, stream, stream_position);
         let outcome = match (was_logged, is_logged) {
             (true, _) => RecordOutcome::Duplicate,
@@ -240,17 +266,17 @@ impl ShardDriver {
             (false, true) => return,
             (false, false) => RecordOutcome::Deferred,
         };
-        self.status_table.replication_counters().add_records(stream.origin, outcome, 1);
+        self.counters.add_records(stream.origin, outcome, 1);
     }
 
     /// Ignores a record of another cluster that writes to the same topic, and logs a warning at
     /// intervals.
-    fn warn_foreign_cluster(&mut self, source: RecordSource) {
-        let now = step_time(self.now).monotonic;
-        if now < self.links.next_foreign_cluster_warning_at {
+    fn warn_foreign_cluster(&mut self, shards: &ShardDriver, source: RecordSource) {
+        let now = shards.monotonic();
+        if now < self.next_foreign_cluster_warning_at {
             return;
         }
-        self.links.next_foreign_cluster_warning_at = now.plus(FOREIGN_CLUSTER_WARNING_INTERVAL);
+        self.next_foreign_cluster_warning_at = now.plus(FOREIGN_CLUSTER_WARNING_INTERVAL);
         tracing::warn!(
             origin = source.stream.origin.0,
             "another cluster writes to the topic of the origin region; its records are ignored, but both clusters read \
@@ -260,7 +286,7 @@ impl ShardDriver {
 
     /// Whether the shard's log or the pending batch has an entry of a stream.
     fn is_logged(&mut self, shard: ShardId, stream: StreamKey, position: StreamPosition) -> bool {
-        let incoming_stream = self.links.incoming_stream(shard, stream);
+        let incoming_stream = self.incoming_stream(shard, stream);
         incoming_stream.is_some_and(|incoming_stream| position <= incoming_stream.position)
     }
 
@@ -268,27 +294,32 @@ impl ShardDriver {
     /// a shard's stream continues after this heartbeat.
     fn handle_heartbeat(
         &mut self,
+        shards: &mut ShardDriver,
         source: RecordSource,
         heartbeat: &Heartbeat,
         transport_position: impl Fn(ShardId) -> Option<u64>,
     ) {
         let stream = source.stream;
-        if heartbeat.cluster != self.links.cluster {
-            return self.warn_foreign_cluster(source);
+        if heartbeat.cluster != self.cluster {
+            return self.warn_foreign_cluster(shards, source);
         }
         if heartbeat.origin != stream.origin {
             return;
         }
-        let now = step_time(self.now).monotonic;
-        self.links.heartbeats.receive_heartbeat(heartbeat, now);
-        let own_region_id = self.host.region;
-        for report in
-            heartbeat.reports.iter().filter(|report| report.stream.origin == own_region_id)
-        {
+        let now = shards.monotonic();
+        self.heartbeats.receive_heartbeat(heartbeat, now);
+        let region = self.region;
+        for report in heartbeat.reports.iter().filter(|report| report.stream.origin == region) {
             let StreamId { shard, residency, .. } = report.stream;
-            let confirmations = &self.links.confirmations;
+            let confirmations = &self.confirmations;
             confirmations.record((shard, residency), heartbeat.origin, report.position);
-            self.handle_confirmed_position(shard, residency, heartbeat.origin, report.position);
+            self.handle_confirmed_position(
+                shards,
+                shard,
+                residency,
+                heartbeat.origin,
+                report.position,
+            );
         }
         for report in &heartbeat.reports {
             let shard = report.stream.shard;
@@ -298,82 +329,100 @@ impl ShardDriver {
                 report.closed_timestamp,
             );
         }
-        let closed_timestamps: Vec<_> =
-            self.links.heartbeats.closed_timestamps(heartbeat).collect();
+        let closed_timestamps: Vec<_> = self.heartbeats.closed_timestamps(heartbeat).collect();
         for (closed_stream, timestamp) in closed_timestamps {
             if closed_stream.residency != stream.residency {
                 continue;
             }
             if let Some(position) = transport_position(closed_stream.shard) {
                 let event = LinkEvent::ClosedTimestamp { timestamp, position };
-                self.handle_remote_event(source, closed_stream.shard, event);
+                self.handle_remote_event(shards, source, closed_stream.shard, event);
             }
         }
     }
 
     /// Passes a received event to a link. Ignores an event that was read before the link last
     /// requested a read position, because it belongs to an older read generation.
-    fn handle_remote_event(&mut self, source: RecordSource, shard: ShardId, event: LinkEvent) {
+    fn handle_remote_event(
+        &mut self,
+        shards: &mut ShardDriver,
+        source: RecordSource,
+        shard: ShardId,
+        event: LinkEvent,
+    ) {
         // A refused entry may be due for a retry. Report it first: the link then restarts reading,
         // which makes this event obsolete.
-        self.report_refused_entry(shard, source.stream);
-        let now = step_time(self.now).monotonic;
-        let Some(stream) = self.links.incoming_stream(shard, source.stream) else {
+        self.report_refused_entry(shards, shard, source.stream);
+        let now = shards.monotonic();
+        let Some(stream) = self.incoming_stream(shard, source.stream) else {
             return;
         };
         stream.progress.received_at = now;
         if stream.read_generation <= source.read_generation {
-            self.step_link_protocol(shard, source.stream, event);
+            self.step_link_protocol(shards, shard, source.stream, event);
         }
     }
 
     /// Passes an event of a partition to the links of all streams in it.
     fn handle_partition_event(
         &mut self,
+        shards: &mut ShardDriver,
         source: RecordSource,
         partition: LogPartition,
         event: &LinkEvent,
     ) {
-        let affected = self.links.shards.iter().filter(|(_, links)| {
+        let affected = self.led_shards.iter().filter(|(_, links)| {
             let stream = links.incoming_streams.get(&source.stream);
             stream.is_some_and(|stream| stream.partition == partition)
         });
-        let shards: Vec<ShardId> = affected.map(|(shard, _)| *shard).collect();
-        for shard in shards {
-            self.handle_remote_event(source, shard, event.clone());
+        let led_shards: Vec<ShardId> = affected.map(|(shard, _)| *shard).collect();
+        for shard in led_shards {
+            self.handle_remote_event(shards, source, shard, event.clone());
         }
     }
 
     /// Passes a local event to a link.
     pub(super) fn handle_local_event(
         &mut self,
+        shards: &mut ShardDriver,
         shard: ShardId,
         stream: StreamKey,
         event: LinkEvent,
     ) {
-        self.report_refused_entry(shard, stream);
-        self.step_link_protocol(shard, stream, event);
+        self.report_refused_entry(shards, shard, stream);
+        self.step_link_protocol(shards, shard, stream, event);
     }
 
     /// Reports a refused entry to its link, once it is time to retry.
-    fn report_refused_entry(&mut self, shard: ShardId, stream: StreamKey) {
-        let now = step_time(self.now).monotonic;
-        let incoming_stream = self.links.incoming_stream(shard, stream);
+    fn report_refused_entry(
+        &mut self,
+        shards: &mut ShardDriver,
+        shard: ShardId,
+        stream: StreamKey,
+    ) {
+        let now = shards.monotonic();
+        let incoming_stream = self.incoming_stream(shard, stream);
         let is_due = |incoming_stream: &&mut IncomingStream| {
             incoming_stream.retry_at.is_some_and(|retry_at| now >= retry_at)
         };
         if let Some(incoming_stream) = incoming_stream.filter(is_due) {
             incoming_stream.retry_at = None;
             let event = LinkEvent::Refused(incoming_stream.position);
-            self.step_link_protocol(shard, stream, event);
+            self.step_link_protocol(shards, shard, stream, event);
         }
     }
 
     /// Steps one link and carries out its effects.
-    fn step_link_protocol(&mut self, shard: ShardId, stream: StreamKey, event: LinkEvent) {
-        let now = step_time(self.now);
+    fn step_link_protocol(
+        &mut self,
+        shards: &mut ShardDriver,
+        shard: ShardId,
+        stream: StreamKey,
+        event: LinkEvent,
+    ) {
+        let now = step_time(shards.now());
         let mut effects = Vec::new();
-        let Some(incoming_stream) = self.links.incoming_stream(shard, stream) else {
+        let Some(incoming_stream) = self.incoming_stream(shard, stream) else {
             return;
         };
         let before = incoming_stream.link.state();
@@ -393,36 +442,34 @@ impl ShardDriver {
         for effect in effects {
             match effect {
                 LinkEffect::Apply { entry, position } => {
-                    self.add_to_batch(shard, stream, entry, position);
+                    self.add_to_batch(shards, shard, stream, entry, position);
                 }
                 LinkEffect::SaveTransportPosition(position) => {
-                    self.append_transport_position(shard, stream, position);
+                    self.append_transport_position(shards, shard, stream, position);
                 }
                 LinkEffect::Read(from) => {
-                    let read_generation = self.links.request_read(stream, partition, from);
-                    if let Some(incoming_stream) = self.links.incoming_stream(shard, stream) {
+                    let read_generation = self.request_read(stream, partition, from);
+                    if let Some(incoming_stream) = self.incoming_stream(shard, stream) {
                         incoming_stream.read_generation = read_generation;
                     }
                 }
                 LinkEffect::Pause => {
-                    self.links.set_partition_flow(shard, stream, PartitionFlow::Paused);
+                    self.set_partition_flow(shard, stream, PartitionFlow::Paused);
                 }
                 LinkEffect::Resume => {
-                    self.links.set_partition_flow(shard, stream, PartitionFlow::Open);
+                    self.set_partition_flow(shard, stream, PartitionFlow::Open);
                 }
-                LinkEffect::RequestRegionCopy => self.request_copy(shard, stream),
+                LinkEffect::RequestRegionCopy => self.request_copy(shards, shard, stream),
             }
         }
     }
-}
 
-impl RegionLinks {
     pub(super) fn incoming_stream(
         &mut self,
         shard: ShardId,
         stream: StreamKey,
     ) -> Option<&mut IncomingStream> {
-        self.shards.get_mut(&shard)?.incoming_streams.get_mut(&stream)
+        self.led_shards.get_mut(&shard)?.incoming_streams.get_mut(&stream)
     }
 }
 

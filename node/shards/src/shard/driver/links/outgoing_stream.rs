@@ -3,7 +3,7 @@
 //! All shards of a residency share one writer session. If the outcome of a record is unknown, the
 //! session ends, another one begins, and each stream sends its unconfirmed entries again.
 
-use super::{RegionLinks, ShardDriver, incarnation_recovery::StreamRecovery, step_time};
+use super::{RegionLinks, ShardDriver, incarnation_recovery::StreamRecovery};
 use crate::{
     failpoint,
     region_log::{DeliveryReport, RecordSendError, RecordTag, RegionLogWriter},
@@ -17,7 +17,7 @@ use proto::{
 };
 use replication::{
     LogEntry, MonotonicMicros, ReplicaEvent, StreamCommand,
-    closed_timestamps::{CloseRound, ClosedTimestamp},
+    closed_timestamps::CloseRound,
     link::{Outbox, OutboxEffect, OutboxEvent},
 };
 use std::{collections::BTreeMap, sync::Arc};
@@ -31,7 +31,7 @@ pub(super) const HEARTBEAT_TAG: RecordTag = RecordTag(0);
 const CONFIRMATION_TIMEOUT_MICROS: u64 = 15_000_000;
 
 /// One outgoing stream.
-pub(in crate::shard::driver) struct OutgoingStream {
+pub(super) struct OutgoingStream {
     pub(super) outbox: Outbox,
     /// How far the stream's entries were read. Its stored position is the shipped position that was last logged.
     pub(super) reader: LogReader,
@@ -86,13 +86,13 @@ struct InFlightRecord {
     position: Position,
 }
 
-impl ShardDriver {
+impl RegionLinks {
     /// Opens a writer session, unless there is one.
     pub(super) fn open_writer(&mut self, residency: ResidencyId) {
-        let Some(logs) = &self.links.logs else {
+        let Some(logs) = &self.logs else {
             return;
         };
-        self.links.outgoing_logs.entry(residency).or_insert_with(|| {
+        self.outgoing_logs.entry(residency).or_insert_with(|| {
             logs.open_writer(residency);
             OutgoingLog::default()
         });
@@ -100,10 +100,11 @@ impl ShardDriver {
 
     pub(super) fn handle_writer_opened(
         &mut self,
+        shards: &mut ShardDriver,
         residency: ResidencyId,
         writer: Box<dyn RegionLogWriter>,
     ) {
-        let Some(outgoing_log) = self.links.outgoing_logs.get_mut(&residency) else {
+        let Some(outgoing_log) = self.outgoing_logs.get_mut(&residency) else {
             return;
         };
         outgoing_log.session += 1;
@@ -119,17 +120,16 @@ impl ShardDriver {
             session,
             "a writer session for this region's log was opened"
         );
-        let shards: Vec<ShardId> = self.links.shards.keys().copied().collect();
-        for shard in shards {
+        let led_shards: Vec<ShardId> = self.led_shards.keys().copied().collect();
+        for shard in led_shards {
             let opened = OutboxEvent::Opened { session, from: None };
-            self.step_outbox(shard, residency, opened);
+            self.step_outbox(shards, shard, residency, opened);
         }
     }
 
     /// Opens the outboxes of a shard for the existing sessions.
-    pub(super) fn start_sending(&mut self, shard: ShardId) {
+    pub(super) fn start_sending(&mut self, shards: &mut ShardDriver, shard: ShardId) {
         let sessions: Vec<(ResidencyId, u64)> = self
-            .links
             .outgoing_logs
             .iter()
             .filter(|(_, outgoing_log)| outgoing_log.writer.is_some())
@@ -137,72 +137,73 @@ impl ShardDriver {
             .collect();
         for (residency, session) in sessions {
             let opened = OutboxEvent::Opened { session, from: None };
-            self.step_outbox(shard, residency, opened);
+            self.step_outbox(shards, shard, residency, opened);
         }
     }
 
     /// Handles a committed entry of a replication stream, of this region or of another one.
-    pub(in crate::shard::driver) fn handle_committed_entry(
+    pub(super) fn handle_committed_entry(
         &mut self,
+        shards: &mut ShardDriver,
         shard: ShardId,
         entry: LogEntry,
     ) {
         let header = *entry.header();
-        if !self.links.shards.contains_key(&shard) {
+        if !self.led_shards.contains_key(&shard) {
             return;
         }
-        if header.origin == self.host.region && !self.links.has_shared_log() {
-            self.links.own_streams.notify();
-        } else if header.origin == self.host.region {
+        if header.origin == self.region && !self.has_shared_log() {
+            self.own_streams.notify();
+        } else if header.origin == self.region {
             if header.kind == EntryKind::Skip
-                && let Some(outgoing_stream) = self.links.outgoing_stream(shard, header.residency)
+                && let Some(outgoing_stream) = self.outgoing_stream(shard, header.residency)
             {
                 outgoing_stream.skip_requested_at = None;
             }
             let ready = OutboxEvent::Ready(entry);
-            self.step_outbox(shard, header.residency, ready);
+            self.step_outbox(shards, shard, header.residency, ready);
         } else {
             let position =
                 StreamPosition { incarnation: header.incarnation, sequence: header.sequence };
             let stream = StreamKey::from(&header);
-            self.handle_committed_remote_entry(shard, stream, position);
+            self.handle_committed_remote_entry(shards, shard, stream, position);
         }
     }
 
     /// Handles a completed round of closed timestamps.
-    pub(in crate::shard::driver) fn handle_closed_round(
+    pub(super) fn handle_closed_round(
         &mut self,
+        shards: &mut ShardDriver,
         shard: ShardId,
         round: &CloseRound,
         sent_at: MonotonicMicros,
     ) {
-        round.closed_timestamps().for_each(|timestamp| log_closed_timestamp(shard, timestamp));
         self.tombstone_collectors.record_closed_timestamp(shard, round.hlc);
-        let Some(links) = self.links.shards.get(&shard) else {
+        let Some(links) = self.led_shards.get(&shard) else {
             return;
         };
-        if !self.links.has_shared_log() {
-            self.links.own_streams.record_closed_round(shard, round, sent_at);
+        if !self.has_shared_log() {
+            self.own_streams.record_closed_round(shard, round, sent_at);
             return;
         }
         let residencies: Vec<ResidencyId> = links.outgoing_streams.keys().copied().collect();
         for residency in residencies {
             let position = round.position_of(residency);
             let closed = OutboxEvent::Closed { position, hlc: round.hlc, sent_at };
-            self.step_outbox(shard, residency, closed);
+            self.step_outbox(shards, shard, residency, closed);
         }
     }
 
     /// Handles the delivery reports of all writers.
-    pub(super) fn handle_delivery_reports(&mut self) {
-        let residencies: Vec<ResidencyId> = self.links.outgoing_logs.keys().copied().collect();
+    pub(super) fn handle_delivery_reports(&mut self, shards: &mut ShardDriver) {
+        let residencies: Vec<ResidencyId> = self.outgoing_logs.keys().copied().collect();
         for residency in residencies {
-            self.handle_writer_reports(residency);
+            self.handle_writer_reports(shards, residency);
         }
     }
 
-    fn handle_writer_reports(&mut self, residency: ResidencyId) {
-        let Some(outgoing_log) = self.links.outgoing_logs.get_mut(&residency) else {
+    fn handle_writer_reports(&mut self, shards: &mut ShardDriver, residency: ResidencyId) {
+        let Some(outgoing_log) = self.outgoing_logs.get_mut(&residency) else {
             return;
         };
         let session = outgoing_log.session;
@@ -212,14 +213,14 @@ impl ShardDriver {
                 error,
                 "the writer of this region's log failed; a new one is opened"
             );
-            self.end_session(residency, session);
+            self.end_session(shards, residency, session);
             return;
         }
         let reports = outgoing_log.writer.as_mut().map(|writer| writer.take_delivery_reports());
         if reports.as_ref().is_some_and(|reports| !reports.is_empty()) {
             outgoing_log.unconfirmed_since = None;
         }
-        let now = step_time(self.now).monotonic;
+        let now = shards.monotonic();
         let unconfirmed_since = outgoing_log.unconfirmed_since;
         if unconfirmed_since.is_some_and(|since| now.since(since).0 >= CONFIRMATION_TIMEOUT_MICROS)
         {
@@ -227,12 +228,10 @@ impl ShardDriver {
                 residency = residency.0,
                 "the writer of this region's log confirms nothing; a new one is opened"
             );
-            self.end_session(residency, session);
+            self.end_session(shards, residency, session);
             return;
         }
         let mut records: BTreeMap<ShardId, InFlightRecord> = BTreeMap::new();
-        let (own_region_id, counters) =
-            (self.host.region, self.status_table.replication_counters());
         for report in reports.unwrap_or_default() {
             match report {
                 DeliveryReport::Delivered(tag) => {
@@ -240,7 +239,7 @@ impl ShardDriver {
                     failpoint::reach("link-delivered");
                     if let Some(record) = outgoing_log.in_flight.remove(&tag.0) {
                         records.insert(record.shard, record);
-                        counters.add_records(own_region_id, RecordOutcome::Sent, 1);
+                        self.counters.add_records(self.region, RecordOutcome::Sent, 1);
                     }
                 }
                 DeliveryReport::Unknown(_, error) => {
@@ -249,35 +248,40 @@ impl ShardDriver {
                         error,
                         "the outcome of a record is unknown; all unconfirmed records are sent again"
                     );
-                    self.end_session(residency, session);
+                    self.end_session(shards, residency, session);
                     return;
                 }
             }
         }
         for (shard, record) in records {
-            if let Some(stream) = self.links.outgoing_stream(shard, residency) {
+            if let Some(stream) = self.outgoing_stream(shard, residency) {
                 stream.shipped_through = stream.shipped_through.max(record.position);
             }
             let through = record.stream_position;
-            self.step_outbox(shard, residency, OutboxEvent::Delivered { session, through });
+            self.step_outbox(shards, shard, residency, OutboxEvent::Delivered { session, through });
         }
-        self.resume_outboxes(residency);
+        self.resume_outboxes(shards, residency);
     }
 
-    fn resume_outboxes(&mut self, residency: ResidencyId) {
-        let outgoing_log = self.links.outgoing_logs.get_mut(&residency);
+    fn resume_outboxes(&mut self, shards: &mut ShardDriver, residency: ResidencyId) {
+        let outgoing_log = self.outgoing_logs.get_mut(&residency);
         if !outgoing_log.is_some_and(|outgoing_log| std::mem::take(&mut outgoing_log.is_full)) {
             return;
         }
-        let shards: Vec<ShardId> = self.links.shards.keys().copied().collect();
-        for shard in shards {
-            self.step_outbox(shard, residency, OutboxEvent::CapacityAvailable);
+        let led_shards: Vec<ShardId> = self.led_shards.keys().copied().collect();
+        for shard in led_shards {
+            self.step_outbox(shards, shard, residency, OutboxEvent::CapacityAvailable);
         }
     }
 
     /// Ends a session and opens another one. Each stream sends its unconfirmed entries again.
-    pub(super) fn end_session(&mut self, residency: ResidencyId, session: u64) {
-        let Some(outgoing_log) = self.links.outgoing_logs.get_mut(&residency) else {
+    pub(super) fn end_session(
+        &mut self,
+        shards: &mut ShardDriver,
+        residency: ResidencyId,
+        session: u64,
+    ) {
+        let Some(outgoing_log) = self.outgoing_logs.get_mut(&residency) else {
             return;
         };
         if outgoing_log.session != session || outgoing_log.writer.is_none() {
@@ -286,26 +290,27 @@ impl ShardDriver {
         let writer = outgoing_log.writer.take();
         outgoing_log.unconfirmed_since = None;
         outgoing_log.in_flight.clear();
-        if let Some(logs) = &self.links.logs {
+        if let Some(logs) = &self.logs {
             logs.close_writer(writer);
             logs.open_writer(residency);
         }
-        let shards: Vec<ShardId> = self.links.shards.keys().copied().collect();
-        for shard in shards {
-            self.step_outbox(shard, residency, OutboxEvent::Failed { session });
+        let led_shards: Vec<ShardId> = self.led_shards.keys().copied().collect();
+        for shard in led_shards {
+            self.step_outbox(shards, shard, residency, OutboxEvent::Failed { session });
         }
     }
 
     /// Steps one outbox and carries out its effects.
     pub(super) fn step_outbox(
         &mut self,
+        shards: &mut ShardDriver,
         shard: ShardId,
         residency: ResidencyId,
         event: OutboxEvent,
     ) {
         let mut next_event = Some(event);
         while let Some(event) = next_event.take() {
-            let Some(stream) = self.links.outgoing_stream(shard, residency) else {
+            let Some(stream) = self.outgoing_stream(shard, residency) else {
                 return;
             };
             let mut effects = Vec::new();
@@ -313,7 +318,7 @@ impl ShardDriver {
             for effect in effects {
                 match effect {
                     OutboxEffect::Send { entry, session } if next_event.is_none() => {
-                        next_event = self.send_entry(shard, residency, session, &entry);
+                        next_event = self.send_entry(shards, shard, residency, session, &entry);
                     }
                     // `end_session` has already requested a new session, and the progress is logged
                     // periodically.
@@ -322,9 +327,11 @@ impl ShardDriver {
                     | OutboxEffect::ShareDeliveredPosition(_)
                     | OutboxEffect::ReportCompacted { .. } => {}
                     OutboxEffect::ReadLog { after, .. } => {
-                        self.request_next_entries(shard, residency, after);
+                        self.request_next_entries(shards, shard, residency, after);
                     }
-                    OutboxEffect::AppendSkipEntry => self.append_skip_entry(shard, residency),
+                    OutboxEffect::AppendSkipEntry => {
+                        self.append_skip_entry(shards, shard, residency);
+                    }
                 }
             }
         }
@@ -334,6 +341,7 @@ impl ShardDriver {
     /// accept the entry.
     fn send_entry(
         &mut self,
+        shards: &ShardDriver,
         shard: ShardId,
         residency: ResidencyId,
         session: u64,
@@ -342,9 +350,8 @@ impl ShardDriver {
         let header = *entry.header();
         let stream_position =
             StreamPosition { incarnation: header.incarnation, sequence: header.sequence };
-        let (cluster, partition) =
-            (self.links.cluster, self.links.partition(self.host.region, shard));
-        let outgoing_log = self.links.outgoing_logs.get_mut(&residency)?;
+        let (cluster, partition) = (self.cluster, self.partition(self.region, shard));
+        let outgoing_log = self.outgoing_logs.get_mut(&residency)?;
         let full = OutboxEvent::Full { session, position: stream_position };
         let writer = outgoing_log.writer.as_mut().filter(|_| !outgoing_log.is_full);
         let Some(writer) = writer else {
@@ -360,7 +367,7 @@ impl ShardDriver {
                 let position = header.position;
                 let in_flight_record = InFlightRecord { shard, stream_position, position };
                 outgoing_log.in_flight.insert(tag, in_flight_record);
-                outgoing_log.record_send(step_time(self.now).monotonic);
+                outgoing_log.record_send(shards.monotonic());
                 failpoint::reach("link-sent");
                 None
             }
@@ -377,27 +384,30 @@ impl ShardDriver {
     }
 
     /// Requests a *skip* entry, because entries that were not sent are no longer in the log.
-    pub(super) fn append_skip_entry(&mut self, shard: ShardId, residency: ResidencyId) {
+    pub(super) fn append_skip_entry(
+        &mut self,
+        shards: &mut ShardDriver,
+        shard: ShardId,
+        residency: ResidencyId,
+    ) {
         tracing::warn!(
             %shard,
             residency = residency.0,
             "the log no longer has entries that were not sent; other regions must copy the rows"
         );
-        let now = step_time(self.now).monotonic;
-        if let Some(stream) = self.links.outgoing_stream(shard, residency) {
+        let now = shards.monotonic();
+        if let Some(stream) = self.outgoing_stream(shard, residency) {
             stream.skip_requested_at = Some(now);
         }
-        self.step(shard, ReplicaEvent::StreamCommand(residency, StreamCommand::Skip));
+        shards.step(shard, ReplicaEvent::StreamCommand(residency, StreamCommand::Skip));
     }
-}
 
-impl RegionLinks {
     pub(super) fn outgoing_stream(
         &mut self,
         shard: ShardId,
         residency: ResidencyId,
     ) -> Option<&mut OutgoingStream> {
-        self.shards.get_mut(&shard)?.outgoing_streams.get_mut(&residency)
+        self.led_shards.get_mut(&shard)?.outgoing_streams.get_mut(&residency)
     }
 }
 
@@ -418,16 +428,4 @@ impl OutgoingStream {
             None => (position, hlc, sent_at),
         }
     }
-}
-
-/// Logs a closed timestamp: four per second and shard. The simulation's checker reads these lines.
-fn log_closed_timestamp(shard: ShardId, timestamp: ClosedTimestamp) {
-    tracing::trace!(
-        %shard,
-        residency = timestamp.residency.0,
-        incarnation = timestamp.incarnation.0,
-        sequence = timestamp.sequence.0,
-        hlc = timestamp.hlc.0,
-        "a closed timestamp advanced"
-    );
 }

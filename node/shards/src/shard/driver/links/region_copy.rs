@@ -2,7 +2,7 @@
 //! so an incomplete copy does not advance the stream.
 
 use super::{
-    ShardDriver,
+    RegionLinks, ShardDriver,
     apply::{RowOrigin, parse_page},
 };
 use crate::{
@@ -25,10 +25,10 @@ use replication::{
 };
 use tokio::sync::oneshot;
 
-impl ShardDriver {
+impl RegionLinks {
     /// Requests a copy from the stream's origin. A copy that is already in progress is not
     /// requested again.
-    pub(super) fn request_copy(&self, shard: ShardId, stream: StreamKey) {
+    pub(super) fn request_copy(&self, shards: &ShardDriver, shard: ShardId, stream: StreamKey) {
         let StreamKey { origin, residency } = stream;
         tracing::warn!(
             %shard,
@@ -36,20 +36,23 @@ impl ShardDriver {
             residency = residency.0,
             "the region's log no longer has the missing entries of a stream; requesting a copy"
         );
-        self.request_copies(&[StreamCopyRequest {
-            shard,
-            origin,
-            residency,
-            source_region: origin,
-            target_node: self.host.node,
-        }]);
+        self.request_copies(
+            shards,
+            &[StreamCopyRequest {
+                shard,
+                origin,
+                residency,
+                source_region: origin,
+                target_node: shards.host().node,
+            }],
+        );
     }
 
     /// Requests copies. If the queue is full, the shard that lacks the entries requests the copy
     /// again.
-    pub(super) fn request_copies(&self, requests: &[StreamCopyRequest]) {
+    pub(super) fn request_copies(&self, shards: &ShardDriver, requests: &[StreamCopyRequest]) {
         for request in requests {
-            let Some(replica) = self.replicas.get(&request.shard) else {
+            let Some(replica) = shards.replica(request.shard) else {
                 continue;
             };
             let command = RegionCopyCommand {
@@ -59,19 +62,20 @@ impl ShardDriver {
                 source_region: request.source_region,
                 fence: replica.fence(),
             };
-            let _ = self.links.copy_commands.try_send(command);
+            let _ = self.copy_commands.try_send(command);
         }
     }
 
     pub(super) fn handle_copy_event(
         &mut self,
+        shards: &mut ShardDriver,
         command: RegionCopyCommand,
         event: RegionCopyEvent,
         reply: oneshot::Sender<Result<(), RegionCopyError>>,
     ) {
-        let replica = self.replicas.get(&command.shard);
+        let replica = shards.replica(command.shard);
         let is_current = replica.is_some_and(|replica| replica.fence() == command.fence);
-        let is_recovery = command.origin == self.host.region;
+        let is_recovery = command.origin == self.region;
         let result = match event {
             RegionCopyEvent::Failed if is_recovery => {
                 self.record_recovery_failure(&command);
@@ -87,13 +91,13 @@ impl ShardDriver {
                 let _ = reply.send(Err(RegionCopyError::Superseded));
                 return;
             }
-            RegionCopyEvent::Begin(copy) => self.pause_other_streams(command.shard, &copy),
-            RegionCopyEvent::Rows { page, copy } => self.merge_page(&command, &page, &copy),
+            RegionCopyEvent::Begin(copy) => self.pause_other_streams(shards, command.shard, &copy),
+            RegionCopyEvent::Rows { page, copy } => self.merge_page(shards, &command, &page, &copy),
             RegionCopyEvent::MissingAtSource { rows, copy } => {
-                self.delete_rows_missing_at_source(&command, &rows, &copy)
+                self.delete_rows_missing_at_source(shards, &command, &rows, &copy)
             }
             RegionCopyEvent::Complete { streams, tombstone_watermarks, copy } => {
-                self.finish_copy(&command, streams, tombstone_watermarks, &copy)
+                self.finish_copy(shards, &command, streams, tombstone_watermarks, &copy)
             }
         };
         // If the copying task no longer exists, the link requests another copy.
@@ -102,6 +106,7 @@ impl ShardDriver {
 
     fn merge_page(
         &mut self,
+        shards: &mut ShardDriver,
         command: &RegionCopyCommand,
         page: &Bytes,
         copy: &RegionCopy,
@@ -110,7 +115,7 @@ impl ShardDriver {
         if complete_copy.is_some() {
             self.check_other_streams_paused(command.shard)?;
         }
-        let (records, hlc) = parse_page(page, self.now, self.clock.max_offset())?;
+        let (records, hlc) = parse_page(page, shards.now(), shards.max_offset())?;
         let source = RowOrigin {
             shard: command.shard,
             origin: command.source_region,
@@ -119,42 +124,44 @@ impl ShardDriver {
             complete_copy,
             always_write: false,
         };
-        let last_rows = self.merge_rows(&source, records.into_iter())?;
-        self.append_merged_rows(&source, last_rows)
+        let last_rows = self.merge_rows(shards, &source, records.into_iter())?;
+        self.append_merged_rows(shards, &source, last_rows)
     }
 
     fn finish_copy(
         &mut self,
+        shards: &mut ShardDriver,
         command: &RegionCopyCommand,
         streams: Vec<CopiedStreamPosition>,
         tombstone_watermarks: TombstoneWatermarks,
         copy: &RegionCopy,
     ) -> Result<(), RowMergeError> {
-        self.check_can_append(command.shard)?;
+        self.check_can_append(shards, command.shard)?;
         if copy.removes_missing_rows() {
             self.check_other_streams_paused(command.shard)?;
         }
         for stream in streams {
-            self.resume_after_copy(command.shard, command.residency, stream);
+            self.resume_after_copy(shards, command.shard, command.residency, stream);
         }
-        self.adopt_tombstone_watermarks(command.shard, tombstone_watermarks);
-        if command.origin == self.host.region {
-            self.record_recovered_source(command)?;
+        self.adopt_tombstone_watermarks(shards, command.shard, tombstone_watermarks);
+        if command.origin == self.region {
+            self.record_recovered_source(shards, command)?;
         }
         Ok(())
     }
 
     fn resume_after_copy(
         &mut self,
+        shards: &mut ShardDriver,
         shard: ShardId,
         residency: ResidencyId,
         copied: CopiedStreamPosition,
     ) {
         let CopiedStreamPosition { origin, watermark, start } = copied;
         let stream = StreamKey { origin, residency };
-        let has_shared_log = self.links.has_shared_log();
-        let Some(incoming_stream) = self.links.incoming_stream(shard, stream) else {
-            return self.resume_ended_stream(shard, stream, watermark, start);
+        let has_shared_log = self.has_shared_log();
+        let Some(incoming_stream) = self.incoming_stream(shard, stream) else {
+            return self.resume_ended_stream(shards, shard, stream, watermark, start);
         };
         if watermark.stream_position <= incoming_stream.position {
             // The stream has advanced beyond the copy in the meantime.
@@ -170,40 +177,45 @@ impl ShardDriver {
         if let Some(logged) = refused_after {
             // The link assumes that these entries were appended, and the copy may not have all of
             // them.
-            self.handle_local_event(shard, stream, LinkEvent::Refused(logged));
+            self.handle_local_event(shards, shard, stream, LinkEvent::Refused(logged));
         }
         let remote = RemoteEntry::from_region_copy(origin, residency, &watermark, start);
-        self.step(shard, ReplicaEvent::Remote(remote));
+        shards.step(shard, ReplicaEvent::Remote(remote));
     }
 
     /// Resumes the stream of a region that no longer sends entries. There is no link for it: only
     /// the log knows its position.
     fn resume_ended_stream(
         &mut self,
+        shards: &mut ShardDriver,
         shard: ShardId,
         stream: StreamKey,
         watermark: AppliedWatermark,
         start: Bytes,
     ) {
         let StreamKey { origin, residency } = stream;
-        let is_ahead =
-            || watermark.stream_position > self.logged_watermark(shard, stream).0.stream_position;
-        if origin == self.host.region || !self.has_region_stopped_writing(origin) || !is_ahead() {
+        let is_ahead = || {
+            watermark.stream_position
+                > self.logged_watermark(shards, shard, stream).0.stream_position
+        };
+        if origin == self.region || !self.has_region_stopped_writing(shards, origin) || !is_ahead()
+        {
             return;
         }
         let watermark = AppliedWatermark { transport_position: 0, ..watermark };
         let remote = RemoteEntry::from_region_copy(origin, residency, &watermark, start);
-        self.step(shard, ReplicaEvent::Remote(remote));
+        shards.step(shard, ReplicaEvent::Remote(remote));
     }
 
     /// Handles a committed entry of another region's stream.
     pub(super) fn handle_committed_remote_entry(
         &mut self,
+        shards: &mut ShardDriver,
         shard: ShardId,
         stream: StreamKey,
         position: StreamPosition,
     ) {
-        let Some(incoming_stream) = self.links.incoming_stream(shard, stream) else {
+        let Some(incoming_stream) = self.incoming_stream(shard, stream) else {
             return;
         };
         failpoint::reach("link-committed");
@@ -214,6 +226,6 @@ impl ShardDriver {
             Some(watermark) => LinkEvent::RegionCopyMerged(watermark),
             None => LinkEvent::Committed(position),
         };
-        self.handle_local_event(shard, stream, event);
+        self.handle_local_event(shards, shard, stream, event);
     }
 }

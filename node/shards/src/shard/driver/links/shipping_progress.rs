@@ -2,7 +2,7 @@
 //! from the log. The progress is logged from time to time, as a position of the shard's log. A new
 //! primary continues from there, and the log is retained from there on.
 
-use super::{ShardDriver, outgoing_stream::OutgoingStream, step_time};
+use super::{RegionLinks, ShardDriver, outgoing_stream::OutgoingStream};
 use crate::{
     failpoint,
     shard::log_reads::{CommittedRange, LocalStreamId, read_stream},
@@ -33,29 +33,29 @@ const RETENTION_AFTER_SEND: MonotonicMicros = MonotonicMicros(60_000_000);
 /// it.
 const SKIP_RETRY_INTERVAL: MonotonicMicros = MonotonicMicros(2_000_000);
 
-impl ShardDriver {
+impl RegionLinks {
     /// Opens an outgoing stream after the last entry that is known to be sent.
     pub(super) fn open_outgoing_stream(
         &mut self,
+        shards: &ShardDriver,
         shard: ShardId,
         residency: ResidencyId,
     ) -> OutgoingStream {
-        let watermark = self
-            .writer
+        let watermark = shards
             .store()
-            .applied_watermark(shard, StreamKey::new(self.host.region, residency))
+            .applied_watermark(shard, StreamKey::new(self.region, residency))
             .unwrap_or_default();
-        let head = self.replicas.get(&shard).and_then(|replica| replica.head(residency));
+        let head = shards.replica(shard).and_then(|replica| replica.head(residency));
         let end = head.map_or_else(StreamPosition::default, |head| StreamPosition {
             incarnation: head.incarnation,
             sequence: head.sequence,
         });
         let shipped = Position(watermark.transport_position);
-        let now = step_time(self.now).monotonic;
-        let reader = LogReader::open(self.writer.store(), shard, shipped);
+        let now = shards.monotonic();
+        let reader = LogReader::open(shards.store(), shard, shipped);
         // If other regions read this log directly, they know the position from which to continue.
-        let position = if self.links.has_shared_log() {
-            self.last_shipped_entry(shard, residency, shipped, end)
+        let position = if self.has_shared_log() {
+            self.last_shipped_entry(shards, shard, residency, shipped, end)
         } else {
             end
         };
@@ -76,19 +76,20 @@ impl ShardDriver {
     /// entry after the position.
     fn last_shipped_entry(
         &self,
+        shards: &ShardDriver,
         shard: ShardId,
         residency: ResidencyId,
         through: Position,
         end: StreamPosition,
     ) -> StreamPosition {
-        let committed = self.replicas.get(&shard).map(ReplicaProtocol::committed);
+        let committed = shards.replica(shard).map(ReplicaProtocol::committed);
         let mut range = CommittedRange {
             shard,
             from: through.next(),
             through: committed.unwrap_or_default().position,
         };
-        let stream = LocalStreamId { region: self.host.region, residency };
-        match read_stream(self.writer.store(), &mut range, stream) {
+        let stream = LocalStreamId { region: self.region, residency };
+        match read_stream(shards.store(), &mut range, stream) {
             // The log no longer has these entries. The outbox requests them again and then reports
             // the gap.
             None => StreamPosition::default(),
@@ -99,27 +100,29 @@ impl ShardDriver {
     /// Requests the stream's next entries that were not read yet.
     pub(super) fn request_next_entries(
         &mut self,
+        shards: &mut ShardDriver,
         shard: ShardId,
         residency: ResidencyId,
         after: StreamPosition,
     ) {
-        if let Some(stream) = self.links.outgoing_stream(shard, residency) {
+        if let Some(stream) = self.outgoing_stream(shard, residency) {
             let from = stream.next_log_position();
-            self.read_log_for_other_regions(shard, residency, after, from);
+            shards.read_stream(shard, residency, after, from);
         }
     }
 
     /// Handles the response to [`Self::request_next_entries`]. There is no entry of the stream at
     /// `positions`, which precede the returned ones.
-    pub(in crate::shard::driver) fn handle_stream_entries(
+    pub(super) fn handle_stream_entries(
         &mut self,
+        shards: &mut ShardDriver,
         shard: ShardId,
         residency: ResidencyId,
         after: StreamPosition,
         positions: Range<Position>,
         entries: Option<Vec<LogEntry>>,
     ) {
-        let Some(stream) = self.links.outgoing_stream(shard, residency) else {
+        let Some(stream) = self.outgoing_stream(shard, residency) else {
             return;
         };
         // The stream was opened again in the meantime, and has made its own request.
@@ -129,23 +132,22 @@ impl ShardDriver {
         // The outbox may accept only some of the entries, so only its window knows where to
         // continue after them.
         stream.reader.seek(Position(positions.end.0 - 1));
-        self.step_outbox(shard, residency, OutboxEvent::LogRead { after, entries });
+        self.step_outbox(shards, shard, residency, OutboxEvent::LogRead { after, entries });
     }
 
     /// Logs how far streams are shipped. A new primary, or this node after a restart, continues
     /// from there.
-    pub(super) fn log_shipping_progress(&mut self) {
-        let now = step_time(self.now).monotonic;
+    pub(super) fn log_shipping_progress(&mut self, shards: &mut ShardDriver) {
+        let now = shards.monotonic();
         let streams: Vec<(ShardId, ResidencyId)> = self
-            .links
-            .shards
+            .led_shards
             .iter()
             .flat_map(|(shard, links)| {
                 links.outgoing_streams.keys().map(|residency| (*shard, *residency))
             })
             .collect();
         for (shard, residency) in streams {
-            self.log_stream_progress(shard, residency, now);
+            self.log_stream_progress(shards, shard, residency, now);
         }
     }
 
@@ -158,16 +160,16 @@ impl ShardDriver {
         residency: ResidencyId,
         now: MonotonicMicros,
     ) {
-        if self.links.has_shared_log() {
+        if self.has_shared_log() {
             return;
         }
-        let streams = self.links.streams.remote_streams();
+        let streams = self.streams.remote_streams();
         let region_count = streams.filter(|stream| stream.residency == residency).count();
-        let own_streams = &self.links.own_streams;
+        let own_streams = &self.own_streams;
         let Some(position) = own_streams.sent_to_all(shard, residency, region_count) else {
             return;
         };
-        let Some(stream) = self.links.outgoing_stream(shard, residency) else {
+        let Some(stream) = self.outgoing_stream(shard, residency) else {
             return;
         };
         if now.since(stream.sent_through_at) >= RETENTION_AFTER_SEND {
@@ -179,25 +181,25 @@ impl ShardDriver {
 
     fn log_stream_progress(
         &mut self,
+        shards: &mut ShardDriver,
         shard: ShardId,
         residency: ResidencyId,
         now: MonotonicMicros,
     ) {
-        let has_shared_log = self.links.has_shared_log();
-        let replica = self.replicas.get(&shard).filter(|replica| replica.can_append());
+        let has_shared_log = self.has_shared_log();
+        let replica = shards.replica(shard).filter(|replica| replica.can_append());
         let Some(committed) = replica.map(|replica| replica.committed().position) else {
             return;
         };
-        let own_region_id = self.host.region;
         self.update_shipped_position(shard, residency, now);
-        let Some(stream) = self.links.outgoing_stream(shard, residency) else {
+        let Some(stream) = self.outgoing_stream(shard, residency) else {
             return;
         };
         if stream
             .skip_requested_at
             .is_some_and(|requested_at| now.since(requested_at) >= SKIP_RETRY_INTERVAL)
         {
-            self.append_skip_entry(shard, residency);
+            self.append_skip_entry(shards, shard, residency);
             return;
         }
         if now.since(stream.logged_at) < TRANSPORT_POSITION_INTERVAL {
@@ -213,8 +215,8 @@ impl ShardDriver {
         let through = if is_drained { committed } else { stream.shipped_through };
         stream.reader.record_stored(through);
         stream.logged_at = now;
-        let remote = RemoteEntry::shipped_position(own_region_id, residency, through);
-        self.step(shard, ReplicaEvent::Remote(remote));
+        let remote = RemoteEntry::shipped_position(self.region, residency, through);
+        shards.step(shard, ReplicaEvent::Remote(remote));
         failpoint::reach("link-shipped");
     }
 }

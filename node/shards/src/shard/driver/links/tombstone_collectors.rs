@@ -1,8 +1,8 @@
 //! Decides how far tombstones may be collected. Each shard that this node leads has a
 //! [`TombstoneCollector`], which receives the closed timestamps of all regions and proposes
-//! watermarks. The driver writes the watermarks to the shard's log.
+//! watermarks, which are written to the shard's log.
 
-use super::{ShardDriver, step_time};
+use super::{RegionLinks, ShardDriver};
 use crate::shard::streams::CompletePosition;
 use proto::{
     hlc::Hlc,
@@ -10,7 +10,7 @@ use proto::{
 };
 use registry::{Catalog, state::ALL_REGIONS};
 use replication::{
-    RemoteEntry, ReplicaEvent, ReplicaRole,
+    RemoteEntry, ReplicaEvent,
     link::{LatenessBounds, TombstoneCollector, TombstoneCollectorInput},
 };
 use std::{
@@ -49,6 +49,11 @@ impl TombstoneCollectorMap {
         });
     }
 
+    /// Drops the collector of a shard that this node no longer leads.
+    pub(super) fn remove(&mut self, shard: ShardId) {
+        self.shards.remove(&shard);
+    }
+
     /// Records the closed timestamp of a shard's own streams.
     pub(super) fn record_closed_timestamp(&mut self, shard: ShardId, through: Hlc) {
         self.shards.entry(shard).or_default().closed_timestamp = through;
@@ -67,32 +72,24 @@ impl TombstoneCollectorMap {
     }
 }
 
-impl ShardDriver {
-    /// Drops the tombstone collector of a shard if this node is no longer its primary.
-    pub(super) fn drop_stale_tombstone_collector(&mut self, shard: ShardId) {
-        let replica = self.replicas.get(&shard);
-        if replica.is_none_or(|replica| replica.role() != ReplicaRole::Primary) {
-            self.tombstone_collectors.shards.remove(&shard);
-        }
-    }
-
+impl RegionLinks {
     /// Logs new tombstone watermarks for the shards that this node leads.
-    pub(super) fn log_tombstone_watermarks(&mut self) {
+    pub(super) fn log_tombstone_watermarks(&mut self, shards: &mut ShardDriver) {
         // Rows of a backup have old write times, so no watermark may cover them before the restore
         // is complete.
-        if self.catalog.registry().restore_progress.is_some() {
+        if shards.catalog().registry().restore_progress.is_some() {
             return;
         }
         let Some(lateness) = self.tombstone_collectors.lateness else {
             return;
         };
-        let now = step_time(self.now).monotonic;
+        let now = shards.monotonic();
         let shard_ids: Vec<ShardId> = self.tombstone_collectors.shards.keys().copied().collect();
         for shard in shard_ids {
-            let Some(own_closed) = self.own_closed_timestamp(shard) else {
+            let Some(own_closed) = self.own_closed_timestamp(shards, shard) else {
                 continue;
             };
-            let store = self.writer.store();
+            let store = shards.store();
             let newest_write = store
                 .applied_watermarks(shard)
                 .into_iter()
@@ -110,29 +107,33 @@ impl ShardDriver {
             let next = led_shard
                 .and_then(|led_shard| led_shard.collector.next_watermarks(now, &input, lateness));
             if let Some(watermarks) = next {
-                let remote = RemoteEntry::tombstone_watermarks(self.host.region, watermarks);
-                self.step(shard, ReplicaEvent::Remote(remote));
+                let remote = RemoteEntry::tombstone_watermarks(self.region, watermarks);
+                shards.step(shard, ReplicaEvent::Remote(remote));
             }
         }
     }
 
     /// Returns how far this shard has all writes of all regions. `None` if another node leads the
     /// shard, or if the position is unknown.
-    pub(super) fn complete_position(&self, shard: ShardId) -> Option<CompletePosition> {
-        let is_known = self.catalog.registry().restore_progress.is_none()
+    pub(super) fn complete_position(
+        &self,
+        shards: &ShardDriver,
+        shard: ShardId,
+    ) -> Option<CompletePosition> {
+        let is_known = shards.catalog().registry().restore_progress.is_none()
             && !self.are_other_streams_paused(shard);
-        let own_closed = self.own_closed_timestamp(shard).filter(|_| is_known)?;
+        let own_closed = self.own_closed_timestamp(shards, shard).filter(|_| is_known)?;
         let others_closed = self.closed_timestamp(shard, &self.tombstone_collectors.remote_regions);
         Some(CompletePosition {
             through: own_closed.min(others_closed.unwrap_or(own_closed)),
-            applied: self.replicas.get(&shard)?.committed().position,
+            applied: shards.replica(shard)?.committed().position,
         })
     }
 
     /// Returns the closed timestamp of this region's own streams. `None` while other regions may
     /// have writes that this region lost.
-    fn own_closed_timestamp(&self, shard: ShardId) -> Option<Hlc> {
-        let replica = self.replicas.get(&shard)?;
+    fn own_closed_timestamp(&self, shards: &ShardDriver, shard: ShardId) -> Option<Hlc> {
+        let replica = shards.replica(shard)?;
         let is_complete = replica.can_append() && !self.is_recovering(shard);
         let led_shard = self.tombstone_collectors.shards.get(&shard);
         led_shard.filter(|_| is_complete).map(|led_shard| led_shard.closed_timestamp)

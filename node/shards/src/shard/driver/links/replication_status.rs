@@ -1,7 +1,7 @@
 //! Reports the replication streams of the shards that this node leads. Operations on whole regions,
 //! such as a drain, use the report.
 
-use super::ShardDriver;
+use super::{RegionLinks, ShardDriver};
 use proto::{
     entry::EntryView,
     id::{RegionId, ShardId, StreamKey},
@@ -11,19 +11,26 @@ use replication::{ReplicaProtocol, link::LinkState};
 use std::collections::BTreeMap;
 use store::StoredWatermark;
 
-impl ShardDriver {
+impl RegionLinks {
     /// Returns the report for all shards that this node leads.
-    pub(super) fn replication_status(&self) -> NodeStreamReport {
-        let primaries = self.replicas.iter().filter(|(_, replica)| replica.can_append());
+    pub fn replication_status(&self, shards: &ShardDriver) -> NodeStreamReport {
+        let primaries = shards.primaries();
         NodeStreamReport {
-            revision: self.catalog.revision(),
-            shards: primaries.map(|(shard, replica)| self.shard_status(*shard, replica)).collect(),
+            revision: shards.catalog().revision(),
+            shards: primaries
+                .map(|(shard, replica)| self.shard_status(shards, shard, replica))
+                .collect(),
         }
     }
 
-    fn shard_status(&self, shard: ShardId, replica: &ReplicaProtocol) -> ShardStreamReport {
+    fn shard_status(
+        &self,
+        shards: &ShardDriver,
+        shard: ShardId,
+        replica: &ReplicaProtocol,
+    ) -> ShardStreamReport {
         let link_states: BTreeMap<StreamKey, LinkState> = self
-            .link_reports(shard)
+            .link_reports(shards, shard)
             .into_iter()
             .map(|link| {
                 let stream = StreamKey { origin: link.origin, residency: link.residency };
@@ -31,7 +38,7 @@ impl ShardDriver {
             })
             .collect();
         let mut watermarks: BTreeMap<StreamKey, StoredWatermark> =
-            self.writer.store().applied_watermarks(shard).into_iter().collect();
+            shards.store().applied_watermarks(shard).into_iter().collect();
         for stream in link_states.keys() {
             watermarks.entry(*stream).or_default();
         }
@@ -39,8 +46,8 @@ impl ShardDriver {
             let is_settled = match link_states.get(&stream) {
                 Some(state) => *state == LinkState::Live,
                 None => {
-                    self.has_region_stopped_writing(stream.origin)
-                        && !self.has_uncommitted_entries(shard, stream)
+                    self.has_region_stopped_writing(shards, stream.origin)
+                        && !self.has_uncommitted_entries(shards, shard, stream)
                 }
             };
             StreamReport {
@@ -60,14 +67,23 @@ impl ShardDriver {
     }
 
     /// Whether a region no longer sends entries, as far as this node knows.
-    pub(super) fn has_region_stopped_writing(&self, origin: RegionId) -> bool {
-        let region = self.catalog.registry().regions.get(&origin);
+    pub(super) fn has_region_stopped_writing(
+        &self,
+        shards: &ShardDriver,
+        origin: RegionId,
+    ) -> bool {
+        let region = shards.catalog().registry().regions.get(&origin);
         region.is_some_and(|region| !region.state.can_have_unreplicated_writes())
     }
 
     /// Whether the shard's log has uncommitted entries of a stream.
-    fn has_uncommitted_entries(&self, shard: ShardId, stream: StreamKey) -> bool {
-        self.writer.uncommitted_entries(shard).any(|bytes| {
+    fn has_uncommitted_entries(
+        &self,
+        shards: &ShardDriver,
+        shard: ShardId,
+        stream: StreamKey,
+    ) -> bool {
+        shards.writer().uncommitted_entries(shard).any(|bytes| {
             let view =
                 EntryView::parse(&bytes).expect("entries are validated when they are received");
             StreamKey::from(view.header()) == stream
