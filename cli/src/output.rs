@@ -9,9 +9,9 @@ use anyhow::bail;
 use clap::ValueEnum;
 use comfy_table::{Table, presets};
 use indicatif::{ProgressBar, ProgressStyle};
+use prost::Name;
 use serde_json::Value as Json;
 use std::io::{self, IsTerminal as _, Write as _};
-use wire::admin::AdminCall;
 
 /// How results are printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -49,12 +49,12 @@ impl Output {
     }
 
     /// Prints the response to an administrative call as text, or as the JSON that HTTP returns for it.
-    pub fn print_response<C: AdminCall>(
+    pub fn print_response<M: Name>(
         self,
-        response: &C::Response,
-        text: impl FnOnce(&C::Response) -> String,
+        response: &M,
+        text: impl FnOnce(&M) -> String,
     ) -> io::Result<()> {
-        self.print_result(|| text(response), || wire::admin::to_json::<C>(response))
+        self.print_result(|| text(response), || wire::admin::to_json(response))
     }
 
     /// Prints records as a table, or as one line of JSON each.

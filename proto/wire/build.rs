@@ -51,7 +51,10 @@ fn main() -> Result<(), Box<dyn Error>> {
 
 fn generate(files: FileDescriptorSet, out: PathBuf, codec: &str) -> Result<(), Box<dyn Error>> {
     fs::create_dir_all(&out)?;
-    tonic_prost_build::configure().out_dir(out).codec_path(codec).bytes(".").compile_fds(files)?;
+    let mut config = tonic_prost_build::Config::new();
+    config.enable_type_names();
+    let builder = tonic_prost_build::configure().out_dir(out).codec_path(codec).bytes(".");
+    builder.compile_fds_with_config(files, config)?;
     Ok(())
 }
 

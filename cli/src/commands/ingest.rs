@@ -205,36 +205,9 @@ fn format_problem(source: &SourceStatus, problem: &SourceProblem) -> String {
 }
 
 fn to_json(source: &SourceStatus) -> Json {
-    let problem_to_json = |problem: &SourceProblem| {
-        json!({
-            "node": problem.node,
-            "partition": problem.partition,
-            "offset": problem.offset,
-            "message": problem.message,
-        })
-    };
-    json!({
-        "project": source.project,
-        "source": source.name,
-        "topic": source.topic,
-        "region": source.region,
-        "state": source.state,
-        "reason": source.reason,
-        "views": source.views,
-        "partitions": source.partitions,
-        "lag_records": source.lag_records,
-        "lag_seconds": source.lag_seconds,
-        "records_per_second": source.records_per_second,
-        "written": source.written,
-        "deleted": source.deleted,
-        "superseded": source.superseded,
-        "expired": source.expired,
-        "newest_event_age_seconds": source.newest_event_age_seconds,
-        "skipped": source.skipped,
-        "refused": source.refused,
-        "problems": source.problems.iter().map(problem_to_json).collect::<Vec<_>>(),
-        "last_refusal": source.last_refusal.as_ref().map(problem_to_json),
-    })
+    let mut json = wire::admin::to_json(source);
+    json["source"] = source.name.as_str().into();
+    json
 }
 
 async fn peek(context: &CommandContext, request: PeekSourceRequest) -> anyhow::Result<()> {

@@ -9,9 +9,9 @@ use super::{
 use crate::output::format_table;
 use clap::{Args, Subcommand};
 use client::calls::{CHANGE_DEADLINE, COMMAND_DEADLINE};
-use serde_json::{Value as Json, json};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
+use wire::admin::to_json;
 use wire::v1::{
     DrainNodeRequest, NodeOperation, NodeStatus, RemoveNodeRequest, StatusRequest, StatusResponse,
 };
@@ -143,15 +143,6 @@ fn format_last_contact(seconds: Option<f64>) -> String {
     )
 }
 
-fn to_json(node: &NodeStatus) -> Json {
-    json!({
-        "id": node.id, "name": node.name, "zone": node.zone, "roles": node.roles,
-        "state": node.state, "is_voter": node.is_voter, "reachable": node.reachable,
-        "primaries": node.primaries, "secondaries": node.secondaries, "joining_replicas": node.joining_replicas,
-        "store_bytes": node.store_bytes, "last_seen_seconds": node.last_seen_seconds,
-    })
-}
-
 fn print_operation(context: &CommandContext, operation: &NodeOperation) -> anyhow::Result<()> {
     let text = || {
         let lines = operation.steps.iter().map(|step| format!("- {step}"));
@@ -167,13 +158,7 @@ fn print_operation(context: &CommandContext, operation: &NodeOperation) -> anyho
         let all = [head].into_iter().chain(lines).chain(notes);
         all.collect::<Vec<_>>().join("\n")
     };
-    let json = || {
-        json!({
-            "id": operation.id, "name": operation.name, "dry_run": operation.dry_run, "steps": operation.steps,
-            "notes": operation.notes, "regional_revision": operation.regional_revision,
-        })
-    };
-    Ok(context.output.print_result(text, json)?)
+    Ok(context.output.print_result(text, || to_json(operation))?)
 }
 
 /// Polls until the node is drained. The operation continues even if this command ends.

@@ -5,8 +5,9 @@ use crate::output::format_table;
 use clap::{Args, Subcommand};
 use client::{calls::CHANGE_DEADLINE, calls::COMMAND_DEADLINE};
 use node::config::{ByteSize, ItemCount};
-use serde_json::{Value as Json, json};
+use serde_json::json;
 use std::str::FromStr;
+use wire::admin::to_json;
 use wire::v1::{ListQuotasRequest, ListQuotasResponse, Quota, SetQuotaRequest, StoredData};
 
 /// The arguments of `atoll quota`.
@@ -190,15 +191,4 @@ fn format_row(quota: &Quota, usage: Option<&StoredData>) -> [String; 6] {
         format_usage(usage.map(|usage| usage.rows), quota.stored_rows),
         format_usage(usage.map(|usage| usage.bytes), quota.stored_bytes),
     ]
-}
-
-fn to_json(quota: &Quota) -> Json {
-    json!({
-        "project": quota.project,
-        "lookups_per_second": quota.lookups_per_second,
-        "rows_per_second": quota.rows_per_second,
-        "bytes_per_second": quota.bytes_per_second,
-        "stored_rows": quota.stored_rows,
-        "stored_bytes": quota.stored_bytes,
-    })
 }

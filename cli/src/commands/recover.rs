@@ -166,13 +166,7 @@ fn format_group(name: &str, group: &RecoveredGroup) -> String {
 }
 
 fn group_to_json(group: &RecoveredGroup) -> Json {
-    json!({ "group": {
-        "survivor": group.survivor,
-        "revision": group.revision,
-        "lost_nodes": group.lost_nodes,
-        "continued_shards": group.continued_shards,
-        "lost_shards": group.lost_shards,
-    } })
+    json!({ "group": wire::admin::to_json(group) })
 }
 
 fn print_shards(context: &CommandContext, response: &RecoverResponse) -> anyhow::Result<()> {

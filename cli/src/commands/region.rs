@@ -8,7 +8,7 @@ use crate::output::{confirm_cluster_name, format_table};
 use clap::{Args, Subcommand};
 use client::calls::{CHANGE_DEADLINE, COMMAND_DEADLINE};
 use gateway::cluster::json::RegionWithGatewaysJson;
-use serde_json::{Value as Json, json};
+use serde_json::Value as Json;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use wire::v1::{
@@ -263,13 +263,7 @@ fn compare_with_target(region: &RegionStatus, operation: &RegionOperation) -> Re
 }
 
 fn print_operation(context: &CommandContext, operation: &RegionOperation) -> anyhow::Result<()> {
-    let json = || {
-        json!({
-            "name": operation.name, "state": operation.state, "goal": operation.goal, "dry_run": operation.dry_run,
-            "steps": operation.steps, "notes": operation.notes, "revision": operation.revision,
-        })
-    };
-    Ok(context.output.print_result(|| format_operation(operation), json)?)
+    Ok(context.output.print_response(operation, format_operation)?)
 }
 
 fn format_operation(operation: &RegionOperation) -> String {

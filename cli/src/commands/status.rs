@@ -26,9 +26,7 @@ pub async fn run(context: &CommandContext, arguments: &StatusArguments) -> anyho
     if arguments.workers {
         let response =
             context.gateways.list_workers(ListWorkersRequest {}, COMMAND_DEADLINE).await?;
-        return Ok(context
-            .output
-            .print_response::<ListWorkersRequest>(&response, format_workers)?);
+        return Ok(context.output.print_response(&response, format_workers)?);
     }
     let status = context.gateways.status(StatusRequest {}, COMMAND_DEADLINE).await?;
     context.output.print_result(|| format_status(&status), || to_json(&status))?;

@@ -191,11 +191,10 @@ fn format_row(info: &TokenInfo) -> [String; 6] {
 }
 
 fn to_json(info: &TokenInfo) -> Json {
-    let grant = |grant: &Grant| json!({ "role": grant.role, "project": grant.project });
     json!({
         "id": info.id,
         "name": info.name,
-        "grants": info.grants.iter().map(grant).collect::<Vec<_>>(),
+        "grants": info.grants.iter().map(wire::admin::to_json).collect::<Vec<_>>(),
         "join": info.join,
         "used_by": info.used_by,
         "created_at": value_text::format_micros(info.created_at_us),

@@ -4,7 +4,7 @@ use super::{arguments::AccessArguments, context::CommandContext};
 use crate::output::format_table;
 use clap::Args;
 use client::consistency_report::ConsistencyReport;
-use serde_json::{Value as Json, json};
+use serde_json::Value as Json;
 use std::time::Duration;
 use wire::v1::{VerifiedReplica, VerifiedShard, VerifyRequest, VerifyResult};
 
@@ -59,15 +59,9 @@ fn to_json(shard: &VerifiedShard) -> Json {
         VerifyResult::Different => "different",
         VerifyResult::Incomplete | VerifyResult::Unspecified => "incomplete",
     };
-    let replica = |replica: &VerifiedReplica| json!({ "region": replica.region, "node": replica.node, "rows": replica.rows, "digest": replica.digest });
-    json!({
-        "shard": shard.shard,
-        "result": result,
-        "reason": shard.reason,
-        "differences": shard.differences,
-        "repaired": shard.repaired,
-        "replicas": shard.replicas.iter().map(replica).collect::<Vec<_>>(),
-    })
+    let mut json = wire::admin::to_json(shard);
+    json["result"] = result.into();
+    json
 }
 
 #[cfg(test)]

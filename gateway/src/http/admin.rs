@@ -150,7 +150,13 @@ fn field_schema(field: &FieldDescriptor) -> Value {
         Kind::Double | Kind::Float => json!({ "type": ["number", "string"] }),
         _ => json!({ "type": "integer" }),
     };
-    let schema = if field.is_list() { json!({ "type": "array", "items": item }) } else { item };
+    let schema = if field.is_list() {
+        json!({ "type": "array", "items": item })
+    } else if field.supports_presence() {
+        json!({ "anyOf": [item, { "type": "null" }] })
+    } else {
+        item
+    };
     with_comment(schema, &field.parent_file(), field.path())
 }
 

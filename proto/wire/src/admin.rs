@@ -1,13 +1,15 @@
 //! The administrative calls, as `proto/atoll/v1/admin.proto` defines them. The servers, the OpenAPI document, the
 //! Rust client and the JSON of commands are derived from this description.
 //!
-//! JSON follows protobuf's mapping, with the field names of the schema. Integers are numbers, and fields with their
-//! default value are present, unless they are optional or messages.
+//! JSON follows protobuf's mapping, with the field names of the schema. Integers are numbers, and all fields are
+//! present: an optional field or a message without a value is null.
 
 use crate::{DESCRIPTORS, v1};
 use bytes::Bytes;
-use prost::Message;
-use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor, SerializeOptions};
+use prost::{Message, Name};
+use prost_reflect::{
+    DescriptorPool, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions,
+};
 use serde_json::Value;
 use std::sync::LazyLock;
 
@@ -58,20 +60,45 @@ impl AdminMethod {
     /// # Panics
     /// If the bytes are no response of this method.
     pub fn response_to_json(&self, response: &[u8]) -> Value {
-        let options = SerializeOptions::new()
-            .use_proto_field_name(true)
-            .stringify_64_bit_integers(false)
-            .skip_default_fields(false);
-        DynamicMessage::decode(self.descriptor().output(), response)
-            .expect("the response was encoded from its type")
-            .serialize_with_options(serde_json::value::Serializer, &options)
-            .expect("the schema has only types that JSON can express")
+        encoded_to_json(self.descriptor().output(), response)
     }
 }
 
-/// The JSON of the response to `C`, as HTTP returns it.
-pub fn to_json<C: AdminCall>(response: &C::Response) -> Value {
-    C::METHOD.response_to_json(&response.encode_to_vec())
+/// The JSON of a response or of a part of one, as HTTP returns it.
+pub fn to_json<M: Name>(message: &M) -> Value {
+    let descriptor = SCHEMA.get_message_by_name(&M::full_name());
+    encoded_to_json(descriptor.expect("the type comes from the schema"), &message.encode_to_vec())
+}
+
+fn encoded_to_json(descriptor: MessageDescriptor, message: &[u8]) -> Value {
+    let options = SerializeOptions::new()
+        .use_proto_field_name(true)
+        .stringify_64_bit_integers(false)
+        .skip_default_fields(false);
+    let mut json = DynamicMessage::decode(descriptor.clone(), message)
+        .expect("the message was encoded from its type")
+        .serialize_with_options(serde_json::value::Serializer, &options)
+        .expect("the schema has only types that JSON can express");
+    add_absent_fields(&mut json, &descriptor);
+    json
+}
+
+/// Adds null for each absent field of a message, or of a list of messages.
+fn add_absent_fields(json: &mut Value, descriptor: &MessageDescriptor) {
+    match json {
+        Value::Array(items) => {
+            items.iter_mut().for_each(|item| add_absent_fields(item, descriptor));
+        }
+        Value::Object(object) => {
+            for field in descriptor.fields() {
+                let value = object.entry(field.name()).or_insert(Value::Null);
+                if let Some(message) = field.kind().as_message() {
+                    add_absent_fields(value, message);
+                }
+            }
+        }
+        _ => {}
+    }
 }
 
 #[cfg(test)]
@@ -83,11 +110,8 @@ mod tests {
     fn json_has_the_names_of_the_schema_and_exact_numbers() {
         let worker = v1::WorkerStatus { errors: u64::MAX, ..Default::default() };
         let response = v1::ListWorkersResponse { workers: vec![worker], ..Default::default() };
-        let worker = json!({ "node": "", "name": "", "state": "", "restarts": 0, "errors": u64::MAX, "last_error": "" });
-        assert_eq!(
-            to_json::<v1::ListWorkersRequest>(&response),
-            json!({ "workers": [worker], "unreachable_nodes": [] })
-        );
+        let worker = json!({ "node": "", "name": "", "state": "", "restarts": 0, "errors": u64::MAX, "last_error": "", "last_error_age_seconds": null });
+        assert_eq!(to_json(&response), json!({ "workers": [worker], "unreachable_nodes": [] }));
     }
 
     #[test]
