@@ -1,15 +1,25 @@
 //! Tests which permissions callers have.
 
 use super::*;
+use crate::admin::{AdminCalls, AdminContext, AdminStreamHandler, Responses};
+use futures::{StreamExt as _, stream};
 use proto::name::Name;
 use registry::access::TokenHash;
+use wire::{
+    admin::AdminCall as _,
+    v1::{BackUpPage, BackUpPartRequest},
+};
 
 fn caller(grants: &[(AccessRole, Option<&str>)]) -> Caller {
+    Caller::from_token(token(grants))
+}
+
+fn token(grants: &[(AccessRole, Option<&str>)]) -> Arc<AccessToken> {
     let grant = |(role, project): &(AccessRole, Option<&str>)| RoleGrant {
         role: *role,
         project: project.map(|name| Name::new(name).unwrap()),
     };
-    Caller::from_token(Arc::new(AccessToken {
+    Arc::new(AccessToken {
         id: TokenId(7),
         hash: TokenHash([0; 32]),
         name: "ci".into(),
@@ -17,7 +27,7 @@ fn caller(grants: &[(AccessRole, Option<&str>)]) -> Caller {
         expires_at_millis: None,
         created_at_millis: 0,
         created_by: String::new(),
-    }))
+    })
 }
 
 const PERMISSIONS: [Permission; 5] = [
@@ -96,4 +106,34 @@ fn audit_log_has_a_call_whose_caller_left_and_only_the_start_of_a_long_request()
     let entry = log.newest(2).pop().unwrap();
     assert!(matches!(entry.outcome, AuditOutcome::Refused { reason, .. } if reason == "CANCELLED"));
     assert!(entry.what.starts_with("node ") && entry.what.len() < 9_000, "{}", entry.what.len());
+}
+
+struct EndlessBackup;
+
+impl AdminStreamHandler<BackUpPartRequest> for EndlessBackup {
+    async fn handle(
+        &self,
+        _: &AdminContext,
+        _: BackUpPartRequest,
+    ) -> Result<Responses<BackUpPage>, ApiError> {
+        Ok(stream::repeat_with(|| Ok(BackUpPage::default())).boxed())
+    }
+}
+
+#[tokio::test]
+async fn backup_sends_no_page_after_its_token_is_revoked() {
+    let token = token(&[(AccessRole::Admin, None)]);
+    let snapshot = |tokens| TokenSnapshot::Tokens { cluster: ClusterId(1), tokens };
+    let guard = AccessGuard::new(Arc::new(runtime::clock::SystemClock));
+    guard.update_tokens(snapshot([(token.id, Arc::clone(&token))].into()));
+    let mut calls = AdminCalls::default();
+    calls.register_stream(&Arc::new(EndlessBackup));
+
+    let context = AdminContext { caller: Caller::from_token(token), note: AuditNote::empty() };
+    let call = calls.call(&guard, BackUpPartRequest::METHOD, context, bytes::Bytes::new());
+    let mut pages = call.await.unwrap();
+    assert!(pages.next().await.unwrap().is_ok());
+    guard.update_tokens(snapshot(HashMap::new()));
+    let error = pages.next().await.unwrap().unwrap_err();
+    assert_eq!(error.reason, ErrorReason::Unauthenticated);
 }
