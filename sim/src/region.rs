@@ -310,7 +310,7 @@ impl SimulatedRegion {
     /// The time at which the run fails if clients are still running.
     fn max_duration(&self) -> Duration {
         self.fault_times.healed_at
-            + IN_SYNC_TIMEOUT
+            + 2 * IN_SYNC_TIMEOUT
             + 6 * RESPONSE_TIMEOUT
             + Duration::from_secs(10)
     }
@@ -415,7 +415,13 @@ impl SimulatedRegion {
             healed_at: self.fault_times.healed_at,
             schema: self.schema(),
         };
-        let operator = operator::operate(seed, self.machines[0].clone(), times, shared());
+        let operator = operator::operate(
+            seed,
+            self.machines[0].clone(),
+            times,
+            shared(),
+            Rc::clone(&self.rare_states),
+        );
         simulation.add_client("operator", operator);
         let power =
             inject_power_losses(self.planned_faults.power_losses.clone(), self.machines.clone());

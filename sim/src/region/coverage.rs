@@ -75,6 +75,8 @@ pub const REFILLED: &str = "lost disk, then snapshots";
 pub const DISK_REPLACED_IN_SYNC: &str = "disk replaced while in sync";
 /// A disk was lost while its host was joining a shard.
 pub const JOINING_DISK_LOST: &str = "disk of a joining replica lost";
+/// Shards waited for a node that had lost its disk, and the operator recovered them.
+pub const RECOVERED: &str = "lost disk, then atoll recover";
 /// A host restarted with an older snapshot of its volume.
 pub const VOLUME_ROLLED_BACK: &str = "volume rolled back";
 /// A host restarted without the newest segments of its store or of its Raft logs.
@@ -85,7 +87,7 @@ pub const SECOND_PROCESS_STOPPED: &str = "second process from a copy";
 pub const UNSYNCED_WRITES_LOST: &str = "crash that lost unsynced writes";
 
 /// All states, in the order in which they are printed.
-pub const ALL_STATES: [&str; 28] = [
+pub const ALL_STATES: [&str; 29] = [
     CRASH,
     POWER_LOSS,
     PAUSE,
@@ -96,6 +98,7 @@ pub const ALL_STATES: [&str; 28] = [
     REFILLED,
     DISK_REPLACED_IN_SYNC,
     JOINING_DISK_LOST,
+    RECOVERED,
     VOLUME_ROLLED_BACK,
     SEGMENTS_DELETED,
     SECOND_PROCESS_STOPPED,
@@ -117,8 +120,9 @@ pub const ALL_STATES: [&str; 28] = [
 ];
 
 /// States that the default seeds of the tests may miss, because they depend on chance.
-pub const RAREST_STATES: [&str; 6] = [
+pub const RAREST_STATES: [&str; 7] = [
     JOINING_DISK_LOST,
+    RECOVERED,
     PRIMARY_ISOLATED_WHILE_IN_SYNC_SET_GREW,
     CLOSED_TIMESTAMP_AFTER_PROMOTION,
     SHARD_EMPTIED,

@@ -6,7 +6,7 @@ use super::{
     clients::{WORKLOAD, connect_client},
     coverage::{self, CONFIGURED_MESSAGE, RareStateCounts},
     faults::{DiskLoss, NODES},
-    status::{fetch_shards, gateway_address, is_answering, wait_until_in_sync},
+    status::{fetch_shards, fetch_status, gateway_address, is_answering, wait_until_in_sync},
 };
 use crate::{
     client::WriteCompletion,
@@ -17,6 +17,7 @@ use crate::{
 use proto::{id::NodeId, time::EventTime};
 use std::{cell::RefCell, collections::BTreeMap, error::Error, rc::Rc, time::Duration};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use wire::v1::{RecoverRequest, admin_service_client::AdminServiceClient};
 
 /// The largest difference between the clock of a host and the true time under the injected faults,
 /// in microseconds.
@@ -46,6 +47,7 @@ pub async fn operate(
     machine: SimulatedMachine,
     times: OperatorTimes,
     shared: SharedHistory,
+    rare_states: Rc<RefCell<RareStateCounts>>,
 ) -> Result<(), Box<dyn Error>> {
     let start = Instant::now();
     let forming = async {
@@ -60,7 +62,14 @@ pub async fn operate(
     let history =
         shared.start(shared_history::build_header(title, seed, cluster, CLOCK_ERROR_MICROS));
     sleep_until(start + times.healed_at).await;
-    wait_until_in_sync(IN_SYNC_TIMEOUT).await?;
+    if let Err(error) = wait_until_in_sync(IN_SYNC_TIMEOUT).await {
+        let has_lost_disk = rare_states.borrow().count(coverage::DISK_LOST) > 0;
+        if !has_lost_disk || !recover_shards().await? {
+            return Err(error);
+        }
+        rare_states.borrow_mut().add(coverage::RECOVERED, 1);
+        wait_until_in_sync(IN_SYNC_TIMEOUT).await?;
+    }
     let mut client = connect_client(history, seed, 0, NODES as u64 + 1)?;
     // The checker ignores these rows: it only matters that the gateways accept the writes.
     let write_workload = WorkloadConfig { key_count: 1, write_percent: 100, ..WORKLOAD };
@@ -97,6 +106,23 @@ pub async fn operate(
     // position.
     sleep(COMMIT_POSITION_DELAY).await;
     Ok(())
+}
+
+/// Runs `atoll recover` if all shards that need it wait for a node that never returns, and returns
+/// whether it did.
+///
+/// A shard rightly waits if one in-sync replica loses its disk and the other restarts before it can
+/// take over, for example because its clock is wrong: nothing shows that the restarted log is
+/// complete (decision 0140). Here it is complete, so the checker still allows no lost write.
+async fn recover_shards() -> Result<bool, Box<dyn Error>> {
+    let mut admin = AdminServiceClient::new(shared_history::gateway_channel(&gateway_address(0))?);
+    let request = RecoverRequest { region: fetch_status(0).await?.region, ..Default::default() };
+    let plan = admin.recover(request.clone()).await?.into_inner();
+    if plan.shards.is_empty() || plan.shards.iter().any(|it| it.unreachable_nodes.is_empty()) {
+        return Ok(false);
+    }
+    admin.recover(RecoverRequest { accept_loss_of: plan.cluster_name, ..request }).await?;
+    Ok(true)
 }
 
 /// The parameters of [`lose_disk`].

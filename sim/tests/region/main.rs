@@ -114,6 +114,9 @@ fn no_seed_violates_a_guarantee_and_all_together_reach_the_rare_states() {
         lost_disks >= required_count,
         "{lost_disks} disks were lost, but at least {required_count} must be:\n{counts}"
     );
+    // That takes a second fault at the right moment. If it were common, failovers would be broken.
+    let recoveries = counts.count(coverage::RECOVERED) as u64;
+    assert!(4 * recoveries <= lost_disks, "too many lost disks needed an operator:\n{counts}");
 }
 
 #[test]
