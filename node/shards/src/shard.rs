@@ -1,31 +1,28 @@
-//! The shards of a node: their replicas, their log and their replication streams. This module
-//! exports what the rest of the process uses.
+//! The shards of a node: their replicas and their log. This module exports what the rest of the
+//! process uses.
 
 mod disk_schedule;
 mod disk_space;
 mod driver;
 mod event;
 mod local_writes;
-mod log_reads;
+pub(crate) mod log_reads;
 mod log_retention;
 mod log_thread;
 pub mod peer_messages;
 mod pieces;
-mod prepare;
+pub(crate) mod prepare;
 mod recovery;
-mod row_merge;
+pub(crate) mod row_merge;
 pub mod runner;
 mod snapshot_event;
 mod status_table;
 pub mod storage_quota;
-mod streams;
-mod write_preparer;
+pub(crate) mod write_preparer;
 
 pub use disk_schedule::SyncPolicy;
-pub use driver::{
-    RegionLinkDependencies, ReplicaHost, ShardDriver, ShardDriverDependencies, ShardProposal,
-    check_reader,
-};
+pub(crate) use driver::{Origins, PrimaryEvent, step_time};
+pub use driver::{ReplicaHost, ShardDriver, ShardDriverDependencies, ShardProposal, check_reader};
 pub use event::{
     LinkReport, LogThreadEvent, NodeReport, OutboxReport, PartWriteRequest, ShardReport,
 };
@@ -36,12 +33,6 @@ pub use recovery::{RecoveredShards, RecoveryError, recover_shards, stream_head};
 pub use row_merge::row_hash;
 pub use snapshot_event::{OpenSnapshot, SnapshotEvent, SnapshotId, SnapshotRequest};
 pub use status_table::ShardStatusTable;
-pub use streams::{
-    BacklogPermit, CompletePosition, CopiedStreamPosition, NodeHeartbeat, OwnStreamTable,
-    ReceiveBacklog, RecordOutcome, RegionCopyCommand, RegionCopyError, RegionCopyEvent,
-    RegionLinkEvent, RemoteLogBatch, RemoteLogEvent, ReplicationCounts, RowMergeError,
-    RowRepairCommand, StreamMap, StreamProblem,
-};
 pub use write_preparer::WritePreparer;
 
 #[cfg(test)]

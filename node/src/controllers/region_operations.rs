@@ -21,7 +21,7 @@ use registry::{
 };
 use runtime::{wait_for_next_period, workers::Workers};
 use serde::{Deserialize, Serialize};
-use shards::shard::{LogThreadEvent, RegionLinkEvent};
+use shards::{region_link::RegionLinkEvent, shard::LogThreadEvent};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{
     sync::{mpsc, oneshot},

@@ -9,7 +9,7 @@ use prometheus_client::{
 };
 use proto::id::RegionId;
 use registry::{Catalog, Registry};
-use shards::shard::{RecordOutcome, ReplicationCounts};
+use shards::region_link::{RecordOutcome, ReplicationCounts};
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
 /// Encodes the metrics from the state that the admin handler has.

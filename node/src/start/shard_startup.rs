@@ -19,14 +19,15 @@ use shards::{
         store_maintenance,
     },
     region_link::{
+        OwnStreamTable, RegionLinkDependencies,
         direct_transport::{DirectLogServer, DirectRegionLogs},
         kafka_region_logs::KafkaRegionLogs,
     },
     region_log::RegionLogs,
     scans::{RegionCopyFetcher, SnapshotUploader},
     shard::{
-        self, LogThread, LogThreadEvent, OwnStreamTable, PeerMessageBuffer, RegionLinkDependencies,
-        ReplicaHost, ShardDriver, ShardDriverDependencies,
+        self, LogThread, LogThreadEvent, PeerMessageBuffer, ReplicaHost, ShardDriver,
+        ShardDriverDependencies,
     },
     snapshot_transfer,
 };

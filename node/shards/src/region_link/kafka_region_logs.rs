@@ -2,12 +2,13 @@
 
 use crate::{
     failpoint,
+    region_link::{ReceiveBacklog, RegionLinkEvent, RemoteLogBatch, RemoteLogEvent},
     region_log::{
         LogPartition, LogReadEvent, LogReaderHandle, PollResult, RegionLogWriter, RegionLogs,
         kafka::{KafkaReader, KafkaWriter, TopicConfig, topic_name},
         spawn_reader,
     },
-    shard::{LogThreadEvent, ReceiveBacklog, RegionLinkEvent, RemoteLogBatch, RemoteLogEvent},
+    shard::LogThreadEvent,
 };
 use anyhow::Context as _;
 use kafka::{BrokerConfig, settings::KafkaSettings};

@@ -4,7 +4,10 @@
 //! The placement driver collects reports from the shards several times a second. The streams' part
 //! is stored here, so that status requests cause no work for the shards.
 
-use crate::shard::{LinkReport, NodeReport, OutboxReport, StreamProblem};
+use crate::{
+    region_link::StreamProblem,
+    shard::{LinkReport, NodeReport, OutboxReport},
+};
 use parking_lot::RwLock;
 use proto::id::{RegionId, ShardId};
 use registry::Registry;

@@ -11,11 +11,11 @@ use super::{
     stored_snapshot::StoredSnapshot,
 };
 use crate::{
-    region_link::kafka_region_logs::KafkaRegionLogs,
-    shard::{
-        CopiedStreamPosition, LogThreadEvent, RegionCopyCommand, RegionCopyError, RegionCopyEvent,
-        RegionLinkEvent, row_hash,
+    region_link::{
+        CopiedStreamPosition, RegionCopyCommand, RegionCopyError, RegionCopyEvent, RegionLinkEvent,
+        kafka_region_logs::KafkaRegionLogs,
     },
+    shard::{LogThreadEvent, row_hash},
 };
 use bytes::Bytes;
 use metadata::region_directory::RegionDirectory;

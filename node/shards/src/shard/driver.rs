@@ -11,14 +11,12 @@ mod disk_batches;
 mod drain;
 mod effects;
 mod housekeeping;
-mod links;
 mod log_requests;
 mod primaries;
 mod reports;
 mod snapshots;
 
 pub use admit::check_reader;
-pub use links::{RegionLinkDependencies, RegionLinks};
 pub use primaries::{Origins, PrimaryEvent};
 
 use super::{

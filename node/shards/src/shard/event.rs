@@ -1,12 +1,10 @@
 //! The events that a node's shards receive from gateways, peers, the metadata and the disk.
 
 use super::{
-    log_reads::LogReadResult,
-    snapshot_event::SnapshotEvent,
-    storage_quota::StorageQuotaCheck,
-    streams::{RegionLinkEvent, StreamProblem},
+    log_reads::LogReadResult, snapshot_event::SnapshotEvent, storage_quota::StorageQuotaCheck,
     write_preparer::PreparedWrite,
 };
+use crate::region_link::{RegionLinkEvent, StreamProblem};
 use gateway::write::writer::{WriteBatch, WritePart, WritePartOutcome};
 use proto::{
     hlc::Hlc,

@@ -11,18 +11,18 @@ use store::{LogReadError, Store};
 
 /// Committed entries of a shard. Later entries could still be truncated.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct CommittedRange {
-    pub(super) shard: ShardId,
-    pub(super) from: Position,
+pub struct CommittedRange {
+    pub shard: ShardId,
+    pub from: Position,
     /// The last committed entry.
-    pub(super) through: Position,
+    pub through: Position,
 }
 
 /// A replication stream of this region.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct LocalStreamId {
-    pub(super) region: RegionId,
-    pub(super) residency: ResidencyId,
+pub struct LocalStreamId {
+    pub region: RegionId,
+    pub residency: ResidencyId,
 }
 
 /// Who lacks the entries.
@@ -101,7 +101,7 @@ if let LogReadError::Disk(error) = error { tracing::warn!(%shard, %error, "the l
 
 /// Reads the next entries of a stream of this region. Removes the entries before them from the
 /// range. Returns `None` if the log no longer has the range.
-pub(super) fn read_stream(
+pub fn read_stream(
     store: &Store,
     range: &mut CommittedRange,
     stream: LocalStreamId,

@@ -2,9 +2,10 @@
 //! to one of them. `shard::runner` runs its loop.
 
 use super::{
-    driver::{RegionLinkDependencies, RegionLinks, ShardDriver},
+    driver::ShardDriver,
     event::{LogThreadEvent, NodeReport},
 };
+use crate::region_link::{RegionLinkDependencies, RegionLinks};
 use proto::environment::ClockReading;
 use replication::ReplicaEvent;
 

@@ -42,7 +42,7 @@ pub enum KnownRowState {
 
 impl KnownRowState {
     /// Derives the state from a record in memory.
-    pub(super) fn from_record(record: &[u8]) -> Self {
+    pub fn from_record(record: &[u8]) -> Self {
         match RecordView::parse(record) {
             Ok(record) if record.is_full() => Self::Full(record.version().event_time),
             Ok(_) | Err(_) => Self::Other,

@@ -24,22 +24,22 @@ pub fn row_hash(record: &RecordView<'_>, catalog: &Catalog) -> Option<u64> {
 
 /// The outcome of merging a received row.
 #[derive(Default)]
-pub(super) struct MergeOutcome {
+pub struct MergeOutcome {
     /// The row to store. `None` if nothing changes.
-    pub(super) row: Option<MergedRow>,
+    pub row: Option<MergedRow>,
     /// Set if the received row and the stored row have conflicting versions.
-    pub(super) conflict: Option<MergeConflict>,
+    pub conflict: Option<MergeConflict>,
 }
 
 /// Two regions wrote the same cells, so one version of each of them is lost.
-pub(super) struct MergeConflict {
-    pub(super) cell_count: usize,
-    pub(super) existing: CellVersion,
-    pub(super) incoming: CellVersion,
+pub struct MergeConflict {
+    pub cell_count: usize,
+    pub existing: CellVersion,
+    pub incoming: CellVersion,
 }
 
 /// A merged row, ready to be stored.
-pub(super) enum MergedRow {
+pub enum MergedRow {
     /// The new version of the row.
     Row(UnsealedRecord),
     /// The new version of the row. It has cells that this region itself wrote and lost. They must
@@ -50,18 +50,18 @@ pub(super) enum MergedRow {
 
 /// Options for merging rows.
 #[derive(Clone, Copy, Default)]
-pub(super) struct MergeOptions<'a> {
+pub struct MergeOptions<'a> {
     /// This region, if other regions may still have writes that this region lost.
-    pub(super) recovering_region: Option<RegionId>,
+    pub recovering_region: Option<RegionId>,
     /// The copy that contains the row, if cells that the copy lacks must be deleted.
-    pub(super) complete_copy: Option<&'a RegionCopy>,
+    pub complete_copy: Option<&'a RegionCopy>,
     /// Whether to return the row even if it does not change.
-    pub(super) always_write: bool,
+    pub always_write: bool,
 }
 
 /// Handles a stored row that a copy lacks: deletes the cells that the copy's source once had.
 /// Returns `None` if there are none.
-pub(super) fn remove_cells_deleted_at_source(
+pub fn remove_cells_deleted_at_source(
     record: &RecordView<'_>,
     view: &CatalogView,
     hash: u64,
@@ -81,7 +81,7 @@ pub(super) fn remove_cells_deleted_at_source(
 
 /// Merges a received row with the current row. An unreadable current row is an error, and is never
 /// treated as absent.
-pub(super) fn merge_row(
+pub fn merge_row(
     record: &RecordView<'_>,
     view: &CatalogView,
     hash: u64,

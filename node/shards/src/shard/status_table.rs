@@ -1,7 +1,7 @@
 //! The state of this node's shards, for readers on other threads. The log thread replaces the table
 //! with each tick, and when a shard becomes readable.
 
-use super::streams::ReplicationCounters;
+use crate::region_link::ReplicationCounters;
 use gateway::lookup::replicas::replica_status::ReplicaStatusMap;
 use parking_lot::{Mutex, RwLock};
 use proto::id::ShardId;

@@ -8,8 +8,8 @@ use proto::{
 use replication::link::LinkState;
 use serde::{Deserialize, Serialize};
 use shards::{
-    region_link::stream_status::ShardStreamReports,
-    shard::{LinkReport, OutboxReport, StreamProblem},
+    region_link::{StreamProblem, stream_status::ShardStreamReports},
+    shard::{LinkReport, OutboxReport},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},

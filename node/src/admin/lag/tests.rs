@@ -14,8 +14,8 @@ use replication::{
     link::{BlockReason, LinkState},
 };
 use shards::{
-    region_link::stream_status::ShardStreamReports,
-    shard::{LinkReport, OutboxReport, StreamProblem},
+    region_link::{StreamProblem, stream_status::ShardStreamReports},
+    shard::{LinkReport, OutboxReport},
 };
 
 const EU: RegionId = RegionId(1);

@@ -199,7 +199,7 @@ fn complete_through(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shard::CompletePosition;
+    use crate::region_link::CompletePosition;
     use proto::id::{NodeId, Position, Revision};
 
     const ALL: ResidencyId = ResidencyId(0);

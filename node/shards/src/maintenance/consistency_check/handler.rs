@@ -5,7 +5,10 @@ use super::{
     local_digests::{DigestCache, LocalRows},
     messages::{ConsistencyRequest, ConsistencyResponse, RowListing, ShardDigest},
 };
-use crate::shard::{LogThreadEvent, RegionLinkEvent, RowRepairCommand};
+use crate::{
+    region_link::{RegionLinkEvent, RowRepairCommand},
+    shard::LogThreadEvent,
+};
 use anyhow::{anyhow, bail};
 use async_trait::async_trait;
 use futures::future::join_all;

@@ -1,6 +1,6 @@
 //! The requests and responses of a consistency check between nodes.
 
-use crate::shard::CompletePosition;
+use crate::region_link::CompletePosition;
 use bytes::Bytes;
 use proto::{
     codec::bytes_field,

@@ -8,12 +8,15 @@ use super::{
     local_digests::{DigestCache, LocalRows},
     messages::RowListing,
 };
-use crate::shard::{
-    CompletePosition, LogThreadEvent, RegionLinkEvent, RowRepairCommand,
-    tests::{
-        cluster::TestCluster,
-        links::LinkedTestRegions,
-        node::{SHARD, TestNode},
+use crate::{
+    region_link::{CompletePosition, RegionLinkEvent, RowRepairCommand},
+    shard::{
+        LogThreadEvent,
+        tests::{
+            cluster::TestCluster,
+            links::LinkedTestRegions,
+            node::{SHARD, TestNode},
+        },
     },
 };
 use bytes::Bytes;

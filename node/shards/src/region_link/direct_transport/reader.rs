@@ -6,14 +6,12 @@ use super::{
     session::{OpenSession, SessionEvent, SessionId, run_session},
 };
 use crate::{
+    region_link::{NodeHeartbeat, ReceiveBacklog, RegionLinkEvent, RemoteLogBatch, RemoteLogEvent},
     region_log::{
         LogPartition, LogReaderHandle, PartitionFlow, PendingReaderCommands, ReaderCommandReceiver,
         RegionLogWriter, RegionLogs,
     },
-    shard::{
-        LogThreadEvent, NodeHeartbeat, ReceiveBacklog, RegionLinkEvent, RemoteLogBatch,
-        RemoteLogEvent,
-    },
+    shard::LogThreadEvent,
 };
 use bytes::Bytes;
 use metadata::region_directory::RegionDirectory;

@@ -3,7 +3,7 @@
 //! still be truncated.
 
 use super::protocol::{FrameReader, ReaderFrame, ServerFrame, VERSION};
-use crate::shard::OwnStreamTable;
+use crate::region_link::OwnStreamTable;
 use bytes::{Bytes, BytesMut};
 use gateway::routing::region_view::RegionView;
 use net::network::Connection;

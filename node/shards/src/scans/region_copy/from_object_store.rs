@@ -4,11 +4,11 @@
 use super::{CopySource, RegionCopyError, RegionCopyFetcher};
 use crate::{
     backup::objects::read_row_object,
+    region_link::RegionCopyCommand,
     scans::{
         PAGE_BYTES,
         stored_snapshot::{self, StoredSnapshot},
     },
-    shard::RegionCopyCommand,
 };
 use proto::{
     id::{StreamKey, ViewId},

@@ -6,11 +6,13 @@ use super::{
     node::{NOW_MILLIS, SHARD, TestClock, TestNode, TestNodeEnvironment},
     region::TestRegionalGroup,
 };
-use crate::shard::{
-    LogThreadEvent, PartWriteRequest, RegionCopyCommand, RegionCopyError, RegionCopyEvent,
-    RegionLinkEvent,
-    prepare::tests::{row, set},
-    write_preparer::PreparedWrite,
+use crate::{
+    region_link::{RegionCopyCommand, RegionCopyError, RegionCopyEvent, RegionLinkEvent},
+    shard::{
+        LogThreadEvent, PartWriteRequest,
+        prepare::tests::{row, set},
+        write_preparer::PreparedWrite,
+    },
 };
 use bytes::Bytes;
 use gateway::{

@@ -5,7 +5,10 @@ use super::{
     links::{EU, LinkedTestRegions, US, apply_copy},
     node::{SHARD, TestNode},
 };
-use crate::shard::{RegionCopyCommand, RegionCopyEvent, prepare::tests::set};
+use crate::{
+    region_link::{RegionCopyCommand, RegionCopyEvent},
+    shard::prepare::tests::set,
+};
 use gateway::write::writer::RowChange;
 use proto::{hlc::Hlc, id::ResidencyId, tombstone::TombstoneWatermarks};
 use replication::link::RegionCopy;

@@ -5,9 +5,11 @@ use super::{
     logs::Topics,
     node::{SHARD, TestClock},
 };
-use crate::shard::{
-    CopiedStreamPosition, RegionCopyCommand, RegionCopyError, RegionCopyEvent, StreamProblem,
-    prepare::tests::{catalog_of, set},
+use crate::{
+    region_link::{
+        CopiedStreamPosition, RegionCopyCommand, RegionCopyError, RegionCopyEvent, StreamProblem,
+    },
+    shard::prepare::tests::{catalog_of, set},
 };
 use bytes::Bytes;
 use gateway::write::writer::{RowChange, WritePartOutcome};

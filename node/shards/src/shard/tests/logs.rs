@@ -2,12 +2,13 @@
 //! records whose outcome was reported as unknown, or drop old records.
 
 use crate::{
+    region_link::{ReceiveBacklog, RegionLinkEvent, RemoteLogBatch, RemoteLogEvent},
     region_log::{
         DeliveryReport, LogPartition, LogReadEvent, LogReaderHandle, PartitionFlow,
         PartitionReadError, ReaderLoop, RecordSendError, RecordTag, RegionLogReader,
         RegionLogWriter, RegionLogs,
     },
-    shard::{LogThreadEvent, ReceiveBacklog, RegionLinkEvent, RemoteLogBatch, RemoteLogEvent},
+    shard::LogThreadEvent,
 };
 use bytes::Bytes;
 use parking_lot::Mutex;

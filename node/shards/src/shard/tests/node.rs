@@ -9,11 +9,14 @@ use super::{
 use crate::{
     hlc_bound::HlcBound,
     maintenance::corruption_repair::{CorruptionRepairer, RepairHandler},
+    region_link::{
+        CopiedStreamPosition, OwnStreamTable, RegionCopyCommand, RegionLinkDependencies,
+        StreamProblem,
+    },
     region_log::RegionLogs,
     shard::{
-        CopiedStreamPosition, LogThread, LogThreadEvent, NodeReport, OwnStreamTable,
-        PeerMessageBuffer, RegionCopyCommand, RegionLinkDependencies, ReplicaHost, ShardDriver,
-        ShardDriverDependencies, ShardStatusTable, StreamProblem, SyncPolicy, WritePreparer,
+        LogThread, LogThreadEvent, NodeReport, PeerMessageBuffer, ReplicaHost, ShardDriver,
+        ShardDriverDependencies, ShardStatusTable, SyncPolicy, WritePreparer,
         prepare::tests::{catalog, row, set},
         recover_shards, runner,
     },

@@ -1,12 +1,11 @@
 //! The incoming replication streams. Passes received records to the links, and carries out the
 //! links' effects.
 
-use super::{RegionLinks, ShardDriver, entry_batch::EntryBatch, remote_log::RemoteLog, step_time};
+use super::{RegionLinks, entry_batch::EntryBatch, remote_log::RemoteLog};
 use crate::{
+    region_link::{NodeHeartbeat, RecordOutcome, RemoteLogBatch, RemoteLogEvent, StreamProgress},
     region_log::{LogPartition, PartitionFlow},
-    shard::streams::{
-        NodeHeartbeat, RecordOutcome, RemoteLogBatch, RemoteLogEvent, StreamProgress,
-    },
+    shard::{ShardDriver, step_time},
 };
 use proto::{
     entry::{EntryKind, EntryView},

@@ -2,8 +2,8 @@
 //! [`TombstoneCollector`], which receives the closed timestamps of all regions and proposes
 //! watermarks, which are written to the shard's log.
 
-use super::{RegionLinks, ShardDriver};
-use crate::shard::streams::CompletePosition;
+use super::RegionLinks;
+use crate::{region_link::CompletePosition, shard::ShardDriver};
 use proto::{
     hlc::Hlc,
     id::{RegionId, ShardId},

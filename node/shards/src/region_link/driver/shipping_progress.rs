@@ -2,10 +2,13 @@
 //! from the log. The progress is logged from time to time, as a position of the shard's log. A new
 //! primary continues from there, and the log is retained from there on.
 
-use super::{RegionLinks, ShardDriver, outgoing_stream::OutgoingStream};
+use super::{RegionLinks, outgoing_stream::OutgoingStream};
 use crate::{
     failpoint,
-    shard::log_reads::{CommittedRange, LocalStreamId, read_stream},
+    shard::{
+        ShardDriver,
+        log_reads::{CommittedRange, LocalStreamId, read_stream},
+    },
 };
 use proto::{
     entry::EntryView,

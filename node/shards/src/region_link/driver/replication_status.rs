@@ -1,7 +1,8 @@
 //! Reports the replication streams of the shards that this node leads. Operations on whole regions,
 //! such as a drain, use the report.
 
-use super::{RegionLinks, ShardDriver};
+use super::RegionLinks;
+use crate::shard::ShardDriver;
 use proto::{
     entry::EntryView,
     id::{RegionId, ShardId, StreamKey},

@@ -19,12 +19,12 @@ mod replication_status;
 mod shipping_progress;
 mod tombstone_collectors;
 
-use super::{PrimaryEvent, ShardDriver, step_time};
 use crate::{
-    region_log::{LogPartition, PartitionFlow, RegionLogs},
-    shard::streams::{
+    region_link::{
         OwnStreamTable, RegionCopyCommand, RegionLinkEvent, ReplicationCounters, StreamMap,
     },
+    region_log::{LogPartition, PartitionFlow, RegionLogs},
+    shard::{PrimaryEvent, ShardDriver},
 };
 use gateway::write::primaries::confirmations::Confirmations;
 use incoming_stream::IncomingStream;

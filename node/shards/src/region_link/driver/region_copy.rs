@@ -2,15 +2,15 @@
 //! so an incomplete copy does not advance the stream.
 
 use super::{
-    RegionLinks, ShardDriver,
+    RegionLinks,
     apply::{RowOrigin, parse_page},
 };
 use crate::{
     failpoint,
-    shard::{
-        RowMergeError,
-        streams::{CopiedStreamPosition, RegionCopyCommand, RegionCopyError, RegionCopyEvent},
+    region_link::{
+        CopiedStreamPosition, RegionCopyCommand, RegionCopyError, RegionCopyEvent, RowMergeError,
     },
+    shard::ShardDriver,
 };
 use bytes::Bytes;
 use proto::{

@@ -3,16 +3,12 @@
 //! and the clock readings that it received.
 
 use super::{
-    RegionLinks, ShardDriver, ShardLinks, incoming_stream::IncomingStream,
-    outgoing_stream::HEARTBEAT_TAG,
+    RegionLinks, ShardLinks, incoming_stream::IncomingStream, outgoing_stream::HEARTBEAT_TAG,
 };
 use crate::{
+    region_link::{RecordOutcome, StreamProblem},
     region_log::{LogPartition, RecordSendError},
-    shard::{
-        driver::Origins,
-        event::{LinkReport, OutboxReport},
-        streams::{RecordOutcome, StreamProblem},
-    },
+    shard::{LinkReport, Origins, OutboxReport, ShardDriver},
 };
 use proto::{
     hlc::Hlc,

@@ -2,8 +2,11 @@
 //! still have writes that were acknowledged here. This region copies them back and sends them again
 //! with their original versions. Until then, its streams have no closed timestamps.
 
-use super::{RegionLinks, ShardDriver, apply::RowOrigin};
-use crate::shard::{RowMergeError, streams::RegionCopyCommand};
+use super::{RegionLinks, apply::RowOrigin};
+use crate::{
+    region_link::{RegionCopyCommand, RowMergeError},
+    shard::ShardDriver,
+};
 use proto::{
     id::{Incarnation, Position, RegionId, ResidencyId, ShardId},
     record::UnsealedRecord,

@@ -45,21 +45,21 @@ impl StreamProblem {
 
 /// When an incoming stream last made progress.
 #[derive(Debug)]
-pub(in crate::shard) struct StreamProgress {
+pub(super) struct StreamProgress {
     /// When an entry or a heartbeat last arrived.
-    pub(in crate::shard) received_at: MonotonicMicros,
+    pub(super) received_at: MonotonicMicros,
     /// Since when the link has been blocked again and again.
-    pub(in crate::shard) blocked_since: Option<MonotonicMicros>,
+    pub(super) blocked_since: Option<MonotonicMicros>,
     /// Since when the shard's log accepts no entry of the stream, and the last reason.
-    pub(in crate::shard) refused: Option<(MonotonicMicros, Arc<str>)>,
+    pub(super) refused: Option<(MonotonicMicros, Arc<str>)>,
 }
 
 impl StreamProgress {
-    pub(in crate::shard) const fn new(now: MonotonicMicros) -> Self {
+    pub(super) const fn new(now: MonotonicMicros) -> Self {
         Self { received_at: now, blocked_since: None, refused: None }
     }
 
-    pub(in crate::shard) fn record_state(&mut self, state: LinkState, now: MonotonicMicros) {
+    pub(super) fn record_state(&mut self, state: LinkState, now: MonotonicMicros) {
         match state {
             LinkState::Blocked(_) => {
                 self.blocked_since.get_or_insert(now);
@@ -71,7 +71,7 @@ impl StreamProgress {
     }
 
     /// Records that the shard's log did not accept the next entries.
-    pub(in crate::shard) fn record_refusal(&mut self, now: MonotonicMicros, reason: String) {
+    pub(super) fn record_refusal(&mut self, now: MonotonicMicros, reason: String) {
         let since = self.refused.as_ref().map_or(now, |(since, _)| *since);
         self.refused = Some((since, reason.into()));
     }

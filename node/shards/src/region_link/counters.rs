@@ -52,18 +52,13 @@ impl ReplicationCounters {
         self.0.lock().clone()
     }
 
-    pub(in crate::shard) fn add_records(
-        &self,
-        origin: RegionId,
-        outcome: RecordOutcome,
-        records: u64,
-    ) {
+    pub(super) fn add_records(&self, origin: RegionId, outcome: RecordOutcome, records: u64) {
         if records > 0 {
             *self.0.lock().records.entry((origin, outcome)).or_default() += records;
         }
     }
 
-    pub(in crate::shard) fn add_conflicts(&self, view: ViewId, cells: u64) {
+    pub(super) fn add_conflicts(&self, view: ViewId, cells: u64) {
         if cells > 0 {
             *self.0.lock().conflicts.entry(view).or_default() += cells;
         }

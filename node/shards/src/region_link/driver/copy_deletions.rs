@@ -2,12 +2,14 @@
 //! that region lacks such rows, so they are deleted here too. Other streams are paused until the
 //! copy ends, and then continue from the positions that they had at the copy's source.
 
-use super::{RegionLinks, ShardDriver, apply::RowOrigin};
-use crate::shard::{
-    RowMergeError,
-    row_merge::{remove_cells_deleted_at_source, row_hash},
-    streams::RegionCopyCommand,
-    write_preparer::PrimaryRows,
+use super::{RegionLinks, apply::RowOrigin};
+use crate::{
+    region_link::{RegionCopyCommand, RowMergeError},
+    shard::{
+        ShardDriver,
+        row_merge::{remove_cells_deleted_at_source, row_hash},
+        write_preparer::PrimaryRows,
+    },
 };
 use bytes::Bytes;
 use proto::{

@@ -3,12 +3,13 @@
 //! rows, and not as the number of writes.
 
 use super::{
-    RegionLinks, ShardDriver,
+    RegionLinks,
     apply::{RETRY_INTERVAL, RowOrigin},
 };
 use crate::{
     failpoint,
-    shard::{RowMergeError, streams::RecordOutcome},
+    region_link::{RecordOutcome, RowMergeError},
+    shard::ShardDriver,
 };
 use proto::{
     hlc::Hlc,

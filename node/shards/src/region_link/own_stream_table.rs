@@ -66,7 +66,7 @@ impl OwnStreamTable {
         self.0.change_counter.subscribe()
     }
 
-    pub(in crate::shard) fn notify(&self) {
+    pub(super) fn notify(&self) {
         self.0.change_counter.send_modify(|counter| *counter += 1);
     }
 
@@ -75,28 +75,24 @@ impl OwnStreamTable {
         self.0.content.read().shards.contains_key(&shard)
     }
 
-    pub(in crate::shard) fn start_leading(
-        &self,
-        shard: ShardId,
-        recovering: BTreeSet<ResidencyId>,
-    ) {
+    pub(super) fn start_leading(&self, shard: ShardId, recovering: BTreeSet<ResidencyId>) {
         let rounds = VecDeque::new();
         let streams = LedShardStreams { rounds, recovering };
         self.0.content.write().shards.insert(shard, streams);
     }
 
     /// Records that a stream has recovered its lost entries from the other regions.
-    pub(in crate::shard) fn finish_recovery(&self, shard: ShardId, residency: ResidencyId) {
+    pub(super) fn finish_recovery(&self, shard: ShardId, residency: ResidencyId) {
         if let Some(streams) = self.0.content.write().shards.get_mut(&shard) {
             streams.recovering.remove(&residency);
         }
     }
 
-    pub(in crate::shard) fn stop_leading(&self, shard: ShardId) {
+    pub(super) fn stop_leading(&self, shard: ShardId) {
         self.0.content.write().shards.remove(&shard);
     }
 
-    pub(in crate::shard) fn record_closed_round(
+    pub(super) fn record_closed_round(
         &self,
         shard: ShardId,
         round: &CloseRound,
@@ -114,7 +110,7 @@ impl OwnStreamTable {
 
     /// Stores the newest heartbeat. Closed timestamps are not part of it, because they depend on
     /// how far each region was sent the log.
-    pub(in crate::shard) fn set_heartbeat(&self, heartbeat: Heartbeat) {
+    pub(super) fn set_heartbeat(&self, heartbeat: Heartbeat) {
         self.0.content.write().heartbeat = Some(heartbeat);
     }
 
@@ -161,14 +157,14 @@ impl OwnStreamTable {
     }
 
     /// Returns the number of entries sent since the last call.
-    pub(in crate::shard) fn take_sent_entry_count(&self) -> u64 {
+    pub(super) fn take_sent_entry_count(&self) -> u64 {
         std::mem::take(&mut self.0.content.write().sent_entry_count)
     }
 
     /// Returns the log position up to which every other region was sent entries since this node
     /// started. `region_count` is the number of other regions. Returns `None` if one of them was
     /// sent nothing.
-    pub(in crate::shard) fn sent_to_all(
+    pub(super) fn sent_to_all(
         &self,
         shard: ShardId,
         residency: ResidencyId,

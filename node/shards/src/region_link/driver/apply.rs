@@ -1,13 +1,15 @@
 //! Merges rows of other regions with the current rows, and appends the merged rows to the shard's
 //! log. A repair merges the rows of other replicas in the same way.
 
-use super::{RegionLinks, ShardDriver};
-use crate::shard::{
-    RowMergeError,
-    prepare::{CurrentRows, IndexedRowKey, KnownRowState},
-    row_merge::{MergeConflict, MergeOptions, MergeOutcome, MergedRow, merge_row, row_hash},
-    streams::RowRepairCommand,
-    write_preparer::PrimaryRows,
+use super::RegionLinks;
+use crate::{
+    region_link::{RowMergeError, RowRepairCommand},
+    shard::{
+        ShardDriver,
+        prepare::{CurrentRows, IndexedRowKey, KnownRowState},
+        row_merge::{MergeConflict, MergeOptions, MergeOutcome, MergedRow, merge_row, row_hash},
+        write_preparer::PrimaryRows,
+    },
 };
 use bytes::Bytes;
 use proto::{

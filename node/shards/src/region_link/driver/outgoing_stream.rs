@@ -3,11 +3,12 @@
 //! All shards of a residency share one writer session. If the outcome of a record is unknown, the
 //! session ends, another one begins, and each stream sends its unconfirmed entries again.
 
-use super::{RegionLinks, ShardDriver, incarnation_recovery::StreamRecovery};
+use super::{RegionLinks, incarnation_recovery::StreamRecovery};
 use crate::{
     failpoint,
+    region_link::RecordOutcome,
     region_log::{DeliveryReport, RecordSendError, RecordTag, RegionLogWriter},
-    shard::streams::RecordOutcome,
+    shard::ShardDriver,
 };
 use proto::{
     entry::{EntryKind, EntryView},
