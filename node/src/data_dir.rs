@@ -7,10 +7,9 @@
 //!
 //! The directory of a node that was removed from its cluster has a file `removed` and no secrets.
 //!
-//! The id of the store is in `store/`, together with the rows. Directories of earlier releases have
-//! it in a file `store-id`, which is read once more and then deleted.
+//! The id of the store is in `store/`, together with the rows.
 
-use proto::id::{ClusterId, NodeId, StoreId};
+use proto::id::{ClusterId, NodeId};
 use rustix::fs::{FlockOperation, flock};
 use std::{
     fs::{self, File},
@@ -22,8 +21,6 @@ use std::{
 
 /// The directory format that this program writes, and the newest that it reads.
 const FORMAT: u32 = 1;
-/// The file that had the store's id in earlier releases.
-const LEGACY_STORE_ID_FILE: &str = "store-id";
 /// The folder of files that only the node's user may read.
 const SECRETS: &str = "secrets";
 /// The file with the node's id that exists once the node was removed from its cluster.
@@ -120,23 +117,6 @@ impl DataDir {
     /// The path of a file or folder in the directory.
     pub fn join(&self, name: &str) -> PathBuf {
         self.path.join(name)
-    }
-
-    /// The store's id, if an earlier release wrote it outside of `store/`.
-    pub fn legacy_store_id(&self) -> Result<Option<StoreId>, DataDirError> {
-        read_id(&self.join(LEGACY_STORE_ID_FILE))
-    }
-
-    /// Deletes the file of an earlier release with the store's id, once `store/` has the id.
-    pub fn clear_legacy_store_id(&self) -> Result<(), DataDirError> {
-        let path = self.join(LEGACY_STORE_ID_FILE);
-        match fs::remove_file(&path) {
-            Err(source) if source.kind() != io::ErrorKind::NotFound => {
-                Err(DataDirError::Io { operation: "delete", path, source })
-            }
-            // If the file reappears after a power loss, the next start deletes it again.
-            Ok(()) | Err(_) => Ok(()),
-        }
     }
 
     /// The cluster that the node belongs to; `None` if it has not joined one yet.
@@ -287,18 +267,6 @@ mod tests {
         fs::write(folder.path().join("format"), "2").unwrap();
         let newer = DataDir::open(folder.path(), NodeId(7)).unwrap_err();
         assert!(newer.to_string().contains("use a newer atoll"), "{newer}");
-    }
-
-    #[test]
-    fn legacy_store_id_is_read_until_it_is_cleared() {
-        let folder = tempfile::tempdir().unwrap();
-        let dir = DataDir::open(folder.path(), NodeId(7)).unwrap();
-        assert_eq!(dir.legacy_store_id().unwrap(), None);
-        fs::write(folder.path().join("store-id"), StoreId(5).to_string()).unwrap();
-        assert_eq!(dir.legacy_store_id().unwrap(), Some(StoreId(5)));
-        dir.clear_legacy_store_id().unwrap();
-        dir.clear_legacy_store_id().unwrap();
-        assert_eq!(dir.legacy_store_id().unwrap(), None);
     }
 
     #[test]

@@ -315,21 +315,18 @@ fn open_data_directory(
     let storage = components.storage.open(&settings.node.data_dir, new_node_id)?;
     let storage: Arc<dyn NodeStorage> = Arc::from(storage);
     let disk = storage.disk().map_err(io("open the data directory"))?;
-    let store_id_candidates =
-        storage.store_id_candidates(StoreId(components.entropy.id().max(1)))?;
+    let new_store_id = storage.choose_store_id(StoreId(components.entropy.id().max(1)));
     let (store, writer, recovered) = Store::open_with_id(
         Arc::clone(&disk),
         store::StoreConfig {
             opened_at: Hlc::from_millis(components.clock.now().wall_millis()),
             ..store_settings(settings, memory)
         },
-        store_id_candidates,
+        new_store_id,
     )?;
-    let store_id = store.id();
-    storage.clear_legacy_store_id(store_id)?;
     if let Some(lost_store_id) = recovered.lost_store_id {
         tracing::warn!(
-            %lost_store_id, %store_id,
+            %lost_store_id, store_id = %store.id(),
             "the log of the store in this data directory is missing: the store starts empty with a new id, and its shards are \
              copied from other replicas"
         );

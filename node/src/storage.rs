@@ -9,10 +9,7 @@ use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
-use store::{
-    StoreIdCandidates,
-    disk::{Disk, RealDisk},
-};
+use store::disk::{Disk, RealDisk};
 
 /// Opens a node's storage.
 pub trait StorageProvider: Send + Sync {
@@ -27,12 +24,11 @@ pub trait NodeStorage: SecretStore + Send + Sync {
     /// The id of the node.
     fn node(&self) -> NodeId;
 
-    /// The ids that the store may take if its own files name none. `fresh` is a new random id.
-    fn store_id_candidates(&self, fresh: StoreId) -> Result<StoreIdCandidates, DataDirError>;
-
-    /// Removes the id that an older release stored outside the store's files. They contain the id
-    /// of `store` by now.
-    fn clear_legacy_store_id(&self, store: StoreId) -> Result<(), DataDirError>;
+    /// The id that the store gets if it has no log. Only an injected bug of the simulator returns
+    /// another one than `random`.
+    fn choose_store_id(&self, random: StoreId) -> StoreId {
+        random
+    }
 
     /// The cluster to which the node belongs, or `None` before it has joined one.
     fn cluster(&self) -> Result<Option<ClusterId>, DataDirError>;
@@ -78,15 +74,6 @@ impl SecretStore for DataDir {
 impl NodeStorage for DataDir {
     fn node(&self) -> NodeId {
         Self::node(self)
-    }
-
-    fn store_id_candidates(&self, fresh: StoreId) -> Result<StoreIdCandidates, DataDirError> {
-        let legacy_id = self.legacy_store_id()?;
-        Ok(StoreIdCandidates { fresh, legacy_id })
-    }
-
-    fn clear_legacy_store_id(&self, _: StoreId) -> Result<(), DataDirError> {
-        self.clear_legacy_store_id()
     }
 
     fn cluster(&self) -> Result<Option<ClusterId>, DataDirError> {

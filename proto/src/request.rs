@@ -165,7 +165,7 @@ pub struct WriteOutcome {
 }
 
 /// A fingerprint of a request piece. It distinguishes a repeated request from another one with the
-/// same id. In the entry's extras it follows the outcome; entries of earlier releases have none.
+/// same id. In the entry's extras it follows the outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RequestFingerprint {
     /// The registry revision under which the gateway grouped and typed the rows. Under another
@@ -215,7 +215,7 @@ impl RowRejection {
 }
 
 /// Set in the encoded number of rejections if the number of expired rows and the latest event time
-/// follow. Outcomes without either have the form that earlier releases read and wrote.
+/// follow. Most outcomes have neither, and are shorter.
 const HAS_DETAILS: u32 = 1 << 31;
 /// Likewise, if the number of superseded values follows.
 const HAS_SUPERSEDED_VALUES: u32 = 1 << 30;
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn outcome_of_an_earlier_release_is_read() {
+    fn outcome_without_details_has_three_numbers() {
         let outcome = WriteOutcome { accepted: 3, superseded: 1, ..WriteOutcome::default() };
         let bytes = [3_u32, 1, 0].map(u32::to_le_bytes).concat();
         let mut reader = ByteReader::new(&bytes, "outcome");

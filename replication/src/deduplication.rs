@@ -47,7 +47,7 @@ impl WriteReceipt {
             sequence: header.sequence,
             hlc: header.hlc,
             outcome,
-            fingerprint,
+            fingerprint: Some(fingerprint),
         })
     }
 }

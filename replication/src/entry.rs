@@ -58,14 +58,14 @@ impl LogEntry {
     }
 
     /// The outcome of the write request that this entry carries out, if it carries out one, and the
-    /// fingerprint of its rows, if the entry contains one.
-    pub fn request_outcome(&self) -> Option<(WriteOutcome, Option<RequestFingerprint>)> {
+    /// fingerprint of its rows.
+    pub fn request_outcome(&self) -> Option<(WriteOutcome, RequestFingerprint)> {
         if self.header.kind != EntryKind::Rows {
             return None;
         }
         let view = EntryView::parse(&self.bytes).ok()?;
         let mut reader = ByteReader::new(view.extras(), "write outcome");
         let outcome = WriteOutcome::decode(&mut reader).ok()?;
-        Some((outcome, RequestFingerprint::decode(&mut reader).ok()))
+        Some((outcome, RequestFingerprint::decode(&mut reader).ok()?))
     }
 }

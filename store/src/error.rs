@@ -29,6 +29,11 @@ pub enum StoreOpenError {
         /// The newest format that this program reads.
         known: u32,
     },
+    /// A development version wrote the directory.
+    #[error(
+        "the store in {directory} has a format from before the first release; export its rows with the version that wrote it, and load them into a new cluster"
+    )]
+    UnreleasedFormat { directory: String },
     /// The format file is not valid.
     #[error(
         "{path} does not contain a store format; restore the file from a copy or start with an empty directory"

@@ -99,7 +99,7 @@ pub use log_reader::{LogReadError, LogReader};
 pub use read::{
     ColdRows, ReadRequest, RowLocation, RowPresence, RowSink, RowState, StagedRow, StagingBuffer,
 };
-pub use recover::{RecoveredShard, RecoveredStore, StoreIdCandidates};
+pub use recover::{RecoveredShard, RecoveredStore};
 pub use scan::ViewScan;
 pub use snapshot::{
     InstalledSnapshot, SnapshotChunk, SnapshotInstallError, SnapshotInstaller, SnapshotReader,

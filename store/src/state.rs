@@ -18,8 +18,6 @@ use proto::{
 };
 use std::collections::BTreeMap;
 
-/// A shard's state in format version 1, without stream starts and snapshot attachment.
-const TAG_SHARD_1: u8 = 1;
 const TAG_STORE: u8 = 2;
 const TAG_SHARD: u8 = 3;
 /// Stands for the group that contains the state itself. A state that resets a shard uses it as the
@@ -190,9 +188,8 @@ impl StateRecord {
     pub(crate) fn decode(shard: ShardId, extras: &[u8], group: u64) -> Result<Self, DecodeError> {
         let mut reader = ByteReader::new(extras, "state");
         let record = match reader.u8()? {
-            tag @ (TAG_SHARD_1 | TAG_SHARD) => {
-                let version = if tag == TAG_SHARD { 2 } else { 1 };
-                let mut state = ShardState::decode(&mut reader, version)?;
+            TAG_SHARD => {
+                let mut state = ShardState::decode(&mut reader)?;
                 if state.reset_group == CONTAINING_GROUP {
                     state.reset_group = group;
                 }

@@ -303,8 +303,8 @@ impl CertificateIssuer {
             )
     }
 
-    /// Whether a node was removed from the cluster. Earlier releases recorded no removals, so a node
-    /// also counts as removed if the members of all regions are known and it is none of them.
+    /// Whether a node was removed from the cluster. A removal in another region reaches the registry
+    /// later, so a node also counts as removed if the members of all regions are known and it is none of them.
     fn is_removed(&self, node: NodeId) -> bool {
         if self.has_removal_record(node) {
             return true;

@@ -151,7 +151,7 @@ impl Registry {
         let services = self.services.values().all(|service| {
             let mut columns = service.columns.iter();
             self.projects.contains_key(&service.project)
-                && service.types.len() <= service.columns.len()
+                && service.types.len() == service.columns.len()
                 && columns.all(|column| {
                     let view = self.views.get(&column.view);
                     view.is_some_and(|view| usize::from(column.feature.0) < view.features.len())

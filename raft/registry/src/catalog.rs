@@ -250,7 +250,7 @@ fn catalog_service(registry: &Registry, service: &Service) -> CatalogService {
     let columns = service.columns.iter().enumerate().map(|(index, source)| CatalogColumn {
         source: *source,
         name: registry.column_name(*source).into(),
-        ty: service.types.get(index).copied().unwrap_or_else(|| registry.type_of_column(*source)),
+        ty: service.types[index],
     });
     CatalogService { id: service.id, name: service.name.clone(), columns: columns.collect() }
 }

@@ -258,9 +258,7 @@ pub struct Service {
     pub references: Vec<FeatureReference>,
     /// The columns that the references selected when the definition was applied, in order.
     pub columns: Vec<ServiceColumn>,
-    /// The type of each column in responses. It stays the same if its feature is widened. Services
-    /// of earlier releases have none until the next change of definitions.
-    #[serde(default)]
+    /// The type of each column in responses. It stays the same if its feature is widened.
     pub types: Vec<FeatureType>,
     #[serde(default)]
     pub info: ObjectInfo,

@@ -31,7 +31,6 @@ impl Placement {
             | PlacementCommand::AbandonNodes { .. }
             | PlacementCommand::Drain { .. }
             | PlacementCommand::Remove { .. }
-            | PlacementCommand::Unregister { .. }
             | PlacementCommand::ChangeMany { .. }
             | PlacementCommand::SaveCheckpoints { .. }
             | PlacementCommand::ChangeSource { .. } => None,
@@ -119,7 +118,6 @@ impl Placement {
                 self.removed_nodes.insert(node);
                 Ok(())
             }
-            PlacementCommand::Unregister { node } => self.remove_node(node),
             PlacementCommand::Change { shard, expected, change } => {
                 self.change_shard(shard, expected, change, Position(0))
             }

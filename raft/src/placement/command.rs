@@ -45,9 +45,6 @@ pub enum PlacementCommand {
     /// Removes a node permanently; refused while a shard needs it. Since version 4.
     #[serde(rename = "remove_permanently")]
     Remove { node: NodeId },
-    /// The removal in logs of earlier versions, after which the node could register again.
-    #[serde(rename = "remove")]
-    Unregister { node: NodeId },
     /// Changes one shard, if its configuration is still the one that the proposer saw.
     Change {
         shard: ShardId,

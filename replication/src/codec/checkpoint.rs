@@ -1,6 +1,4 @@
 //! Encodes and decodes the shard checkpoint that snapshots and segments contain.
-//!
-//! Version 2 adds the fingerprint of each request. Version 1 can still be read.
 
 use super::{put_log_position, read_log_position};
 use crate::{
@@ -15,7 +13,7 @@ use proto::{
     request::{RequestFingerprint, RequestId, RequestPartNumber, WriteOutcome},
 };
 
-/// The version that is written, and the newest that can be read.
+/// The version that is written and read.
 const VERSION: u8 = 2;
 
 /// Encodes a shard's checkpoint.
@@ -63,9 +61,8 @@ fn put_receipt(out: &mut Vec<u8>, receipt: &WriteReceipt) {
 /// Decodes a shard's checkpoint.
 pub fn decode_checkpoint(bytes: &[u8]) -> Result<ShardCheckpoint, DecodeError> {
     let reader = &mut ByteReader::new(bytes, "shard checkpoint");
-    let version = reader.u8()?;
-    if !(1..=VERSION).contains(&version) {
-        return Err(reader.malformed("this release does not support its version; update this node"));
+    if reader.u8()? != VERSION {
+        return Err(reader.malformed("this release does not support its version; update this node, or use the version that wrote it"));
     }
     let base = ShardCheckpoint {
         committed: read_log_position(reader)?,
@@ -73,7 +70,7 @@ pub fn decode_checkpoint(bytes: &[u8]) -> Result<ShardCheckpoint, DecodeError> {
         hlc: Hlc(reader.u64()?),
         readable_from: Position(reader.u64()?),
         heads: read_heads(reader)?,
-        requests: read_requests(reader, version)?,
+        requests: read_requests(reader)?,
     };
     reader.finish()?;
     Ok(base)
@@ -92,10 +89,7 @@ fn read_heads(reader: &mut ByteReader<'_>) -> Result<StreamHeadMap, DecodeError>
     Ok(heads)
 }
 
-fn read_requests(
-    reader: &mut ByteReader<'_>,
-    version: u8,
-) -> Result<DeduplicationTable, DecodeError> {
+fn read_requests(reader: &mut ByteReader<'_>) -> Result<DeduplicationTable, DecodeError> {
     let mut requests = DeduplicationTable::default();
     for _ in 0..reader.u32()? {
         let request = RequestId::from_stored(reader.array()?);
@@ -107,7 +101,7 @@ fn read_requests(
             sequence: Sequence(reader.u64()?),
             hlc: Hlc(reader.u64()?),
             outcome: WriteOutcome::decode(reader)?,
-            fingerprint: if version > 1 && reader.u8()? > 0 {
+            fingerprint: if reader.u8()? > 0 {
                 Some(RequestFingerprint::decode(reader)?)
             } else {
                 None

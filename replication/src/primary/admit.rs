@@ -74,7 +74,7 @@ impl Primary {
         let Some(original) = core.log.find_uncommitted_request(&key) else {
             return false;
         };
-        let fingerprint = original.request_outcome().and_then(|(_, fingerprint)| fingerprint);
+        let fingerprint = original.request_outcome().map(|(_, fingerprint)| fingerprint);
         if write.fingerprint.conflicts_with(fingerprint) {
             let outcome = request_id_reused(write);
             effects.push(ReplicaEffect::Reply { to, outcome });

@@ -142,12 +142,12 @@ fn checkpoint_round_trips_with_requests_and_incarnations() {
 }
 
 #[test]
-fn checkpoint_of_an_earlier_release_is_read() {
+fn checkpoint_of_another_version_is_refused() {
     let base = ShardCheckpoint { readable_from: Position(3), ..ShardCheckpoint::default() };
     let mut bytes = encode_checkpoint(&base);
     assert_eq!(bytes[0], 2);
-    bytes[0] = 1;
-    assert_eq!(decode_checkpoint(&bytes), Ok(base), "without requests both versions are equal");
-    bytes[0] = 3;
-    assert!(decode_checkpoint(&bytes).is_err());
+    for version in [1, 3] {
+        bytes[0] = version;
+        assert!(decode_checkpoint(&bytes).is_err());
+    }
 }

@@ -22,10 +22,7 @@ use std::{
         atomic::{AtomicBool, Ordering},
     },
 };
-use store::{
-    StoreIdCandidates,
-    disk::{Disk, DiskFault, FaultDisk},
-};
+use store::disk::{Disk, DiskFault, FaultDisk};
 use tokio::time::{Instant, sleep_until};
 
 /// Wraps the disk of a node.
@@ -230,17 +227,10 @@ impl NodeStorage for SimulatedMachine {
         self.identity().node.expect("the storage was opened before its id is read")
     }
 
-    fn store_id_candidates(&self, new_id: StoreId) -> Result<StoreIdCandidates, DataDirError> {
+    fn choose_store_id(&self, random: StoreId) -> StoreId {
         // Only the injected bug makes the machine remember an id that the files of the store no
         // longer contain.
-        let fresh = self.identity().store.unwrap_or(new_id);
-        let legacy_id = None;
-        Ok(StoreIdCandidates { fresh, legacy_id })
-    }
-
-    fn clear_legacy_store_id(&self, store: StoreId) -> Result<(), DataDirError> {
-        self.identity().store = Some(store);
-        Ok(())
+        *self.identity().store.get_or_insert(random)
     }
 
     fn cluster(&self) -> Result<Option<ClusterId>, DataDirError> {

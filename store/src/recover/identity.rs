@@ -16,15 +16,6 @@ use std::collections::BTreeSet;
 const ID_FILE: &str = "ID";
 const ID_PREFIX: &str = "atoll store id ";
 
-/// The ids that a store can get if its files contain none.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct StoreIdCandidates {
-    /// The id of a new store, or of a store that lost its log. Never 0.
-    pub fresh: StoreId,
-    /// The id that was stored outside of the store's directory, for a store from before format 3.
-    pub legacy_id: Option<StoreId>,
-}
-
 /// The identity of the store in a directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct StoreIdentity {
@@ -47,7 +38,7 @@ pub(super) fn resolve_identity(
     directory: &str,
     stored_id: Option<StoreId>,
     owners: &[u64],
-    candidates: StoreIdCandidates,
+    new_id: StoreId,
 ) -> Result<StoreIdentity, StoreOpenError> {
     let is_new = owners.is_empty();
     let segment_ids: BTreeSet<u64> = owners.iter().copied().filter(|owner| *owner != 0).collect();
@@ -55,9 +46,8 @@ pub(super) fn resolve_identity(
     let mut ids: Vec<u64> = segment_ids.into_iter().chain(file_id).collect();
     ids.dedup();
     let id = match ids.as_slice() {
-        // Segments from before they contained an id, or no segments at all.
-        [] if is_new => candidates.fresh,
-        [] => candidates.legacy_id.unwrap_or(candidates.fresh),
+        // There are no segments, or their headers were corrupt.
+        [] => new_id,
         [id] => StoreId(*id),
         [one, .., other] => {
             return Err(StoreOpenError::TwoStores {
@@ -108,52 +98,30 @@ fn decode_id(bytes: &[u8]) -> Option<StoreId> {
 mod tests {
     use super::*;
 
-    const FRESH: StoreId = StoreId(9);
-
-    fn candidates(legacy_id: Option<u64>) -> StoreIdCandidates {
-        StoreIdCandidates { fresh: FRESH, legacy_id: legacy_id.map(StoreId) }
-    }
-
     /// The resulting id, and the id of the store that lost its log.
-    fn check(
-        file: Option<u64>,
-        owners: &[u64],
-        legacy_id: Option<u64>,
-    ) -> Option<(u64, Option<u64>)> {
-        let found =
-            resolve_identity("store", file.map(StoreId), owners, candidates(legacy_id)).ok()?;
+    fn check(file: Option<u64>, owners: &[u64]) -> Option<(u64, Option<u64>)> {
+        let found = resolve_identity("store", file.map(StoreId), owners, StoreId(9)).ok()?;
         assert_eq!(found.is_new, owners.is_empty());
         Some((found.id.0, found.lost_store_id.map(|id| id.0)))
     }
 
     #[test]
     fn store_keeps_its_id_as_long_as_it_has_its_log() {
-        assert_eq!(check(Some(7), &[7, 7], None), Some((7, None)));
-        assert_eq!(check(None, &[7, 0], None), Some((7, None)), "the file was lost");
-        assert_eq!(check(Some(7), &[0, 0], Some(5)), Some((7, None)));
+        assert_eq!(check(Some(7), &[7, 7]), Some((7, None)));
+        assert_eq!(check(None, &[7, 0]), Some((7, None)), "the file was lost");
+        assert_eq!(check(Some(7), &[0, 0]), Some((7, None)), "the headers were corrupt");
     }
 
     #[test]
     fn store_without_a_log_gets_a_new_id() {
-        assert_eq!(check(None, &[], None), Some((9, None)), "an empty directory");
-        assert_eq!(check(Some(7), &[], None), Some((9, Some(7))));
-        assert_eq!(
-            check(None, &[], Some(5)),
-            Some((9, None)),
-            "without a log the legacy id is ignored"
-        );
-    }
-
-    #[test]
-    fn store_from_before_format_3_gets_its_former_id() {
-        assert_eq!(check(None, &[0, 0], Some(5)), Some((5, None)));
-        assert_eq!(check(None, &[0], None), Some((9, None)));
+        assert_eq!(check(None, &[]), Some((9, None)), "an empty directory");
+        assert_eq!(check(Some(7), &[]), Some((9, Some(7))));
     }
 
     #[test]
     fn files_of_two_stores_in_one_directory_are_refused() {
-        assert_eq!(check(None, &[7, 8], None), None);
-        assert_eq!(check(Some(8), &[7, 0], None), None);
+        assert_eq!(check(None, &[7, 8]), None);
+        assert_eq!(check(Some(8), &[7, 0]), None);
     }
 
     #[test]

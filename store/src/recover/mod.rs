@@ -13,8 +13,6 @@ mod load;
 mod replay;
 mod requests;
 
-pub use identity::StoreIdCandidates;
-
 use crate::{
     cache::RowCache,
     config::StoreConfig,
@@ -80,8 +78,7 @@ impl Store {
         disk: Arc<dyn Disk>,
         settings: StoreConfig,
     ) -> Result<(Arc<Self>, StoreWriter, RecoveredStore), StoreOpenError> {
-        let candidates = StoreIdCandidates { fresh: StoreId(1), legacy_id: None };
-        Self::open_with_id(disk, settings, candidates)
+        Self::open_with_id(disk, settings, StoreId(1))
     }
 
     /// Whether segment files were missing when the store was opened. Any shard may have had rows in
@@ -96,11 +93,11 @@ impl Store {
     }
 
     /// Opens the store in `settings.directory` of `disk`, and creates it if it does not exist. The
-    /// store's files contain its id; `candidates` determines the id if they do not.
+    /// store's files contain its id; a store without a log gets `new_id`, which must not be 0.
     pub fn open_with_id(
         disk: Arc<dyn Disk>,
         settings: StoreConfig,
-        candidates: StoreIdCandidates,
+        new_id: StoreId,
     ) -> Result<(Arc<Self>, StoreWriter, RecoveredStore), StoreOpenError> {
         if settings.segment_bytes < 64 << 10
             || settings.segment_bytes >= crate::index_entry::MAX_FILE_BYTES
@@ -133,8 +130,7 @@ impl Store {
         )?;
         let owners: Vec<u64> =
             opened.segments.iter().map(|(segment, _)| segment.header.owner).collect();
-        let identity =
-            identity::resolve_identity(&settings.directory, store_id, &owners, candidates)?;
+        let identity = identity::resolve_identity(&settings.directory, store_id, &owners, new_id)?;
         identity::persist_identity(opened.writer.directory(), identity.id, store_id)?;
         let store = Arc::new(new_store(settings, &opened.writer));
         // Base segments contain the rows that compaction, repairs and snapshots copied.

@@ -50,7 +50,7 @@ pub struct SegmentHeader {
     /// The last group of the log when the file was created.
     pub created_after_group: u64,
     /// A number that the directory's user set to identify the owner of the file; 0 if none was set
-    /// or if the file is older than this field.
+    /// or if the header was corrupt.
     pub owner: u64,
 }
 

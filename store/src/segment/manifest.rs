@@ -10,7 +10,7 @@
 //! compaction. While an entry changes, the checksum leaves out that `ID`; otherwise `ID` is 0.
 //!
 //! Such a copy may miss the checksum too, which is renamed meanwhile. The empty file `manifest-v2` never
-//! changes, and tells this case from a manifest of the first version, which had no checksum.
+//! changes, and tells this case from a new directory, which has no checksum yet.
 
 use super::SegmentId;
 use crate::disk::{Disk, is_resource_exhausted};

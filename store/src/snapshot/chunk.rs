@@ -18,7 +18,6 @@ use proto::{
 
 const HEADER_BYTES: usize = 16;
 const MAGIC: [u8; 4] = *b"ATSN";
-/// The header of version 1 contains a [`ShardState`] in its format version 1.
 const FORMAT_VERSION: u16 = 2;
 
 /// A chunk whose checksum was verified.
@@ -157,11 +156,13 @@ fn parse_header<'a>(payload: &[u8]) -> Result<SnapshotChunk<'a>, DecodeError> {
     let mut reader = ByteReader::new(payload, "snapshot header");
     let magic: [u8; 4] = reader.array()?;
     let version = reader.u16()?;
-    if magic != MAGIC || !(1..=FORMAT_VERSION).contains(&version) {
-        return Err(reader.malformed("it is of another format or version"));
+    if magic != MAGIC || version != FORMAT_VERSION {
+        return Err(reader.malformed(
+            "it is of another format or version; read it with the version of Atoll that wrote it",
+        ));
     }
     let shard = ShardId(reader.u16()?);
-    let state = Box::new(ShardState::decode(&mut reader, version)?);
+    let state = Box::new(ShardState::decode(&mut reader)?);
     reader.finish()?;
     Ok(SnapshotChunk::Header { shard, state })
 }
@@ -213,6 +214,16 @@ mod tests {
                 assert!(SnapshotChunk::parse(&flipped).is_err(), "bit {bit}");
             }
             assert!(SnapshotChunk::parse(&chunk[..chunk.len() - 1]).is_err());
+        }
+    }
+
+    #[test]
+    fn snapshot_of_another_version_is_refused() {
+        for version in [FORMAT_VERSION - 1, FORMAT_VERSION + 1] {
+            let mut chunk = encode_header(ShardId(1), &ShardState::default()).to_vec();
+            chunk[HEADER_BYTES + MAGIC.len()..][..2].copy_from_slice(&version.to_le_bytes());
+            let error = SnapshotChunk::parse(&finish_chunk(chunk[0], chunk)).unwrap_err();
+            assert!(error.to_string().contains("the version of Atoll that wrote it"), "{error}");
         }
     }
 

@@ -4,9 +4,8 @@
 //! last, commit: epoch 4, position 8 each | tombstone watermark 8 | largest HLC 8 | reset group 8 |
 //! health 1 | streams: count 4, then (origin 2, residency 2, incarnation 4, sequence 8, HLC 8,
 //! closed 8, link position 8) each |
-//! version 1: requests: count 4, then 34 bytes each, which are no longer used
-//! version 2: starts: count 4, then (origin 2, residency 2, length 4, extras) each |
-//!            attachment 1: 0, or 1 and (file 8, crc-32c 4)
+//! starts: count 4, then (origin 2, residency 2, length 4, extras) each |
+//! attachment 1: 0, or 1 and (file 8, crc-32c 4)
 //! ```
 
 use super::{ShardHealth, ShardState, SnapshotAttachment, StoredWatermark};
@@ -17,11 +16,7 @@ use proto::{
     id::{Epoch, Incarnation, LogPosition, Position, RegionId, ResidencyId, Sequence, StreamKey},
 };
 
-/// The size of a request in version 1.
-const REQUEST_BYTES: usize = 34;
-
 impl ShardState {
-    /// Writes the state in version 2.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         for end in [self.last, self.commit] {
             out.extend(end.epoch.0.to_le_bytes());
@@ -60,8 +55,7 @@ impl ShardState {
         }
     }
 
-    /// Reads a state of the given version.
-    pub(crate) fn decode(reader: &mut ByteReader<'_>, version: u16) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(reader: &mut ByteReader<'_>) -> Result<Self, DecodeError> {
         let mut end =
             || Ok(LogPosition { epoch: Epoch(reader.u32()?), position: Position(reader.u64()?) });
         let (last, commit) = (end()?, end()?);
@@ -75,7 +69,13 @@ impl ShardState {
         };
         let streams =
             (0..reader.u32()?).map(|_| decode_watermark(reader)).collect::<Result<_, _>>()?;
-        let mut state = Self {
+        let stream_starts =
+            (0..reader.u32()?).map(|_| decode_start(reader)).collect::<Result<_, _>>()?;
+        let snapshot_attachment = match reader.u8()? {
+            0 => None,
+            _ => Some(SnapshotAttachment { file: reader.u64()?, crc: reader.u32()? }),
+        };
+        Ok(Self {
             last,
             commit,
             streams,
@@ -83,20 +83,9 @@ impl ShardState {
             largest_hlc,
             health,
             reset_group,
-            ..Self::default()
-        };
-        if version == 1 {
-            let requests = reader.u32()? as usize;
-            reader.take(requests * REQUEST_BYTES)?;
-            return Ok(state);
-        }
-        state.stream_starts =
-            (0..reader.u32()?).map(|_| decode_start(reader)).collect::<Result<_, _>>()?;
-        state.snapshot_attachment = match reader.u8()? {
-            0 => None,
-            _ => Some(SnapshotAttachment { file: reader.u64()?, crc: reader.u32()? }),
-        };
-        Ok(state)
+            stream_starts,
+            snapshot_attachment,
+        })
     }
 }
 

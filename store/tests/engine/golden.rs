@@ -143,11 +143,6 @@ fn snapshot_format_is_unchanged() {
 }
 
 #[test]
-fn snapshots_of_version_1_can_be_installed() {
-    check_installs(&content(&golden_dir().open("snapshot-v1.bin").unwrap()));
-}
-
-#[test]
 fn snapshot_attachment_format_is_unchanged() {
     let (_disk, store) = store_with_hint_file();
     let other = FaultDisk::new(2);

@@ -5,21 +5,19 @@ use crate::common::*;
 use proto::id::StoreId;
 use std::sync::Arc;
 use store::{
-    RecoveredStore, Store, StoreConfig, StoreIdCandidates, StoreOpenError, StoreWriter,
+    RecoveredStore, Store, StoreConfig, StoreOpenError, StoreWriter,
     disk::{Disk, FaultDisk, RealDisk},
-    segment::SegmentHeader,
 };
 
 type StoreOpenResult = Result<(Arc<Store>, StoreWriter, RecoveredStore), StoreOpenError>;
 
-fn open_with_ids(disk: &FaultDisk, fresh: u64, legacy_id: Option<u64>) -> StoreOpenResult {
-    let candidates = StoreIdCandidates { fresh: StoreId(fresh), legacy_id: legacy_id.map(StoreId) };
-    Store::open_with_id(Arc::new(disk.clone()), settings(), candidates)
+fn open_with_id(disk: &FaultDisk, new_id: u64) -> StoreOpenResult {
+    Store::open_with_id(Arc::new(disk.clone()), settings(), StoreId(new_id))
 }
 
-fn reopened_id(disk: &FaultDisk, fresh: u64, legacy_id: Option<u64>) -> u64 {
+fn reopened_id(disk: &FaultDisk, new_id: u64) -> u64 {
     disk.kill_process();
-    open_with_ids(disk, fresh, legacy_id).unwrap().0.id().0
+    open_with_id(disk, new_id).unwrap().0.id().0
 }
 
 fn delete_files(disk: &FaultDisk, is_lost: impl Fn(&str) -> bool) {
@@ -32,54 +30,37 @@ fn delete_files(disk: &FaultDisk, is_lost: impl Fn(&str) -> bool) {
     }
 }
 
-/// Converts the directory to the previous format, which has no store id.
-fn convert_to_format_2(disk: &FaultDisk) {
-    delete_files(disk, |path| path.ends_with("/ID"));
-    for (path, _) in disk.files() {
-        if path.ends_with(".log") || path.ends_with(".base") {
-            let file = disk.open(&path).unwrap();
-            let mut bytes = [0; 64];
-            file.read_at(0, &mut bytes).unwrap();
-            let header = SegmentHeader::decode(&bytes, &path).unwrap().unwrap();
-            let old_header = SegmentHeader { owner: 0, ..header };
-            file.write_at(0, &old_header.encode()).unwrap();
-        }
-    }
-    let format = disk.open("store/FORMAT").unwrap();
-    format.write_at(0, b"atoll store 2\n").unwrap();
-}
-
 #[test]
 fn store_keeps_its_id_even_before_the_first_write() {
     let disk = FaultDisk::new(1);
-    assert_eq!(open_with_ids(&disk, 7, None).unwrap().0.id(), StoreId(7));
+    assert_eq!(open_with_id(&disk, 7).unwrap().0.id(), StoreId(7));
     disk.crash();
-    assert_eq!(reopened_id(&disk, 8, None), 7, "the store has its id before the first write");
-    let (_, mut writer, _) = open_with_ids(&disk, 8, None).unwrap();
+    assert_eq!(reopened_id(&disk, 8), 7, "the store has its id before the first write");
+    let (_, mut writer, _) = open_with_id(&disk, 8).unwrap();
     write(&mut writer, SHARD, &[put(1, 10)]);
     drop(writer);
     disk.crash();
-    assert_eq!(reopened_id(&disk, 9, Some(5)), 7);
+    assert_eq!(reopened_id(&disk, 9), 7);
 }
 
 #[test]
 fn store_without_files_gets_a_new_id() {
     let disk = FaultDisk::new(1);
-    drop(open_with_ids(&disk, 7, None).unwrap());
+    drop(open_with_id(&disk, 7).unwrap());
     delete_files(&disk, |_| true);
-    assert_eq!(reopened_id(&disk, 8, Some(7)), 8);
+    assert_eq!(reopened_id(&disk, 8), 8);
 }
 
 #[test]
 fn store_that_lost_its_log_gets_a_new_id_and_no_old_rows() {
     let disk = FaultDisk::new(1);
-    let (store, mut writer, _) = open_with_ids(&disk, 7, None).unwrap();
+    let (store, mut writer, _) = open_with_id(&disk, 7).unwrap();
     write_until_compacted(&store, &mut writer, &[SHARD]);
     drop((store, writer));
     assert!(disk.files().iter().any(|(path, _)| path.ends_with(".base")));
     delete_files(&disk, |path| path.ends_with(".log"));
 
-    let (store, mut writer, recovered_store) = open_with_ids(&disk, 8, None).unwrap();
+    let (store, mut writer, recovered_store) = open_with_id(&disk, 8).unwrap();
     assert_eq!((store.id(), recovered_store.lost_store_id), (StoreId(8), Some(StoreId(7))));
     assert!(recovered_store.shards.is_empty());
     // The shard is created again with a new log. Rows of the earlier store must not reappear.
@@ -87,7 +68,7 @@ fn store_that_lost_its_log_gets_a_new_id_and_no_old_rows() {
     flush(&mut writer);
     drop((store, writer));
     disk.crash();
-    let (store, _, recovered_store) = open_with_ids(&disk, 9, None).unwrap();
+    let (store, _, recovered_store) = open_with_id(&disk, 9).unwrap();
     assert_eq!((store.id(), recovered_store.lost_store_id), (StoreId(8), None));
     let keys: Vec<u64> = (0..7).collect();
     assert_eq!(read_all(&store, SHARD, VIEW, &keys), [MISSING; 7]);
@@ -99,26 +80,26 @@ fn store_that_lost_its_log_gets_a_new_id_and_no_old_rows() {
 #[test]
 fn lost_or_corrupt_id_file_is_restored_from_the_segments() {
     let disk = FaultDisk::new(1);
-    drop(open_with_ids(&disk, 7, None).unwrap());
+    drop(open_with_id(&disk, 7).unwrap());
     delete_files(&disk, |path| path.ends_with("/ID"));
-    assert_eq!(reopened_id(&disk, 8, None), 7);
+    assert_eq!(reopened_id(&disk, 8), 7);
     disk.kill_process();
     disk.flip_bit("store/ID", 20, 1);
-    assert_eq!(reopened_id(&disk, 8, None), 7);
-    assert_eq!(reopened_id(&disk, 8, None), 7, "the file was restored");
+    assert_eq!(reopened_id(&disk, 8), 7);
+    assert_eq!(reopened_id(&disk, 8), 7, "the file was restored");
 }
 
 #[test]
 fn directory_with_files_of_two_stores_is_refused() {
     let (one, other) = (FaultDisk::new(1), FaultDisk::new(2));
-    drop((open_with_ids(&one, 7, None).unwrap(), open_with_ids(&other, 8, None).unwrap()));
+    drop((open_with_id(&one, 7).unwrap(), open_with_id(&other, 8).unwrap()));
     one.kill_process();
     other.kill_process();
     let file = other.open("store/ID").unwrap();
     let mut bytes = vec![0; file.size_bytes().unwrap() as usize];
     file.read_at(0, &mut bytes).unwrap();
     one.open("store/ID").unwrap().write_at(0, &bytes).unwrap();
-    let error = open_with_ids(&one, 9, None).err().unwrap().to_string();
+    let error = open_with_id(&one, 9).err().unwrap().to_string();
     assert_eq!(
         error,
         "store contains files of store 0000000000000007 and of store 0000000000000008; move the files of one of them to another directory"
@@ -126,22 +107,18 @@ fn directory_with_files_of_two_stores_is_refused() {
 }
 
 #[test]
-fn directory_of_format_2_keeps_its_rows_and_its_legacy_id() {
+fn directory_of_an_unreleased_format_is_refused_and_keeps_its_files() {
     let disk = FaultDisk::new(1);
     drop(store_with_hint_files(&disk));
-    disk.kill_process();
-    convert_to_format_2(&disk);
-    let (store, mut writer, recovered_store) = open_with_ids(&disk, 8, Some(5)).unwrap();
-    assert_eq!((store.id(), recovered_store.lost_store_id), (StoreId(5), None));
-    assert_eq!(read(&store, SHARD, 59), found(59));
-    write(&mut writer, SHARD, &[put(1, 100)]);
-    drop((store, writer));
-    disk.crash();
-    assert_eq!(reopened_id(&disk, 9, None), 5, "the directory contains the id now");
-    disk.kill_process();
-    convert_to_format_2(&disk);
-    delete_files(&disk, |path| path.ends_with(".log"));
-    assert_eq!(reopened_id(&disk, 9, Some(5)), 9, "the legacy id is used only if the log exists");
+    for format in 2..=5 {
+        disk.kill_process();
+        let text = format!("atoll store {format}\n");
+        disk.open("store/FORMAT").unwrap().write_at(0, text.as_bytes()).unwrap();
+        let files = disk.files();
+        let error = open_with_id(&disk, 8).err().unwrap().to_string();
+        assert!(error.contains("from before the first release; export its rows"), "{error}");
+        assert_eq!(disk.files(), files);
+    }
 }
 
 #[test]
@@ -149,11 +126,11 @@ fn store_opens_after_a_crash_at_any_step_of_its_creation() {
     for step in 0.. {
         let disk = FaultDisk::new(step);
         disk.fail_change(step, store::disk::DiskFault::PowerLoss);
-        let opened = open_with_ids(&disk, 7, None);
+        let opened = open_with_id(&disk, 7);
         let is_created = opened.is_ok();
         drop(opened);
         disk.crash();
-        let (reopened, mut writer, recovered_store) = open_with_ids(&disk, 8, None).unwrap();
+        let (reopened, mut writer, recovered_store) = open_with_id(&disk, 8).unwrap();
         assert!(
             matches!(reopened.id(), StoreId(7 | 8)) && recovered_store.corrupt_ranges.is_empty(),
             "step {step}"
@@ -163,7 +140,7 @@ fn store_opens_after_a_crash_at_any_step_of_its_creation() {
         let id = reopened.id();
         drop((reopened, writer));
         disk.crash();
-        let (store, _, _) = open_with_ids(&disk, 9, None).unwrap();
+        let (store, _, _) = open_with_id(&disk, 9).unwrap();
         assert_eq!((store.id(), read(&store, SHARD, 1)), (id, found(10)), "step {step}");
         if is_created {
             assert!(step > 5, "{step}");
@@ -178,8 +155,7 @@ fn store_on_a_real_disk_gets_a_new_id_without_its_log_or_files() {
     let open = |fresh: u64| {
         let disk = Arc::new(RealDisk::open(dir.path()).unwrap());
         let settings = StoreConfig { segment_bytes: 256 << 10, ..StoreConfig::default() };
-        let naming = StoreIdCandidates { fresh: StoreId(fresh), legacy_id: None };
-        Store::open_with_id(disk, settings, naming).unwrap().0.id().0
+        Store::open_with_id(disk, settings, StoreId(fresh)).unwrap().0.id().0
     };
     assert_eq!((open(7), open(8)), (7, 7));
     let delete_files_with = |extension: &str| {
@@ -266,7 +242,7 @@ fn manifest_needs_a_checksum_only_once_it_has_had_one() {
         disk.kill_process();
         is_incomplete
     };
-    // The files of format 4.
+    // A new directory has neither file.
     assert!(!is_incomplete_without(&["manifest-sum-", "manifest-v2"]));
     assert!(is_incomplete_without(&["manifest-sum-"]));
 }

@@ -20,7 +20,6 @@ use proto::{
     schema::SchemaProvider,
     time::EventTime,
 };
-use std::sync::Arc;
 
 #[test]
 fn applying_the_same_file_twice_changes_nothing() {
@@ -109,20 +108,6 @@ fn order_in_a_file_means_nothing_for_an_existing_view() {
     assert_eq!(names(&registry), expected);
     assert_eq!(apply(&mut registry, &added).unwrap(), Vec::<String>::new());
     assert_eq!(names(&registry), expected);
-}
-
-#[test]
-fn service_of_an_earlier_release_has_the_present_types_of_its_features() {
-    let mut registry = shop_registry();
-    let service = registry.services.values_mut().next().unwrap();
-    let mut stored = serde_json::to_value(&**service).unwrap();
-    stored.as_object_mut().unwrap().remove("types").unwrap();
-    *service = Arc::new(serde_json::from_value(stored).unwrap());
-    let catalog = Catalog::from_registry(&registry, &Catalog::default());
-    let service = catalog.project("shop").unwrap().service("model_v1");
-    let types: Vec<String> =
-        service.unwrap().columns.iter().map(|column| column.ty.to_string()).collect();
-    assert_eq!(types, ["int32", "int64", "vector<float32, 4>"]);
 }
 
 #[test]

@@ -243,18 +243,6 @@ fn removed_node_cannot_register_again_with_another_store_or_none() {
 }
 
 #[test]
-fn removal_in_the_log_of_an_earlier_version_has_its_earlier_effect() {
-    use proto::state_machine::VersionedCommand as _;
-    let mut placement = placement_with_shard(2, 1);
-    let node = serde_json::to_string(&NodeId(3)).unwrap();
-    let stored = format!("\u{3}{{\"remove\":{{\"node\":{node}}}}}");
-    apply_successfully(&mut placement, PlacementCommand::decode(&stored).unwrap());
-    assert!(!placement.nodes.contains_key(&NodeId(3)));
-    let registration = PlacementCommand::Register(registered_node(3, 503, 303, "z3"));
-    apply_successfully(&mut placement, registration);
-}
-
-#[test]
 fn repeated_request_of_an_operator_is_carried_out_once() {
     let mut placement = placement_with_shard(2, 1);
     let key = IdempotencyKey { request_id: RequestId::from_parts(1_700_000_000_000, 1), digest: 7 };
