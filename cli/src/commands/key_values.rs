@@ -3,7 +3,7 @@
 //! Their types come from the definition of the entity, not from the form of the text.
 
 use super::exit_status::UsageError;
-use client::{definition::ClientJoinKey, key_column::KeyColumnBuilder, value_text};
+use client::{definition::ClientJoinKey, key_column::KeyColumnBuilder, table_text};
 use std::str::FromStr;
 use wire::v1;
 
@@ -66,7 +66,7 @@ fn build_column<'a>(
     })?;
     let mut builder = KeyColumnBuilder::new(&key.name, key.ty);
     for text in texts {
-        let value = value_text::parse_scalar(key.ty, text)
+        let value = table_text::parse_argument(key.ty, text)
             .map_err(|error| UsageError(format!("join key {}: {error}", key.name)))?;
         builder
             .push(&value)

@@ -1,118 +1,142 @@
 //! Converts a number to the number types of features, whichever type of a file, record or JSON body
 //! contained it.
 
-use super::{InvalidValueError, value_text};
+use super::ConversionError;
 use crate::value::widen_float_bits;
 use half::f16;
-use std::{cmp::Ordering, fmt, str::FromStr};
+use std::{borrow::Cow, cmp::Ordering, fmt, str::FromStr};
 
 /// A number of any type.
 #[derive(Debug, Clone, PartialEq)]
-pub enum SourceNumber {
+pub enum SourceNumber<'a> {
     Integer(i128),
-    Float {
-        value: f64,
-        /// The bits of the source type's mantissa. Above that power of two, neighbouring whole
-        /// numbers are the same float, so it may be another number than its writer had.
-        mantissa_bits: i32,
-    },
-    /// The digits of a decimal number.
-    Decimal(String),
+    Float16(f16),
+    Float32(f32),
+    Float64(f64),
+    /// The digits of a decimal number, all of which are exact.
+    Decimal(Cow<'a, str>),
+    /// What a tool wrote for a number of an unknown type. It is parsed directly as the declared
+    /// type, and never as a wider type first.
+    Unparsed(Cow<'a, str>),
 }
 
-impl SourceNumber {
-    /// A number that the source has as a float of 16 bits.
-    pub fn from_float16(value: f16) -> Self {
-        Self::Float { value: value.to_f64(), mantissa_bits: 11 }
-    }
-
-    /// A number that the source has as a float of 32 bits.
-    pub fn from_float32(value: f32) -> Self {
-        Self::Float { value: f64::from_bits(widen_float_bits(value.to_bits())), mantissa_bits: 24 }
-    }
-
-    /// A number that the source has as a float of 64 bits.
-    pub const fn from_float64(value: f64) -> Self {
-        Self::Float { value, mantissa_bits: 53 }
-    }
-
+impl SourceNumber<'_> {
     /// Converts a whole number. `name` is that of the integer type, for messages.
-    pub fn to_integer<T: TryFrom<i128>>(&self, name: &str) -> Result<T, InvalidValueError> {
+    ///
+    /// Also accepts `5.0`: many tools have only floats, or use them for columns with nulls.
+    #[inline]
+    pub(super) fn to_integer<T: TryFrom<i128>>(
+        &self,
+        name: &'static str,
+    ) -> Result<T, ConversionError> {
         let whole = match self {
             Self::Integer(value) => Some(*value),
-            Self::Float { value, mantissa_bits } => {
-                if value.is_finite() && value.abs() >= 2_f64.powi(*mantissa_bits) {
-                    return Err(InvalidValueError(format!(
-                        "{value} may have lost digits, because its type of float is exact only below 2^{mantissa_bits}; write it as an integer"
-                    )));
-                }
-                (value.fract() == 0.0).then_some(*value as i128)
-            }
-            Self::Decimal(text) => value_text::strip_zero_fraction(text).parse().ok(),
+            Self::Float16(value) => to_whole(value.to_f64(), f16::MANTISSA_DIGITS)?,
+            Self::Float32(value) => to_whole(f64::from(*value), f32::MANTISSA_DIGITS)?,
+            Self::Float64(value) => to_whole(*value, f64::MANTISSA_DIGITS)?,
+            Self::Decimal(text) => strip_zero_fraction(text).parse().ok(),
+            Self::Unparsed(text) => return parse_integer(text, name),
         };
-        let whole = whole
-            .ok_or_else(|| InvalidValueError(format!("{self} is not {name}, a whole number")))?;
-        T::try_from(whole).map_err(|_| InvalidValueError(format!("{whole} does not fit {name}")))
-    }
-
-    /// Rounds to a float of 32 bits.
-    pub fn to_float32(&self) -> Result<f32, InvalidValueError> {
-        let value = match self {
-            Self::Integer(value) => *value as f32,
-            Self::Float { value, .. } => *value as f32,
-            Self::Decimal(text) => parse_decimal(text),
+        let Some(whole) = whole else {
+            return Err(ConversionError::NotWhole(name));
         };
-        if value.is_infinite() && self.is_finite() {
-            return Err(self.new_range_error("float32"));
-        }
-        Ok(value)
+        T::try_from(whole).map_err(|_| ConversionError::IntegerOutOfRange(name))
     }
 
     /// Rounds to a float of 16 bits.
-    pub fn to_float16(&self) -> Result<f16, InvalidValueError> {
-        let value = f16::from_f32(round_to_odd(self.to_float64()));
-        if value.is_infinite() && self.is_finite() {
-            return Err(self.new_range_error("float16"));
+    #[inline]
+    pub(super) fn to_float16(&self) -> Result<f16, ConversionError> {
+        if let Self::Float16(value) = self {
+            return Ok(*value);
+        }
+        let wide = self.to_float64("float16")?;
+        let value = f16::from_f32(round_to_odd(wide));
+        if value.is_infinite() && wide.is_finite() {
+            return Err(ConversionError::FloatOutOfRange("float16"));
         }
         Ok(value)
     }
 
-    /// Rounds to a float of 64 bits.
-    pub fn to_float64(&self) -> f64 {
+    /// Rounds to a float of 32 bits.
+    #[inline]
+    pub(super) fn to_float32(&self) -> Result<f32, ConversionError> {
         match self {
-            Self::Integer(value) => *value as f64,
-            Self::Float { value, .. } => *value,
-            Self::Decimal(text) => parse_decimal(text),
+            Self::Integer(value) => Ok(*value as f32),
+            Self::Float16(value) => Ok(value.to_f32()),
+            Self::Float32(value) => Ok(*value),
+            Self::Float64(wide) if wide.is_finite() && (*wide as f32).is_infinite() => {
+                Err(ConversionError::FloatOutOfRange("float32"))
+            }
+            Self::Float64(wide) => Ok(*wide as f32),
+            Self::Decimal(text) | Self::Unparsed(text) => parse_float(text, "float32"),
         }
     }
 
-    fn is_finite(&self) -> bool {
-        !matches!(self, Self::Float { value, .. } if !value.is_finite())
-    }
-
-    fn new_range_error(&self, name: &str) -> InvalidValueError {
-        InvalidValueError(format!("{self} is outside the range of {name}"))
+    /// Rounds to a float of 64 bits. `name` is that of the declared type, for messages.
+    #[inline]
+    pub(super) fn to_float64(&self, name: &'static str) -> Result<f64, ConversionError> {
+        match self {
+            Self::Integer(value) => Ok(*value as f64),
+            Self::Float16(value) => Ok(value.to_f64()),
+            Self::Float32(value) => Ok(f64::from_bits(widen_float_bits(value.to_bits()))),
+            Self::Float64(value) => Ok(*value),
+            Self::Decimal(text) | Self::Unparsed(text) => parse_float(text, name),
+        }
     }
 }
 
-const MAX_SHOWN_DIGITS: usize = 60;
-
-impl fmt::Display for SourceNumber {
+impl fmt::Display for SourceNumber<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Integer(value) => write!(f, "{value}"),
-            Self::Float { value, .. } => write!(f, "{value}"),
-            // A record can have any number of digits.
-            Self::Decimal(text) if text.len() > MAX_SHOWN_DIGITS => {
-                write!(f, "{text:.MAX_SHOWN_DIGITS$}…")
-            }
-            Self::Decimal(text) => f.write_str(text),
+            Self::Float16(value) => write!(f, "{value}"),
+            // This form keeps the fraction of `1.0` and the exponent of `1e300`.
+            Self::Float32(value) => write!(f, "{value:?}"),
+            Self::Float64(value) => write!(f, "{value:?}"),
+            Self::Decimal(text) | Self::Unparsed(text) => f.write_str(text),
         }
     }
 }
 
-fn parse_decimal<T: FromStr<Err: fmt::Debug>>(text: &str) -> T {
-    text.parse().expect("a decimal consists of digits")
+/// `None` unless the float is a whole number. From 2 to the power of `mantissa_bits` on, neighbouring
+/// whole numbers are the same float, so it may be another number than its writer had.
+fn to_whole(value: f64, mantissa_bits: u32) -> Result<Option<i128>, ConversionError> {
+    if value.is_finite() && value.abs() >= (1_u64 << mantissa_bits) as f64 {
+        return Err(ConversionError::LostDigits(mantissa_bits));
+    }
+    Ok((value.fract() == 0.0).then_some(value as i128))
+}
+
+/// Parses a signed integer of at most 64 bits.
+fn parse_integer<T: TryFrom<i128>>(text: &str, name: &'static str) -> Result<T, ConversionError> {
+    let error = || ConversionError::NotInteger { name, max: i64::MAX >> (64 - 8 * size_of::<T>()) };
+    let number: i64 = strip_zero_fraction(text).parse().map_err(|_| error())?;
+    let value = T::try_from(number.into()).map_err(|_| error())?;
+    if text.ends_with(".0") && number.unsigned_abs() >= 1 << f64::MANTISSA_DIGITS {
+        return Err(ConversionError::LostDigits(f64::MANTISSA_DIGITS));
+    }
+    Ok(value)
+}
+
+/// Returns `34` for `34.0`. Tools write whole numbers like this if their column contains floats or
+/// decimals.
+fn strip_zero_fraction(text: &str) -> &str {
+    match text.split_once('.') {
+        Some((whole, fraction)) if fraction.bytes().all(|digit| digit == b'0') => whole,
+        _ => text,
+    }
+}
+
+fn parse_float<T>(text: &str, name: &'static str) -> Result<T, ConversionError>
+where
+    T: FromStr + Into<f64> + Copy,
+{
+    // A number that is too large is also parsed as infinite, but the name of an infinity has no digits.
+    let is_too_large = |value: T| value.into().is_infinite() && text.contains(char::is_numeric);
+    match text.parse() {
+        Ok(value) if !is_too_large(value) => Ok(value),
+        _ => Err(ConversionError::NotFloat(name)),
+    }
 }
 
 /// Rounds to the neighbouring float32 whose last bit is set, unless the number is a float32. Rounding

@@ -2,22 +2,40 @@
 //! Scalars are plain text, and lists and vectors are JSON arrays.
 
 use super::{
-    InvalidValueError, value_json,
-    value_text::{encode_bytes, format_micros, parse_scalar},
+    ConversionError, InvalidValueError,
+    input::{Input, InputSource, Rules, convert},
+    value_json::{self, JsonText},
+    value_text::{encode_bytes, format_micros},
 };
-use crate::{types::FeatureType, value::TypedValue};
+use crate::{
+    types::{FeatureType, ScalarType},
+    value::TypedValue,
+};
 use serde_json::Value as Json;
 
-/// Parses `text` as a value of type `ty`.
+/// Parses a field of a file as a value of type `ty`.
 pub fn parse(ty: FeatureType, text: &str) -> Result<TypedValue, InvalidValueError> {
-    match ty {
-        FeatureType::Scalar(scalar) => parse_scalar(scalar, text),
-        FeatureType::List(_) | FeatureType::Vector(..) => match value_json::parse(ty, text)? {
-            TypedValue::Null => {
-                Err(InvalidValueError::new(text, format_args!("is not a value of type {ty}")))
-            }
-            value => Ok(value),
-        },
+    if matches!(ty, FeatureType::Scalar(_)) {
+        return convert(text, ty, &Rules::FILE);
+    }
+    match convert(JsonText(text.trim()), ty, &Rules::REQUEST)? {
+        TypedValue::Null => Err(InvalidValueError::new(text, ConversionError::NotList(ty))),
+        value => Ok(value),
+    }
+}
+
+/// Parses an argument of a command. Unlike in a file, a time needs its zone.
+pub fn parse_argument(scalar: ScalarType, text: &str) -> Result<TypedValue, InvalidValueError> {
+    convert(text, FeatureType::Scalar(scalar), &Rules::REQUEST)
+}
+
+impl InputSource for &str {
+    fn to_input(&self) -> Input<'_> {
+        Input::Untyped(self)
+    }
+
+    fn items(self) -> Option<impl ExactSizeIterator<Item = Self>> {
+        None::<std::iter::Empty<Self>>
     }
 }
 

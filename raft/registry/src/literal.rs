@@ -4,8 +4,14 @@
 //! JSON cannot express are the texts `NaN`, `Infinity` and `-Infinity`, as everywhere in Atoll.
 
 use proto::{
-    conversion::value_json,
-    types::{ElementType, FeatureType, ScalarType},
+    conversion::{
+        InvalidValueError,
+        input::{Input, InputSource, Rules, convert},
+        source_number::SourceNumber,
+        value_json,
+    },
+    time::TimeUnit,
+    types::FeatureType,
     value::TypedValue,
 };
 use schemars::JsonSchema;
@@ -30,14 +36,6 @@ pub enum Literal {
     List(Vec<Literal>),
 }
 
-/// A literal does not fit the type of its feature.
-#[derive(Debug, thiserror::Error)]
-#[error("{literal} is not a value of type {ty}")]
-pub struct LiteralTypeError {
-    literal: Literal,
-    ty: FeatureType,
-}
-
 impl Literal {
     fn float(number: f64) -> Self {
         if number.is_finite() {
@@ -47,45 +45,30 @@ impl Literal {
         }
     }
 
-    /// Converts the literal to a value of a type.
-    pub fn value(&self, ty: FeatureType) -> Result<TypedValue, LiteralTypeError> {
-        self.convert(ty).ok_or_else(|| LiteralTypeError { literal: self.clone(), ty })
+    /// Converts the literal to a value of a type. Follows the rules for JSON, but is stricter about
+    /// numbers, and takes an integer for a time as microseconds since 1970.
+    pub fn value(&self, ty: FeatureType) -> Result<TypedValue, InvalidValueError> {
+        let unit = Some(TimeUnit::Microseconds);
+        convert(self, ty, &Rules { has_strict_numbers: true, unit, ..Rules::REQUEST })
     }
+}
 
-    /// Follows the rules for JSON, but is stricter about numbers, and takes an integer for a time as
-    /// microseconds since 1970.
-    fn convert(&self, ty: FeatureType) -> Option<TypedValue> {
-        const TIME: FeatureType = FeatureType::Scalar(ScalarType::Timestamp);
-        match (ty, self) {
-            (TIME, Self::Integer(micros)) => Some(TypedValue::Timestamp(*micros)),
-            (FeatureType::List(ScalarType::Timestamp), Self::List(items))
-                if !items.contains(&Self::Null) =>
-            {
-                items
-                    .iter()
-                    .map(|item| item.convert(TIME))
-                    .collect::<Option<_>>()
-                    .map(TypedValue::List)
-            }
-            _ if self.has_wrong_number(ty) => None,
-            _ => value_json::convert(ty, &serde_json::to_value(self).ok()?).ok(),
+impl InputSource for &Literal {
+    fn to_input(&self) -> Input<'_> {
+        match self {
+            Literal::Null => Input::Null,
+            Literal::Bool(value) => Input::Bool(*value),
+            Literal::Integer(number) => Input::Number(SourceNumber::Integer((*number).into())),
+            Literal::Float(number) => Input::Number(SourceNumber::Float64(*number)),
+            Literal::Text(text) => Input::Text(text.into()),
+            Literal::List(_) => Input::Other,
         }
     }
 
-    /// Whether it has a float for an integer type, or for a float type an integer above 2^53, whose
-    /// nearest float64 may be another number.
-    fn has_wrong_number(&self, ty: FeatureType) -> bool {
-        let is_integer_type = matches!(
-            ty,
-            FeatureType::Scalar(ScalarType::Int32 | ScalarType::Int64)
-                | FeatureType::List(ScalarType::Int32 | ScalarType::Int64)
-                | FeatureType::Vector(ElementType::Int8, _)
-        );
+    fn items(self) -> Option<impl ExactSizeIterator<Item = Self>> {
         match self {
-            Self::Float(_) => is_integer_type,
-            Self::Integer(number) => !is_integer_type && number.unsigned_abs() > 1 << 53,
-            Self::List(items) => items.iter().any(|item| item.has_wrong_number(ty)),
-            Self::Null | Self::Bool(_) | Self::Text(_) => false,
+            Literal::List(items) => Some(items.iter()),
+            _ => None,
         }
     }
 }
@@ -172,7 +155,6 @@ impl JsonSchema for Literal {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use half::f16;
 
     fn check(json: &str, ty: &str, expected: Option<TypedValue>) {
         let literal: Literal = serde_json::from_str(json).unwrap();
@@ -184,23 +166,10 @@ mod tests {
 
     #[test]
     fn literals_convert_to_typed_values() {
-        check("0", "int64", Some(TypedValue::Int64(0)));
-        check("0", "float32", Some(TypedValue::Float32(0.0)));
         check("\"9223372036854775807\"", "int64", Some(TypedValue::Int64(i64::MAX)));
         check("\"NaN\"", "float64", Some(TypedValue::Float64(f64::NAN)));
-        check("\"AP8=\"", "bytes", Some(TypedValue::Bytes(vec![0, 255])));
         check("\"1970-01-01T00:00:01.5Z\"", "timestamp", Some(TypedValue::Timestamp(1_500_000)));
-        check("[1, 2]", "vector<int8, 2>", Some(TypedValue::Int8Vector(vec![1, 2])));
-        check(
-            "[0.5]",
-            "vector<float16, 1>",
-            Some(TypedValue::Float16Vector(vec![f16::from_f32(0.5)])),
-        );
-        check(
-            "[\"a\"]",
-            "list<string>",
-            Some(TypedValue::List(vec![TypedValue::String("a".into())])),
-        );
+        check("[1, 0.5]", "vector<float32, 2>", Some(TypedValue::Float32Vector(vec![1.0, 0.5])));
         check("5", "timestamp", Some(TypedValue::Timestamp(5)));
         let times = TypedValue::List(vec![TypedValue::Timestamp(5)]);
         check("[5]", "list<timestamp>", Some(times));
@@ -211,17 +180,11 @@ mod tests {
     fn literals_that_do_not_fit_their_type_are_refused() {
         for (json, ty) in [
             ("1.0", "int64"),
-            ("2147483648", "int32"),
-            ("1e300", "float32"),
-            ("70000", "vector<float16, 1>"),
             ("9007199254740993", "float64"),
-            ("1", "bool"),
-            ("1", "string"),
-            ("[1]", "vector<int8, 2>"),
-            ("[null]", "list<int64>"),
+            ("1.5", "timestamp"),
+            ("\"5\"", "timestamp"),
             ("[null]", "list<timestamp>"),
             ("[1.0]", "vector<int8, 1>"),
-            ("\"not base64!\"", "bytes"),
         ] {
             check(json, ty, None);
         }

@@ -1,5 +1,4 @@
-//! Converts values of Arrow arrays to typed values. An integer, a time or a text is exact or
-//! refused. A number for a float feature is rounded to the feature's width, as in JSON.
+//! Passes the values of Arrow arrays to the shared conversion.
 //!
 //! `docs/reference/export.md` lists the types; a test compares that table with [`accepts_type`].
 //!
@@ -7,27 +6,31 @@
 //! column.
 
 use super::event_time;
-use crate::{InvalidValueError, table_text, value_json, value_text};
+use crate::{InvalidValueError, table_text, value_json};
 use arrow_array::{
-    AnyDictionaryArray, Array, ArrayRef,
+    AnyDictionaryArray, Array, ArrayRef, ArrowPrimitiveType, OffsetSizeTrait,
     cast::AsArray,
     types::{
         Date32Type, Date64Type, Decimal32Type, Decimal64Type, Decimal128Type, Decimal256Type,
-        Float16Type, Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type,
-        TimestampMicrosecondType, TimestampMillisecondType, TimestampNanosecondType,
+        DecimalType, Float16Type, Float32Type, Float64Type, Int8Type, Int16Type, Int32Type,
+        Int64Type, TimestampMicrosecondType, TimestampMillisecondType, TimestampNanosecondType,
         TimestampSecondType, UInt8Type, UInt16Type, UInt32Type, UInt64Type,
     },
 };
 use arrow_schema::{DataType, TimeUnit};
-use half::f16;
 use proto::{
-    conversion::source_number::SourceNumber,
+    conversion::{
+        input::{self, Input, InputSource, NumbersInText, Rules},
+        source_number::SourceNumber,
+    },
     time::TimeUnit as EpochUnit,
-    types::{ElementType, FeatureType, ScalarType},
+    types::{FeatureType, ScalarType},
     value::TypedValue,
 };
+use std::{fmt, ops::Range};
 
 pub(super) const DAY_SECONDS: i64 = 86_400;
+const RULES: Rules<'_> = Rules { numbers_in_text: NumbersInText::Refused, ..Rules::FILE };
 
 /// Whether a column of this Arrow type can be read as `ty`. Single values may still be refused.
 pub fn accepts_type(data_type: &DataType, ty: FeatureType) -> bool {
@@ -86,9 +89,134 @@ pub fn is_time(data_type: &DataType) -> bool {
     }
 }
 
-/// Whether the value is null. Arrays of type null do not say it themselves.
-fn is_null(array: &dyn Array, row: usize) -> bool {
-    *array.data_type() == DataType::Null || array.is_null(row)
+/// One value of an array.
+#[derive(Clone, Copy)]
+struct ArrowValue<'a> {
+    array: &'a dyn Array,
+    row: usize,
+}
+
+impl<'a> ArrowValue<'a> {
+    /// The value of a row. That of a dictionary is the value that its key refers to.
+    fn new(array: &'a dyn Array, row: usize) -> Self {
+        match array.as_any_dictionary_opt() {
+            Some(dictionary) if !array.is_null(row) => {
+                Self::new(dictionary.values(), dictionary_index(dictionary, row))
+            }
+            _ => Self { array, row },
+        }
+    }
+
+    #[inline]
+    fn read(self) -> Input<'a> {
+        let Self { array, row } = self;
+        let integer = |value| Input::Number(SourceNumber::Integer(value));
+        let decimal = |digits: String| Input::Number(SourceNumber::Decimal(digits.into()));
+        match array.data_type() {
+            // Arrays of type null do not say it themselves.
+            DataType::Null => Input::Null,
+            _ if array.is_null(row) => Input::Null,
+            DataType::Boolean => Input::Bool(array.as_boolean().value(row)),
+            DataType::Int8 => integer(self.get::<Int8Type>().into()),
+            DataType::Int16 => integer(self.get::<Int16Type>().into()),
+            DataType::Int32 => integer(self.get::<Int32Type>().into()),
+            DataType::Int64 => integer(self.get::<Int64Type>().into()),
+            DataType::UInt8 => integer(self.get::<UInt8Type>().into()),
+            DataType::UInt16 => integer(self.get::<UInt16Type>().into()),
+            DataType::UInt32 => integer(self.get::<UInt32Type>().into()),
+            DataType::UInt64 => integer(self.get::<UInt64Type>().into()),
+            DataType::Float16 => Input::Number(SourceNumber::Float16(self.get::<Float16Type>())),
+            DataType::Float32 => Input::Number(SourceNumber::Float32(self.get::<Float32Type>())),
+            DataType::Float64 => Input::Number(SourceNumber::Float64(self.get::<Float64Type>())),
+            // Databases without other integers use this type for all of them.
+            DataType::Decimal128(_, 0) => integer(self.get::<Decimal128Type>()),
+            DataType::Decimal32(..) => decimal(self.digits::<Decimal32Type>()),
+            DataType::Decimal64(..) => decimal(self.digits::<Decimal64Type>()),
+            DataType::Decimal128(..) => decimal(self.digits::<Decimal128Type>()),
+            DataType::Decimal256(..) => decimal(self.digits::<Decimal256Type>()),
+            DataType::Utf8 => Input::Text(array.as_string::<i32>().value(row).into()),
+            DataType::LargeUtf8 => Input::Text(array.as_string::<i64>().value(row).into()),
+            DataType::Utf8View => Input::Text(array.as_string_view().value(row).into()),
+            DataType::Dictionary(_, values) if is_text(values) => Self::new(array, row).read(),
+            DataType::Binary => Input::Bytes(array.as_binary::<i32>().value(row)),
+            DataType::LargeBinary => Input::Bytes(array.as_binary::<i64>().value(row)),
+            DataType::BinaryView => Input::Bytes(array.as_binary_view().value(row)),
+            DataType::FixedSizeBinary(_) => Input::Bytes(array.as_fixed_size_binary().value(row)),
+            DataType::Timestamp(TimeUnit::Second, _) => {
+                Input::Time(self.get::<TimestampSecondType>(), EpochUnit::Seconds)
+            }
+            DataType::Timestamp(TimeUnit::Millisecond, _) => {
+                Input::Time(self.get::<TimestampMillisecondType>(), EpochUnit::Milliseconds)
+            }
+            DataType::Timestamp(TimeUnit::Microsecond, _) => {
+                Input::Time(self.get::<TimestampMicrosecondType>(), EpochUnit::Microseconds)
+            }
+            DataType::Timestamp(TimeUnit::Nanosecond, _) => {
+                Input::Time(self.get::<TimestampNanosecondType>(), EpochUnit::Nanoseconds)
+            }
+            DataType::Date32 => {
+                Input::Time(i64::from(self.get::<Date32Type>()) * DAY_SECONDS, EpochUnit::Seconds)
+            }
+            DataType::Date64 => Input::Time(self.get::<Date64Type>(), EpochUnit::Milliseconds),
+            _ => Input::Other,
+        }
+    }
+
+    fn get<T: ArrowPrimitiveType>(self) -> T::Native {
+        self.array.as_primitive::<T>().value(self.row)
+    }
+
+    fn digits<T: DecimalType>(self) -> String {
+        self.array.as_primitive::<T>().value_as_string(self.row)
+    }
+}
+
+impl InputSource for ArrowValue<'_> {
+    fn to_input(&self) -> Input<'_> {
+        self.read()
+    }
+
+    fn items(self) -> Option<impl ExactSizeIterator<Item = Self>> {
+        let (items, rows) = list_items(self.array, self.row)?;
+        Some(rows.map(|row| Self { array: items.as_ref(), row }))
+    }
+}
+
+impl fmt::Display for ArrowValue<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.read() {
+            Input::Time(count, _) => write!(f, "{count}"),
+            _ if self.items().is_some() => f.write_str("the list"),
+            _ => write!(f, "a {}", self.array.data_type()),
+        }
+    }
+}
+
+/// The dictionary index of row `row`, which must not be null.
+fn dictionary_index(dictionary: &dyn AnyDictionaryArray, row: usize) -> usize {
+    let key = ArrowValue { array: dictionary.keys(), row }.read();
+    let Input::Number(SourceNumber::Integer(key)) = key else {
+        unreachable!("dictionary keys are integers");
+    };
+    usize::try_from(key).expect("dictionary keys begin at 0")
+}
+
+/// The elements of all lists of an array, and the range of those that are in row `row`.
+pub(super) fn list_items(array: &dyn Array, row: usize) -> Option<(&ArrayRef, Range<usize>)> {
+    fn items<O: OffsetSizeTrait>(array: &dyn Array, row: usize) -> (&ArrayRef, Range<usize>) {
+        let lists = array.as_list::<O>();
+        let offsets = lists.value_offsets();
+        (lists.values(), offsets[row].as_usize()..offsets[row + 1].as_usize())
+    }
+    match array.data_type() {
+        DataType::List(_) => Some(items::<i32>(array, row)),
+        DataType::LargeList(_) => Some(items::<i64>(array, row)),
+        DataType::FixedSizeList(_, length) => {
+            let length = usize::try_from(*length).ok()?;
+            Some((array.as_fixed_size_list().values(), row * length..(row + 1) * length))
+        }
+        _ => None,
+    }
 }
 
 /// Reads one value of a column that [`accepts_type`] accepted.
@@ -97,116 +225,14 @@ pub fn read(
     row: usize,
     ty: FeatureType,
 ) -> Result<TypedValue, InvalidValueError> {
-    if let Some(dictionary) = array.as_any_dictionary_opt() {
-        return if dictionary.is_null(row) {
-            Ok(TypedValue::Null)
-        } else {
-            read(dictionary.values(), dictionary_index(dictionary, row), ty)
-        };
+    let value = ArrowValue::new(array, row);
+    if !matches!(ty, FeatureType::Scalar(_))
+        && is_text(array.data_type())
+        && let Input::Text(json) = value.read()
+    {
+        return table_text::parse(ty, &json);
     }
-    if is_null(array, row) {
-        return Ok(TypedValue::Null);
-    }
-    match ty {
-        FeatureType::Scalar(scalar) => read_scalar(array, row, scalar),
-        FeatureType::List(_) | FeatureType::Vector(..) if is_text(array.data_type()) => {
-            text_at(array, row).map_or(Ok(TypedValue::Null), |text| table_text::parse(ty, text))
-        }
-        FeatureType::List(scalar) => {
-            let items = list_items(array, row).ok_or_else(|| type_error(array, ty))?;
-            (0..items.len())
-                .map(|index| {
-                    read_element(&items, index, |index| read_scalar(&items, index, scalar))
-                })
-                .collect::<Result<_, _>>()
-                .map(TypedValue::List)
-        }
-        FeatureType::Vector(element, dimension) => {
-            let items = list_items(array, row).ok_or_else(|| type_error(array, ty))?;
-            if items.len() != dimension as usize {
-                let found = format!("a list of {} elements", items.len());
-                return Err(InvalidValueError(format!("{found} is not a {ty}")));
-            }
-            read_vector(&items, element)
-        }
-    }
-}
-
-fn read_element<T>(
-    items: &dyn Array,
-    index: usize,
-    read: impl FnOnce(usize) -> Result<T, InvalidValueError>,
-) -> Result<T, InvalidValueError> {
-    if is_null(items, index) {
-        return Err(InvalidValueError(format!(
-            "element {index} of the list is null; lists and vectors cannot contain nulls"
-        )));
-    }
-    read(index)
-}
-
-/// The elements of a list.
-pub(super) fn list_items(array: &dyn Array, row: usize) -> Option<ArrayRef> {
-    match array.data_type() {
-        DataType::List(_) => Some(array.as_list::<i32>().value(row)),
-        DataType::LargeList(_) => Some(array.as_list::<i64>().value(row)),
-        DataType::FixedSizeList(..) => Some(array.as_fixed_size_list().value(row)),
-        _ => None,
-    }
-}
-
-fn read_vector(
-    items: &dyn Array,
-    element_type: ElementType,
-) -> Result<TypedValue, InvalidValueError> {
-    let range = 0..items.len();
-    match element_type {
-        ElementType::Float32 => range
-            .map(|index| read_element(items, index, |index| read_float32(items, index)))
-            .collect::<Result<_, _>>()
-            .map(TypedValue::Float32Vector),
-        ElementType::Float16 => range
-            .map(|index| read_element(items, index, |index| read_float16(items, index)))
-            .collect::<Result<_, _>>()
-            .map(TypedValue::Float16Vector),
-        ElementType::Int8 => range
-            .map(|index| read_element(items, index, |index| read_integer(items, index, "int8")))
-            .collect::<Result<_, _>>()
-            .map(TypedValue::Int8Vector),
-    }
-}
-
-fn read_scalar(
-    array: &dyn Array,
-    row: usize,
-    scalar: ScalarType,
-) -> Result<TypedValue, InvalidValueError> {
-    match scalar {
-        ScalarType::Bool => {
-            array.as_boolean_opt().map(|values| TypedValue::Bool(values.value(row)))
-        }
-        ScalarType::Int32 => return read_integer(array, row, "int32").map(TypedValue::Int32),
-        ScalarType::Int64 => return read_integer(array, row, "int64").map(TypedValue::Int64),
-        ScalarType::Float32 => return read_float32(array, row).map(TypedValue::Float32),
-        ScalarType::Float64 => {
-            return read_number(array, row).map(|number| TypedValue::Float64(number.to_float64()));
-        }
-        ScalarType::String => match text_at(array, row) {
-            Some(text) => Some(TypedValue::String(text.to_owned())),
-            None => bytes_at(array, row)
-                .map(|bytes| std::str::from_utf8(bytes).map(str::to_owned))
-                .transpose()
-                .map_err(|_| InvalidValueError("the bytes are not a text in UTF-8".to_owned()))?
-                .map(TypedValue::String),
-        },
-        ScalarType::Bytes => bytes_at(array, row).map(|bytes| TypedValue::Bytes(bytes.to_vec())),
-        ScalarType::Timestamp => text_at(array, row)
-            .map(value_text::parse_time)
-            .or_else(|| micros_at(array, row))
-            .transpose()?
-            .map(TypedValue::Timestamp),
-    }
-    .ok_or_else(|| type_error(array, FeatureType::Scalar(scalar)))
+    input::convert(value, ty, &RULES)
 }
 
 /// Reads a row's event time in microseconds, from a timestamp, a number in `unit`, or a text.
@@ -216,27 +242,22 @@ pub fn read_event_time(
     row: usize,
     unit: Option<EpochUnit>,
 ) -> Result<Option<i64>, InvalidValueError> {
-    if is_null(array, row) {
-        return Ok(None);
-    }
-    if let Some(dictionary) = array.as_any_dictionary_opt() {
-        return read_event_time(dictionary.values(), dictionary_index(dictionary, row), unit);
-    }
-    let event_time = match unit {
-        Some(unit) => match number_at(array, row) {
-            Some(SourceNumber::Float { value, mantissa_bits: 53 }) if value.fract() != 0.0 => {
-                event_time::parse_count(unit, &value.to_string())
+    let value = ArrowValue::new(array, row);
+    let event_time = match (value.read(), unit) {
+        (Input::Null, _) => return Ok(None),
+        (_, None) => input::convert_time(value, &RULES),
+        (Input::Number(SourceNumber::Float64(count)), Some(unit)) if count.fract() != 0.0 => {
+            event_time::parse_count(unit, &count.to_string())
+        }
+        (Input::Number(SourceNumber::Decimal(text)), Some(unit)) => {
+            event_time::parse_count(unit, &text)
+        }
+        (_, Some(unit)) => {
+            match input::convert(value, FeatureType::Scalar(ScalarType::Int64), &RULES)? {
+                TypedValue::Int64(count) => event_time::from_count(unit, count),
+                _ => unreachable!("a value that is not null has the requested type"),
             }
-            Some(SourceNumber::Decimal(text)) => event_time::parse_count(unit, &text),
-            _ => read_integer(array, row, "int64")
-                .and_then(|count| event_time::from_count(unit, count)),
-        },
-        None => match text_at(array, row) {
-            Some(text) => value_text::parse_time(text),
-            None => micros_at(array, row).unwrap_or_else(|| {
-                Err(type_error(array, FeatureType::Scalar(ScalarType::Timestamp)))
-            }),
-        },
+        }
     };
     event_time.map(Some)
 }
@@ -264,153 +285,16 @@ pub fn check_event_time_type(
     }
 }
 
-/// The dictionary index of row `row`, which must not be null.
-fn dictionary_index(dictionary: &dyn AnyDictionaryArray, row: usize) -> usize {
-    integer_at(dictionary.keys(), row)
-        .and_then(|key| usize::try_from(key).ok())
-        .expect("dictionary keys are integers from 0")
-}
-
-fn integer_at(array: &dyn Array, row: usize) -> Option<i128> {
-    Some(match array.data_type() {
-        DataType::Int8 => array.as_primitive::<Int8Type>().value(row).into(),
-        DataType::Int16 => array.as_primitive::<Int16Type>().value(row).into(),
-        DataType::Int32 => array.as_primitive::<Int32Type>().value(row).into(),
-        DataType::Int64 => array.as_primitive::<Int64Type>().value(row).into(),
-        DataType::UInt8 => array.as_primitive::<UInt8Type>().value(row).into(),
-        DataType::UInt16 => array.as_primitive::<UInt16Type>().value(row).into(),
-        DataType::UInt32 => array.as_primitive::<UInt32Type>().value(row).into(),
-        DataType::UInt64 => array.as_primitive::<UInt64Type>().value(row).into(),
-        _ => return None,
-    })
-}
-
-fn number_at(array: &dyn Array, row: usize) -> Option<SourceNumber> {
-    if let Some(value) = integer_at(array, row) {
-        return Some(SourceNumber::Integer(value));
-    }
-    Some(match array.data_type() {
-        DataType::Float16 => {
-            SourceNumber::from_float16(array.as_primitive::<Float16Type>().value(row))
-        }
-        DataType::Float32 => {
-            SourceNumber::from_float32(array.as_primitive::<Float32Type>().value(row))
-        }
-        DataType::Float64 => {
-            SourceNumber::from_float64(array.as_primitive::<Float64Type>().value(row))
-        }
-        // Databases without other integers use this type for all of them.
-        DataType::Decimal128(_, 0) => {
-            SourceNumber::Integer(array.as_primitive::<Decimal128Type>().value(row))
-        }
-        _ => SourceNumber::Decimal(decimal_at(array, row)?),
-    })
-}
-
-fn decimal_at(array: &dyn Array, row: usize) -> Option<String> {
-    Some(match array.data_type() {
-        DataType::Decimal32(..) => array.as_primitive::<Decimal32Type>().value_as_string(row),
-        DataType::Decimal64(..) => array.as_primitive::<Decimal64Type>().value_as_string(row),
-        DataType::Decimal128(..) => array.as_primitive::<Decimal128Type>().value_as_string(row),
-        DataType::Decimal256(..) => array.as_primitive::<Decimal256Type>().value_as_string(row),
-        _ => return None,
-    })
-}
-
-fn read_integer<T: TryFrom<i128>>(
-    array: &dyn Array,
-    row: usize,
-    name: &str,
-) -> Result<T, InvalidValueError> {
-    number_at(array, row)
-        .ok_or_else(|| InvalidValueError(format!("a {} is not {name}", array.data_type())))?
-        .to_integer(name)
-}
-
-fn read_float32(array: &dyn Array, row: usize) -> Result<f32, InvalidValueError> {
-    if let Some(values) = array.as_primitive_opt::<Float32Type>() {
-        return Ok(values.value(row));
-    }
-    read_number(array, row)?.to_float32()
-}
-
-fn read_float16(array: &dyn Array, row: usize) -> Result<f16, InvalidValueError> {
-    if let Some(values) = array.as_primitive_opt::<Float16Type>() {
-        return Ok(values.value(row));
-    }
-    read_number(array, row)?.to_float16()
-}
-
-fn read_number(array: &dyn Array, row: usize) -> Result<SourceNumber, InvalidValueError> {
-    number_at(array, row)
-        .ok_or_else(|| InvalidValueError(format!("a {} is not a number", array.data_type())))
-}
-
-fn text_at(array: &dyn Array, row: usize) -> Option<&str> {
-    Some(match array.data_type() {
-        DataType::Utf8 => array.as_string::<i32>().value(row),
-        DataType::LargeUtf8 => array.as_string::<i64>().value(row),
-        DataType::Utf8View => array.as_string_view().value(row),
-        DataType::Dictionary(..) => {
-            let dictionary = array.as_any_dictionary();
-            let key = dictionary_index(dictionary, row);
-            return text_at(dictionary.values(), key);
-        }
-        _ => return None,
-    })
-}
-
-fn bytes_at(array: &dyn Array, row: usize) -> Option<&[u8]> {
-    Some(match array.data_type() {
-        DataType::Binary => array.as_binary::<i32>().value(row),
-        DataType::LargeBinary => array.as_binary::<i64>().value(row),
-        DataType::BinaryView => array.as_binary_view().value(row),
-        DataType::FixedSizeBinary(_) => array.as_fixed_size_binary().value(row),
-        _ => return None,
-    })
-}
-
-fn micros_at(array: &dyn Array, row: usize) -> Option<Result<i64, InvalidValueError>> {
-    let (unit, count) = match array.data_type() {
-        DataType::Timestamp(TimeUnit::Second, _) => {
-            (EpochUnit::Seconds, array.as_primitive::<TimestampSecondType>().value(row))
-        }
-        DataType::Timestamp(TimeUnit::Millisecond, _) => {
-            (EpochUnit::Milliseconds, array.as_primitive::<TimestampMillisecondType>().value(row))
-        }
-        DataType::Timestamp(TimeUnit::Microsecond, _) => {
-            (EpochUnit::Microseconds, array.as_primitive::<TimestampMicrosecondType>().value(row))
-        }
-        DataType::Timestamp(TimeUnit::Nanosecond, _) => {
-            (EpochUnit::Nanoseconds, array.as_primitive::<TimestampNanosecondType>().value(row))
-        }
-        DataType::Date64 => {
-            (EpochUnit::Milliseconds, array.as_primitive::<Date64Type>().value(row))
-        }
-        DataType::Date32 => {
-            let days = array.as_primitive::<Date32Type>().value(row);
-            (EpochUnit::Seconds, i64::from(days) * DAY_SECONDS)
-        }
-        _ => return None,
-    };
-    Some(event_time::to_micros(unit, count))
-}
-
-fn type_error(array: &dyn Array, ty: FeatureType) -> InvalidValueError {
-    InvalidValueError(format!("a {} is not a {ty}", array.data_type()))
-}
-
 /// A value as JSON, with its type in the file. Used for the rejects file.
 pub fn to_json(array: &dyn Array, row: usize) -> serde_json::Value {
-    if let Some(number) = integer_at(array, row).filter(|_| !array.is_null(row)) {
-        return match (i64::try_from(number), u64::try_from(number)) {
-            (Ok(number), _) => number.into(),
-            (_, Ok(number)) => number.into(),
-            _ => number.to_string().into(),
-        };
-    }
-    if let Some(decimal) = decimal_at(array, row).filter(|_| !array.is_null(row)) {
-        return decimal.into();
+    match (ArrowValue { array, row }).read() {
+        Input::Number(SourceNumber::Integer(number)) if array.data_type().is_integer() => {
+            return serde_json::Number::from_i128(number).into();
+        }
+        Input::Number(number) if !array.data_type().is_floating() => {
+            return number.to_string().into();
+        }
+        _ => {}
     }
     type_in_json(array.data_type()).and_then(|ty| read(array, row, ty).ok()).map_or_else(
         || format!("a {}", array.data_type()).into(),

@@ -10,13 +10,9 @@ use super::event_time::EventTimeColumn;
 use crate::{
     InvalidValueError,
     definition::{ClientFeature, ClientJoinKey, ViewSchema},
-    table_text, value_text,
+    table_text,
 };
-use proto::{
-    name::EVENT_TIME,
-    types::{FeatureType, ScalarType},
-    value::TypedValue,
-};
+use proto::{name::EVENT_TIME, types::FeatureType, value::TypedValue};
 use std::str::FromStr;
 
 /// The columns that are the event time without `--event-time`, in any case: Atoll's name, and that
@@ -209,7 +205,7 @@ impl ColumnBinding {
 
     /// Parses a field that is given as text.
     pub fn parse_text(&self, field: RowField, text: &str) -> Result<TypedValue, InvalidValueError> {
-        parse_text(self.type_of(field), text)
+        table_text::parse(self.type_of(field), text)
     }
 
     /// The name of a join key or feature.
@@ -387,16 +383,6 @@ impl ColumnBinding {
             .iter()
             .map(|key| key.name.as_str())
             .chain(self.features.iter().map(|feature| feature.name.as_str()))
-    }
-}
-
-/// Parses a value that is given as text in a file or in its path.
-pub(super) fn parse_text(ty: FeatureType, text: &str) -> Result<TypedValue, InvalidValueError> {
-    match ty {
-        FeatureType::Scalar(ScalarType::Timestamp) => {
-            value_text::parse_time(text).map(TypedValue::Timestamp)
-        }
-        ty => table_text::parse(ty, text),
     }
 }
 

@@ -166,7 +166,7 @@ fn damaged(error: ::csv::Error) -> FormatError {
 
 #[cfg(test)]
 mod tests {
-    use super::super::column_binding::parse_text;
+    use crate::table_text;
     use proto::types::{FeatureType, ScalarType};
 
     #[test]
@@ -194,10 +194,10 @@ mod tests {
                 let ty: FeatureType = name.parse().unwrap();
                 types.push(name);
                 for text in examples(cells[1]).chain(examples(cells[2])) {
-                    assert!(parse_text(ty, text).is_ok(), "{ty} refuses {text}");
+                    assert!(table_text::parse(ty, text).is_ok(), "{ty} refuses {text}");
                 }
                 for text in examples(cells[3]) {
-                    assert!(parse_text(ty, text).is_err(), "{ty} accepts {text}");
+                    assert!(table_text::parse(ty, text).is_err(), "{ty} accepts {text}");
                 }
             }
         }

@@ -2,7 +2,7 @@
 //! contains integers.
 
 use crate::{InvalidValueError, value_text};
-use proto::time::TimeUnit;
+use proto::{conversion::ConversionError, time::TimeUnit};
 use std::str::FromStr;
 
 /// The value of `--event-time`.
@@ -48,7 +48,9 @@ pub fn parse_count(unit: TimeUnit, text: &str) -> Result<i64, InvalidValueError>
 /// another unit.
 pub fn from_count(unit: TimeUnit, count: i64) -> Result<i64, InvalidValueError> {
     match TimeUnit::guess(count).filter(|(guess, _)| *guess != unit) {
-        None => to_micros(unit, count),
+        None => unit.to_micros(count).ok_or_else(|| {
+            InvalidValueError::new(&count.to_string(), ConversionError::TimeOutOfRange(unit))
+        }),
         Some((guess, _)) => Err(InvalidValueError(format!(
             "{count} is no plausible time in {}; it looks like {}, so use --event-time COLUMN:{}",
             unit.as_str(),
@@ -56,14 +58,6 @@ pub fn from_count(unit: TimeUnit, count: i64) -> Result<i64, InvalidValueError> 
             guess.symbol()
         ))),
     }
-}
-
-/// Converts a time in `unit` to microseconds since 1970.
-pub fn to_micros(unit: TimeUnit, count: i64) -> Result<i64, InvalidValueError> {
-    unit.to_micros(count).ok_or_else(|| {
-        let problem = format!("{} after 1970 is out of range", unit.symbol());
-        InvalidValueError::new(&count.to_string(), problem)
-    })
 }
 
 /// The value does not name a column.

@@ -189,22 +189,8 @@ impl<R: BufRead> JsonlSource<R> {
             );
             return Err(RowError::new(ErrorReason::InvalidRequest, name, message));
         }
-        let value = match self.binding.type_of(field) {
-            FeatureType::Scalar(ScalarType::Timestamp) if json != "null" => {
-                parse_time(json).map(TypedValue::Timestamp)
-            }
-            FeatureType::List(ScalarType::Timestamp) if json.starts_with('[') => {
-                let items: Vec<&RawValue> = serde_json::from_str(json).expect("the line is JSON");
-                items
-                    .iter()
-                    .map(|item| parse_time(item.get()).map(TypedValue::Timestamp))
-                    .collect::<Result<_, _>>()
-                    .map(TypedValue::List)
-            }
-            ty => value_json::parse(ty, json),
-        };
-        let value =
-            value.map_err(|error| RowError::for_value(self.binding.name_of(field), &error))?;
+        let value = value_json::parse(self.binding.type_of(field), json)
+            .map_err(|error| RowError::for_value(self.binding.name_of(field), &error))?;
         row.set_field(field, value)
     }
 

@@ -218,7 +218,8 @@ fn read_vectors(array: &dyn Array, dimension: usize) -> Option<Vec<f32>> {
             elements.resize(elements.len() + dimension, 0.0);
             continue;
         }
-        let items = arrow_value::list_items(array, row)?;
+        let (items, rows) = arrow_value::list_items(array, row)?;
+        let items = items.slice(rows.start, rows.len());
         if items.len() != dimension || items.logical_null_count() > 0 {
             return None;
         }

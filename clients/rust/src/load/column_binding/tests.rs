@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::definition::ClientView;
-use proto::version::OrderBy;
+use proto::{types::ScalarType, version::OrderBy};
 
 fn view_schema() -> ViewSchema {
     let feature = |name: &str, ty: &str| ClientFeature {
