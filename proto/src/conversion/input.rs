@@ -128,13 +128,15 @@ fn convert_items<T>(
     if matches!(ty, FeatureType::Vector(_, dimension) if length != dimension as usize) {
         return Err(explain(list, &ConversionError::WrongLength { length, ty }));
     }
-    items
-        .enumerate()
-        .map(|(index, item)| match item.to_input() {
-            Input::Null => Err(explain(list, &ConversionError::NullElement { index, ty })),
-            input => convert(input).map_err(|error| explain(item, &error)),
-        })
-        .collect()
+    // Collecting results would lose the length, and grow a long vector many times.
+    let mut values = Vec::with_capacity(length);
+    for (index, item) in items.enumerate() {
+        values.push(match item.to_input() {
+            Input::Null => return Err(explain(list, &ConversionError::NullElement { index, ty })),
+            input => convert(input).map_err(|error| explain(item, &error))?,
+        });
+    }
+    Ok(values)
 }
 
 #[cold]
