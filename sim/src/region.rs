@@ -27,7 +27,7 @@ pub use coverage::RareStateCounts;
 pub use operator::{IN_SYNC_TIMEOUT, RESPONSE_TIMEOUT};
 
 use crate::{
-    faults::{Host, HostFault},
+    faults::{Host, HostFault, VolumeFaultKind},
     history::{History, HistoryEvent, HistoryTime},
     outcome,
     random::Random,
@@ -43,8 +43,8 @@ use crate::{
 use ::node::{components::Components, config::Durability};
 pub use fault_generator::{ScenarioName, UnknownScenarioError};
 use fault_triggers::FaultTriggers;
+use faults::NODES;
 pub use faults::RegionFaults;
-use faults::{NODES, VolumeFaultKind};
 use proto::limits::REQUEST_ID_WINDOW;
 use replication::injected_bug::{BugInjection, InjectedBug};
 use scenario_driver::ScenarioDriver;

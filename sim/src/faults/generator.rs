@@ -92,10 +92,8 @@ impl FaultScheduleGenerator<'_> {
         let host = Host(self.random.next_below(self.budget.host_count as u64) as usize);
         let other = Host(self.random.next_below(self.budget.host_count as u64) as usize);
         match self.random.next_below(10) {
-            0..4 => {
-                self.take_down(now, end, host, HostFault::Crash(host), HostFault::Restart(host));
-            }
-            4..6 => self.take_down(now, end, host, HostFault::Pause(host), HostFault::Resume(host)),
+            0..4 => self.take_down(now, end, host, HostFault::Crash(host)),
+            4..6 => self.take_down(now, end, host, HostFault::Pause(host)),
             6 => self.lose_disk(now, end, host),
             _ => self.partition_link(now, end, host.min(other), host.max(other)),
         }
@@ -106,17 +104,10 @@ impl FaultScheduleGenerator<'_> {
         is_up && self.down_until.len() < self.budget.max_down_hosts && now > self.next_outage_from
     }
 
-    fn take_down(
-        &mut self,
-        now: Duration,
-        end: Duration,
-        host: Host,
-        fault: HostFault,
-        recovery: HostFault,
-    ) {
+    fn take_down(&mut self, now: Duration, end: Duration, host: Host, fault: HostFault) {
         if self.can_take_down(now, host) {
             self.down_until.push((host, end));
-            self.add_fault_and_recovery(now, fault, end, recovery);
+            self.events.extend(fault.during(&(now..end)));
         }
     }
 
@@ -128,12 +119,7 @@ impl FaultScheduleGenerator<'_> {
             self.lost_disk_count += 1;
             self.next_outage_from = refilled_at;
             self.down_until.push((host, end));
-            self.add_fault_and_recovery(
-                now,
-                HostFault::LoseDisk(host),
-                end,
-                HostFault::Restart(host),
-            );
+            self.events.extend(HostFault::LoseDisk(host).during(&(now..end)));
         }
     }
 
@@ -144,24 +130,8 @@ impl FaultScheduleGenerator<'_> {
             && self.partitioned_until.len() < self.budget.max_partitioned_links
         {
             self.partitioned_until.push(((one, other), end));
-            self.add_fault_and_recovery(
-                now,
-                HostFault::Partition(one, other),
-                end,
-                HostFault::Repair(one, other),
-            );
+            self.events.extend(HostFault::Partition(one, other).during(&(now..end)));
         }
-    }
-
-    fn add_fault_and_recovery(
-        &mut self,
-        now: Duration,
-        fault: HostFault,
-        end: Duration,
-        recovery: HostFault,
-    ) {
-        self.events.push(ScheduledFault { at: now, fault });
-        self.events.push(ScheduledFault { at: end, fault: recovery });
     }
 }
 

@@ -1,6 +1,6 @@
-//! Fault schedules and their text format.
+//! The faults, their names, and schedules of them.
 
-use std::{fmt, str::FromStr, time::Duration};
+use std::{fmt, ops::Range, time::Duration};
 
 /// The number of a host, counted from 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -39,6 +39,46 @@ pub enum HostFault {
     EndSlowNetwork(Host, Host),
     /// The wall clock of the host is wrong by this many milliseconds from now on.
     SetClock(Host, i64),
+}
+
+impl HostFault {
+    /// Returns the event that ends this fault.
+    ///
+    /// # Panics
+    ///
+    /// If this is the end of a fault.
+    pub fn recovery(self) -> Self {
+        match self {
+            Self::Crash(host) | Self::LoseDisk(host) | Self::LoseStore(host) => Self::Restart(host),
+            Self::Partition(one, other) => Self::Repair(one, other),
+            Self::PartitionOneWay(from, to) => Self::RepairOneWay(from, to),
+            Self::Pause(host) => Self::Resume(host),
+            Self::SlowNetwork(one, other, _) => Self::EndSlowNetwork(one, other),
+            Self::SetClock(host, _) => Self::SetClock(host, 0),
+            Self::Restart(_)
+            | Self::Repair(..)
+            | Self::RepairOneWay(..)
+            | Self::Resume(_)
+            | Self::EndSlowNetwork(..) => panic!("\"{self}\" is no fault"),
+        }
+    }
+
+    /// Schedules this fault at the start of `span`, and its recovery at the end.
+    pub fn during(self, span: &Range<Duration>) -> [ScheduledFault; 2] {
+        [(span.start, self), (span.end, self.recovery())]
+            .map(|(at, fault)| ScheduledFault { at, fault })
+    }
+}
+
+/// A fault after which a volume looks healthy and is not.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum VolumeFaultKind {
+    /// A snapshot replaces the volume while the host is down.
+    RolledBack,
+    /// The newest segments of each log in a folder are deleted while the host is down.
+    SegmentsDeleted { folder: &'static str, count: usize },
+    /// Another host starts from a snapshot while the first one runs.
+    SecondProcess,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -105,113 +145,27 @@ impl fmt::Display for FaultSchedule {
     }
 }
 
-/// A line is not a valid fault.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "{0:?} is not a valid fault; write SECONDS.MICROS (with six digits after the point), followed by crash, restart, lose-disk, lose-store, pause or resume HOST, \
-     partition, repair, partition-one-way, repair-one-way or end-slow HOST HOST, slow HOST HOST MILLIS, \
-     or set-clock HOST MILLIS"
-)]
-pub struct ParseScheduleError(String);
-
-impl FromStr for FaultSchedule {
-    type Err = ParseScheduleError;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
-        let parse_line =
-            |line: &str| parse(line).ok_or_else(|| ParseScheduleError(line.to_owned()));
-        lines.map(parse_line).collect::<Result<_, _>>().map(Self::new)
-    }
-}
-
-fn parse(line: &str) -> Option<ScheduledFault> {
-    let mut words = line.split_whitespace();
-    let (seconds, micros) = words.next()?.split_once('.')?;
-    let micros: u32 = (micros.len() == 6).then(|| micros.parse().ok())??;
-    let at = Duration::new(seconds.parse().ok()?, micros * 1_000);
-    let name = words.next()?;
-    let numbers: Option<Vec<i64>> = words.map(|word| word.parse().ok()).collect();
-    let fault = match &numbers?[..] {
-        [host] => parse_host_fault(name, parse_host(*host)?)?,
-        [host, millis] if name == "set-clock" => HostFault::SetClock(parse_host(*host)?, *millis),
-        [one, other, millis] if name == "slow" && *millis >= 0 => {
-            HostFault::SlowNetwork(parse_host(*one)?, parse_host(*other)?, *millis)
-        }
-        [one, other] => parse_link_fault(name, parse_host(*one)?, parse_host(*other)?)?,
-        _ => return None,
-    };
-    Some(ScheduledFault { at, fault })
-}
-
-fn parse_host(number: i64) -> Option<Host> {
-    usize::try_from(number).ok().map(Host)
-}
-
-fn parse_host_fault(name: &str, host: Host) -> Option<HostFault> {
-    Some(match name {
-        "crash" => HostFault::Crash(host),
-        "restart" => HostFault::Restart(host),
-        "lose-disk" => HostFault::LoseDisk(host),
-        "lose-store" => HostFault::LoseStore(host),
-        "pause" => HostFault::Pause(host),
-        "resume" => HostFault::Resume(host),
-        _ => return None,
-    })
-}
-
-fn parse_link_fault(name: &str, one: Host, other: Host) -> Option<HostFault> {
-    Some(match name {
-        "partition" => HostFault::Partition(one, other),
-        "repair" => HostFault::Repair(one, other),
-        "partition-one-way" => HostFault::PartitionOneWay(one, other),
-        "repair-one-way" => HostFault::RepairOneWay(one, other),
-        "end-slow" => HostFault::EndSlowNetwork(one, other),
-        _ => return None,
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const TEXT: &str = "0.500000 crash 1\n\
-                        1.000001 partition 0 2\n\
-                        2.000000 restart 1\n\
-                        2.500000 lose-disk 0\n\
-                        3.000000 pause 2\n\
-                        3.250000 resume 2\n\
-                        4.000000 partition-one-way 2 0\n\
-                        4.500000 repair-one-way 2 0\n\
-                        5.000000 lose-store 1\n\
-                        6.000000 set-clock 0 -2500\n\
-                        7.000000 slow 0 2 300\n\
-                        8.000000 end-slow 0 2\n\
-                        9.000000 repair 0 2\n";
+    fn create_schedule() -> FaultSchedule {
+        let at = Duration::from_millis;
+        let partition = HostFault::Partition(Host(0), Host(2)).during(&(at(1_000)..at(9_000)));
+        let crash = HostFault::Crash(Host(1)).during(&(at(500)..at(2_050)));
+        FaultSchedule::new([partition, crash].concat())
+    }
 
     #[test]
-    fn printed_schedule_parses_back() {
-        let schedule: FaultSchedule = TEXT.parse().unwrap();
-        assert_eq!(schedule.to_string(), TEXT);
-        for wrong in [
-            "1 crash 1",
-            "1.000000 crash",
-            "1.000000 crash 1 2",
-            "1.000000 burn 1",
-            "1.5 crash 1",
-            "1.000000 crash -1",
-            "1.000000 set-clock 1",
-            "1.000000 partition-one-way 1",
-            "1.000000 slow 0 1",
-            "1.000000 slow 0 1 -5",
-        ] {
-            assert!(wrong.parse::<FaultSchedule>().is_err(), "{wrong}");
-        }
+    fn schedule_prints_faults_and_recoveries_in_chronological_order() {
+        let expected = "0.500000 crash 1\n1.000000 partition 0 2\n\
+                        2.050000 restart 1\n9.000000 repair 0 2\n";
+        assert_eq!(create_schedule().to_string(), expected);
     }
 
     #[test]
     fn each_fault_is_due_exactly_once() {
-        let schedule: FaultSchedule = TEXT.parse().unwrap();
+        let schedule = create_schedule();
         let step = Duration::from_millis(100);
         let due: Vec<HostFault> = (0..100)
             .flat_map(|tick| schedule.between(step * tick, step * (tick + 1)).collect::<Vec<_>>())

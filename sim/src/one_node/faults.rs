@@ -28,10 +28,9 @@ pub fn generate(seed: u64, load_duration: Duration, final_crash_delay: Duration)
     let mut random = Random::for_purpose(seed, "faults of one node");
     let mut events = generate_outages(&mut random, load_duration);
     events.extend(generate_partitions(&mut random, load_duration));
-    let fault_at = |at, fault| ScheduledFault { at, fault };
-    events.push(fault_at(load_duration + final_crash_delay, HostFault::Crash(NODE)));
-    let restart = load_duration + final_crash_delay + Duration::from_millis(200);
-    events.push(fault_at(restart, HostFault::Restart(NODE)));
+    let final_crash = load_duration + final_crash_delay;
+    let outage = final_crash..final_crash + Duration::from_millis(200);
+    events.extend(HostFault::Crash(NODE).during(&outage));
     let schedule = FaultSchedule::new(events);
     let power_losses = PowerLoss::generate(&mut random, &schedule);
     OneNodeFaults { schedule, power_losses }
@@ -51,13 +50,8 @@ fn generate_outages(random: &mut Random, load_duration: Duration) -> Vec<Schedul
         if end > load_duration {
             return events;
         }
-        let (fault, recovery) = if random.next_chance(70) {
-            (HostFault::Crash(NODE), HostFault::Restart(NODE))
-        } else {
-            (HostFault::Pause(NODE), HostFault::Resume(NODE))
-        };
-        events.push(ScheduledFault { at: begin, fault });
-        events.push(ScheduledFault { at: end, fault: recovery });
+        let fault = if random.next_chance(70) { HostFault::Crash } else { HostFault::Pause };
+        events.extend(fault(NODE).during(&(begin..end)));
         now = end;
     }
 }
@@ -73,10 +67,7 @@ fn generate_partitions(random: &mut Random, load_duration: Duration) -> Vec<Sche
             return events;
         }
         let client = Host(1 + random.next_below(super::CLIENTS) as usize);
-        let fault = HostFault::Partition(NODE, client);
-        let recovery = HostFault::Repair(NODE, client);
-        events.push(ScheduledFault { at: begin, fault });
-        events.push(ScheduledFault { at: end, fault: recovery });
+        events.extend(HostFault::Partition(NODE, client).during(&(begin..end)));
         now = end;
     }
 }

@@ -2,7 +2,7 @@
 //! `fault_generator` and `sequential_faults` generate the faults.
 
 use crate::{
-    faults::{FaultSchedule, Host, PowerLoss},
+    faults::{FaultSchedule, Host, PowerLoss, VolumeFaultKind},
     random::Random,
 };
 use std::{fmt, ops::Range, time::Duration};
@@ -33,16 +33,6 @@ pub struct VolumeFault {
     /// When the snapshot of the volume is taken.
     pub snapshot_at: Duration,
     pub at: Duration,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum VolumeFaultKind {
-    /// The snapshot replaces the volume while the host is down.
-    RolledBack,
-    /// The newest segments of each log in a folder are deleted while the host is down.
-    SegmentsDeleted { folder: &'static str, count: usize },
-    /// Another host starts from the snapshot while the first one runs.
-    SecondProcess,
 }
 
 /// A pause of a client. A call that has no response when the pause begins stays open in the

@@ -11,7 +11,7 @@ use super::{
     status,
 };
 use crate::{
-    faults::{FaultSchedule, Host, HostFault, ScheduledFault},
+    faults::{FaultSchedule, Host, HostFault},
     random::Random,
 };
 use std::{cell::RefCell, collections::BTreeSet, error::Error, rc::Rc, time::Duration};
@@ -38,27 +38,21 @@ pub fn generate(seed: u64, times: &FaultTimes) -> RegionFaults {
         }
         now = end;
         let [host, other] = two_random_hosts(&mut random);
-        let (fault, recovery) = match random.next_below(10) {
-            0..=5 => (HostFault::Crash(host), HostFault::Restart(host)),
-            6 => (HostFault::Pause(host), HostFault::Resume(host)),
-            7 => (HostFault::PartitionOneWay(host, other), HostFault::RepairOneWay(host, other)),
-            _ => (HostFault::Partition(host, other), HostFault::Repair(host, other)),
+        let fault = match random.next_below(10) {
+            0..=5 => HostFault::Crash(host),
+            6 => HostFault::Pause(host),
+            7 => HostFault::PartitionOneWay(host, other),
+            _ => HostFault::Partition(host, other),
         };
-        events.push(ScheduledFault { at: begin, fault });
-        events.push(ScheduledFault { at: end, fault: recovery });
+        events.extend(fault.during(&(begin..end)));
     }
     for host in (0..NODES).map(Host) {
         let millis = random.next_in(0..480).cast_signed() - 240;
-        let set_clock =
-            |at, millis| ScheduledFault { at, fault: HostFault::SetClock(host, millis) };
-        events.push(set_clock(Duration::from_millis(1), millis));
-        events.push(set_clock(times.fault_period.end, 0));
+        let period = Duration::from_millis(1)..times.fault_period.end;
+        events.extend(HostFault::SetClock(host, millis).during(&period));
     }
     let [last, _] = two_random_hosts(&mut random);
-    events.extend([
-        ScheduledFault { at: times.final_crashes_at, fault: HostFault::Crash(last) },
-        ScheduledFault { at: times.healed_at, fault: HostFault::Restart(last) },
-    ]);
+    events.extend(HostFault::Crash(last).during(&(times.final_crashes_at..times.healed_at)));
     RegionFaults {
         schedule: FaultSchedule::new(events),
         power_losses: Vec::new(),

@@ -4,12 +4,12 @@
 use super::{
     RegionInjectedBug,
     coverage::{self, RareStateCounts},
-    faults::{NODES, VolumeFault, VolumeFaultKind},
+    faults::{NODES, VolumeFault},
     operator::has_other_in_sync_replicas,
     scenario_driver::ScenarioDriver,
 };
 use crate::{
-    faults::Host,
+    faults::{Host, VolumeFaultKind},
     simulation::{
         HostResult, NodeLog, SimulatedMachine,
         node::{NodeViolationError, advertise_host},

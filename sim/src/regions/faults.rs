@@ -8,7 +8,7 @@
 use super::{HOST_COUNT, hosts_in_region, region_of_host};
 use crate::{
     conflicts::REGIONS,
-    faults::{FaultSchedule, Host, HostFault, ScheduledFault},
+    faults::{FaultSchedule, Host, HostFault},
     random::Random,
 };
 use std::{ops::Range, time::Duration};
@@ -27,8 +27,7 @@ const SLOW_LATENCY_MILLIS: Range<u64> = 20..400;
 /// A fault that ends after some time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum TemporaryFault {
-    Crash(Host),
-    Pause(Host),
+    OfHost(HostFault),
     PowerLoss(usize),
     IsolateRegion(usize),
     Partition(usize, usize),
@@ -50,8 +49,8 @@ impl TemporaryFault {
         let clock_error_millis = random.next_below(2 * MAX_CLOCK_ERROR_MILLIS).cast_signed()
             - MAX_CLOCK_ERROR_MILLIS as i64;
         match random.next_below(23) {
-            0..5 => Self::Crash(host),
-            5..8 => Self::Pause(host),
+            0..5 => Self::OfHost(HostFault::Crash(host)),
+            5..8 => Self::OfHost(HostFault::Pause(host)),
             8..10 => Self::PowerLoss(region),
             10..13 => Self::IsolateRegion(region),
             13..15 => Self::Partition(region, other),
@@ -65,57 +64,41 @@ impl TemporaryFault {
     /// The hosts that the fault takes down. They must be up when it begins.
     fn affected_hosts(self) -> Vec<Host> {
         match self {
-            Self::Crash(host) | Self::Pause(host) => vec![host],
+            Self::OfHost(HostFault::Crash(host) | HostFault::Pause(host)) => vec![host],
             Self::PowerLoss(region) => hosts_in_region(region).collect(),
             _ => Vec::new(),
         }
     }
 
-    /// The faults to inject, each with the fault that ends it.
-    fn faults(self) -> Vec<(HostFault, HostFault)> {
+    /// The faults of single hosts and links that this fault consists of.
+    fn faults(self) -> Vec<HostFault> {
         match self {
-            Self::Crash(host) => vec![(HostFault::Crash(host), HostFault::Restart(host))],
-            Self::Pause(host) => vec![(HostFault::Pause(host), HostFault::Resume(host))],
-            Self::PowerLoss(region) => hosts_in_region(region)
-                .map(|host| (HostFault::Crash(host), HostFault::Restart(host)))
-                .collect(),
+            Self::OfHost(fault) => vec![fault],
+            Self::PowerLoss(region) => hosts_in_region(region).map(HostFault::Crash).collect(),
             Self::IsolateRegion(region) => {
                 let others =
                     (0..HOST_COUNT).map(Host).filter(|host| region_of_host(*host) != region);
-                others
-                    .flat_map(|other| {
-                        hosts_in_region(region).map(move |host| partition_and_repair(host, other))
-                    })
-                    .collect()
+                let isolate_from = |other| {
+                    hosts_in_region(region).map(move |host| HostFault::Partition(host, other))
+                };
+                others.flat_map(isolate_from).collect()
             }
             Self::Partition(one, other) => host_pairs(one, other)
-                .map(|(host, other_host)| partition_and_repair(host, other_host))
+                .map(|(one, other)| HostFault::Partition(one, other))
                 .collect(),
             Self::PartitionOneWay(from, to) => host_pairs(from, to)
-                .map(|(from, to)| {
-                    (HostFault::PartitionOneWay(from, to), HostFault::RepairOneWay(from, to))
-                })
+                .map(|(from, to)| HostFault::PartitionOneWay(from, to))
                 .collect(),
             Self::SlowNetwork(one, other, millis) => host_pairs(one, other)
-                .map(|(one, other)| {
-                    (
-                        HostFault::SlowNetwork(one, other, millis),
-                        HostFault::EndSlowNetwork(one, other),
-                    )
-                })
+                .map(|(one, other)| HostFault::SlowNetwork(one, other, millis))
                 .collect(),
             Self::SlowFirstRegion(millis) => host_pairs(0, 0)
                 .filter(|(one, other)| one < other)
-                .map(|(one, other)| {
-                    (
-                        HostFault::SlowNetwork(one, other, millis),
-                        HostFault::EndSlowNetwork(one, other),
-                    )
-                })
+                .map(|(one, other)| HostFault::SlowNetwork(one, other, millis))
                 .collect(),
-            Self::ClockError(region, millis) => hosts_in_region(region)
-                .map(|host| (HostFault::SetClock(host, millis), HostFault::SetClock(host, 0)))
-                .collect(),
+            Self::ClockError(region, millis) => {
+                hosts_in_region(region).map(|host| HostFault::SetClock(host, millis)).collect()
+            }
         }
     }
 }
@@ -124,10 +107,6 @@ fn host_pairs(first_region: usize, second_region: usize) -> impl Iterator<Item =
     hosts_in_region(first_region).flat_map(move |host| {
         hosts_in_region(second_region).map(move |other_host| (host, other_host))
     })
-}
-
-const fn partition_and_repair(one: Host, other: Host) -> (HostFault, HostFault) {
-    (HostFault::Partition(one, other), HostFault::Repair(one, other))
 }
 
 /// Generates the schedule of `seed`. All faults begin and end within `period`.
@@ -149,10 +128,7 @@ pub fn generate(seed: u64, period: &Range<Duration>) -> FaultSchedule {
             continue;
         }
         affected.iter().for_each(|host| next_outage_from[host.0] = end);
-        for (fault, recovery) in temporary_fault.faults() {
-            events.push(ScheduledFault { at: now, fault });
-            events.push(ScheduledFault { at: end, fault: recovery });
-        }
+        events.extend(temporary_fault.faults().iter().flat_map(|fault| fault.during(&(now..end))));
     }
 }
 

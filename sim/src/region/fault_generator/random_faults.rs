@@ -66,12 +66,7 @@ fn add_partitions(random: &mut Random, scenario: &mut RandomScenario, period: &R
         next_partition_from[index] = end + Duration::from_millis(2);
         let (one, other) = pairs[index];
         let (one, other) = if is_swapped { (other, one) } else { (one, other) };
-        let (fault, recovery) = if is_one_way {
-            let recovery = HostFault::RepairOneWay(one, other);
-            (HostFault::PartitionOneWay(one, other), recovery)
-        } else {
-            (HostFault::Partition(one, other), HostFault::Repair(one, other))
-        };
-        scenario.add_temporary_fault(&(begin..end), fault, recovery);
+        let fault = if is_one_way { HostFault::PartitionOneWay } else { HostFault::Partition };
+        scenario.add_temporary_fault(&(begin..end), fault(one, other));
     }
 }

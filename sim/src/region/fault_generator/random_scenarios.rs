@@ -7,13 +7,10 @@ use super::{
     scenario::{OutageKind, RandomScenario},
 };
 use crate::{
-    faults::{Host, HostFault},
+    faults::{Host, HostFault, VolumeFaultKind},
     random::Random,
     region::{
-        faults::{
-            DiskLoss, FaultTrigger, NODES, VolumeFault, VolumeFaultKind, random_duration,
-            shuffle_hosts,
-        },
+        faults::{DiskLoss, FaultTrigger, NODES, VolumeFault, random_duration, shuffle_hosts},
         volume_faults::COPY_LIFETIME,
     },
 };
@@ -143,8 +140,7 @@ fn late_promise(random: &mut Random, scenario: &mut RandomScenario) {
     let partition_start = pause.end + random_duration(random, 20_000..400_000);
     let partition =
         partition_start..partition_start + random_duration(random, 2_500_000..4_500_000);
-    let end = HostFault::Repair(late, leader);
-    scenario.add_temporary_fault(&partition, HostFault::Partition(late, leader), end);
+    scenario.add_temporary_fault(&partition, HostFault::Partition(late, leader));
     scenario.add_fault(outage.start, HostFault::SetClock(late, -2_400));
     scenario.add_fault(partition.end, HostFault::SetClock(late, 0));
     for client in 0..NODES {
@@ -180,16 +176,9 @@ fn partition_then_crash(random: &mut Random, scenario: &mut RandomScenario) {
     let crash = scenario.now + random_duration(random, 20_000..1_500_000);
     let crash = crash..crash + random_duration(random, 30_000..3_000_000);
     let partition = scenario.now..crash.start + random_duration(random, 1_000..2_000_000);
-    if random.next_chance(70) {
-        let end = HostFault::RepairOneWay(one, other);
-        scenario.add_temporary_fault(&partition, HostFault::PartitionOneWay(one, other), end);
-    } else {
-        scenario.add_temporary_fault(
-            &partition,
-            HostFault::Partition(one, other),
-            HostFault::Repair(one, other),
-        );
-    }
+    let is_one_way = random.next_chance(70);
+    let fault = if is_one_way { HostFault::PartitionOneWay } else { HostFault::Partition };
+    scenario.add_temporary_fault(&partition, fault(one, other));
     let host = if random.next_chance(50) { one } else { other };
     scenario.crash_host(host, crash.clone());
     scenario.now = crash.end.max(partition.end);
@@ -365,7 +354,7 @@ impl RandomScenario {
         } else {
             HostFault::LoseDisk(loss.host)
         };
-        self.add_temporary_fault(down, fault, HostFault::Restart(loss.host));
+        self.add_temporary_fault(down, fault);
         self.lost_disk = Some(loss);
     }
 }

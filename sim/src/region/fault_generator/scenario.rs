@@ -81,19 +81,13 @@ impl RandomScenario {
     }
 
     /// Adds a fault at the start of `span`, and its recovery at the end.
-    pub fn add_temporary_fault(
-        &mut self,
-        span: &Range<Duration>,
-        fault: HostFault,
-        recovery: HostFault,
-    ) {
-        self.add_fault(span.start, fault);
-        self.add_fault(span.end, recovery);
+    pub fn add_temporary_fault(&mut self, span: &Range<Duration>, fault: HostFault) {
+        self.events.extend(fault.during(span));
     }
 
     /// Crashes a host at the start of `span` and restarts it at the end.
     pub fn crash_host(&mut self, host: Host, span: Range<Duration>) {
-        self.add_temporary_fault(&span, HostFault::Crash(host), HostFault::Restart(host));
+        self.add_temporary_fault(&span, HostFault::Crash(host));
     }
 
     /// Makes a host unavailable during `span`.
@@ -101,20 +95,15 @@ impl RandomScenario {
         let others = || (0..NODES).map(Host).filter(move |other| *other != host);
         match outage {
             OutageKind::Crash => self.crash_host(host, span.clone()),
-            OutageKind::Pause => {
-                self.add_temporary_fault(span, HostFault::Pause(host), HostFault::Resume(host));
-            }
+            OutageKind::Pause => self.add_temporary_fault(span, HostFault::Pause(host)),
             OutageKind::Isolation => {
                 for other in others() {
-                    let (begin, end) =
-                        (HostFault::Partition(host, other), HostFault::Repair(host, other));
-                    self.add_temporary_fault(span, begin, end);
+                    self.add_temporary_fault(span, HostFault::Partition(host, other));
                 }
             }
             OutageKind::OutboundPartition => {
                 for other in others() {
-                    let begin = HostFault::PartitionOneWay(host, other);
-                    self.add_temporary_fault(span, begin, HostFault::RepairOneWay(host, other));
+                    self.add_temporary_fault(span, HostFault::PartitionOneWay(host, other));
                 }
             }
         }
