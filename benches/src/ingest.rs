@@ -5,10 +5,10 @@
 //! producer does not count.
 
 use crate::{
-    links::server_supervisor,
     lookup::redis::RedisServer,
     machine::read_process_cpu,
     results::{Latencies, ResultRow, average, ratio},
+    server_process::build_atoll,
 };
 use anyhow::{Context as _, ensure};
 use serde_json::{Value as Json, json};
@@ -24,7 +24,7 @@ use std::{
 };
 use test_harness::{
     broker::{BrokerOptions, KafkaBroker},
-    process::command_without_settings,
+    node::NodeProcess,
     single_node::SingleNode,
     topic::UserTopic,
 };
@@ -78,7 +78,7 @@ pub fn measure(
     window: Duration,
     baseline: Option<&Path>,
 ) -> anyhow::Result<Vec<ResultRow>> {
-    let program = server_supervisor::build_atoll()?;
+    let program = build_atoll()?;
     let folder = tempfile::tempdir()?;
     let redis = RedisServer::start()?;
     println!("{}\n", redis.version);
@@ -86,9 +86,9 @@ pub fn measure(
     let topic = UserTopic::create(&broker, TOPIC, PARTITIONS as i32);
     let mut sink = RedisSink::start(folder.path(), &broker, &redis)?;
     let programs = std::iter::once(program.as_path()).chain(baseline);
-    let mut nodes = Vec::from_iter(
-        programs.map(|program| (start_node(program, &broker), ConsumerCost::default())),
-    );
+    let nodes =
+        programs.map(|program| Ok((start_node(program, &broker)?, ConsumerCost::default())));
+    let mut nodes = nodes.collect::<anyhow::Result<Vec<_>>>()?;
     let mut java = ConsumerCost::default();
     for round in 0..=ROUNDS {
         for (node, _) in &nodes {
@@ -96,7 +96,7 @@ pub fn measure(
         }
         send(&topic, 0..key_count, round);
         for (node, cost) in &mut nodes {
-            cost.add(&[node.process_id()], || {
+            cost.add(&[node.process()?.id()], || {
                 node.atoll(&["ingest", "resume", TOPIC]).expect_success();
                 wait_for_last_records(node, key_count, round)
             })?;
@@ -139,16 +139,14 @@ pub fn measure(
     Ok(rows)
 }
 
-fn start_node(program: &Path, broker: &KafkaBroker) -> SingleNode {
-    let node = SingleNode::start_with(|serve| {
-        let mut command = command_without_settings(program);
-        let settings = serve.get_envs().filter_map(|(name, value)| Some((name, value?)));
-        command.args(serve.get_args()).envs(settings);
-        command.env("ATOLL_KAFKA__LAB__BROKERS", json!([broker.address()]).to_string());
-        command
-    });
-    node.apply(DEFINITIONS);
-    node
+fn start_node(program: &Path, broker: &KafkaBroker) -> anyhow::Result<SingleNode> {
+    let mut process = NodeProcess::single()?;
+    program.clone_into(&mut process.program);
+    let brokers = json!([broker.address()]).to_string();
+    process.environment.insert("ATOLL_KAFKA__LAB__BROKERS".into(), brokers);
+    let node = SingleNode::start_from(process);
+    node.apply_definitions(DEFINITIONS)?;
+    Ok(node)
 }
 
 /// Sends one record of about 100 bytes for each key, with the Kafka key, and waits until the broker has them.

@@ -2,10 +2,9 @@
 //! columns, and the memory of the node, side by side with another build.
 
 use crate::{
-    links::server_supervisor,
     machine,
     results::{ResultRow, average, ratio},
-    server_process::ServerProcess,
+    server_process::{ServerProcess, build_atoll},
 };
 use anyhow::{Context as _, ensure};
 use arrow_array::{
@@ -56,7 +55,7 @@ impl LoadCost {
 
 /// Loads a file of `rows` rows with this build, and with the program `baseline` if there is one.
 pub fn measure(rows: u64, baseline: Option<&Path>) -> anyhow::Result<Vec<ResultRow>> {
-    let atoll = server_supervisor::build_atoll()?;
+    let atoll = build_atoll()?;
     let folder = tempfile::tempdir()?;
     let file = folder.path().join("rows.parquet");
     write_file(&file, rows)?;
@@ -109,7 +108,7 @@ fn load_once(program: &Path, file: &Path) -> anyhow::Result<LoadCost> {
     let features =
         feature_names().map(|(name, ty)| format!("      - {{ name: {name}, type: {ty} }}\n"));
     fs::write(&definitions, format!("{DEFINITIONS}{}", features.collect::<String>()))?;
-    let mut node = ServerProcess::single_node(program, &folder.path().join("data"))?;
+    let node = ServerProcess::node_of(program)?;
     let gateway = node.address().to_string();
     let run = |arguments: &[&str], path: &Path| -> anyhow::Result<Output> {
         let mut command = Command::new(program);
@@ -119,15 +118,15 @@ fn load_once(program: &Path, file: &Path) -> anyhow::Result<LoadCost> {
     };
     let applied = run(&["apply", "--yes"], &definitions)?;
     ensure!(applied.status.success(), "{}", String::from_utf8_lossy(&applied.stderr));
-    let process = *machine::read_children(node.id())?.first().context("the node ended")?;
+    let process = node.id();
     let empty_node_bytes = machine::read_process_memory(process)?;
-    let before = (machine::finished_children_cpu()?, node.read_cpu()?);
+    let before = (machine::finished_children_cpu()?, machine::read_process_cpu(process)?);
     let load = ["-q", "load", "--project", "bench", "--view", "wide", "--file"];
     let output = run(&load, file)?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(LoadCost {
         client: machine::finished_children_cpu()?.saturating_sub(before.0),
-        node: node.read_cpu()?.saturating_sub(before.1),
+        node: machine::read_process_cpu(process)?.saturating_sub(before.1),
         empty_node_bytes,
         loaded_node_bytes: machine::read_process_memory(process)?,
     })

@@ -45,13 +45,6 @@ pub fn read_process_memory(process: u32) -> anyhow::Result<u64> {
     Ok(pages * page_size() as u64)
 }
 
-/// Returns the ids of the processes that the main thread of a process has started.
-pub fn read_children(process: u32) -> anyhow::Result<Vec<u32>> {
-    let path = format!("/proc/{process}/task/{process}/children");
-    let ids = fs::read_to_string(&path).with_context(|| format!("read {path}"))?;
-    Ok(ids.split_whitespace().map(str::parse).collect::<Result<_, _>>()?)
-}
-
 /// Returns the CPU time of all processes that this one has started and waited for.
 pub fn finished_children_cpu() -> anyhow::Result<Duration> {
     let stat = fs::read_to_string("/proc/self/stat").context("read /proc/self/stat")?;

@@ -17,6 +17,7 @@ mod store_engine;
 use clap::{Parser, Subcommand, ValueEnum};
 use lookup::report::{self, ReportScope};
 use results::ResultRow;
+use server_process::ATOLL_COMMANDS;
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 use test_harness::broker::TransportArgument;
 
@@ -89,59 +90,21 @@ struct BenchmarkArguments {
     server: Option<ServerCommand>,
 }
 
-/// Server processes that this program starts from its own binary, so that their CPU time is
-/// measured separately.
 #[derive(Debug, Subcommand)]
 enum ServerCommand {
-    /// A single-node cluster
-    #[command(name = "serve-node", hide = true)]
-    Node {
-        data_dir: PathBuf,
-        /// The only core that the node may use
-        #[arg(long)]
-        core: Option<usize>,
-        /// The number of shards, instead of the default
-        #[arg(long)]
-        shards: Option<u16>,
-    },
-    /// A member of a region
-    #[command(name = "serve-member", hide = true)]
-    Member { data_dir: PathBuf, port: u16, nodes: u16, name: String },
     /// A server that answers every lookup with the bytes of a file
-    #[command(name = "serve-null", hide = true)]
-    Null { response: PathBuf },
-    /// The parent process of `atoll serve` with a configuration file
-    #[command(name = "serve-atoll", hide = true)]
-    Atoll { settings: PathBuf, program: PathBuf, address: SocketAddr },
-    /// The parent process of `atoll serve --single`
-    #[command(name = "serve-single", hide = true)]
-    Single { data_dir: PathBuf, program: PathBuf, port: u16 },
-}
-
-impl ServerCommand {
-    fn run(&self) -> anyhow::Result<()> {
-        match self {
-            Self::Node { data_dir, core, shards } => {
-                lookup::server::run_node(data_dir, *core, *shards)
-            }
-            Self::Member { data_dir, port, nodes, name } => {
-                lookup::server::run_member(data_dir, *port, *nodes, name)
-            }
-            Self::Null { response } => lookup::server::run_null_server(response),
-            Self::Atoll { settings, program, address } => {
-                links::server_supervisor::run_node(settings, program, *address)
-            }
-            Self::Single { data_dir, program, port } => {
-                links::server_supervisor::run_single_node(data_dir, program, *port)
-            }
-        }
-    }
+    #[command(hide = true)]
+    ServeNull { address: SocketAddr, response: PathBuf },
 }
 
 fn main() -> anyhow::Result<()> {
+    server_process::report_cpu_time()?;
+    if std::env::args().nth(1).is_some_and(|word| ATOLL_COMMANDS.contains(&word.as_str())) {
+        return server_process::run_atoll_command();
+    }
     let arguments = BenchmarkArguments::parse();
-    if let Some(server) = &arguments.server {
-        return server.run();
+    if let Some(ServerCommand::ServeNull { address, response }) = &arguments.server {
+        return lookup::null_server::run(*address, response);
     }
     let window = Duration::from_secs(arguments.seconds);
     let baseline = arguments.baseline.as_deref();

@@ -1,90 +1,137 @@
-//! Server processes. This program starts itself again as a server.
+//! The servers of the lookup benchmarks. This program starts itself again as each of them, so that
+//! nodes and the null server have the same build.
 //!
-//! A server prints `ready ADDRESS` to its standard output. Then it answers each line of its
-//! standard input with its CPU time in nanoseconds. It exits when its standard input is closed, so
-//! no server outlives the run.
+//! `/proc` has CPU times only in steps of 10 ms, so each server reports its own on a Unix socket.
 
-use anyhow::{Context as _, bail};
+use crate::machine::own_process_cpu;
+use anyhow::{Context as _, Result};
+use cli::commands::{dispatch, help::parse_command_line};
 use std::{
-    io::{BufRead as _, BufReader, Write as _},
-    net::SocketAddr,
-    os::unix::process::CommandExt as _,
+    env,
+    io::{self, Write as _},
+    net::{SocketAddr, TcpStream},
+    os::unix::net::{UnixListener, UnixStream},
     path::Path,
-    process::{Child, ChildStdin, ChildStdout, Command, Stdio},
+    thread,
     time::Duration,
 };
+use test_harness::{
+    cluster::{ALL_ROLES, ClusterBuilder, VOTING_GATEWAY, VOTING_NODE},
+    node::NodeProcess,
+    process::{DEADLINE, wait_until},
+};
+
+/// The commands of `atoll` that start a cluster. This program has them too.
+pub const ATOLL_COMMANDS: [&str; 3] = ["serve", "init", "shards"];
+const CPU_SOCKET_VARIABLE: &str = "BENCHES_CPU_SOCKET";
 
 /// A running server process.
-pub struct ServerProcess {
-    child: Child,
-    input: Option<ChildStdin>,
-    output: BufReader<ChildStdout>,
-    address: SocketAddr,
-}
+pub struct ServerProcess(NodeProcess);
 
 impl ServerProcess {
-    /// Starts this program with the subcommand `subcommand`, a path and further arguments.
-    pub fn start(subcommand: &str, path: &Path, arguments: &[String]) -> anyhow::Result<Self> {
-        let mut child = Command::new(std::env::current_exe()?)
-            .arg(subcommand)
-            .arg(path)
-            .args(arguments)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            // In its own process group the server does not receive Ctrl-C. It can then still stop
-            // the processes that it has started.
-            .process_group(0)
-            .spawn()
-            .with_context(|| format!("start {subcommand}"))?;
-        let input = child.stdin.take();
-        let mut output = BufReader::new(child.stdout.take().expect("it is piped"));
-        let mut line = String::new();
-        output.read_line(&mut line)?;
-        let Some(address) = line.trim().strip_prefix("ready ") else {
-            bail!("{subcommand} did not start");
-        };
-        let address = address.parse().context("read the server's address")?;
-        Ok(Self { child, input, output, address })
+    /// Starts a single-node cluster.
+    pub fn node() -> Result<Self> {
+        Self::node_of(&env::current_exe()?)
+    }
+
+    /// Starts a single-node cluster that runs `program`. Only this program answers
+    /// [`Self::read_cpu`].
+    pub fn node_of(program: &Path) -> Result<Self> {
+        let mut node = NodeProcess::single()?;
+        prepare(&mut node, program);
+        node.start()?;
+        node.wait_until_ready(DEADLINE)?;
+        Ok(Self(node))
+    }
+
+    /// Like [`Self::node`], with another number of shards.
+    pub fn node_with_shards(shards: u16) -> Result<Self> {
+        let builder =
+            ClusterBuilder { nodes: &[ALL_ROLES], shards, copies: 1, ..Default::default() };
+        Ok(Self::start_cluster(&builder)?.remove(0))
+    }
+
+    /// Starts three nodes that store rows, and then a gateway that stores none.
+    pub fn region() -> Result<Vec<Self>> {
+        Self::start_cluster(&ClusterBuilder {
+            nodes: &[VOTING_NODE, VOTING_NODE, VOTING_NODE, VOTING_GATEWAY],
+            settings: "store = { segment_bytes = '8MiB', row_cache = '32MiB' }",
+            ..Default::default()
+        })
+    }
+
+    /// Waits until every shard is fully replicated, so that none is copied during a measurement.
+    fn start_cluster(builder: &ClusterBuilder<'_>) -> Result<Vec<Self>> {
+        let (mut cluster, program) = (builder.build()?, env::current_exe()?);
+        cluster.iter_mut().for_each(|node| prepare(node, &program));
+        cluster.start()?;
+        for node in cluster.iter() {
+            node.wait_until_replicated(builder.copies.into(), DEADLINE)?;
+        }
+        Ok(cluster.into_nodes().into_iter().map(Self).collect())
+    }
+
+    /// Starts a server that answers every lookup with `response`.
+    pub fn null_server(response: &[u8]) -> Result<Self> {
+        let mut server = NodeProcess::single()?;
+        prepare(&mut server, &env::current_exe()?);
+        let (address, file) = (server.grpc_address(), server.file("response"));
+        std::fs::write(&file, response)?;
+        let mut command = server.command(&["serve-null", &address.to_string()]);
+        command.arg(file).envs(&server.environment);
+        server.spawn(command)?;
+        wait_until("the null server to listen", DEADLINE, || Ok(TcpStream::connect(address)?))?;
+        Ok(Self(server))
     }
 
     pub fn id(&self) -> u32 {
-        self.child.id()
+        self.0.process().expect("it was started").id()
     }
 
     pub fn address(&self) -> SocketAddr {
-        self.address
+        self.0.grpc_address()
     }
 
     /// The CPU time that the server has used so far.
-    pub fn read_cpu(&mut self) -> anyhow::Result<Duration> {
-        let input = self.input.as_mut().expect("it is open until the process is dropped");
-        input.write_all(b"cpu\n")?;
-        let mut line = String::new();
-        self.output.read_line(&mut line)?;
-        Ok(Duration::from_nanos(line.trim().parse().context("the server ended")?))
+    pub fn read_cpu(&self) -> Result<Duration> {
+        let socket = UnixStream::connect(self.0.file("cpu")).context("the server ended")?;
+        Ok(Duration::from_nanos(io::read_to_string(socket)?.parse()?))
     }
 }
 
-impl Drop for ServerProcess {
-    fn drop(&mut self) {
-        drop(self.input.take());
-        // The exit status does not matter here.
-        let _ = self.child.wait();
-    }
+fn prepare(node: &mut NodeProcess, program: &Path) {
+    program.clone_into(&mut node.program);
+    let socket = node.file("cpu").display().to_string();
+    node.environment.insert(CPU_SOCKET_VARIABLE.into(), socket);
+    disable_log(node);
 }
 
-/// Runs the server's side of the protocol until its standard input is closed. If nobody reads its
-/// output any more, it returns an error instead of panicking. The caller can then still stop other
-/// processes.
-pub fn run_control_loop(
-    address: SocketAddr,
-    read_cpu: impl Fn() -> anyhow::Result<Duration>,
-) -> anyhow::Result<()> {
-    let mut output = std::io::stdout();
-    writeln!(output, "ready {address}")?;
-    for line in std::io::stdin().lines() {
-        line?;
-        writeln!(output, "{}", read_cpu()?.as_nanos())?;
+/// Keeps the cost of the log out of the measurements.
+pub fn disable_log(node: &mut NodeProcess) {
+    node.environment.insert("RUST_LOG".into(), "error,openraft=off".into());
+}
+
+/// If this process is a server, starts a thread that answers [`ServerProcess::read_cpu`].
+pub fn report_cpu_time() -> Result<()> {
+    if let Some(path) = env::var_os(CPU_SOCKET_VARIABLE) {
+        let listener = UnixListener::bind(path)?;
+        thread::spawn(move || {
+            for mut socket in listener.incoming().flatten() {
+                // This fails only if the benchmark has ended.
+                let _ = write!(socket, "{}", own_process_cpu().as_nanos());
+            }
+        });
     }
     Ok(())
+}
+
+/// Runs the command line of this process as `atoll` does.
+pub fn run_atoll_command() -> Result<()> {
+    runtime::runtime_builder().build()?.block_on(dispatch::run(parse_command_line()))
+}
+
+/// Builds the `atoll` command in this program's build profile if it is not up to date. Returns its
+/// path.
+pub fn build_atoll() -> Result<std::path::PathBuf> {
+    test_harness::process::build_atoll(&["--package", "cli", "--package", "benches"])
 }

@@ -1,19 +1,14 @@
-//! The `atoll` binary, which runs single commands or nodes. It is in the same folder as this
-//! program, and is built first if it is missing or older than its sources.
+//! Finds the `atoll` binary. It is in the same folder as this program, and is built first if it is
+//! missing or older than its sources.
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, anyhow};
 use std::{
-    ffi::OsStr,
     fs,
     path::{Path, PathBuf},
-    process::Command,
     sync::OnceLock,
-    thread,
-    time::{Duration, Instant, SystemTime},
+    time::SystemTime,
 };
-use test_harness::process::{
-    ChildProcess, CommandOutput, atoll_path, build_atoll, command_without_settings,
-};
+use test_harness::process::{atoll_path, build_atoll};
 
 /// The folders with the sources of the binary.
 const SOURCE_FOLDERS: [&str; 9] = [
@@ -27,62 +22,11 @@ const SOURCE_FOLDERS: [&str; 9] = [
     "node",
     "cli/src",
 ];
-const POLL: Duration = Duration::from_millis(5);
-/// The timeout of any command except a bulk load.
-pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The path of an up-to-date binary.
-#[derive(Debug, Clone)]
-pub struct AtollBinary {
-    path: PathBuf,
-}
-
-impl AtollBinary {
-    /// Finds the binary in this program's build profile, and builds it if necessary. It is built at
-    /// most once in a process.
-    pub fn find() -> Result<Self> {
-        static BINARY_PATH: OnceLock<Result<PathBuf, String>> = OnceLock::new();
-        let found =
-            BINARY_PATH.get_or_init(|| find_or_build().map_err(|error| format!("{error:#}")));
-        match found {
-            Ok(path) => Ok(Self { path: path.clone() }),
-            Err(error) => bail!("{error}"),
-        }
-    }
-
-    /// A command that runs the binary without the `ATOLL_*` variables of the user's environment.
-    pub fn command(&self) -> Command {
-        command_without_settings(&self.path)
-    }
-
-    /// Runs a command and waits until it ends. It is an error if that takes longer than `timeout`.
-    pub fn run<S: AsRef<OsStr>>(
-        &self,
-        arguments: impl IntoIterator<Item = S>,
-        timeout: Duration,
-    ) -> Result<CommandOutput> {
-        let folder =
-            tempfile::tempdir().context("create a temporary folder for the output of a command")?;
-        let (out, err) = (folder.path().join("out"), folder.path().join("err"));
-        let mut command = self.command();
-        command.args(arguments);
-        let mut child = ChildProcess::spawn_with_output_files(&mut command, &out, &err)?;
-        let deadline = Instant::now() + timeout;
-        let status = loop {
-            if let Some(status) = child.exit_status() {
-                break status;
-            }
-            ensure!(Instant::now() < deadline, "{command:?} did not end within {timeout:?}");
-            thread::sleep(POLL);
-        };
-        let read_file =
-            |path: &Path| fs::read_to_string(path).context("read the output of a command");
-        Ok(CommandOutput {
-            status: status.code(),
-            stdout: read_file(&out)?,
-            stderr: read_file(&err)?,
-        })
-    }
+/// Returns the path of an up-to-date binary. It is built at most once in a process.
+pub fn find_atoll() -> Result<&'static Path> {
+    static PATH: OnceLock<Result<PathBuf>> = OnceLock::new();
+    PATH.get_or_init(find_or_build).as_deref().map_err(|error| anyhow!("{error:#}"))
 }
 
 fn find_or_build() -> Result<PathBuf> {
@@ -142,6 +86,7 @@ fn parse_sources(rule: &str) -> impl Iterator<Item = PathBuf> + '_ {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
 
     #[test]
     fn sources_may_have_spaces_in_their_names() {

@@ -10,6 +10,7 @@ use crate::{
     availability_checker::{self, MAX_WRITE_GAP},
     clock::RunClock,
     cluster::{Cluster, ClusterShape, ClusterState},
+    faults::FaultTarget,
     final_checks::FinalChecks,
     load::{ClientLoad, LoadConfig},
     report::RunReport,
@@ -19,7 +20,6 @@ use measurements::InSyncDeparture;
 pub use measurements::WriteLatencies;
 use sim::history::HistoryTime;
 use std::{
-    fmt,
     path::PathBuf,
     thread,
     time::{Duration, Instant},
@@ -43,15 +43,6 @@ pub struct DegradedNodeOptions {
     /// Where logs and the history are saved. Without it they are saved in a temporary folder, and
     /// only after a violation.
     pub output_dir: Option<PathBuf>,
-}
-
-/// The role of the node into which the fault is injected.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FaultTarget {
-    /// The follower in the region's Raft group that is the primary of the most shards.
-    Follower,
-    /// The leader of the region's Raft group.
-    Leader,
 }
 
 /// A fault that can be injected into a node.
@@ -117,24 +108,9 @@ pub fn run(
 }
 
 impl DegradedNodeRun {
-    /// Returns the index of the node that has this role now.
-    pub fn select_node(&self, target: FaultTarget) -> Result<usize> {
-        let state = self.cluster.fetch_state()?;
-        let leader = state.regional_leader().context("the region's Raft group has no leader")?;
-        let node_with_most_primaries =
-            state.nodes.iter().filter(|node| node.name != leader).max_by_key(|node| node.primaries);
-        let name = match target {
-            FaultTarget::Leader => leader,
-            FaultTarget::Follower => {
-                node_with_most_primaries.context("the cluster has only one node")?.name.as_str()
-            }
-        };
-        self.cluster.find_node(name)
-    }
-
     /// Records that a node is about to be isolated. It counts as stopped until it is ready again.
     pub fn mark_isolated(&mut self, victim: usize) {
-        self.cluster.record_isolation(victim);
+        self.cluster.record_outage(victim);
     }
 
     pub const fn cluster(&self) -> &Cluster {
@@ -177,7 +153,7 @@ impl DegradedNodeRun {
     ) -> Result<FaultPeriod> {
         let baseline_start = self.clock.now();
         thread::sleep(self.options.baseline_duration);
-        let name = self.cluster.nodes()[victim].name().to_owned();
+        let name = self.cluster[victim].name().to_owned();
         let title = format!("{description}: {name}");
         self.load.add_note(&title)?;
         let fault_start = self.clock.now();
@@ -293,13 +269,4 @@ fn count_shards(state: &ClusterState, name: &str) -> (usize, usize) {
         .flat_map(|shard| &shard.replicas)
         .filter(|replica| replica.node == name && replica.in_sync);
     (in_sync.count(), primaries.count())
-}
-
-impl fmt::Display for FaultTarget {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Follower => "a follower",
-            Self::Leader => "the leader",
-        })
-    }
 }

@@ -62,11 +62,8 @@ impl FinalChecks<'_> {
     fn read_rows_back(&mut self, report: &mut RunReport) -> Result<()> {
         self.cluster.wait_until_fully_replicated(self.recovery_timeout)?;
         thread::sleep(PROPAGATION_DELAY);
-        for index in 0..self.cluster.nodes().len() {
-            if !self.cluster.is_running(index) {
-                continue;
-            }
-            let name = self.cluster.nodes()[index].name().to_owned();
+        for index in self.cluster.running_nodes() {
+            let name = self.cluster[index].name().to_owned();
             self.load.read_rows_back(index, &name)?;
             for error in self.load.check_bulk_rows(index)? {
                 report.add_violation(error);

@@ -2,7 +2,6 @@
 //! nodes, and hedged lookups must stay within their budget.
 
 use crate::{
-    atoll_binary::AtollBinary,
     availability_checker::{self, LookupRecord, LookupResult},
     clock::RunClock,
     cluster::{Cluster, ClusterShape},
@@ -10,6 +9,7 @@ use crate::{
     report::RunReport,
 };
 use anyhow::{Context as _, Result, ensure};
+use sim::faults::{Host, HostFault};
 use sim::history::HistoryTime;
 use std::{thread, time::Duration};
 use test_harness::http;
@@ -42,7 +42,7 @@ struct HedgeCounts {
 /// Measures lookups before and while the last node is frozen.
 pub fn run(options: &FrozenReplicaOptions) -> Result<RunReport> {
     let clock = RunClock::start();
-    let mut cluster = Cluster::create(AtollBinary::find()?, options.shape, clock)?;
+    let mut cluster = Cluster::create(options.shape, clock)?;
     let mut load = ClientLoad::prepare(options.load, &cluster, clock)?;
     let victim = options.shape.node_count - 1;
     let mut report = RunReport::default();
@@ -52,10 +52,10 @@ pub fn run(options: &FrozenReplicaOptions) -> Result<RunReport> {
     let start = (clock.now(), read_hedge_counts(&cluster, victim)?);
     thread::sleep(options.measurement_duration);
     let frozen = (clock.now(), read_hedge_counts(&cluster, victim)?);
-    cluster.freeze(victim)?;
+    cluster.inject(HostFault::Pause(Host(victim)))?;
     thread::sleep(options.measurement_duration);
     let end = (clock.now(), read_hedge_counts(&cluster, victim)?);
-    cluster.resume(victim)?;
+    cluster.inject(HostFault::Resume(Host(victim)))?;
     let recovery_result = cluster.wait_until_fully_replicated(options.recovery_timeout);
     load.stop()?;
     recovery_result.with_context(|| save_logs(&cluster))?;
@@ -147,7 +147,7 @@ fn format_latencies(sorted: &[Duration]) -> String {
 /// Returns the sum of the counters of all gateways except the victim's.
 fn read_hedge_counts(cluster: &Cluster, victim: usize) -> Result<HedgeCounts> {
     let mut sum = HedgeCounts::default();
-    for (_, node) in cluster.nodes().iter().enumerate().filter(|(index, _)| *index != victim) {
+    for (_, node) in cluster.iter().enumerate().filter(|(index, _)| *index != victim) {
         let response = http::get_from(node.http_address(), "/metrics", HTTP_TIMEOUT)?;
         let node_counts = parse_hedge_counts(&response.body)
             .with_context(|| format!("metrics of {}", node.name()))?;

@@ -11,9 +11,8 @@ pub use small_filesystem::{
 };
 
 use crate::{
-    atoll_binary::AtollBinary,
     clock::RunClock,
-    cluster::{Cluster, NodeHost},
+    cluster::Cluster,
     degraded_node::{self, DegradedNodeOptions, DegradedNodeRun, NodeFault},
     report::RunReport,
 };
@@ -24,13 +23,13 @@ use anyhow::Result;
 pub fn run(options: &DegradedNodeOptions) -> Result<RunReport> {
     let clock = RunClock::start();
     let disks = SmallFileSystems::mount(options.shape.node_count, options.load.bulk_row_count)?;
-    let hosts =
-        (0..options.shape.node_count).map(|index| disks.add_to(NodeHost::loopback(), index));
-    let cluster =
-        Cluster::create_on_hosts(AtollBinary::find()?, options.shape, clock, hosts.collect())?;
+    let cluster = Cluster::create_with(options.shape, clock, |index, node| {
+        disks.place_node(index, node);
+        Ok(())
+    })?;
     degraded_node::run(options, cluster, clock, |run| {
         for target in options.targets.iter().copied() {
-            let victim = run.select_node(target)?;
+            let victim = run.cluster().select_node(target)?;
             let mut fault = FullDiskFault { disks: &disks, filler: None };
             run.run_fault(&format!("full disk of {target}"), victim, &mut fault)?;
         }

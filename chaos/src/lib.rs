@@ -2,7 +2,7 @@
 //! frozen and wiped under load, and the responses to its clients are checked.
 //!
 //! The harness uses Atoll as users do: through its binary, its configuration files, gRPC and HTTP.
-//! The load, the histories and the consistency checker are those of `sim`. After the run,
+//! The faults, the load, the histories and the consistency checker are those of `sim`. After the run,
 //! [`availability_checker`] also checks what only real processes can show: whether every answerable
 //! lookup was answered, and how long writes were interrupted.
 //!
@@ -15,6 +15,7 @@ pub mod atoll_binary;
 pub mod namespace;
 
 pub mod cluster;
+pub mod faults;
 pub mod virtual_network;
 
 mod clients;

@@ -18,7 +18,7 @@ use crate::{
     availability_checker::{LookupRecord, WriteGap, longest_gap},
     clients::LoadClients,
     clock::RunClock,
-    cluster::{Cluster, NodeProcess},
+    cluster::Cluster,
 };
 use anyhow::{Context as _, Result, anyhow};
 use parking_lot::Mutex;
@@ -88,16 +88,16 @@ impl ClientLoad {
     /// Defines the views, loads the bulk rows, and finds a row in each shard. Does not start any
     /// client.
     pub fn prepare(config: LoadConfig, cluster: &Cluster, clock: RunClock) -> Result<Self> {
-        cluster
-            .apply_definitions(0, &WORKLOAD_SCHEMA.definition())
+        cluster[0]
+            .apply_definitions(&WORKLOAD_SCHEMA.definition())
             .context("define the views of the load")?;
         bulk_rows::load(cluster, config.bulk_row_count).context("load rows")?;
         let state = cluster.fetch_state()?;
         let id = state.cluster_id.parse::<ClusterId>();
         let id = id.with_context(|| format!("{:?} is no cluster id", state.cluster_id))?;
         let clients = LoadClients::new()?;
-        let addresses = cluster.nodes().iter().map(NodeProcess::grpc_address);
-        let running = (0..cluster.nodes().len()).filter(|index| cluster.is_running(*index));
+        let addresses = cluster.iter().map(|node| node.grpc_address().to_string());
+        let running = cluster.running_nodes();
         let shared = Arc::new(LoadContext {
             config,
             recorder: Recorder::new(

@@ -3,11 +3,11 @@
 
 use anyhow::{Context as _, Result};
 use chaos::{
-    atoll_binary::AtollBinary,
     availability_checker::MAX_WRITE_GAP,
     clock::RunClock,
     cluster::{Cluster, ClusterShape},
-    degraded_node::{self, FaultTarget},
+    degraded_node,
+    faults::FaultTarget,
     frozen_replica, full_disk,
     load::LoadConfig,
     one_way, operations,
@@ -36,15 +36,14 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Scenario {
-    /// Kill, freeze and wipe nodes of one region under load, round by round
+    /// Crash and pause nodes of one region and lose their disks under load, round by round
     Region {
-        /// Number of rounds that kill or freeze a node; two more rounds wipe a disk and kill all
-        /// nodes
+        /// Number of rounds that crash or pause a node; two more rounds lose a disk and the power
         #[arg(long, default_value_t = 20)]
         rounds: usize,
-        /// Seconds for which a node is frozen
+        /// Seconds for which a node is paused
         #[arg(long, default_value_t = 20)]
-        freeze_seconds: u64,
+        pause_seconds: u64,
         /// Seconds of load without faults after each round
         #[arg(long, default_value_t = 5)]
         seconds_between_faults: u64,
@@ -322,7 +321,7 @@ impl ClusterArguments {
     }
 
     fn cluster(&self) -> Result<Cluster> {
-        Cluster::create(AtollBinary::find()?, self.shape(), RunClock::start())
+        Cluster::create(self.shape(), RunClock::start())
     }
 }
 
@@ -343,12 +342,12 @@ fn main() -> ExitCode {
 
 fn run(scenario: Scenario) -> Result<RunReport> {
     match scenario {
-        Scenario::Region { rounds, freeze_seconds, seconds_between_faults, output, size } => {
+        Scenario::Region { rounds, pause_seconds, seconds_between_faults, output, size } => {
             rounds::run(&rounds::RoundsOptions {
                 shape: size.shape(),
                 load: size.load(),
                 round_count: rounds,
-                freeze_duration: Duration::from_secs(freeze_seconds),
+                pause_duration: Duration::from_secs(pause_seconds),
                 downtime: Duration::from_secs(4),
                 time_between_faults: Duration::from_secs(seconds_between_faults),
                 recovery_timeout: size.recovery_timeout(),

@@ -6,7 +6,6 @@
 //! acknowledge. Lookups through the other gateways are checked as if the node were stopped.
 
 use crate::{
-    atoll_binary::AtollBinary,
     clock::RunClock,
     cluster::Cluster,
     degraded_node::{self, DegradedNodeOptions, DegradedNodeRun, NodeFault},
@@ -21,16 +20,17 @@ use anyhow::Result;
 pub fn run(options: &DegradedNodeOptions) -> Result<RunReport> {
     let clock = RunClock::start();
     let network = VirtualNetwork::build(options.shape.node_count)?;
-    let hosts = (0..options.shape.node_count).map(|index| network.host(index));
-    let cluster =
-        Cluster::create_on_hosts(AtollBinary::find()?, options.shape, clock, hosts.collect())?;
+    let cluster = Cluster::create_with(options.shape, clock, |index, node| {
+        network.place_node(index, node);
+        Ok(())
+    })?;
     degraded_node::run(options, cluster, clock, |run| {
         for (loss, description) in [
             (PacketLoss::Sent, "cannot send to other nodes"),
             (PacketLoss::Received, "cannot receive from other nodes"),
         ] {
             for target in options.targets.iter().copied() {
-                let victim = run.select_node(target)?;
+                let victim = run.cluster().select_node(target)?;
                 let mut fault = OneWayFault { network: &network, loss };
                 run.run_fault(&format!("{target} {description}"), victim, &mut fault)?;
             }

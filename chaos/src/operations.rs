@@ -13,24 +13,31 @@ mod commands;
 pub use commands::NodeListEntry;
 
 use crate::{
-    atoll_binary::AtollBinary,
     availability_checker::{self, MAX_WRITE_GAP},
     clock::RunClock,
     cluster::{Cluster, ClusterShape},
+    faults::FaultTarget,
     final_checks::FinalChecks,
     load::{ClientLoad, LoadConfig},
     report::RunReport,
 };
 use anyhow::{Context as _, Result, bail, ensure};
-use sim::history::HistoryTime;
+use sim::{
+    faults::{Host, HostFault},
+    history::HistoryTime,
+};
 use std::{
     collections::BTreeMap,
     path::PathBuf,
     thread,
     time::{Duration, Instant},
 };
+use test_harness::{
+    node::NodeProcess,
+    process::{COMMAND_TIMEOUT, wait_until},
+};
 
-const POLL: Duration = Duration::from_millis(250);
+const POLL: Duration = Duration::from_millis(50);
 /// How long a process may take to hand over its primaries, answer its pending requests and exit.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a node stays down after it was killed while replicas moved.
@@ -81,7 +88,7 @@ struct CatchUpBytes {
 /// Runs and checks the scenario. An error means that the run could not be checked.
 pub fn run(options: &OperationsOptions) -> Result<RunReport> {
     let clock = RunClock::start();
-    let mut cluster = Cluster::create(AtollBinary::find()?, options.shape, clock)?;
+    let mut cluster = Cluster::create(options.shape, clock)?;
     println!("{:6.1} s  cluster created and fully replicated", clock.elapsed().as_secs_f64());
     let added_node = cluster.add_stopped_node()?;
     let load = ClientLoad::prepare(options.load, &cluster, clock);
@@ -119,9 +126,9 @@ impl OperationsRun<'_> {
             .find(|index| *index != drained_node)
             .context("there are three nodes")?;
         self.run_step("wipe a disk", |run| run.wipe_disk(victim))?;
-        for index in 0..self.cluster.nodes().len() {
+        for index in 0..self.cluster.len() {
             if index != drained_node {
-                let title = format!("restart {}", self.cluster.nodes()[index].name());
+                let title = format!("restart {}", self.cluster[index].name());
                 self.restart_gracefully(&title, index)?;
             }
         }
@@ -176,9 +183,9 @@ impl OperationsRun<'_> {
     /// The total number of bytes that nodes sent to replicas that were catching up. If a process is
     /// killed, the bytes that it sent since the last call are not counted.
     fn total_catch_up_bytes(&mut self) -> u64 {
-        for (index, node) in self.cluster.nodes().iter().enumerate() {
+        for (index, node) in self.cluster.iter().enumerate() {
             let known = self.catch_up_bytes.entry(index).or_default();
-            match node.fetch_catch_up_bytes() {
+            match fetch_catch_up_bytes(node) {
                 // The counter is smaller than before, so this is a new process.
                 Some(bytes) if bytes < known.by_current_process => {
                     known.by_earlier_processes += known.by_current_process;
@@ -197,7 +204,7 @@ impl OperationsRun<'_> {
     fn join_node(&mut self, index: usize) -> Result<()> {
         self.cluster.start_node(index)?;
         self.cluster.wait_until_ready(index, self.options.recovery_timeout)?;
-        let name = self.cluster.nodes()[index].name().to_owned();
+        let name = self.cluster[index].name().to_owned();
         self.wait_until_balanced(&name)
     }
 
@@ -218,20 +225,18 @@ impl OperationsRun<'_> {
 
     /// Selects the leader of the region's Raft group, so that its voter role must move too.
     fn select_node_to_drain(&self, added_node: usize) -> Result<usize> {
-        let state = self.cluster.fetch_state()?;
-        let leader = state.regional_leader().context("the region's Raft group has no leader")?;
-        let index = self.cluster.find_node(leader)?;
+        let index = self.cluster.select_node(FaultTarget::Leader)?;
         Ok(if index == added_node { 0 } else { index })
     }
 
     fn drain_and_kill(&mut self, drained_node: usize, kill_target: KillTarget) -> Result<()> {
-        let name = self.cluster.nodes()[drained_node].name().to_owned();
+        let name = self.cluster[drained_node].name().to_owned();
         let admin_node = self.find_other_running_node(drained_node)?;
-        let output =
-            self.cluster.run_command(admin_node, &["node", "drain", &name, "--dry-run"])?;
+        let output = self.cluster[admin_node]
+            .run(&["node", "drain", &name, "--dry-run"], COMMAND_TIMEOUT)?;
         let plan = output.into_stdout()?;
         ensure!(plan.contains("is drained"), "the plan does not end with a drained node: {plan}");
-        let output = self.cluster.run_command(admin_node, &["node", "drain", &name])?;
+        let output = self.cluster[admin_node].run(&["node", "drain", &name], COMMAND_TIMEOUT)?;
         output.into_stdout()?;
         match self.wait_for_kill_target(kill_target, drained_node)? {
             Some(victim) => self.kill_and_restart(kill_target, victim)?,
@@ -247,9 +252,10 @@ impl OperationsRun<'_> {
     }
 
     fn cancel_drain(&mut self, drained_node: usize) -> Result<()> {
-        let name = self.cluster.nodes()[drained_node].name().to_owned();
+        let name = self.cluster[drained_node].name().to_owned();
         let admin_node = self.find_other_running_node(drained_node)?;
-        let output = self.cluster.run_command(admin_node, &["node", "drain", &name, "--cancel"])?;
+        let output =
+            self.cluster[admin_node].run(&["node", "drain", &name, "--cancel"], COMMAND_TIMEOUT)?;
         output.into_stdout()?;
         self.wait_until_balanced(&name)
     }
@@ -262,7 +268,7 @@ impl OperationsRun<'_> {
         drained_node: usize,
     ) -> Result<Option<usize>> {
         let deadline = Instant::now() + self.options.recovery_timeout;
-        let drained_name = self.cluster.nodes()[drained_node].name();
+        let drained_name = self.cluster[drained_node].name();
         while Instant::now() < deadline {
             let members = self.list_nodes()?;
             let entry = members.iter().find(|member| member.name == drained_name);
@@ -274,26 +280,18 @@ impl OperationsRun<'_> {
                 return Ok(Some(match kill_target {
                     KillTarget::DrainedNode => drained_node,
                     KillTarget::Receiver => self.cluster.find_node(&receiver.name)?,
-                    KillTarget::Leader => {
-                        let state = self.cluster.fetch_state()?;
-                        let leader = state
-                            .regional_leader()
-                            .context("the region's Raft group has no leader")?;
-                        self.cluster.find_node(leader)?
-                    }
+                    KillTarget::Leader => self.cluster.select_node(FaultTarget::Leader)?,
                 }));
             }
-            thread::sleep(POLL / 5);
+            thread::sleep(POLL);
         }
         bail!("no replica has started to move off {drained_name}")
     }
 
     fn kill_and_restart(&mut self, kill_target: KillTarget, victim: usize) -> Result<()> {
-        let name = self.cluster.nodes()[victim].name().to_owned();
+        let name = self.cluster[victim].name().to_owned();
         self.load.add_note(&format!("kill {kill_target:?} {name}"))?;
-        self.cluster.kill(victim)?;
-        thread::sleep(DOWNTIME);
-        self.cluster.start_node(victim)?;
+        self.cluster.inject_for(HostFault::Crash(Host(victim)), DOWNTIME)?;
         self.cluster.wait_until_ready(victim, self.options.recovery_timeout)?;
         self.report
             .print(format!("          the {kill_target:?} {name} was killed during the movement"));
@@ -301,7 +299,7 @@ impl OperationsRun<'_> {
     }
 
     fn remove(&mut self, drained_node: usize) -> Result<()> {
-        let name = self.cluster.nodes()[drained_node].name().to_owned();
+        let name = self.cluster[drained_node].name().to_owned();
         let admin_node = self.find_other_running_node(drained_node)?;
         self.cluster.stop(drained_node, STOP_TIMEOUT)?;
         self.cluster.record_removal(drained_node);
@@ -311,25 +309,21 @@ impl OperationsRun<'_> {
     /// Runs `atoll node remove` until it succeeds. The cluster refuses it until it has noticed that
     /// the node is down.
     fn remove_node(&self, admin_node: usize, node: &str) -> Result<()> {
-        let mut last_error = String::new();
-        let result = self.wait_until("the node is removed", |run| {
-            let output = run.cluster.run_command(admin_node, &["node", "remove", node])?;
-            last_error = output.stderr.clone();
-            Ok(output.status == Some(0))
-        });
-        result.with_context(|| last_error)
+        wait_until("the node to be removed", self.options.recovery_timeout, || {
+            self.cluster[admin_node]
+                .run(&["node", "remove", node], COMMAND_TIMEOUT)?
+                .into_stdout()
+                .map(drop)
+        })
     }
 
     fn wipe_disk(&mut self, victim: usize) -> Result<()> {
-        let name = self.cluster.nodes()[victim].name().to_owned();
+        let name = self.cluster[victim].name().to_owned();
         let admin_node = self.find_other_running_node(victim)?;
         let members = self.list_nodes()?;
         let old_member = members.iter().find(|member| member.name == name);
         let old_id = old_member.context("the node is not a member")?.id.clone();
-        self.cluster.kill(victim)?;
-        self.cluster.delete_data(victim)?;
-        thread::sleep(DOWNTIME);
-        self.cluster.start_node(victim)?;
+        self.cluster.inject_for(HostFault::LoseDisk(Host(victim)), DOWNTIME)?;
         self.cluster.wait_until_ready(victim, self.options.recovery_timeout)?;
         self.remove_node(admin_node, &old_id)?;
         // The other nodes may learn of the removal a moment later.
@@ -371,21 +365,9 @@ impl OperationsRun<'_> {
         condition: &str,
         mut is_met: impl FnMut(&Self) -> Result<bool>,
     ) -> Result<()> {
-        let deadline = Instant::now() + self.options.recovery_timeout;
-        let mut last_error = String::new();
-        while Instant::now() < deadline {
-            match is_met(self) {
-                Ok(true) => return Ok(()),
-                Ok(false) => {}
-                Err(error) => last_error = format!(": {error:#}"),
-            }
-            thread::sleep(POLL);
-        }
-        bail!(
-            "timeout after {:?}: {condition}{last_error}\n{}",
-            self.options.recovery_timeout,
-            self.cluster_status()
-        )
+        let check = || is_met(self)?.then_some(()).context("it is not so yet");
+        wait_until(&format!("this state: {condition}"), self.options.recovery_timeout, check)
+            .with_context(|| self.cluster_status())
     }
 
     fn run_final_checks(mut self, measurement_start: HistoryTime) -> Result<RunReport> {
@@ -400,4 +382,12 @@ impl OperationsRun<'_> {
         final_checks.run(measurement_start, &mut self.report)?;
         Ok(self.report)
     }
+}
+
+/// The number of bytes that a node sent to replicas that were catching up. Returns `None` if it does
+/// not respond.
+fn fetch_catch_up_bytes(node: &NodeProcess) -> Option<u64> {
+    let page = node.get("/metrics").ok()?;
+    let series = page.lines().filter(|line| line.starts_with("atoll_catch_up_bytes_total{"));
+    Some(series.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum())
 }

@@ -5,7 +5,6 @@
 //!
 //! `docs/reference/fault-scenarios.md` describes the faults and the checks.
 
-mod clocks;
 mod cluster;
 mod faults;
 mod final_checks;
@@ -17,7 +16,6 @@ pub use sim::conflicts::ConflictWorkloadConfig;
 pub use test_harness::broker::TransportArgument;
 
 use crate::{
-    atoll_binary::AtollBinary,
     clock::RunClock,
     full_disk::{self, SmallFileSystems},
     report::RunReport,
@@ -110,7 +108,6 @@ pub fn run(options: &RegionsOptions) -> Result<RunReport> {
         .needs_small_disks()
         .then(|| SmallFileSystems::mount(REGIONS.len(), SMALL_DISK_ROWS));
     let cluster = RegionCluster::create(
-        AtollBinary::find()?,
         options.transport,
         options.shard_count,
         network.transpose()?,

@@ -5,6 +5,7 @@
 use crate::{cluster::Cluster, report::RunReport};
 use anyhow::{Result, bail, ensure};
 use serde_json::{Value as Json, json};
+use sim::faults::{Host, HostFault};
 use std::{
     thread,
     time::{Duration, Instant},
@@ -44,7 +45,7 @@ pub fn run(
     recovery_timeout: Duration,
 ) -> Result<RunReport> {
     let mut report = RunReport::default();
-    cluster.apply_definitions(0, DEFINITIONS)?;
+    cluster[0].apply_definitions(DEFINITIONS)?;
     let newer = json!([{ "id": SUPERSEDED_KEY, "event_time": LATER_EVENT_TIME, "a": -1 }]);
     write_with_retries(cluster, 0, &build_body(&Uuid::now_v7(), newer))?;
     let request = build_body(&Uuid::now_v7(), build_request_rows());
@@ -84,8 +85,8 @@ pub fn run(
         let most_primaries = state.nodes.iter().max_by_key(|node| node.primaries);
         let victim = most_primaries.map_or("", |node| &node.name).to_owned();
         let index = cluster.find_node(&victim)?;
-        cluster.kill(index)?;
-        let other = (index + 1) % cluster.nodes().len();
+        cluster.inject(HostFault::Crash(Host(index)))?;
+        let other = (index + 1) % cluster.len();
         repeat(
             cluster,
             other,
@@ -95,7 +96,7 @@ pub fn run(
         cluster.wait_until_fully_replicated(recovery_timeout)?;
         repeat(cluster, index, &format!("through {victim} after it rejoined"))?;
     }
-    for index in 0..cluster.nodes().len() {
+    for index in 0..cluster.len() {
         if let Some(difference) = find_difference(cluster, index)? {
             report.add_violation(format!("through node {index}: {difference}"));
         }
@@ -135,7 +136,7 @@ fn comparable_fields(response: &Json) -> Json {
 
 /// Sends a write until every row has a known outcome, and returns the response.
 fn write_with_retries(cluster: &Cluster, index: usize, body: &Json) -> Result<Json> {
-    let address = cluster.nodes()[index].http_address();
+    let address = cluster[index].http_address();
     let deadline = Instant::now() + WRITE_TIMEOUT;
     loop {
         let response = http::post_to(address, "/v1/write", body, CALL_TIMEOUT);
@@ -160,7 +161,7 @@ fn write_with_retries(cluster: &Cluster, index: usize, body: &Json) -> Result<Js
 fn find_difference(cluster: &Cluster, index: usize) -> Result<Option<String>> {
     let ids: Vec<usize> = (0..KEY_COUNT).collect();
     let body = json!({ "project": "repeats", "features": ["state:a"], "rows": { "id": ids } });
-    let address = cluster.nodes()[index].http_address();
+    let address = cluster[index].http_address();
     let (status, response) = http::post_to(address, "/v1/lookup", &body, CALL_TIMEOUT)?;
     ensure!(status == 200, "a lookup failed with status {status}: {response}");
     let expected: Json = ids.iter().map(|id| expected_value(*id)).collect();

@@ -6,10 +6,7 @@
 
 mod schedule;
 
-pub use schedule::{RoundFault, RoundPlan, RoundTarget, generate_schedule};
-
 use crate::{
-    atoll_binary::AtollBinary,
     availability_checker::{self, MAX_WRITE_GAP},
     clock::RunClock,
     cluster::{Cluster, ClusterShape},
@@ -18,7 +15,11 @@ use crate::{
     report::RunReport,
 };
 use anyhow::{Context as _, Result};
-use sim::history::HistoryTime;
+use schedule::{Round, generate_schedule};
+use sim::{
+    faults::{Host, HostFault},
+    history::HistoryTime,
+};
 use std::{
     path::PathBuf,
     thread,
@@ -30,11 +31,11 @@ use std::{
 pub struct RoundsOptions {
     pub shape: ClusterShape,
     pub load: LoadConfig,
-    /// Number of rounds that kill or freeze a node. Two more rounds wipe a disk and kill all nodes.
+    /// Number of rounds that crash or pause a node. Two more rounds lose a disk and the power.
     pub round_count: usize,
-    /// How long a node is frozen.
-    pub freeze_duration: Duration,
-    /// How long a killed node stays down.
+    /// How long a node is paused.
+    pub pause_duration: Duration,
+    /// How long a crashed node stays down.
     pub downtime: Duration,
     /// How long the load runs without faults after each round.
     pub time_between_faults: Duration,
@@ -56,7 +57,7 @@ struct RoundsRun<'a> {
 /// Runs and checks all rounds. An error means that the run could not be checked.
 pub fn run(options: &RoundsOptions) -> Result<RunReport> {
     let clock = RunClock::start();
-    let cluster = Cluster::create(AtollBinary::find()?, options.shape, clock)?;
+    let cluster = Cluster::create(options.shape, clock)?;
     println!("{:6.1} s  cluster created and fully replicated", clock.elapsed().as_secs_f64());
     let load = ClientLoad::prepare(options.load, &cluster, clock);
     let load = load.with_context(|| cluster.log_tails())?;
@@ -78,57 +79,43 @@ pub fn run(options: &RoundsOptions) -> Result<RunReport> {
 }
 
 impl RoundsRun<'_> {
-    fn run_round(&mut self, number: usize, round: RoundPlan) -> Result<()> {
-        let state = self.cluster.fetch_state()?;
-        let victim = round.target.select_node(&state)?;
-        let index = self.cluster.find_node(&victim)?;
-        let primaries: u32 =
-            state.nodes.iter().filter(|node| node.name == victim).map(|node| node.primaries).sum();
-        let is_leader = state.regional_leader() == Some(&victim);
-        self.load.add_note(&format!("round {number}: {round} {victim}"))?;
+    fn run_round(&mut self, number: usize, round: Round) -> Result<()> {
+        let (description, fault) = match round {
+            Round::OneNode(fault, target) => {
+                let state = self.cluster.fetch_state()?;
+                let victim = target.select_node(&state)?;
+                let members = state.nodes.iter().filter(|node| node.name == victim);
+                let primaries: u32 = members.map(|node| node.primaries).sum();
+                let fault = fault(Host(self.cluster.find_node(victim)?));
+                (format!("{fault} ({target}, primary of {primaries})"), Some(fault))
+            }
+            Round::PowerLoss => ("power loss".to_owned(), None),
+        };
+        self.load.add_note(&format!("round {number}: {description}"))?;
         let (from, started) = (self.clock.now(), Instant::now());
-        self.inject_fault(round.fault, index)?;
+        let (cluster, options) = (&mut self.cluster, self.options);
+        match fault {
+            Some(pause @ HostFault::Pause(_)) => {
+                cluster.inject_for(pause, options.pause_duration)?;
+            }
+            Some(fault) => cluster.inject_for(fault, options.downtime)?,
+            None => {
+                cluster.lose_power()?;
+                (0..cluster.len()).try_for_each(|node| cluster.start_node(node))?;
+            }
+        }
         let fault_duration = started.elapsed();
         self.cluster.wait_until_fully_replicated(self.options.recovery_timeout)?;
         let total_duration = started.elapsed();
         thread::sleep(self.options.time_between_faults);
-        let role = if is_leader { "leader" } else { "voter" };
         let summary = format!(
-            "{:6.1} s  round {number:2}: {:14} {victim} ({role}, primary of {primaries}), {:4.1} s, fully replicated {:4.1} s later;",
+            "{:6.1} s  round {number:2}: {description}, {:4.1} s, fully replicated {:4.1} s later;",
             Duration::from_micros(from.0).as_secs_f64(),
-            round.fault.to_string(),
             fault_duration.as_secs_f64(),
             (total_duration - fault_duration).as_secs_f64(),
         );
         self.check_round(&summary, from);
         Ok(())
-    }
-
-    fn inject_fault(&mut self, fault: RoundFault, index: usize) -> Result<()> {
-        let cluster = &mut self.cluster;
-        match fault {
-            RoundFault::Kill => {
-                cluster.kill(index)?;
-                thread::sleep(self.options.downtime);
-                cluster.start_node(index)
-            }
-            RoundFault::Freeze => {
-                cluster.freeze(index)?;
-                thread::sleep(self.options.freeze_duration);
-                cluster.resume(index)
-            }
-            RoundFault::Wipe => {
-                cluster.kill(index)?;
-                cluster.delete_data(index)?;
-                thread::sleep(self.options.downtime);
-                cluster.start_node(index)
-            }
-            RoundFault::KillAll => {
-                let nodes = 0..cluster.nodes().len();
-                nodes.clone().try_for_each(|node| cluster.kill(node))?;
-                nodes.clone().try_for_each(|node| cluster.start_node(node))
-            }
-        }
     }
 
     fn check_round(&mut self, summary: &str, from: HistoryTime) {

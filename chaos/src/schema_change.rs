@@ -2,20 +2,17 @@
 //! written before the change must stay readable, both through nodes that use the old revision and
 //! through nodes that use the new one.
 
-use crate::{
-    availability_checker::FAILOVER_PERIOD,
-    cluster::{Cluster, NodeProcess},
-    report::RunReport,
-};
+use crate::{availability_checker::FAILOVER_PERIOD, cluster::Cluster, report::RunReport};
 use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::{Value as Json, json};
+use sim::faults::{Host, HostFault};
 use std::{
     net::SocketAddr,
     sync::atomic::{AtomicBool, Ordering},
     thread::{self, ScopedJoinHandle},
     time::{Duration, Instant},
 };
-use test_harness::http;
+use test_harness::{http, node::NodeProcess};
 
 const DEFINITIONS_HEAD: &str = "
 project: shapes
@@ -71,15 +68,14 @@ struct ReaderCounts {
 /// Changes definitions while the last node is frozen. Meanwhile, reads through all nodes continue.
 pub fn run(cluster: &mut Cluster, recovery_timeout: Duration) -> Result<RunReport> {
     let mut report = RunReport::default();
-    cluster.apply_definitions(0, &format!("{DEFINITIONS_HEAD}{OLD_FEATURES}"))?;
+    cluster[0].apply_definitions(&format!("{DEFINITIONS_HEAD}{OLD_FEATURES}"))?;
     let rows: Json = (0..OLD_ROW_COUNT)
         .map(|id| json!({ "id": id, "event_time": EVENT_TIME, "count": count_of(id), "label": label_of(id) }))
         .collect();
-    for index in 0..cluster.nodes().len() {
+    for index in 0..cluster.len() {
         write_rows(cluster, index, &rows).with_context(|| format!("write through node {index}"))?;
     }
-    let addresses: Vec<SocketAddr> =
-        cluster.nodes().iter().map(NodeProcess::http_address).collect();
+    let addresses: Vec<SocketAddr> = cluster.iter().map(NodeProcess::http_address).collect();
     let stop = AtomicBool::new(false);
     let (changed, read_results) = thread::scope(|scope| {
         let readers: Vec<_> = addresses
@@ -108,18 +104,18 @@ pub fn run(cluster: &mut Cluster, recovery_timeout: Duration) -> Result<RunRepor
 /// Applies the new definitions while the last node is frozen, writes rows with them, and waits
 /// until the last node uses them too.
 fn change_definitions(cluster: &mut Cluster, report: &mut RunReport) -> Result<()> {
-    let frozen_node = cluster.nodes().len() - 1;
+    let frozen_node = cluster.len() - 1;
     thread::sleep(READ_DURATION_BEFORE_CHANGE);
-    cluster.freeze(frozen_node)?;
+    cluster.inject(HostFault::Pause(Host(frozen_node)))?;
     thread::sleep(FAILOVER_PERIOD);
-    cluster
-        .apply_definitions(0, &format!("{DEFINITIONS_HEAD}{NEW_FEATURES}"))
+    cluster[0]
+        .apply_definitions(&format!("{DEFINITIONS_HEAD}{NEW_FEATURES}"))
         .context("apply definitions while a node is frozen")?;
     // Only the node that applied the definitions is sure to use them at once.
     wait_for_new_definitions(cluster, 1, report);
     let new_row = json!([{ "id": NEW_ROW_KEY, "event_time": EVENT_TIME, "count": i64::MAX, "label": "new", "score": 2.5 }]);
     write_rows(cluster, 1, &new_row).context("write a row with the new definitions")?;
-    cluster.resume(frozen_node)?;
+    cluster.inject(HostFault::Resume(Host(frozen_node)))?;
     let old_row =
         json!([{ "id": LATE_ROW_KEY, "event_time": EVENT_TIME, "count": 5, "label": "late" }]);
     write_rows(cluster, frozen_node, &old_row).context("write through the node that was frozen")?;
@@ -129,10 +125,7 @@ fn change_definitions(cluster: &mut Cluster, report: &mut RunReport) -> Result<(
 
 fn wait_for_new_definitions(cluster: &Cluster, node: usize, report: &mut RunReport) {
     let deadline = Instant::now() + CATCH_UP_TIMEOUT;
-    while !matches!(
-        read_old_rows(cluster.nodes()[node].http_address()),
-        Ok(Ok(ResponseRevision::New))
-    ) {
+    while !matches!(read_old_rows(cluster[node].http_address()), Ok(Ok(ResponseRevision::New))) {
         if Instant::now() > deadline {
             report.add_violation(format!(
                 "node {node} still uses the old definitions after {CATCH_UP_TIMEOUT:?}"
@@ -241,7 +234,7 @@ fn check_columns(counts: &Json, labels: &Json, ids: &[u64]) -> Result<ResponseRe
 
 /// Reads rows of both revisions when all nodes use the new definitions.
 fn check_both_revisions(cluster: &Cluster, index: usize) -> Result<()> {
-    let address = cluster.nodes()[index].http_address();
+    let address = cluster[index].http_address();
     let revision = read_old_rows(address)?;
     ensure!(revision == Ok(ResponseRevision::New), "{revision:?}");
     let features = ["state:count", "state:label", "state:score"];
@@ -256,7 +249,7 @@ fn check_both_revisions(cluster: &Cluster, index: usize) -> Result<()> {
 
 /// Writes rows, and retries while some of them have an unknown outcome.
 fn write_rows(cluster: &Cluster, index: usize, rows: &Json) -> Result<()> {
-    let address = cluster.nodes()[index].http_address();
+    let address = cluster[index].http_address();
     let body = json!({ "project": "shapes", "view": "state", "rows": rows });
     let deadline = Instant::now() + CATCH_UP_TIMEOUT;
     loop {

@@ -9,7 +9,6 @@ pub mod http2_frames;
 mod large_rows;
 
 use crate::{
-    atoll_binary::AtollBinary,
     availability_checker::{LookupRecord, LookupResult},
     clock::RunClock,
     cluster::Cluster,
@@ -45,7 +44,7 @@ const PENDING_METRIC: &str = "atoll_pending_response_bytes";
 /// could not be checked.
 pub fn run(options: &DegradedNodeOptions, client_count: usize) -> Result<RunReport> {
     let clock = RunClock::start();
-    let cluster = Cluster::create(AtollBinary::find()?, options.shape, clock)?;
+    let cluster = Cluster::create(options.shape, clock)?;
     degraded_node::run(options, cluster, clock, |run| {
         large_rows::write_rows(run.cluster())?;
         let baseline_start = run.clock().now();
@@ -54,7 +53,7 @@ pub fn run(options: &DegradedNodeOptions, client_count: usize) -> Result<RunRepo
         let observations = observe_gateway(run, client_count)?;
         let slow_clients_end = run.clock().now();
         thread::sleep(options.baseline_duration / 2);
-        let resident_bytes_after = run.cluster().nodes()[GATEWAY_NODE].resident_bytes()?;
+        let resident_bytes_after = run.cluster()[GATEWAY_NODE].process()?.resident_bytes()?;
         for (phase, from, to) in [
             ("before", baseline_start, slow_clients_start),
             ("during", slow_clients_start, slow_clients_end),
@@ -85,9 +84,9 @@ struct GatewayObservations {
 
 /// Starts all slow clients, and observes the gateway until it has closed all their connections.
 fn observe_gateway(run: &DegradedNodeRun, client_count: usize) -> Result<GatewayObservations> {
-    let node = &run.cluster().nodes()[GATEWAY_NODE];
-    let mut clients = SlowClients::new(node.first_port(), node.http_address())?;
-    let before_bytes = node.resident_bytes()?;
+    let node = &run.cluster()[GATEWAY_NODE];
+    let mut clients = SlowClients::new(node.grpc_port(), node.http_address())?;
+    let before_bytes = node.process()?.resident_bytes()?;
     let mut observations = GatewayObservations {
         resident_bytes_before: before_bytes,
         ..GatewayObservations::default()
@@ -114,8 +113,8 @@ fn observe_gateway(run: &DegradedNodeRun, client_count: usize) -> Result<Gateway
 
 impl GatewayObservations {
     fn sample(&mut self, run: &DegradedNodeRun) -> Result<()> {
-        let node = &run.cluster().nodes()[GATEWAY_NODE];
-        self.max_resident_bytes = self.max_resident_bytes.max(node.resident_bytes()?);
+        let node = &run.cluster()[GATEWAY_NODE];
+        self.max_resident_bytes = self.max_resident_bytes.max(node.process()?.resident_bytes()?);
         if let Some(pending) = node.fetch_metric(PENDING_METRIC) {
             self.max_pending_bytes = self.max_pending_bytes.max(pending);
         }

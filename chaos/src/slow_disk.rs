@@ -9,94 +9,67 @@
 //! logs call.
 
 use crate::{
-    atoll_binary::AtollBinary,
     clock::RunClock,
-    cluster::{Cluster, NodeHost},
+    cluster::Cluster,
     degraded_node::{self, DegradedNodeOptions, DegradedNodeRun, NodeFault},
     report::RunReport,
 };
 use anyhow::{Context as _, Result};
 use std::{
     fs::{self, File},
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
-use tempfile::TempDir;
-use test_harness::preload;
-
-const SOURCE: &str = include_str!("slow_disk/slow_sync.c");
-
-/// The preloaded library, and a switch file for each node. Syncs of the node are slow while its
-/// file exists.
-struct SlowSyncSwitches {
-    folder: TempDir,
-    library: PathBuf,
-}
+use test_harness::node::NodeProcess;
 
 /// Runs and checks the scenario. An error means that the run could not be checked.
 pub fn run(options: &DegradedNodeOptions) -> Result<RunReport> {
     let clock = RunClock::start();
-    let switches = SlowSyncSwitches::build()?;
-    let hosts = (0..options.shape.node_count).map(|index| switches.host(index));
-    let cluster =
-        Cluster::create_on_hosts(AtollBinary::find()?, options.shape, clock, hosts.collect())?;
+    let mut switches = Vec::new();
+    let cluster = Cluster::create_with(options.shape, clock, |_, node| {
+        switches.push(add_switch(node)?);
+        Ok(())
+    })?;
     degraded_node::run(options, cluster, clock, |run| {
         for target in options.targets.iter().copied() {
-            let victim = run.select_node(target)?;
+            let victim = run.cluster().select_node(target)?;
             run.run_fault(
                 &format!("slow disk of {target}"),
                 victim,
-                &mut SlowDiskFault(&switches),
+                &mut SlowDiskFault(&switches[victim]),
             )?;
         }
         Ok(())
     })
 }
 
-struct SlowDiskFault<'a>(&'a SlowSyncSwitches);
-
-impl NodeFault for SlowDiskFault<'_> {
-    fn begin(&mut self, _: &mut DegradedNodeRun, victim: usize) -> Result<()> {
-        let switch = self.0.switch_file(victim);
-        File::create(&switch).with_context(|| format!("create {}", switch.display()))?;
-        Ok(())
-    }
-
-    fn end(&mut self, _: &mut DegradedNodeRun, victim: usize) -> Result<()> {
-        let switch = self.0.switch_file(victim);
-        fs::remove_file(&switch).with_context(|| format!("remove {}", switch.display()))
-    }
+/// Returns the path of a switch file. The syncs of the node are slow while this file exists.
+fn add_switch(node: &mut NodeProcess) -> Result<PathBuf> {
+    node.preload("slow_sync", include_str!("slow_disk/slow_sync.c"), "CHAOS_SLOW_SYNC")
 }
 
-impl SlowSyncSwitches {
-    fn build() -> Result<Self> {
-        let folder = tempfile::Builder::new().prefix("atoll-chaos-").tempdir()?;
-        let library = preload::build_library("slow_sync", SOURCE, folder.path())?;
-        Ok(Self { folder, library })
+struct SlowDiskFault<'a>(&'a Path);
+
+impl NodeFault for SlowDiskFault<'_> {
+    fn begin(&mut self, _: &mut DegradedNodeRun, _: usize) -> Result<()> {
+        File::create(self.0).map(drop).with_context(|| format!("create {}", self.0.display()))
     }
 
-    fn switch_file(&self, index: usize) -> PathBuf {
-        self.folder.path().join(format!("slow-{index}"))
-    }
-
-    fn host(&self, index: usize) -> NodeHost {
-        NodeHost::with_slow_syncs(self.library.clone(), self.switch_file(index))
+    fn end(&mut self, _: &mut DegradedNodeRun, _: usize) -> Result<()> {
+        fs::remove_file(self.0).with_context(|| format!("remove {}", self.0.display()))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::path::Path;
     use std::process::Command;
     use std::time::{Duration, Instant};
 
-    /// Measures how long `dd` takes to sync a file with the preloaded library.
-    fn measure_sync(switches: &SlowSyncSwitches, file: &Path) -> Duration {
+    /// Measures how long `dd` takes to sync a file in the environment of the node.
+    fn measure_sync(node: &NodeProcess) -> Duration {
         let mut command = Command::new("dd");
         command.args(["if=/dev/zero", "bs=1", "count=1", "conv=fsync", "status=none"]);
-        command.arg(format!("of={}", file.display()));
-        command.env("LD_PRELOAD", &switches.library);
-        command.env("CHAOS_SLOW_SYNC", switches.switch_file(0));
+        command.arg(format!("of={}", node.file("synced").display())).envs(&node.environment);
         let started = Instant::now();
         assert!(command.status().unwrap().success());
         started.elapsed()
@@ -104,16 +77,12 @@ mod tests {
 
     #[test]
     fn syncs_are_slow_while_the_switch_exists() {
-        let switches = SlowSyncSwitches::build().unwrap();
-        let file = switches.folder.path().join("synced");
-        assert!(measure_sync(&switches, &file) < Duration::from_secs(2));
-        File::create(switches.switch_file(0)).unwrap();
-        assert!(measure_sync(&switches, &file) >= Duration::from_secs(2));
-        File::create(switches.switch_file(1)).unwrap();
-        fs::remove_file(switches.switch_file(0)).unwrap();
-        assert!(
-            measure_sync(&switches, &file) < Duration::from_secs(2),
-            "the switch of another node has no effect"
-        );
+        let mut nodes = [(); 2].map(|()| NodeProcess::single().unwrap());
+        let [switch, _] = nodes.each_mut().map(|node| add_switch(node).unwrap());
+        File::create(&switch).unwrap();
+        let is_slow = |node| measure_sync(node) >= Duration::from_secs(2);
+        assert_eq!(nodes.each_ref().map(is_slow), [true, false]);
+        fs::remove_file(switch).unwrap();
+        assert!(!is_slow(&nodes[0]));
     }
 }

@@ -6,9 +6,10 @@
 //! router has the address 10.77.N.1 in the network of host N, and clients run in its namespace.
 //! Routing rules drop packets silently. They never match the traffic between clients and nodes.
 
-use crate::{cluster::NodeHost, namespace};
+use crate::namespace;
 use anyhow::{Context as _, Result, ensure};
 use std::{fs, net::Ipv4Addr, path::PathBuf};
+use test_harness::{broker::BrokerOptions, node::NodeProcess};
 
 /// The requirements of network faults, for error messages.
 pub const REQUIREMENTS: &str = "network faults need network namespaces: run as root, and install `unshare`, `nsenter`, \
@@ -69,10 +70,18 @@ impl VirtualNetwork {
         run_ip(&format!("-n {name} route add default via {router}"))
     }
 
-    /// Returns the host with this index, on which a node can be started.
-    pub fn host(&self, index: usize) -> NodeHost {
-        let namespace = PathBuf::from("/run/netns").join(host_name(index));
-        NodeHost::in_namespace(namespace, address(index, 2))
+    /// Lets a node run on the host with this index.
+    pub fn place_node(&self, index: usize, node: &mut NodeProcess) {
+        let namespace = format!("--net={}", namespace_file(index).display());
+        node.prefix.extend(["nsenter".into(), namespace, "--".into()]);
+        node.address = address(index, 2);
+        node.configure("listen.allow_insecure = true");
+    }
+
+    /// The options of a Kafka broker on the host with this index.
+    pub fn broker_options(&self, index: usize) -> BrokerOptions {
+        let (address, namespace) = (Some(address(index, 2)), Some(namespace_file(index)));
+        BrokerOptions { address, namespace, ..BrokerOptions::default() }
     }
 
     /// Starts to drop packets of one host.
@@ -115,6 +124,10 @@ fn drop_rules(host_count: usize, victim: usize, loss: PacketLoss) -> Vec<String>
 
 fn host_name(index: usize) -> String {
     format!("host-{}", index + 1)
+}
+
+fn namespace_file(index: usize) -> PathBuf {
+    PathBuf::from("/run/netns").join(host_name(index))
 }
 
 fn router_device(index: usize) -> String {

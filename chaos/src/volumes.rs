@@ -6,25 +6,21 @@
 //! no answer that lacks an acknowledged write.
 
 use crate::{
-    atoll_binary::AtollBinary,
     clock::RunClock,
     cluster::{Cluster, ClusterShape},
     final_checks::FinalChecks,
     load::{ClientLoad, LoadConfig},
     report::RunReport,
 };
-use anyhow::{Context as _, Result, bail, ensure};
-use rustix::process::Signal;
+use anyhow::{Context as _, Result, ensure};
+use sim::faults::VolumeFaultKind;
 use std::{
     fs,
     path::{Path, PathBuf},
-    process::Command,
     thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
-
-/// How often a second process is checked.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+use test_harness::node::NodeProcess;
 
 /// The options of the `volumes` scenario.
 #[derive(Debug, Clone)]
@@ -42,29 +38,27 @@ pub struct VolumesOptions {
     pub output_dir: Option<PathBuf>,
 }
 
-type VolumeFault = fn(&mut Cluster, usize, &VolumesOptions) -> Result<()>;
-
-const FAULTS: [(&str, VolumeFault); 3] = [
-    ("volume rolled back", roll_back_volume),
-    ("newest segments deleted", delete_newest_segments),
-    ("second process from a copy", start_second_process),
+const FAULTS: [VolumeFaultKind; 3] = [
+    VolumeFaultKind::RolledBack,
+    VolumeFaultKind::SegmentsDeleted { folder: "", count: 1 },
+    VolumeFaultKind::SecondProcess,
 ];
 
 /// Runs and checks the scenario. An error means that the run could not be checked.
 pub fn run(options: &VolumesOptions) -> Result<RunReport> {
     let clock = RunClock::start();
-    let mut cluster = Cluster::create(AtollBinary::find()?, options.shape, clock)?;
+    let mut cluster = Cluster::create(options.shape, clock)?;
     let load = ClientLoad::prepare(options.load, &cluster, clock);
     let mut load = load.with_context(|| cluster.log_tails())?;
     let mut report = RunReport::default();
     load.start();
     let start = clock.now();
     let faults = (0..options.round_count).flat_map(|round| FAULTS.map(|fault| (round, fault)));
-    for (number, (round, (name, inject))) in faults.enumerate() {
+    for (number, (round, fault)) in faults.enumerate() {
         let victim = (round + number) % options.shape.node_count;
-        let note = format!("{name}: {}", cluster.nodes()[victim].name());
+        let note = format!("{fault:?}: {}", cluster[victim].name());
         load.add_note(&note)?;
-        let recovered = inject(&mut cluster, victim, options)
+        let recovered = inject(&mut cluster, fault, victim, options)
             .and_then(|()| cluster.wait_until_fully_replicated(options.recovery_timeout));
         if let Err(error) = recovered {
             report.add_violation(format!("{note}: {error:#}"));
@@ -85,100 +79,76 @@ pub fn run(options: &VolumesOptions) -> Result<RunReport> {
     Ok(report)
 }
 
-fn roll_back_volume(cluster: &mut Cluster, victim: usize, options: &VolumesOptions) -> Result<()> {
-    let snapshot = cluster.file_path("snapshot");
-    take_snapshot(cluster, victim, &snapshot, options)?;
-    damage_during_power_cut(cluster, victim, options, |data_dir| {
-        fs::remove_dir_all(data_dir)?;
-        Ok(fs::rename(&snapshot, data_dir)?)
-    })
-}
-
-/// Deletes the newest segment of the store and of each Raft log.
-fn delete_newest_segments(
+fn inject(
     cluster: &mut Cluster,
+    fault: VolumeFaultKind,
     victim: usize,
     options: &VolumesOptions,
 ) -> Result<()> {
-    damage_during_power_cut(cluster, victim, options, |data_dir| {
-        let mut logs = vec![data_dir.join("store")];
-        logs.extend(list(&data_dir.join("raft"))?.iter().map(|group| group.join("log")));
-        for log in logs.iter().filter(|log| log.is_dir()) {
-            let is_segment = |path: &PathBuf| path.extension() == Some("log".as_ref());
-            let newest = list(log)?.into_iter().filter(is_segment).max();
-            fs::remove_file(newest.with_context(|| format!("{} is empty", log.display()))?)?;
+    match fault {
+        VolumeFaultKind::RolledBack => {
+            let snapshot = take_snapshot(cluster, victim, options)?;
+            damage_during_power_cut(cluster, victim, options, |node| node.restore_volume(&snapshot))
         }
-        Ok(())
-    })
-}
-
-fn start_second_process(
-    cluster: &mut Cluster,
-    victim: usize,
-    options: &VolumesOptions,
-) -> Result<()> {
-    let folder = cluster.file_path("copy");
-    fs::create_dir(&folder)?;
-    let mut copy = cluster.nodes()[victim].twin_in(&folder)?;
-    take_snapshot(cluster, victim, &copy.data_dir(), options)?;
-    cluster.start_twin(victim, &mut copy)?;
-    let deadline = Instant::now() + options.recovery_timeout;
-    while copy.is_running()? {
-        if Instant::now() >= deadline {
-            bail!("the second process did not stop{}", copy.log_tail());
+        VolumeFaultKind::SegmentsDeleted { folder, count } => {
+            damage_during_power_cut(cluster, victim, options, |node| {
+                let deleted = delete_newest_segments(&node.data_dir.join(folder), count)?;
+                ensure!(deleted > 0, "{} has no segments", node.name());
+                Ok(())
+            })
         }
-        thread::sleep(POLL_INTERVAL);
+        VolumeFaultKind::SecondProcess => {
+            let mut copy = take_snapshot(cluster, victim, options)?;
+            copy.start()?;
+            copy.wait_for_exit(options.recovery_timeout).context("the second process")?;
+            let log = copy.log_tail();
+            ensure!(
+                log.contains("a copy of the other's data directory"),
+                "the second process stopped for another reason{log}"
+            );
+            Ok(())
+        }
     }
-    let log = copy.log_tail();
-    ensure!(
-        log.contains("a copy of the other's data directory"),
-        "the second process stopped for another reason{log}"
-    );
-    Ok(fs::remove_dir_all(&folder)?)
 }
 
-/// Copies the data directory of a node while it is frozen, and waits until it is in sync again.
+/// Deletes the newest segments of each log below `folder`, and returns their number.
+fn delete_newest_segments(folder: &Path, count: usize) -> Result<usize> {
+    let entries = fs::read_dir(folder).with_context(|| format!("list {}", folder.display()))?;
+    let mut paths = entries.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
+    paths.sort();
+    let segments = paths.iter().rev().filter(|path| path.extension() == Some("log".as_ref()));
+    let deleted = segments.take(count).map(|segment| Ok(fs::remove_file(segment).map(|()| 1)?));
+    let folders = paths.iter().filter(|path| path.is_dir());
+    deleted.chain(folders.map(|folder| delete_newest_segments(folder, count))).sum()
+}
+
+/// Copies the data directory of a node while it is paused, and waits until it is in sync again.
 fn take_snapshot(
     cluster: &mut Cluster,
     index: usize,
-    target: &Path,
     options: &VolumesOptions,
-) -> Result<()> {
-    cluster.freeze(index)?;
-    let data_dir = cluster.nodes()[index].data_dir();
-    let copy = || Command::new("cp").arg("-aT").args([&data_dir, target]).status();
-    // The signal takes a moment to stop all threads, and a file may vanish until then.
-    let is_copied = copy()?.success() || copy()?.success();
-    ensure!(is_copied, "{} could not be copied", data_dir.display());
-    cluster.resume(index)?;
-    cluster.wait_until_fully_replicated(options.recovery_timeout)
+) -> Result<NodeProcess> {
+    cluster.record_outage(index);
+    let snapshot = cluster[index].snapshot_volume()?;
+    cluster.wait_until_fully_replicated(options.recovery_timeout)?;
+    Ok(snapshot)
 }
 
 fn damage_during_power_cut(
     cluster: &mut Cluster,
     victim: usize,
     options: &VolumesOptions,
-    damage: impl FnOnce(&Path) -> Result<()>,
+    damage: impl FnOnce(&NodeProcess) -> Result<()>,
 ) -> Result<()> {
     thread::sleep(options.pause);
     cluster.wait_until_fully_replicated(options.recovery_timeout)?;
     let nodes = 0..options.shape.node_count;
-    // No node may outlive another one long enough to take it out of an in-sync set.
-    for node in nodes.clone() {
-        cluster.record_isolation(node);
-        cluster.send_signal(node, Signal::STOP)?;
-    }
-    nodes.clone().try_for_each(|node| cluster.kill(node))?;
-    damage(&cluster.nodes()[victim].data_dir())?;
+    cluster.lose_power()?;
+    damage(&cluster[victim])?;
     let last = (victim + 1) % nodes.len();
     for node in nodes.filter(|node| *node != last) {
         cluster.start_node(node)?;
     }
     thread::sleep(options.pause);
     cluster.start_node(last)
-}
-
-fn list(folder: &Path) -> Result<Vec<PathBuf>> {
-    let entries = fs::read_dir(folder).with_context(|| format!("list {}", folder.display()))?;
-    entries.map(|entry| Ok(entry?.path())).collect()
 }

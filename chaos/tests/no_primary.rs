@@ -6,9 +6,10 @@
 
 mod settings;
 
-use chaos::{atoll_binary::AtollBinary, clock::RunClock, cluster::Cluster};
+use chaos::{clock::RunClock, cluster::Cluster};
 use serde_json::{Value as Json, json};
 use settings::THREE_NODES;
+use sim::faults::{Host, HostFault};
 use std::{
     thread,
     time::{Duration, Instant},
@@ -41,7 +42,7 @@ fn write(cluster: &Cluster) -> (Duration, u16, Json) {
     let deadline = format!("{}s", DEADLINE.as_secs());
     let body = json!({ "project": "lab", "view": "state", "rows": rows, "deadline": deadline });
     let started = Instant::now();
-    let address = cluster.nodes()[0].http_address();
+    let address = cluster[0].http_address();
     let (status, response) = http::post_to(address, "/v1/write", &body, CALL_TIMEOUT).unwrap();
     (started.elapsed(), status, response)
 }
@@ -70,20 +71,19 @@ fn check_unwritten_response(cluster: &Cluster, condition: &str) {
 
 #[test]
 fn write_without_a_primary_is_answered_by_its_deadline() {
-    let mut cluster =
-        Cluster::create(AtollBinary::find().unwrap(), THREE_NODES, RunClock::start()).unwrap();
-    cluster.apply_definitions(0, DEFINITIONS).unwrap();
+    let mut cluster = Cluster::create(THREE_NODES, RunClock::start()).unwrap();
+    cluster[0].apply_definitions(DEFINITIONS).unwrap();
     let (_, status, response) = write(&cluster);
     assert_eq!((status, count_unwritten_rows(status, &response)), (200, 0), "{response}");
     for index in [1, 2] {
-        cluster.freeze(index).unwrap();
+        cluster.inject(HostFault::Pause(Host(index))).unwrap();
     }
     check_unwritten_response(&cluster, "two nodes are frozen");
     check_unwritten_response(&cluster, "a moment later");
     thread::sleep(Duration::from_secs(4));
     check_unwritten_response(&cluster, "after their failure was detected");
     for index in [1, 2] {
-        cluster.kill(index).unwrap();
+        cluster.inject(HostFault::Crash(Host(index))).unwrap();
     }
     check_unwritten_response(&cluster, "two nodes are killed");
     check_unwritten_response(&cluster, "a moment later");

@@ -5,9 +5,7 @@
 
 mod settings;
 
-use chaos::{
-    atoll_binary::AtollBinary, clock::RunClock, cluster::Cluster, requests, schema_change,
-};
+use chaos::{clock::RunClock, cluster::Cluster, requests, schema_change};
 use settings::THREE_NODES;
 use std::time::Duration;
 
@@ -15,8 +13,7 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[test]
 fn repeated_requests_get_the_first_response_and_old_rows_survive_a_schema_change() {
-    let mut cluster =
-        Cluster::create(AtollBinary::find().unwrap(), THREE_NODES, RunClock::start()).unwrap();
+    let mut cluster = Cluster::create(THREE_NODES, RunClock::start()).unwrap();
     let deduplication_report = requests::run(&mut cluster, 1, RECOVERY_TIMEOUT).unwrap();
     assert!(deduplication_report.is_clean(), "{deduplication_report}");
     let schema_report = schema_change::run(&mut cluster, RECOVERY_TIMEOUT).unwrap();

@@ -15,7 +15,7 @@ fn region_that_loses_nodes_loses_no_data() {
         shape: THREE_NODES,
         load: LoadConfig { bulk_row_count: 5_000, ..LOAD },
         round_count: 2,
-        freeze_duration: Duration::from_secs(6),
+        pause_duration: Duration::from_secs(6),
         downtime: Duration::from_secs(3),
         time_between_faults: Duration::from_secs(2),
         // A voter that lost its disk is replaced after a minute. The region is fully replicated

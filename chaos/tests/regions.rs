@@ -20,10 +20,10 @@ use std::time::Duration;
 #[test]
 fn regions_converge_after_node_network_and_clock_faults() {
     let mut faults = vec![
-        RegionFault::KillPrimary,
-        RegionFault::KillGlobalLeader,
+        RegionFault::CrashPrimary,
+        RegionFault::CrashGlobalLeader,
         RegionFault::SetClocks,
-        RegionFault::KillRegion,
+        RegionFault::PowerLoss,
         RegionFault::RestartPrimary,
     ];
     if std::env::var_os(WITHOUT_NAMESPACES).is_none() {

@@ -4,10 +4,7 @@
 
 mod settings;
 
-use chaos::{
-    degraded_node::{DegradedNodeOptions, FaultTarget},
-    slow_disk,
-};
+use chaos::{degraded_node::DegradedNodeOptions, faults::FaultTarget, slow_disk};
 use settings::degraded_leader;
 use std::time::Duration;
 

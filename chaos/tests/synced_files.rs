@@ -5,7 +5,7 @@
 
 mod settings;
 
-use chaos::{atoll_binary::AtollBinary, clock::RunClock, cluster::Cluster};
+use chaos::{clock::RunClock, cluster::Cluster};
 use serde_json::json;
 use settings::SINGLE_NODE;
 use std::{
@@ -35,12 +35,11 @@ fn find_entries(folder: &Path) -> Vec<PathBuf> {
 
 #[test]
 fn backup_and_export_sync_all_files_and_folders() {
-    let atoll = AtollBinary::find().unwrap();
-    let cluster = Cluster::create(atoll.clone(), SINGLE_NODE, RunClock::start()).unwrap();
-    cluster.apply_definitions(0, DEFINITIONS).unwrap();
+    let cluster = Cluster::create(SINGLE_NODE, RunClock::start()).unwrap();
+    cluster[0].apply_definitions(DEFINITIONS).unwrap();
     let rows: Vec<_> = (0..20).map(|id| json!({ "id": id, "a": id })).collect();
     let body = json!({ "project": "lab", "view": "state", "rows": rows });
-    let address = cluster.nodes()[0].http_address();
+    let address = cluster[0].http_address();
     let (status, response) =
         http::post_to(address, "/v1/write", &body, Duration::from_secs(20)).unwrap();
     assert_eq!(status, 200, "{response}");
@@ -53,9 +52,9 @@ fn backup_and_export_sync_all_files_and_folders() {
     for (arguments, last_file) in [(&["backup"][..], "manifest.json"), (&export[..], "_SUCCESS")] {
         let parent = folder.join(arguments[0]);
         let (target, log) = (parent.join("first"), folder.join("log"));
-        let mut command = atoll.command();
-        command.args(arguments).arg("--to").arg(&target);
-        command.args(["--gateway", &cluster.nodes()[0].grpc_address()]);
+        let mut command = cluster[0].command(arguments);
+        command.arg("--to").arg(&target);
+        command.args(["--gateway", &cluster[0].grpc_address().to_string()]);
         command.env("LD_PRELOAD", &library);
         command.env("CHAOS_SYNC_LOG", &log);
         let output = command.output().unwrap();

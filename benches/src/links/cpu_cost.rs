@@ -35,7 +35,7 @@ struct RunCost {
 /// Measures a view that only the first region stores, and a view that both regions store.
 pub async fn measure(
     transport_name: &str,
-    regions: &mut LinkedRegions,
+    regions: &LinkedRegions,
     window: Duration,
 ) -> anyhow::Result<Vec<ResultRow>> {
     let local = run(regions, LOCAL_VIEW, 0, window).await?;
@@ -64,7 +64,7 @@ pub async fn measure(
 
 /// Writes to `view` for `window`, then waits until the region `reader` has received all rows.
 async fn run(
-    regions: &mut LinkedRegions,
+    regions: &LinkedRegions,
     view: &'static str,
     reader: usize,
     window: Duration,

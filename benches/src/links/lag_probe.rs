@@ -165,7 +165,7 @@ fn find_reported_staleness(response: &LookupResponse) -> Option<Duration> {
     let origin = response
         .staleness
         .iter()
-        .find(|origin| origin.origin == super::config_files::REGIONS[0])?;
+        .find(|origin| origin.origin == super::linked_regions::REGIONS[0])?;
     origin.micros.map(Duration::from_micros)
 }
 

@@ -5,7 +5,6 @@
 //! delay between them ([`network_delay`]). The CPU time per row is measured without proxies.
 
 mod bulk_load;
-mod config_files;
 mod cpu_cost;
 mod lag;
 mod lag_probe;
@@ -15,9 +14,7 @@ mod outage;
 mod rows;
 mod write_load;
 
-pub mod server_supervisor;
-
-use crate::results::ResultRow;
+use crate::{results::ResultRow, server_process::build_atoll};
 use anyhow::Context as _;
 use clap::ValueEnum as _;
 use lag_probe::LagProbe;
@@ -53,7 +50,7 @@ pub fn measure(
     transport_filter: Option<TransportArgument>,
     options: MeasurementTimes,
 ) -> anyhow::Result<Vec<ResultRow>> {
-    let atoll = server_supervisor::build_atoll()?;
+    let atoll = build_atoll()?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let mut result_rows = Vec::new();
     for transport in TransportArgument::value_variants() {
@@ -90,9 +87,9 @@ async fn measure_transport(
         .await;
     }
     eprintln!("{name}: CPU time per row");
-    let mut regions_without_delay = LinkedRegions::start(transport, atoll, None).await?;
+    let regions_without_delay = LinkedRegions::start(transport, atoll, None).await?;
     let mut result_rows =
-        cpu_cost::measure(name, &mut regions_without_delay, times.measurement_duration).await?;
+        cpu_cost::measure(name, &regions_without_delay, times.measurement_duration).await?;
     drop(regions_without_delay);
 
     eprintln!("{name}: lag with several network delays");

@@ -10,23 +10,21 @@ mod client;
 mod dataset;
 mod grpc_connection;
 mod http_load;
-mod region;
 mod write_load;
 
+pub mod null_server;
 pub mod overload;
 pub mod redis;
 pub mod report;
-pub mod server;
 
 use crate::{
     results::{Latencies, ResultRow, average, ratio},
     server_process::ServerProcess,
 };
 use anyhow::ensure;
-use bytes::Bytes;
 use client::{LoadClient, LoadResult, RequestRate};
 use dataset::{Dataset, RequestForm};
-use std::{path::Path, time::Duration};
+use std::time::Duration;
 use tokio::runtime::Runtime;
 
 /// Number of rounds. Each round gets an equal share of the measurement time.
@@ -69,18 +67,16 @@ struct BenchmarkCluster {
 
 /// Measures lookups with both forms of request.
 pub fn measure(duration: Duration) -> anyhow::Result<Vec<ResultRow>> {
-    let scratch_dir = tempfile::Builder::new().prefix("atoll-benches-").tempdir()?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    let mut processes = vec![ServerProcess::node(&scratch_dir.path().join("node"))?];
+    let mut processes = vec![ServerProcess::node()?];
     let single_node = BenchmarkCluster {
         server_process: 0,
         backend_processes: vec![],
         data: runtime.block_on(Dataset::load(processes[0].address()))?,
     };
-    processes.extend(region::start(&scratch_dir.path().join("region"))?);
+    processes.extend(ServerProcess::region()?);
     let gateway = processes.len() - 1;
     let address = processes[gateway].address();
-    runtime.block_on(region::wait_until_fully_replicated(address))?;
     let with_gateway = BenchmarkCluster {
         server_process: gateway,
         backend_processes: (1..gateway).collect(),
@@ -95,8 +91,7 @@ pub fn measure(duration: Duration) -> anyhow::Result<Vec<ResultRow>> {
             create_benchmark(&runtime, &processes, &with_gateway, request_form, region_name)?;
         let response = runtime.block_on(single.client.call_once())?;
         println!("{}: response of {} bytes", single.name, response.len());
-        let path = scratch_dir.path().join(format!("response-{}", processes.len()));
-        processes.push(start_null_server(&path, &response)?);
+        processes.push(ServerProcess::null_server(&response)?);
         let server = processes.len() - 1;
         let requests = single_node.data.build_requests(request_form);
         let client = LoadClient::new(processes[server].address(), requests);
@@ -111,7 +106,7 @@ pub fn measure(duration: Duration) -> anyhow::Result<Vec<ResultRow>> {
     println!();
     for _ in 0..ROUNDS {
         for benchmark in &mut benchmarks {
-            benchmark.run_round(&runtime, &mut processes, duration / ROUNDS)?;
+            benchmark.run_round(&runtime, &processes, duration / ROUNDS)?;
         }
     }
     ensure!(
@@ -153,11 +148,6 @@ fn create_benchmark(
     ))
 }
 
-fn start_null_server(path: &Path, response: &Bytes) -> anyhow::Result<ServerProcess> {
-    std::fs::write(path, response)?;
-    ServerProcess::fixed_response(path)
-}
-
 impl ServerBenchmark {
     fn new(
         name: &'static str,
@@ -177,7 +167,7 @@ impl ServerBenchmark {
     fn run_round(
         &mut self,
         runtime: &Runtime,
-        processes: &mut [ServerProcess],
+        processes: &[ServerProcess],
         window: Duration,
     ) -> anyhow::Result<()> {
         for (index, (rate, _)) in REQUEST_RATES.into_iter().enumerate() {
@@ -196,10 +186,7 @@ impl ServerBenchmark {
 
     /// Returns the CPU time that the called process has used, and the CPU time that its backends
     /// have used.
-    fn read_cpu_times(
-        &self,
-        processes: &mut [ServerProcess],
-    ) -> anyhow::Result<(Duration, Duration)> {
+    fn read_cpu_times(&self, processes: &[ServerProcess]) -> anyhow::Result<(Duration, Duration)> {
         let server_cpu = processes[self.server_process].read_cpu()?;
         let mut backend_cpu = Duration::ZERO;
         for process in &self.backend_processes {

@@ -39,12 +39,13 @@ struct OverloadCounts {
 
 /// Starts a node and measures it.
 pub fn measure(window: Duration) -> anyhow::Result<Vec<ResultRow>> {
-    let scratch_dir = tempfile::Builder::new().prefix("atoll-benches-").tempdir()?;
+    // The node inherits the core of this thread.
+    pin_to_core(0)?;
+    let node = ServerProcess::node()?;
     pin_to_core(1)?;
     // With several threads on one core, the client would wait longer for its own threads than for a
     // rejection.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let mut node = ServerProcess::node_on(0, &scratch_dir.path().join("node"))?;
     let data = runtime.block_on(Dataset::load(node.address()))?;
     let mut result_rows = Vec::new();
     for candidates in CANDIDATES {

@@ -6,16 +6,14 @@ use super::{
     dataset::{self, Dataset, RequestForm},
     http_load::HttpLoad,
     redis::{RedisLayout, RedisLoad, RedisServer},
-    region, start_null_server,
     write_load::{ArticleWriteLoad, ROWS_PER_WRITE},
 };
 use crate::{
-    machine::{read_children, read_process_cpu},
+    machine::read_process_cpu,
     results::{Latencies, ResultRow, average, ratio},
-    server_process::ServerProcess,
+    server_process::{ServerProcess, build_atoll},
 };
 use std::{path::Path, time::Duration};
-use test_harness::process::build_atoll;
 use tokio::runtime::Runtime;
 
 /// Many short rounds, because the speed of a shared machine changes from second to second.
@@ -65,7 +63,6 @@ struct Workload {
 /// The workloads and the servers that they need.
 struct Comparison<'a> {
     runtime: &'a Runtime,
-    folder: &'a Path,
     workloads: Vec<Workload>,
     servers: Vec<ServerProcess>,
 }
@@ -76,18 +73,13 @@ pub fn measure(
     duration: Duration,
     baseline: Option<&Path>,
 ) -> anyhow::Result<Vec<ResultRow>> {
-    let folder = tempfile::tempdir()?;
     let runtime = Runtime::new()?;
     let redis = RedisServer::start()?;
     println!("{}\n", redis.version);
-    let node = ServerProcess::node(&folder.path().join("node"))?;
+    let node = ServerProcess::node()?;
     let data = runtime.block_on(Dataset::load(node.address()))?;
-    let mut comparison = Comparison {
-        runtime: &runtime,
-        folder: folder.path(),
-        workloads: Vec::new(),
-        servers: Vec::new(),
-    };
+    let mut comparison =
+        Comparison { runtime: &runtime, workloads: Vec::new(), servers: Vec::new() };
     let lookups = comparison.connect(&node, data.build_requests(RequestForm::Sdk))?;
     dataset::check_response(&runtime.block_on(lookups.call_once())?)?;
     comparison.add_with_null_server(ATOLL, NULL_SERVER, &node, lookups.clone())?;
@@ -107,7 +99,7 @@ pub fn measure(
     }
     if let Some(program) = baseline {
         // `node` above runs in this program, so both builds are started as programs of their own.
-        let this_build = build_atoll(&["--package", "cli", "--package", "benches"])?;
+        let this_build = build_atoll()?;
         comparison.add_program(program, BASELINE, [None; 2])?;
         comparison.add_program(&this_build, THIS_BUILD, BASELINE.map(Some))?;
     }
@@ -116,7 +108,7 @@ pub fn measure(
     }
     let mut rows = comparison.run(duration)?;
     let response = runtime.block_on(lookups.call_once())?;
-    let null_server = start_null_server(&folder.path().join("response"), &response)?;
+    let null_server = ServerProcess::null_server(&response)?;
     let null_lookups = runtime.block_on(lookups.connect_to(null_server.address()))?;
     // The null server does not receive the writes. They delay it only by using the same cores.
     for (name, client) in [("Atoll", &lookups), ("null server", &null_lookups)] {
@@ -161,7 +153,7 @@ impl Comparison<'_> {
         client: LoadClient,
     ) -> anyhow::Result<()> {
         let response = self.runtime.block_on(client.call_once())?;
-        let null_server = start_null_server(&self.folder.join(null_name), &response)?;
+        let null_server = ServerProcess::null_server(&response)?;
         let null_client = self.runtime.block_on(client.connect_to(null_server.address()))?;
         self.add(null_name, LoadGenerator::Grpc(null_client), vec![null_server.id()], None);
         self.add(name, LoadGenerator::Grpc(client), vec![node.id()], Some(null_name));
@@ -172,7 +164,7 @@ impl Comparison<'_> {
     /// Adds the same writes to a node with so few shards that each log entry has many rows. The
     /// difference is the cost of the entries.
     fn add_writes_to_few_shards(&mut self) -> anyhow::Result<()> {
-        let node = ServerProcess::node_with_shards(4, &self.folder.join("few-shards"))?;
+        let node = ServerProcess::node_with_shards(4)?;
         let data = self.runtime.block_on(Dataset::load(node.address()))?;
         let writes = self.runtime.block_on(ArticleWriteLoad::new(node.address(), &data))?;
         self.add(
@@ -192,12 +184,12 @@ impl Comparison<'_> {
         names: [&'static str; 2],
         references: [Option<&'static str>; 2],
     ) -> anyhow::Result<()> {
-        let node = ServerProcess::single_node(program, &self.folder.join(names[0]))?;
+        let node = ServerProcess::node_of(program)?;
         let data = self.runtime.block_on(Dataset::load(node.address()))?;
         let lookups = self.connect(&node, data.build_requests(RequestForm::Sdk))?;
         dataset::check_response(&self.runtime.block_on(lookups.call_once())?)?;
         let writes = self.runtime.block_on(ArticleWriteLoad::new(node.address(), &data))?;
-        let processes = read_children(node.id())?;
+        let processes = vec![node.id()];
         self.add(names[0], LoadGenerator::Grpc(lookups), processes.clone(), references[0]);
         self.add(names[1], LoadGenerator::Writes(writes), processes, references[1]);
         self.servers.push(node);
@@ -215,9 +207,8 @@ impl Comparison<'_> {
         let http = LoadGenerator::Http(HttpLoad::new(node.address(), data));
         self.add("Atoll, HTTP and JSON", http, vec![node.id()], Some(ATOLL));
 
-        let members = region::start(&self.folder.join("region"))?;
+        let members = ServerProcess::region()?;
         let gateway = members.last().expect("a region has a gateway");
-        self.runtime.block_on(region::wait_until_fully_replicated(gateway.address()))?;
         self.runtime.block_on(Dataset::load(gateway.address()))?;
         let client = self.connect(gateway, data.build_requests(RequestForm::Sdk))?;
         dataset::check_response(&self.runtime.block_on(client.call_once())?)?;

@@ -2,6 +2,9 @@
 //! Kafka brokers and object stores. No process outlives its owner. Tests of `cli` and `node` also
 //! check the generated reference pages with this crate.
 //!
+//! [`node::NodeProcess`] and [`cluster::ClusterBuilder`] start all nodes. [`single_node`],
+//! [`single_region`] and [`multi_region`] add the requests that many tests send to the same cluster.
+//!
 //! Functions that `chaos` and `benches` call return errors, so that these programs can clean up.
 //! Those that only tests call panic instead.
 
@@ -19,13 +22,12 @@ pub mod object_store_server;
 pub mod prometheus;
 pub mod topic;
 
+pub mod cluster;
+pub mod node;
+
 pub mod multi_region;
 pub mod single_node;
 pub mod single_region;
-pub mod unjoined_node;
-
-/// The C source of a library that shifts the wall clock of the process that preloads it.
-pub const CLOCK_LIBRARY: &str = include_str!("clock_offset.c");
 
 /// Reports that the calling test lacks a prerequisite, and returns without having run. `cargo xtask test` lists it as
 /// skipped. Other runners would count it as passed, so it fails there.

@@ -13,21 +13,35 @@ use std::{
 };
 
 /// This is long enough for a busy machine. A successful test does not wait this long.
-const DEADLINE: Duration = Duration::from_secs(120);
+pub const DEADLINE: Duration = Duration::from_secs(120);
+/// The timeout of a command that does not wait or move many rows.
+pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(10);
 
-/// Calls `condition` until it returns a value, and returns the value.
-pub fn wait_for<T>(description: &str, mut condition: impl FnMut() -> Option<T>) -> T {
-    let end = Instant::now() + DEADLINE;
+/// Calls `attempt` until it succeeds. After `timeout`, the error contains that of the last attempt.
+pub fn wait_until<T>(
+    description: &str,
+    timeout: Duration,
+    mut attempt: impl FnMut() -> Result<T>,
+) -> Result<T> {
+    let end = Instant::now() + timeout;
     loop {
         let start = Instant::now();
-        if let Some(value) = condition() {
-            return value;
+        let result = attempt();
+        if result.is_ok() || Instant::now() >= end {
+            return result.with_context(|| format!("waited {timeout:?} for {description}"));
         }
-        assert!(Instant::now() < end, "waited {DEADLINE:?} for {description}");
-        // A condition that runs a command would otherwise take a core from the servers.
+        // An attempt that runs a command would otherwise take a core from the servers.
         thread::sleep((2 * start.elapsed()).clamp(POLL, 10 * POLL));
     }
+}
+
+/// Calls `condition` until it returns a value, and returns the value.
+#[track_caller]
+pub fn wait_for<T>(description: &str, mut condition: impl FnMut() -> Option<T>) -> T {
+    let value = wait_until(description, DEADLINE, || condition().context("no value"));
+    let Ok(value) = value else { panic!("waited {DEADLINE:?} for {description}") };
+    value
 }
 
 /// The path of the `atoll` binary in the build profile of this program.
@@ -91,21 +105,15 @@ pub fn command_without_settings(program: &Path) -> Command {
     command
 }
 
-/// Returns a command that does the same with a limit on open files, soft and hard.
-pub fn limit_open_files(command: &Command, limit: u32) -> Command {
-    let mut limited = Command::new("sh");
-    limited
-        .args(["-c", &format!("ulimit -n {limit} && exec \"$0\" \"$@\"")])
-        .arg(command.get_program())
-        .args(command.get_args())
-        .stdin(Stdio::null());
-    for (name, value) in command.get_envs() {
-        match value {
-            Some(value) => limited.env(name, value),
-            None => limited.env_remove(name),
-        };
-    }
-    limited
+/// Runs a command and waits until it ends. It is an error if that takes longer than `timeout`.
+pub fn run_with_timeout(command: &mut Command, timeout: Duration) -> Result<CommandOutput> {
+    let folder = tempfile::tempdir().context("create a folder for the output of a command")?;
+    let (out, err) = (folder.path().join("out"), folder.path().join("err"));
+    let mut child = ChildProcess::spawn_with_output_files(command, &out, &err)?;
+    let status = wait_until(&format!("{command:?}"), timeout, || {
+        child.exit_status().context("it did not end")
+    })?;
+    Ok(Output { status, stdout: fs::read(out)?, stderr: fs::read(err)? }.into())
 }
 
 /// The output and exit status of a command.

@@ -1,28 +1,30 @@
 //! A cluster of one node, and the requests that most tests send to it.
 
-use crate::{
-    http,
-    ports::free_ports,
-    process::{ChildProcess, CommandOutput, atoll, wait_for},
-};
-use rustix::process::Signal;
+use crate::{http, node::NodeProcess, process::DEADLINE};
 use serde_json::{Map, Value as Json, json};
 use std::{
-    fs::{self, File},
-    path::{Path, PathBuf},
-    process::{Command, ExitStatus, Stdio},
+    ops::{Deref, DerefMut},
+    process::{Command, ExitStatus},
 };
-use tempfile::TempDir;
 
 /// The number of times that a node is started if another process uses one of its ports.
 const START_ATTEMPTS: usize = 20;
 
-/// A node's process and folder.
-pub struct SingleNode {
-    // The first field is dropped first, so the process ends before the folder is deleted.
-    process: ChildProcess,
-    dir: TempDir,
-    port: u16,
+/// A node that runs as `atoll serve --single`. It dereferences to its process.
+pub struct SingleNode(NodeProcess);
+
+impl Deref for SingleNode {
+    type Target = NodeProcess;
+
+    fn deref(&self) -> &NodeProcess {
+        &self.0
+    }
+}
+
+impl DerefMut for SingleNode {
+    fn deref_mut(&mut self) -> &mut NodeProcess {
+        &mut self.0
+    }
 }
 
 impl SingleNode {
@@ -33,65 +35,43 @@ impl SingleNode {
 
     /// As [`Self::start`], with a command that the test changes.
     pub fn start_with(change: impl Fn(Command) -> Command) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let (process, port) = start_node(dir.path(), change);
-        Self { process, dir, port }
+        let mut node = Self(NodeProcess::single().unwrap());
+        node.restart_with(change);
+        node
     }
 
-    /// The id of the node's process.
-    pub fn process_id(&self) -> u32 {
-        self.process.id()
-    }
-
-    /// The gRPC port.
-    pub fn grpc_port(&self) -> u16 {
-        self.port
-    }
-
-    /// The HTTP port.
-    pub fn http_port(&self) -> u16 {
-        self.port + 1
-    }
-
-    /// The data directory.
-    pub fn data_dir(&self) -> PathBuf {
-        data_dir(self.dir.path())
-    }
-
-    /// Returns the path of a file in the test's folder.
-    pub fn file(&self, name: &str) -> PathBuf {
-        self.dir.path().join(name)
-    }
-
-    /// Writes a file into the test's folder and returns its path.
-    pub fn write_file(&self, name: &str, text: &str) -> PathBuf {
-        fs::write(self.file(name), text).unwrap();
-        self.file(name)
-    }
-
-    /// Kills the process with SIGKILL, so it has no time to flush data. This is like a power
-    /// failure.
-    pub fn kill(&mut self) {
-        self.process.kill();
+    /// As [`Self::start`], with a [`NodeProcess::single`] that the caller has changed.
+    pub fn start_from(process: NodeProcess) -> Self {
+        let mut node = Self(process);
+        node.restart();
+        node
     }
 
     /// Sends SIGTERM to the process and waits until it ends.
     pub fn terminate(&mut self) -> ExitStatus {
-        self.process.signal(Signal::TERM);
-        wait_for("the node to stop", || self.process.exit_status())
+        self.stop(DEADLINE).unwrap()
     }
 
-    /// Starts the stopped node again on other ports.
+    /// Kills the node if it runs, and starts it again on other ports.
     pub fn restart(&mut self) {
         self.restart_with(|command| command);
     }
 
     /// As [`Self::restart`], with a command that the test changes.
     pub fn restart_with(&mut self, change: impl Fn(Command) -> Command) {
-        (self.process, self.port) = start_node(self.dir.path(), change);
+        for _ in 0..START_ATTEMPTS {
+            self.change_ports().unwrap();
+            self.0.spawn(change(self.0.serve_command())).unwrap();
+            match self.wait_until_ready(DEADLINE) {
+                // Another process took one of the ports before the node listened on it.
+                Err(_) if self.read_log().contains("choose another port with --port") => {}
+                result => return result.unwrap(),
+            }
+        }
+        panic!("another process took the node's ports at every attempt");
     }
 
-    /// Kills the node and starts it again.
+    /// Kills the node, like a power failure, and starts it again.
     pub fn kill_and_restart(&mut self) {
         self.kill();
         self.restart();
@@ -99,19 +79,12 @@ impl SingleNode {
 
     /// The largest amount of memory that the node has used so far.
     pub fn peak_memory_bytes(&self) -> u64 {
-        self.process.peak_memory_bytes()
-    }
-
-    /// Runs a command against this node.
-    pub fn atoll(&self, arguments: &[&str]) -> CommandOutput {
-        let gateway = format!("127.0.0.1:{}", self.grpc_port());
-        atoll().args(arguments).args(["--gateway", &gateway]).output().unwrap().into()
+        self.process().unwrap().peak_memory_bytes()
     }
 
     /// Applies definitions.
     pub fn apply(&self, definitions: &str) {
-        let file = self.write_file("definitions.yaml", definitions);
-        self.atoll(&["apply", "--yes", file.to_str().unwrap()]).expect_success();
+        self.apply_definitions(definitions).unwrap();
     }
 
     /// Sends a `POST` with JSON, and returns the status and body.
@@ -224,39 +197,4 @@ pub fn check_rejection(response: &Json, row: usize, reason: &str, field: &str) {
         .collect();
     assert_eq!(rejections, [(&json!(row), Some(reason), Some(field))], "{response}");
     assert!(!rejected[0]["message"].as_str().unwrap().is_empty(), "{response}");
-}
-
-fn data_dir(dir: &Path) -> PathBuf {
-    dir.join("data")
-}
-
-/// Returns a command that runs a single node with this data directory and first port.
-pub fn serve_command(data_dir: &Path, port: u16) -> Command {
-    let mut command = atoll();
-    command.args(["serve", "--single", "--port", &port.to_string(), "--data-dir"]).arg(data_dir);
-    command
-}
-
-fn start_node(dir: &Path, change: impl Fn(Command) -> Command) -> (ChildProcess, u16) {
-    let log = dir.join("serve.log");
-    for _ in 0..START_ATTEMPTS {
-        let port = free_ports();
-        let mut command = change(serve_command(&data_dir(dir), port));
-        command.stdout(Stdio::null()).stderr(File::create(&log).unwrap());
-        let mut process = ChildProcess::spawn(&mut command);
-        let became_ready = wait_for("the node to be ready", || {
-            if http::get(port + 1, "/readyz").is_some_and(|(status, _)| status == 200) {
-                return Some(true);
-            }
-            process.exit_status().map(|_| false)
-        });
-        let output = fs::read_to_string(&log).unwrap();
-        match (became_ready, process.exit_status()) {
-            (true, None) => return (process, port),
-            // Another process took one of the ports before the node listened on it.
-            _ if output.contains("choose another port with --port") => {}
-            (_, status) => panic!("the node did not start ({status:?}): {output}"),
-        }
-    }
-    panic!("another process took the node's ports at every attempt");
 }

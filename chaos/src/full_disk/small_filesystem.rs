@@ -1,6 +1,6 @@
 //! A small in-memory file system for the data of each node, and a file that fills it.
 
-use crate::{cluster::NodeHost, namespace};
+use crate::namespace;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use rustix::{
     fs::{FallocateFlags, fallocate, statvfs},
@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 use tempfile::TempDir;
-use test_harness::small_file_system::SmallFileSystem;
+use test_harness::{node::NodeProcess, small_file_system::SmallFileSystem};
 
 /// The requirements of the scenario, for error messages.
 pub const REQUIREMENTS: &str = "full-disk mounts small file systems in its own namespace: run as root, and install \
@@ -64,9 +64,11 @@ impl SmallFileSystems {
         Ok(Self { disks: (0..node_count).map(mount).collect::<Result<_>>()?, _folder: folder })
     }
 
-    /// Returns the same host, but its node stores its data on the file system with this index.
-    pub fn add_to(&self, host: NodeHost, index: usize) -> NodeHost {
-        host.with_small_disk(self.disks[index].path().to_owned())
+    /// Lets a node store its data on the file system with this index.
+    pub fn place_node(&self, index: usize, node: &mut NodeProcess) {
+        node.data_dir = self.disks[index].path().join("data");
+        // The store reserves disk space in units of segments, so a small disk needs small segments.
+        node.configure("store.segment_bytes = '4MiB'");
     }
 
     /// Fills a file system completely. Later it also fills the space that the node frees.

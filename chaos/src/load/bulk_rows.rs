@@ -49,8 +49,8 @@ pub fn load(cluster: &Cluster, rows: u64) -> Result<()> {
     if rows == 0 {
         return Ok(());
     }
-    cluster.apply_definitions(0, DEFINITIONS)?;
-    let file = cluster.file_path("items.csv");
+    cluster[0].apply_definitions(DEFINITIONS)?;
+    let file = cluster[0].file("items.csv");
     write_csv(File::create(&file)?, rows)?;
     let path = file.display().to_string();
     let arguments = [
@@ -66,7 +66,7 @@ pub fn load(cluster: &Cluster, rows: u64) -> Result<()> {
         "--quiet",
     ];
     let timeout = Duration::from_secs(60 + rows / MIN_ROWS_PER_SECOND);
-    let output = cluster.run_command_with_timeout(0, &arguments, timeout)?.parse_json_lines()?;
+    let output = cluster[0].run(&arguments, timeout)?.parse_json_lines()?;
     let accepted = output.first().and_then(|summary| summary["accepted"].as_u64());
     ensure!(accepted == Some(rows), "atoll load did not accept all {rows} rows: {output:?}");
     Ok(())

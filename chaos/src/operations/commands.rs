@@ -3,6 +3,7 @@
 use super::OperationsRun;
 use anyhow::{Context as _, Result};
 use serde::Deserialize;
+use test_harness::process::COMMAND_TIMEOUT;
 
 /// A node in the output of `atoll node list`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -29,26 +30,17 @@ impl NodeListEntry {
 impl OperationsRun<'_> {
     /// Returns a running node other than `excluded`.
     pub(super) fn find_other_running_node(&self, excluded: usize) -> Result<usize> {
-        let mut indices = 0..self.cluster.nodes().len();
-        let found = indices.find(|index| *index != excluded && self.cluster.is_running(*index));
+        let found = self.cluster.running_nodes().find(|index| *index != excluded);
         found.context("no other node is running")
     }
 
     /// Returns the nodes of the region, as the first running node that responds reports them.
     pub(super) fn list_nodes(&self) -> Result<Vec<NodeListEntry>> {
         let mut last_error = None;
-        for index in 0..self.cluster.nodes().len() {
-            if !self.cluster.is_running(index) {
-                continue;
-            }
-            let output = self.cluster.run_command(index, &["node", "list", "--output", "json"]);
-            match output.and_then(test_harness::process::CommandOutput::parse_json_lines) {
+        for index in self.cluster.running_nodes() {
+            match self.cluster[index].run_json(&["node", "list"]) {
                 Ok(lines) => {
-                    let nodes = lines.into_iter().map(serde_json::from_value).collect::<Result<
-                        Vec<NodeListEntry>,
-                        _,
-                    >>(
-                    );
+                    let nodes = serde_json::from_value(lines.into());
                     return nodes.context("parse the output of atoll node list");
                 }
                 Err(error) => last_error = Some(error),
@@ -59,10 +51,9 @@ impl OperationsRun<'_> {
 
     /// Returns the output of `atoll status`, for error messages.
     pub(super) fn cluster_status(&self) -> String {
-        let running_node =
-            (0..self.cluster.nodes().len()).find(|index| self.cluster.is_running(*index));
-        let output =
-            running_node.and_then(|index| self.cluster.run_command(index, &["status"]).ok());
+        let running_node = self.cluster.running_nodes().next();
+        let output = running_node
+            .and_then(|index| self.cluster[index].run(&["status"], COMMAND_TIMEOUT).ok());
         output.map_or_else(String::new, |output| output.stdout)
     }
 }

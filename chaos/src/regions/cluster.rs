@@ -3,70 +3,72 @@
 //! third one that stores no rows. All nodes are gateways and voters. With the Kafka transport, each
 //! region also has a broker.
 
-use super::clocks::NodeClocks;
 use crate::{
-    atoll_binary::{AtollBinary, COMMAND_TIMEOUT},
-    cluster::{ALL_ROLES, NodeHost, NodeProcess, NodeSpec, build_node_config},
+    atoll_binary::find_atoll,
+    cluster::NODE_SETTINGS,
+    faults,
     full_disk::{DiskFiller, SmallFileSystems},
     virtual_network::{PacketLoss, VirtualNetwork},
 };
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Error, Result};
 use parking_lot::Mutex;
 use serde_json::Value as Json;
-use sim::conflicts::REGIONS;
-use std::{
-    collections::BTreeSet,
-    fmt::Write as _,
-    fs,
-    path::{Path, PathBuf},
-    sync::Arc,
-    thread,
-    time::{Duration, Instant},
+use sim::{
+    conflicts::REGIONS,
+    faults::{Host, HostFault},
 };
-use tempfile::TempDir;
+use std::{collections::BTreeSet, ops::Deref, sync::Arc, time::Duration};
 use test_harness::{
     broker::{KafkaBroker, TransportArgument},
-    http,
-    process::CommandOutput,
+    cluster::{ALL_ROLES, ClusterBuilder, Roles, TestCluster, VOTING_GATEWAY},
+    node::NodeProcess,
+    process::wait_until,
 };
 
+const NODES: [Roles; 3] = [ALL_ROLES, ALL_ROLES, VOTING_GATEWAY];
 /// The index of the node that stores no rows. The commands of the run use its gateway. Nodes 0 and 1
 /// store rows.
 const GATEWAY_INDEX: usize = 2;
 /// The index of the node in each region whose disk can be filled.
-pub const SMALL_DISK_INDEX: usize = 0;
+const SMALL_DISK_INDEX: usize = 0;
 /// The limit of many shells and containers.
 const MAX_OPEN_FILES: u32 = 1_024;
-const GATEWAY_ROLES: &[&str] = &["gateway", "voter"];
-const REPLICAS_PER_SHARD: usize = 2;
-
-const POLL: Duration = Duration::from_millis(250);
+const REPLICAS_PER_SHARD: u8 = 2;
 const START_TIMEOUT: Duration = Duration::from_secs(180);
-const HTTP_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The region and the index of a node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RegionNode {
-    pub region: usize,
-    pub index: usize,
-}
 
 /// The current gRPC addresses of all nodes, by region.
 pub type GatewayAddresses = Arc<Mutex<Vec<Vec<String>>>>;
 
-/// A running cluster of three regions.
+/// A running cluster of three regions. It dereferences to its nodes, whose indexes are the numbers of
+/// their hosts.
 pub struct RegionCluster {
-    atoll: AtollBinary,
-    transport: TransportArgument,
-    clocks: NodeClocks,
+    // This field is declared first, because the processes must end before their disks are unmounted.
+    nodes: TestCluster,
     gateways: GatewayAddresses,
-    // This field is declared before the folder, because the processes must have ended before the
-    // folder is deleted.
-    regions: Vec<Vec<NodeProcess>>,
     brokers: Vec<KafkaBroker>,
     network: Option<VirtualNetwork>,
     small_disks: Option<SmallFileSystems>,
-    folder: TempDir,
+}
+
+impl Deref for RegionCluster {
+    type Target = TestCluster;
+
+    fn deref(&self) -> &TestCluster {
+        &self.nodes
+    }
+}
+
+fn hosts_in_region(region: usize) -> impl Iterator<Item = Host> {
+    (0..NODES.len()).map(move |index| host(region, index))
+}
+
+/// The host of a region whose disk can be filled.
+pub const fn small_disk_host(region: usize) -> Host {
+    host(region, SMALL_DISK_INDEX)
+}
+
+const fn host(region: usize, index: usize) -> Host {
+    Host(region * NODES.len() + index)
 }
 
 impl RegionCluster {
@@ -74,141 +76,86 @@ impl RegionCluster {
     /// each region runs on its own host in that network. With `small_disks`, one node of each region
     /// has its data on one of these file systems.
     pub fn create(
-        atoll: AtollBinary,
         transport: TransportArgument,
         shard_count: u16,
         network: Option<VirtualNetwork>,
         small_disks: Option<SmallFileSystems>,
     ) -> Result<Self> {
-        let host = |index| network.as_ref().map_or_else(NodeHost::loopback, |net| net.host(index));
-        let folder = tempfile::Builder::new().prefix("atoll-chaos-").tempdir()?;
-        let clocks = NodeClocks::build(folder.path())?;
+        let start_broker = |(index, region): (usize, &&str)| {
+            let options = network.as_ref().map(|network| network.broker_options(index));
+            KafkaBroker::start_with(region, options.unwrap_or_default())
+        };
         let brokers = match transport {
             TransportArgument::Direct => Vec::new(),
-            TransportArgument::Kafka => REGIONS
-                .iter()
-                .enumerate()
-                .map(|(index, region)| {
-                    KafkaBroker::start_with(region, host(index).broker_options())
-                })
-                .collect::<Result<_>>()?,
-        };
-        let create_node = |node: RegionNode| {
-            let name = format!("{}-{}", REGIONS[node.region], node.index);
-            let mut host = host(node.region).with_max_open_files(MAX_OPEN_FILES);
-            host = clocks.add_to(host, &name)?;
-            if let (SMALL_DISK_INDEX, Some(disks)) = (node.index, &small_disks) {
-                host = disks.add_to(host, node.region);
+            TransportArgument::Kafka => {
+                REGIONS.iter().enumerate().map(start_broker).collect::<Result<_>>()?
             }
-            let spec = NodeSpec {
-                name,
-                region: REGIONS[node.region].to_owned(),
-                roles: match node.index {
-                    GATEWAY_INDEX => GATEWAY_ROLES,
-                    _ => ALL_ROLES,
-                },
-            };
-            NodeProcess::from_spec(spec, host, folder.path())
         };
-        let regions = (0..REGIONS.len())
-            .map(|region| {
-                let nodes = (0..=GATEWAY_INDEX).map(|index| RegionNode { region, index });
-                nodes.map(create_node).collect::<Result<Vec<_>>>()
-            })
-            .collect::<Result<_>>()?;
-        let mut cluster = Self {
-            atoll,
-            transport,
-            clocks,
-            gateways: Arc::default(),
-            regions,
-            brokers,
-            network,
-            small_disks,
-            folder,
+        let builder = ClusterBuilder {
+            regions: &REGIONS,
+            nodes: &NODES,
+            shards: shard_count,
+            copies: REPLICAS_PER_SHARD,
+            brokers: &brokers,
+            kafka_settings: "partitions = 8\nretention = '1h'",
+            settings: NODE_SETTINGS,
+            program: Some(find_atoll()?),
+            ..Default::default()
         };
-        for region in 0..REGIONS.len() {
-            cluster.start_region(region)?;
+        let mut nodes = builder.build()?;
+        for (region, nodes) in nodes.chunks_mut(NODES.len()).enumerate() {
+            for node in &mut *nodes {
+                node.limit_open_files(MAX_OPEN_FILES);
+                node.make_clock_changeable()?;
+                network.iter().for_each(|network| network.place_node(region, node));
+            }
+            if let Some(disks) = &small_disks {
+                disks.place_node(region, &mut nodes[SMALL_DISK_INDEX]);
+            }
         }
-        cluster.initialize(shard_count)?;
+        let mut cluster = Self { nodes, gateways: Arc::default(), brokers, network, small_disks };
+        cluster.publish_addresses();
+        cluster.nodes.start()?;
         for region in 0..REGIONS.len() {
             cluster.wait_until_fully_replicated(region, START_TIMEOUT)?;
         }
         Ok(cluster)
     }
 
-    fn initialize(&self, shard_count: u16) -> Result<()> {
-        let file = self.file_path("cluster.toml");
-        fs::write(&file, self.build_cluster_config(shard_count))?;
-        let (file, at) = (file.display().to_string(), self.regions[0][0].peer_address());
-        let deadline = Instant::now() + START_TIMEOUT;
-        loop {
-            let arguments = ["init", "--config", &file, "--at", &at];
-            let output = self.atoll.run(arguments, COMMAND_TIMEOUT)?;
-            if output.status == Some(0) {
-                return Ok(());
-            }
-            let log_tail = self.regions[0][0].log_tail();
-            ensure!(Instant::now() < deadline, "atoll init failed: {}{log_tail}", output.stderr);
-            thread::sleep(POLL);
-        }
-    }
-
-    fn build_cluster_config(&self, shard_count: u16) -> String {
-        let transport = match self.transport {
-            TransportArgument::Direct => "direct",
-            TransportArgument::Kafka => "kafka",
+    /// Tells the nodes and the clients the current addresses.
+    fn publish_addresses(&mut self) {
+        self.nodes.use_all_nodes_as_seeds();
+        let addresses = |nodes: &[NodeProcess]| {
+            nodes.iter().map(|node| node.grpc_address().to_string()).collect()
         };
-        let mut text = format!(
-            "[cluster]\nname = \"chaos\"\nshards = {shard_count}\ntransport = \"{transport}\"\n"
-        );
-        for (index, region) in REGIONS.iter().enumerate() {
-            let _ =
-                write!(text, "[[region]]\nname = \"{region}\"\ncopies = {REPLICAS_PER_SHARD}\n");
-            if let Some(broker) = self.brokers.get(index) {
-                let _ = write!(
-                    text,
-                    "[region.kafka]\nbrokers = [\"{}\"]\npartitions = 8\nreplication = 1\n\
-                     retention = \"1h\"\nsecurity = \"plaintext\"\n",
-                    broker.address()
-                );
-            }
-        }
-        text
+        *self.gateways.lock() = self.chunks(NODES.len()).map(addresses).collect();
     }
 
-    /// Starts a node. If it has its data, it continues as the same node. Otherwise it joins the
-    /// cluster as a new node.
-    pub fn start_node(&mut self, node: RegionNode) -> Result<()> {
-        let RegionNode { region, index } = node;
-        let all = self.regions.iter().flatten();
-        let own_address = self.regions[region][index].peer_address();
-        let seeds = all.map(NodeProcess::peer_address).filter(|seed| *seed != own_address);
-        // The first node, on which the cluster is created, gets seeds as well: after a restart
-        // without data it must join the others.
-        let config = build_node_config(&self.regions[region][index], &seeds.collect::<Vec<_>>());
-        self.regions[region][index].spawn(&self.atoll, &config)
+    pub fn inject(&mut self, fault: HostFault) -> Result<()> {
+        faults::inject(&mut self.nodes, fault)
     }
 
-    /// Starts all nodes of a region that are not running.
-    pub fn start_region(&mut self, region: usize) -> Result<()> {
-        let addresses_of_region = |nodes: &Vec<NodeProcess>| -> Vec<String> {
-            nodes.iter().map(NodeProcess::grpc_address).collect()
-        };
-        *self.gateways.lock() = self.regions.iter().map(addresses_of_region).collect();
-        (0..self.regions[region].len())
-            .try_for_each(|index| self.start_node(RegionNode { region, index }))
+    /// Injects a fault into each node of a region.
+    pub fn inject_in_region(
+        &mut self,
+        region: usize,
+        fault: impl Fn(Host) -> HostFault,
+    ) -> Result<()> {
+        hosts_in_region(region).try_for_each(|host| self.inject(fault(host)))
+    }
+
+    /// Sends SIGTERM to a node, and waits until its process has ended.
+    pub fn stop(&mut self, host: Host, timeout: Duration) -> Result<()> {
+        self.nodes[host.0].stop(timeout).map(drop)
     }
 
     /// Starts the nodes again whose processes ended by themselves, and returns a description of each.
     pub fn restart_ended_nodes(&mut self) -> Result<Vec<String>> {
         let mut descriptions = Vec::new();
-        for region in 0..self.regions.len() {
-            for index in 0..self.regions[region].len() {
-                if let Err(error) = self.regions[region][index].check_running() {
-                    descriptions.push(format!("{error:#}"));
-                    self.start_node(RegionNode { region, index })?;
-                }
+        for node in self.nodes.iter_mut() {
+            if let Err(error) = node.check_running() {
+                descriptions.push(format!("{error:#}"));
+                node.start()?;
             }
         }
         Ok(descriptions)
@@ -216,36 +163,12 @@ impl RegionCluster {
 
     /// Lets all nodes of a region that is not running use other ports.
     pub fn change_ports(&mut self, region: usize) -> Result<()> {
-        self.regions[region].iter_mut().try_for_each(NodeProcess::change_ports)
+        hosts_in_region(region).try_for_each(|host| self.nodes[host.0].change_ports())?;
+        self.publish_addresses();
+        Ok(())
     }
 
-    /// Kills all processes of a region with SIGKILL.
-    pub fn kill_region(&mut self, region: usize) -> Result<()> {
-        self.regions[region].iter_mut().try_for_each(NodeProcess::kill)
-    }
-
-    pub fn node_mut(&mut self, node: RegionNode) -> &mut NodeProcess {
-        &mut self.regions[node.region][node.index]
-    }
-
-    /// All nodes of all regions.
-    pub fn nodes(&self) -> impl Iterator<Item = &NodeProcess> {
-        self.regions.iter().flatten()
-    }
-
-    /// Sets the clock of a node this number of seconds ahead of the machine's clock.
-    pub fn set_clock(&self, node: RegionNode, ahead_seconds: i64) -> Result<()> {
-        let name = self.regions[node.region][node.index].name();
-        self.clocks.set_offset(name, ahead_seconds)
-    }
-
-    /// Sets the clocks of all nodes of a region this number of seconds ahead of the machine's clock.
-    pub fn set_clocks(&self, region: usize, ahead_seconds: i64) -> Result<()> {
-        (0..self.regions[region].len())
-            .try_for_each(|index| self.set_clock(RegionNode { region, index }, ahead_seconds))
-    }
-
-    /// Fills the disk of the node with the index [`SMALL_DISK_INDEX`] in a region.
+    /// Fills the disk of the [`small_disk_host`] of a region.
     pub fn fill_disk(&self, region: usize) -> Result<DiskFiller> {
         let disks = self.small_disks.as_ref();
         let disks = disks.context("the cluster was created without small file systems")?;
@@ -280,215 +203,92 @@ impl RegionCluster {
         Arc::clone(&self.gateways)
     }
 
-    /// The gRPC address of the gateway in a region that the commands of the run use.
-    fn gateway_address(&self, region: usize) -> String {
-        self.regions[region][GATEWAY_INDEX].grpc_address()
+    /// The gateway of a region that the commands of the run use.
+    pub fn gateway(&self, region: usize) -> &NodeProcess {
+        &self[host(region, GATEWAY_INDEX).0]
     }
 
     /// Waits until a region is ready and all replicas of its shards are in sync.
     pub fn wait_until_fully_replicated(&self, region: usize, timeout: Duration) -> Result<()> {
-        self.wait_until(region, timeout, "fully replicated", Self::find_replication_problem)
+        self.gateway(region).wait_until_replicated(REPLICAS_PER_SHARD.into(), timeout)
     }
 
     /// Waits until a region knows its staleness with respect to each region.
     pub fn wait_until_staleness_known(&self, region: usize, timeout: Duration) -> Result<()> {
-        self.wait_until(region, timeout, "able to report its staleness", |cluster, region| {
-            Ok(find_unknown_staleness(&cluster.fetch_lag(region)?))
-        })
+        self.wait_for_lag(region, timeout, find_unknown_staleness)
     }
 
     /// Waits until a region knows its staleness and has sent all its entries to the other regions.
     pub fn wait_until_caught_up(&self, region: usize, timeout: Duration) -> Result<()> {
-        self.wait_until(region, timeout, "up to date", |cluster, region| {
-            let lag = cluster.fetch_lag(region)?;
-            Ok(find_unknown_staleness(&lag).or_else(|| find_unsent_entries(&lag)))
+        self.wait_for_lag(region, timeout, |lag| {
+            find_unknown_staleness(lag).or_else(|| find_unsent_entries(lag))
         })
     }
 
-    fn wait_until(
+    fn wait_for_lag(
         &self,
         region: usize,
         timeout: Duration,
-        expected_state: &str,
-        find_problem: impl Fn(&Self, usize) -> Result<Option<String>>,
+        find_problem: fn(&Json) -> Option<String>,
     ) -> Result<()> {
-        let deadline = Instant::now() + timeout;
-        loop {
-            let reason = match find_problem(self, region) {
-                Ok(None) => return Ok(()),
-                Ok(Some(reason)) => reason,
-                Err(error) => format!("{error:#}"),
-            };
-            let name = REGIONS[region];
-            ensure!(
-                Instant::now() < deadline,
-                "region {name} is not {expected_state} after {timeout:?}: {reason}"
-            );
-            thread::sleep(POLL);
-        }
-    }
-
-    fn find_replication_problem(&self, region: usize) -> Result<Option<String>> {
-        let ready = http::get_from(self.http_address(region), "/readyz", HTTP_TIMEOUT)?;
-        if ready.status != 200 {
-            return Ok(Some(ready.body));
-        }
-        let shards =
-            self.run_command(region, &["shards", "--output", "json"])?.parse_json_lines()?;
-        let incomplete_shard =
-            shards.iter().find(|shard| count_in_sync_replicas(shard) < REPLICAS_PER_SHARD);
-        Ok(match incomplete_shard {
-            Some(shard) => Some(format!("shard {} has too few replicas in sync", shard["shard"])),
-            None if shards.is_empty() => Some("no shard has replicas yet".into()),
-            None => None,
+        wait_until(&format!("region {}", REGIONS[region]), timeout, || {
+            let lag = serde_json::from_str(&self.gateway(region).get("/v1/lag")?)?;
+            find_problem(&lag).map_or(Ok(()), |problem| Err(Error::msg(problem)))
         })
     }
 
-    fn fetch_lag(&self, region: usize) -> Result<Json> {
-        let response = http::get_from(self.http_address(region), "/v1/lag", HTTP_TIMEOUT)?;
-        serde_json::from_str(&response.body).context("parse the replication lag")
-    }
-
-    fn http_address(&self, region: usize) -> std::net::SocketAddr {
-        self.regions[region][GATEWAY_INDEX].http_address()
-    }
-
-    /// Runs an `atoll` command against the gateway of a region.
-    pub fn run_command(&self, region: usize, arguments: &[&str]) -> Result<CommandOutput> {
-        self.run_command_with_timeout(region, arguments, COMMAND_TIMEOUT)
-    }
-
-    /// Like [`Self::run`], with another timeout.
-    pub fn run_command_with_timeout(
-        &self,
-        region: usize,
-        arguments: &[&str],
-        timeout: Duration,
-    ) -> Result<CommandOutput> {
-        let gateway = self.gateway_address(region);
-        let arguments_with_gateway = arguments.iter().copied().chain(["--gateway", &gateway]);
-        self.atoll.run(arguments_with_gateway, timeout)
-    }
-
-    /// Applies definitions, retries until a leader accepts them, and waits until each region knows
-    /// them.
+    /// Applies definitions, and waits until each region knows them.
     pub fn apply_definitions(&self, definitions: &str, project: &str) -> Result<()> {
-        let file = self.file_path("definitions.yaml");
-        fs::write(&file, definitions)?;
-        let file = file.display().to_string();
-        self.run_until_success(0, &["apply", "--yes", &file])?;
+        self.gateway(0).apply_definitions_with_retries(definitions)?;
         let list = ["registry", "list", "--project", project, "--object", "view"];
-        (0..REGIONS.len()).try_for_each(|region| self.run_until_success(region, &list))
-    }
-
-    fn run_until_success(&self, region: usize, arguments: &[&str]) -> Result<()> {
-        self.wait_until(region, START_TIMEOUT, "ready for a command", |cluster, region| {
-            let output = cluster.run_command(region, arguments)?;
-            Ok((output.status != Some(0)).then_some(output.stderr))
+        (0..REGIONS.len()).try_for_each(|region| {
+            let list_views = || self.gateway(region).run_json(&list).map(drop);
+            wait_until("each region to know the definitions", START_TIMEOUT, list_views)
         })
     }
 
     /// The counts of replication records that each running node reports, by the labels of the
     /// metric.
     pub fn fetch_record_counts(&self) -> Vec<(String, u64)> {
-        let lines = self.fetch_metrics().into_iter().flat_map(|(name, text)| {
-            let lines: Vec<(String, u64)> = text.lines().filter_map(parse_record_count).collect();
-            lines
-                .into_iter()
-                .filter(|(_, count)| *count > 0)
-                .map(move |(labels, count)| (format!("{name} {labels}"), count))
+        let counts = self.iter().flat_map(|node| {
+            let page = node.get("/metrics").unwrap_or_default();
+            let counts =
+                page.lines().filter_map(parse_record_count).filter(|(_, count)| *count > 0);
+            Vec::from_iter(
+                counts.map(|(labels, count)| (format!("{} {labels}", node.name()), count)),
+            )
         });
-        lines.collect()
+        counts.collect()
     }
 
     /// The number of rows for which the background consistency checks found a permanent difference.
     pub fn fetch_divergent_row_count(&self) -> u64 {
-        let found = self.fetch_metrics().into_iter().filter_map(|(_, text)| {
-            let count =
-                text.lines().find_map(|line| line.strip_prefix("atoll_divergent_rows_total "));
-            count?.parse::<u64>().ok()
-        });
-        found.sum()
-    }
-
-    fn fetch_metrics(&self) -> Vec<(String, String)> {
-        let texts = self.regions.iter().flatten().filter_map(|node| {
-            let response = http::get_from(node.http_address(), "/metrics", HTTP_TIMEOUT).ok()?;
-            Some((node.name().to_owned(), response.body))
-        });
-        texts.collect()
-    }
-
-    /// The path of a file in the temporary folder of the run.
-    pub fn file_path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
-    }
-
-    /// Copies the logs and the configuration files of all nodes to `folder`.
-    pub fn copy_logs(&self, folder: &Path) -> Result<()> {
-        fs::create_dir_all(folder)?;
-        for file in self.regions.iter().flatten().flat_map(NodeProcess::artifact_files) {
-            if let Some(name) = file.file_name().filter(|_| file.exists()) {
-                fs::copy(&file, folder.join(name))?;
-            }
-        }
-        Ok(())
+        self.iter().filter_map(|node| node.fetch_metric::<u64>("atoll_divergent_rows_total")).sum()
     }
 
     /// Returns the node that leads a Raft group, according to the gateway of a region. The group is
     /// `global` or that of the region itself, for example `region a`.
-    pub fn find_leader(&self, region: usize, group: &str) -> Result<RegionNode> {
+    pub fn find_leader(&self, region: usize, group: &str) -> Result<Host> {
         // On a busy machine, the group may be electing a leader.
-        let deadline = Instant::now() + START_TIMEOUT;
-        loop {
-            match self.find_current_leader(region, group) {
-                Err(_) if Instant::now() < deadline => thread::sleep(POLL),
-                result => return result,
-            }
-        }
-    }
-
-    fn find_current_leader(&self, region: usize, group: &str) -> Result<RegionNode> {
-        let status =
-            self.run_command(region, &["status", "--output", "json"])?.parse_json_lines()?;
-        let found = status
-            .iter()
-            .filter_map(|status| status["groups"].as_array())
-            .flatten()
-            .find(|status| status["group"] == group);
-        let leader = found.and_then(|status| status["leader"].as_str());
-        let leader = leader.with_context(|| format!("the Raft group {group:?} has no leader"))?;
-        // The name of another region's node begins with its region: `b/b-1`.
-        let name = leader.rsplit('/').next();
-        let mut nodes = (0..REGIONS.len())
-            .flat_map(|region| (0..=GATEWAY_INDEX).map(move |index| RegionNode { region, index }));
-        let node = nodes.find(|node| Some(self.regions[node.region][node.index].name()) == name);
-        node.with_context(|| format!("this run did not start the leader {leader:?}"))
+        wait_until(&format!("a leader of the Raft group {group:?}"), START_TIMEOUT, || {
+            let status = self.gateway(region).run_json(&["status"])?;
+            let groups = status.iter().filter_map(|status| status["groups"].as_array());
+            let found = groups.flatten().find(|status| status["group"] == group);
+            // The name of another region's node begins with its region: `b/b-1`.
+            let leader = found.and_then(|status| status["leader"].as_str()?.rsplit('/').next());
+            self.find_node(leader.context("it has none")?).map(Host)
+        })
     }
 
     /// Returns the node that is the primary of the most shards in a region.
-    pub fn find_busiest_node(&self, region: usize) -> Result<RegionNode> {
-        let shards =
-            self.run_command(region, &["shards", "--output", "json"])?.parse_json_lines()?;
-        let primary_count = |node: &NodeProcess| {
-            shards.iter().filter(|shard| shard["primary"] == node.name()).count()
+    pub fn find_busiest_node(&self, region: usize) -> Result<Host> {
+        let shards = self.gateway(region).run_json(&["shards"])?;
+        let count_primaries = |host: &Host| {
+            shards.iter().filter(|shard| shard["primary"] == self[host.0].name()).count()
         };
-        let nodes = 0..GATEWAY_INDEX;
-        let found = nodes.max_by_key(|node| primary_count(&self.regions[region][*node]));
-        match found {
-            Some(index) => Ok(RegionNode { region, index }),
-            None => bail!("region {} has no nodes", REGIONS[region]),
-        }
+        let hosts = hosts_in_region(region).take(GATEWAY_INDEX);
+        Ok(hosts.max_by_key(count_primaries).expect("a region has nodes"))
     }
-}
-
-fn count_in_sync_replicas(shard: &Json) -> usize {
-    shard["replicas"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter(|replica| replica["in_sync"] == true)
-        .count()
 }
 
 /// If a region does not know its staleness with respect to all regions, returns a description of

@@ -1,10 +1,17 @@
 //! The faults of the `regions` and `soak` scenarios.
 
-use super::cluster::{RegionCluster, RegionNode, SMALL_DISK_INDEX};
+use super::cluster::{RegionCluster, small_disk_host};
 use anyhow::{Context as _, Result};
 use clap::{ValueEnum, builder::PossibleValue};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use sim::{conflicts::REGIONS, random::Random};
+use sim::{
+    conflicts::REGIONS,
+    faults::{
+        Host,
+        HostFault::{self, Crash, Pause, Restart, SetClock},
+    },
+    random::Random,
+};
 use std::{
     fmt, io,
     net::{SocketAddr, TcpStream},
@@ -14,9 +21,9 @@ use std::{
 use test_harness::broker::TransportArgument;
 
 /// How far the changed clocks of whole regions deviate from the machine's clock.
-const REGION_CLOCK_OFFSET_SECONDS: i64 = 10;
+const REGION_CLOCK_OFFSET_MILLIS: i64 = 10_000;
 /// How far the changed clock of a single node deviates.
-const NODE_CLOCK_OFFSET_SECONDS: i64 = 2 * 60 * 60;
+const NODE_CLOCK_OFFSET_MILLIS: i64 = 2 * 3_600_000;
 /// How long a region is down before the broker of its neighbour loses its data.
 const DOWNTIME: Duration = Duration::from_secs(3);
 /// How long a node may take to hand over its primaries and exit.
@@ -29,12 +36,12 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum RegionFault {
     /// Kill the node that is the primary of the most shards, and start it again at the end
-    KillPrimary,
-    /// Freeze the node that is the primary of the most shards until it is replaced, and resume it
+    CrashPrimary,
+    /// Pause the node that is the primary of the most shards until it is replaced, and resume it
     /// with its pending requests
-    FreezePrimary,
+    PausePrimary,
     /// Kill all processes of the region, and start them again at the end
-    KillRegion,
+    PowerLoss,
     /// Isolate the region from the others, and kill its node with the most primaries meanwhile
     /// (needs root)
     IsolateRegion,
@@ -42,7 +49,7 @@ pub enum RegionFault {
     /// halfway
     SetClocks,
     /// Kill the region's broker, and start it again immediately
-    KillBroker,
+    CrashBroker,
     /// Kill the region's broker, and start it again at the end
     StopBroker,
     /// Delete all data of the region's broker while another region is down
@@ -51,9 +58,9 @@ pub enum RegionFault {
     /// retention time had passed
     ExpireRecords,
     /// Kill the leader of the region's Raft group, and start it again at the end
-    KillRegionLeader,
+    CrashRegionLeader,
     /// Kill the leader of the global Raft group, and start it again at the end
-    KillGlobalLeader,
+    CrashGlobalLeader,
     /// Stop the node that is the primary of the most shards with SIGTERM, and start it again
     RestartPrimary,
     /// Set the clock of the node that is the primary of the most shards two hours ahead
@@ -73,15 +80,15 @@ pub enum RegionFault {
 impl RegionFault {
     /// The faults that the `soak` scenario injects in random order.
     pub const SOAK: [Self; 12] = [
-        Self::KillPrimary,
-        Self::KillRegionLeader,
-        Self::KillGlobalLeader,
+        Self::CrashPrimary,
+        Self::CrashRegionLeader,
+        Self::CrashGlobalLeader,
         Self::RestartPrimary,
-        Self::FreezePrimary,
+        Self::PausePrimary,
         Self::PrimaryClockAhead,
         Self::PrimaryClockBehind,
         Self::LeaderClockAhead,
-        Self::KillBroker,
+        Self::CrashBroker,
         Self::FillDisk,
         Self::IdleConnections,
         Self::ChangeAddresses,
@@ -90,15 +97,15 @@ impl RegionFault {
     /// Returns the faults that the `regions` scenario injects with a transport.
     pub fn supported_by(transport: TransportArgument) -> Vec<Self> {
         let mut faults = vec![
-            Self::KillPrimary,
-            Self::FreezePrimary,
-            Self::KillRegion,
+            Self::CrashPrimary,
+            Self::PausePrimary,
+            Self::PowerLoss,
             Self::IsolateRegion,
             Self::SetClocks,
         ];
         if transport == TransportArgument::Kafka {
             faults.extend([
-                Self::KillBroker,
+                Self::CrashBroker,
                 Self::StopBroker,
                 Self::DeleteTopics,
                 Self::ExpireRecords,
@@ -123,16 +130,16 @@ impl RegionFault {
     /// Returns the region that cannot accept all writes during the fault, if there is one.
     pub const fn unavailable_region(self, region: usize) -> Option<usize> {
         match self {
-            Self::KillRegion => Some(region),
+            Self::PowerLoss => Some(region),
             Self::DeleteTopics | Self::ExpireRecords => Some(neighbour(region)),
-            Self::KillPrimary
-            | Self::FreezePrimary
+            Self::CrashPrimary
+            | Self::PausePrimary
             | Self::IsolateRegion
             | Self::SetClocks
-            | Self::KillBroker
+            | Self::CrashBroker
             | Self::StopBroker
-            | Self::KillRegionLeader
-            | Self::KillGlobalLeader
+            | Self::CrashRegionLeader
+            | Self::CrashGlobalLeader
             | Self::RestartPrimary
             | Self::PrimaryClockAhead
             | Self::PrimaryClockBehind
@@ -153,33 +160,28 @@ impl RegionFault {
     ) -> Result<String> {
         let other = neighbour(region);
         let node = self.find_node(cluster, region)?;
+        let mut inject_temporarily = |fault: HostFault| {
+            cluster.inject(fault)?;
+            thread::sleep(duration);
+            cluster.inject(fault.recovery())
+        };
         match self {
-            Self::KillPrimary | Self::KillRegionLeader | Self::KillGlobalLeader => {
-                cluster.node_mut(node).kill()?;
-                thread::sleep(duration);
-                cluster.start_node(node)?;
+            Self::CrashPrimary | Self::CrashRegionLeader | Self::CrashGlobalLeader => {
+                inject_temporarily(Crash(node))?;
             }
-            Self::RestartPrimary => {
-                cluster.node_mut(node).stop(STOP_TIMEOUT)?;
-                cluster.start_node(node)?;
-            }
-            Self::FreezePrimary => {
-                cluster.node_mut(node).freeze()?;
-                thread::sleep(duration);
-                cluster.node_mut(node).resume()?;
-            }
+            Self::PausePrimary => inject_temporarily(Pause(node))?,
             Self::PrimaryClockAhead | Self::LeaderClockAhead => {
-                cluster.set_clock(node, NODE_CLOCK_OFFSET_SECONDS)?;
-                thread::sleep(duration);
-                cluster.set_clock(node, 0)?;
+                inject_temporarily(SetClock(node, NODE_CLOCK_OFFSET_MILLIS))?;
             }
             Self::PrimaryClockBehind => {
-                cluster.set_clock(node, -NODE_CLOCK_OFFSET_SECONDS)?;
-                thread::sleep(duration);
-                cluster.set_clock(node, 0)?;
+                inject_temporarily(SetClock(node, -NODE_CLOCK_OFFSET_MILLIS))?;
+            }
+            Self::RestartPrimary => {
+                cluster.stop(node, STOP_TIMEOUT)?;
+                cluster.inject(Restart(node))?;
             }
             Self::IdleConnections => {
-                let connections = open_idle_connections(cluster.node_mut(node).http_address())?;
+                let connections = open_idle_connections(cluster[node.0].http_address())?;
                 thread::sleep(duration);
                 drop(connections);
             }
@@ -188,35 +190,35 @@ impl RegionFault {
                 thread::sleep(duration);
                 filler.delete_file()?;
             }
-            Self::KillRegion => {
-                cluster.kill_region(region)?;
+            Self::PowerLoss => {
+                cluster.inject_in_region(region, Crash)?;
                 thread::sleep(duration);
-                cluster.start_region(region)?;
+                cluster.inject_in_region(region, Restart)?;
             }
             Self::ChangeAddresses => {
-                cluster.kill_region(region)?;
+                cluster.inject_in_region(region, Crash)?;
                 cluster.change_ports(region)?;
-                cluster.start_region(region)?;
+                cluster.inject_in_region(region, Restart)?;
             }
             Self::IsolateRegion => {
                 cluster.isolate_region(region)?;
                 thread::sleep(duration / 2);
-                cluster.node_mut(node).kill()?;
+                cluster.inject(Crash(node))?;
                 thread::sleep(duration / 2);
                 cluster.reconnect_regions()?;
-                cluster.start_node(node)?;
+                cluster.inject(Restart(node))?;
             }
             Self::SetClocks => {
-                let ahead = REGION_CLOCK_OFFSET_SECONDS;
+                let ahead = REGION_CLOCK_OFFSET_MILLIS;
                 for (offset, other_offset) in [(ahead, -ahead), (-ahead, ahead)] {
-                    cluster.set_clocks(region, offset)?;
-                    cluster.set_clocks(other, other_offset)?;
+                    cluster.inject_in_region(region, |host| SetClock(host, offset))?;
+                    cluster.inject_in_region(other, |host| SetClock(host, other_offset))?;
                     thread::sleep(duration / 2);
                 }
-                cluster.set_clocks(region, 0)?;
-                cluster.set_clocks(other, 0)?;
+                cluster.inject_in_region(region, |host| SetClock(host, 0))?;
+                cluster.inject_in_region(other, |host| SetClock(host, 0))?;
             }
-            Self::KillBroker => {
+            Self::CrashBroker => {
                 cluster.broker(region)?.kill()?;
                 cluster.broker(region)?.restart()?;
             }
@@ -226,43 +228,43 @@ impl RegionFault {
                 cluster.broker(region)?.restart()?;
             }
             Self::DeleteTopics => {
-                cluster.kill_region(other)?;
+                cluster.inject_in_region(other, Crash)?;
                 thread::sleep(DOWNTIME);
                 cluster.broker(region)?.restart_empty()?;
-                cluster.start_region(other)?;
+                cluster.inject_in_region(other, Restart)?;
             }
             Self::ExpireRecords => {
-                cluster.kill_region(other)?;
+                cluster.inject_in_region(other, Crash)?;
                 thread::sleep(duration);
                 cluster.broker(region)?.delete_records()?;
-                cluster.start_region(other)?;
+                cluster.inject_in_region(other, Restart)?;
             }
         }
-        Ok(cluster.node_mut(node).name().to_owned())
+        Ok(cluster[node.0].name().to_owned())
     }
 
     /// Returns the node that the fault affects. For faults that affect a region or its broker, this is
     /// the node that is the primary of the most shards.
-    fn find_node(self, cluster: &RegionCluster, region: usize) -> Result<RegionNode> {
+    fn find_node(self, cluster: &RegionCluster, region: usize) -> Result<Host> {
         match self {
-            Self::KillRegionLeader => {
+            Self::CrashRegionLeader => {
                 cluster.find_leader(region, &format!("region {}", REGIONS[region]))
             }
-            Self::KillGlobalLeader | Self::LeaderClockAhead => {
+            Self::CrashGlobalLeader | Self::LeaderClockAhead => {
                 cluster.find_leader(region, "global")
             }
-            Self::FillDisk => Ok(RegionNode { region, index: SMALL_DISK_INDEX }),
-            Self::KillPrimary
-            | Self::FreezePrimary
+            Self::FillDisk => Ok(small_disk_host(region)),
+            Self::CrashPrimary
+            | Self::PausePrimary
             | Self::RestartPrimary
             | Self::PrimaryClockAhead
             | Self::PrimaryClockBehind
             | Self::IdleConnections
-            | Self::KillRegion
+            | Self::PowerLoss
             | Self::ChangeAddresses
             | Self::IsolateRegion
             | Self::SetClocks
-            | Self::KillBroker
+            | Self::CrashBroker
             | Self::StopBroker
             | Self::DeleteTopics
             | Self::ExpireRecords => cluster.find_busiest_node(region),

@@ -83,8 +83,7 @@ impl RegionsRun<'_> {
 fn verify_replicas(cluster: &RegionCluster) -> Result<String> {
     let mut last_error = String::new();
     for _ in 0..VERIFY_ATTEMPTS {
-        let output =
-            cluster.run_command_with_timeout(0, &["verify", "--output", "json"], VERIFY_TIMEOUT)?;
+        let output = cluster.gateway(0).run(&["verify", "--output", "json"], VERIFY_TIMEOUT)?;
         let shards =
             output.stdout.lines().map(serde_json::from_str).collect::<Result<Vec<Json>, _>>();
         let shards = shards.context("parse the output of atoll verify")?;

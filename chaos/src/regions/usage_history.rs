@@ -22,9 +22,9 @@ pub struct UsageHistory(BTreeMap<String, Vec<ProcessUsage>>);
 impl UsageHistory {
     /// Adds one sample of each node.
     pub fn record(&mut self, cluster: &RegionCluster) -> Result<()> {
-        for node in cluster.nodes() {
+        for node in cluster.iter() {
             let samples = self.0.entry(node.name().to_owned()).or_default();
-            samples.push(node.usage()?);
+            samples.push(node.process()?.usage()?);
         }
         Ok(())
     }

@@ -1,125 +1,61 @@
-//! Generates the sequence of faults from a seed. Each round has a target role. The node with this
-//! role is selected when the round begins.
+//! Generates the sequence of rounds from a seed.
 
-use crate::cluster::ClusterState;
-use anyhow::{Context as _, Result};
-use sim::random::Random;
-use std::fmt;
+use crate::faults::FaultTarget::{self, Follower, Leader};
+use sim::{
+    faults::{Host, HostFault},
+    random::Random,
+};
 
-/// A fault of a round.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum RoundFault {
-    /// SIGKILL, then a restart.
-    Kill,
-    /// SIGSTOP, then SIGCONT after some time.
-    Freeze,
-    /// SIGKILL, deletion of the data directory, then a restart.
-    Wipe,
-    /// SIGKILL to all nodes at the same time, then a restart.
-    KillAll,
+#[derive(Debug, Clone, Copy)]
+pub enum Round {
+    /// A fault of the node that has this role when the round begins.
+    OneNode(fn(Host) -> HostFault, FaultTarget),
+    /// All nodes crash at the same time, and restart.
+    PowerLoss,
 }
 
-/// The role of the node into which a fault is injected.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum RoundTarget {
-    /// The leader of the region's Raft group.
-    Leader,
-    /// The follower in the region's Raft group that is the primary of the most shards.
-    Follower,
-}
-
-/// The fault and the target of a round.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct RoundPlan {
-    pub fault: RoundFault,
-    pub target: RoundTarget,
-}
-
-/// Generates `rounds` kills and freezes, one wiped disk and one kill of all nodes, in random order.
-pub fn generate_schedule(rounds: usize, seed: u64) -> Vec<RoundPlan> {
+/// Generates `count` crashes and pauses, one lost disk and one power loss, in random order.
+pub fn generate_schedule(count: usize, seed: u64) -> Vec<Round> {
     let mut random = Random::for_purpose(seed, "rounds");
-    let kills_and_freezes = [
-        (RoundFault::Kill, RoundTarget::Leader),
-        (RoundFault::Freeze, RoundTarget::Follower),
-        (RoundFault::Freeze, RoundTarget::Leader),
-        (RoundFault::Kill, RoundTarget::Follower),
+    let crashes_and_pauses = [
+        Round::OneNode(HostFault::Crash, Leader),
+        Round::OneNode(HostFault::Pause, Follower),
+        Round::OneNode(HostFault::Pause, Leader),
+        Round::OneNode(HostFault::Crash, Follower),
     ];
-    let mut plan: Vec<RoundPlan> = kills_and_freezes
-        .into_iter()
-        .cycle()
-        .take(rounds)
-        .map(|(fault, victim)| RoundPlan { fault, target: victim })
-        .collect();
-    plan.push(RoundPlan {
-        fault: RoundFault::Wipe,
-        target: *random.pick(&[RoundTarget::Leader, RoundTarget::Follower]),
-    });
-    plan.push(RoundPlan { fault: RoundFault::KillAll, target: RoundTarget::Leader });
-    for index in (1..plan.len()).rev() {
-        plan.swap(index, random.next_below(index as u64 + 1) as usize);
+    let mut rounds: Vec<Round> = crashes_and_pauses.into_iter().cycle().take(count).collect();
+    rounds.push(Round::OneNode(HostFault::LoseDisk, *random.pick(&[Leader, Follower])));
+    rounds.push(Round::PowerLoss);
+    for index in (1..rounds.len()).rev() {
+        rounds.swap(index, random.next_below(index as u64 + 1) as usize);
     }
-    plan
-}
-
-impl RoundTarget {
-    /// Returns the name of the node that has this role now.
-    pub fn select_node(self, state: &ClusterState) -> Result<String> {
-        let leader = state.regional_leader().context("the region's group has no leader")?;
-        match self {
-            Self::Leader => Ok(leader.to_owned()),
-            Self::Follower => {
-                let node_with_most_primaries = state
-                    .nodes
-                    .iter()
-                    .filter(|node| node.reachable && node.name != leader)
-                    .max_by_key(|node| node.primaries);
-                Ok(node_with_most_primaries.context("only the leader is reachable")?.name.clone())
-            }
-        }
-    }
-}
-
-impl fmt::Display for RoundFault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Kill => "kill",
-            Self::Freeze => "freeze",
-            Self::Wipe => "kill and wipe",
-            Self::KillAll => "kill all incl.",
-        })
-    }
-}
-
-impl fmt::Display for RoundPlan {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let target = match self.target {
-            RoundTarget::Leader => "the leader",
-            RoundTarget::Follower => "a follower",
-        };
-        write!(f, "{} {target}", self.fault)
-    }
+    rounds
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn describe_schedule(seed: u64) -> Vec<String> {
+        let describe = |round| match round {
+            Round::OneNode(fault, target) => format!("{} {target}", fault(Host(0))),
+            Round::PowerLoss => "power loss".to_owned(),
+        };
+        generate_schedule(20, seed).into_iter().map(describe).collect()
+    }
+
     #[test]
     fn twenty_rounds_contain_every_fault_and_target() {
-        let plan = generate_schedule(20, 1);
-        assert_eq!(plan.len(), 22);
-        for fault in [RoundFault::Kill, RoundFault::Freeze] {
-            for target in [RoundTarget::Leader, RoundTarget::Follower] {
-                assert!(plan.contains(&RoundPlan { fault, target }), "{fault} {target:?}");
-            }
-        }
-        let count = |fault| plan.iter().filter(|round| round.fault == fault).count();
-        assert_eq!([count(RoundFault::Wipe), count(RoundFault::KillAll)], [1, 1]);
+        let rounds = describe_schedule(1);
+        let count = |words: &str| rounds.iter().filter(|round| round.starts_with(words)).count();
+        let repeated = ["crash 0 the", "crash 0 a", "pause 0 the", "pause 0 a"];
+        assert_eq!(repeated.map(count), [5; 4]);
+        assert_eq!(["lose-disk", "power loss", ""].map(count), [1, 1, 22]);
     }
 
     #[test]
     fn schedule_depends_only_on_the_seed() {
-        assert_eq!(generate_schedule(20, 1), generate_schedule(20, 1));
-        assert_ne!(generate_schedule(20, 1), generate_schedule(20, 2));
+        assert_eq!(describe_schedule(1), describe_schedule(1));
+        assert_ne!(describe_schedule(1), describe_schedule(2));
     }
 }

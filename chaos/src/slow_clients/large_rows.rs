@@ -36,14 +36,14 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Defines the view and writes the rows.
 pub fn write_rows(cluster: &Cluster) -> Result<()> {
-    cluster.apply_definitions(0, DEFINITIONS)?;
+    cluster[0].apply_definitions(DEFINITIONS)?;
     let text = "x".repeat(TEXT_BYTES);
     let ids: Vec<usize> = (0..ROW_COUNT).collect();
     for chunk in ids.chunks(ROWS_PER_WRITE) {
         let rows: Vec<_> = chunk.iter().map(|id| json!({ "page_id": id, "text": text })).collect();
         let body = json!({ "project": PROJECT, "view": "pages", "rows": rows, "deadline": "20s" });
         let (status, response) =
-            http::post_to(cluster.nodes()[0].http_address(), "/v1/write", &body, CALL_TIMEOUT)?;
+            http::post_to(cluster[0].http_address(), "/v1/write", &body, CALL_TIMEOUT)?;
         let is_written = status == 200 && response["accepted"] == chunk.len();
         ensure!(is_written, "the gateway did not accept all rows: status {status} {response}");
     }

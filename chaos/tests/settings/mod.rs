@@ -3,8 +3,7 @@
 #![allow(dead_code, reason = "each test program uses only some of the settings")]
 
 use chaos::{
-    cluster::ClusterShape,
-    degraded_node::{DegradedNodeOptions, FaultTarget},
+    cluster::ClusterShape, degraded_node::DegradedNodeOptions, faults::FaultTarget,
     load::LoadConfig,
 };
 use std::time::Duration;

@@ -31,7 +31,7 @@ fn refused_callers_and_an_old_certificate_raise_alerts() {
         let response = nodes.post(node, "/v1/lookup", token, body);
         assert!(response.contains(reason), "{response}");
         let line = wait_for("the refused call in the log", || {
-            let log = nodes.read_log(node);
+            let log = nodes[node].read_log();
             log.lines()
                 .filter(|line| line.contains("a call was refused"))
                 .find(|line| line.contains(reason))

@@ -50,18 +50,18 @@ fn bundle_contains_every_reachable_node_but_no_rows_and_no_secrets() {
     let options = SecuredNodeOptions { is_voter: true, ..SecuredNodeOptions::default() };
     let first_node = nodes.add_node("eu-0", &options);
     let root = nodes.init_cluster(first_node);
-    let seeds = [nodes.port(first_node)];
+    let seeds = [nodes[first_node].peer_address()];
     let token = nodes.create_join_token(first_node, &root);
     let second_node = nodes.add_node(
         "eu-1",
         &SecuredNodeOptions { seeds: &seeds, token: Some(&token), ..SecuredNodeOptions::default() },
     );
     nodes.wait_until_fully_replicated(first_node, &root);
-    let definitions = nodes.write_file("definitions.yaml", DEFINITIONS);
+    let definitions = nodes[0].write_file("definitions.yaml", DEFINITIONS);
     let apply_arguments = ["apply", "--yes", definitions.to_str().unwrap()];
     nodes.atoll(first_node, first_node, &root, &apply_arguments).expect_success();
     let row = format!("{{\"id\": \"{KEY}\", \"a\": \"{VALUE}\"}}\n");
-    let rows = nodes.write_file("rows.jsonl", &row);
+    let rows = nodes[0].write_file("rows.jsonl", &row);
     let write_arguments = ["write", "--project", "lab", "--view", "state", "--file"];
     wait_for("the row to be written", || {
         let arguments: Vec<&str> =
@@ -69,7 +69,7 @@ fn bundle_contains_every_reachable_node_but_no_rows_and_no_secrets() {
         (nodes.atoll(second_node, first_node, &root, &arguments).status == Some(0)).then_some(())
     });
 
-    let bundle = nodes.write_file("bundle", "").with_extension("tar.gz");
+    let bundle = nodes[0].write_file("bundle", "").with_extension("tar.gz");
     let bundle_arguments = ["debug", "bundle", "--to", bundle.to_str().unwrap()];
     let output = nodes.atoll(first_node, first_node, &root, &bundle_arguments);
     assert!(output.stderr.contains("2 of 2 nodes"), "{output:?}");
@@ -99,7 +99,7 @@ fn bundle_contains_every_reachable_node_but_no_rows_and_no_secrets() {
     nodes
         .atoll(first_node, first_node, &root, &bundle_arguments)
         .expect_failure(1, &["write", "bundle.tar.gz", "exists"]);
-    nodes.kill(second_node);
+    nodes[second_node].kill();
     let second_bundle = bundle.with_file_name("other.tar.gz");
     let bundle_arguments = ["debug", "bundle", "--to", second_bundle.to_str().unwrap()];
     let output = nodes.atoll(first_node, first_node, &root, &bundle_arguments);

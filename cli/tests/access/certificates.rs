@@ -25,7 +25,7 @@ fn now_millis() -> u64 {
     now.unwrap().as_millis() as u64
 }
 
-fn voter<'a>(seeds: &'a [u16], token: Option<&'a str>) -> SecuredNodeOptions<'a> {
+fn voter<'a>(seeds: &'a [String], token: Option<&'a str>) -> SecuredNodeOptions<'a> {
     SecuredNodeOptions { seeds, token, is_voter: true, ..SecuredNodeOptions::default() }
 }
 
@@ -69,7 +69,7 @@ fn sign_credentials_at(
 }
 
 fn read_node_id(nodes: &SecuredTestNodes, node: usize) -> NodeId {
-    let file = nodes.data_path(node, "node-id");
+    let file = nodes[node].data_dir.join("node-id");
     fs::read_to_string(file).unwrap().trim().parse().unwrap()
 }
 
@@ -79,9 +79,9 @@ fn each_node_joins_with_its_own_token_and_no_node_without() {
     let first = nodes.add_node("eu-0", &voter(&[], None));
     // The node has no certificate before the cluster is created, so it serves `/readyz` without
     // TLS.
-    nodes.wait_for_not_ready_reason(first, "no cluster yet");
+    nodes[first].wait_for_not_ready_reason("no cluster yet");
     let admin_token = nodes.init_cluster(first);
-    let seeds = [nodes.port(first)];
+    let seeds = [nodes[first].peer_address()];
     let tokens = [
         nodes.create_join_token(first, &admin_token),
         nodes.create_join_token(first, &admin_token),
@@ -103,9 +103,9 @@ fn each_node_joins_with_its_own_token_and_no_node_without() {
     for file in fs::read_dir(nodes.secret_path(others[0], ".")).unwrap() {
         assert!(is_private(&file.as_ref().unwrap().path()), "{file:?}");
     }
-    nodes.kill(first);
+    nodes[first].kill();
     let next_token = nodes.create_join_token(others[0], &admin_token);
-    let seeds = others.map(|node| nodes.port(node));
+    let seeds = others.map(|node| nodes[node].peer_address());
     let last = nodes.add_node("eu-3", &voter(&seeds, Some(&next_token)));
     nodes.wait_until_fully_replicated(last, &admin_token);
     for (name, token, words) in [
@@ -113,13 +113,11 @@ fn each_node_joins_with_its_own_token_and_no_node_without() {
         ("made-up", &forge_token(&next_token), "unknown or revoked"),
     ] {
         let node = nodes.add_node(name, &voter(&seeds, Some(token)));
-        nodes.wait_for_not_ready_reason(node, words);
+        nodes[node].wait_for_not_ready_reason(words);
     }
     let node_without_token = nodes.add_node("without", &voter(&seeds, None));
-    nodes.wait_for_not_ready_reason(
-        node_without_token,
-        "joins with a token in cluster.join_token_file",
-    );
+    nodes[node_without_token]
+        .wait_for_not_ready_reason("joins with a token in cluster.join_token_file");
 }
 
 /// Returns a join token of the same cluster with a secret that the cluster never issued.
@@ -137,7 +135,7 @@ fn forge_token(token: &str) -> String {
 }
 
 fn write_and_read(nodes: &SecuredTestNodes, [first, second, third]: [usize; 3], admin_token: &str) {
-    let definitions = nodes.write_file("definitions.yaml", DEFINITIONS);
+    let definitions = nodes[0].write_file("definitions.yaml", DEFINITIONS);
     let apply = ["apply", "--yes", definitions.to_str().unwrap()];
     nodes.atoll(first, first, admin_token, &apply).expect_success();
     let rows: String = (0..40)
@@ -148,7 +146,7 @@ fn write_and_read(nodes: &SecuredTestNodes, [first, second, third]: [usize; 3], 
             )
         })
         .collect();
-    let rows = nodes.write_file("rows.jsonl", &rows);
+    let rows = nodes[0].write_file("rows.jsonl", &rows);
     let write = [
         "write",
         "--project",
@@ -200,7 +198,7 @@ fn write_and_read(nodes: &SecuredTestNodes, [first, second, third]: [usize; 3], 
 }
 
 fn check_plain_text_is_refused(nodes: &SecuredTestNodes, node: usize, admin_token: &str) {
-    let port = nodes.port(node);
+    let port = nodes[node].port;
     let authority = nodes.read_secret(node, "authority.pem");
     let (status, _) = get_over_tls(port + 1, "/readyz", &authority).unwrap();
     assert_eq!(status, 200);
@@ -218,13 +216,8 @@ fn check_plain_text_is_refused(nodes: &SecuredTestNodes, node: usize, admin_toke
     nodes.atoll(node, node, "atoll_0000000000000000_00", &["status"]).expect_failure(1, &["token"]);
     // Nodes also refuse plain-text commands at the peer address, so `atoll init` cannot make a
     // secured cluster an open one.
-    let cluster = nodes.write_file(
-        "again.toml",
-        "[cluster]\nname = \"lab\"\nsecure = false\n[[region]]\nname = \"eu\"\n",
-    );
-    let peer_address = format!("127.0.0.1:{}", port + 2);
-    let command = atoll().args(["init", "--at", &peer_address, "--config"]).arg(cluster).output();
-    CommandOutput::from(command.unwrap()).expect_failure(1, &["a secure cluster"]);
+    let open_cluster = "[cluster]\nname = 'lab'\nsecure = false\n[[region]]\nname = 'eu'";
+    nodes[node].init(open_cluster).unwrap().expect_failure(1, &["a secure cluster"]);
 }
 
 #[test]
@@ -235,11 +228,11 @@ fn init_can_be_repeated_but_creates_no_cluster_beside_a_secure_one() {
     assert!(repeated.contains("nothing was changed"), "{repeated}");
     assert_eq!(nodes.read_secret(first, "first-admin-token").trim(), admin_token);
     // This is a node whose volume was emptied, and that never had a join token.
-    let empty = nodes.add_node("eu-1", &voter(&[nodes.port(first)], None));
-    nodes.wait_for_not_ready_reason(empty, "belongs to a secure cluster");
+    let empty = nodes.add_node("eu-1", &voter(&[nodes[first].peer_address()], None));
+    nodes[empty].wait_for_not_ready_reason("belongs to a secure cluster");
     nodes.init(empty).expect_failure(1, &["its seed", "a secure cluster", "join_token_file"]);
-    assert!(!nodes.data_path(empty, "cluster-id").exists());
-    let log = nodes.read_log(empty);
+    assert!(!nodes[empty].data_dir.join("cluster-id").exists());
+    let log = nodes[empty].read_log();
     assert!(log.contains("no seed lets this node join yet"), "{log}");
 }
 
@@ -248,8 +241,8 @@ fn removed_node_deletes_its_secrets_and_cannot_return_with_a_copy_of_them() {
     let mut nodes = SecuredTestNodes::new();
     let (first, admin_token) = start_cluster(&mut nodes, "eu-0");
     let join_token = nodes.create_join_token(first, &admin_token);
-    let second = nodes.add_node("eu-1", &voter(&[nodes.port(first)], Some(&join_token)));
-    nodes.write_settings(first, &voter(&[nodes.port(second)], None));
+    let second = nodes.add_node("eu-1", &voter(&[nodes[first].peer_address()], Some(&join_token)));
+    nodes.set_options(first, &voter(&[nodes[second].peer_address()], None));
     nodes.wait_until_fully_replicated(second, &admin_token);
     let secrets = ["authority.key", "authority.pem", "identity.json", "node.key"]
         .map(|name| (name, nodes.read_secret(first, name)));
@@ -271,38 +264,38 @@ fn removed_node_deletes_its_secrets_and_cannot_return_with_a_copy_of_them() {
     run(&nodes, &["node", "drain", "eu-0", "--cancel"]).expect_success();
     fs::remove_dir(&key).unwrap();
     let join_token = nodes.create_join_token(first, &admin_token);
-    nodes.add_node("eu-2", &voter(&[nodes.port(second)], Some(&join_token)));
+    nodes.add_node("eu-2", &voter(&[nodes[second].peer_address()], Some(&join_token)));
     wait_for("the key at another voter", || key.exists().then_some(()));
     wait_for("the second drain", || (run(&nodes, &drain).status == Some(0)).then_some(()));
     wait_for("the removal", || {
         (run(&nodes, &["node", "remove", "eu-0"]).status == Some(0)).then_some(())
     });
     assert_eq!(nodes.read_secret(second, "authority.key"), secrets[0].1);
-    let log = nodes.wait_for_exit(first);
-    assert_eq!(nodes.exit_code(first), Some(0), "{log}");
+    let (code, log) = nodes.wait_for_exit(first);
+    assert_eq!(code, Some(0), "{log}");
     assert!(log.contains("was removed from its cluster"), "{log}");
-    assert!(!nodes.data_path(first, "secrets").exists());
+    assert!(!nodes[first].data_dir.join("secrets").exists());
     wait_for("the registry to record the removal for all regions", || {
         let history = run(&nodes, &["registry", "history"]).stdout;
         history.contains(&format!("node {id} was removed")).then_some(())
     });
 
     // A supervisor starts it again.
-    nodes.start_process(first);
-    nodes.wait_for_not_ready_reason(first, "empty its data directory");
-    nodes.kill(first);
+    nodes[first].start().unwrap();
+    nodes[first].wait_for_not_ready_reason("empty its data directory");
+    nodes[first].kill();
 
     // Somebody starts an earlier copy of its volume, without the store that was retired.
-    fs::remove_file(nodes.data_path(first, "removed")).unwrap();
-    fs::remove_dir_all(nodes.data_path(first, "store")).unwrap();
-    fs::create_dir(nodes.data_path(first, "secrets")).unwrap();
+    fs::remove_file(nodes[first].data_dir.join("removed")).unwrap();
+    fs::remove_dir_all(nodes[first].data_dir.join("store")).unwrap();
+    fs::create_dir(nodes[first].data_dir.join("secrets")).unwrap();
     for (name, text) in &secrets {
         fs::write(nodes.secret_path(first, name), text).unwrap();
     }
-    nodes.start_process(first);
-    let log = nodes.wait_for_exit(first);
-    assert_eq!(nodes.exit_code(first), Some(0), "{log}");
-    assert!(!nodes.data_path(first, "secrets").exists());
+    nodes[first].start().unwrap();
+    let (code, log) = nodes.wait_for_exit(first);
+    assert_eq!(code, Some(0), "{log}");
+    assert!(!nodes[first].data_dir.join("secrets").exists());
     let members = run(&nodes, &["node", "list"]).expect_success();
     assert!(members.contains("eu-1") && !members.contains(&id), "{members}");
 }
@@ -311,7 +304,7 @@ fn removed_node_deletes_its_secrets_and_cannot_return_with_a_copy_of_them() {
 fn secure_region_recovers_after_all_nodes_changed_their_addresses() {
     let mut nodes = SecuredTestNodes::new();
     let (first, admin_token) = start_cluster(&mut nodes, "eu-0");
-    let seeds = [nodes.port(first)];
+    let seeds = [nodes[first].peer_address()];
     let others = ["eu-1", "eu-2"].map(|name| {
         let token = nodes.create_join_token(first, &admin_token);
         nodes.add_node(name, &voter(&seeds, Some(&token)))
@@ -322,18 +315,18 @@ fn secure_region_recovers_after_all_nodes_changed_their_addresses() {
     }
     write_and_read(&nodes, all, &admin_token);
     for node in all {
-        nodes.kill(node);
+        nodes[node].kill();
     }
     for node in all {
-        nodes.change_ports(node);
+        nodes[node].change_ports().unwrap();
     }
     // The first node knows no seed. The others find it and, through it, each other.
-    let seeds = [nodes.port(first)];
+    let seeds = [nodes[first].peer_address()];
     for node in all {
         let seeds = if node == first { &[][..] } else { &seeds };
         let options = SecuredNodeOptions { http_host: Some("moved.example"), ..voter(seeds, None) };
-        nodes.write_settings(node, &options);
-        nodes.start_process(node);
+        nodes.set_options(node, &options);
+        nodes[node].start().unwrap();
     }
     for node in all {
         // Before the region has a leader, a node reports the replicas that it has stored.
@@ -344,7 +337,7 @@ fn secure_region_recovers_after_all_nodes_changed_their_addresses() {
     let authority = nodes.read_secret(first, "authority.pem");
     for node in all {
         wait_for("a certificate for the new name", || {
-            let port = nodes.port(node) + 1;
+            let port = nodes[node].http_port();
             has_certificate_for(port, "moved.example", &authority).then_some(())
         });
     }
@@ -359,7 +352,7 @@ fn certificate_of_another_cluster_or_outside_its_validity_is_refused() {
     let name = format!("nodes.{}.atoll", credentials.cluster);
     let key = nodes.read_secret(our_node, "node.key");
     let connect = |certificate: &str, key: &str| {
-        let port = nodes.port(our_node);
+        let port = nodes[our_node].port;
         let error = connect_as_peer(port, &name, &credentials.authority, certificate, key);
         format!("{error:?}")
     };
@@ -379,29 +372,29 @@ fn certificate_of_another_cluster_or_outside_its_validity_is_refused() {
     assert!(reason.contains("UnknownCA") || reason.contains("DecryptError"), "{reason}");
     // A member of the other cluster is restarted with a seed of this cluster.
     let token = nodes.create_join_token(their_node, &their_admin_token);
-    let seeds = [nodes.port(their_node)];
+    let seeds = [nodes[their_node].peer_address()];
     let moved_node =
         SecuredNodeOptions { seeds: &seeds, token: Some(&token), ..SecuredNodeOptions::default() };
     let moved_node = nodes.add_node("stray", &moved_node);
     wait_for("the node to join the other cluster", || {
         let authority = nodes.read_secret(their_node, "authority.pem");
-        let ready = get_over_tls(nodes.port(moved_node) + 1, "/readyz", &authority);
+        let ready = get_over_tls(nodes[moved_node].http_port(), "/readyz", &authority);
         ready.is_some_and(|(status, _)| status == 200).then_some(())
     });
-    nodes.kill(moved_node);
-    let seeds = [nodes.port(our_node)];
+    nodes[moved_node].kill();
+    let seeds = [nodes[our_node].peer_address()];
     let options = SecuredNodeOptions { seeds: &seeds, ..SecuredNodeOptions::default() };
-    nodes.write_settings(moved_node, &options);
-    nodes.start_process(moved_node);
+    nodes.set_options(moved_node, &options);
+    nodes[moved_node].start().unwrap();
     let authority = nodes.read_secret(their_node, "authority.pem");
     wait_for("the node to report that the seed is of another cluster", || {
-        let (_, body) = get_over_tls(nodes.port(moved_node) + 1, "/readyz", &authority)?;
+        let (_, body) = get_over_tls(nodes[moved_node].http_port(), "/readyz", &authority)?;
         body.contains("to another cluster").then_some(())
     });
     // A node with a join token of the other cluster does not send it to a seed of this cluster.
     let token = nodes.create_join_token(their_node, &their_admin_token);
     let misdirected = nodes.add_node("lost", &voter(&seeds, Some(&token)));
-    nodes.wait_for_not_ready_reason(misdirected, "to another cluster");
+    nodes[misdirected].wait_for_not_ready_reason("to another cluster");
     let tokens =
         nodes.atoll(our_node, our_node, &our_admin_token, &["token", "list"]).expect_success();
     assert!(!tokens.contains("used by"), "{tokens}");
@@ -412,7 +405,7 @@ fn certificate_is_renewed_and_expired_certificate_requires_a_new_token() {
     let mut nodes = SecuredTestNodes::new();
     let (first, admin_token) = start_cluster(&mut nodes, "eu-0");
     let token = nodes.create_join_token(first, &admin_token);
-    let seeds = [nodes.port(first)];
+    let seeds = [nodes[first].peer_address()];
     let options =
         |token| SecuredNodeOptions { seeds: &seeds, token, ..SecuredNodeOptions::default() };
     let second = nodes.add_node("eu-1", &options(Some(&token)));
@@ -420,7 +413,7 @@ fn certificate_is_renewed_and_expired_certificate_requires_a_new_token() {
     let authority = nodes.read_secret(first, "authority.pem");
     for node in [first, second] {
         let before = read_credentials(&nodes, node);
-        let old_certificate = read_gateway_certificate(nodes.port(node), &authority).unwrap();
+        let old_certificate = read_gateway_certificate(nodes[node].port, &authority).unwrap();
         // A node renews its certificate when less than a third of the lifetime remains, so it
         // renews one that seems to be signed long ago.
         write_credentials(&nodes, node, &NodeCredentials { signed_at_millis: 0, ..before.clone() });
@@ -430,33 +423,33 @@ fn certificate_is_renewed_and_expired_certificate_requires_a_new_token() {
                 .then_some(())
         });
         wait_for("the gateway to present the new certificate to clients", || {
-            let certificate = read_gateway_certificate(nodes.port(node), &authority)?;
+            let certificate = read_gateway_certificate(nodes[node].port, &authority)?;
             (certificate != old_certificate).then_some(())
         });
         assert_eq!(read_credentials(&nodes, node).authority, before.authority);
     }
     nodes.wait_until_fully_replicated(second, &admin_token);
     // The node was stopped until its certificate expired.
-    nodes.kill(second);
+    nodes[second].kill();
     let expired = sign_credentials_at(&nodes, first, second, now_millis() - 40 * DAY_MILLIS);
     write_credentials(&nodes, second, &expired);
-    nodes.write_settings(second, &options(None));
-    nodes.start_process(second);
-    let log = nodes.wait_for_exit(second);
+    nodes.set_options(second, &options(None));
+    nodes[second].start().unwrap();
+    let (_, log) = nodes.wait_for_exit(second);
     assert!(
         log.contains("certificate has expired") && log.contains("cluster.join_token_file"),
         "{log}"
     );
     let new_token = nodes.create_join_token(first, &admin_token);
-    nodes.write_settings(second, &options(Some(&new_token)));
-    nodes.start_process(second);
+    nodes.set_options(second, &options(Some(&new_token)));
+    nodes[second].start().unwrap();
     nodes.wait_until_fully_replicated(second, &admin_token);
     assert!(read_credentials(&nodes, second).not_after_millis > now_millis());
     // The node that holds the authority's key signs its own new certificate.
-    nodes.kill(first);
+    nodes[first].kill();
     let expired = sign_credentials_at(&nodes, first, first, now_millis() - 40 * DAY_MILLIS);
     write_credentials(&nodes, first, &expired);
-    nodes.start_process(first);
+    nodes[first].start().unwrap();
     nodes.wait_until_fully_replicated(first, &admin_token);
 }
 
@@ -464,18 +457,18 @@ fn certificate_is_renewed_and_expired_certificate_requires_a_new_token() {
 fn join_token_does_not_give_the_identity_of_an_existing_member() {
     let mut nodes = SecuredTestNodes::new();
     let (first, admin_token) = start_cluster(&mut nodes, "eu-0");
-    let seeds = [nodes.port(first)];
+    let seeds = [nodes[first].peer_address()];
     let token = nodes.create_join_token(first, &admin_token);
     // A data directory contains the id of the first node. As a voter, that node would receive the
     // authority's key.
     let first_node_id = read_node_id(&nodes, first);
     let impostor = nodes.add_node("impostor", &voter(&[], None));
-    nodes.wait_for_not_ready_reason(impostor, "no cluster yet");
-    nodes.kill(impostor);
-    fs::write(nodes.data_path(impostor, "node-id"), first_node_id.to_string()).unwrap();
-    nodes.write_settings(impostor, &voter(&seeds, Some(&token)));
-    nodes.start_process(impostor);
-    nodes.wait_for_not_ready_reason(impostor, "is already a member");
+    nodes[impostor].wait_for_not_ready_reason("no cluster yet");
+    nodes[impostor].kill();
+    fs::write(nodes[impostor].data_dir.join("node-id"), first_node_id.to_string()).unwrap();
+    nodes.set_options(impostor, &voter(&seeds, Some(&token)));
+    nodes[impostor].start().unwrap();
+    nodes[impostor].wait_for_not_ready_reason("is already a member");
     // The refused attempt did not consume the token.
     let new_node = nodes.add_node("eu-1", &voter(&seeds, Some(&token)));
     nodes.wait_until_fully_replicated(new_node, &admin_token);

@@ -38,8 +38,8 @@ impl OperatorAuthority {
         let issuer = Issuer::new(self.params.clone(), &self.key);
         let certificate = params.signed_by(&key, &issuer).unwrap().pem();
         let name = format!("{}-{expiry_year}", self.name);
-        let certificate = nodes.write_file(&format!("{name}.pem"), &certificate);
-        (certificate, nodes.write_file(&format!("{name}.key"), &key.serialize_pem()))
+        let certificate = nodes[0].write_file(&format!("{name}.pem"), &certificate);
+        (certificate, nodes[0].write_file(&format!("{name}.key"), &key.serialize_pem()))
     }
 }
 
@@ -48,7 +48,9 @@ fn gateway_with_client_ca_requires_client_certificates() {
     let mut nodes = SecuredTestNodes::new();
     let (trusted_authority, other_authority) =
         (OperatorAuthority::new("operator"), OperatorAuthority::new("stranger"));
-    let authority = nodes.write_file("clients.pem", &trusted_authority.certificate());
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let authority = file.path();
+    std::fs::write(authority, trusted_authority.certificate()).unwrap();
     let options = SecuredNodeOptions {
         tls: &format!("client_ca_file = {authority:?}"),
         is_voter: true,
@@ -60,7 +62,7 @@ fn gateway_with_client_ca_requires_client_certificates() {
         let mut command = atoll();
         command
             .args(["token", "list", "--token", token, "--gateway"])
-            .arg(format!("https://127.0.0.1:{}", nodes.port(node)))
+            .arg(format!("https://127.0.0.1:{}", nodes[node].port))
             .arg("--ca-file")
             .arg(nodes.secret_path(node, "authority.pem"));
         if let Some((certificate, key)) = client_certificate {

@@ -252,7 +252,7 @@ impl EndpointTest<'_> {
                 let (_, id) = self.node.create_token("reader", project, None).await.unwrap();
                 body = serde_json::json!({ "id": id }).to_string();
             }
-            let (address, method) = (self.node.node.http, endpoint.method);
+            let (address, method) = (self.node.node.http_address(), endpoint.method);
             let token = token.map(str::to_owned);
             let send =
                 move || raw_calls::call_http(address, method, &path, token.as_deref(), &body);
@@ -403,5 +403,4 @@ async fn every_endpoint_accepts_only_callers_with_its_permission() {
     let secrets = callers.tokens.values();
     assert!(secrets.into_iter().all(|secret| !text.contains(secret.as_str())));
     drop(callers);
-    node.node.stop().await;
 }

@@ -3,9 +3,9 @@
 
 use super::secured_node::{SecuredNode, with_token};
 use client::tls::TlsOptions;
-use node::{RunningNode, StartError, components::Components, config::NodeConfig, single};
-use std::{path::Path, time::Duration};
-use test_harness::ports::free_ports;
+use node::{components::Components, single};
+use std::time::Duration;
+use test_harness::{node::NodeProcess, ports::free_ports, process::DEADLINE};
 use tonic::transport::Endpoint;
 use wire::v1::{self, admin_service_client::AdminServiceClient};
 
@@ -16,56 +16,32 @@ async fn create_join_token(node: &SecuredNode) -> String {
     response.into_inner().token
 }
 
-/// Returns the settings of a second node of the cluster. Writes `token` to the node's token file.
-fn second_node_config(node: &SecuredNode, folder: &Path, token: Option<&str>) -> NodeConfig {
-    let (mut node_config, _) = single::config(&folder.join("data"), free_ports());
-    let seed = (node.node.grpc.ip(), node.node.grpc.port() + 2);
-    node_config.node.name = "local-2".into();
-    node_config.cluster.seeds = vec![format!("{}:{}", seed.0, seed.1)];
-    node_config.cluster.join_token_file = token.map(|token| {
-        let file = folder.join("join");
-        std::fs::write(&file, token).unwrap();
-        file
-    });
-    node_config
-}
-
-async fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
-    node::start(config, Components::for_this_machine()).await
+/// Creates a second node of the cluster, with `token` in its token file.
+fn create_second_node(first: &SecuredNode, token: Option<&str>) -> NodeProcess {
+    let mut node = NodeProcess::new("local-2", "local").unwrap();
+    node.set_seeds(&[first.node.peer_address()]);
+    if let Some(token) = token {
+        node.configure(&format!("cluster.join_token_file = {:?}", node.write_file("join", token)));
+    }
+    node
 }
 
 /// Starts a node that cannot join, and waits until its `/readyz` contains `expected`.
-async fn wait_for_refusal(config: NodeConfig, expected: &str) {
-    let http = config.listen.http;
-    let wait_for_message = async {
-        loop {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-            let response = tokio::task::spawn_blocking(move || {
-                std::net::TcpStream::connect(http).ok()?;
-                let outcome = super::raw_calls::call_http(http, "GET", "/readyz", None, "");
-                outcome.0.map(|(_, message)| message)
-            });
-            let message = response.await.unwrap().unwrap_or_default();
-            if message.contains(expected) {
-                return message;
-            }
-        }
-    };
-    tokio::select! {
-        started = start(config) => panic!("the node joined: {:?}", started.map(|_| ())),
-        output = tokio::time::timeout(Duration::from_secs(60), wait_for_message) => drop(output.expect(expected)),
-    }
+fn wait_for_refusal(mut node: NodeProcess, expected: &str) {
+    node.start().unwrap();
+    node.wait_for_not_ready_reason(expected);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn join_token_admits_one_node() {
     let secured_node = SecuredNode::start().await;
     let token = create_join_token(&secured_node).await;
-    let (dir, second_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let joined = start(second_node_config(&secured_node, dir.path(), Some(&token))).await.unwrap();
+    let mut joined = create_second_node(&secured_node, Some(&token));
+    joined.start().unwrap();
+    joined.wait_until_ready(DEADLINE).unwrap();
     // Gossip messages are authenticated. The nodes can only see each other as reachable if the tags
     // of their messages are valid.
-    let channel = Endpoint::from_shared(format!("http://{}", joined.grpc)).unwrap();
+    let channel = Endpoint::from_shared(format!("http://{}", joined.grpc_address())).unwrap();
     let mut admin = AdminServiceClient::new(channel.connect().await.unwrap());
     let both_reachable = async {
         loop {
@@ -81,36 +57,20 @@ async fn join_token_admits_one_node() {
     tokio::time::timeout(Duration::from_secs(60), both_reachable)
         .await
         .expect("both nodes are reachable");
-    let second_use = second_node_config(&secured_node, second_dir.path(), Some(&token));
-    wait_for_refusal(second_use, "was used by node").await;
-    joined.stop().await;
-    secured_node.node.stop().await;
+    wait_for_refusal(create_second_node(&secured_node, Some(&token)), "was used by node");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_without_valid_token_does_not_join_and_reports_why() {
     let (secured_node, other_cluster) = (SecuredNode::start().await, SecuredNode::start().await);
-    let dir = tempfile::tempdir().unwrap();
-    wait_for_refusal(
-        second_node_config(&secured_node, dir.path(), None),
-        "joins with a token in cluster.join_token_file",
-    )
-    .await;
+    let without_token = create_second_node(&secured_node, None);
+    wait_for_refusal(without_token, "joins with a token in cluster.join_token_file");
     // With a token of another cluster, the node trusts only that cluster's authority, so it refuses
     // this cluster's certificate.
     let other_token = create_join_token(&other_cluster).await;
-    let dir = tempfile::tempdir().unwrap();
-    wait_for_refusal(
-        second_node_config(&secured_node, dir.path(), Some(&other_token)),
-        "to another cluster",
-    )
-    .await;
-    let dir = tempfile::tempdir().unwrap();
-    let node = start(second_node_config(&secured_node, dir.path(), Some("atoll_x"))).await;
-    let reason = node.err().unwrap().to_string();
-    assert!(reason.contains("it is not a join token"), "{reason}");
-    secured_node.node.stop().await;
-    other_cluster.node.stop().await;
+    wait_for_refusal(create_second_node(&secured_node, Some(&other_token)), "to another cluster");
+    let refusal = create_second_node(&secured_node, Some("atoll_x")).start_refused();
+    refusal.expect_failure(1, &["it is not a join token"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -152,7 +112,6 @@ async fn node_on_a_public_address_requires_tls_and_a_secured_cluster() {
     let gateways = connect(&[gateway], Some(token.trim()), &trust_only(other_authority)).unwrap();
     let error = gateways.list_tokens(v1::ListTokensRequest {}, timeout).await.unwrap_err();
     assert!(error.to_string().contains("no gateway answers"), "{error}");
-    other_cluster.node.stop().await;
     node.stop().await;
     // Only the owner may read the files with secrets.
     for file in std::fs::read_dir(&secrets).unwrap() {

@@ -170,7 +170,7 @@ impl AdminCommands {
 #[tokio::test(flavor = "multi_thread")]
 async fn change_is_made_once_if_its_response_is_lost() {
     let node = SecuredNode::start().await;
-    let (gateway, token) = (node.node.grpc, node.admin_token.clone());
+    let (gateway, token) = (node.node.grpc_address(), node.admin_token.clone());
     let check = tokio::task::spawn_blocking(move || {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("shop.yaml");
@@ -187,5 +187,4 @@ async fn change_is_made_once_if_its_response_is_lost() {
         }
     });
     check.await.unwrap();
-    node.node.stop().await;
 }

@@ -1,6 +1,6 @@
 //! A backup of a secure cluster is restored into a new secure cluster with the documented commands.
 
-use super::secured_test_nodes::{CLUSTER, SecuredNodeOptions, SecuredTestNodes, get_over_tls};
+use super::secured_test_nodes::{SecuredNodeOptions, SecuredTestNodes, get_over_tls};
 use serde_json::Value as Json;
 use std::{fs, path::Path, process::Command};
 use test_harness::process::{CommandOutput, atoll, wait_for};
@@ -15,22 +15,22 @@ views: [{ name: state, entity: thing, features: [{ name: a, type: int64 }] }]
 fn add_empty_node(nodes: &mut SecuredTestNodes, name: &str) -> usize {
     let options = SecuredNodeOptions { is_voter: true, ..SecuredNodeOptions::default() };
     let node = nodes.add_node(name, &options);
-    nodes.wait_for_not_ready_reason(node, "no cluster yet");
+    nodes[node].wait_for_not_ready_reason("no cluster yet");
     node
 }
 
 /// Runs `atoll restore --at` for an empty node, without any credentials.
 fn restore_at(nodes: &SecuredTestNodes, node: usize, backup: &str) -> CommandOutput {
-    let peer_address = format!("127.0.0.1:{}", nodes.port(node) + 2);
+    let peer_address = nodes[node].peer_address();
     let mut command = atoll();
     command.args(["restore", "--from", backup, "--at", &peer_address, "--config"]);
-    command.arg(nodes.write_file("cluster.toml", CLUSTER));
+    command.arg(nodes[0].write_file("cluster.toml", &nodes.config));
     command.output().unwrap().into()
 }
 
 fn read_readiness(nodes: &SecuredTestNodes, node: usize) -> Option<(u16, String)> {
     let authority = nodes.read_secret(node, "authority.pem");
-    get_over_tls(nodes.port(node) + 1, "/readyz", &authority)
+    get_over_tls(nodes[node].http_port(), "/readyz", &authority)
 }
 
 /// Checks that a node is ready and returns the backed-up row to the new cluster's administrator.
@@ -54,8 +54,8 @@ fn secure_cluster_is_restored_in_one_step_or_with_the_command_that_the_error_nam
     wait_for("the cluster to be ready", || {
         read_readiness(&nodes, source).filter(|(status, _)| *status == 200)
     });
-    let definitions = nodes.write_file("definitions.yaml", DEFINITIONS);
-    let rows = nodes.write_file("rows.jsonl", "{\"id\": 7, \"a\": 70}\n");
+    let definitions = nodes[0].write_file("definitions.yaml", DEFINITIONS);
+    let rows = nodes[0].write_file("rows.jsonl", "{\"id\": 7, \"a\": 70}\n");
     let write = ["write", "--project", "lab", "--view", "state", "--file"];
     let write = [&write[..], &[rows.to_str().unwrap()]].concat();
     let backup = definitions.with_file_name("backup").display().to_string();
@@ -66,7 +66,7 @@ fn secure_cluster_is_restored_in_one_step_or_with_the_command_that_the_error_nam
     ] {
         nodes.atoll(source, source, &token, arguments).expect_success();
     }
-    nodes.kill(source);
+    nodes[source].kill();
 
     let node = add_empty_node(&mut nodes, "one-step");
     let output = restore_at(&nodes, node, &backup).expect_success();

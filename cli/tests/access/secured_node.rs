@@ -1,10 +1,10 @@
-//! A secured node inside the test process, and calls that its administrator makes.
+//! A secured node that serves clients without TLS, and calls that its administrator makes.
 
-use node::{RunningNode, components::Components, single};
-use proto::name::Name;
-use std::time::Duration;
-use tempfile::TempDir;
-use test_harness::ports::free_ports;
+use test_harness::{
+    cluster::{ALL_ROLES, ClusterBuilder},
+    node::NodeProcess,
+    process::DEADLINE,
+};
 use tonic::{
     Request, Status,
     transport::{Channel, Endpoint},
@@ -20,31 +20,32 @@ services: [{ name: model, features: [\"state:*\"] }]
 ";
 
 pub struct SecuredNode {
-    pub node: RunningNode,
+    pub node: NodeProcess,
     pub channel: Channel,
     /// The first administrator's token.
     pub admin_token: String,
-    dir: TempDir,
 }
 
 impl SecuredNode {
     pub async fn start() -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let (mut settings, mut config) = single::config(&dir.path().join("data"), free_ports());
-        settings.feast.project = Some(Name::new("shop").unwrap());
-        config.cluster.secure = Some(true);
-        let node = node::start_single(settings, config, Components::for_this_machine());
-        let node = node.await.unwrap();
-        while node.not_ready_reason().is_some() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        let endpoint = Endpoint::from_shared(format!("http://{}", node.grpc)).unwrap();
-        let token_file = dir.path().join("data/secrets/first-admin-token");
+        let builder = ClusterBuilder {
+            regions: &["local"],
+            nodes: &[ALL_ROLES],
+            copies: 1,
+            is_secure: true,
+            settings: "feast.project = 'shop'",
+            ..Default::default()
+        };
+        let mut cluster = builder.build().unwrap();
+        cluster.start().unwrap();
+        let mut node = cluster.into_nodes().remove(0);
+        node.wait_until_ready(DEADLINE).unwrap();
+        let endpoint = Endpoint::from_shared(format!("http://{}", node.grpc_address())).unwrap();
+        let token_file = node.data_dir.join("secrets/first-admin-token");
         let secured_node = Self {
             channel: endpoint.connect().await.unwrap(),
             admin_token: std::fs::read_to_string(token_file).unwrap().trim().to_owned(),
             node,
-            dir,
         };
         secured_node.apply_definitions().await;
         secured_node
@@ -52,7 +53,7 @@ impl SecuredNode {
 
     /// Returns the certificate of the cluster's authority.
     pub fn read_authority_certificate(&self) -> String {
-        let file = self.dir.path().join("data/secrets/authority.pem");
+        let file = self.node.data_dir.join("secrets/authority.pem");
         std::fs::read_to_string(file).unwrap()
     }
 

@@ -6,47 +6,25 @@ use rustls::{
     ClientConfig, ClientConnection, StreamOwned,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
 };
-use serde_json::Value as Json;
 use std::{
-    fs::{self, File},
+    fs,
     io::{self, Read, Write},
     net::{Ipv4Addr, TcpStream},
+    ops::{Deref, DerefMut},
     path::{Path, PathBuf},
-    process::Stdio,
     sync::Arc,
     time::Duration,
 };
-use tempfile::TempDir;
 use test_harness::{
-    ports::free_ports,
-    process::{ChildProcess, CommandOutput, atoll, wait_for},
+    cluster::{ALL_ROLES, ClusterBuilder, TestCluster},
+    node::check_in_sync_replicas,
+    process::{CommandOutput, DEADLINE, wait_for, wait_until},
 };
-
-pub const CLUSTER: &str = r#"
-[cluster]
-name = "lab"
-shards = 8
-secure = true
-[[region]]
-name = "eu"
-copies = 2
-min_in_sync = 1
-"#;
-
-/// A node's process, its folder and its lowest port.
-struct SecuredTestNode {
-    // The first field is dropped first, so the process ends before its folder is deleted.
-    process: Option<ChildProcess>,
-    name: String,
-    port: u16,
-    dir: PathBuf,
-}
 
 /// The settings that differ between nodes.
 #[derive(Default)]
 pub struct SecuredNodeOptions<'a> {
-    /// The lowest ports of the nodes that the node contacts to join.
-    pub seeds: &'a [u16],
+    pub seeds: &'a [String],
     /// The join token, which is written to the node's token file.
     pub token: Option<&'a str>,
     /// Additional lines of the section `[tls]`.
@@ -57,117 +35,63 @@ pub struct SecuredNodeOptions<'a> {
     pub is_voter: bool,
 }
 
-/// Test nodes of one or more clusters, in a temporary folder.
-pub struct SecuredTestNodes {
-    nodes: Vec<SecuredTestNode>,
-    dir: TempDir,
+/// The nodes of one or more secure clusters, which it dereferences to.
+pub struct SecuredTestNodes(TestCluster);
+
+impl Deref for SecuredTestNodes {
+    type Target = TestCluster;
+
+    fn deref(&self) -> &TestCluster {
+        &self.0
+    }
+}
+
+impl DerefMut for SecuredTestNodes {
+    fn deref_mut(&mut self) -> &mut TestCluster {
+        &mut self.0
+    }
 }
 
 impl SecuredTestNodes {
     pub fn new() -> Self {
-        Self { nodes: Vec::new(), dir: tempfile::tempdir().unwrap() }
+        let builder =
+            ClusterBuilder { nodes: &[], shards: 8, is_secure: true, ..Default::default() };
+        Self(builder.build().unwrap())
     }
 
-    /// Writes a file into the test's folder.
-    pub fn write_file(&self, name: &str, text: &str) -> PathBuf {
-        let file = self.dir.path().join(name);
-        fs::write(&file, text).unwrap();
-        file
-    }
-
-    /// Writes the settings of a new node, starts it and returns its index.
+    /// Starts a new node and returns its index.
     pub fn add_node(&mut self, name: &str, options: &SecuredNodeOptions<'_>) -> usize {
-        let dir = self.dir.path().join(name);
-        fs::create_dir_all(&dir).unwrap();
-        self.nodes.push(SecuredTestNode {
-            process: None,
-            name: name.into(),
-            port: free_ports(),
-            dir,
-        });
-        let node = self.nodes.len() - 1;
-        self.write_settings(node, options);
-        self.start_process(node);
+        let node = self.0.add_node(name, "eu", ALL_ROLES).unwrap();
+        self.set_options(node, options);
+        self[node].start().unwrap();
         node
     }
 
-    /// Writes a node's settings file.
-    pub fn write_settings(&self, node: usize, options: &SecuredNodeOptions<'_>) {
-        let SecuredTestNode { name, port, dir, .. } = &self.nodes[node];
-        let seeds: Vec<String> = options.seeds.iter().map(|seed| address(seed + 2)).collect();
-        let listen = ["grpc", "http", "peer", "link", "gossip"];
-        let listen: Vec<String> = listen
-            .iter()
-            .zip(*port..)
-            .map(|(listener, port)| format!("{listener} = {}", address(port)))
-            .collect();
-        let token = options.token.map_or_else(String::new, |token| {
-            let file = dir.join("join");
-            fs::write(&file, token).unwrap();
-            format!("join_token_file = {file:?}\n")
-        });
-        let advertise = options.http_host.map_or_else(String::new, |host| {
-            format!("[advertise]\nhttp = \"{host}:{}\"\n", port + 1)
-        });
-        let voter = if options.is_voter { ", \"voter\"" } else { "" };
-        let text = format!(
-            "[cluster]\nseeds = [{}]\n{token}[node]\nname = \"{name}\"\nregion = \"eu\"\nzone = \"{name}\"\n\
-             roles = [\"node\", \"gateway\"{voter}]\ndata_dir = {:?}\n[store]\nsegment_bytes = \"8MiB\"\n\
-             {advertise}[tls]\n{}\n[listen]\n{}\n",
-            seeds.join(", "),
-            dir.join("data"),
-            options.tls,
-            listen.join("\n"),
-        );
-        fs::write(dir.join("node.toml"), text).unwrap();
+    /// Replaces the settings of a node, from its next start on.
+    pub fn set_options(&mut self, node: usize, options: &SecuredNodeOptions<'_>) {
+        let node = &mut self[node];
+        let roles = if options.is_voter { ALL_ROLES } else { &["node", "gateway"] };
+        node.settings.clear();
+        node.configure(&format!("node.roles = {roles:?}\nstore.segment_bytes = '8MiB'"));
+        node.configure(&format!("[tls]\n{}", options.tls));
+        node.set_seeds(options.seeds);
+        if let Some(token) = options.token {
+            let file = node.write_file("join", token);
+            node.configure(&format!("cluster.join_token_file = {file:?}"));
+        }
+        if let Some(host) = options.http_host {
+            node.configure(&format!("advertise.http = '{host}:{}'", node.http_port()));
+        }
     }
 
-    /// Starts a node's process.
-    pub fn start_process(&mut self, node: usize) {
-        let node = &mut self.nodes[node];
-        let mut command = atoll();
-        command
-            .args(["serve", "--config"])
-            .arg(node.dir.join("node.toml"))
-            .stdout(Stdio::null())
-            .stderr(File::create(node.dir.join("log")).unwrap());
-        node.process = Some(ChildProcess::spawn(&mut command));
-    }
-
-    /// Kills a node's process.
-    pub fn kill(&mut self, node: usize) {
-        self.nodes[node].process = None;
-    }
-
-    /// Changes the ports of a node that is not running. Its settings must then be written again.
-    pub fn change_ports(&mut self, node: usize) {
-        self.nodes[node].port = free_ports();
-    }
-
-    /// Waits until a node's process ends on its own, and returns its log.
-    pub fn wait_for_exit(&mut self, node: usize) -> String {
-        let process = self.nodes[node].process.as_mut().unwrap();
-        wait_for("the node to end", || process.exit_status());
-        fs::read_to_string(self.nodes[node].dir.join("log")).unwrap()
-    }
-
-    /// The exit status of a node's process, if it has ended.
-    pub fn exit_code(&mut self, node: usize) -> Option<i32> {
-        self.nodes[node].process.as_mut()?.exit_status()?.code()
-    }
-
-    pub fn port(&self, node: usize) -> u16 {
-        self.nodes[node].port
-    }
-
-    /// Returns the path of a file in a node's data directory.
-    pub fn data_path(&self, node: usize, name: &str) -> PathBuf {
-        self.nodes[node].dir.join("data").join(name)
+    /// Waits until a node's process ends on its own, and returns its exit code and its log.
+    pub fn wait_for_exit(&mut self, node: usize) -> (Option<i32>, String) {
+        (self[node].wait_for_exit(DEADLINE).unwrap().code(), self[node].read_log())
     }
 
     /// Returns the path of a file in a node's `secrets` folder.
     pub fn secret_path(&self, node: usize, name: &str) -> PathBuf {
-        self.data_path(node, "secrets").join(name)
+        self[node].data_dir.join("secrets").join(name)
     }
 
     /// Returns the text of a file in a node's `secrets` folder.
@@ -177,16 +101,12 @@ impl SecuredTestNodes {
 
     /// Runs `atoll init` against a node.
     pub fn init(&self, node: usize) -> CommandOutput {
-        let cluster = self.write_file("cluster.toml", CLUSTER);
-        let peer_address = format!("127.0.0.1:{}", self.port(node) + 2);
-        let command =
-            atoll().args(["init", "--at", &peer_address, "--config"]).arg(&cluster).output();
-        command.unwrap().into()
+        self[node].init(&self.config).unwrap()
     }
 
     /// Creates a cluster at a node and returns the cluster's first token.
     pub fn init_cluster(&self, node: usize) -> String {
-        wait_for("the cluster to be created", || (self.init(node).status == Some(0)).then_some(()));
+        self[node].create_cluster(&self.config).unwrap();
         self.read_secret(node, "first-admin-token").trim().to_owned()
     }
 
@@ -199,11 +119,10 @@ impl SecuredTestNodes {
         token: &str,
         arguments: &[&str],
     ) -> CommandOutput {
-        let mut command = atoll();
+        let mut command = self[node].command(&["--token", token]);
         command
-            .args(["--token", token])
             .args(arguments)
-            .args(["--gateway", &format!("https://127.0.0.1:{}", self.port(node))])
+            .args(["--gateway", &format!("https://127.0.0.1:{}", self[node].port)])
             .arg("--ca-file")
             .arg(self.secret_path(authority_node, "authority.pem"));
         command.output().unwrap().into()
@@ -213,7 +132,7 @@ impl SecuredTestNodes {
     pub fn get(&self, node: usize, path: &str, token: &str) -> Option<String> {
         let authority = self.read_secret(node, "authority.pem");
         let request = format!("GET {path} HTTP/1.1\r\nauthorization: Bearer {token}");
-        let (status, body) = exchange_over_tls(self.port(node) + 1, &authority, &request, "")?;
+        let (status, body) = exchange_over_tls(self[node].http_port(), &authority, &request, "")?;
         (status == 200).then_some(body)
     }
 
@@ -221,13 +140,8 @@ impl SecuredTestNodes {
     pub fn post(&self, node: usize, path: &str, token: &str, body: &str) -> String {
         let authority = self.read_secret(node, "authority.pem");
         let request = format!("POST {path} HTTP/1.1\r\nauthorization: Bearer {token}");
-        let response = exchange_over_tls(self.port(node) + 1, &authority, &request, body);
+        let response = exchange_over_tls(self[node].http_port(), &authority, &request, body);
         response.expect("the node responds").1
-    }
-
-    /// Returns a node's log since its last start.
-    pub fn read_log(&self, node: usize) -> String {
-        fs::read_to_string(self.nodes[node].dir.join("log")).unwrap()
     }
 
     /// Creates a join token through a node.
@@ -242,31 +156,12 @@ impl SecuredTestNodes {
 
     /// Waits until a node reports two in-sync replicas of each shard.
     pub fn wait_until_fully_replicated(&self, node: usize, token: &str) {
-        wait_for("two in-sync replicas of each shard", || {
+        let check = || {
             let output = self.atoll(node, node, token, &["shards", "--output", "json"]);
-            let is_fully_replicated = |line: &str| {
-                let shard: Json = serde_json::from_str(line).unwrap();
-                let mut replicas = shard["replicas"].as_array().unwrap().iter();
-                let is_in_sync = |replica: &&Json| replica["in_sync"] == true;
-                replicas.by_ref().filter(is_in_sync).count() == 2
-            };
-            let mut lines = output.stdout.lines().peekable();
-            (lines.peek().is_some() && lines.all(is_fully_replicated)).then_some(())
-        });
+            check_in_sync_replicas(&output.parse_json_lines()?, 2)
+        };
+        wait_until("full replication", DEADLINE, check).unwrap();
     }
-
-    /// Waits until `/readyz` contains `expected`. The request is in plain text, because a node that
-    /// waits to join has no certificate.
-    pub fn wait_for_not_ready_reason(&self, node: usize, expected: &str) -> String {
-        wait_for(expected, || {
-            let (_, body) = get_without_tls(self.port(node) + 1, "/readyz")?;
-            body.contains(expected).then_some(body)
-        })
-    }
-}
-
-fn address(port: u16) -> String {
-    format!("\"127.0.0.1:{port}\"")
 }
 
 /// Sends a `GET` without TLS and returns the status and body, or `None` if there is no valid

@@ -51,7 +51,6 @@ async fn administrator_cannot_grant_more_than_its_own_permissions() {
     let first_token = all_tokens.iter().find(|token| token.name == "first administrator").unwrap();
     let refusal = node.revoke_token(&first_token.id).await.unwrap_err();
     assert!(refusal.message().contains("last token that administers"), "{refusal}");
-    node.node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -78,7 +77,6 @@ async fn write_stream_ends_when_its_token_is_revoked() {
     });
     let refusal = refusal.await.unwrap().unwrap();
     assert_eq!(refusal.code(), Code::Unauthenticated, "{refusal}");
-    node.node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -86,7 +84,7 @@ async fn rows_are_loaded_and_exported_with_tokens_of_their_project() {
     let node = SecuredNode::start().await;
     let writer = node.create_valid_token("writer", "shop").await;
     let reader = node.create_valid_token("reader", "shop").await;
-    let gateway = node.node.grpc.to_string();
+    let gateway = node.node.grpc_address().to_string();
     let check = tokio::task::spawn_blocking(move || {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("rows.csv");
@@ -104,5 +102,4 @@ async fn rows_are_loaded_and_exported_with_tokens_of_their_project() {
         }
     });
     check.await.unwrap();
-    node.node.stop().await;
 }

@@ -74,9 +74,9 @@ fn cause_faults(cluster: &mut SingleRegionCluster, broker: &KafkaBroker) {
     for fault in 0..FAULTS {
         let node = fault % 3;
         if fault % 2 == 0 {
-            cluster.signal(node, Signal::STOP);
+            cluster[node].signal(Signal::STOP);
             thread::sleep(FREEZE);
-            cluster.signal(node, Signal::CONT);
+            cluster[node].signal(Signal::CONT);
         } else {
             cluster.restart(node);
         }
@@ -103,7 +103,7 @@ fn last_record_wins_while_nodes_are_killed_and_frozen() {
         return;
     };
     let settings = format!("[kafka.lab]\nbrokers = [\"{}\"]\n", broker.address());
-    let mut cluster = SingleRegionCluster::start_with_settings(&settings);
+    let mut cluster = SingleRegionCluster::start_with(|node| node.configure(&settings));
     let topic = UserTopic::create(&broker, "counts", PARTITIONS);
     cluster.apply(DEFINITIONS);
     let are_faults_over = AtomicBool::new(false);

@@ -188,7 +188,7 @@ fn each_key_ends_as_flink_computes_it_and_no_live_key_is_missing_while_a_node_is
         flink: ChildProcess::spawn(&mut job),
     };
     let settings = format!("[kafka.lab]\nbrokers = [\"{}\"]\n", broker.address());
-    let mut cluster = SingleRegionCluster::start_with_settings(&settings);
+    let mut cluster = SingleRegionCluster::start_with(|node| node.configure(&settings));
     cluster.apply(DEFINITIONS);
 
     // After two orders of each user, all rows exist. The next orders make sure that all replicas have them.
@@ -200,7 +200,7 @@ fn each_key_ends_as_flink_computes_it_and_no_live_key_is_missing_while_a_node_is
     assert_eq!(shop.live_rows.len() as i64, 2 * USERS - USERS / FRAUD_EVERY + 3 * SHOPS);
     shop.run(&cluster, &[0, 1, 2], 1_200);
     (0..10).for_each(|_| shop.send_orders());
-    cluster.kill(1);
+    cluster[1].kill();
     shop.run(&cluster, &[0, 2], 1_200);
     cluster.restart(1);
     shop.has_fraud = true;

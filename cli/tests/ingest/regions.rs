@@ -4,7 +4,7 @@ use serde_json::{Value as Json, json};
 use std::ops::Range;
 use test_harness::{
     broker::KafkaBroker,
-    multi_region::{CLUSTER, MultiRegionCluster, REGIONS, TestNodeOptions},
+    multi_region::{CLUSTER, MultiRegionCluster, REGIONS},
     process::wait_for,
     topic::UserTopic,
 };
@@ -71,12 +71,8 @@ fn source_moves_to_another_region_and_nothing_is_counted_twice() {
     let Some(broker) = KafkaBroker::start("regions") else {
         return;
     };
-    let brokers = json!([broker.address()]).to_string();
-    let options = TestNodeOptions {
-        environment: vec![("ATOLL_KAFKA__LAB__BROKERS".into(), brokers)],
-        ..TestNodeOptions::default()
-    };
-    let mut cluster = MultiRegionCluster::start_with_options(CLUSTER, options);
+    let settings = format!("kafka.lab.brokers = [{:?}]", broker.address());
+    let mut cluster = MultiRegionCluster::start_with(CLUSTER, |node| node.configure(&settings));
     let topic = UserTopic::create(&broker, "counts", PARTITIONS);
     read_in(&cluster, 0);
     send(&topic, 0..10);

@@ -6,8 +6,8 @@ use std::fs;
 use test_harness::{
     http,
     multi_region::MultiRegionCluster,
-    process::{atoll, wait_for},
-    unjoined_node::{UnjoinedNode, wait_until_ready},
+    node::NodeProcess,
+    process::{DEADLINE, atoll, wait_for},
 };
 
 /// The definitions of a view that only region `a` stores.
@@ -56,7 +56,7 @@ pub fn check_backup_and_restore(
     // Region `c` does not store the view `secrets`, so its gateway reads the rows from region `a`.
     run_command(&["backup", "--to", backup, "--gateway", &cluster.grpc_address(2)]);
     fs::write(&settings, ONE_REGION).unwrap();
-    let node = UnjoinedNode::start("a");
+    let mut node = NodeProcess::start_unjoined("a");
     let (gateway, peer_address) = (format!("127.0.0.1:{}", node.grpc_port()), node.peer_address());
     let restore = [
         "restore",
@@ -70,7 +70,7 @@ pub fn check_backup_and_restore(
         file,
     ];
     assert_eq!(run_command(&restore)["shards"], 64);
-    wait_until_ready(node.http_port());
+    node.wait_until_ready(DEADLINE).unwrap();
     let check_values = |project: &str, feature: &str, expected: &dyn Fn(i64) -> Json| {
         let id_list: Vec<i64> = (0..ids).collect();
         let body = json!({ "project": project, "features": [feature], "rows": { "id": id_list } });

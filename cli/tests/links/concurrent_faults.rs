@@ -74,14 +74,14 @@ fn regions_have_the_same_rows_after_kills_under_load() {
             let _stop_on_drop = StopOnDrop(&stop);
             wait_for_writes(30);
             match phase {
-                0 => cluster.signal(0, 0, Signal::KILL),
-                1 => cluster.signal(2, 1, Signal::STOP),
-                _ => (0..3).for_each(|node| cluster.signal(1, node, Signal::KILL)),
+                0 => cluster.region(0)[0].signal(Signal::KILL),
+                1 => cluster.region(2)[1].signal(Signal::STOP),
+                _ => (0..3).for_each(|node| cluster.region(1)[node].signal(Signal::KILL)),
             }
             wait_for_writes(30);
             thread::sleep(Duration::from_secs(2));
             if phase == 1 {
-                cluster.signal(2, 1, Signal::CONT);
+                cluster.region(2)[1].signal(Signal::CONT);
             }
             wait_for_writes(20);
             stop.store(true, Ordering::Relaxed);

@@ -21,8 +21,10 @@ const ROUNDS: [[&str; 3]; 2] = [
 fn crash_nodes(cluster: &mut MultiRegionCluster, failpoints: [&str; 3], value: &mut i64) {
     for (region, failpoint) in failpoints.iter().enumerate() {
         for node in 0..2 {
-            cluster.kill(region, node);
-            cluster.restart_with_failpoint(region, node, Some(failpoint));
+            let node = cluster.node_mut(region, node);
+            let mut command = node.serve_command();
+            command.env("ATOLL_FAILPOINT", failpoint);
+            node.spawn(command).unwrap();
         }
     }
     let mut remaining: Vec<usize> = (0..failpoints.len()).collect();
@@ -34,17 +36,12 @@ fn crash_nodes(cluster: &mut MultiRegionCluster, failpoints: [&str; 3], value: &
             if has_ended {
                 println!("{}: crashed at {}", REGIONS[*region], failpoints[*region]);
                 // The other regions reach their failpoints only if this region runs.
-                (0..2).for_each(|node| kill_and_restart(cluster, *region, node));
+                (0..2).for_each(|node| cluster.restart(*region, node));
             }
             !has_ended
         });
         remaining.is_empty().then_some(())
     });
-}
-
-fn kill_and_restart(cluster: &mut MultiRegionCluster, region: usize, node: usize) {
-    cluster.kill(region, node);
-    cluster.restart(region, node);
 }
 
 /// Writes through all regions. Ignores failed writes, because nodes crash during the writes.

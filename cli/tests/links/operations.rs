@@ -115,7 +115,7 @@ fn check_evacuation(cluster: &mut MultiRegionCluster, last_number: &AtomicI64) {
         wait_for_value(cluster, region, accepted);
     }
     wait_for("region b to know that it is evacuated", || {
-        let (_, reason) = http::get(cluster.http_port(1), "/readyz").unwrap();
+        let (_, reason) = http::get(cluster.gateway(1).http_port(), "/readyz").unwrap();
         reason.contains("region b is evacuated").then_some(())
     });
     let row = json!([{ "id": 1, "a": 1, "event_time": NOON }]);

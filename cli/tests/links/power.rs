@@ -9,10 +9,7 @@ use std::{
     fs::{self, File},
     os::unix::fs::FileExt as _,
 };
-use test_harness::{
-    multi_region::{MultiRegionCluster, TestNodeOptions},
-    process::wait_for,
-};
+use test_harness::{multi_region::MultiRegionCluster, process::wait_for};
 
 const REGION_B: usize = 1;
 /// The number of nodes in a region that store rows.
@@ -38,9 +35,9 @@ fn zero_log_end(cluster: &MultiRegionCluster, node: usize) -> usize {
 /// the other regions still accept its new entries.
 #[test]
 fn region_restores_unsynced_rows_from_other_regions_after_power_loss() {
-    let options =
-        TestNodeOptions { store: "durability = \"replicated\"", ..TestNodeOptions::default() };
-    let mut cluster = MultiRegionCluster::start_with_options(&direct_settings(), options);
+    let mut cluster = MultiRegionCluster::start_with(&direct_settings(), |node| {
+        node.configure("store.durability = 'replicated'");
+    });
     define_common_views(&cluster);
     let row = |round: i64| move |id: i64| json!({ "a": round * 1_000 + id, "b": format!("{round}/{id:0200}") });
     for round in 0..4 {

@@ -12,13 +12,13 @@ use std::{
 };
 use test_harness::{
     broker::KafkaBroker,
-    multi_region::{MultiRegionCluster, REGIONS, TestNodeOptions},
+    multi_region::{MultiRegionCluster, REGIONS},
     object_store_server::{ObjectStoreKind, ObjectStoreServer},
     process::wait_for,
 };
 
 /// With this setting, the nodes start a new snapshot every few seconds.
-const STORE: &str = "erase_within = \"24s\"";
+const STORE: &str = "store.erase_within = \"24s\"";
 
 /// Returns the start time of the newest snapshot of each shard of a region, from the name of its
 /// manifest, or `None` for a shard without a snapshot.
@@ -60,11 +60,11 @@ fn region_restores_snapshots_when_the_log_lacks_records() {
         s3.url("lab"),
         s3.endpoint()
     );
-    let options = TestNodeOptions { store: STORE, environment: s3.environment() };
-    let mut cluster = MultiRegionCluster::start_with_options(
-        &kafka_settings_with(&brokers, &region_settings),
-        options,
-    );
+    let mut cluster =
+        MultiRegionCluster::start_with(&kafka_settings_with(&brokers, &region_settings), |node| {
+            node.configure(STORE);
+            node.environment.extend(s3.environment());
+        });
     define_common_views(&cluster);
     let state_rows = |value: i64| build_rows(0..IDS, |id| json!({ "a": id * value }));
     write_rows(&cluster, 0, "state", state_rows(1));

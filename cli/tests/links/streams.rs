@@ -333,7 +333,7 @@ fn check_copy_after_log_loss(cluster: &mut MultiRegionCluster, brokers: &[KafkaB
 /// that other regions received.
 fn check_recovery_after_disk_loss(cluster: &mut MultiRegionCluster) {
     cluster.kill(0, 1);
-    cluster.delete_data(0, 1);
+    cluster.region(0)[1].delete_data().unwrap();
     cluster.restart(0, 0);
     cluster.accept_loss(0);
     cluster.restart(0, 1);

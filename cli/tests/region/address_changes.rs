@@ -2,7 +2,7 @@
 
 use super::reads::parse_seconds;
 use serde_json::{Value as Json, json};
-use test_harness::{http, process::wait_for, single_region::SingleRegionCluster};
+use test_harness::{node::NodeProcess, process::wait_for, single_region::SingleRegionCluster};
 
 #[test]
 fn region_recovers_by_itself_after_all_nodes_changed_their_addresses() {
@@ -11,13 +11,14 @@ fn region_recovers_by_itself_after_all_nodes_changed_their_addresses() {
     let rows =
         |sign: i64| -> Json { ids.iter().map(|id| json!({ "id": id, "a": sign * id })).collect() };
     cluster.write_rows(0, "state", &rows(1));
-    cluster.kill_all_and_change_ports();
+    // Each node gets the ports of the next one, and the last one gets new ports.
+    cluster.iter_mut().for_each(NodeProcess::kill);
+    (cluster[0].port, cluster[1].port) = (cluster[1].port, cluster[2].port);
+    cluster[2].change_ports().unwrap();
+    cluster.use_all_nodes_as_seeds();
     // A single node finds no majority, so it must not receive traffic.
     cluster.restart(0);
-    wait_for("the node to report that it has no leader", || {
-        let (status, reason) = http::get(cluster.http_port(0), "/readyz")?;
-        (status == 503 && reason.contains("may have no leader")).then_some(())
-    });
+    cluster[0].wait_for_not_ready_reason("may have no leader");
     cluster.restart(1);
     cluster.restart(2);
     cluster.wait_until_fully_replicated();

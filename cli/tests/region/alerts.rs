@@ -49,7 +49,7 @@ struct AlertTest {
 impl AlertTest {
     fn scrape(&self) -> Scrape {
         Scrape::new(SingleRegionCluster::nodes().map(|node| {
-            let page = http::get(self.cluster.http_port(node), "/metrics");
+            let page = http::get(self.cluster[node].http_port(), "/metrics");
             page.and_then(|(status, text)| (status == 200).then_some(text))
         }))
     }
@@ -138,7 +138,7 @@ fn check_healthy_cluster(test: &AlertTest) {
     firing.retain(|alert| !SPEED_ALERTS.contains(&alert.as_str()));
     assert_eq!(firing, BTreeSet::new());
     // The nodes write ids as `atoll status` does, and one line for many shards.
-    let log = test.cluster.read_log(0);
+    let log = test.cluster[0].read_log();
     let changes: Vec<&str> = log.lines().filter(|line| line.contains("replica set")).collect();
     let nodes = test.cluster.run_command(0, &["status"])["nodes"].clone();
     let id = nodes[0]["id"].as_str().unwrap();
@@ -267,9 +267,9 @@ fn check_processes(test: &mut AlertTest) {
         (response["accepted"] == IDS).then_some(())
     });
     let ready = test.scrape();
-    test.cluster.signal(2, Signal::STOP);
+    test.cluster[2].signal(Signal::STOP);
     let response = test.cluster.try_post(0, "/v1/write", &write_body("800ms"));
-    test.cluster.signal(2, Signal::CONT);
+    test.cluster[2].signal(Signal::CONT);
     let (_, response) = response.expect("the gateway responds");
     assert_ne!(response["unknown"], json!([]), "{response}");
     let slow = test.scrape();
@@ -286,8 +286,8 @@ fn check_processes(test: &mut AlertTest) {
 
 /// Only one of three nodes is left.
 fn check_lost_nodes(test: &mut AlertTest) {
-    test.cluster.kill(1);
-    test.cluster.kill(2);
+    test.cluster[1].kill();
+    test.cluster[2].kill();
     let is_zero = |scrape: &Scrape, series: &str| scrape.value(0, series) == 0.0;
     let before = wait_for("the metrics to show the loss", || {
         let scrape = test.scrape();

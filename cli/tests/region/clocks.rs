@@ -1,7 +1,7 @@
 //! A node whose clock is wrong is no primary and changes nothing. It returns by itself.
 
 use serde_json::{Value as Json, json};
-use test_harness::{http, process::wait_for, single_region::SingleRegionCluster};
+use test_harness::{process::wait_for, single_region::SingleRegionCluster};
 
 const HOUR: i64 = 3_600;
 
@@ -32,18 +32,14 @@ fn write_and_read_back(cluster: &SingleRegionCluster, round: i64) {
 
 #[test]
 fn node_with_a_wrong_clock_is_no_primary_and_returns_when_the_clock_is_right() {
-    let cluster = SingleRegionCluster::start_with_changeable_clocks();
+    let cluster = SingleRegionCluster::start_with(|node| node.make_clock_changeable().unwrap());
     write_and_read_back(&cluster, 1);
     for (round, ahead_seconds) in [(2, 2 * HOUR), (3, -HOUR)] {
-        cluster.set_clock(1, ahead_seconds);
-        let reason = wait_for("the node to notice its clock", || {
-            let (status, body) = http::get(cluster.http_port(1), "/readyz")?;
-            (status == 503 && body.contains("the clock of this node")).then_some(body)
-        });
+        cluster[1].set_clock(ahead_seconds).unwrap();
+        let reason = cluster[1].wait_for_not_ready_reason("the clock of this node");
         assert!(reason.contains("s ahead of") || reason.contains("s behind"), "{reason}");
         wait_for("the metric of the alert `AtollClockWrong`", || {
-            let (_, metrics) = http::get(cluster.http_port(1), "/metrics")?;
-            metrics.contains("\natoll_clock_wrong 1\n").then_some(())
+            cluster[1].fetch_metric("atoll_clock_wrong").filter(|value: &u8| *value == 1)
         });
         wait_for("other primaries", || (count_primaries(&cluster, 0, 1) == 0).then_some(()));
         write_and_read_back(&cluster, round);
@@ -51,7 +47,7 @@ fn node_with_a_wrong_clock_is_no_primary_and_returns_when_the_clock_is_right() {
             let status = cluster.run_command(0, &["status"]);
             status["warnings"].to_string().contains("the clock of eu-1").then_some(())
         });
-        cluster.set_clock(1, 0);
+        cluster[1].set_clock(0).unwrap();
         cluster.wait_until_fully_replicated();
         write_and_read_back(&cluster, round + 10);
     }

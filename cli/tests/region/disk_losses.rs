@@ -67,13 +67,13 @@ fn node_with_lost_store_becomes_a_new_replica_without_data_loss() {
     let mut cluster = SingleRegionCluster::start();
     let ids: Vec<i64> = (0..ROWS).collect();
     let first_token = cluster.write_rows(0, "state", &state_rows(&ids, 1));
-    let store = cluster.data_dir(2).join("store");
+    let store = cluster[2].data_dir.join("store");
     let read_store_id = || fs::read_to_string(store.join("ID")).unwrap();
     let old_id = read_store_id();
 
     // The restart is so fast that the cluster does not notice it and still lists the old store as
     // in sync.
-    cluster.kill(2);
+    cluster[2].kill();
     fs::remove_dir_all(&store).unwrap();
     cluster.restart(2);
     wait_for("the node to create a new store", || store.join("ID").exists().then_some(()));
@@ -90,7 +90,7 @@ fn node_with_lost_store_becomes_a_new_replica_without_data_loss() {
         check_rows(&cluster, reader, &ids, 2, &second_token);
     }
     // The new replica has all rows of the killed node.
-    cluster.kill(0);
+    cluster[0].kill();
     check_rows(&cluster, 2, &ids, 2, &second_token);
 }
 
@@ -120,7 +120,7 @@ fn list_snapshot_attachments(store: &Path) -> BTreeSet<PathBuf> {
 }
 
 fn read_metric(cluster: &SingleRegionCluster, node: usize, name: &str) -> f64 {
-    let (_, text) = http::get(cluster.http_port(node), "/metrics").unwrap();
+    let (_, text) = http::get(cluster[node].http_port(), "/metrics").unwrap();
     let line = text.lines().find(|line| line.starts_with(name));
     let line = line.unwrap_or_else(|| panic!("{name} in {text}"));
     line.rsplit(' ').next().unwrap().parse().unwrap()
@@ -140,7 +140,7 @@ fn corrupt_row_is_read_and_repaired_from_another_replica() {
     }
     let is_in_complete_segment = |node: usize| {
         let occurrences =
-            find_in_segments(&cluster.data_dir(node).join("store"), needle.as_bytes());
+            find_in_segments(&cluster[node].data_dir.join("store"), needle.as_bytes());
         let are_hinted = occurrences.iter().all(|(path, _)| path.with_extension("hint").exists());
         !occurrences.is_empty() && are_hinted
     };
@@ -150,7 +150,7 @@ fn corrupt_row_is_read_and_repaired_from_another_replica() {
         (replica_nodes.len() == 2).then_some(replica_nodes)
     });
     let (corrupt_node, healthy_node) = (replica_nodes[0], replica_nodes[1]);
-    let store = cluster.data_dir(corrupt_node).join("store");
+    let store = cluster[corrupt_node].data_dir.join("store");
     let initial_attachments = list_snapshot_attachments(&store);
     for (path, offset) in find_in_segments(&store, needle.as_bytes()) {
         let file = fs::File::options().write(true).open(path).unwrap();
@@ -169,7 +169,7 @@ fn corrupt_row_is_read_and_repaired_from_another_replica() {
         initial_attachments,
         "the shard must not be copied from a new snapshot"
     );
-    cluster.kill(healthy_node);
+    cluster[healthy_node].kill();
     assert_eq!(lookup_value_and_status(&cluster, corrupt_node), expected, "from the repaired row");
 }
 
@@ -197,8 +197,8 @@ fn accepting_loss_requires_a_majority_of_voters() {
         (voters.count() == 3).then_some(())
     });
     // The command follows at once, while gossip still reports both nodes as alive.
-    cluster.kill(1);
-    cluster.kill(2);
+    cluster[1].kill();
+    cluster[2].kill();
     let arguments = ["recover", "--region", "eu", "--accept-loss", "--cluster", "lab"];
     let output = cluster.run_command(0, &arguments).to_string();
     for words in ["1 of its 3 voters answer", "eu-1", "eu-2", "Nothing was changed"] {

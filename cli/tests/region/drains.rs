@@ -12,7 +12,7 @@ fn only_voter_hands_over_its_votes_before_it_counts_as_drained() {
         let status = cluster.run_command(0, &["status"]);
         (status["nodes"][0]["state"] == "drained").then_some(())
     });
-    cluster.kill(0);
+    cluster[0].kill();
 
     wait_for("the other node to lead both groups", || {
         let status = cluster.run_command(1, &["status"]);
@@ -38,7 +38,7 @@ fn staleness_is_known_and_no_error_is_logged_after_replicas_have_moved() {
         status["nodes"].as_array()?.iter().all(is_known).then_some(())
     });
     for node in SingleRegionCluster::nodes() {
-        let log = cluster.read_log(node);
+        let log = cluster[node].read_log();
         assert!(!log.contains(" ERROR "), "{log}");
     }
 }

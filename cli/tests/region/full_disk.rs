@@ -6,22 +6,16 @@
 //! and is skipped otherwise.
 
 use serde_json::{Value as Json, json};
-use std::{
-    fs::{self, File},
-    io::Write as _,
-    path::{Path, PathBuf},
-    process::Stdio,
-};
-use tempfile::TempDir;
+use std::{fs::File, io::Write as _, path::Path};
 use test_harness::{
+    cluster::{ALL_ROLES, ClusterBuilder},
     http,
-    ports::free_ports,
-    process::{ChildProcess, atoll, wait_for},
+    node::NodeProcess,
+    process::{DEADLINE, wait_for},
     single_region::SingleRegionCluster,
     small_file_system::SmallFileSystem,
 };
 
-const CLUSTER: &str = "[cluster]\nname = \"lab\"\nshards = 4\n[[region]]\nname = \"eu\"\ncopies = 1\nmin_in_sync = 1\n";
 const DEFINITIONS: &str = "
 project: lab
 entities: [{ name: thing, keys: [{ name: id, type: int64 }] }]
@@ -39,67 +33,35 @@ const FREE_FOR_START: u64 = 10 * MIB;
 /// This is less than the reserve of a store with segments of 8 MiB, so the store accepts no writes.
 const LESS_THAN_RESERVE: u64 = 33 * MIB;
 
-impl Drop for FullDiskNode {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            let log = fs::read_to_string(self.dir.path().join("node.log"));
-            eprintln!("the log of the node:\n{}", log.unwrap_or_default());
-        }
-    }
-}
-
-struct FullDiskNode {
-    process: ChildProcess,
-    dir: TempDir,
-    data: PathBuf,
-    port: u16,
-}
+struct FullDiskNode(NodeProcess);
 
 impl FullDiskNode {
-    fn start(data: Option<&Path>, max_bytes: u64) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let data = data.map_or_else(|| dir.path().join("data"), |data| data.join("data"));
-        let port = free_ports();
-        let process = start_node(dir.path(), &data, port, max_bytes);
-        let node = Self { process, dir, data, port };
-        node.init_cluster();
-        node
-    }
-
-    fn init_cluster(&self) {
-        let cluster = self.write_file("cluster.toml", CLUSTER);
-        let peer_address = format!("127.0.0.1:{}", self.port + 2);
-        let run_until_success = |arguments: &[&str], file: &Path| {
-            let command = atoll().args(arguments).arg(file).output().unwrap();
-            command.status.success().then_some(())
+    fn start(file_system: Option<&Path>, max_bytes: u64) -> Self {
+        let settings = &format!("[store]\nsegment_bytes = '4MiB'\nmax_bytes = '{max_bytes}'");
+        let builder = ClusterBuilder {
+            nodes: &[ALL_ROLES],
+            shards: 4,
+            copies: 1,
+            settings,
+            ..Default::default()
         };
-        wait_for("the cluster to be created", || {
-            run_until_success(&["init", "--at", &peer_address, "--config"], &cluster)
-        });
-        let definitions = self.write_file("definitions.yaml", DEFINITIONS);
-        let gateway = format!("127.0.0.1:{}", self.port);
-        wait_for("the definitions to be applied", || {
-            run_until_success(&["apply", "--yes", "--gateway", &gateway], &definitions)
-        });
-    }
-
-    fn write_file(&self, name: &str, text: &str) -> PathBuf {
-        let path = self.dir.path().join(name);
-        fs::write(&path, text).unwrap();
-        path
+        let mut cluster = builder.build().unwrap();
+        if let Some(file_system) = file_system {
+            cluster[0].data_dir = file_system.join("data");
+        }
+        cluster.start().unwrap();
+        cluster[0].apply_definitions_with_retries(DEFINITIONS).unwrap();
+        Self(cluster.into_nodes().remove(0))
     }
 
     fn restart(&mut self, max_bytes: u64) {
-        self.process.kill();
-        self.process = start_node(self.dir.path(), &self.data, self.port, max_bytes);
-        wait_for("the node to be ready", || {
-            let ready = http::get(self.port + 1, "/readyz");
-            ready.filter(|(status, _)| *status == 200)
-        });
+        self.0.configure(&format!("store.max_bytes = '{max_bytes}'"));
+        self.0.start().unwrap();
+        self.0.wait_until_ready(DEADLINE).unwrap();
     }
 
     fn post(&self, path: &str, body: &Json) -> (u16, Json) {
-        http::post(self.port + 1, path, &body.to_string()).expect("the gateway responds")
+        http::post(self.0.http_port(), path, &body.to_string()).expect("the gateway responds")
     }
 
     /// Writes a batch of rows whose ids start at `first_id`. Returns whether all rows were
@@ -148,37 +110,14 @@ impl FullDiskNode {
     /// Checks that the accepted rows can be read and that definitions can still be changed.
     fn check_reads_and_definitions(&self, row_count: i64) {
         self.check_reads(row_count);
-        let gateway = format!("127.0.0.1:{}", self.port);
         let definitions =
             DEFINITIONS.replace("type: string }", "type: string }, { name: more, type: int64 }");
-        let file = self.write_file("more.yaml", &definitions);
-        let output =
-            atoll().args(["apply", "--yes", "--gateway", &gateway]).arg(file).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
+        self.0.apply_definitions(&definitions).unwrap();
     }
 
     fn read_warnings(&self) -> String {
-        let gateway = format!("127.0.0.1:{}", self.port);
-        let output = atoll().args(["status", "--gateway", &gateway]).output().unwrap();
-        String::from_utf8(output.stdout).unwrap()
+        self.0.atoll(&["status"]).stdout
     }
-}
-
-fn start_node(dir: &Path, data: &Path, port: u16, max_bytes: u64) -> ChildProcess {
-    let settings = format!(
-        "[cluster]\nname = \"lab\"\n[node]\nname = \"eu-1\"\nregion = \"eu\"\nzone = \"a\"\n\
-         roles = [\"node\", \"gateway\", \"voter\"]\ndata_dir = {data:?}\n\
-         [store]\nsegment_bytes = \"4MiB\"\nmax_bytes = \"{max_bytes}\"\n[listen]\n"
-    );
-    let listen = ["grpc", "http", "peer", "link", "gossip"].iter().zip(port..);
-    let listen: String =
-        listen.map(|(listener, port)| format!("{listener} = \"127.0.0.1:{port}\"\n")).collect();
-    let file = dir.join("node.toml");
-    fs::write(&file, settings + &listen).unwrap();
-    let log = File::options().create(true).append(true).open(dir.join("node.log"));
-    let mut command = atoll();
-    command.args(["serve", "--config"]).arg(file).stdout(Stdio::null()).stderr(log.unwrap());
-    ChildProcess::spawn(&mut command)
 }
 
 #[test]
@@ -216,7 +155,7 @@ fn writes_are_refused_on_a_full_disk_and_accepted_after_space_is_freed() {
     let other_file = fill(&file_system);
     wait_for("writes to be refused", || (!node.write_batch(0)).then_some(()));
     node.check_reads_and_definitions(row_count);
-    wait_for("a warning", || node.read_warnings().contains("eu-1 is nearly full").then_some(()));
+    wait_for("a warning", || node.read_warnings().contains("eu-0 is nearly full").then_some(()));
 
     let file_bytes = other_file.metadata().unwrap().len();
     other_file.set_len(file_bytes - FREE_FOR_START).unwrap();
@@ -256,7 +195,7 @@ fn primary_refuses_writes_while_its_secondaries_are_full() {
     assert_eq!(write_rows(&cluster, 1), ROWS);
     // At least one of the two replicas of each shard is on one of these nodes.
     for node in [1, 2] {
-        cluster.kill(node);
+        cluster[node].kill();
         cluster.restart_with_max_bytes(node, LESS_THAN_RESERVE);
         cluster.wait_until_fully_replicated();
     }
@@ -275,7 +214,7 @@ fn primary_refuses_writes_while_its_secondaries_are_full() {
     assert!(are_present, "{statuses:?}");
 
     for node in [1, 2] {
-        cluster.kill(node);
+        cluster[node].kill();
         cluster.restart(node);
         cluster.wait_until_fully_replicated();
     }

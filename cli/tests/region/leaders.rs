@@ -53,12 +53,12 @@ fn is_leadership_unaffected_by_a_follower(
 ) -> bool {
     let initial = wait_for_leadership(cluster, all, |_| true);
     let follower = (initial.leader + 1) % all.len();
-    cluster.signal(follower, Signal::STOP);
+    cluster[follower].signal(Signal::STOP);
     wait_for("the suspended node to be reported as unreachable", || {
         let status = cluster.run_command(initial.leader, &["status"]);
         (status["nodes"][follower]["reachable"] == false).then_some(())
     });
-    cluster.signal(follower, Signal::CONT);
+    cluster[follower].signal(Signal::CONT);
     cluster.wait_until_fully_replicated();
     write_through_all(cluster, all, 1);
     cluster.restart(follower);
@@ -80,12 +80,12 @@ fn group_changes_its_leader_only_when_the_leader_stops() {
     let initial = wait_for_leadership(&cluster, &all, |_| true);
     let mut remaining = all;
     remaining.retain(|node| *node != initial.leader);
-    cluster.signal(initial.leader, Signal::TERM);
+    cluster[initial.leader].signal(Signal::TERM);
     write_through_all(&cluster, &remaining, 2);
     let next = wait_for_leadership(&cluster, &remaining, |now| now.leader != initial.leader);
     assert!(next.term > initial.term);
     wait_for("the node to hand over its leadership", || {
-        let log = cluster.read_log(initial.leader);
+        let log = cluster[initial.leader].read_log();
         log.contains("another node leads the metadata group now").then_some(())
     });
 }

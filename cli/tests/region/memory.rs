@@ -39,7 +39,7 @@ fn restart_each_node_during_writes(cluster: &mut SingleRegionCluster) -> Vec<(Js
             wait_for_responses(30);
             // On a busy machine, the node may have the only in-sync replica of a shard by now.
             cluster.wait_until_fully_replicated();
-            cluster.signal(killed_node, Signal::KILL);
+            cluster[killed_node].signal(Signal::KILL);
             wait_for_responses(30);
             stop.store(true, Ordering::Relaxed);
             writer.join().unwrap()
@@ -71,7 +71,8 @@ fn read_warnings(cluster: &SingleRegionCluster) -> String {
 
 #[test]
 fn replicated_durability_survives_single_kills_and_reports_the_loss_of_all_nodes() {
-    let mut cluster = SingleRegionCluster::start_with_durability("replicated");
+    let mut cluster =
+        SingleRegionCluster::start_with(|node| node.configure("store.durability = 'replicated'"));
     let requests = restart_each_node_during_writes(&mut cluster);
     check_written_rows(&cluster, &requests);
     for (body, response) in &requests {
@@ -80,7 +81,7 @@ fn replicated_durability_survives_single_kills_and_reports_the_loss_of_all_nodes
     }
 
     for node in SingleRegionCluster::nodes() {
-        cluster.signal(node, Signal::KILL);
+        cluster[node].signal(Signal::KILL);
     }
     for node in SingleRegionCluster::nodes() {
         cluster.restart(node);

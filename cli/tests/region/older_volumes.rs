@@ -4,7 +4,8 @@
 use serde_json::{Value as Json, json};
 use std::{fs, ops::Range};
 use test_harness::{
-    process::{atoll, wait_for},
+    cluster::ALL_ROLES,
+    process::{DEADLINE, wait_for},
     single_region::SingleRegionCluster,
 };
 
@@ -68,15 +69,15 @@ fn wait_for_all_rows(cluster: &SingleRegionCluster) {
 /// Kills all nodes at one instant, so that none of them changes an in-sync set.
 fn cut_power(cluster: &mut SingleRegionCluster) {
     SingleRegionCluster::nodes()
-        .for_each(|node| cluster.signal(node, rustix::process::Signal::KILL));
-    SingleRegionCluster::nodes().for_each(|node| cluster.kill(node));
+        .for_each(|node| cluster[node].signal(rustix::process::Signal::KILL));
+    SingleRegionCluster::nodes().for_each(|node| cluster[node].kill());
 }
 
 #[test]
 fn older_volume_answers_nothing_until_the_intact_replica_returns() {
     let mut cluster = start_with_three_voters();
     write(&cluster, 0, 0..ROWS / 2);
-    let snapshot = cluster.snapshot_volume(1);
+    let snapshot = cluster[1].snapshot_volume().unwrap();
     // The node may have left in-sync sets while it was suspended.
     cluster.wait_until_balanced();
     // The warning below needs a commit point, which a secondary learns with the next write and stores
@@ -85,7 +86,7 @@ fn older_volume_answers_nothing_until_the_intact_replica_returns() {
         write(&cluster, 0, ROWS / 2..ROWS);
     }
     cut_power(&mut cluster);
-    cluster.restore_volume(1, &snapshot);
+    cluster[1].restore_volume(&snapshot).unwrap();
 
     // These two are a majority, but only node 0 has the newest rows of its shards on node 1.
     cluster.restart(1);
@@ -97,7 +98,7 @@ fn older_volume_answers_nothing_until_the_intact_replica_returns() {
     assert!(present < ROWS);
     cluster.restart(0);
     wait_for_all_rows(&cluster);
-    let has_warned = |node| cluster.read_log(node).contains("older copy of its volume");
+    let has_warned = |node: usize| cluster[node].read_log().contains("older copy of its volume");
     assert_eq!([0, 1, 2].map(has_warned), [false, true, false]);
     cluster.wait_until_fully_replicated();
     wait_for_all_rows(&cluster);
@@ -107,21 +108,21 @@ fn older_volume_answers_nothing_until_the_intact_replica_returns() {
 fn volume_from_before_the_cluster_grew_does_not_split_it() {
     let mut cluster = SingleRegionCluster::start_one_node();
     write(&cluster, 0, 0..ROWS / 2);
-    let snapshot = cluster.snapshot_volume(0);
-    cluster.add_node();
-    cluster.add_node();
+    let snapshot = cluster[0].snapshot_volume().unwrap();
+    cluster.add_node(ALL_ROLES);
+    cluster.add_node(ALL_ROLES);
     cluster.wait_until_balanced();
     wait_for_three_voters(&cluster);
     write(&cluster, 1, ROWS / 2..ROWS);
     cut_power(&mut cluster);
-    cluster.restore_volume(0, &snapshot);
+    cluster[0].restore_volume(&snapshot).unwrap();
 
     // Node 1 has no leader, so it asks node 0 for the voters while node 0 asks node 1.
     cluster.restart(1);
     cluster.restart(0);
     wait_for("node 0 to notice its older volume", || {
         assert_eq!(count_present(&cluster, 0).unwrap_or(0), 0);
-        cluster.read_log(0).contains("when it was the only voter").then_some(())
+        cluster[0].read_log().contains("when it was the only voter").then_some(())
     });
     cluster.restart(2);
     wait_for_all_rows(&cluster);
@@ -135,7 +136,7 @@ fn first_node_without_its_raft_logs_does_not_found_the_region_again() {
     let mut cluster = start_with_three_voters();
     write(&cluster, 0, 0..ROWS);
     cut_power(&mut cluster);
-    fs::remove_dir_all(cluster.data_dir(0).join("raft")).unwrap();
+    fs::remove_dir_all(cluster[0].data_dir.join("raft")).unwrap();
 
     SingleRegionCluster::nodes().for_each(|node| cluster.restart(node));
     wait_for_all_rows(&cluster);
@@ -147,7 +148,7 @@ fn first_node_without_its_raft_logs_does_not_found_the_region_again() {
 fn only_voter_with_an_older_volume_takes_the_metadata_of_the_other_node() {
     let mut cluster = SingleRegionCluster::start_two_nodes();
     write(&cluster, 0, 0..ROWS / 2);
-    let snapshot = cluster.snapshot_volume(0);
+    let snapshot = cluster[0].snapshot_volume().unwrap();
     cluster.restart(1);
     cluster.wait_until_fully_replicated();
     cluster.apply(LATER_PROJECT);
@@ -158,13 +159,13 @@ fn only_voter_with_an_older_volume_takes_the_metadata_of_the_other_node() {
     };
     wait_for("the project to reach node 1", || look_up_later(&cluster, 1));
     write(&cluster, 1, ROWS / 2..ROWS);
-    cluster.kill(0);
-    cluster.restore_volume(0, &snapshot);
+    cluster[0].kill();
+    cluster[0].restore_volume(&snapshot).unwrap();
 
     cluster.restart(0);
     cluster.wait_until_fully_replicated();
     // The newer metadata is durable.
-    cluster.kill(1);
+    cluster[1].kill();
     cluster.restart(0);
     cluster.restart(1);
     for node in [0, 1] {
@@ -178,12 +179,12 @@ fn volume_from_before_the_second_node_joined_costs_no_row_even_if_both_restart()
     for restarts_both in [false, true] {
         let mut cluster = SingleRegionCluster::start_one_node();
         write(&cluster, 0, 0..ROWS / 2);
-        let snapshot = cluster.snapshot_volume(0);
-        cluster.add_node();
+        let snapshot = cluster[0].snapshot_volume().unwrap();
+        cluster.add_node(ALL_ROLES);
         cluster.wait_until_fully_replicated();
         write(&cluster, 1, ROWS / 2..ROWS);
-        cluster.kill(0);
-        cluster.restore_volume(0, &snapshot);
+        cluster[0].kill();
+        cluster[0].restore_volume(&snapshot).unwrap();
 
         if restarts_both {
             cluster.restart(1);
@@ -200,22 +201,22 @@ fn volume_from_before_the_second_node_joined_costs_no_row_even_if_both_restart()
 fn gateway_remembers_the_voters_that_an_older_volume_does_not_name() {
     let mut cluster = SingleRegionCluster::start_one_node();
     write(&cluster, 0, 0..ROWS / 2);
-    let snapshot = cluster.snapshot_volume(0);
-    cluster.add_node();
-    cluster.add_node();
+    let snapshot = cluster[0].snapshot_volume().unwrap();
+    cluster.add_node(ALL_ROLES);
+    cluster.add_node(ALL_ROLES);
     cluster.wait_until_balanced();
     wait_for_three_voters(&cluster);
-    let gateway = cluster.add_gateway();
+    let gateway = cluster.add_node(&["gateway"]);
     cluster.wait_until_fully_replicated();
     write(&cluster, gateway, ROWS / 2..ROWS);
     cut_power(&mut cluster);
-    cluster.restore_volume(0, &snapshot);
+    cluster[0].restore_volume(&snapshot).unwrap();
 
     cluster.restart(gateway);
     cluster.restart(0);
     wait_for("node 0 to wait beyond its timeout in both groups", || {
         assert_eq!(count_present(&cluster, 0).unwrap_or(0), 0);
-        (cluster.read_log(0).matches("this node waits for them").count() == 2).then_some(())
+        (cluster[0].read_log().matches("this node waits for them").count() == 2).then_some(())
     });
     cluster.restart(1);
     cluster.restart(2);
@@ -233,14 +234,14 @@ fn deleted_newest_segment_is_noticed_and_costs_no_row() {
     cluster.wait_until_balanced();
     write(&cluster, 0, ROWS / 2..ROWS);
     cut_power(&mut cluster);
-    let files = fs::read_dir(cluster.data_dir(1).join("store")).unwrap();
+    let files = fs::read_dir(cluster[1].data_dir.join("store")).unwrap();
     let files = files.map(|file| file.unwrap().path());
     let newest = files.filter(|path| path.extension().is_some_and(|kind| kind == "log"));
     fs::remove_file(newest.max().unwrap()).unwrap();
 
     SingleRegionCluster::nodes().for_each(|node| cluster.restart(node));
     wait_for_all_rows(&cluster);
-    assert!(cluster.read_log(1).contains("segment files of the store are missing"));
+    assert!(cluster[1].read_log().contains("segment files of the store are missing"));
     cluster.wait_until_fully_replicated();
     wait_for_all_rows(&cluster);
 }
@@ -248,12 +249,12 @@ fn deleted_newest_segment_is_noticed_and_costs_no_row() {
 #[test]
 fn second_process_on_a_copy_stops_and_the_first_one_continues() {
     let cluster = start_with_three_voters();
-    let snapshot = cluster.snapshot_volume(1);
+    let mut copy = cluster[1].snapshot_volume().unwrap();
     cluster.wait_until_balanced();
-    let mut copy = cluster.start_from_snapshot(1, &snapshot);
+    copy.start().unwrap();
     let token = write(&cluster, 1, 0..ROWS);
-    let status = wait_for("the copy to stop", || copy.exit_status());
-    let log = fs::read_to_string(snapshot.path().join("eu-1.log")).unwrap();
+    let status = copy.wait_for_exit(DEADLINE).unwrap();
+    let log = copy.read_log();
     assert_eq!(status.code(), Some(1), "{log}");
     assert!(log.contains("a copy of the other's data directory"), "{log}");
     assert!(!log.contains("this node is registered"), "{log}");
@@ -263,12 +264,8 @@ fn second_process_on_a_copy_stops_and_the_first_one_continues() {
 
 /// Runs a command at node 2. Returns the exit status and the output.
 fn run_at_survivor(cluster: &SingleRegionCluster, arguments: &[&str]) -> (Option<i32>, Json) {
-    let mut command = atoll();
-    command.args(["--output", "json"]).args(arguments);
-    let output = command.args(["--gateway", &cluster.grpc_address(2)]).output().unwrap();
-    let printed = serde_json::from_slice(&output.stdout);
-    let errors = || String::from_utf8_lossy(&output.stderr).into();
-    (output.status.code(), printed.unwrap_or_else(|_| errors()))
+    let output = cluster[2].atoll(&[&["--output", "json"], arguments].concat());
+    (output.status, serde_json::from_str(&output.stdout).unwrap_or_else(|_| output.stderr.into()))
 }
 
 #[test]
@@ -310,11 +307,11 @@ fn restarted_survivor_rebuilds_both_groups_and_keeps_its_rows() {
     cluster.restart(0);
     cluster.restart(1);
     for node in [0, 1] {
-        wait_for("the former voter to stop", || cluster.exit_status(node));
+        wait_for("the former voter to stop", || cluster[node].exit_status());
     }
     write(&cluster, 2, 0..ROWS);
     assert_eq!(count_present(&cluster, 2), Some(ROWS));
-    let definitions = cluster.data_dir(2).with_file_name("later.yaml");
+    let definitions = cluster[2].data_dir.with_file_name("later.yaml");
     fs::write(&definitions, LATER_PROJECT).unwrap();
     for arguments in
         [&["apply", definitions.to_str().unwrap(), "--yes"], &["node", "remove", "eu-0"]]

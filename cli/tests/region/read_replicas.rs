@@ -73,8 +73,8 @@ fn read_replica_serves_lookups_and_reports_its_staleness() {
     });
 
     let frozen_at = Instant::now();
-    cluster.signal(0, Signal::STOP);
-    cluster.signal(1, Signal::STOP);
+    cluster[0].signal(Signal::STOP);
+    cluster[1].signal(Signal::STOP);
     while frozen_at.elapsed() < Duration::from_secs(6) {
         let frozen_seconds = frozen_at.elapsed().as_secs_f64();
         let response = lookup(&cluster, 2, &Json::Null);
@@ -85,6 +85,6 @@ fn read_replica_serves_lookups_and_reports_its_staleness() {
             "the reported staleness is {reported_seconds:?} s, but the node received no data for {frozen_seconds} s"
         );
     }
-    cluster.signal(0, Signal::CONT);
-    cluster.signal(1, Signal::CONT);
+    cluster[0].signal(Signal::CONT);
+    cluster[1].signal(Signal::CONT);
 }

@@ -66,7 +66,7 @@ fn rows_written_through_any_gateway_are_read_through_all_even_with_a_frozen_repl
     // The region reports the staleness of its stalest node. A single region has no links and no
     // outboxes.
     let lag = test_harness::process::wait_for("a known lag", || {
-        let lag = cluster.lag(0);
+        let lag = cluster.run_command(0, &["lag"]);
         parse_seconds(&lag["origins"]["eu"]).map(|worst| (worst, lag))
     });
     let nodes: Vec<f64> = lag.1["nodes"]
@@ -84,7 +84,7 @@ fn rows_written_through_any_gateway_are_read_through_all_even_with_a_frozen_repl
         assert_eq!(cluster.count_exported_rows(exporter, "state"), ROWS, "node {exporter}");
     }
 
-    cluster.signal(2, Signal::STOP);
+    cluster[2].signal(Signal::STOP);
     for _ in 0..30 {
         for reader in [0, 1] {
             check_values(&cluster.lookup(reader, &ids, &Json::Null), &ids, round);
@@ -97,6 +97,6 @@ fn rows_written_through_any_gateway_are_read_through_all_even_with_a_frozen_repl
     for reader in [0, 1] {
         check_values(&cluster.lookup(reader, &ids, &token), &ids, round);
     }
-    cluster.signal(2, Signal::CONT);
+    cluster[2].signal(Signal::CONT);
     check_values(&cluster.lookup(2, &ids, &token), &ids, round);
 }

@@ -9,7 +9,7 @@ const TRACE: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
 /// Returns the first line of a node's log that contains all of these words.
 fn find_log_line(cluster: &SingleRegionCluster, node: usize, words: &[&str]) -> Option<String> {
-    let log = cluster.read_log(node);
+    let log = cluster[node].read_log();
     let matching_line = log.lines().find(|line| words.iter().all(|word| line.contains(word)));
     matching_line.map(str::to_owned)
 }
@@ -28,7 +28,8 @@ fn slow_requests_are_logged_with_their_trace_on_all_nodes_involved() {
         "deadline": "10s",
     });
     let header = format!("traceparent: {TRACE}\r\n");
-    let response = http::post_with(cluster.http_port(0), "/v1/lookup", &header, &body.to_string());
+    let response =
+        http::post_with(cluster[0].http_port(), "/v1/lookup", &header, &body.to_string());
     assert_eq!(response.unwrap().0, 200);
 
     let message = wait_for("the slow lookup in the log", || {
@@ -60,7 +61,7 @@ fn slow_requests_are_logged_with_their_trace_on_all_nodes_involved() {
     // All nodes use this machine's clock. A node does not know the offset while responses take a
     // second or longer.
     let offset_seconds = wait_for("the offset of another clock", || {
-        let (_, text) = http::get(cluster.http_port(0), "/metrics")?;
+        let (_, text) = http::get(cluster[0].http_port(), "/metrics")?;
         let mut lines = text.lines();
         let name = r#"atoll_clock_offset_seconds{peer="eu-2"} "#;
         lines.find_map(|line| line.strip_prefix(name)?.parse::<f64>().ok())
@@ -73,7 +74,7 @@ fn check_slow_write(cluster: &SingleRegionCluster) {
     let rows: Json = (0..100).map(|id| json!({ "id": id, "a": id })).collect();
     let body = json!({ "project": "lab", "view": "state", "rows": rows, "deadline": "10s" });
     let header = format!("traceparent: {TRACE}\r\n");
-    let response = http::post_with(cluster.http_port(0), "/v1/write", &header, &body.to_string());
+    let response = http::post_with(cluster[0].http_port(), "/v1/write", &header, &body.to_string());
     assert_eq!(response.unwrap().0, 200);
     let message = wait_for("the slow write in the log", || {
         find_log_line(cluster, 0, &["a slow write", "slowest=\"shard ", TRACE])

@@ -96,7 +96,7 @@ fn retry_after_failover_returns_the_original_outcome() {
         wait_for("every replica to be in sync", || {
             (read_status(&cluster, 1)["shards_under_replicated"] == 0).then_some(())
         });
-        cluster.signal(0, Signal::KILL);
+        cluster[0].signal(Signal::KILL);
         wait_for("the killed node to be reported as unreachable", || {
             let status = read_status(&cluster, 1);
             let killed_node = &status["nodes"][0];

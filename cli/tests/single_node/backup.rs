@@ -5,9 +5,9 @@ use serde_json::{Value as Json, json};
 use std::{fs, path::Path};
 use test_harness::{
     http,
-    process::{CommandOutput, atoll},
+    node::NodeProcess,
+    process::{CommandOutput, DEADLINE, atoll},
     single_node::SingleNode,
-    unjoined_node::{UnjoinedNode, wait_until_ready},
 };
 
 const DEFINITIONS: &str = "
@@ -123,12 +123,12 @@ fn backup_restores_into_a_cluster_with_another_number_of_shards() {
     run_command(node.grpc_port(), &restore).expect_failure(1, &["definitions of its own"]);
     drop(node);
 
-    let new_node = UnjoinedNode::start("local");
+    let mut new_node = NodeProcess::start_unjoined("local");
     let restore_with_shards = [&restore[..], &["--shards", "7"]].concat();
     let report = parse_output(run_command(new_node.grpc_port(), &restore_with_shards));
     assert_eq!((&report["shards"], &report["rows"]), (&json!(7), &backup["rows"]));
     assert_ne!(report["cluster_id"], backup["cluster_id"]);
-    wait_until_ready(new_node.http_port());
+    new_node.wait_until_ready(DEADLINE).unwrap();
     assert_eq!(lookup_all(new_node.http_port()), before);
 
     // The restored tombstones supersede older writes, and newer writes are accepted.
@@ -180,7 +180,7 @@ fn interrupted_backup_and_restore_resume_and_never_count_as_complete() {
     let object = last_part_with_rows.unwrap()["objects"][0]["name"].as_str().unwrap();
     let (object, moved_object) = (folder.path().join(object), folder.path().join("aside"));
     fs::rename(&object, &moved_object).unwrap();
-    let new_node = SingleNode::start();
+    let mut new_node = SingleNode::start();
     run_command(new_node.grpc_port(), &["restore", "--from", backup_path, "--shards", "7"])
         .expect_failure(1, &["created with 64 shards"]);
     run_command(new_node.grpc_port(), &["restore", "--from", backup_path])
@@ -192,6 +192,6 @@ fn interrupted_backup_and_restore_resume_and_never_count_as_complete() {
     run_command(new_node.grpc_port(), &arguments).expect_failure(1, &["NOT_READY"]);
     fs::rename(&moved_object, &object).unwrap();
     parse_output(run_command(new_node.grpc_port(), &["restore", "--from", backup_path]));
-    wait_until_ready(new_node.http_port());
+    new_node.wait_until_ready(DEADLINE).unwrap();
     assert_eq!(lookup_all(new_node.http_port()), before);
 }

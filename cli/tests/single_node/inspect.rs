@@ -62,7 +62,7 @@ fn files_of_a_stopped_node_and_of_its_backup_are_read_and_corruption_is_reported
     node.atoll(&["backup", "--to", folder.path().to_str().unwrap()]).expect_success();
     assert!(node.terminate().success());
 
-    let segment_files = find_files(&node.data_dir().join("store"), ".log");
+    let segment_files = find_files(&node.data_dir.join("store"), ".log");
     let output = run_inspect("segment", &segment_files, &["--rows"]);
     let records = parse_records(&output);
     output.expect_success();
@@ -76,7 +76,7 @@ fn files_of_a_stopped_node_and_of_its_backup_are_read_and_corruption_is_reported
     assert!(shard_records.iter().all(|line| line["shard"] == row_42["shard"]));
     assert!(shard_records.contains(row_42) && shard_records.len() < records.len());
 
-    let raft_files = find_files(&node.data_dir().join("raft"), ".log");
+    let raft_files = find_files(&node.data_dir.join("raft"), ".log");
     let output = run_inspect("raft", &raft_files, &["--rows"]);
     let records = parse_records(&output);
     output.expect_success();
@@ -90,8 +90,9 @@ fn files_of_a_stopped_node_and_of_its_backup_are_read_and_corruption_is_reported
     assert_eq!((count_records(&records, "manifest"), count_records(&records, "registry")), (1, 1));
 
     check_corrupt_file_is_reported_and_read_to_its_end(&segment_files, row_42);
-    run_inspect("segment", &[node.data_dir()], &[]).expect_failure(2, &["name the files in it"]);
-    run_inspect("raft", &[node.data_dir().join("none")], &[]).expect_failure(1, &["read", "none"]);
+    run_inspect("segment", &[node.data_dir.clone()], &[])
+        .expect_failure(2, &["name the files in it"]);
+    run_inspect("raft", &[node.data_dir.join("none")], &[]).expect_failure(1, &["read", "none"]);
 }
 
 fn check_corrupt_file_is_reported_and_read_to_its_end(segment_files: &[PathBuf], row: &Json) {

@@ -3,7 +3,7 @@
 use node::components::raise_open_file_limit;
 use serde_json::json;
 use std::net::{Ipv4Addr, TcpStream};
-use test_harness::{http, process::limit_open_files, single_node::SingleNode};
+use test_harness::{http, node::NodeProcess, single_node::SingleNode};
 
 const DEFINITIONS: &str = "
 project: lab
@@ -20,7 +20,9 @@ fn idle_connections_neither_end_the_node_nor_keep_others_out() {
     // The test opens more connections than shells allow by default.
     let limit = raise_open_file_limit();
     assert!(limit >= 4_096, "raise the hard limit on open files: {limit}");
-    let node = SingleNode::start_with(|command| limit_open_files(&command, 1_024));
+    let mut process = NodeProcess::single().unwrap();
+    process.limit_open_files(1_024);
+    let node = SingleNode::start_from(process);
     node.apply(DEFINITIONS);
     let connect = |port| TcpStream::connect((Ipv4Addr::LOCALHOST, port)).unwrap();
     let [grpc, http, peer] = [0, 1, 2].map(|offset| node.grpc_port() + offset);

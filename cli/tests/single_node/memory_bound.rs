@@ -6,8 +6,9 @@ use serde_json::{Value as Json, json};
 use std::{fmt::Write as _, net::Ipv4Addr, path::Path, thread};
 use test_harness::{
     http,
+    node::NodeProcess,
     process::{CommandOutput, wait_for},
-    single_node::{SingleNode, serve_command},
+    single_node::SingleNode,
 };
 use tokio::net::TcpStream;
 use tonic::{Code, Status, codegen::http::Request};
@@ -84,9 +85,9 @@ async fn send_unread_lookups(
 
 #[test]
 fn sizes_follow_from_the_memory_and_settings_that_exceed_it_are_refused() {
-    let folder = tempfile::tempdir().unwrap();
+    let node = NodeProcess::single().unwrap();
     let serve = |row_cache: Option<&str>, arguments: &[&str]| {
-        let mut command = serve_command(folder.path(), 6570);
+        let mut command = node.serve_command();
         command.args(arguments).env("ATOLL_NODE__MEMORY", "1GiB");
         command.envs(row_cache.map(|size| ("ATOLL_STORE__ROW_CACHE", size)));
         CommandOutput::from(command.output().unwrap())

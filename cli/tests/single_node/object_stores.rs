@@ -8,9 +8,8 @@ use serde_json::{Value as Json, json};
 use std::{env, fs, process::Command};
 use test_harness::{
     object_store_server::{ObjectStoreKind, ObjectStoreServer},
-    process::{CommandOutput, atoll},
+    process::{CommandOutput, DEADLINE, atoll},
     single_node::SingleNode,
-    unjoined_node::wait_until_ready,
 };
 
 /// `gs://` is missing, because no emulator that can be installed here accepts its uploads.
@@ -58,9 +57,9 @@ fn exports_and_backups_in_each_object_store_can_be_read_again() {
 
         run(&node, &format!("backup --to {backup}")).expect_success();
         run(&node, &format!("backup verify {backup}")).expect_success();
-        let new_node = SingleNode::start();
+        let mut new_node = SingleNode::start();
         run(&new_node, &format!("restore --from {backup}")).expect_success();
-        wait_until_ready(new_node.http_port());
+        new_node.wait_until_ready(DEADLINE).unwrap();
         assert_eq!(lookup_all(&new_node, "lab"), expected, "{backup}");
     }
 }

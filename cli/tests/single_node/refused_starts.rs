@@ -5,12 +5,12 @@ use std::{
     fs,
     net::{Ipv4Addr, TcpListener, UdpSocket},
     path::Path,
-    process::Stdio,
 };
 use test_harness::{
+    node::NodeProcess,
     ports::free_ports,
-    process::{ChildProcess, CommandOutput, atoll, wait_for},
-    single_node::{SingleNode, serve_command},
+    process::{CommandOutput, atoll},
+    single_node::SingleNode,
 };
 
 const DEFINITIONS: &str = "
@@ -39,16 +39,9 @@ fn check_row_is_unchanged(node: &SingleNode) {
 
 /// Runs a start that must fail, and returns its output.
 fn run_refused_start(data_dir: &Path, port: u16) -> CommandOutput {
-    let log = tempfile::NamedTempFile::new().unwrap();
-    let mut command = serve_command(data_dir, port);
-    command.stdout(Stdio::null()).stderr(log.reopen().unwrap());
-    let mut process = ChildProcess::spawn(&mut command);
-    let status = wait_for("the refused start to end", || process.exit_status());
-    CommandOutput {
-        status: status.code(),
-        stdout: String::new(),
-        stderr: fs::read_to_string(log.path()).unwrap(),
-    }
+    let mut node = NodeProcess::single().unwrap();
+    (node.data_dir, node.port) = (data_dir.to_owned(), port);
+    node.start_refused()
 }
 
 #[test]
@@ -73,12 +66,12 @@ fn port_in_use_is_named_and_data_is_unchanged() {
         let port = free_ports();
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port + index)).unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        run_refused_start(&node.data_dir(), port).expect_failure(1, &[key, &address, "--port"]);
+        run_refused_start(&node.data_dir, port).expect_failure(1, &[key, &address, "--port"]);
     }
     let port = free_ports();
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, port + 4)).unwrap();
     let address = socket.local_addr().unwrap().to_string();
-    run_refused_start(&node.data_dir(), port)
+    run_refused_start(&node.data_dir, port)
         .expect_failure(1, &["listen.gossip", &address, "--port"]);
     node.restart();
     check_row_is_unchanged(&node);
@@ -87,8 +80,10 @@ fn port_in_use_is_named_and_data_is_unchanged() {
 #[test]
 fn data_directory_in_use_is_refused_and_its_node_keeps_running() {
     let node = start_node_with_row();
-    run_refused_start(&node.data_dir(), free_ports())
-        .expect_failure(1, &["in use by another process", "--data-dir"]);
+    run_refused_start(&node.data_dir, free_ports()).expect_failure(
+        1,
+        &["in use by another process", node.data_dir.to_str().unwrap(), "--data-dir"],
+    );
     check_row_is_unchanged(&node);
     node.write("state", json!([{ "id": 2, "a": 2 }]));
 }
@@ -97,11 +92,11 @@ fn data_directory_in_use_is_refused_and_its_node_keeps_running() {
 fn data_directory_of_a_newer_version_is_refused_and_unchanged() {
     let mut node = start_node_with_row();
     node.terminate();
-    let format_file = node.data_dir().join("format");
+    let format_file = node.data_dir.join("format");
     let original = fs::read_to_string(&format_file).unwrap();
     let newer_version = original.trim().parse::<u32>().unwrap() + 1;
     fs::write(&format_file, newer_version.to_string()).unwrap();
-    run_refused_start(&node.data_dir(), free_ports())
+    run_refused_start(&node.data_dir, free_ports())
         .expect_failure(1, &["format", &newer_version.to_string(), "newer atoll"]);
     assert_eq!(fs::read_to_string(&format_file).unwrap(), newer_version.to_string());
     fs::write(&format_file, original).unwrap();
@@ -113,10 +108,10 @@ fn data_directory_of_a_newer_version_is_refused_and_unchanged() {
 fn invalid_node_id_is_refused_with_its_file() {
     let mut node = start_node_with_row();
     node.terminate();
-    let file = node.data_dir().join("node-id");
+    let file = node.data_dir.join("node-id");
     let original = fs::read_to_string(&file).unwrap();
     fs::write(&file, "nonsense").unwrap();
-    run_refused_start(&node.data_dir(), free_ports()).expect_failure(1, &["node-id", "nonsense"]);
+    run_refused_start(&node.data_dir, free_ports()).expect_failure(1, &["node-id", "nonsense"]);
     fs::write(&file, original).unwrap();
     node.restart();
     check_row_is_unchanged(&node);

@@ -3,51 +3,14 @@
 
 use super::reflection::ReflectionClient;
 use serde_json::json;
-use std::{
-    fs::{self, File},
-    net::{Ipv4Addr, TcpListener},
-    path::Path,
-    process::{Command, Stdio},
-};
+use std::net::TcpListener;
 use test_harness::{
+    cluster::{ClusterBuilder, VOTING_NODE},
     http,
-    ports::free_ports,
-    process::{ChildProcess, atoll, wait_for},
+    process::{DEADLINE, atoll},
 };
 
-const CLUSTER: &str = "
-[cluster]
-name = \"lab\"
-shards = 4
-[[region]]
-name = \"eu\"
-copies = 1
-min_in_sync = 1
-";
 const HEALTH_SERVICE: &str = "grpc.health.v1.Health";
-
-/// Returns a command that runs a node without a cluster.
-fn serve_command(dir: &Path, port: u16, roles: &str) -> Command {
-    let listen = ["grpc", "http", "peer", "link", "gossip"];
-    let listen: Vec<String> = listen
-        .iter()
-        .zip(port..)
-        .map(|(key, port)| format!("{key} = \"127.0.0.1:{port}\"\n"))
-        .collect();
-    let settings = format!(
-        "[node]\nname = \"eu-1\"\nregion = \"eu\"\nroles = [{roles}]\ndata_dir = {:?}\n\
-         [store]\nsegment_bytes = \"8MiB\"\n[listen]\n{}",
-        dir.join("data"),
-        listen.concat(),
-    );
-    let file = dir.join("node.toml");
-    fs::write(&file, settings).unwrap();
-    let mut command = atoll();
-    let log = File::create(dir.join("serve.log")).unwrap();
-    command.args(["serve", "--config"]).arg(file);
-    command.stdout(Stdio::null()).stderr(log);
-    command
-}
 
 fn check_health(port: u16, service: &str) -> String {
     let client = ReflectionClient::connect_to_service(port, HEALTH_SERVICE);
@@ -55,40 +18,25 @@ fn check_health(port: u16, service: &str) -> String {
     response["status"].as_str().unwrap().to_owned()
 }
 
-fn read_not_ready_reason(port: u16) -> Option<String> {
-    let (status, response) = http::get(port + 1, "/readyz")?;
-    (status == 503).then_some(response)
-}
-
 #[test]
 fn unjoined_node_binds_its_ports_and_reports_what_it_waits_for() {
-    let dir = tempfile::tempdir().unwrap();
-    let port = free_ports();
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
-    let mut process =
-        ChildProcess::spawn(&mut serve_command(dir.path(), port, "\"node\", \"voter\""));
-    wait_for("the refused start to end", || process.exit_status());
-    let output = fs::read_to_string(dir.path().join("serve.log")).unwrap();
-    assert!(output.contains("listen.grpc"), "{output}");
+    let builder =
+        ClusterBuilder { nodes: &[VOTING_NODE], shards: 4, copies: 1, ..Default::default() };
+    let mut cluster = builder.build().unwrap();
+    let (config, node) = (cluster.config.clone(), &mut cluster[0]);
+    node.set_seeds(&[]);
+    let port = node.grpc_port();
+    let listener = TcpListener::bind(node.grpc_address()).unwrap();
+    node.start_refused().expect_failure(1, &["listen.grpc"]);
 
     drop(listener);
-    let _node = ChildProcess::spawn(&mut serve_command(dir.path(), port, "\"node\", \"voter\""));
-    let reason = wait_for("the node to report that it has no cluster", || {
-        read_not_ready_reason(port).filter(|reason| reason.contains("no cluster yet"))
-    });
+    node.start().unwrap();
+    let reason = node.wait_for_not_ready_reason("no cluster yet");
     assert!(reason.contains("atoll init"), "{reason}");
     assert_eq!(check_health(port, ""), "NOT_SERVING");
 
-    let cluster = dir.path().join("cluster.toml");
-    fs::write(&cluster, CLUSTER).unwrap();
-    let peer_address = format!("127.0.0.1:{}", port + 2);
-    let init_output =
-        atoll().args(["init", "--at", &peer_address, "--config"]).arg(&cluster).output();
-    assert!(init_output.unwrap().status.success());
-    wait_for("the node to be ready", || {
-        let response = http::get(port + 1, "/readyz")?;
-        (response.0 == 200).then_some(())
-    });
+    node.init(&config).unwrap().expect_success();
+    node.wait_until_ready(DEADLINE).unwrap();
     check_refuses_client_requests(port);
 }
 
