@@ -32,7 +32,7 @@ impl ShardDriver {
 
     /// Requests the entries of one of this region's streams after a position of the stream. `from`
     /// is the position in the shard's log at which to start. [`PrimaryEvent::StreamRead`] has the result.
-    pub fn read_stream(
+    pub(crate) fn read_stream(
         &mut self,
         shard: ShardId,
         residency: ResidencyId,
