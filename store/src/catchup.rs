@@ -40,11 +40,7 @@ impl Store {
         if from > state.commit.position {
             return Ok(LogReadOutcome::End);
         }
-        for tracked in self.segments.all().iter().filter(|tracked| !tracked.is_base) {
-            let precedes_reset = tracked.lifecycle.lock().last_group < state.reset_group;
-            if precedes_reset {
-                continue;
-            }
+        for tracked in self.segments.all().iter().filter(|it| is_log_since(it, state.reset_group)) {
             let entries = committed_entries(tracked, shard, from)?;
             if let Ok(index) = entries.binary_search_by_key(&from, |entry| entry.position) {
                 let read_entries = read_consecutive(tracked, &entries[index..], max_bytes)?;
@@ -57,6 +53,33 @@ impl Store {
         }
         Ok(LogReadOutcome::Unavailable)
     }
+
+    /// The first position from `from` on at which a segment has a committed entry of the shard. That
+    /// entry may be corrupt.
+    pub(crate) fn find_logged_position(&self, shard: ShardId, from: Position) -> Option<Position> {
+        let reset_group = self.shard_state(shard)?.reset_group;
+        let find_in = |tracked: &Arc<TrackedSegment>| {
+            let lifecycle = tracked.lifecycle.lock();
+            let section = lifecycle.hint.as_ref().and_then(|hint| hint.section(shard));
+            let hinted = section
+                .filter(|section| section.entry_count > 0 && section.largest_position >= from)
+                .map(|section| section.smallest_position.max(from));
+            let entries = lifecycle.unwritten_hint.entries.iter();
+            let later = entries.filter(|entry| entry.shard == shard && entry.position >= from);
+            later.map(|entry| entry.position).chain(hinted).min()
+        };
+        self.segments
+            .all()
+            .iter()
+            .filter(|it| is_log_since(it, reset_group))
+            .filter_map(find_in)
+            .min()
+    }
+}
+
+/// Whether a segment is part of the log, and not older than the write group that emptied a shard.
+fn is_log_since(tracked: &TrackedSegment, reset_group: u64) -> bool {
+    !tracked.is_base && tracked.lifecycle.lock().last_group >= reset_group
 }
 
 /// The committed entries of a shard in a log segment, sorted by position. A hint file is read only

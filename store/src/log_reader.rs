@@ -3,17 +3,21 @@
 //! A consumer stores its position together with its own results, so that both survive or fail together. After a
 //! restart it opens a [`LogReader`] there, before maintenance starts. The store retains the log after that position,
 //! up to `StoreConfig::log_retention_bytes`. Whatever the log no longer has is reported as a gap, never skipped.
+//!
+//! A reader polls. Most entries of an idle shard have no rows. The writes that this region accepted are those of
+//! `EntryKind::Rows` and `Reissued`; other entries with rows hold what was merged from other regions, copies and repairs.
+//! A store has only the shards of its node, and shards arrive and leave while it runs.
 
 use crate::{LogConsumerId, LogReadOutcome, Store};
 use bytes::Bytes;
 use proto::id::{Position, ShardId};
-use std::{io, sync::Arc};
+use std::{io, ops::RangeInclusive, sync::Arc};
 
 /// Why committed entries cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum LogReadError {
     /// The entry was compacted or is corrupt, or this replica began with a later snapshot. The consumer has to scan the
-    /// rows instead, and can continue after [`Store::log_start`].
+    /// rows instead, and continues with [`LogReader::skip_gap`].
     #[error("the log no longer has the entry {0}")]
     Gap(Position),
     #[error("the log cannot be read: {0}")]
@@ -44,7 +48,7 @@ impl Store {
         }
     }
 
-    /// The position after which the log still has the entries of a shard. May wait for the disk.
+    /// The position after which the log still has the entries of a shard, unless some are corrupt. May wait for the disk.
     pub fn log_start(&self, shard: ShardId) -> Position {
         let (mut low, mut high) = (0, self.applied_position(shard).0);
         while low < high {
@@ -95,7 +99,18 @@ impl LogReader {
         self.position
     }
 
-    /// Continues after another entry, for example after a gap.
+    /// Moves past the gap that [`Self::read`] has reported, and returns the positions that are left out. Another gap may
+    /// follow at once.
+    pub fn skip_gap(&mut self) -> RangeInclusive<Position> {
+        let first = self.position.next();
+        // Taken before the search, so that nothing that is committed meanwhile is left out.
+        let committed = self.store.applied_position(self.shard).max(first);
+        let next = self.store.find_logged_position(self.shard, first.next());
+        self.position = next.map_or(committed, |next| Position(next.0 - 1).min(committed));
+        first..=self.position
+    }
+
+    /// Continues after another entry.
     pub fn seek(&mut self, position: Position) {
         self.position = position;
     }

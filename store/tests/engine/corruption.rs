@@ -2,10 +2,10 @@
 //! reported only once.
 
 use crate::common::*;
-use proto::id::ShardId;
+use proto::id::{Position, ShardId};
 use std::sync::Arc;
 use store::{
-    ShardHealth, Store, StoreWriter,
+    LogReadError, LogReader, ShardHealth, Store, StoreWriter,
     disk::{Disk, FaultDisk},
 };
 
@@ -192,7 +192,7 @@ fn corrupt_record_in_the_log_quarantines_only_its_own_shard() {
     write_shared_group(&disk);
     disk.kill_process();
     let log = find_file(&disk, ".log");
-    let second = record(&put(2, 20), proto::id::Position(2));
+    let second = record(&put(2, 20), Position(2));
     disk.flip_bit(&log, offset_of(&disk, &log, &second) + 100, 0);
     let (store, _, recovered_store) = open(&disk);
     assert_eq!(recovered_store.corrupt_ranges.len(), 1);
@@ -203,12 +203,39 @@ fn corrupt_record_in_the_log_quarantines_only_its_own_shard() {
 }
 
 #[test]
+fn log_reader_leaves_out_only_the_corrupt_entries() {
+    let disk = FaultDisk::new(1);
+    let (store, mut writer, _) = open(&disk);
+    for key in 1..=6 {
+        write(&mut writer, SHARD, &[put(key, 10)]);
+    }
+    flush(&mut writer);
+    // After a restart, the entries are no longer in memory.
+    drop((store, writer));
+    disk.kill_process();
+    let (store, _writer, _) = open(&disk);
+    let log = find_file(&disk, ".log");
+    for key in [2, 4, 6] {
+        let record = record(&put(key, 10), Position(key));
+        disk.flip_bit(&log, offset_of(&disk, &log, &record) + 100, 0);
+    }
+
+    let mut reader = LogReader::open(&store, SHARD, Position(0));
+    for corrupt in [2, 4, 6].map(Position) {
+        assert_eq!(reader.read(1 << 20).unwrap().len(), 1);
+        assert!(matches!(reader.read(1 << 20), Err(LogReadError::Gap(at)) if at == corrupt));
+        assert_eq!(reader.skip_gap(), corrupt..=corrupt);
+    }
+    assert!(reader.read(1 << 20).unwrap().is_empty());
+}
+
+#[test]
 fn corrupt_entry_header_quarantines_every_shard_without_later_proof() {
     let disk = FaultDisk::new(1);
     write_shared_group(&disk);
     disk.kill_process();
     let log = find_file(&disk, ".log");
-    let second = record(&put(2, 20), proto::id::Position(2));
+    let second = record(&put(2, 20), Position(2));
     disk.flip_bit(&log, offset_of(&disk, &log, &second) - 40, 0);
     let (store, writer, _) = open(&disk);
     for shard in [SHARD, OTHER_SHARD] {

@@ -413,7 +413,7 @@ fn log_reader_returns_each_committed_entry_once_and_reports_what_was_released() 
     assert!(matches!(late.read(10_000), Err(LogReadError::Gap(Position(1)))));
     let start = store.log_start(SHARD);
     assert!((1..=195).contains(&start.0), "{start}");
-    late.seek(start);
+    assert_eq!(late.skip_gap(), Position(1)..=start);
     assert_eq!(read_all(&mut late), Vec::from_iter(start.0 + 1..=200));
 
     drop((reader, late));
