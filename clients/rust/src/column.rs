@@ -177,17 +177,16 @@ fn push_vector(
 }
 
 fn matches_scalar(scalar: ScalarType, value: &TypedValue) -> bool {
-    matches!(
-        (scalar, value),
-        (ScalarType::Bool, TypedValue::Bool(_))
-            | (ScalarType::Int32, TypedValue::Int32(_))
-            | (ScalarType::Int64, TypedValue::Int64(_))
-            | (ScalarType::Float32, TypedValue::Float32(_))
-            | (ScalarType::Float64, TypedValue::Float64(_))
-            | (ScalarType::String, TypedValue::String(_))
-            | (ScalarType::Bytes, TypedValue::Bytes(_))
-            | (ScalarType::Timestamp, TypedValue::Timestamp(_))
-    )
+    match scalar {
+        ScalarType::Bool => matches!(value, TypedValue::Bool(_)),
+        ScalarType::Int32 => matches!(value, TypedValue::Int32(_)),
+        ScalarType::Int64 => matches!(value, TypedValue::Int64(_)),
+        ScalarType::Float32 => matches!(value, TypedValue::Float32(_)),
+        ScalarType::Float64 => matches!(value, TypedValue::Float64(_)),
+        ScalarType::String => matches!(value, TypedValue::String(_)),
+        ScalarType::Bytes => matches!(value, TypedValue::Bytes(_)),
+        ScalarType::Timestamp => matches!(value, TypedValue::Timestamp(_)),
+    }
 }
 
 fn zero(scalar: ScalarType) -> TypedValue {

@@ -74,7 +74,8 @@ impl Mesh {
         self.send_frame(node, C::CLASS, C::NUMBER, call::encode(message))
     }
 
-    /// Calls a node and waits for its response.
+    /// Calls another node and waits for its response. A node cannot call itself: it uses its handler
+    /// directly.
     pub async fn call<C: Call>(
         &self,
         node: NodeId,

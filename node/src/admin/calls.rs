@@ -1,4 +1,4 @@
-//! The handler of each call of `proto/atoll/v1/admin.proto`, in the order of that file.
+//! The handler of each call of `proto/atoll/v1/admin.proto`.
 
 use super::{AdminHandler, dry_run_suffix, node_name, registry_handler};
 use crate::endpoints::audit_log;
