@@ -113,7 +113,8 @@ pub const REAL_TIME_TESTS: TestList =
 
 /// The tests that keep two cores busy, besides the scenarios of `chaos`. Nothing runs beside them at
 /// normal priority.
-pub const EXCLUSIVE_TESTS: TestList = &[("cli regions", &["demo::"])];
+pub const EXCLUSIVE_TESTS: TestList =
+    &[("cli regions", &["demo::"]), ("cli single_node", &["node_stays_below_its_memory"])];
 
 /// The programs with the largest clusters and the longest tests. One slot runs them in this order,
 /// while the other slot runs the small tests.
