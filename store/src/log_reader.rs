@@ -4,9 +4,10 @@
 //! restart it opens a [`LogReader`] there, before maintenance starts. The store retains the log after that position,
 //! up to `StoreConfig::log_retention_bytes`. Whatever the log no longer has is reported as a gap, never skipped.
 //!
-//! A reader polls. Most entries of an idle shard have no rows. The writes that this region accepted are those of
-//! `EntryKind::Rows` and `Reissued`; other entries with rows hold what was merged from other regions, copies and repairs.
-//! A store has only the shards of its node, and shards arrive and leave while it runs.
+//! A reader polls. Most entries of an idle shard have no rows. The writes that this region accepted
+//! are those of `EntryKind::Rows` and `Reissued`; other entries with rows hold what was merged from
+//! other regions, copies and repairs. A store has only the shards of its node, and shards arrive and
+//! leave while it runs.
 
 use crate::{LogConsumerId, LogReadOutcome, Store};
 use bytes::Bytes;
@@ -48,7 +49,8 @@ impl Store {
         }
     }
 
-    /// The position after which the log still has the entries of a shard, unless some are corrupt. May wait for the disk.
+    /// The position after which the log still has the entries of a shard, unless some are corrupt.
+    /// May wait for the disk.
     pub fn log_start(&self, shard: ShardId) -> Position {
         let (mut low, mut high) = (0, self.applied_position(shard).0);
         while low < high {
@@ -99,8 +101,8 @@ impl LogReader {
         self.position
     }
 
-    /// Moves past the gap that [`Self::read`] has reported, and returns the positions that are left out. Another gap may
-    /// follow at once.
+    /// Moves past the gap that [`Self::read`] has reported, and returns the positions that are left out.
+    /// Another gap may follow at once.
     pub fn skip_gap(&mut self) -> RangeInclusive<Position> {
         let first = self.position.next();
         // Taken before the search, so that nothing that is committed meanwhile is left out.
