@@ -15,8 +15,8 @@ use std::{any::type_name, collections::BTreeMap, sync::Arc};
 /// A request to another node. [`Mesh::call`](super::Mesh::call) waits for its response, and
 /// [`Mesh::send`](super::Mesh::send) does not.
 pub trait Call: Sized + Send + Sync + 'static {
-    /// Names the call in frames. Take the next one above the largest in use, and raise the wire
-    /// version if a removed call had it.
+    /// Names the call in frames. Take the next one above the largest in use. Never give the
+    /// number of a removed call to another one.
     const NUMBER: u8;
     /// The connection that carries it.
     const CLASS: TrafficClass;
