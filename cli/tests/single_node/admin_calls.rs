@@ -58,6 +58,7 @@ fn unknown_field_large_request_and_page_of_another_site_are_refused() {
     };
     assert_eq!(reason("", ""), "none");
     assert_eq!(reason("", r#"{"projects": "lab"}"#), "INVALID_REQUEST");
+    assert_eq!(reason("", r#"{"project": "lab", "project": ""}"#), "INVALID_REQUEST");
     assert_eq!(reason("", &" ".repeat(300_000)), "TOO_LARGE");
     assert_eq!(reason("origin: http://localhost\r\n", ""), "none");
     assert_eq!(reason("origin: http://other.example\r\n", ""), "FORBIDDEN");

@@ -1,7 +1,7 @@
 //! Serves each administrative call as `POST /v1/admin/NAME`, and describes it from the protobuf schema.
 
 use super::{
-    body::TextBody,
+    body::{TextBody, UniqueNames},
     error::HttpError,
     operation::{
         BodyDescription, ErrorFormat, HttpOperation, OperationDescription, json_body_with_schema,
@@ -80,7 +80,9 @@ async fn handle(
     }
     let json: &[u8] = if body.is_empty() { b"{}" } else { &body };
     let request = guard(|| {
-        method.request_from_json(json).map_err(|error| {
+        // The protobuf library would let the last of two equal names win.
+        let request = method.request_from_json(json);
+        request.and_then(|it| serde_json::from_slice(json).map(|UniqueNames| it)).map_err(|error| {
             let message = format!(
                 "the body is no request of {}: {error}; /openapi.json lists its fields",
                 method.name

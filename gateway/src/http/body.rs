@@ -175,6 +175,53 @@ impl<'a, F: FnMut(&'a RawValue) -> Result<(), ApiError>> Visitor<'a> for Element
     }
 }
 
+/// Any JSON in which no object has a name twice. As in protobuf's JSON, `dryRun` is `dry_run`.
+pub struct UniqueNames;
+
+impl<'de> Deserialize<'de> for UniqueNames {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(Self)
+    }
+}
+
+/// Accepts scalars of these types.
+macro_rules! accept {
+    ($($visit:ident($ty:ty)),*) => {$(
+        fn $visit<E>(self, _: $ty) -> Result<Self, E> {
+            Ok(self)
+        }
+    )*};
+}
+
+impl<'de> Visitor<'de> for UniqueNames {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("JSON")
+    }
+
+    accept!(visit_bool(bool), visit_i64(i64), visit_u64(u64), visit_f64(f64), visit_str(&str));
+
+    fn visit_unit<E>(self) -> Result<Self, E> {
+        Ok(self)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Self, A::Error> {
+        while elements.next_element::<Self>()?.is_some() {}
+        Ok(self)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Self, A::Error> {
+        let mut names = HashSet::new();
+        while let Some((name, Self)) = fields.next_entry::<String, Self>()? {
+            if !names.insert(name.replace('_', "").to_lowercase()) {
+                return Err(A::Error::custom(format!("{name:?} is given twice")));
+            }
+        }
+        Ok(self)
+    }
+}
+
 /// A list of at most `MAX` elements. Of a longer one only the length is kept, for the error.
 #[derive(Debug)]
 pub struct ShortList<T, const MAX: usize> {

@@ -35,7 +35,7 @@ fn parse_operation(
 ) -> Result<RegionOperation, ApiError> {
     let region_operation = RegionOperation::from_name(&request.operation).ok_or_else(|| {
         let message = "operation must be drain, evacuate, rejoin or decommission";
-        region_error(ErrorReason::InvalidRequest, message)
+        ApiError::for_field(ErrorReason::InvalidRequest, "operation", message)
     })?;
     if !request.accept_loss {
         return Ok(region_operation);
