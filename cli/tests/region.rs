@@ -11,6 +11,7 @@ mod region {
     mod disk_losses;
     mod drains;
     mod full_disk;
+    mod history;
     mod leaders;
     mod memory;
     mod older_volumes;

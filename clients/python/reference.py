@@ -19,14 +19,18 @@ INTRODUCTION = """\
 The package `atoll` is the Python client: `pip install ./clients/python`. Its
 [README](../../clients/python/README.md) shows how to begin. This page is made from the docstrings.
 
-`AsyncClient` has the methods of `Client`, with `await`. `AsyncWriter` has those of `Writer`.
+`AsyncClient` has the methods of `Client`, with `await`, except `load`, `backfill`, `training_set`,
+`skew_report` and `history`. `AsyncWriter` has those of `Writer`.
 """
 
 CLASSES = [
     atoll.Client,
     atoll.LookupResult,
     atoll.Status,
+    atoll.TrainingSet,
+    atoll.SkewReport,
     atoll.WriteResult,
+    atoll.LoadResult,
     atoll.RejectedRow,
     atoll.Writer,
     atoll.WriteTotals,
@@ -35,6 +39,7 @@ CLASSES = [
     atoll.Change,
     atoll.ApplyResult,
     atoll.ClusterStatus,
+    atoll.HistoryWarning,
 ]
 
 SECTIONS = {"Args", "Attributes", "Raises", "Returns"}

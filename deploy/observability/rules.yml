@@ -274,6 +274,17 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $value }} nodes of {{ $labels.cluster }} do not know their staleness towards region {{ $labels.origin }}"
+      - alert: AtollHistoryBehind
+        expr: max by (cluster) (atoll_history_lag_seconds) > 900
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The history of {{ $labels.cluster }} is {{ $value | humanizeDuration }} behind"
+      - alert: AtollHistoryGap
+        expr: increase(atoll_history_gaps_total[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "The history of {{ $labels.cluster }} lacks changes, and continues with a baseline"
       - alert: AtollReplicasDiffered
         expr: increase(atoll_divergent_rows_total[1h]) > 0
         labels: { severity: critical }

@@ -581,6 +581,25 @@ tests:
         eval_time: 8m
         exp_samples:
           - { labels: '{alertname="AtollReplicasDiffered"}', value: 1 }
+  - name: the object store is away until the log is deleted
+    interval: 15s
+    input_series:
+      - { series: 'up{cluster="c",instance="a",job="atoll"}', values: '1x480' }
+      - { series: 'up{cluster="c",instance="b",job="atoll"}', values: '1x480' }
+      - { series: 'atoll_history_lag_seconds{cluster="c",instance="a",job="atoll"}', values: '0+15x80 0x40' }
+      - { series: 'atoll_history_gaps_total{cluster="c",instance="a",job="atoll"}', values: '0x80 4x40' }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 14m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 19m
+        exp_samples:
+          - { labels: '{alertname="AtollHistoryBehind"}', value: 1 }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples:
+          - { labels: '{alertname="AtollHistoryGap"}', value: 1 }
   - name: a source lags, and some of its records cannot be used
     interval: 15s
     input_series:

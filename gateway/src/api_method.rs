@@ -72,6 +72,6 @@ pub const DEFINITION_READ_ERRORS: &[ErrorReason] =
 pub const CLUSTER_ERRORS: &[ErrorReason] = reasons!(Deadline);
 /// What any administrative call may return.
 pub const ADMIN_ERRORS: &[ErrorReason] = body_reasons!(
-    UnknownProject UnknownView UnknownEntity UnknownNode WrongType MissingKey InvalidDefinition RevisionChanged
+    UnknownProject UnknownView UnknownFeature UnknownService UnknownEntity UnknownNode WrongType MissingKey InvalidDefinition RevisionChanged
     IncompatibleChange NotHeldHere StillNeeded CannotRecover NoPrimary NoGlobalQuorum RequestIdReused
 );

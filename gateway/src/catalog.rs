@@ -19,7 +19,7 @@ use proto::{
     time::EventTime,
     types::{FeatureType, ScalarType},
 };
-use registry::quota::Quota;
+use registry::{percentage::Percentage, quota::Quota};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// All definitions at one revision.
@@ -56,6 +56,8 @@ pub struct GatewayProject {
     pub views: BTreeMap<Name, Vec<Arc<GatewayView>>>,
     /// Services by name.
     pub services: BTreeMap<Name, Vec<GatewayServiceColumn>>,
+    /// The services with `log`, and the share of their lookups that the history keeps.
+    pub logged_services: BTreeMap<Name, Percentage>,
 }
 
 /// An entity: what features describe.

@@ -4,7 +4,7 @@
 pub mod json;
 pub mod lag_json;
 
-use crate::error::ApiError;
+use crate::{error::ApiError, write::backfill::BackfillBatch};
 use async_trait::async_trait;
 use proto::id::ResidencyId;
 use std::{collections::BTreeSet, time::Duration};
@@ -26,6 +26,9 @@ pub trait ClusterBackend: Send + Sync {
     /// Lists the regions that hold or cache views with these residencies, and how long bytes of
     /// erased rows can remain in their files.
     fn erasure_retention(&self, residencies: &BTreeSet<ResidencyId>) -> Vec<ErasureRetention>;
+
+    /// Adds past changes to the region's history, and returns when its tables have them.
+    async fn backfill(&self, batch: BackfillBatch) -> Result<(), ApiError>;
 }
 
 /// How long bytes of erased rows can remain in a region.

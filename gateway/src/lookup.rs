@@ -4,6 +4,7 @@
 
 pub mod assemble;
 pub mod fetch;
+pub mod log;
 pub mod plan;
 pub mod replicas;
 mod select;
@@ -22,6 +23,7 @@ use crate::{
 use assemble::{EncodedColumns, LookupOptions, ValueCounts};
 use bytes::Bytes;
 use fetch::{FetchAttemptProfile, FetchRequest, FetchResponse, ReplicaReader};
+use log::{LoggedLookup, LookupLog};
 use plan::{LookupPlan, MatrixLayout, response_too_large_error};
 use prost::Message as _;
 use proto::{
@@ -84,6 +86,7 @@ pub struct LookupExecutor {
     region: String,
     pending_responses: Arc<PendingResponses>,
     lookup_count: AtomicUsize,
+    log: Option<Arc<LookupLog>>,
 }
 
 /// One in this many lookups records the age of its rows.
@@ -105,7 +108,13 @@ impl LookupExecutor {
             region,
             pending_responses,
             lookup_count: AtomicUsize::new(0),
+            log: None,
         }
+    }
+
+    /// Lets services with `log` add their lookups to this log.
+    pub fn with_log(self, log: Option<Arc<LookupLog>>) -> Self {
+        Self { log, ..self }
     }
 
     /// Returns the features that a request selects by a feature service or by their names.
@@ -186,6 +195,19 @@ impl LookupExecutor {
             now_micros: assemble_ended,
         };
         let response = respond(request.on_stale(), columns, fetch_response, context)?;
+        if selection.log.includes(lookup_number as u64)
+            && let (Some(log), Some(Select::Service(service))) = (&self.log, &request.select)
+        {
+            let keys = fetch_request.groups.iter().map(|group| group.keys.clone());
+            log.push(LoggedLookup {
+                service: service.clone(),
+                time: now,
+                selection: Arc::clone(&selection),
+                keys: keys.zip(plan.is_shared.iter().copied()).collect(),
+                node_rows: rows.node_rows,
+                response: response.clone(),
+            });
+        }
         profile.row_count = plan.row_count;
         profile.shard_count = fetch_request.shards.len();
         profile.key_count = fetch_request.groups.iter().map(|group| group.keys.len()).sum();

@@ -17,6 +17,7 @@ use crate::{
     error::ApiError,
     lookup::{
         CompletedLookup, EncodedResponse, FeatureSelection, LookupExecutor, fetch::ReplicaReader,
+        log::LookupLog,
     },
     metrics::GatewayMetrics,
     registry::RegistryBackend,
@@ -138,6 +139,8 @@ impl Default for GatewayConfig {
 
 /// The components that a gateway uses.
 pub struct GatewayDependencies {
+    /// Takes the lookups of services with `log`. `None` if the region has no history.
+    pub lookup_log: Option<Arc<LookupLog>>,
     /// The name of the gateway's region.
     pub region: String,
     /// The newest committed definitions that this process knows.
@@ -219,7 +222,8 @@ impl Gateway {
             Arc::clone(&clock),
             region.clone(),
             Arc::clone(admission.pending_responses()),
-        );
+        )
+        .with_log(dependencies.lookup_log);
         Self {
             catalogs,
             lookups,
@@ -382,6 +386,10 @@ impl Gateway {
         let started_micros = self.clock.now().monotonic_micros();
         let permission = caller.require_in_project(Permission::Write, &request.project);
         let completed_write = match permission.and_then(|()| self.catalog()) {
+            Ok(catalog) if request.backfill.is_some() => {
+                let write = Box::pin(self.writes.backfill(&catalog, request, &*self.cluster));
+                self.write_within_quota(&catalog, &request.project, request, write).await
+            }
             Ok(catalog) => {
                 let (deadline, trace) = (self.deadline(caller, timeout), caller.trace());
                 let write = self.writes.write(&catalog, request, already_rejected, deadline, trace);

@@ -3,6 +3,7 @@
 //! The admit step is in this file. It checks that the request is well formed and within the limits,
 //! and does not need the registry.
 
+pub mod backfill;
 mod column;
 pub mod event_time_limits;
 pub mod group;

@@ -3,16 +3,26 @@
 //! store's own tools use.
 
 use bytes::Bytes;
-use futures::{StreamExt as _, TryStreamExt as _, stream::FuturesUnordered};
+use futures::{
+    StreamExt as _, TryStreamExt as _,
+    stream::{BoxStream, FuturesUnordered},
+};
 use object_store::{
-    MultipartUpload, ObjectStore, ObjectStoreExt as _,
+    MultipartUpload, ObjectStore, ObjectStoreExt as _, PutMode,
     aws::{AmazonS3Builder, AmazonS3ConfigKey},
     azure::{AzureConfigKey, MicrosoftAzureBuilder},
     gcp::GoogleCloudStorageBuilder,
     local::LocalFileSystem,
     path::Path as ObjectPath,
 };
-use std::{error::Error as _, fs::File, io::Write as _, iter, path::PathBuf, sync::Arc};
+use std::{
+    error::Error as _,
+    fs::File,
+    io::Write as _,
+    iter,
+    path::{Component, Path, PathBuf},
+    sync::Arc,
+};
 
 /// Larger objects are uploaded in parts of this size.
 const PART_BYTES: usize = 8 << 20;
@@ -127,14 +137,35 @@ impl ObjectLocation {
         })
     }
 
+    /// The root of a store that the caller provides, such as a simulated one.
+    pub fn in_store(store: Arc<dyn ObjectStore>, url: &str) -> Self {
+        Self { store, path: ObjectPath::default(), url: url.to_owned() }
+    }
+
     /// Opens the location that a user names by a URL or by a path on this machine.
     pub fn parse(text: &str) -> Result<Self, ObjectStoreError> {
         if is_url(text) {
             return Self::open(text);
         }
-        let path = std::path::absolute(text)
-            .map_err(|cause| ObjectStoreError::Io { url: text.to_owned(), cause })?;
-        Self::open(&format!("file://{}", path.display()))
+        Self::in_folder(Path::new(text))
+    }
+
+    /// Opens a path on this machine.
+    pub fn in_folder(path: &Path) -> Result<Self, ObjectStoreError> {
+        let absolute = std::path::absolute(path)
+            .map_err(|cause| ObjectStoreError::Io { url: path.display().to_string(), cause })?;
+        // The library refuses `..` in a path, and only the file system knows where it leads.
+        let resolved = absolute.ancestors().find_map(|ancestor| {
+            let is_parent = ancestor.components().next_back() == Some(Component::ParentDir);
+            Some(
+                ancestor
+                    .canonicalize()
+                    .ok()
+                    .filter(|_| is_parent)?
+                    .join(absolute.strip_prefix(ancestor).ok()?),
+            )
+        });
+        Self::open(&format!("file://{}", resolved.unwrap_or(absolute).display()))
     }
 
     pub fn url(&self) -> &str {
@@ -161,6 +192,16 @@ impl ObjectLocation {
         let mut upload = upload.map_err(|error| self.store_error(error))?;
         let result = upload_or_abort(&mut *upload, bytes).await;
         result.map_err(|error| self.store_error(error))
+    }
+
+    /// Writes the object unless it exists. Returns false if it did, which may be the work of a retry
+    /// of this very call.
+    pub async fn put_if_absent(&self, bytes: Bytes) -> Result<bool, ObjectStoreError> {
+        match self.store.put_opts(&self.path, bytes.into(), PutMode::Create.into()).await {
+            Ok(_) => Ok(true),
+            Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
+            Err(error) => Err(self.store_error(error)),
+        }
     }
 
     /// Reads the object into memory, or returns `None` if it does not exist. Meant for small
@@ -195,7 +236,19 @@ impl ObjectLocation {
 
     /// Lists the names of all objects in this folder, sorted.
     pub async fn list(&self) -> Result<Vec<String>, ObjectStoreError> {
-        let objects = self.store.list(Some(&self.path));
+        self.collect_names(self.store.list(Some(&self.path))).await
+    }
+
+    /// Like [`Self::list`], for the names that sort after `name`.
+    pub async fn list_after(&self, name: &str) -> Result<Vec<String>, ObjectStoreError> {
+        let offset = self.join(name).path;
+        self.collect_names(self.store.list_with_offset(Some(&self.path), &offset)).await
+    }
+
+    async fn collect_names(
+        &self,
+        objects: BoxStream<'static, object_store::Result<object_store::ObjectMeta>>,
+    ) -> Result<Vec<String>, ObjectStoreError> {
         let objects: Vec<_> =
             objects.try_collect().await.map_err(|error| self.store_error(error))?;
         let name = |meta: &object_store::ObjectMeta| {

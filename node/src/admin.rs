@@ -5,6 +5,7 @@ mod calls;
 mod cluster_backend;
 pub mod debug_bundle;
 mod failure_tolerance;
+pub mod history;
 mod lag;
 pub mod lag_collector;
 mod node_actions;

@@ -12,12 +12,15 @@ use runtime::detect_memory_limit;
 
 use crate::storage::{FileSystemStorage, StorageProvider};
 use ingest::topic::{KafkaTopics, TopicProvider};
-use net::network::{Network, TcpNetwork};
+use net::{
+    network::{Network, TcpNetwork},
+    object_location::{ObjectLocation, ObjectStoreError},
+};
 use raft::group::BlockingExecutor;
 use replication::injected_bug::BugInjection;
 use runtime::clock::SystemClock;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use std::sync::Arc;
+use std::{path::Path, sync::Arc};
 
 /// The components that a node runs on.
 #[derive(Clone)]
@@ -34,6 +37,9 @@ pub struct Components {
     pub storage: Arc<dyn StorageProvider>,
     /// The Kafka topics that feed views.
     pub topics: Arc<dyn TopicProvider>,
+    /// Where the history is kept if the region has no object store. All nodes of the region must have
+    /// the same, so only a single node, the demo and the simulator set it.
+    pub history_store: Option<ObjectLocation>,
     /// Runs blocking work.
     pub blocking: BlockingExecutor,
     /// The number of files and connections that the process may have open.
@@ -56,11 +62,17 @@ impl Components {
             datagrams: Arc::new(UdpNetwork),
             storage: Arc::new(FileSystemStorage),
             topics: Arc::new(KafkaTopics),
+            history_store: None,
             blocking: BlockingExecutor::Threads,
             max_open_files: raise_open_file_limit(),
             max_memory_bytes: detect_memory_limit(),
             injected_bug: BugInjection::NONE,
         }
+    }
+
+    /// Keeps the history in the folder `history` of a data directory, unless the region has an object store.
+    pub fn with_history_in(self, data_dir: &Path) -> Result<Self, ObjectStoreError> {
+        Ok(Self { history_store: Some(ObjectLocation::in_folder(data_dir)?), ..self })
     }
 }
 

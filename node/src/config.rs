@@ -24,8 +24,9 @@ pub use loader::{ConfigError, load, override_settings, print_with_sources};
 pub use memory::MemoryBudget;
 pub use node::{
     AdvertiseSection, ClusterJoinSection, CredentialsSection, CutOffReadiness, FeastCompat,
-    FeastSection, ListenSection, LogSection, NodeConfig, NodeRole, NodeSection, Password,
-    RemoteReadCacheSection, SchemaRegistrySection, SourceBrokersSection, StoreSection, TlsSection,
+    FeastSection, HistorySection, ListenSection, LogSection, NodeConfig, NodeRole, NodeSection,
+    Password, RemoteReadCacheSection, SchemaRegistrySection, SourceBrokersSection, StoreSection,
+    TlsSection,
 };
 pub use region::{KafkaSection, KafkaSecurity, ObjectStoreSection};
 pub use registry::region::{Durability, LinkTransport};

@@ -1,5 +1,6 @@
 //! The node's metrics. The gateway adds its own to the same registry.
 
+mod history;
 mod region;
 mod replication;
 
@@ -34,6 +35,7 @@ pub fn new_registry(
 /// Adds the metrics of the region: metadata groups, shards, and replication between regions.
 pub fn register_region_metrics(registry: &mut Registry, admin: Arc<AdminHandler>) {
     let replication = replication::ReplicationMetrics(Arc::clone(&admin));
+    registry.register_collector(Box::new(history::HistoryMetrics(admin.node.history.clone())));
     registry.register_collector(Box::new(region::RegionMetrics(admin)));
     registry.register_collector(Box::new(replication));
 }

@@ -10,6 +10,7 @@ use gateway::{
     routing::{other_regions::OtherRegions, region_view::RegionView},
     write::primaries::confirmations::Confirmations,
 };
+use history::History;
 use metadata::{
     group::MetadataGroup, region_directory::RegionDirectory, registry_client::RegistryClient,
 };
@@ -67,6 +68,8 @@ pub struct Node {
     pub streams: StreamStatusCache,
     /// The entries of this node's shards that other regions have confirmed.
     pub confirmations: Confirmations,
+    /// `None` if the region has no object store.
+    pub history: Option<Arc<History>>,
 }
 
 impl Node {

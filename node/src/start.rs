@@ -2,6 +2,7 @@
 
 mod bound_listeners;
 mod gateway_startup;
+mod history_startup;
 mod membership_startup;
 mod metadata_startup;
 pub mod running_node;
@@ -9,7 +10,7 @@ mod shard_startup;
 
 use crate::{
     components::Components,
-    config::{ClusterConfig, MemoryBudget, NodeConfig},
+    config::{ClusterConfig, HistorySection, MemoryBudget, NodeConfig},
     controllers::{region_activation, voter_manager::VoterManager},
     membership::{
         clock_offsets::ClockOffsets,
@@ -53,7 +54,7 @@ use shards::{
     maintenance::expiry,
     shard::{self, LocalShardWriter, ShardStatusTable, WritePreparer},
 };
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 use store::{RecoveredStore, Store, StoreWriter, disk::Disk};
 use tokio::sync::{mpsc, watch};
 
@@ -130,7 +131,7 @@ async fn run(
     let (placements, placement) = watch::channel(groups.regional.latest());
     let shard_status_table = ShardStatusTable::default();
     let me = mesh.local_node().clone();
-    let node = Arc::new(Node {
+    let mut node = Node {
         call_memory: new_call_memory(&memory, &clock),
         workers: workers.table(),
         is_stopping: watch::Sender::new(false),
@@ -168,6 +169,7 @@ async fn run(
         snapshot_progress: Default::default(),
         streams: Default::default(),
         confirmations: Default::default(),
+        history: None,
         settings,
         components,
         memory,
@@ -178,7 +180,9 @@ async fn run(
         store,
         shard_events,
         shard_status_table,
-    });
+    };
+    node.history = history_startup::create(&node).map(Arc::new);
+    let node = Arc::new(node);
 
     // 4. Let other nodes join, and register this node in its region.
     membership_startup::start(&node, &storage, &workers)?;
@@ -260,6 +264,12 @@ fn check_settings(settings: &NodeConfig) -> Result<(), StartError> {
     if settings.node.roles.is_empty() {
         return Err(StartError::Setting(anyhow!(
             "node.roles is empty; set it to one or more of \"node\", \"gateway\" and \"voter\""
+        )));
+    }
+    let HistorySection { interval, compact_every } = settings.history;
+    if interval.0.min(compact_every.0) < Duration::from_secs(1) {
+        return Err(StartError::Setting(anyhow!(
+            "history.interval is {interval} and history.compact_every is {compact_every}; choose 1s or more for each"
         )));
     }
     for (name, credentials) in &settings.credentials {

@@ -4,8 +4,9 @@
 use jiff::SignedDuration;
 use std::time::Duration;
 
-/// The nanoseconds in each unit. A day has 24 hours.
-const UNITS: [(&str, u128); 6] = [
+/// The nanoseconds in each unit. A day has 24 hours, and a year 365 days.
+const UNITS: [(&str, u128); 7] = [
+    ("y", 365 * 86_400_000_000_000),
     ("d", 86_400_000_000_000),
     ("h", 3_600_000_000_000),
     ("m", 60_000_000_000),

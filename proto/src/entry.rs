@@ -122,11 +122,29 @@ pub struct EntryHeader {
     pub sequence: Sequence,
     /// The largest write time of its rows.
     pub hlc: Hlc,
-    /// The request that it carries out, or [`RequestId::NONE`].
+    /// The request that it carries out, or [`RequestId::NONE`]. In a `Remote` entry, these bytes are
+    /// its [`Arrival`].
     pub request: RequestId,
     /// For an entry of another region's stream: the position in the transport after it.
     /// [`EntryKind`] says which kinds use the field for something else.
     pub transport_position: u64,
+}
+
+/// When writes of another region arrived in this one. The history needs it to know what lookups here
+/// could see.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Arrival {
+    /// When the origin accepted the first of the writes. The entry's HLC says when it accepted the last.
+    pub first_accepted_millis: u64,
+    pub arrived_millis: u64,
+}
+
+impl Arrival {
+    /// The value of [`EntryHeader::request`] that holds it.
+    pub fn to_request_field(self) -> RequestId {
+        let bits = u128::from(self.arrived_millis) << 64 | u128::from(self.first_accepted_millis);
+        RequestId::from_stored(bits.to_le_bytes())
+    }
 }
 
 impl From<&EntryHeader> for StreamKey {
@@ -136,6 +154,20 @@ impl From<&EntryHeader> for StreamKey {
 }
 
 impl EntryHeader {
+    /// The id of the request that the entry carries out, or [`RequestId::NONE`].
+    pub fn request_id(&self) -> RequestId {
+        if self.kind == EntryKind::Remote { RequestId::NONE } else { self.request }
+    }
+
+    /// `None` unless it is a `Remote` entry that arrived while this region answered lookups.
+    pub fn arrival(&self) -> Option<Arrival> {
+        let bits = u128::from_le_bytes(*self.request.as_bytes());
+        (self.kind == EntryKind::Remote && bits != 0).then_some(Arrival {
+            first_accepted_millis: bits as u64,
+            arrived_millis: (bits >> 64) as u64,
+        })
+    }
+
     fn write(&self, flags: u8, records: u16, length: u32) -> [u8; HEADER_BYTES] {
         let mut out = [0; HEADER_BYTES];
         let mut offset = 4;

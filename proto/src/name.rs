@@ -9,6 +9,9 @@ use std::{fmt, sync::Arc};
 /// The field that carries a row's event time in requests; no feature or key may have this name.
 pub const EVENT_TIME: &str = "event_time";
 
+/// The column that says when a change became known, in backfills and in the history. It is no valid name.
+pub const KNOWN_TIME: &str = "_known_time";
+
 /// A name of the form `[a-z][a-z0-9_]{0,62}`. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]

@@ -47,6 +47,8 @@ pub(crate) const FLAG_DELETION: u8 = 2;
 pub(crate) const FLAG_FULL: u8 = 4;
 /// The mark of the last deletion precedes the cells.
 pub(crate) const FLAG_MARK: u8 = 8;
+/// The tombstone is that of an erasure, so the history must forget what it hides.
+pub(crate) const FLAG_ERASURE: u8 = 16;
 
 /// The role of a record in its entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

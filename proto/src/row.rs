@@ -6,13 +6,13 @@
 use crate::{
     hlc::Hlc,
     id::{FeatureId, RegionId},
-    schema::RowSchema,
+    schema::{Combine, RowSchema},
     time::EventTime,
     value,
     version::{CellVersion, DeletionMark},
 };
 use bytes::Bytes;
-use smallvec::SmallVec;
+use smallvec::{SmallVec, smallvec};
 
 /// A cell's value in its stored bytes, or an explicitly written null.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,6 +60,21 @@ pub struct Row {
 }
 
 impl Cell {
+    /// A written cell. If the feature combines regions, it is the value of `region`.
+    pub fn new(
+        version: CellVersion,
+        content: CellValue,
+        combine: Combine,
+        region: RegionId,
+    ) -> Self {
+        match combine {
+            Combine::Latest => Self::Latest { version, content },
+            Combine::Sum | Combine::Min | Combine::Max => {
+                Self::Regional(smallvec![RegionalValue { region, version, content }])
+            }
+        }
+    }
+
     /// The largest version in the cell.
     pub fn version(&self) -> CellVersion {
         match self {

@@ -52,6 +52,10 @@ impl EventTime {
     }
 }
 
+/// Stands for a row without an event time in the columns of a write. It is not the smallest
+/// integer, because NumPy uses that for a missing time: such a row is refused, as in files.
+pub const NO_EVENT_TIME: i64 = i64::MIN + 1;
+
 /// The unit of a number that is meant as a time since 1970.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TimeUnit {

@@ -5,6 +5,7 @@
 //! controller proposes changes based on the nodes' reports, and primaries propose their own in-sync
 //! sets. There is no IO, clock or async code here.
 
+pub mod archive;
 pub mod source;
 pub mod state;
 

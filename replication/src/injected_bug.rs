@@ -70,6 +70,10 @@ pub enum InjectedBug {
     InTransitCountsAsLost,
     /// The reader of a topic writes a deletion without waiting for the row that follows it.
     DeletionNotDelayed,
+    /// The archiver proposes what it has read as if it followed the newest archive position.
+    ArchivePositionNotChecked,
+    /// The publisher adds a batch to a table without checking whether the table has it.
+    BatchPublishedAgain,
 }
 
 /// The injected bugs, if any.

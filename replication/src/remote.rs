@@ -8,7 +8,7 @@
 use crate::link::AppliedWatermark;
 use bytes::Bytes;
 use proto::{
-    entry::EntryKind,
+    entry::{Arrival, EntryKind},
     hlc::Hlc,
     id::{Position, RegionId, ResidencyId},
     link::LinkEntry,
@@ -28,6 +28,7 @@ pub struct RemoteEntry {
     pub(crate) transport_position: u64,
     pub(crate) extras: Bytes,
     pub(crate) rows: Vec<UnsealedRecord>,
+    pub(crate) arrival: Option<Arrival>,
 }
 
 impl RemoteEntry {
@@ -50,6 +51,7 @@ impl RemoteEntry {
             // A token of an earlier incarnation is checked against this list.
             extras: Bytes::copy_from_slice(last.ended_incarnations()),
             rows,
+            arrival: None,
         }
     }
 
@@ -70,6 +72,7 @@ impl RemoteEntry {
             transport_position: 0,
             extras: Bytes::new(),
             rows,
+            arrival: None,
         }
     }
 
@@ -90,7 +93,14 @@ impl RemoteEntry {
             transport_position: watermark.transport_position,
             extras: start_extras,
             rows: Vec::new(),
+            arrival: None,
         }
+    }
+
+    /// Records when the entries of a stream, or a copy that replaces them, arrived.
+    #[must_use]
+    pub fn with_arrival(self, arrival: Option<Arrival>) -> Self {
+        Self { arrival, ..self }
     }
 
     /// The position from which to continue reading another region's stream.
@@ -111,6 +121,7 @@ impl RemoteEntry {
             transport_position: position,
             extras: Bytes::new(),
             rows: Vec::new(),
+            arrival: None,
         }
     }
 

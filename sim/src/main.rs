@@ -5,6 +5,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use node::config::Durability;
 use replication::injected_bug::InjectedBug;
 use sim::{
+    history::HistoryEvent,
     one_node,
     region::{self, RareStateCounts, RegionInjectedBug, RegionOutcome, RunError},
     regions,
@@ -90,6 +91,9 @@ struct RegionArguments {
     /// Random or scripted fault scenario to repeat [default: random scenarios of all kinds].
     #[arg(long)]
     scenario: Option<region::ScenarioName>,
+    /// Lets the nodes archive their writes in an object store with faults, and checks its tables.
+    #[arg(long)]
+    archive: bool,
     /// Prints the faults of each seed and runs nothing.
     #[arg(long)]
     show: bool,
@@ -134,6 +138,8 @@ enum ReplicationBugArgument {
     WipedDiskKeepsStoreId,
     SegmentsAreNotListed,
     IndexBeforeCommit,
+    ArchivePositionNotChecked,
+    BatchPublishedAgain,
 }
 
 impl ReplicationBugArgument {
@@ -160,6 +166,12 @@ impl ReplicationBugArgument {
             }
             Self::WipedDiskKeepsStoreId => RegionInjectedBug::WipedDiskKeepsStoreId,
             Self::SegmentsAreNotListed => RegionInjectedBug::SegmentsAreNotListed,
+            Self::ArchivePositionNotChecked => {
+                RegionInjectedBug::Replication(InjectedBug::ArchivePositionNotChecked)
+            }
+            Self::BatchPublishedAgain => {
+                RegionInjectedBug::Replication(InjectedBug::BatchPublishedAgain)
+            }
             Self::IndexBeforeCommit => {
                 RegionInjectedBug::Replication(InjectedBug::AppliedBeforeCommit)
             }
@@ -278,6 +290,7 @@ fn build_region_scenario(seed: u64, arguments: &RegionArguments) -> region::Regi
         region::RegionScenario::with_scenario(seed, scenario_name)
     });
     scenario.injected_bug = arguments.inject_bug.map(ReplicationBugArgument::injected_bug);
+    scenario.has_archive = arguments.archive;
     if let Some(durability) = arguments.durability {
         scenario.durability = durability.into();
     }
@@ -315,6 +328,11 @@ fn run_and_print_region_seed(seed: u64, arguments: &RegionArguments) -> Result<R
         counts.node_records,
         if outcome.report.is_clean() { "clean" } else { "failed" },
     );
+    if let (true, Some(HistoryEvent::Note(summary))) =
+        (arguments.archive, outcome.history.entries().last().map(|line| &line.event))
+    {
+        println!("seed {seed}: {summary}");
+    }
     if !outcome.report.is_clean() {
         bail!("seed {seed} violates guarantees\n{}{}", outcome.schedule, outcome.report);
     }

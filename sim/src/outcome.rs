@@ -80,6 +80,9 @@ pub enum RunError {
     NotFormed { seed: u64 },
     #[error("seed {seed}: the disk of {host} cannot be read: {reason}")]
     Disk { seed: u64, host: String, reason: String },
+    /// The tables of the archive do not have what the clients wrote.
+    #[error("seed {seed}: {violation}")]
+    Archive { seed: u64, violation: String },
     /// The checker rejected the history as invalid.
     #[error("seed {seed}: {source}")]
     History { seed: u64, source: checker::InvalidHistoryError },
@@ -120,6 +123,7 @@ impl RunError {
             Self::SimulationFailed { message, cause, report, .. } => report
                 .first_violation()
                 .or_else(|| (*cause == StopCause::Node).then(|| message.clone())),
+            Self::Archive { violation, .. } => Some(violation.clone()),
             Self::NotFormed { .. } | Self::Disk { .. } | Self::History { .. } => None,
         }
     }

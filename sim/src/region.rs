@@ -8,6 +8,7 @@
 //!
 //! The seed determines everything. Each run uses a thread of [`crate::run::run_seeded`].
 
+mod archive;
 mod clients;
 mod closed_timestamp_log;
 pub mod coverage;
@@ -37,6 +38,7 @@ use crate::{
         self, DiskLossKind, HostClock, NodeLog, NodeLogLine, RunTrace, SimulatedMachine,
         Simulation, build_components, inject_power_losses,
         node::{self, region_cluster_config, region_node_config, run_in_region},
+        object_store::SimulatedObjectStore,
     },
     workload::WorkloadSchema,
 };
@@ -45,6 +47,7 @@ pub use fault_generator::{ScenarioName, UnknownScenarioError};
 use fault_triggers::FaultTriggers;
 use faults::NODES;
 pub use faults::RegionFaults;
+use net::object_location::ObjectLocation;
 use proto::limits::REQUEST_ID_WINDOW;
 use replication::injected_bug::{BugInjection, InjectedBug};
 use scenario_driver::ScenarioDriver;
@@ -76,6 +79,8 @@ pub struct RegionScenario {
     pub durability: Durability,
     /// The random or scripted fault scenario to repeat. `None` mixes random scenarios of all kinds.
     pub fault_scenario: Option<ScenarioName>,
+    /// Whether the nodes archive their writes in an object store, which has faults too.
+    pub has_archive: bool,
     /// The injected bug, if any.
     pub injected_bug: Option<RegionInjectedBug>,
 }
@@ -94,6 +99,7 @@ impl RegionScenario {
                 Durability::Fsync
             },
             fault_scenario: None,
+            has_archive: false,
             injected_bug: None,
         }
     }
@@ -275,7 +281,14 @@ fn simulate(scenario: &RegionScenario, node_log: &NodeLog) -> Result<RegionOutco
     counts.add(coverage::PRIMARY_ISOLATED_WHILE_IN_SYNC_SET_GREW, *isolated_primary_count.borrow());
     counts += &region.rare_states.borrow();
     counts.add_derived_states();
-    RegionOutcome::from_history(&trace, history?, schedule, counts)
+    let mut history = history?;
+    if let Some(tables) = region.tables.take() {
+        let summary = tables.check(&history);
+        let summary =
+            summary.map_err(|error| RunError::Archive { seed, violation: error.to_string() })?;
+        history.push(end_time, HistoryEvent::Note(summary)).expect("only client calls are limited");
+    }
+    RegionOutcome::from_history(&trace, history, schedule, counts)
 }
 
 /// The parts of a simulated region that survive crashes of its nodes.
@@ -288,6 +301,9 @@ struct SimulatedRegion {
     shared_history: SharedHistory,
     rare_states: Rc<RefCell<RareStateCounts>>,
     crash_guard: sequential_faults::CrashGuard,
+    object_store: Option<SimulatedObjectStore>,
+    /// The archive, once the operator has read it.
+    tables: Rc<RefCell<Option<archive::Tables>>>,
 }
 
 impl SimulatedRegion {
@@ -298,6 +314,10 @@ impl SimulatedRegion {
         Self {
             scenario: *scenario,
             planned_faults: scenario.faults(),
+            object_store: scenario
+                .has_archive
+                .then(|| SimulatedObjectStore::new(scenario.seed, times.fault_period.clone())),
+            tables: Rc::default(),
             fault_times: times,
             machines: (0..NODES as u64).map(machine).collect(),
             clocks: (0..NODES).map(|_| HostClock::default()).collect(),
@@ -312,6 +332,7 @@ impl SimulatedRegion {
         self.fault_times.healed_at
             + 2 * IN_SYNC_TIMEOUT
             + 6 * RESPONSE_TIMEOUT
+            + archive::FLUSH_TIMEOUT
             + Duration::from_secs(10)
     }
 
@@ -323,6 +344,10 @@ impl SimulatedRegion {
             let mut node_components =
                 build_components(self.scenario.seed, &host, &self.clocks[index], storage);
             node_components.injected_bug = self.scenario.bug_injection();
+            node_components.history_store = self
+                .object_store
+                .clone()
+                .map(|store| ObjectLocation::in_store(Arc::new(store), archive::STORE_URL));
             let machine = machine.clone();
             let durability = self.scenario.durability;
             let dedup_window = self.scenario.log_retention().deduplication_window();
@@ -422,7 +447,14 @@ impl SimulatedRegion {
             shared(),
             Rc::clone(&self.rare_states),
         );
-        simulation.add_client("operator", operator);
+        let (object_store, tables) = (self.object_store.clone(), Rc::clone(&self.tables));
+        simulation.add_client("operator", async move {
+            operator.await?;
+            if let Some(store) = object_store {
+                tables.replace(Some(archive::read_tables(&store).await?));
+            }
+            Ok(())
+        });
         let power =
             inject_power_losses(self.planned_faults.power_losses.clone(), self.machines.clone());
         simulation.add_client("power", power);

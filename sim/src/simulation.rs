@@ -17,6 +17,7 @@ mod links;
 mod machine;
 pub mod node;
 mod node_log;
+pub mod object_store;
 mod trace;
 mod traffic_inspector;
 mod unsynced_writes;

@@ -86,7 +86,7 @@ impl UncommittedEntry {
             has_start_extras: self.start_extras().is_some(),
             sequence: header.sequence,
             hlc: header.hlc,
-            request: header.request,
+            request: header.request_id(),
         }
     }
 

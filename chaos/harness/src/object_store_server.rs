@@ -32,7 +32,7 @@ pub enum ObjectStoreKind {
 
 /// A running server. Dropping it stops the server and deletes its data.
 pub struct ObjectStoreServer {
-    _process: ChildProcess,
+    process: ChildProcess,
     kind: ObjectStoreKind,
     folder: TempDir,
     port: u16,
@@ -65,6 +65,29 @@ impl ObjectStoreKind {
         }
         is_installed
     }
+
+    /// Starts a server, and waits until it listens.
+    fn spawn(self, folder: &Path, port: u16) -> ChildProcess {
+        let log = File::create(folder.join("log")).unwrap();
+        let mut command = script();
+        command
+            .args(["start", self.name(), &port.to_string()])
+            .arg(folder.join("objects"))
+            .envs(credentials())
+            .stdin(Stdio::null())
+            .stdout(log.try_clone().unwrap())
+            .stderr(log);
+        if self == Self::S3OverTls {
+            command.env("VGW_CERT", folder.join("certificate.pem"));
+            command.env("VGW_KEY", folder.join("key.pem"));
+        }
+        let mut process = ChildProcess::spawn(&mut command);
+        wait_for("the object store to listen", || {
+            assert!(process.exit_status().is_none(), "the object store ended");
+            TcpStream::connect((Ipv4Addr::LOCALHOST, port)).ok()
+        });
+        process
+    }
 }
 
 impl ObjectStoreServer {
@@ -76,31 +99,32 @@ impl ObjectStoreServer {
         let folder = tempfile::tempdir().unwrap();
         let file = |name: &str| folder.path().join(name);
         fs::create_dir_all(file("objects").join(BUCKET)).unwrap();
-        let port = free_ports();
-        let log = File::create(file("log")).unwrap();
-        let mut command = script();
-        command
-            .args(["start", kind.name(), &port.to_string()])
-            .arg(file("objects"))
-            .envs(credentials())
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().unwrap())
-            .stderr(log);
         if kind == ObjectStoreKind::S3OverTls {
             let server = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
             fs::write(file("certificate.pem"), server.cert.pem()).unwrap();
             fs::write(file("key.pem"), server.signing_key.serialize_pem()).unwrap();
-            command.env("VGW_CERT", file("certificate.pem")).env("VGW_KEY", file("key.pem"));
         }
-        let mut process = ChildProcess::spawn(&mut command);
-        wait_for("the object store to listen", || {
-            assert!(process.exit_status().is_none(), "the object store ended");
-            TcpStream::connect((Ipv4Addr::LOCALHOST, port)).ok()
-        });
+        let port = free_ports();
+        let process = kind.spawn(folder.path(), port);
         if kind == ObjectStoreKind::Azure {
             create_container(port);
         }
-        Some(Self { _process: process, kind, folder, port })
+        Some(Self { process, kind, folder, port })
+    }
+
+    pub fn kill(&mut self) {
+        self.process.kill();
+    }
+
+    /// Starts a killed server again, with its objects and its port.
+    pub fn restart(&mut self) {
+        self.process = self.kind.spawn(self.folder.path(), self.port);
+    }
+
+    /// Returns the section of the cluster's settings that gives the last region a folder in the bucket.
+    pub fn region_settings(&self, path: &str) -> String {
+        let (url, endpoint) = (self.url(path), self.endpoint());
+        format!("[region.object_store]\nurl = {url:?}\nendpoint = {endpoint:?}\n")
     }
 
     /// Returns the URL of a folder or an object in the bucket.

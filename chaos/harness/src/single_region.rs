@@ -59,27 +59,33 @@ impl SingleRegionCluster {
 
     /// As [`Self::start`], with nodes that the test changes.
     pub fn start_with(change: impl Fn(&mut NodeProcess)) -> Self {
-        let cluster = Self::start_nodes(NODES, change);
+        Self::start_with_region_settings("", change)
+    }
+
+    /// As [`Self::start_with`], with more lines of the region in the settings of the cluster.
+    pub fn start_with_region_settings(lines: &str, change: impl Fn(&mut NodeProcess)) -> Self {
+        let cluster = Self::start_nodes(NODES, lines, change);
         cluster.wait_until_balanced();
         cluster
     }
 
     /// Starts only nodes 0 and 1. Node 0 is the only voter.
     pub fn start_two_nodes() -> Self {
-        let cluster = Self::start_nodes(2, |_| {});
+        let cluster = Self::start_nodes(2, "", |_| {});
         cluster.wait_until_fully_replicated();
         cluster
     }
 
     /// Starts only node 0, which has no other seed. [`Self::add_node`] starts the others.
     pub fn start_one_node() -> Self {
-        Self::start_nodes(1, |_| {})
+        Self::start_nodes(1, "", |_| {})
     }
 
-    fn start_nodes(count: usize, change: impl Fn(&mut NodeProcess)) -> Self {
+    fn start_nodes(count: usize, region_lines: &str, change: impl Fn(&mut NodeProcess)) -> Self {
         let settings = &format!("{SETTINGS}store.max_bytes = '{NO_LIMIT}'");
         let nodes = &[ALL_ROLES; NODES][..count];
         let mut cluster = ClusterBuilder { nodes, settings, ..Default::default() }.build().unwrap();
+        cluster.config += region_lines;
         cluster.iter_mut().for_each(change);
         cluster.start().unwrap();
         let cluster = Self(cluster);

@@ -14,6 +14,7 @@ use super::{
     export::ExportArguments,
     get::GetArguments,
     health::HealthArguments,
+    history::HistoryArguments,
     import::ImportArguments,
     ingest::IngestArguments,
     init::InitArguments,
@@ -84,6 +85,8 @@ pub enum Command {
     Load(LoadArguments),
     /// Kafka topics that feed views: lag, pause, replay
     Ingest(IngestArguments),
+    /// The archive of changes for training sets: its tables, and how complete they are
+    History(HistoryArguments),
     /// Export a view to Parquet files; run it again to resume
     Export(ExportArguments),
     /// Back up the cluster; run it again to resume
@@ -146,6 +149,7 @@ pub async fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Erase(arguments) => super::erase::run(&context()?, arguments).await,
         Command::Load(arguments) => super::load::run(&context()?, arguments).await,
         Command::Ingest(arguments) => super::ingest::run(&context()?, arguments).await,
+        Command::History(arguments) => super::history::run(&context()?, arguments).await,
         Command::Export(arguments) => super::export::run(&context()?, arguments).await,
         Command::Backup(arguments) => super::backup::run(&context()?, arguments).await,
         Command::Restore(arguments) => {
@@ -190,6 +194,7 @@ impl Command {
             Self::Node(arguments) => return arguments.access.token.as_deref(),
             Self::Region(arguments) => return arguments.access.token.as_deref(),
             Self::Ingest(arguments) => return arguments.access.token.as_deref(),
+            Self::History(arguments) => return arguments.access.token.as_deref(),
             Self::Write(arguments) => &arguments.access,
             Self::Delete(arguments) => &arguments.access,
             Self::Erase(arguments) => &arguments.access,

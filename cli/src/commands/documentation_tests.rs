@@ -71,6 +71,10 @@ fn documented_commands_and_flags_exist() {
                 let Some(start) = words.iter().position(is_program) else {
                     continue;
                 };
+                // `python -m atoll` is the Python package, whose tests run its command.
+                if words[..start].last().is_some_and(|word| word == "-m") {
+                    continue;
+                }
                 count += 1;
                 if let Err(error) = Cli::try_parse_from(&words[start..]) {
                     let is_accepted = ACCEPTED_ERRORS.contains(&error.kind());

@@ -10,7 +10,8 @@ use anyhow::{Context as _, bail};
 use clap::Args;
 use client::{
     calls::COMMAND_DEADLINE,
-    definition,
+    definition::{self, ClientFeature},
+    duration,
     load::{
         column_binding::{ColumnBinding, ColumnMapping, PartitionColumn},
         event_time::EventTimeColumn,
@@ -22,13 +23,18 @@ use client::{
     },
     value_text::format_micros,
 };
-use proto::limits::{FEATURES_PER_VIEW, ROWS_PER_WRITE};
+use proto::{
+    limits::{FEATURES_PER_VIEW, ROWS_PER_WRITE},
+    name::KNOWN_TIME,
+    types::{FeatureType, ScalarType},
+};
 use serde_json::{Value as Json, json};
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
-use wire::v1::GetClusterRequest;
+use wire::{packed::Backfill, v1::GetClusterRequest};
 
 /// Approximate limit of a request in bytes. It is far below the limit of a message, so that several
 /// requests in flight fit into a gateway's memory.
@@ -63,6 +69,18 @@ pub struct LoadArguments {
     /// times without a zone are in UTC
     #[arg(long, value_name = "COLUMN[:UNIT]")]
     pub event_time: Option<EventTimeColumn>,
+
+    /// Add the rows to the history only, as past changes for training sets; lookups never return them
+    #[arg(long, requires = "known")]
+    pub backfill: bool,
+
+    /// With --backfill: column with the time from which each row could have been looked up
+    #[arg(long, value_name = "COLUMN", group = "known", requires = "backfill")]
+    pub known_time: Option<String>,
+
+    /// With --backfill: the usual delay from a row's event until it could be looked up, such as 26h
+    #[arg(long, value_name = "DURATION", group = "known", requires = "backfill", value_parser = duration::parse)]
+    pub known_after: Option<Duration>,
 
     /// Maximum number of rows to load per second
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
@@ -201,7 +219,7 @@ async fn load_one(
 
 async fn build_load_options(
     context: &CommandContext,
-    arguments: LoadArguments,
+    mut arguments: LoadArguments,
     local_file: &LocalInputFile,
     partition: Vec<PartitionColumn>,
 ) -> anyhow::Result<LoadOptions> {
@@ -209,9 +227,20 @@ async fn build_load_options(
     let fingerprint = state::fingerprint(&arguments.file);
     let (file_bytes, fingerprint) =
         fingerprint.with_context(|| format!("cannot read {}", arguments.file.display()))?;
-    let schema =
+    let mut schema =
         definition::load_view_schema(&context.gateways, &arguments.project, &arguments.view)
             .await?;
+    if let Some(column) = arguments.known_time {
+        // It is read and sent like a feature.
+        let ty = FeatureType::Scalar(ScalarType::Timestamp);
+        schema.view.features.push(ClientFeature {
+            name: KNOWN_TIME.into(),
+            renamed_from: Vec::new(),
+            ty,
+        });
+        arguments.map.push(ColumnMapping { column, target: Some(KNOWN_TIME.into()) });
+    }
+    let known_after_us = arguments.known_after.map(|delay| delay.as_micros() as u64);
     let gateways = &context.gateways;
     let cluster = gateways.get_cluster(GetClusterRequest {}, COMMAND_DEADLINE).await?;
     let binding =
@@ -239,6 +268,7 @@ async fn build_load_options(
         max_in_flight: arguments.in_flight,
         retry_limits: RetryLimits::default(),
         value_region: cluster.region,
+        backfill: arguments.backfill.then_some(Backfill { known_after_us, sequence: 0 }),
         rows_per_second: arguments.rows_per_second.map(f64::from),
         restart: arguments.restart,
         keep_state: false,
@@ -259,7 +289,9 @@ fn rows_per_batch(rows: usize, per_second: Option<u32>) -> usize {
 /// Returns the options that decide the values of a row. A load with other options is a different
 /// load.
 fn format_value_options(arguments: &LoadArguments, partition: &[PartitionColumn]) -> String {
-    format!("{:?} {:?} {partition:?}", arguments.map, arguments.event_time)
+    let LoadArguments { map, event_time, known_time, known_after, .. } = arguments;
+    let backfill = arguments.backfill.then(|| format!(" {known_time:?} {known_after:?}"));
+    format!("{map:?} {event_time:?} {partition:?}{}", backfill.unwrap_or_default())
 }
 
 /// Returns the path with a dot and `ending` appended.

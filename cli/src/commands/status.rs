@@ -71,6 +71,7 @@ fn format_status(status: &StatusResponse) -> String {
             status.shards, status.shards_without_primary, status.shards_under_replicated
         ),
         status.safety.clone(),
+        status.history.clone(),
         format_table(
             [
                 "node",

@@ -191,7 +191,7 @@ impl EmbeddedCluster {
         let settings = self.layout.settings(member, &self.data_dir);
         let components = Components {
             topics: Arc::new(self.topics.clone()),
-            ..self.partitions.components(member.region)
+            ..self.partitions.components(member.region).with_history_in(&self.data_dir)?
         };
         let mut runtime = runtime_builder();
         let runtime = runtime.thread_name("member").worker_threads(WORKER_THREADS);

@@ -227,6 +227,7 @@ impl ClusterLayout {
             },
             listen: ListenSection::with_ports_from(self.first_port(member)),
             advertise: AdvertiseSection::default(),
+            history: node::config::HistorySection::default(),
             remote_read_cache: node::config::RemoteReadCacheSection::default(),
             feast: node::config::FeastSection::default(),
             log: node::config::LogSection::default(),

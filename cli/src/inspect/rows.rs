@@ -26,7 +26,7 @@ pub(super) fn entry(item: InspectedItem, header: &EntryHeader) -> InspectedItem 
         .with_number("incarnation", header.incarnation.0)
         .with_number("sequence", header.sequence.0);
     let item = with_hlc(item, header.hlc);
-    if header.request == RequestId::NONE {
+    if header.request_id() == RequestId::NONE {
         return item;
     }
     item.with_property("request", header.request.to_string())

@@ -58,8 +58,17 @@ fn grpc_body(path: &str, project: &str) -> (ProjectScope, Vec<u8>) {
     let method = path.rsplit('/').next().unwrap();
     let body = match method {
         // The project is the first field of each of these requests.
-        "Lookup" | "Write" | "WriteStream" | "Delete" | "Explain" | "ListSources"
-        | "OperateSource" | "PeekSource" => {
+        "Lookup"
+        | "Write"
+        | "WriteStream"
+        | "Delete"
+        | "Explain"
+        | "ListSources"
+        | "OperateSource"
+        | "PeekSource"
+        | "HistoryStatus"
+        | "FlushHistory"
+        | "DescribeTrainingSet" => {
             v1::LookupRequest { project: project_name(), ..Default::default() }.encode_to_vec()
         }
         "Erase" => erase_request(project).encode_to_vec(),

@@ -7,8 +7,13 @@ const BLOCK_BEGIN: &str = "```sh";
 /// Pages with tests of their own. The checks of the clients run those that need Python packages, and
 /// `cli/tests/ingest.rs` runs the one that needs Kafka. The commands of the last page are tests
 /// themselves.
-const PAGES_WITH_OWN_TESTS: [&str; 4] =
-    ["your-own-data.md", "from-feast-and-redis.md", "read-kafka-topics.md", "run-fault-tests.md"];
+const PAGES_WITH_OWN_TESTS: [&str; 5] = [
+    "your-own-data.md",
+    "train-a-model.md",
+    "from-feast-and-redis.md",
+    "read-kafka-topics.md",
+    "run-fault-tests.md",
+];
 
 /// A command block: its page, without `.md`, and its text.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -8,12 +8,13 @@ use test_harness::{
 };
 
 /// The sections of the page. A metric is in the first one that has a part of its name.
-const SECTIONS: [(&str, &[&str]); 7] = [
+const SECTIONS: [(&str, &[&str]); 8] = [
     (
         "Calls",
         &["_requests", "_lookup_", "_served_", "_write_", "_calls", "_admission_", "_pending_"],
     ),
     ("Store", &["_store_", "_cache_"]),
+    ("History", &["_history_"]),
     ("Kafka topics that feed views", &["_ingest_"]),
     ("Replication within the region", &["_shard", "_in_sync_", "_catch_up_", "_divergent_"]),
     ("Replication between regions", &["_replication_", "_merge_", "_region_"]),

@@ -9,8 +9,8 @@ import subprocess
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -33,17 +33,21 @@ def find_binary() -> str:
     return str(Path(binary).absolute())
 
 
-def find_port() -> int:
-    """Returns a port that is free together with the following one, which HTTP uses."""
-    for port in range(FIRST_PORT, FIRST_PORT + 100, 2):
-        with socket.socket() as grpc_socket, socket.socket() as http_socket:
-            try:
-                grpc_socket.bind(("127.0.0.1", port))
-                http_socket.bind(("127.0.0.1", port + 1))
-            except OSError:
-                continue
-            return port
-    raise RuntimeError(f"no two free ports from {FIRST_PORT} to {FIRST_PORT + 100}; set ATOLL_TEST_PORT")
+def find_port(count: int = 2) -> int:
+    """Returns the first of some free ports in a row. A server needs one for gRPC, and the next for HTTP."""
+    for first in range(FIRST_PORT, FIRST_PORT + 100 - count + 1, count):
+        with ExitStack() as sockets, suppress(OSError):
+            for port in range(first, first + count):
+                sockets.enter_context(socket.socket()).bind(("127.0.0.1", port))
+            return first
+    raise RuntimeError(f"no {count} free ports from {FIRST_PORT} to {FIRST_PORT + 100}; set ATOLL_TEST_PORT")
+
+
+def wait_for(description: str, condition: Callable[[], bool]) -> None:
+    end = time.monotonic() + 2 * START_SECONDS
+    while not condition():
+        assert time.monotonic() < end, f"gave up waiting for {description}"
+        time.sleep(0.1)
 
 
 def wait_until_ready(process: subprocess.Popen[bytes], port: int) -> None:

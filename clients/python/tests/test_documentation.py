@@ -7,6 +7,7 @@ import runpy
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
 import pytest
 from server import find_binary, find_port
@@ -37,12 +38,13 @@ def test_messages_are_current() -> None:
 def test_notebook_runs(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("ATOLL_GATEWAY", address)
     monkeypatch.chdir(NOTEBOOK.parent)
-    namespace: dict[str, object] = {}
+    namespace: dict[str, Any] = {}
     for cell in json.loads(NOTEBOOK.read_text())["cells"]:
         if cell["cell_type"] == "code":
             exec("".join(cell["source"]), namespace)
     matrix = namespace["matrix"]
     assert getattr(matrix, "shape", None) == (50, 3)
+    assert namespace["training"]["customer_activity:orders_30d"].tolist() == [0, 1]
 
 
 @pytest.mark.parametrize("page", PAGES)

@@ -159,6 +159,10 @@ const ENDPOINTS: &[Endpoint] = &[
     audited_grpc_endpoint("/atoll.v1.AdminService/OperateSource", InProject(Define)),
     // It shows records and changes nothing.
     grpc_endpoint("/atoll.v1.AdminService/PeekSource", InProject(Read)),
+    grpc_endpoint("/atoll.v1.AdminService/HistoryStatus", InProject(See)),
+    // Each training set may need it, and it changes no data.
+    grpc_endpoint("/atoll.v1.AdminService/FlushHistory", InProject(Read)),
+    grpc_endpoint("/atoll.v1.AdminService/DescribeTrainingSet", InProject(See)),
     grpc_endpoint("/grpc.health.v1.Health/Check", Open),
     grpc_endpoint("/grpc.health.v1.Health/Watch", Open),
     grpc_endpoint("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Open),

@@ -138,6 +138,12 @@ fn new_project(
             .iter()
             .map(|(name, versions)| (name.clone(), collect_versions(versions)))
             .collect(),
+        logged_services: source_project
+            .services
+            .iter()
+            .map(|(name, service)| (name.clone(), service.log))
+            .filter(|(_, share)| !share.is_zero())
+            .collect(),
         services: source_project
             .services
             .iter()

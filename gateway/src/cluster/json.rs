@@ -25,6 +25,8 @@ pub struct ClusterStatusJson {
     groups: Vec<MetadataGroupJson>,
     /// What data could be lost now, and by which failures.
     safety: String,
+    /// Where the history is, or why there is none.
+    history: String,
     /// The replicas that are being copied.
     moves: Vec<ReplicaMoveJson>,
     /// Problems that need attention, the most urgent first.
@@ -107,6 +109,7 @@ impl ClusterStatusJson {
             nodes: status.nodes.iter().map(NodeStatusJson::from_status).collect(),
             groups: status.groups.iter().map(MetadataGroupJson::from_status).collect(),
             safety: status.safety.clone(),
+            history: status.history.clone(),
             moves: status.moves.iter().map(ReplicaMoveJson::from_move).collect(),
             warnings: status.warnings.clone(),
         }

@@ -211,6 +211,7 @@ fn parse_write(
         ack: body.ack.into(),
         token: parse_optional_bytes("token", body.token.as_deref())?.into(),
         value_region: body.value_region.unwrap_or_default(),
+        backfill: None,
     };
     Ok(ParsedBody {
         request,

@@ -19,6 +19,7 @@ use proto::{
     reason::ErrorReason,
     types::{ElementType, FeatureType, ScalarType},
 };
+use registry::percentage::Percentage;
 use std::{collections::HashMap, sync::Arc};
 use wire::packed::{self, lookup_request::Select};
 
@@ -34,6 +35,8 @@ pub struct FeatureSelection {
     pub groups: Vec<EntityGroup>,
     /// The columns of the response in order.
     pub columns: Vec<SelectedColumn>,
+    /// The share of its lookups that the history keeps. Zero unless it is a service with `log`.
+    pub log: Percentage,
 }
 
 /// A view and the columns to read from it.
@@ -113,6 +116,7 @@ impl FeatureSelection {
             views: vec![],
             groups: vec![],
             columns: vec![],
+            log: Percentage::default(),
         };
         for column in columns {
             if !selection.views.iter().any(|known| known.view.id == column.view.id) {
@@ -215,9 +219,14 @@ impl SelectionCache {
         }
         let gateway_project = catalog.project(project)?;
         let selection = Arc::new(match select {
-            Select::Service(name) => {
-                FeatureSelection::new(catalog, gateway_project, gateway_project.service(name)?)?
-            }
+            Select::Service(name) => FeatureSelection {
+                log: gateway_project
+                    .logged_services
+                    .get(name.as_str())
+                    .copied()
+                    .unwrap_or_default(),
+                ..FeatureSelection::new(catalog, gateway_project, gateway_project.service(name)?)?
+            },
             Select::Features(features) => FeatureSelection::new(
                 catalog,
                 gateway_project,

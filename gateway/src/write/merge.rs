@@ -112,7 +112,7 @@ fn row_number(row: &super::writer::WriteRow, row_counts: &[usize]) -> u32 {
     u32::try_from(earlier_rows).expect("rows of a write are limited") + row.row
 }
 
-fn encode_rejection(rejection: RowRejection) -> packed::RejectedRow {
+pub(super) fn encode_rejection(rejection: RowRejection) -> packed::RejectedRow {
     packed::RejectedRow {
         write: rejection.write,
         row: rejection.row,

@@ -18,7 +18,7 @@ use proto::{
     reason::{ErrorReason, RequestError},
     request::RowRejection,
     schema::RowSchema,
-    time::{EventTime, TimeUnit},
+    time::{EventTime, NO_EVENT_TIME, TimeUnit},
 };
 use std::collections::BTreeSet;
 use wire::{codec::concat_pieces, packed};
@@ -79,10 +79,6 @@ enum RowEventTimes {
     One(EventTime),
     Each(bytes::Bytes),
 }
-
-/// Stands for a row without an event time in the columns of an HTTP request. It is not the smallest
-/// integer, because NumPy uses that for a missing time: such a row is refused, as in files.
-pub const NO_EVENT_TIME: i64 = i64::MIN + 1;
 
 impl RowParser<'_> {
     /// Parses rows that set features of one view; `write` is the index of the write in the request.

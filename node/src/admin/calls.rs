@@ -3,6 +3,7 @@
 use super::{AdminHandler, dry_run_suffix, node_name, registry_handler};
 use crate::endpoints::audit_log;
 use gateway::{
+    access::Permission,
     admin::{AdminCallHandler, AdminCalls, AdminContext, AdminStreamHandler, Responses},
     cluster::ClusterBackend,
     error::ApiError,
@@ -68,7 +69,7 @@ impl AdminCallHandler<v1::ListWorkersRequest> for AdminHandler {
         _: &AdminContext,
         _: v1::ListWorkersRequest,
     ) -> Result<v1::ListWorkersResponse> {
-        Ok(self.list_workers().await)
+        Ok(self.node.list_workers().await)
     }
 }
 
@@ -330,5 +331,41 @@ impl AdminCallHandler<v1::PeekSourceRequest> for AdminHandler {
         request: v1::PeekSourceRequest,
     ) -> Result<v1::PeekSourceResponse> {
         self.source_operator.peek(&context.caller, &request).await
+    }
+}
+
+impl AdminCallHandler<v1::HistoryStatusRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::HistoryStatusRequest,
+    ) -> Result<v1::HistoryStatusResponse> {
+        self.report_history(&context.caller, &request.project, None).await
+    }
+}
+
+impl AdminCallHandler<v1::FlushHistoryRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::FlushHistoryRequest,
+    ) -> Result<v1::HistoryStatusResponse> {
+        if !request.project.is_empty() {
+            context.caller.require_in_project(Permission::Read, &request.project)?;
+        }
+        let through_micros =
+            request.through_us.map_or(u64::MAX, |micros| micros.try_into().unwrap_or(0));
+        self.report_history(&context.caller, &request.project, Some(through_micros)).await
+    }
+}
+
+impl AdminCallHandler<v1::DescribeTrainingSetRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::DescribeTrainingSetRequest,
+    ) -> Result<v1::DescribeTrainingSetResponse> {
+        context.caller.require_in_project(Permission::See, &request.project)?;
+        self.describe_training_set(&request)
     }
 }

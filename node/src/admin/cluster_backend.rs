@@ -8,6 +8,7 @@ use gateway::{
     cluster::{ClusterBackend, ErasureRetention},
     error::ApiError,
     lookup::replicas::RemoteRowCache,
+    write::backfill::BackfillBatch,
 };
 use proto::{
     id::{NodeId, RegionId, ResidencyId, ShardId},
@@ -73,9 +74,11 @@ impl ClusterBackend for AdminHandler {
                 .collect(),
             warnings: [
                 self.warnings(&placement, unvalidated, blocked_streams),
-                self.describe_failed_workers(),
+                self.node.describe_failed_workers(),
+                self.describe_late_history(),
             ]
             .concat(),
+            history: self.describe_history(),
             shards: counts.shards,
             shards_without_primary: counts.without_primary,
             shards_under_replicated: counts.under_replicated,
@@ -117,6 +120,10 @@ impl ClusterBackend for AdminHandler {
 
     fn regions(&self) -> Result<v1::ListRegionsResponse, ApiError> {
         Ok(self.all_regions())
+    }
+
+    async fn backfill(&self, batch: BackfillBatch) -> Result<(), ApiError> {
+        self.add_to_history(batch).await
     }
 
     fn erasure_retention(&self, residencies: &BTreeSet<ResidencyId>) -> Vec<ErasureRetention> {

@@ -1,6 +1,6 @@
 //! Collects the state of the workers of all nodes in the region.
 
-use super::AdminHandler;
+use crate::node::Node;
 use async_trait::async_trait;
 use futures::future::join_all;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
@@ -34,9 +34,9 @@ impl Handler<ReportWorkers> for WorkerTable {
     }
 }
 
-impl AdminHandler {
+impl Node {
     pub(super) async fn list_workers(&self) -> v1::ListWorkersResponse {
-        let placement = self.node.region.placement();
+        let placement = self.region.placement();
         let mut members = Vec::from_iter(placement.nodes.values());
         members.sort_by_key(|member| &member.name);
         let reports = join_all(members.iter().map(|member| self.fetch_workers(member.node))).await;
@@ -54,14 +54,14 @@ impl AdminHandler {
 
     /// The warnings of `atoll status` about this node's workers.
     pub(super) fn describe_failed_workers(&self) -> Vec<String> {
-        self.node.workers.statuses().iter().filter(|worker| worker.state == WorkerState::Failed).map(|worker| format!("the worker {} of the node that answers has failed; see `atoll status --workers`, and restart the node", worker.name)).collect()
+        self.workers.statuses().iter().filter(|worker| worker.state == WorkerState::Failed).map(|worker| format!("the worker {} of the node that answers has failed; see `atoll status --workers`, and restart the node", worker.name)).collect()
     }
 
     async fn fetch_workers(&self, node: NodeId) -> Option<Vec<WorkerStatus>> {
-        if node == self.node.region.node_id() {
-            return Some(self.node.workers.statuses());
+        if node == self.region.node_id() {
+            return Some(self.workers.statuses());
         }
-        self.node.mesh.call(node, &ReportWorkers, RESPONSE_TIMEOUT).await.ok()
+        self.mesh.call(node, &ReportWorkers, RESPONSE_TIMEOUT).await.ok()
     }
 }
 

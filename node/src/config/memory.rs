@@ -22,6 +22,9 @@ const MAX_ROW_CACHE_BYTES: u64 = 1_024 * MIB;
 /// The largest default of the cache for rows of other regions.
 const MAX_REMOTE_READ_CACHE_BYTES: u64 = 64 * MIB;
 
+/// Larger batches of the history would hardly make better files.
+const MAX_HISTORY_BATCH_BYTES: u64 = 64 * MIB;
+
 /// The memory of each part of a node, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemoryBudget {
@@ -88,6 +91,11 @@ impl MemoryBudget {
             );
         }
         Ok(())
+    }
+
+    /// The bytes of the log in one batch of the history. They are part of the reserve.
+    pub fn history_batch_bytes(&self) -> usize {
+        (self.total.max(MIN_BYTES) / 64).min(MAX_HISTORY_BATCH_BYTES) as usize
     }
 
     /// Returns the settings with the sizes that they leave open, so that these can be shown.

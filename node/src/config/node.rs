@@ -29,6 +29,8 @@ pub struct NodeConfig {
     #[serde(default)]
     pub store: StoreSection,
     #[serde(default)]
+    pub history: HistorySection,
+    #[serde(default)]
     pub remote_read_cache: RemoteReadCacheSection,
     #[serde(default)]
     pub feast: FeastSection,
@@ -370,6 +372,28 @@ impl Default for StoreSection {
             sync_bytes: ByteSize(16 << 20),
             erase_within: ConfigDuration(limits::ERASE_WITHIN),
             deduplication_window: ConfigDuration(limits::REQUEST_ID_WINDOW),
+        }
+    }
+}
+
+/// How a node archives writes for training sets, if its region has an object store. Use the same
+/// settings on all nodes of a region.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields, default)]
+pub struct HistorySection {
+    /// How long a write waits before it is archived, at least 1 s. A shorter time makes more files.
+    pub interval: ConfigDuration,
+    /// The files of each such period are merged when it has ended. Replaced files stay for as long,
+    /// so it must exceed the time that a training set takes. At least 1 s.
+    pub compact_every: ConfigDuration,
+}
+
+impl Default for HistorySection {
+    fn default() -> Self {
+        Self {
+            interval: ConfigDuration(Duration::from_mins(5)),
+            compact_every: ConfigDuration(Duration::from_hours(24)),
         }
     }
 }

@@ -3,8 +3,8 @@
 
 use super::{
     AdvertiseSection, ClusterConfig, ClusterJoinSection, CutOffReadiness, FeastSection,
-    ListenSection, LogSection, NodeConfig, NodeRole, NodeSection, RemoteReadCacheSection,
-    StoreSection,
+    HistorySection, ListenSection, LogSection, NodeConfig, NodeRole, NodeSection,
+    RemoteReadCacheSection, StoreSection,
 };
 use proto::name::Name;
 use std::path::Path;
@@ -31,6 +31,7 @@ pub fn config(data_dir: &Path, port: u16) -> (NodeConfig, ClusterConfig) {
         advertise: AdvertiseSection::default(),
         tls: None,
         store: StoreSection::default(),
+        history: HistorySection::default(),
         remote_read_cache: RemoteReadCacheSection::default(),
         feast: FeastSection::default(),
         log: LogSection::default(),

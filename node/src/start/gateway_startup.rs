@@ -3,9 +3,9 @@
 use super::bound_listeners::ClientListeners;
 use crate::{
     admin::{
-        AdminHandler, debug_bundle::DebugBundle, lag_collector::LagCollector,
-        registry_handler::RegistryHandler, replica_positions::PositionCollector,
-        row_explainer::RowExplainer, tokens::TokenHandler,
+        AdminHandler, debug_bundle::DebugBundle, history::ArchiveReporter,
+        lag_collector::LagCollector, registry_handler::RegistryHandler,
+        replica_positions::PositionCollector, row_explainer::RowExplainer, tokens::TokenHandler,
     },
     config::{FeastCompat, NodeConfig, NodeRole},
     controllers::region_operations::RegionOperationDriver,
@@ -74,6 +74,7 @@ pub(super) fn start(
     let (guard, admin) = start_admin(node, liveness, storage, workers)?;
     let hedges = HedgeMetrics::default();
     let gateway = Arc::new(Gateway::new(GatewayDependencies {
+        lookup_log: node.history.as_ref().map(|history| Arc::clone(&history.lookup_log)),
         region: node.region.name(),
         catalogs: admin.catalog_feed.subscribe(),
         metrics: new_metrics(&admin, &hedges),
@@ -201,6 +202,7 @@ fn start_admin(
             mesh: Arc::clone(mesh),
         }),
     };
+    peers.register(ArchiveReporter(Arc::downgrade(node)));
     peers.register(RestoreHandler(admin.restore_writer.clone()));
     peers.register(admin.consistency_checker.clone());
     peers.register(admin.row_explainer.clone());

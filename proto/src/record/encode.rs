@@ -5,8 +5,8 @@
 //! So rows are encoded outside the log thread, which only sets the write time and seals the record.
 
 use super::{
-    FLAG_ALL_VALUES, FLAG_DELETION, FLAG_FULL, FLAG_MARK, HEADER_BYTES, MARK_BYTES,
-    REGIONAL_VALUE_BYTES, RecordKind, VERSION_BYTES,
+    FLAG_ALL_VALUES, FLAG_DELETION, FLAG_ERASURE, FLAG_FULL, FLAG_MARK, HEADER_BYTES, MARK_BYTES,
+    REGIONAL_VALUE_BYTES, RecordKind, RecordView, VERSION_BYTES,
 };
 use crate::{
     cell_list::CellList,
@@ -32,6 +32,20 @@ pub struct UnsealedRecord {
     pub bytes: Vec<u8>,
     /// The offsets of the versions whose write time is not known yet.
     pub unknown_time_offsets: SmallVec<[u32; 2]>,
+}
+
+impl UnsealedRecord {
+    /// Flags a tombstone as that of an erasure.
+    pub fn flag_as_erasure(&mut self) {
+        self.bytes[15] |= FLAG_ERASURE;
+    }
+
+    /// A copy of a tombstone that changes no row, and only tells the readers of the log about it.
+    pub fn unindexed_tombstone(tombstone: &RecordView<'_>) -> Self {
+        let mut bytes = tombstone.bytes().to_vec();
+        bytes[14] = RecordKind::DeltaTombstone as u8;
+        Self { bytes, unknown_time_offsets: SmallVec::new() }
+    }
 }
 
 /// Why a row cannot be encoded.

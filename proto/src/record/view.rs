@@ -1,8 +1,8 @@
 //! Reads a record directly from its bytes.
 
 use super::{
-    FLAG_ALL_VALUES, FLAG_DELETION, FLAG_FULL, FLAG_MARK, HEADER_BYTES, MARK_BYTES, RecordKind,
-    VERSION_BYTES,
+    FLAG_ALL_VALUES, FLAG_DELETION, FLAG_ERASURE, FLAG_FULL, FLAG_MARK, HEADER_BYTES, MARK_BYTES,
+    RecordKind, VERSION_BYTES,
 };
 use crate::{
     codec::{DecodeError, array_at},
@@ -146,6 +146,11 @@ impl<'a> RecordView<'a> {
     /// every feature can replace such a row without reading its cells.
     pub fn is_full(&self) -> bool {
         self.has_flag(FLAG_FULL)
+    }
+
+    /// Whether the record is the tombstone of an erasure, as it was written. Merging drops this flag.
+    pub fn is_erasure(&self) -> bool {
+        self.has_flag(FLAG_ERASURE)
     }
 
     /// Whether every column has a value, so that lookups need not read cell states.

@@ -4,6 +4,7 @@
 //! The catalog of a new revision shares all unchanged objects with the previous one.
 
 use super::{
+    percentage::Percentage,
     quota::Quota,
     region::ClusterSettings,
     state::{Entity, Feature, Registry, Service, ServiceColumn, View, feature_id},
@@ -63,6 +64,8 @@ pub struct CatalogService {
     pub name: Name,
     /// The columns of a response, in order.
     pub columns: Vec<CatalogColumn>,
+    /// The share of its lookups that the history keeps.
+    pub log: Percentage,
 }
 
 /// One column of a service.
@@ -252,5 +255,10 @@ fn catalog_service(registry: &Registry, service: &Service) -> CatalogService {
         name: registry.column_name(*source).into(),
         ty: service.types[index],
     });
-    CatalogService { id: service.id, name: service.name.clone(), columns: columns.collect() }
+    CatalogService {
+        log: service.log,
+        id: service.id,
+        name: service.name.clone(),
+        columns: columns.collect(),
+    }
 }

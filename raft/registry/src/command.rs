@@ -221,5 +221,5 @@ pub enum RegistryOutcome {
 }
 
 impl state_machine::VersionedCommand for RegistryCommand {
-    const VERSION: u8 = 6;
+    const VERSION: u8 = 7;
 }

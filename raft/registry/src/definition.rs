@@ -7,6 +7,7 @@
 use super::{
     duration::{DurationLimit, HumanDuration},
     literal::Literal,
+    percentage::Percentage,
     reference::FeatureReference,
     schema,
     source::{SourceDefinition, ViewSourceDefinition},
@@ -110,6 +111,9 @@ pub struct ViewDefinition {
     /// default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub purge_after: Option<HumanDuration>,
+    /// How long changes are kept for training sets, or `none` to keep no history; `1y` by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history: Option<DurationLimit>,
     /// Which of two writes wins; `event_time` by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::order_by")]
@@ -210,6 +214,9 @@ pub struct ServiceDefinition {
     /// feast` sets it, because services in Feast grow under one name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub add_columns: bool,
+    /// The share of lookups that are kept in the history, for the skew report; `0%` by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log: Option<Percentage>,
     /// The person or team to contact.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,

@@ -31,7 +31,7 @@ pub enum DurationLimit {
 /// The error for a text that is not a length of time.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{text:?} is not a length of time; write numbers with units (ms, s, m, h, d) that add up to whole milliseconds and at most 100 years, such as 30d or 1h30m{or_none}"
+    "{text:?} is not a length of time; write numbers with units (ms, s, m, h, d, y) that add up to whole milliseconds and at most 100 years, such as 30d or 1h30m{or_none}"
 )]
 pub struct InvalidDurationError {
     text: String,
@@ -137,8 +137,8 @@ macro_rules! as_text {
     };
 }
 
-as_text!(HumanDuration, "^([0-9]+(\\.[0-9]+)? ?(ms|s|m|h|d) ?)+$");
-as_text!(DurationLimit, "^(none|([0-9]+(\\.[0-9]+)? ?(ms|s|m|h|d) ?)+)$");
+as_text!(HumanDuration, "^([0-9]+(\\.[0-9]+)? ?(ms|s|m|h|d|y) ?)+$");
+as_text!(DurationLimit, "^(none|([0-9]+(\\.[0-9]+)? ?(ms|s|m|h|d|y) ?)+)$");
 
 #[cfg(test)]
 mod tests {

@@ -7,6 +7,7 @@
 
 pub mod duration;
 pub mod literal;
+pub mod percentage;
 pub mod reference;
 pub mod regions;
 

@@ -11,6 +11,7 @@ use super::{
     duration::{DurationLimit, HumanDuration},
     literal::Literal,
     object::{ObjectInfo, ObjectRevisions},
+    percentage::Percentage,
     plan::RegistryPlan,
     quota::Quota,
     reference::FeatureReference,
@@ -182,6 +183,9 @@ pub struct ViewOptions {
     pub ttl: DurationLimit,
     /// How long expired rows stay stored, so that a longer TTL can make them visible again.
     pub purge_after: HumanDuration,
+    /// How long changes are kept for training sets. Here `none` means that none are kept.
+    #[serde(default = "default_history", skip_serializing_if = "is_default_history")]
+    pub history: DurationLimit,
     /// How regions that do not hold the view answer lookups of it.
     pub remote_reads: RemoteReads,
     /// The person or team to contact.
@@ -195,7 +199,20 @@ pub struct ViewOptions {
     pub source: Option<ViewSource>,
 }
 
+const fn default_history() -> DurationLimit {
+    DurationLimit::Within(HumanDuration::days(365))
+}
+
+fn is_default_history(history: &DurationLimit) -> bool {
+    *history == default_history()
+}
+
 impl View {
+    /// How long changes are kept for training sets. `None` if the view has no history.
+    pub fn history(&self) -> Option<Duration> {
+        self.settings.history.span().map(HumanDuration::duration)
+    }
+
     /// The longest time after its event time at which a row may still arrive, by any limit that the
     /// view ever had. Tombstones must exist for that long. `None` if there is no limit.
     pub fn longest_lateness(&self) -> Option<Duration> {
@@ -212,6 +229,7 @@ impl Default for ViewOptions {
         Self {
             ttl: DurationLimit::Unlimited,
             purge_after: HumanDuration::days(7),
+            history: default_history(),
             remote_reads: RemoteReads::Refuse,
             owner: String::new(),
             description: String::new(),
@@ -260,6 +278,9 @@ pub struct Service {
     pub columns: Vec<ServiceColumn>,
     /// The type of each column in responses. It stays the same if its feature is widened.
     pub types: Vec<FeatureType>,
+    /// The share of its lookups that the history keeps.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub log: Percentage,
     #[serde(default)]
     pub info: ObjectInfo,
     #[serde(default)]

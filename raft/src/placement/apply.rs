@@ -33,6 +33,7 @@ impl Placement {
             | PlacementCommand::Remove { .. }
             | PlacementCommand::ChangeMany { .. }
             | PlacementCommand::SaveCheckpoints { .. }
+            | PlacementCommand::Archive(_)
             | PlacementCommand::ChangeSource { .. } => None,
         };
         let mut next = self.clone();
@@ -106,6 +107,7 @@ impl Placement {
             }
             PlacementCommand::AbandonNodes { nodes } => {
                 self.abandon_nodes(&nodes);
+                Arc::make_mut(&mut self.archive).skip_lost_numbers();
                 Ok(())
             }
             PlacementCommand::Drain { node, draining, fewer_copies } => {
@@ -140,6 +142,9 @@ impl Placement {
             PlacementCommand::ChangeSource { source, command } => {
                 self.change_source(source, command);
                 Ok(())
+            }
+            PlacementCommand::Archive(command) => {
+                Arc::make_mut(&mut self.archive).execute(command, &self.shards)
             }
         }
     }

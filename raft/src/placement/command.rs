@@ -4,6 +4,7 @@
 //! evolve.
 
 use super::{
+    archive::ArchiveCommand,
     source::{CheckpointUpdate, SourceCommand},
     state::{PlacementPolicy, RegisteredNode, ShardConfig, is_start},
 };
@@ -64,6 +65,8 @@ pub enum PlacementCommand {
     SaveCheckpoints { checkpoints: Vec<CheckpointUpdate> },
     /// Pauses, resumes or replays a source. Since version 3.
     ChangeSource { source: SourceId, command: SourceCommand },
+    /// Advances the archive of the region's writes. Since version 5.
+    Archive(ArchiveCommand),
 }
 
 impl PlacementCommand {
@@ -241,11 +244,16 @@ pub enum PlacementError {
         /// One of the shards that need the node.
         shard: ShardId,
     },
+    /// The batch does not continue the archive, or took too long.
+    #[error("the archive has advanced since the batch began; collect it again")]
+    ArchiveAdvanced,
+    #[error("too many batches wait for their tables; see `atoll history status`")]
+    TooManyWaitingBatches,
     /// The request id belongs to another request.
     #[error("{0}")]
     RequestIdReused(String),
 }
 
 impl state_machine::VersionedCommand for PlacementCommand {
-    const VERSION: u8 = 4;
+    const VERSION: u8 = 5;
 }

@@ -1,6 +1,6 @@
 //! The state that a regional Raft group agrees on: the nodes of the region and its shard map.
 
-use super::source::SourceState;
+use super::{archive::Archive, source::SourceState};
 use proto::{
     id::{
         Epoch, Incarnation, NodeId, Position, ProcessRunId, RegionId, ReplicaId, Revision, ShardId,
@@ -34,6 +34,8 @@ pub struct Placement {
     pub removed_nodes: BTreeSet<NodeId>,
     /// The sources that the region reads, or has read.
     pub sources: BTreeMap<SourceId, Arc<SourceState>>,
+    /// How far the region's writes are archived.
+    pub archive: Arc<Archive>,
     /// The newest changes that operators made, by the revision that each one created. At most
     /// [`OPERATOR_CHANGES`].
     pub operator_changes: BTreeMap<Revision, Arc<OperatorChange>>,

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, sync::Arc};
 
 const HEAD: &str = "head";
+const ARCHIVE: &str = "archive";
 
 /// The part of the placement that is stored in one entry. Nodes and shards have entries of their
 /// own.
@@ -50,6 +51,9 @@ impl StateMachine for Placement {
                 removed_nodes: next.removed_nodes.clone(),
             };
             changes.push((HEAD.to_owned(), Some(encode_entry(&head))));
+        }
+        if self.archive != next.archive {
+            changes.push((ARCHIVE.to_owned(), Some(encode_entry(&next.archive))));
         }
         collect_changes("node", |id: &NodeId| id.0, &self.nodes, &next.nodes, &mut changes);
         collect_changes(
@@ -86,6 +90,9 @@ impl StateMachine for Placement {
             policy: head.policy,
             retired_stores: head.retired,
             removed_nodes: head.removed_nodes,
+            archive: entries
+                .get(ARCHIVE)
+                .map_or(Ok(Arc::default()), |it| decode_entry(ARCHIVE, it))?,
             nodes: decode_family::<_, Arc<RegisteredNode>>(entries, "node", |id| Some(NodeId(id)))?,
             shards: decode_family::<_, Arc<ShardConfig>>(entries, "shard", |id| {
                 u16::try_from(id).ok().map(ShardId)

@@ -147,6 +147,7 @@ fn remote_entry(core: &ReplicaCore, remote: RemoteEntry) -> LogEntry {
         transport_position,
         extras,
         rows,
+        arrival,
     } = remote;
     let local_header = next_entry_header(core, kind, residency, stream_position.sequence, hlc);
     let header = EntryHeader {
@@ -158,6 +159,7 @@ fn remote_entry(core: &ReplicaCore, remote: RemoteEntry) -> LogEntry {
             local_header.incarnation
         },
         transport_position,
+        request: arrival.map_or(local_header.request, proto::entry::Arrival::to_request_field),
         ..local_header
     };
     let extras = (!extras.is_empty()).then_some(&extras[..]);

@@ -37,6 +37,7 @@ pub fn build_components(
         datagrams: Arc::new(SimDatagrams),
         storage,
         topics: Arc::new(MemoryTopics::default()),
+        history_store: None,
         blocking: BlockingExecutor::Inline,
         max_open_files: u64::MAX,
         max_memory_bytes: 16 << 30,

@@ -26,6 +26,9 @@ pub fn single_node_config() -> (NodeConfig, ClusterConfig) {
     let (mut node, mut config) = single::config(Path::new("a simulated machine"), GRPC_PORT);
     node.store.segment_bytes.0 = SEGMENT_BYTES;
     node.store.row_cache = Some(ByteSize(ROW_CACHE_BYTES));
+    // If the run has an archive, it gets many batches, and files are merged and deleted.
+    node.history.interval.0 = Duration::from_secs(1);
+    node.history.compact_every.0 = Duration::from_secs(8);
     config.cluster.shards = SHARDS;
     (node, config)
 }

@@ -14,6 +14,8 @@ use std::process::Child;
 
 /// The default number of seeds.
 const SEEDS: u64 = 50;
+/// The number of seeds with an archive that each process runs.
+const ARCHIVE_SEEDS: u64 = 6;
 /// The first seed.
 const FIRST_SEED: u64 = 1;
 /// The number of processes that run the seeds.
@@ -132,6 +134,29 @@ fn no_scripted_scenario_violates_a_guarantee_and_all_together_reach_their_rare_s
     let missing = counts.missing();
     let unreached = coverage::REACHED_BY_SCRIPTS.iter().find(|state| missing.contains(*state));
     assert_eq!(unreached, None, "{counts}");
+}
+
+/// The short form of the next test.
+#[test]
+fn archive_of_the_first_seed_has_each_change_once() {
+    let output = wait_for_output(start_sim("region", FIRST_SEED, 1, &["--archive"]));
+    assert!(output.contains("changes archived"), "{output}");
+}
+
+#[test]
+fn no_seed_violates_a_guarantee_of_the_archive() {
+    let start = |process| {
+        start_sim("region", FIRST_SEED + process * ARCHIVE_SEEDS, ARCHIVE_SEEDS, &["--archive"])
+    };
+    for child in Vec::from_iter((0..PROCESSES).map(start)) {
+        println!("{}", wait_for_output(child));
+    }
+}
+
+#[test]
+fn every_injected_bug_of_the_archive_is_detected() {
+    let bugs = ["archive_position_not_checked", "batch_published_again"];
+    run_processes(&bugs.map(|bug| (ARCHIVE_SEEDS, vec!["--archive", "--inject-bug", bug])));
 }
 
 #[test]

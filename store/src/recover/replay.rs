@@ -277,7 +277,7 @@ impl ReplayedStoreLog {
                 store.tail.lock().push(id, entry.header.position, entry.bytes.clone());
                 recovered.tail.push(entry.bytes.clone());
                 let (position, hlc) = (entry.header.position, entry.header.hlc);
-                let (request, part) = (entry.header.request, entry.header.part);
+                let (request, part) = (entry.header.request_id(), entry.header.part);
                 if request != RequestId::NONE {
                     recovered.requests.push(RecentRequest { position, hlc, request, part });
                 }

@@ -1155,7 +1155,9 @@ type WriteRequest struct {
 	Token []byte `protobuf:"bytes,5,opt,name=token,proto3" json:"token,omitempty"`
 	// For features with `combine`: the region whose regional value is written. Default: the region
 	// that first accepted the write.
-	ValueRegion   string `protobuf:"bytes,6,opt,name=value_region,json=valueRegion,proto3" json:"value_region,omitempty"`
+	ValueRegion string `protobuf:"bytes,6,opt,name=value_region,json=valueRegion,proto3" json:"value_region,omitempty"`
+	// If set, the rows are past changes. They are added to the history, and lookups never return them.
+	Backfill      *Backfill `protobuf:"bytes,7,opt,name=backfill,proto3" json:"backfill,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1232,6 +1234,71 @@ func (x *WriteRequest) GetValueRegion() string {
 	return ""
 }
 
+func (x *WriteRequest) GetBackfill() *Backfill {
+	if x != nil {
+		return x.Backfill
+	}
+	return nil
+}
+
+// Says when the rows of a backfill became known, so that training sets do not see them earlier. Each
+// row needs an event time.
+type Backfill struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The time from a row's event until it was known. Absent: the rows have the column `_known_time`
+	// of type timestamp among their features.
+	KnownAfterUs *uint64 `protobuf:"varint,1,opt,name=known_after_us,json=knownAfterUs,proto3,oneof" json:"known_after_us,omitempty"`
+	// The number of this request in its backfill. Of rows with equal key, event time and known time,
+	// that of the later request wins; within a request, the later row.
+	Sequence      uint64 `protobuf:"varint,2,opt,name=sequence,proto3" json:"sequence,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Backfill) Reset() {
+	*x = Backfill{}
+	mi := &file_atoll_client_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Backfill) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Backfill) ProtoMessage() {}
+
+func (x *Backfill) ProtoReflect() protoreflect.Message {
+	mi := &file_atoll_client_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Backfill.ProtoReflect.Descriptor instead.
+func (*Backfill) Descriptor() ([]byte, []int) {
+	return file_atoll_client_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *Backfill) GetKnownAfterUs() uint64 {
+	if x != nil && x.KnownAfterUs != nil {
+		return *x.KnownAfterUs
+	}
+	return 0
+}
+
+func (x *Backfill) GetSequence() uint64 {
+	if x != nil {
+		return x.Sequence
+	}
+	return 0
+}
+
 type WriteResponse struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	RequestId []byte                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
@@ -1269,7 +1336,7 @@ type WriteResponse struct {
 
 func (x *WriteResponse) Reset() {
 	*x = WriteResponse{}
-	mi := &file_atoll_client_proto_msgTypes[9]
+	mi := &file_atoll_client_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1281,7 +1348,7 @@ func (x *WriteResponse) String() string {
 func (*WriteResponse) ProtoMessage() {}
 
 func (x *WriteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_atoll_client_proto_msgTypes[9]
+	mi := &file_atoll_client_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1294,7 +1361,7 @@ func (x *WriteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteResponse.ProtoReflect.Descriptor instead.
 func (*WriteResponse) Descriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{9}
+	return file_atoll_client_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *WriteResponse) GetRequestId() []byte {
@@ -1404,7 +1471,7 @@ type RejectedRow struct {
 
 func (x *RejectedRow) Reset() {
 	*x = RejectedRow{}
-	mi := &file_atoll_client_proto_msgTypes[10]
+	mi := &file_atoll_client_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1416,7 +1483,7 @@ func (x *RejectedRow) String() string {
 func (*RejectedRow) ProtoMessage() {}
 
 func (x *RejectedRow) ProtoReflect() protoreflect.Message {
-	mi := &file_atoll_client_proto_msgTypes[10]
+	mi := &file_atoll_client_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1429,7 +1496,7 @@ func (x *RejectedRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RejectedRow.ProtoReflect.Descriptor instead.
 func (*RejectedRow) Descriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{10}
+	return file_atoll_client_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *RejectedRow) GetWrite() uint32 {
@@ -1482,7 +1549,7 @@ type WriteAck struct {
 
 func (x *WriteAck) Reset() {
 	*x = WriteAck{}
-	mi := &file_atoll_client_proto_msgTypes[11]
+	mi := &file_atoll_client_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1494,7 +1561,7 @@ func (x *WriteAck) String() string {
 func (*WriteAck) ProtoMessage() {}
 
 func (x *WriteAck) ProtoReflect() protoreflect.Message {
-	mi := &file_atoll_client_proto_msgTypes[11]
+	mi := &file_atoll_client_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1507,7 +1574,7 @@ func (x *WriteAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteAck.ProtoReflect.Descriptor instead.
 func (*WriteAck) Descriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{11}
+	return file_atoll_client_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *WriteAck) GetRequestId() []byte {
@@ -1574,7 +1641,7 @@ type WriteError struct {
 
 func (x *WriteError) Reset() {
 	*x = WriteError{}
-	mi := &file_atoll_client_proto_msgTypes[12]
+	mi := &file_atoll_client_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1586,7 +1653,7 @@ func (x *WriteError) String() string {
 func (*WriteError) ProtoMessage() {}
 
 func (x *WriteError) ProtoReflect() protoreflect.Message {
-	mi := &file_atoll_client_proto_msgTypes[12]
+	mi := &file_atoll_client_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1599,7 +1666,7 @@ func (x *WriteError) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteError.ProtoReflect.Descriptor instead.
 func (*WriteError) Descriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{12}
+	return file_atoll_client_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *WriteError) GetCode() int32 {
@@ -1650,7 +1717,7 @@ type EraseRequest struct {
 
 func (x *EraseRequest) Reset() {
 	*x = EraseRequest{}
-	mi := &file_atoll_client_proto_msgTypes[13]
+	mi := &file_atoll_client_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1662,7 +1729,7 @@ func (x *EraseRequest) String() string {
 func (*EraseRequest) ProtoMessage() {}
 
 func (x *EraseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_atoll_client_proto_msgTypes[13]
+	mi := &file_atoll_client_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1675,7 +1742,7 @@ func (x *EraseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseRequest.ProtoReflect.Descriptor instead.
 func (*EraseRequest) Descriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{13}
+	return file_atoll_client_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *EraseRequest) GetProject() string {
@@ -1720,7 +1787,7 @@ type EraseResponse struct {
 
 func (x *EraseResponse) Reset() {
 	*x = EraseResponse{}
-	mi := &file_atoll_client_proto_msgTypes[14]
+	mi := &file_atoll_client_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1732,7 +1799,7 @@ func (x *EraseResponse) String() string {
 func (*EraseResponse) ProtoMessage() {}
 
 func (x *EraseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_atoll_client_proto_msgTypes[14]
+	mi := &file_atoll_client_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1745,7 +1812,7 @@ func (x *EraseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseResponse.ProtoReflect.Descriptor instead.
 func (*EraseResponse) Descriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{14}
+	return file_atoll_client_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *EraseResponse) GetRequestId() []byte {
@@ -1793,7 +1860,7 @@ type ErasedRegion struct {
 
 func (x *ErasedRegion) Reset() {
 	*x = ErasedRegion{}
-	mi := &file_atoll_client_proto_msgTypes[15]
+	mi := &file_atoll_client_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1805,7 +1872,7 @@ func (x *ErasedRegion) String() string {
 func (*ErasedRegion) ProtoMessage() {}
 
 func (x *ErasedRegion) ProtoReflect() protoreflect.Message {
-	mi := &file_atoll_client_proto_msgTypes[15]
+	mi := &file_atoll_client_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1818,7 +1885,7 @@ func (x *ErasedRegion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErasedRegion.ProtoReflect.Descriptor instead.
 func (*ErasedRegion) Descriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{15}
+	return file_atoll_client_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ErasedRegion) GetRegion() string {
@@ -1868,7 +1935,7 @@ type DeleteRequest struct {
 
 func (x *DeleteRequest) Reset() {
 	*x = DeleteRequest{}
-	mi := &file_atoll_client_proto_msgTypes[16]
+	mi := &file_atoll_client_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1880,7 +1947,7 @@ func (x *DeleteRequest) String() string {
 func (*DeleteRequest) ProtoMessage() {}
 
 func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_atoll_client_proto_msgTypes[16]
+	mi := &file_atoll_client_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1893,7 +1960,7 @@ func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{16}
+	return file_atoll_client_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DeleteRequest) GetProject() string {
@@ -1989,7 +2056,7 @@ type ScanRequest struct {
 
 func (x *ScanRequest) Reset() {
 	*x = ScanRequest{}
-	mi := &file_atoll_client_proto_msgTypes[17]
+	mi := &file_atoll_client_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2001,7 +2068,7 @@ func (x *ScanRequest) String() string {
 func (*ScanRequest) ProtoMessage() {}
 
 func (x *ScanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_atoll_client_proto_msgTypes[17]
+	mi := &file_atoll_client_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2014,7 +2081,7 @@ func (x *ScanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanRequest.ProtoReflect.Descriptor instead.
 func (*ScanRequest) Descriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{17}
+	return file_atoll_client_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ScanRequest) GetProject() string {
@@ -2072,7 +2139,7 @@ type ScanPage struct {
 
 func (x *ScanPage) Reset() {
 	*x = ScanPage{}
-	mi := &file_atoll_client_proto_msgTypes[18]
+	mi := &file_atoll_client_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2084,7 +2151,7 @@ func (x *ScanPage) String() string {
 func (*ScanPage) ProtoMessage() {}
 
 func (x *ScanPage) ProtoReflect() protoreflect.Message {
-	mi := &file_atoll_client_proto_msgTypes[18]
+	mi := &file_atoll_client_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2097,7 +2164,7 @@ func (x *ScanPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanPage.ProtoReflect.Descriptor instead.
 func (*ScanPage) Descriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{18}
+	return file_atoll_client_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ScanPage) GetPart() uint32 {
@@ -2260,7 +2327,7 @@ const file_atoll_client_proto_rawDesc = "" +
 	"\x04view\x18\x01 \x01(\tR\x04view\x12.\n" +
 	"\x04keys\x18\x02 \x03(\v2\x1a.atoll.client.v1.KeyColumnR\x04keys\x123\n" +
 	"\bfeatures\x18\x03 \x03(\v2\x17.atoll.client.v1.ColumnR\bfeatures\x12$\n" +
-	"\x0eevent_times_us\x18\x04 \x03(\fR\feventTimesUs\"\xdb\x01\n" +
+	"\x0eevent_times_us\x18\x04 \x03(\fR\feventTimesUs\"\x92\x02\n" +
 	"\fWriteRequest\x12\x18\n" +
 	"\aproject\x18\x01 \x01(\tR\aproject\x12\x1d\n" +
 	"\n" +
@@ -2268,7 +2335,12 @@ const file_atoll_client_proto_rawDesc = "" +
 	"\x06writes\x18\x03 \x03(\v2\x19.atoll.client.v1.ViewRowsR\x06writes\x12&\n" +
 	"\x03ack\x18\x04 \x01(\x0e2\x14.atoll.client.v1.AckR\x03ack\x12\x14\n" +
 	"\x05token\x18\x05 \x01(\fR\x05token\x12!\n" +
-	"\fvalue_region\x18\x06 \x01(\tR\vvalueRegion\"\xd0\x03\n" +
+	"\fvalue_region\x18\x06 \x01(\tR\vvalueRegion\x125\n" +
+	"\bbackfill\x18\a \x01(\v2\x19.atoll.client.v1.BackfillR\bbackfill\"d\n" +
+	"\bBackfill\x12)\n" +
+	"\x0eknown_after_us\x18\x01 \x01(\x04H\x00R\fknownAfterUs\x88\x01\x01\x12\x1a\n" +
+	"\bsequence\x18\x02 \x01(\x04R\bsequenceB\x11\n" +
+	"\x0f_known_after_us\"\xd0\x03\n" +
 	"\rWriteResponse\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x1a\n" +
@@ -2411,7 +2483,7 @@ func file_atoll_client_proto_rawDescGZIP() []byte {
 }
 
 var file_atoll_client_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_atoll_client_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_atoll_client_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
 var file_atoll_client_proto_goTypes = []any{
 	(Type)(0),               // 0: atoll.client.v1.Type
 	(ValueStatus)(0),        // 1: atoll.client.v1.ValueStatus
@@ -2427,16 +2499,17 @@ var file_atoll_client_proto_goTypes = []any{
 	(*OriginStaleness)(nil), // 11: atoll.client.v1.OriginStaleness
 	(*ViewRows)(nil),        // 12: atoll.client.v1.ViewRows
 	(*WriteRequest)(nil),    // 13: atoll.client.v1.WriteRequest
-	(*WriteResponse)(nil),   // 14: atoll.client.v1.WriteResponse
-	(*RejectedRow)(nil),     // 15: atoll.client.v1.RejectedRow
-	(*WriteAck)(nil),        // 16: atoll.client.v1.WriteAck
-	(*WriteError)(nil),      // 17: atoll.client.v1.WriteError
-	(*EraseRequest)(nil),    // 18: atoll.client.v1.EraseRequest
-	(*EraseResponse)(nil),   // 19: atoll.client.v1.EraseResponse
-	(*ErasedRegion)(nil),    // 20: atoll.client.v1.ErasedRegion
-	(*DeleteRequest)(nil),   // 21: atoll.client.v1.DeleteRequest
-	(*ScanRequest)(nil),     // 22: atoll.client.v1.ScanRequest
-	(*ScanPage)(nil),        // 23: atoll.client.v1.ScanPage
+	(*Backfill)(nil),        // 14: atoll.client.v1.Backfill
+	(*WriteResponse)(nil),   // 15: atoll.client.v1.WriteResponse
+	(*RejectedRow)(nil),     // 16: atoll.client.v1.RejectedRow
+	(*WriteAck)(nil),        // 17: atoll.client.v1.WriteAck
+	(*WriteError)(nil),      // 18: atoll.client.v1.WriteError
+	(*EraseRequest)(nil),    // 19: atoll.client.v1.EraseRequest
+	(*EraseResponse)(nil),   // 20: atoll.client.v1.EraseResponse
+	(*ErasedRegion)(nil),    // 21: atoll.client.v1.ErasedRegion
+	(*DeleteRequest)(nil),   // 22: atoll.client.v1.DeleteRequest
+	(*ScanRequest)(nil),     // 23: atoll.client.v1.ScanRequest
+	(*ScanPage)(nil),        // 24: atoll.client.v1.ScanPage
 }
 var file_atoll_client_proto_depIdxs = []int32{
 	0,  // 0: atoll.client.v1.Column.type:type_name -> atoll.client.v1.Type
@@ -2452,21 +2525,22 @@ var file_atoll_client_proto_depIdxs = []int32{
 	6,  // 10: atoll.client.v1.ViewRows.features:type_name -> atoll.client.v1.Column
 	12, // 11: atoll.client.v1.WriteRequest.writes:type_name -> atoll.client.v1.ViewRows
 	4,  // 12: atoll.client.v1.WriteRequest.ack:type_name -> atoll.client.v1.Ack
-	15, // 13: atoll.client.v1.WriteResponse.rejected:type_name -> atoll.client.v1.RejectedRow
-	14, // 14: atoll.client.v1.WriteAck.response:type_name -> atoll.client.v1.WriteResponse
-	17, // 15: atoll.client.v1.WriteAck.error:type_name -> atoll.client.v1.WriteError
-	5,  // 16: atoll.client.v1.EraseRequest.keys:type_name -> atoll.client.v1.KeyColumn
-	20, // 17: atoll.client.v1.EraseResponse.regions:type_name -> atoll.client.v1.ErasedRegion
-	5,  // 18: atoll.client.v1.DeleteRequest.keys:type_name -> atoll.client.v1.KeyColumn
-	4,  // 19: atoll.client.v1.DeleteRequest.ack:type_name -> atoll.client.v1.Ack
-	5,  // 20: atoll.client.v1.ScanPage.keys:type_name -> atoll.client.v1.KeyColumn
-	6,  // 21: atoll.client.v1.ScanPage.columns:type_name -> atoll.client.v1.Column
-	8,  // 22: atoll.client.v1.ScanPage.times:type_name -> atoll.client.v1.Times
-	23, // [23:23] is the sub-list for method output_type
-	23, // [23:23] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	14, // 13: atoll.client.v1.WriteRequest.backfill:type_name -> atoll.client.v1.Backfill
+	16, // 14: atoll.client.v1.WriteResponse.rejected:type_name -> atoll.client.v1.RejectedRow
+	15, // 15: atoll.client.v1.WriteAck.response:type_name -> atoll.client.v1.WriteResponse
+	18, // 16: atoll.client.v1.WriteAck.error:type_name -> atoll.client.v1.WriteError
+	5,  // 17: atoll.client.v1.EraseRequest.keys:type_name -> atoll.client.v1.KeyColumn
+	21, // 18: atoll.client.v1.EraseResponse.regions:type_name -> atoll.client.v1.ErasedRegion
+	5,  // 19: atoll.client.v1.DeleteRequest.keys:type_name -> atoll.client.v1.KeyColumn
+	4,  // 20: atoll.client.v1.DeleteRequest.ack:type_name -> atoll.client.v1.Ack
+	5,  // 21: atoll.client.v1.ScanPage.keys:type_name -> atoll.client.v1.KeyColumn
+	6,  // 22: atoll.client.v1.ScanPage.columns:type_name -> atoll.client.v1.Column
+	8,  // 23: atoll.client.v1.ScanPage.times:type_name -> atoll.client.v1.Times
+	24, // [24:24] is the sub-list for method output_type
+	24, // [24:24] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_atoll_client_proto_init() }
@@ -2480,24 +2554,25 @@ func file_atoll_client_proto_init() {
 	}
 	file_atoll_client_proto_msgTypes[6].OneofWrappers = []any{}
 	file_atoll_client_proto_msgTypes[9].OneofWrappers = []any{}
-	file_atoll_client_proto_msgTypes[11].OneofWrappers = []any{
+	file_atoll_client_proto_msgTypes[10].OneofWrappers = []any{}
+	file_atoll_client_proto_msgTypes[12].OneofWrappers = []any{
 		(*WriteAck_Response)(nil),
 		(*WriteAck_Error)(nil),
 	}
-	file_atoll_client_proto_msgTypes[12].OneofWrappers = []any{}
-	file_atoll_client_proto_msgTypes[15].OneofWrappers = []any{}
-	file_atoll_client_proto_msgTypes[16].OneofWrappers = []any{
+	file_atoll_client_proto_msgTypes[13].OneofWrappers = []any{}
+	file_atoll_client_proto_msgTypes[16].OneofWrappers = []any{}
+	file_atoll_client_proto_msgTypes[17].OneofWrappers = []any{
 		(*DeleteRequest_View)(nil),
 		(*DeleteRequest_Entity)(nil),
 	}
-	file_atoll_client_proto_msgTypes[17].OneofWrappers = []any{}
+	file_atoll_client_proto_msgTypes[18].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_atoll_client_proto_rawDesc), len(file_atoll_client_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   19,
+			NumMessages:   20,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

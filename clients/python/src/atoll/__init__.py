@@ -7,15 +7,22 @@ features = client.lookup("item_ranking_v1", shared={"customer_id": 17850}, rows=
 model.predict(features.to_numpy())
 """
 
+import importlib
+
 from ._async_client import AsyncClient
 from ._client import Client
+from ._load import LoadResult
 from ._lookup_result import LookupResult, Status
 from ._registry import ApplyResult, Change, ClusterStatus, Definitions, Plan
+from ._skew_report import SkewReport
+from ._training_set import TrainingSet
 from ._write_result import RejectedRow, WriteResult
 from ._writer import AsyncWriter, Writer, WriteTotals
 from .errors import (
     DeadlineExceeded,
     Error,
+    HistoryWarning,
+    IncompleteHistory,
     InvalidArgument,
     NotFound,
     Overloaded,
@@ -35,7 +42,10 @@ __all__ = [
     "DeadlineExceeded",
     "Definitions",
     "Error",
+    "HistoryWarning",
+    "IncompleteHistory",
     "InvalidArgument",
+    "LoadResult",
     "LookupResult",
     "NotFound",
     "Overloaded",
@@ -43,10 +53,19 @@ __all__ = [
     "Plan",
     "RejectedRow",
     "RowsRejected",
+    "SkewReport",
     "Stale",
     "Status",
+    "TrainingSet",
     "Unavailable",
     "WriteResult",
     "WriteTotals",
     "Writer",
 ]
+
+
+def __getattr__(name: str) -> object:
+    # `atoll.spark` imports Spark, which most users do not have.
+    if name == "spark":
+        return importlib.import_module("atoll.spark")
+    raise AttributeError(f"module 'atoll' has no attribute {name!r}")

@@ -26,7 +26,8 @@ from .errors import Error
 class AsyncClient:
     """A client for one project, for asyncio.
 
-    It has the methods and arguments of `Client`, whose documentation describes them:
+    It has the methods and arguments of `Client`, whose documentation describes them, except those for
+    batch jobs: `load`, `backfill`, `training_set`, `skew_report` and `history`.
 
         async with atoll.AsyncClient("localhost:6570", project="shop") as client:
             features = await client.lookup("item_ranking_v1", shared={"customer_id": 17850}, rows=rows)

@@ -5,21 +5,31 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Mapping, Sequence
-from datetime import date, timedelta
-from typing import Any
+from datetime import date, datetime, timedelta
+from typing import TYPE_CHECKING, Any
 
 import grpc
 
 from ._calls import Call, Caller, Operation, Result
 from ._connection import FORK_BARRIER, Channels, ConnectionConfig, read_failure
 from ._core import Ack, Core, Nulls, WriteOptions
-from ._lookup_request import Matrix, OnStale, new_lookup_request
+from ._features import datetime_to_micros
+from ._history import StorageOptions, open_tables, select_store
+from ._load import Loader, LoadResult
+from ._lookup_request import Matrix, OnStale, new_lookup_request, parse_seconds
 from ._lookup_result import LookupResult
 from ._registry import ApplyResult, ClusterStatus, Definitions, Paths, Plan
+from ._skew import SkewCheck
+from ._skew_report import SkewReport
+from ._training_set import TrainingSet, new_training_set
+from ._training_sql import Known
 from ._write_result import WriteResult
 from ._write_stream import WriteStream
 from ._writer import Writer, WriterSet
-from .errors import Error
+from .errors import Error, InvalidArgument, require_type
+
+if TYPE_CHECKING:
+    from deltalake import DeltaTable
 
 
 class Client:
@@ -225,6 +235,193 @@ class Client:
             event_time: Values with a later event time remain. Default: now.
         """
         return self._run(self._core.delete(view, keys, event_time, ack, timeout))
+
+    def load(
+        self,
+        view: str,
+        source: Any,
+        *,
+        event_time: str | date | None = None,
+        columns: Sequence[str] | None = None,
+        after_version: int | None = None,
+        ack: Ack = "region",
+        nulls: Nulls = "value",
+        value_region: str | None = None,
+        timeout: float = 60.0,
+    ) -> LoadResult:
+        """Writes a table of any size piece by piece, with a priority below that of lookups.
+
+            loaded = client.load("item_sales", DeltaTable(url), event_time="ts")
+            client.load("item_sales", DeltaTable(url), event_time="ts", after_version=loaded.version)
+
+        Args:
+            source: A `deltalake.DeltaTable`, a table or scan of pyiceberg, or any Arrow stream, such as
+                the result of a DuckDB query.
+            columns: Only these columns of the source. List the join keys and the event time too.
+            after_version: Loads only what has changed in a Delta table since this version, from its change
+                data feed. A key that a commit removes is deleted. The table must have one row for each key.
+
+        The other arguments and the errors are those of `write`. A load is not atomic, and can be repeated.
+        """
+        options = WriteOptions(event_time, ack, nulls, value_region=value_region, is_bulk=True)
+        loader = Loader(
+            view,
+            list(self._run(self._core.read_schema(view, timeout)).keys),
+            event_time,
+            lambda rows: self._run(self._core.write(view, rows, options, timeout)),
+            lambda keys, time: self._run(self._core.delete(view, keys, time, ack, timeout)),
+        )
+        return loader.load(source, columns, after_version)
+
+    def backfill(
+        self,
+        view: str,
+        data: Any,
+        *,
+        event_time: str | date = "event_time",
+        known_after: str | timedelta | None = None,
+        known_time: str | None = None,
+        nulls: Nulls = "value",
+        value_region: str | None = None,
+        timeout: float = 60.0,
+    ) -> WriteResult:
+        """Adds past rows to the history of a view, for training sets. Lookups never return them.
+
+        Say when each row could first have been looked up, so that no example sees its future. Give one of:
+
+        Args:
+            known_after: The time from a row's event until then, such as "26h" for a nightly job, or "0s".
+            known_time: The column with that time, named as `event_time` is.
+
+        The other arguments, the result and the errors are those of `write`. A backfill can be repeated,
+        but its rows cannot be taken back: correct them with a later known time.
+        """
+        if (known_after is None) == (known_time is None):
+            raise InvalidArgument(
+                'give either known_after, such as "26h" for a nightly job, or known_time, not both',
+                argument="known_after",
+            )
+        if known_after is not None:
+            require_type("known_after", known_after, (str, timedelta), 'name its unit, such as "26h"')
+        micros = None if known_after is None else round(parse_seconds(known_after, "known_after") * 1e6)
+        options = WriteOptions(
+            event_time, nulls=nulls, value_region=value_region, known_after_us=micros, known_time=known_time
+        )
+        return self._run(self._core.write(view, data, options, timeout))
+
+    def training_set(
+        self,
+        examples: Any,
+        service: str | None = None,
+        *,
+        features: Sequence[str] | None = None,
+        time: str = "event_time",
+        known: Known = "available",
+        allow_gaps: bool = False,
+        storage_options: StorageOptions = None,
+        progress: bool = True,
+        timeout: float = 300.0,
+    ) -> TrainingSet:
+        """Returns for each example what a lookup in this client's region would have returned at its time.
+
+            training = client.training_set(clicks, service="item_ranking_v1", time="shown_at")
+            model.fit(training.to_numpy(), clicks["clicked"])
+
+        It reads the history from the object store, with DuckDB or in the session of a Spark DataFrame.
+        Install the package with the extra `history` or `spark`. TTLs and defaults are those of today.
+
+        Args:
+            examples: A table with the join keys, a time, and any other columns, such as labels: a DataFrame
+                of pandas, polars or Spark, an Arrow table, a dict of columns or a list of dicts.
+            service, features: As in `lookup`.
+            time: The column with the time of each example. It needs a time zone. For integers name their
+                unit: "ts:ms" (s, ms, us, ns).
+            known: Which changes an example sees. "available": those that had reached the region, and
+                backfills from their declared time. "served": the same without backfills. "event": all with
+                an earlier event time, also if they arrived later; that leaks the future into a model.
+            allow_gaps: Whether to only warn if the history lacks changes for some examples.
+            storage_options: Settings of the object store for `deltalake`. Default: from the environment.
+            progress: Whether a long query shows its progress.
+            timeout: Seconds to wait until the regions have archived the time of the last example.
+
+        Raises:
+            InvalidArgument: A key or the time is missing or of the wrong type, or a time is in the future.
+            IncompleteHistory: Examples are in a gap of the history, or a region has no history.
+            DeadlineExceeded: The history did not reach the last example.
+            NotFound: The service, a view or a table does not exist.
+        """
+        return new_training_set(
+            examples,
+            self._run(self._core.describe_training_set(service, features, timeout)),
+            self._run(self._core.history_status(timeout)),
+            lambda regions, through: self._run(self._core.flush_history(regions, through, timeout)),
+            lambda names, through: self._run(self._core.wait_for_arrivals(names, through, timeout)),
+            time=time,
+            known=known,
+            allow_gaps=allow_gaps,
+            storage_options=storage_options,
+            progress=progress,
+        )
+
+    def skew_report(
+        self,
+        service: str,
+        *,
+        since: str | float | timedelta | datetime = "1d",
+        baseline: str | float | timedelta | None = None,
+        storage_options: StorageOptions = None,
+        timeout: float = 300.0,
+    ) -> SkewReport:
+        """Compares what a service with `log` has returned, in all regions, with what training sets give.
+
+        The logged lookups of both periods must fit into memory. Those of the last seconds may be missing.
+
+        Args:
+            since: The length of the period that ends now: "7d", "2h", or seconds. Or its start, with a zone.
+            baseline: The length of the period before it, from which the drift is measured. Default: as long.
+
+        The other arguments and the errors are those of `training_set`. Without any logged lookup in the
+        period, it raises `NotFound`.
+        """
+        status = self._run(self._core.history_status(timeout))
+        if isinstance(since, datetime) and since.tzinfo is not None:
+            period = status.now_us - datetime_to_micros(since)
+        elif isinstance(since, datetime):
+            raise InvalidArgument("since has no time zone; add one, or give a duration", argument="since")
+        else:
+            period = round(parse_seconds(since, "since") * 1e6)
+        earlier = period if baseline is None else round(parse_seconds(baseline, "baseline") * 1e6)
+        return SkewCheck(
+            service,
+            self._run(self._core.describe_training_set(service, None, timeout)),
+            status,
+            self.definitions(timeout=timeout).revision,
+            start=max(status.now_us - period, 0),
+            baseline_start=max(status.now_us - period - earlier, 0),
+            flush=lambda regions, through: self._run(self._core.flush_history(regions, through, timeout)),
+            storage_options=storage_options,
+        ).run()
+
+    def history(
+        self,
+        view: str,
+        *,
+        region: str | None = None,
+        storage_options: StorageOptions = None,
+        timeout: float = 300.0,
+    ) -> DeltaTable:
+        """Returns the Delta table with all changes of a view until now. Only read it.
+
+        Args:
+            view: "view" or "view@version".
+            region: The region whose table to open, if the regions of the view have different object stores.
+
+        The other arguments and the errors are those of `training_set`.
+        """
+        [described] = self._run(self._core.describe_training_set(None, [f"{view}:*"], timeout)).views
+        regions = select_store(self._run(self._core.history_status(timeout)), described, region)
+        self._run(self._core.flush_history(regions, None, timeout))
+        return open_tables(regions, described.path, storage_options, is_required=True)[0]
 
     def definitions(self, *, timeout: float = 30.0) -> Definitions:
         """Returns the definitions of the project, as the registry has them.

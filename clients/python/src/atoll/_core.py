@@ -5,18 +5,17 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import date
 from functools import partial
 from typing import Any, Literal
 
-import numpy as np
-
 from . import _messages as messages
-from ._calls import Caller, Method, Operation, Result
+from ._calls import Caller, Method, Operation, Pause, Result
 from ._features import (
     TIME_TYPES,
     FeatureType,
@@ -24,8 +23,10 @@ from ._features import (
     datetime_to_micros,
     encode_column,
     encode_key,
+    format_micros,
     is_rounded,
-    to_fixed_width,
+    read_times,
+    split_time_unit,
 )
 from ._lookup_request import LookupRequest, check_token
 from ._lookup_result import LookupResult
@@ -40,9 +41,9 @@ from ._registry import (
     new_definitions,
     read_definitions,
 )
-from ._tables import Table, is_scalar, read_table
+from ._tables import Table, TableColumn, is_scalar, read_table
 from ._write_result import RejectedRow, WriteResult, require_accepted_row
-from .errors import Error, InvalidArgument, require_type
+from .errors import DeadlineExceeded, Error, InvalidArgument, require_type
 
 Ack = Literal["region", "one_other", "all"]
 Nulls = Literal["value", "skip"]
@@ -58,6 +59,11 @@ LIST = Method("/atoll.v1.RegistryService/List", messages.ListResponse)
 PLAN = Method("/atoll.v1.RegistryService/Plan", messages.PlanResponse)
 APPLY = Method("/atoll.v1.RegistryService/Apply", messages.ApplyResponse)
 STATUS = Method("/atoll.v1.AdminService/Status", messages.StatusResponse)
+HISTORY_STATUS = Method("/atoll.v1.AdminService/HistoryStatus", messages.HistoryStatusResponse)
+FLUSH_HISTORY = Method("/atoll.v1.AdminService/FlushHistory", messages.HistoryStatusResponse)
+DESCRIBE_TRAINING_SET = Method(
+    "/atoll.v1.AdminService/DescribeTrainingSet", messages.DescribeTrainingSetResponse
+)
 
 # The server's limit for one write.
 WRITE_ROWS = 10_000
@@ -72,7 +78,9 @@ OUTDATED_SCHEMA_REASONS = {"WRONG_TYPE", "MISSING_KEY", "UNKNOWN_FEATURE", "UNKN
 # `combine` in a new version of a view.
 SCHEMA_SECONDS = 30.0
 
-UNITS = {"s": 1_000_000, "ms": 1_000, "us": 1}
+# A gateway answers a flush after some seconds, also if it is not complete yet.
+FLUSH_CALL_SECONDS = 30.0
+FLUSH_PAUSE_SECONDS = 0.2
 
 
 @dataclass(frozen=True)
@@ -85,6 +93,10 @@ class WriteOptions:
     token: bytes | None = None
     value_region: str | None = None
     is_streamed: bool = False
+    is_bulk: bool = False
+    # One of these makes the write a backfill.
+    known_after_us: int | None = None
+    known_time: str | None = None
 
 
 @dataclass(frozen=True)
@@ -138,15 +150,18 @@ class Core:
         _check_columns(table, schema, options)
         if is_cached and _has_rounded_values(table, schema):
             # The feature may have been widened, and the gateway would accept the rounded values.
-            schema = yield from self._read_schema(schema.name, timeout)
+            schema = yield from self.read_schema(schema.name, timeout)
             _check_columns(table, schema, options)
-        is_bulk = table.row_count > WRITE_ROWS
+        is_bulk = options.is_bulk or table.row_count > WRITE_ROWS
         # A gateway of another region would replace that region's value.
         only_first = options.value_region is None and not schema.combined.isdisjoint(table.columns)
         send = self._write_on_stream if options.is_streamed else partial(self._caller.call, WRITE)
+        sequence = itertools.count()
         for start in range(0, table.row_count, WRITE_ROWS):
             part = table.slice(start, start + WRITE_ROWS)
             for offset, request in _new_write_requests(self.project, schema, part, options):
+                if request.HasField("backfill"):
+                    request.backfill.sequence = next(sequence)
                 call = partial(send, request, timeout, is_bulk=is_bulk, only_first=only_first)
                 response = yield from _call_after(result.token, request, call)
                 _add_response(result, response, start + offset)
@@ -242,25 +257,74 @@ class Core:
             safety=response.safety,
         )
 
+    def describe_training_set(
+        self, service: str | None, features: Sequence[str] | None, timeout: float
+    ) -> Operation[messages.DescribeTrainingSetResponse]:
+        if service is not None:
+            require_type("service", service, str, "give the name of a feature service")
+        if features is not None:
+            require_type("features", features, (list, tuple), 'give a list, such as ["view:*"]')
+        request = messages.DescribeTrainingSetRequest(
+            project=self.project, service=service, features=features
+        )
+        return (yield from self._caller.call(DESCRIBE_TRAINING_SET, request, timeout))
+
+    def history_status(self, timeout: float) -> Operation[messages.HistoryStatusResponse]:
+        request = messages.HistoryStatusRequest(project=self.project)
+        return (yield from self._caller.call(HISTORY_STATUS, request, timeout))
+
+    def wait_for_arrivals(self, names: set[str], through_us: int, timeout: float) -> Operation[None]:
+        """Waits until the gateway's region has received all that these regions accepted before a time."""
+        deadline = time.monotonic() + timeout
+        while True:
+            status = yield from self.history_status(FLUSH_CALL_SECONDS)
+            senders = (it for it in status.regions if it.name in names and it.is_writing)
+            late = [it.name for it in senders if it.arrived_through_us < through_us]
+            if not late:
+                return
+            if time.monotonic() > deadline:
+                raise DeadlineExceeded(
+                    f"region {status.region} may not have received all writes of {', '.join(late)} until"
+                    f" {format_micros(through_us)}, so the history does not say yet when lookups began to see"
+                    " them; see `atoll lag`, or use older examples",
+                    reason="DEADLINE",
+                )
+            yield Pause(FLUSH_PAUSE_SECONDS)
+
+    def flush_history(
+        self, regions: list[messages.HistoryRegion], through_us: int | None, timeout: float
+    ) -> Operation[None]:
+        """Waits until the regions that still write have archived all before a time, or before now."""
+        deadline, names = time.monotonic() + timeout, {region.name for region in regions}
+        while through_us is None or _list_late(regions, through_us):
+            if through_us is not None and time.monotonic() > deadline:
+                raise DeadlineExceeded(_describe_late(regions, through_us), reason="DEADLINE")
+            request = messages.FlushHistoryRequest(project=self.project, through_us=through_us)
+            status = yield from self._caller.call(FLUSH_HISTORY, request, FLUSH_CALL_SECONDS)
+            regions = [region for region in status.regions if region.name in names]
+            through_us = status.now_us if through_us is None else through_us
+            if _list_late(regions, through_us):
+                yield Pause(FLUSH_PAUSE_SECONDS)
+
     def _with_schema(
         self, view: str, operation: Callable[[ViewSchema, bool], Operation[WriteResult]], timeout: float
     ) -> Operation[WriteResult]:
         """Runs an operation with a view's schema, and again if it fails because the view has changed."""
         cached = self._schemas.get(view)
         if cached is None or cached.expires <= time.monotonic():
-            schema = yield from self._read_schema(view, timeout)
+            schema = yield from self.read_schema(view, timeout)
             return (yield from operation(schema, False))
         try:
             return (yield from operation(cached.schema, True))
         except Error as error:
             if not isinstance(error, InvalidArgument) and error.reason not in OUTDATED_SCHEMA_REASONS:
                 raise
-            schema = yield from self._read_schema(view, timeout)
+            schema = yield from self.read_schema(view, timeout)
             if schema == cached.schema:
                 raise
         return (yield from operation(schema, False))
 
-    def _read_schema(self, view: str, timeout: float) -> Operation[ViewSchema]:
+    def read_schema(self, view: str, timeout: float) -> Operation[ViewSchema]:
         """Returns the present types of a view's keys and features, which the client then remembers."""
         request = messages.GetRequest(project=self.project, object="view", name=view)
         found = yield from self._caller.call(GET, request, timeout)
@@ -270,6 +334,20 @@ class Core:
         schema = ViewSchema.from_definitions(view, found.definition, entity.definition)
         self._schemas[view] = CachedSchema(schema, time.monotonic() + SCHEMA_SECONDS)
         return schema
+
+
+def _list_late(regions: list[messages.HistoryRegion], through_us: int) -> list[messages.HistoryRegion]:
+    return [region for region in regions if region.is_writing and region.complete_through_us < through_us]
+
+
+def _describe_late(regions: list[messages.HistoryRegion], through_us: int) -> str:
+    region = _list_late(regions, through_us)[0]
+    complete = format_micros(region.complete_through_us) if region.complete_through_us else "no time"
+    return (
+        f"the history of region {region.name} is complete through {complete}, and not through"
+        f" {format_micros(through_us)}: {region.problem or 'it is still being written'}. Use older examples"
+        " or a longer timeout"
+    )
 
 
 def _name_places(paths: Paths, call: Operation[Result]) -> Operation[Result]:
@@ -337,18 +415,14 @@ def _split_event_time(options: WriteOptions) -> tuple[str, str | None]:
         return "event_time", None
     advice = "give the name of a column, or a datetime for all rows"
     require_type("event_time", options.event_time, str, advice)
-    name, _, unit = options.event_time.partition(":")
-    if unit and unit not in (*UNITS, "ns"):
-        raise InvalidArgument(
-            f"event_time={options.event_time!r} has an unknown unit; use s, ms, us or ns",
-            argument="event_time",
-        )
-    return name, unit or None
+    return split_time_unit(options.event_time, "event_time")
 
 
 def _unknown_columns(table: Table, schema: ViewSchema, options: WriteOptions) -> list[str]:
     time_column, _ = _split_event_time(options)
     known = {*schema.keys, *schema.features, time_column}
+    if options.known_time is not None:
+        known.add(split_time_unit(options.known_time, "known_time")[0])
     return [name for name in table.columns if name not in known]
 
 
@@ -413,6 +487,9 @@ def _new_write_requests(
         ],
         event_times_us=_encode_event_times(table, options),
     )
+    if options.known_time is not None:
+        rows.features.append(_encode_known_times(table, options.known_time))
+    is_backfill = options.known_time is not None or options.known_after_us is not None
     request = messages.WriteRequest(
         project=project,
         request_id=new_request_id(),
@@ -420,6 +497,7 @@ def _new_write_requests(
         ack=_parse_ack(options.ack),
         token=options.token,
         value_region=options.value_region,
+        backfill=messages.Backfill(known_after_us=options.known_after_us) if is_backfill else None,
     )
     if request.ByteSize() <= WRITE_BYTES or table.row_count == 1:
         yield 0, request
@@ -438,30 +516,18 @@ def _encode_event_times(table: Table, options: WriteOptions) -> list[bytes]:
     column = table.columns.get(name)
     if column is None:
         return []
-    for mask in (column.nulls, column.absent):
-        if mask is not None and mask.any():
-            row = int(np.argmax(mask))
-            raise InvalidArgument(f"column {name!r} has no event time in row {row}", argument=name)
-    if unit is None:
-        if column.values.dtype.kind in "iuf" and len(column.values):
-            raise InvalidArgument(
-                f'column {name!r} has numbers, whose unit is not clear; use event_time="{name}:ms" (s, ms,'
-                " us or ns)",
-                reason="WRONG_TYPE",
-                argument="event_time",
-            )
-        micros = to_fixed_width(name, column.values, None, FeatureType("timestamp"))
-    else:
-        numbers = to_fixed_width(name, column.values, None, FeatureType("int64"))
-        # An overflow would give an arbitrary time, which Atoll may accept.
-        if unit != "ns" and (np.abs(numbers) > (2**63 - 1) // UNITS[unit]).any():
-            raise InvalidArgument(
-                f"column {name!r} has numbers that are too large for the unit {unit}; name a smaller unit"
-                " (ms, us or ns)",
-                argument="event_time",
-            )
-        micros = numbers // 1000 if unit == "ns" else numbers * UNITS[unit]
-    return [micros.astype("<i8", copy=False).tobytes()]
+    return [read_times(name, column, unit, "event_time").astype("<i8", copy=False).tobytes()]
+
+
+def _encode_known_times(table: Table, known_time: str) -> messages.Column:
+    name, unit = split_time_unit(known_time, "known_time")
+    if name not in table.columns:
+        message = (
+            f"the data has no column {name!r} for the known time; its columns are {', '.join(table.columns)}"
+        )
+        raise InvalidArgument(message, argument="known_time")
+    times = read_times(name, table.columns[name], unit, "known_time").view("datetime64[us]")
+    return encode_column("_known_time", TableColumn(times), FeatureType("timestamp"))
 
 
 def _add_response(result: WriteResult, response: messages.WriteResponse, start: int) -> None:

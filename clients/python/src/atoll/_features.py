@@ -18,7 +18,7 @@ import numpy.typing as npt
 
 from . import _messages as messages
 from ._tables import Mask, TableColumn, from_objects, is_scalar, library_of, read_column, with_nan_as_null
-from .errors import InvalidArgument, describe
+from .errors import InvalidArgument, describe, require_type
 
 # The number of each element type in the schema.
 TYPE_NUMBERS = {
@@ -49,6 +49,8 @@ PACKED_FIELDS = {
 
 EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 
+MICROS_PER_UNIT = {"s": 1_000_000, "ms": 1_000, "us": 1}
+
 TIME_TYPES = (date, np.datetime64)
 NUMBER_TYPES = (int, float, Decimal, Fraction, np.integer, np.floating, np.bool_)
 
@@ -68,6 +70,10 @@ class FeatureType:
         if match is None:
             return cls(text)
         return cls(match[2], match[1] == "list", int(match[3] or 0))
+
+    @property
+    def is_numeric(self) -> bool:
+        return not self.is_list and self.element not in ("string", "bytes", "timestamp")
 
     def __str__(self) -> str:
         if self.dimension:
@@ -96,10 +102,6 @@ class FeatureColumn:
     def width(self) -> int:
         """The number of columns in the matrix."""
         return self.type.dimension or 1
-
-    @property
-    def is_numeric(self) -> bool:
-        return not self.type.is_list and self.type.element not in ("string", "bytes", "timestamp")
 
     def expand(self, row_count: int) -> tuple[npt.NDArray[Any], Mask | None]:
         """Returns the values and the mask of missing ones, with one entry for each row."""
@@ -392,6 +394,46 @@ def datetime_to_micros(value: date | np.datetime64) -> int:
     if value.tzinfo is None:
         value = value.replace(tzinfo=timezone.utc)
     return (value - EPOCH) // timedelta(microseconds=1)
+
+
+def format_micros(micros: int) -> str:
+    return f"{np.datetime64(micros, 'us')}Z"
+
+
+def split_time_unit(column: str, argument: str) -> tuple[str, str | None]:
+    """Splits "ts:ms" into the name of a column and the unit of its integers."""
+    require_type(argument, column, str, "give the name of a column")
+    name, _, unit = column.partition(":")
+    if unit and unit not in (*MICROS_PER_UNIT, "ns"):
+        message = f"{argument}={column!r} has an unknown unit; use s, ms, us or ns"
+        raise InvalidArgument(message, argument=argument)
+    return name, unit or None
+
+
+def read_times(name: str, column: TableColumn, unit: str | None, argument: str) -> npt.NDArray[np.int64]:
+    """Returns the microseconds since 1970 of a column that has a time in each row."""
+    for mask in (column.nulls, column.absent):
+        if mask is not None and mask.any():
+            missing = argument.replace("_", " ")
+            raise InvalidArgument(f"column {name!r} has no {missing} in row {np.argmax(mask)}", argument=name)
+    if unit is None:
+        if column.values.dtype.kind in "iuf" and len(column.values):
+            raise InvalidArgument(
+                f'column {name!r} has numbers, whose unit is not clear; use {argument}="{name}:ms" (s, ms,'
+                " us or ns)",
+                reason="WRONG_TYPE",
+                argument=argument,
+            )
+        return to_fixed_width(name, column.values, None, FeatureType("timestamp"))
+    numbers = to_fixed_width(name, column.values, None, FeatureType("int64"))
+    # An overflow would give an arbitrary time, which Atoll may accept.
+    if unit != "ns" and (np.abs(numbers) > (2**63 - 1) // MICROS_PER_UNIT[unit]).any():
+        raise InvalidArgument(
+            f"column {name!r} has numbers that are too large for the unit {unit}; name a smaller unit"
+            " (ms, us or ns)",
+            argument=argument,
+        )
+    return numbers // 1000 if unit == "ns" else numbers * MICROS_PER_UNIT[unit]
 
 
 def _flatten(

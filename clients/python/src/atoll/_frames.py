@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Literal
 import numpy as np
 import numpy.typing as npt
 
-from ._features import FeatureColumn
+from ._features import FeatureColumn, FeatureType
 from ._tables import Mask
 from .errors import Error, InvalidArgument
 
@@ -41,15 +41,14 @@ def rename_columns(
         elif names == "feature":
             name = name.rpartition(":")[2]
         if name in keys or renamed.setdefault(name, column) is not column:
-            other = "a key" if name in keys else renamed[name].name
+            other = "another column" if name in keys else renamed[name].name
             raise InvalidArgument(
                 f"{column.name} and {other} would both be named {name!r}; use other `names`", argument="names"
             )
     return renamed
 
 
-def new_arrow_table(columns: list[FeatureColumn], row_count: int) -> pyarrow.Table:
-    _require_package("pyarrow")
+def to_arrow_type(feature: FeatureType) -> pyarrow.DataType:
     import pyarrow as pa
 
     element_types = {
@@ -58,24 +57,47 @@ def new_arrow_table(columns: list[FeatureColumn], row_count: int) -> pyarrow.Tab
         "bytes": pa.binary(),
         "timestamp": pa.timestamp("us", tz="UTC"),
     }
+    element = element_types.get(feature.element) or pa.from_numpy_dtype(np.dtype(feature.element))
+    if feature.dimension:
+        return pa.list_(element, feature.dimension)
+    return pa.list_(element) if feature.is_list else element
+
+
+def without_views(rows: Any) -> Any:
+    """Converts the string views of an Arrow table or batch, which many functions of Arrow refuse."""
+    import pyarrow as pa
+
+    def convert(kind: Any) -> Any:
+        if pa.types.is_dictionary(kind):
+            return pa.dictionary(kind.index_type, convert(kind.value_type), kind.ordered)
+        if pa.types.is_struct(kind):
+            return pa.struct([field.with_type(convert(field.type)) for field in kind])
+        if pa.types.is_list(kind) or pa.types.is_large_list(kind):
+            new_list = pa.list_ if pa.types.is_list(kind) else pa.large_list
+            return new_list(kind.value_field.with_type(convert(kind.value_type)))
+        if pa.types.is_string_view(kind):
+            return pa.large_string()
+        return pa.large_binary() if pa.types.is_binary_view(kind) else kind
+
+    return rows.cast(pa.schema(field.with_type(convert(field.type)) for field in rows.schema))
+
+
+def new_arrow_table(columns: list[FeatureColumn], row_count: int) -> pyarrow.Table:
+    require_package("pyarrow")
+    import pyarrow as pa
+
     arrays = []
     for column in columns:
-        element = element_types.get(column.type.element)
-        element = element or pa.from_numpy_dtype(np.dtype(column.type.element))
         values, missing = column.expand(row_count)
-        if column.type.dimension:
-            arrow_type = pa.list_(element, column.type.dimension)
-        else:
-            arrow_type = pa.list_(element) if column.type.is_list else element
         items: Any = values if values.ndim == 1 else list(values)
-        arrays.append(pa.array(items, arrow_type, mask=missing, from_pandas=False))
+        arrays.append(pa.array(items, to_arrow_type(column.type), mask=missing, from_pandas=False))
     return pa.table(arrays, names=[column.name for column in columns])
 
 
 def new_pandas_frame(
     keys: dict[str, npt.NDArray[Any]], columns: dict[str, FeatureColumn], row_count: int
 ) -> pandas.DataFrame:
-    _require_package("pandas")
+    require_package("pandas")
     import pandas as pd
 
     series: dict[str, Any] = {}
@@ -110,7 +132,7 @@ def _new_pandas_series(values: npt.NDArray[Any], missing: Mask) -> Any:
 
 
 def new_polars_frame(columns: list[FeatureColumn], row_count: int) -> polars.DataFrame:
-    _require_package("polars")
+    require_package("polars")
     import polars as pl
 
     element_types = {
@@ -141,8 +163,32 @@ def new_polars_frame(columns: list[FeatureColumn], row_count: int) -> polars.Dat
     return pl.DataFrame(series)
 
 
-def _require_package(name: str) -> None:
+def parse_matrix_type(dtype: npt.DTypeLike) -> np.dtype[Any]:
+    try:
+        target = np.dtype(dtype)
+    except TypeError:
+        raise InvalidArgument(f'dtype is {dtype!r}; use "float32" or "float64"', argument="dtype") from None
+    if target.kind != "f":
+        raise InvalidArgument(
+            f'dtype {target} has no NaN for missing values; use "float32" or "float64", or'
+            " to_pandas() for exact integers",
+            argument="dtype",
+        )
+    return target
+
+
+def refuse_non_numeric(features: list[str]) -> None:
+    if features:
+        raise InvalidArgument(
+            f"a matrix has only numbers, and these features are not numeric: {', '.join(features)};"
+            " name the numeric ones with to_numpy(columns=[…]), or use to_pandas()",
+            argument="columns",
+        )
+
+
+def require_package(name: str, *, extra: str | None = None) -> None:
     try:
         importlib.import_module(name)
     except ImportError as error:
-        raise Error(f"cannot import {name} ({error}); install it: pip install {name}") from error
+        wanted = f'"./clients/python[{extra}]"' if extra else name
+        raise Error(f"cannot import {name} ({error}); install it: pip install {wanted}") from error

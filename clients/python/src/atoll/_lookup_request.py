@@ -250,5 +250,6 @@ def parse_seconds(duration: str | float | timedelta, argument: str) -> float:
     elif isinstance(duration, (int, float)) and 0 <= duration * 1e6 < 2**63:
         return float(duration)
     raise InvalidArgument(
-        f'{argument} is {duration!r}; give seconds, or a text such as "5s" or "20ms"', argument=argument
+        f'{argument} is {duration!r}; give seconds, or a text such as "5s" or "20ms" (ms, s, m, h or d)',
+        argument=argument,
     )

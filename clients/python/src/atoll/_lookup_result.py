@@ -14,7 +14,15 @@ import numpy.typing as npt
 
 from . import _messages as messages
 from ._features import EPOCH, PACKED_FIELDS, TYPE_NAMES, TYPE_NUMBERS, FeatureColumn, FeatureType
-from ._frames import ColumnNames, new_arrow_table, new_pandas_frame, new_polars_frame, rename_columns
+from ._frames import (
+    ColumnNames,
+    new_arrow_table,
+    new_pandas_frame,
+    new_polars_frame,
+    parse_matrix_type,
+    refuse_non_numeric,
+    rename_columns,
+)
 from ._lookup_request import LookupRequest
 from ._tables import Mask
 from .errors import Error, InvalidArgument, NotFound, require_type
@@ -151,7 +159,7 @@ class LookupResult:
         values, missing = column.expand(self.row_count)
         if missing is None or not missing.any():
             return values
-        if column.is_numeric:
+        if column.type.is_numeric:
             values = values.astype(np.float64 if values.dtype.kind != "f" else values.dtype)
             values[missing] = np.nan
         elif values.dtype.kind == "M":
@@ -296,18 +304,7 @@ class LookupResult:
                 return _MATRIX_TYPES[self._matrix_type]
             has_added = any(names is None or name in names for name in self._added)
             return np.dtype("float64" if has_added or self._find_wide_feature(names) else "float32")
-        try:
-            target = np.dtype(dtype)
-        except TypeError:
-            raise InvalidArgument(
-                f'dtype is {dtype!r}; use "float32" or "float64"', argument="dtype"
-            ) from None
-        if target.kind != "f":
-            raise InvalidArgument(
-                f'dtype {target} has no NaN for missing values; use "float32" or "float64", or'
-                " to_pandas() for exact integers",
-                argument="dtype",
-            )
+        target = parse_matrix_type(dtype)
         if self._matrix_type == "float32" and target.itemsize > 4:
             if rounded := self._find_wide_feature(names):
                 raise InvalidArgument(
@@ -333,7 +330,7 @@ class LookupResult:
             packed = None if column is None or column.list else _NUMERIC_FIELDS.get(column.type)
             if column is None or packed is None or column.dimension:
                 other = self._column(name)
-                if not other.is_numeric:
+                if not other.type.is_numeric:
                     not_numeric.append(f"{name} ({other.type})")
                 layout.others.append((layout.width, other))
                 layout.width += other.width
@@ -345,12 +342,7 @@ class LookupResult:
             if column.statuses:
                 layout.statuses.setdefault(column.statuses, []).append(layout.width)
             layout.width += 1
-        if not_numeric:
-            raise InvalidArgument(
-                f"a matrix has only numbers, and these features are not numeric: {', '.join(not_numeric)};"
-                " name the numeric ones with to_numpy(columns=[…]), or use to_pandas()",
-                argument="columns",
-            )
+        refuse_non_numeric(not_numeric)
         return layout
 
     @property

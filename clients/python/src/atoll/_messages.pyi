@@ -239,20 +239,30 @@ class ViewRows(_message.Message):
     def __init__(self, view: _Optional[str] = ..., keys: _Optional[_Iterable[_Union[KeyColumn, _Mapping]]] = ..., features: _Optional[_Iterable[_Union[Column, _Mapping]]] = ..., event_times_us: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class WriteRequest(_message.Message):
-    __slots__ = ("project", "request_id", "writes", "ack", "token", "value_region")
+    __slots__ = ("project", "request_id", "writes", "ack", "token", "value_region", "backfill")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     WRITES_FIELD_NUMBER: _ClassVar[int]
     ACK_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     VALUE_REGION_FIELD_NUMBER: _ClassVar[int]
+    BACKFILL_FIELD_NUMBER: _ClassVar[int]
     project: str
     request_id: bytes
     writes: _containers.RepeatedCompositeFieldContainer[ViewRows]
     ack: Ack
     token: bytes
     value_region: str
-    def __init__(self, project: _Optional[str] = ..., request_id: _Optional[bytes] = ..., writes: _Optional[_Iterable[_Union[ViewRows, _Mapping]]] = ..., ack: _Optional[_Union[Ack, str]] = ..., token: _Optional[bytes] = ..., value_region: _Optional[str] = ...) -> None: ...
+    backfill: Backfill
+    def __init__(self, project: _Optional[str] = ..., request_id: _Optional[bytes] = ..., writes: _Optional[_Iterable[_Union[ViewRows, _Mapping]]] = ..., ack: _Optional[_Union[Ack, str]] = ..., token: _Optional[bytes] = ..., value_region: _Optional[str] = ..., backfill: _Optional[_Union[Backfill, _Mapping]] = ...) -> None: ...
+
+class Backfill(_message.Message):
+    __slots__ = ("known_after_us", "sequence")
+    KNOWN_AFTER_US_FIELD_NUMBER: _ClassVar[int]
+    SEQUENCE_FIELD_NUMBER: _ClassVar[int]
+    known_after_us: int
+    sequence: int
+    def __init__(self, known_after_us: _Optional[int] = ..., sequence: _Optional[int] = ...) -> None: ...
 
 class WriteResponse(_message.Message):
     __slots__ = ("request_id", "accepted", "superseded", "rejected", "unknown", "region", "copies", "confirmed", "token", "forwarded_to", "expired", "superseded_by_us", "superseded_values")
@@ -649,6 +659,130 @@ class ClusterIdentity(_message.Message):
     region: str
     def __init__(self, name: _Optional[str] = ..., id: _Optional[str] = ..., region: _Optional[str] = ...) -> None: ...
 
+class HistoryStatusRequest(_message.Message):
+    __slots__ = ("project",)
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    def __init__(self, project: _Optional[str] = ...) -> None: ...
+
+class FlushHistoryRequest(_message.Message):
+    __slots__ = ("project", "through_us")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    THROUGH_US_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    through_us: int
+    def __init__(self, project: _Optional[str] = ..., through_us: _Optional[int] = ...) -> None: ...
+
+class HistoryStatusResponse(_message.Message):
+    __slots__ = ("region", "now_us", "regions", "tables")
+    REGION_FIELD_NUMBER: _ClassVar[int]
+    NOW_US_FIELD_NUMBER: _ClassVar[int]
+    REGIONS_FIELD_NUMBER: _ClassVar[int]
+    TABLES_FIELD_NUMBER: _ClassVar[int]
+    region: str
+    now_us: int
+    regions: _containers.RepeatedCompositeFieldContainer[HistoryRegion]
+    tables: _containers.RepeatedCompositeFieldContainer[HistoryTable]
+    def __init__(self, region: _Optional[str] = ..., now_us: _Optional[int] = ..., regions: _Optional[_Iterable[_Union[HistoryRegion, _Mapping]]] = ..., tables: _Optional[_Iterable[_Union[HistoryTable, _Mapping]]] = ...) -> None: ...
+
+class HistoryRegion(_message.Message):
+    __slots__ = ("name", "id", "is_writing", "url", "endpoint", "complete_through_us", "problem", "arrived_through_us")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    IS_WRITING_FIELD_NUMBER: _ClassVar[int]
+    URL_FIELD_NUMBER: _ClassVar[int]
+    ENDPOINT_FIELD_NUMBER: _ClassVar[int]
+    COMPLETE_THROUGH_US_FIELD_NUMBER: _ClassVar[int]
+    PROBLEM_FIELD_NUMBER: _ClassVar[int]
+    ARRIVED_THROUGH_US_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    id: int
+    is_writing: bool
+    url: str
+    endpoint: str
+    complete_through_us: int
+    problem: str
+    arrived_through_us: int
+    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., is_writing: _Optional[bool] = ..., url: _Optional[str] = ..., endpoint: _Optional[str] = ..., complete_through_us: _Optional[int] = ..., problem: _Optional[str] = ..., arrived_through_us: _Optional[int] = ...) -> None: ...
+
+class HistoryTable(_message.Message):
+    __slots__ = ("project", "view", "version", "url", "regions")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    VIEW_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    URL_FIELD_NUMBER: _ClassVar[int]
+    REGIONS_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    view: str
+    version: int
+    url: str
+    regions: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., version: _Optional[int] = ..., url: _Optional[str] = ..., regions: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class DescribeTrainingSetRequest(_message.Message):
+    __slots__ = ("project", "service", "features")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    SERVICE_FIELD_NUMBER: _ClassVar[int]
+    FEATURES_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    service: str
+    features: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, project: _Optional[str] = ..., service: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class DescribeTrainingSetResponse(_message.Message):
+    __slots__ = ("views", "columns")
+    VIEWS_FIELD_NUMBER: _ClassVar[int]
+    COLUMNS_FIELD_NUMBER: _ClassVar[int]
+    views: _containers.RepeatedCompositeFieldContainer[TrainingView]
+    columns: _containers.RepeatedCompositeFieldContainer[TrainingColumn]
+    def __init__(self, views: _Optional[_Iterable[_Union[TrainingView, _Mapping]]] = ..., columns: _Optional[_Iterable[_Union[TrainingColumn, _Mapping]]] = ...) -> None: ...
+
+class TrainingView(_message.Message):
+    __slots__ = ("name", "id", "path", "keys", "ttl_us", "regions", "residency")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    PATH_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    TTL_US_FIELD_NUMBER: _ClassVar[int]
+    REGIONS_FIELD_NUMBER: _ClassVar[int]
+    RESIDENCY_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    id: int
+    path: str
+    keys: _containers.RepeatedCompositeFieldContainer[TrainingKey]
+    ttl_us: int
+    regions: _containers.RepeatedScalarFieldContainer[str]
+    residency: int
+    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., path: _Optional[str] = ..., keys: _Optional[_Iterable[_Union[TrainingKey, _Mapping]]] = ..., ttl_us: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ..., residency: _Optional[int] = ...) -> None: ...
+
+class TrainingKey(_message.Message):
+    __slots__ = ("name", "type")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    TYPE_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    type: str
+    def __init__(self, name: _Optional[str] = ..., type: _Optional[str] = ...) -> None: ...
+
+class TrainingColumn(_message.Message):
+    __slots__ = ("name", "view", "table_column", "type", "stored_type", "combine", "default_json", "default_for_null")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    VIEW_FIELD_NUMBER: _ClassVar[int]
+    TABLE_COLUMN_FIELD_NUMBER: _ClassVar[int]
+    TYPE_FIELD_NUMBER: _ClassVar[int]
+    STORED_TYPE_FIELD_NUMBER: _ClassVar[int]
+    COMBINE_FIELD_NUMBER: _ClassVar[int]
+    DEFAULT_JSON_FIELD_NUMBER: _ClassVar[int]
+    DEFAULT_FOR_NULL_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    view: int
+    table_column: str
+    type: str
+    stored_type: str
+    combine: str
+    default_json: str
+    default_for_null: bool
+    def __init__(self, name: _Optional[str] = ..., view: _Optional[int] = ..., table_column: _Optional[str] = ..., type: _Optional[str] = ..., stored_type: _Optional[str] = ..., combine: _Optional[str] = ..., default_json: _Optional[str] = ..., default_for_null: _Optional[bool] = ...) -> None: ...
+
 class ListWorkersRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
@@ -924,7 +1058,7 @@ class StatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class StatusResponse(_message.Message):
-    __slots__ = ("cluster_name", "cluster_id", "region", "global_revision", "regional_revision", "nodes", "groups", "warnings", "shards", "shards_without_primary", "shards_under_replicated", "safety", "moves")
+    __slots__ = ("cluster_name", "cluster_id", "region", "global_revision", "regional_revision", "nodes", "groups", "warnings", "shards", "shards_without_primary", "shards_under_replicated", "safety", "moves", "history")
     CLUSTER_NAME_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     REGION_FIELD_NUMBER: _ClassVar[int]
@@ -938,6 +1072,7 @@ class StatusResponse(_message.Message):
     SHARDS_UNDER_REPLICATED_FIELD_NUMBER: _ClassVar[int]
     SAFETY_FIELD_NUMBER: _ClassVar[int]
     MOVES_FIELD_NUMBER: _ClassVar[int]
+    HISTORY_FIELD_NUMBER: _ClassVar[int]
     cluster_name: str
     cluster_id: str
     region: str
@@ -951,7 +1086,8 @@ class StatusResponse(_message.Message):
     shards_under_replicated: int
     safety: str
     moves: _containers.RepeatedCompositeFieldContainer[ReplicaMove]
-    def __init__(self, cluster_name: _Optional[str] = ..., cluster_id: _Optional[str] = ..., region: _Optional[str] = ..., global_revision: _Optional[int] = ..., regional_revision: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[NodeStatus, _Mapping]]] = ..., groups: _Optional[_Iterable[_Union[GroupStatus, _Mapping]]] = ..., warnings: _Optional[_Iterable[str]] = ..., shards: _Optional[int] = ..., shards_without_primary: _Optional[int] = ..., shards_under_replicated: _Optional[int] = ..., safety: _Optional[str] = ..., moves: _Optional[_Iterable[_Union[ReplicaMove, _Mapping]]] = ...) -> None: ...
+    history: str
+    def __init__(self, cluster_name: _Optional[str] = ..., cluster_id: _Optional[str] = ..., region: _Optional[str] = ..., global_revision: _Optional[int] = ..., regional_revision: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[NodeStatus, _Mapping]]] = ..., groups: _Optional[_Iterable[_Union[GroupStatus, _Mapping]]] = ..., warnings: _Optional[_Iterable[str]] = ..., shards: _Optional[int] = ..., shards_without_primary: _Optional[int] = ..., shards_under_replicated: _Optional[int] = ..., safety: _Optional[str] = ..., moves: _Optional[_Iterable[_Union[ReplicaMove, _Mapping]]] = ..., history: _Optional[str] = ...) -> None: ...
 
 class ReplicaMove(_message.Message):
     __slots__ = ("shard", "source", "to", "from_drained_node", "stage", "rows_sent", "rows", "bytes_sent", "position", "log_end")

@@ -69,6 +69,14 @@ class Stale(Error):
     """No replica was as fresh as `max_staleness` or `token` requires."""
 
 
+class IncompleteHistory(Error):
+    """The history lacks changes that a training set needs."""
+
+
+class HistoryWarning(UserWarning):
+    """A training set is right, but some of its examples may have fewer values than you expect."""
+
+
 class Overloaded(Error):
     """The gateway has too much work, or the project has used up its quota."""
 

@@ -17,7 +17,7 @@ use crate::{
     gateway_client::{ClientError, GatewayClient},
     request_id,
 };
-use proto::{request::RequestId, version::OrderBy};
+use proto::{request::RequestId, time::NO_EVENT_TIME, version::OrderBy};
 use std::{
     collections::{HashSet, VecDeque},
     io,
@@ -45,6 +45,8 @@ pub struct LoadOptions {
     pub retry_limits: RetryLimits,
     /// The region for which features with `combine` are counted, whichever region accepts the rows.
     pub value_region: String,
+    /// Set if the rows are past changes for the history.
+    pub backfill: Option<packed::Backfill>,
     /// The rate limit, if any.
     pub rows_per_second: Option<f64>,
     /// The path of the rejects file.
@@ -140,6 +142,8 @@ struct LoadRun {
     is_resumed: bool,
     /// Batches that an earlier run sent after the last completed row, in order.
     earlier_batches: VecDeque<SentBatch>,
+    /// Numbers the requests of a backfill.
+    next_sequence: u64,
     rejects: RejectsFile,
     progress: LoadProgress,
     rate_limiter: RowRateLimiter,
@@ -248,13 +252,15 @@ impl LoadRun {
         let absent_features = source.binding().absent_features.clone();
         let progress = LoadProgress::new(source.rows(), options.quiet);
         let view = options.view.clone();
-        let batch_reader =
-            BatchReader::new(source, view, options.limits, state.event_time_micros, state.done);
+        // The start of the load is no time for a past row, so the gateway rejects those without one.
+        let event_time = options.backfill.map_or(state.event_time_micros, |_| NO_EVENT_TIME);
+        let batch_reader = BatchReader::new(source, view, options.limits, event_time, state.done);
         state.write(&options.state_path)?;
         Ok(Self {
             rate_limiter: RowRateLimiter::new(options.rows_per_second, Instant::now()),
             earlier_batches: state.batches.clone().into(),
             blocked_batch: None,
+            next_sequence: 0,
             conflict_hashes: ConflictHashes::default(),
             in_flight: JoinSet::new(),
             absent_features,
@@ -315,8 +321,14 @@ impl LoadRun {
         let gateways = Arc::clone(&self.gateways);
         let limits = self.options.retry_limits;
         let rows = batch.rows.take();
+        let sequence = self.next_sequence;
+        self.next_sequence += 1;
         let request = rows.map(|rows| packed::WriteRequest {
             value_region: self.state.value_region.clone(),
+            backfill: self
+                .options
+                .backfill
+                .map(|backfill| packed::Backfill { sequence, ..backfill }),
             ..send::build_request(&self.options.view_schema.project, rows, id)
         });
         self.in_flight.spawn(async move {

@@ -81,6 +81,7 @@ impl LoadTest {
             view,
             file: self.path(self.file),
             binding,
+            backfill: None,
             limits: BatchLimits { rows: self.options.batch_rows.unwrap_or(3), bytes: 1 << 20 },
             max_in_flight: self.options.max_in_flight.unwrap_or(2),
             retry_limits: RetryLimits {

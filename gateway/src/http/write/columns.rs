@@ -9,7 +9,6 @@ use crate::{
         lookup::{KeyValueBuffer, parse_key_value},
     },
     suggestion,
-    write::rows::NO_EVENT_TIME,
 };
 use bytes::Bytes;
 use proto::{
@@ -17,6 +16,7 @@ use proto::{
     id::FeatureId,
     name::{EVENT_TIME, Name},
     reason::{ErrorReason, RequestError},
+    time::NO_EVENT_TIME,
     value::TypedValue,
 };
 use std::collections::BTreeMap;

@@ -108,6 +108,7 @@ pub fn catalog(
         entities: BTreeMap::new(),
         views: BTreeMap::new(),
         services: BTreeMap::new(),
+        logged_services: BTreeMap::new(),
     };
     for view in views {
         project.entities.insert(view.entity.name.clone(), Arc::clone(&view.entity));

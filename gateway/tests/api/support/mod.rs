@@ -227,6 +227,10 @@ impl ClusterBackend for SingleNodeCluster {
         1
     }
 
+    async fn backfill(&self, _: gateway::write::backfill::BackfillBatch) -> Result<(), ApiError> {
+        Err(ApiError::internal("this cluster has no history"))
+    }
+
     fn erasure_retention(&self, _: &BTreeSet<ResidencyId>) -> Vec<ErasureRetention> {
         let retention = |region: &str, topic_retention| ErasureRetention {
             region: region.into(),
@@ -272,6 +276,7 @@ impl GatewayHarness {
         let rows = Arc::new(InMemoryReplicas::new(catalogs.subscribe(), Arc::clone(&clock)));
         let (readiness, readiness_receiver) = watch::channel(Readiness::Ready);
         let gateway = Arc::new(Gateway::new(GatewayDependencies {
+            lookup_log: None,
             region: "eu".into(),
             catalogs: catalogs.subscribe(),
             replicas: Arc::clone(&rows) as Arc<dyn gateway::lookup::fetch::ReplicaReader>,

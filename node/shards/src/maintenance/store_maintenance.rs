@@ -69,7 +69,7 @@ async fn run_inline(mut maintenance: MaintenanceLoop) {
 }
 
 /// Lets lookups and writes come first when the machine is busy.
-fn lower_thread_priority() {
+pub fn lower_thread_priority() {
     // On Linux this changes the calling thread only.
     if let Err(error) = rustix::process::setpriority_process(None, MAINTENANCE_NICENESS) {
         tracing::debug!(%error, "the priority of the maintenance thread could not be lowered");

@@ -30,6 +30,7 @@ use gateway::write::primaries::confirmations::Confirmations;
 use incoming_stream::IncomingStream;
 use outgoing_stream::{OutgoingLog, OutgoingStream};
 use proto::id::{ClusterId, RegionId, ResidencyId, ShardId, StreamKey};
+use raft::placement::Placement;
 use remote_log::RemoteLog;
 use replication::{
     MonotonicMicros,
@@ -41,7 +42,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tombstone_collectors::TombstoneCollectorMap;
 
 /// Links receive a tick once per this many ticks of the driver.
@@ -62,6 +63,8 @@ pub struct RegionLinkDependencies {
     pub confirmations: Confirmations,
     /// Counts the entries that are sent and received.
     pub counters: ReplicationCounters,
+    /// Says how far the region's writes are archived. `None` if the region has no history.
+    pub archive: Option<watch::Receiver<Arc<Placement>>>,
     /// The bug that a test injects.
     pub injected_bug: BugInjection,
 }
@@ -81,6 +84,7 @@ pub struct RegionLinks {
     copy_commands: mpsc::Sender<RegionCopyCommand>,
     confirmations: Confirmations,
     counters: ReplicationCounters,
+    archive: Option<watch::Receiver<Arc<Placement>>>,
     injected_bug: BugInjection,
     heartbeats: HeartbeatProtocol,
     streams: StreamMap,
@@ -117,6 +121,7 @@ impl RegionLinks {
             copy_commands: dependencies.copy_commands,
             confirmations: dependencies.confirmations,
             counters: dependencies.counters,
+            archive: dependencies.archive,
             injected_bug: dependencies.injected_bug,
             heartbeats,
             streams: StreamMap::default(),

@@ -21,7 +21,7 @@ use proto::{
         encode_cells,
     },
     request::{RowRejection, WriteOutcome},
-    row::{Cell, CellValue, RegionalValue, Row},
+    row::{Cell, Row},
     schema::{Combine, RowSchema},
     time::EventTime,
     version::{CellVersion, OrderBy},
@@ -239,7 +239,7 @@ fn admit_row(
     }
     let mut served_time =
         row.event_time.filter(|_| order == WriteOrder::EventTime && row.change.cells().is_some());
-    let (records, mut effect) = match encode_new_row(row, view, version, current_rows)? {
+    let (mut records, mut effect) = match encode_new_row(row, view, version, current_rows)? {
         Some(record) => (smallvec![record], SERVED),
         None => {
             let sent = to_row(row, view, version, context.value_region)?;
@@ -258,6 +258,11 @@ fn admit_row(
             }
         }
     };
+    if row.change == RowChange::Erase
+        && let Some(tombstone) = records.first_mut()
+    {
+        tombstone.flag_as_erasure();
+    }
     if served_time.is_some_and(|time| is_too_old(time, view, context.min_write_time)) {
         effect = RowEffect::Expired;
     }
@@ -375,7 +380,7 @@ fn to_row(
     };
     for (feature, content) in cells.to_values() {
         let combine = schema.column(feature).map_or(Combine::Latest, |column| column.combine);
-        sent_row.set(feature, new_cell(version, content, combine, value_region));
+        sent_row.set(feature, Cell::new(version, content, combine, value_region));
     }
     Ok(sent_row.widened(schema, view.newest_schema()))
 }
@@ -394,15 +399,6 @@ fn decode_restored_row(
     let mut row = row.widened(schema, view.newest_schema());
     row.drop_expired(view.view.expiry_watermark);
     Ok(row)
-}
-
-fn new_cell(version: CellVersion, content: CellValue, combine: Combine, region: RegionId) -> Cell {
-    match combine {
-        Combine::Latest => Cell::Latest { version, content },
-        Combine::Sum | Combine::Min | Combine::Max => {
-            Cell::Regional(smallvec![RegionalValue { region, version, content }])
-        }
-    }
 }
 
 /// Encodes the records of a row: the sent row and, if it differs, the merged row. If the write

@@ -32,7 +32,7 @@ impl PlanDraft {
             }
             let present = self.registry.service(project, definition.name.as_str()).cloned();
             let present =
-                present.map(|present| self.update_object_info(&present, definition, &object));
+                present.map(|present| self.update_settings(&present, definition, &object));
             let unchanged = present.as_ref().filter(|present| {
                 present.references == definition.features
                     && definition.columns.is_none()
@@ -51,8 +51,8 @@ impl PlanDraft {
         }
     }
 
-    /// Updates the information for people about a service, and returns the service.
-    fn update_object_info(
+    /// Updates all of a service except its columns, and returns the service.
+    fn update_settings(
         &mut self,
         present: &Arc<Service>,
         definition: &ServiceDefinition,
@@ -64,10 +64,18 @@ impl PlanDraft {
             &present.info,
             object_info_input(definition),
         );
-        if info == present.info {
+        let log = self.resolve_setting(definition.log.as_ref(), &present.log, Default::default());
+        self.add_setting_change(
+            present.project,
+            object,
+            "log",
+            present.log.to_string(),
+            log.to_string(),
+        );
+        if (&info, log) == (&present.info, present.log) {
             return Arc::clone(present);
         }
-        let service = Arc::new(Service { info, ..Service::clone(present) });
+        let service = Arc::new(Service { info, log, ..Service::clone(present) });
         self.registry.services.insert(present.id, Arc::clone(&service));
         service
     }
@@ -103,6 +111,7 @@ impl PlanDraft {
             references,
             columns,
             types,
+            log: definition.log.unwrap_or_default(),
             info: new_object_info(object_info_input(definition)),
             revisions: Default::default(),
         };

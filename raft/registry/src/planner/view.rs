@@ -275,6 +275,11 @@ impl PlanDraft {
                 &present.purge_after,
                 defaults.purge_after,
             ),
+            history: self.resolve_setting(
+                definition.history.as_ref(),
+                &present.history,
+                defaults.history,
+            ),
             remote_reads: self.resolve_setting(
                 definition.remote_reads.as_ref(),
                 &present.remote_reads,
@@ -308,6 +313,7 @@ impl PlanDraft {
         let fields = [
             ("ttl", from.ttl.to_string(), to.ttl.to_string()),
             ("purge_after", from.purge_after.to_string(), to.purge_after.to_string()),
+            ("history", from.history.to_string(), to.history.to_string()),
             ("remote_reads", remote_reads(from), remote_reads(to)),
             ("owner", from.owner.clone(), to.owner.clone()),
             ("description", from.description.clone(), to.description.clone()),

@@ -13,6 +13,7 @@ use crate::{
 };
 use bytes::Bytes;
 use proto::{
+    entry::Arrival,
     environment::ClockReading,
     hlc::Hlc,
     id::{RegionId, ResidencyId, ShardId, StreamKey, ViewId},
@@ -184,6 +185,11 @@ impl RegionLinks {
             let Some((view, hash)) = view.zip(hash) else {
                 continue;
             };
+            if record.is_erasure() && record.kind().is_tombstone() {
+                // The merged row need not show the erasure, but this region's history must learn of it.
+                let notice = UnsealedRecord::unindexed_tombstone(&record);
+                self.append_merged_rows(shards, source, vec![notice])?;
+            }
             let key = HashedRowKey { view: record.view(), hash };
             if merged_rows.must_append_first(key, &record) {
                 self.append_all(shards, source, mem::take(&mut merged_rows))?;
@@ -212,6 +218,16 @@ impl RegionLinks {
         let last_rows = mem::take(&mut merged_rows.rows);
         self.append_all(shards, source, merged_rows)?;
         Ok(last_rows)
+    }
+
+    /// The arrival, now, of writes that their origin accepted from `first` on. While this region
+    /// answers no lookups, it has none: the whole past of a region that joins would count as delayed.
+    pub(super) fn arrival(&self, shards: &ShardDriver, first: Hlc) -> Option<Arrival> {
+        let region = shards.catalog().registry().regions.get(&self.region)?;
+        region.state.serves_lookups().then(|| Arrival {
+            first_accepted_millis: first.millis(),
+            arrived_millis: shards.now().wall_millis(),
+        })
     }
 
     /// Counts a conflict, and logs one from time to time.

@@ -149,7 +149,8 @@ impl RegionLinks {
             Ok(rows) => {
                 let remote =
                     RemoteEntry::from_stream_entries(last, hlc, batch.transport_position, rows);
-                shards.step(shard, ReplicaEvent::Remote(remote));
+                let arrival = self.arrival(shards, batch.entries[0].hlc());
+                shards.step(shard, ReplicaEvent::Remote(remote.with_arrival(arrival)));
                 if let Some(incoming_stream) = self.incoming_stream(shard, stream) {
                     incoming_stream.progress.refused = None;
                 }

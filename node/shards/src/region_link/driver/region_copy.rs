@@ -179,8 +179,7 @@ impl RegionLinks {
             // them.
             self.handle_local_event(shards, shard, stream, LinkEvent::Refused(logged));
         }
-        let remote = RemoteEntry::from_region_copy(origin, residency, &watermark, start);
-        shards.step(shard, ReplicaEvent::Remote(remote));
+        self.append_copied_watermark(shards, shard, stream, &watermark, start);
     }
 
     /// Resumes the stream of a region that no longer sends entries. There is no link for it: only
@@ -193,7 +192,7 @@ impl RegionLinks {
         watermark: AppliedWatermark,
         start: Bytes,
     ) {
-        let StreamKey { origin, residency } = stream;
+        let origin = stream.origin;
         let is_ahead = || {
             watermark.stream_position
                 > self.logged_watermark(shards, shard, stream).0.stream_position
@@ -203,8 +202,22 @@ impl RegionLinks {
             return;
         }
         let watermark = AppliedWatermark { transport_position: 0, ..watermark };
-        let remote = RemoteEntry::from_region_copy(origin, residency, &watermark, start);
-        shards.step(shard, ReplicaEvent::Remote(remote));
+        self.append_copied_watermark(shards, shard, stream, &watermark, start);
+    }
+
+    fn append_copied_watermark(
+        &self,
+        shards: &mut ShardDriver,
+        shard: ShardId,
+        stream: StreamKey,
+        watermark: &AppliedWatermark,
+        start: Bytes,
+    ) {
+        let applied = shards.store().applied_watermark(shard, stream).map(|it| it.hlc);
+        let arrival = self.arrival(shards, applied.unwrap_or_default());
+        let remote =
+            RemoteEntry::from_region_copy(stream.origin, stream.residency, watermark, start);
+        shards.step(shard, ReplicaEvent::Remote(remote.with_arrival(arrival)));
     }
 
     /// Handles a committed entry of another region's stream.

@@ -84,6 +84,11 @@ impl RegionLinks {
             return;
         };
         let now = shards.monotonic();
+        // The history is like a region that lags: a baseline would miss a collected deletion for ever.
+        let archived = self.archive.as_ref().map_or(Hlc(u64::MAX), |placements| {
+            let millis = placements.borrow().archive.published_through_millis;
+            Hlc::from_millis(millis.saturating_sub(shards.max_offset().as_millis() as u64))
+        });
         let shard_ids: Vec<ShardId> = self.tombstone_collectors.shards.keys().copied().collect();
         for shard in shard_ids {
             let Some(own_closed) = self.own_closed_timestamp(shards, shard) else {
@@ -99,7 +104,7 @@ impl RegionLinks {
             let input = TombstoneCollectorInput {
                 watermarks: store.tombstone_watermarks(shard),
                 last_write_time: newest_write.unwrap_or_default(),
-                own_closed,
+                own_closed: own_closed.min(archived),
                 others_closed: self.closed_timestamp(shard, regions).unwrap_or(own_closed),
                 regions,
             };

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::shard::row_merge::{MergeOptions, MergedRow, merge_row};
+use proto::row::CellValue;
 use proto::{
     id::{FeatureId, SchemaVersion, ViewId},
     key::EntityKey,

@@ -1,0 +1,58 @@
+"""`python -m atoll skew SERVICE`: the skew report, for scheduled jobs."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from datetime import datetime
+
+from ._client import Client
+from .errors import Error
+
+
+def _parse_since(text: str) -> str | datetime:
+    return datetime.fromisoformat(text.replace("Z", "+00:00")) if "-" in text else text
+
+
+def main(arguments: list[str] | None = None) -> int:
+    """Returns the exit status: 1 beyond a bound, and 2 if there is no report."""
+    parser = argparse.ArgumentParser(prog="python -m atoll")
+    summary = "compare the logged lookups of a service with the history; exits with 1 beyond a bound"
+    skew = parser.add_subparsers(required=True, metavar="skew").add_parser(
+        "skew", help=summary, description=summary
+    )
+    skew.add_argument("service")
+    skew.add_argument("--project", required=True)
+    skew.add_argument("--gateway", help="HOST:PORT; default: ATOLL_GATEWAY")
+    skew.add_argument(
+        "--since", default="1d", type=_parse_since, help="a duration, or a time with a zone; default: 1d"
+    )
+    skew.add_argument("--baseline", help="the period before it, for the drift; default: as long")
+    skew.add_argument("--max-unexplained", type=int, default=0, metavar="COUNT", help="default: 0")
+    skew.add_argument("--max-drift", type=float, metavar="INDEX", help="such as 0.25; default: no bound")
+    skew.add_argument("--html", metavar="FILE", help="also write a page with plots")
+    options = parser.parse_args(arguments)
+    try:
+        with Client(options.gateway, project=options.project) as client:
+            report = client.skew_report(options.service, since=options.since, baseline=options.baseline)
+        print(report)
+        if options.html:
+            report.to_html(options.html)
+    except (Error, OSError) as error:
+        print(f"error: {error}", file=sys.stderr)
+        return 2
+    problems = [f"{report.unexplained} differences are unexplained"] * (
+        report.unexplained > options.max_unexplained
+    )
+    if options.max_drift is not None:
+        if None in report.drift.values():
+            print("warning: without lookups in the baseline, the drift is not checked", file=sys.stderr)
+        drifted = {name: index for name, index in report.drift.items() if (index or 0) > options.max_drift}
+        problems += [f"{name} has drifted by {index:.3f}" for name, index in drifted.items()]
+    for problem in problems:
+        print(f"error: {problem}", file=sys.stderr)
+    return int(bool(problems))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

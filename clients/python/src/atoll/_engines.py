@@ -1,0 +1,310 @@
+"""The engines of a training set: DuckDB in this process, or the session of a Spark DataFrame."""
+
+from __future__ import annotations
+
+import base64
+import json
+import tempfile
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import date, datetime
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+
+from . import _messages as messages
+from ._features import (
+    FeatureType,
+    find_nulls,
+    read_times,
+    split_time_unit,
+    to_fixed_width,
+    to_text,
+    wrong_type,
+)
+from ._frames import require_package, to_arrow_type
+from ._history import read_statistics
+from ._tables import library_of, read_column
+from ._training_sql import DUCKDB, ROW, SPARK, TIME, Query
+from .errors import Error, InvalidArgument
+
+if TYPE_CHECKING:
+    import pyarrow
+    from deltalake import DeltaTable
+
+RESULT_BATCH_ROWS = 65_536
+
+# Shorter steps show no progress.
+PROGRESS_DELAY_SECONDS = 2.0
+
+
+@dataclass(frozen=True)
+class Source:
+    """The columns that a query reads from the tables of all regions. A file without one of them has nulls."""
+
+    tables: list[DeltaTable]
+    schema: pyarrow.Schema
+
+
+def is_spark_frame(examples: object) -> bool:
+    return type(examples).__module__.startswith("pyspark.sql")
+
+
+def new_changes_schema(query: Query, view: int) -> pyarrow.Schema:
+    import pyarrow as pa
+
+    time = pa.timestamp("us", tz="UTC")
+    fields = {key.name: to_arrow_type(FeatureType(key.type)) for key in query.views[view].keys}
+    fields |= {"event_time": time, "_known_time": time, "_write_time": pa.int64()}
+    fields |= dict.fromkeys(["_origin", "_shard", "_value_region"], pa.int32())
+    fields |= dict.fromkeys(["_deleted", "_erased", "_backfill"], pa.bool_())
+    fields["_nulls"] = pa.list_(pa.string())
+    fields |= {column.table_column: _to_stored_type(column) for column in query.columns_of(view).values()}
+    return pa.schema(fields)
+
+
+def new_delays_schema() -> pyarrow.Schema:
+    import pyarrow as pa
+
+    times = ["first_known_time", "last_known_time", "arrival_time"]
+    integers = dict.fromkeys(["region", "origin", "residency", "shard"], pa.int32())
+    return pa.schema(integers | dict.fromkeys(times, pa.timestamp("us", tz="UTC")))
+
+
+def _to_stored_type(column: messages.TrainingColumn) -> pyarrow.DataType:
+    feature = FeatureType.parse(column.stored_type)
+    element = "float32" if feature.element == "float16" else feature.element
+    return to_arrow_type(FeatureType(element, feature.is_list or feature.dimension > 0))
+
+
+def _new_defaults(query: Query) -> pyarrow.Table:
+    import pyarrow as pa
+
+    def parse(value: Any, element: str) -> object:
+        if isinstance(value, list):
+            return [parse(item, element) for item in value]
+        if element == "timestamp":
+            return int(np.datetime64(value.removesuffix("Z"), "us").astype(np.int64))
+        if element == "bytes":
+            return base64.b64decode(value)
+        return float(value) if element.startswith("float") else value
+
+    defaults = {}
+    for name, column in query.defaults.items():
+        value = parse(json.loads(column.default_json), FeatureType.parse(column.stored_type).element)
+        defaults[name] = pa.array([value], _to_stored_type(column))
+    return pa.table(defaults)
+
+
+def _list_keys(query: Query, names: Sequence[object], time_column: str) -> dict[str, FeatureType]:
+    """Returns the join keys of all views, and checks that the examples have the right columns."""
+    keys = {key.name: FeatureType(key.type) for view in query.views for key in view.keys}
+    for name in [*keys, time_column]:
+        if (count := list(names).count(name)) == 1:
+            continue
+        advice = (
+            "it is a join key, so use reset_index() if it is the index"
+            if name in keys
+            else "name the column with their times as `time`"
+        )
+        raise InvalidArgument(
+            f"the examples have {count or 'no'} columns named {name!r}; {advice}. Their columns are"
+            f" {', '.join(map(str, names)) or 'none'}",
+            reason="MISSING_KEY" if name in keys else None,
+            argument=name if name in keys else "time",
+        )
+    for name in [ROW, TIME, *(column.name for column in query.columns)]:
+        if name in names:
+            raise InvalidArgument(
+                f"the examples have a column {name!r} already; drop it", argument="examples"
+            )
+    return keys
+
+
+def _without_zone(name: str, advice: str) -> InvalidArgument:
+    return InvalidArgument(
+        f"column {name!r} has times without a time zone, and a wrong guess would let the future into the"
+        f" training set; {advice}",
+        argument="time",
+    )
+
+
+class DuckDbEngine:
+    """Only the keys and times of the examples enter DuckDB, so their other columns keep their types."""
+
+    dialect = DUCKDB
+
+    def __init__(self, examples: Any, query: Query, time: str, *, progress: bool) -> None:
+        for package in ("duckdb", "pyarrow", "tqdm"):
+            require_package(package, extra="history")
+        import pyarrow as pa
+
+        self.examples = examples = _read_examples(examples)
+        self._query, self._progress = query, progress
+        time_column, unit = split_time_unit(time, "time")
+        names = list(examples.column_names if isinstance(examples, pa.Table) else examples)
+        keys = {
+            name: _read_key(name, examples[name], key_type)
+            for name, key_type in _list_keys(query, names, time_column).items()
+        }
+        times = _read_example_times(time_column, examples[time_column], unit)
+        if any(len(key) != len(times) for key in keys.values()):
+            message = "the columns of the examples have different lengths; give one value for each row"
+            raise InvalidArgument(message, reason="UNEQUAL_LENGTHS", argument="examples")
+        self._asked = pa.table({ROW: np.arange(len(times)), TIME: times} | keys)
+
+    def aggregate(self, expressions: list[str]) -> list[Any]:
+        """Returns aggregates over the examples."""
+        import duckdb
+
+        with duckdb.connect() as database:
+            database.register("examples", self._asked)
+            return list(database.sql(f"SELECT {', '.join(expressions)} FROM examples").fetchall()[0])
+
+    def read_features(self, sources: dict[str, Source]) -> Iterator[pyarrow.RecordBatch]:
+        """Yields the features in the order of the examples. The query spills to a temporary folder."""
+        import duckdb
+        import pyarrow as pa
+
+        tables = [table for source in sources.values() for table in source.tables]
+        with (
+            tempfile.TemporaryDirectory(prefix="atoll-") as folder,
+            duckdb.connect(config={"temp_directory": folder}) as database,
+            self._show("reading changes", sum(read_statistics(tables, "num_records"))) as read,
+            self._show("joining examples", len(self._asked)) as joined,
+        ):
+            # DuckDB takes a stream for small, and would keep all changes in the hash table of a join.
+            database.sql("SET disabled_optimizers = 'join_order,build_side_probe_side'")
+            database.sql("SET enable_progress_bar = false")
+            database.register("examples", self._asked)
+            if self._query.defaults:
+                database.register("defaults", _new_defaults(self._query))
+            try:
+                for name, source in sources.items():
+                    stream = pa.RecordBatchReader.from_batches(source.schema, scan(source, progress=read))
+                    # The query reads the delays once for each view.
+                    database.register(name, stream.read_all() if name == "delays" else stream)
+                for batch in database.sql(self._query.to_sql(DUCKDB)).to_arrow_reader(RESULT_BATCH_ROWS):
+                    joined.update(len(batch))
+                    yield batch.select(range(self._asked.num_columns, batch.num_columns))
+            except (duckdb.Error, OSError) as error:
+                raise Error(
+                    f"cannot compute the training set ({error}). If a file is missing, the history was"
+                    " compacted"
+                    " meanwhile: call training_set again. If space is, set TMPDIR or use Spark"
+                ) from error
+
+    def _show(self, step: str, total: int) -> Any:
+        from tqdm import tqdm
+
+        options: dict[str, Any] = {"unit": " rows", "unit_scale": True, "delay": PROGRESS_DELAY_SECONDS}
+        return tqdm(desc=step, total=total, disable=not self._progress, leave=False, **options)
+
+
+def scan(source: Source, predicate: str | None = None, progress: Any = None) -> Iterator[pyarrow.RecordBatch]:
+    import pyarrow as pa
+
+    for table in source.tables:
+        names = [column.name for column in table.schema().fields if column.name in source.schema.names]
+        for batch in pa.RecordBatchReader.from_stream(table.scan(names, predicate)):
+            if progress is not None:
+                progress.update(len(batch))
+            columns = (batch[it.name] if it.name in names else pa.nulls(len(batch)) for it in source.schema)
+            arrays = [column.cast(kind) for column, kind in zip(columns, source.schema.types)]
+            yield pa.RecordBatch.from_arrays(arrays, schema=source.schema)
+
+
+def _read_examples(examples: Any) -> Any:
+    """Returns a pandas DataFrame, an Arrow table, or a dict of columns."""
+    import pyarrow as pa
+
+    if library_of(examples) == "pandas" and hasattr(examples, "columns"):
+        return examples.copy(deep=False)
+    if isinstance(examples, Mapping):
+        return dict(examples)
+    if hasattr(examples, "__arrow_c_stream__"):
+        return pa.table(examples)
+    if isinstance(examples, (list, tuple)) and all(isinstance(row, Mapping) for row in examples):
+        names = dict.fromkeys(name for row in examples for name in row)
+        return {name: [row.get(name) for row in examples] for name in names}
+    raise InvalidArgument(
+        f"examples is a {type(examples).__name__}; give a DataFrame of pandas, polars or Spark, an Arrow"
+        " table,"
+        " a dict of columns or a list of dicts",
+        argument="examples",
+    )
+
+
+def _read_key(name: str, data: object, key_type: FeatureType) -> pyarrow.Array:
+    import pyarrow as pa
+
+    column = read_column(data, name)
+    nulls = find_nulls(column, key_type)
+    convert = to_text if key_type.element in ("string", "bytes") else to_fixed_width
+    return pa.array(convert(name, column.values, nulls, key_type), to_arrow_type(key_type), mask=nulls)
+
+
+def _read_example_times(name: str, data: Any, unit: str | None) -> Any:
+    import pyarrow as pa
+
+    column = read_column(data, name)
+    if column.values.dtype.kind == "M":
+        kind = (data if isinstance(data, (pa.Array, pa.ChunkedArray)) else pa.array(data)).type
+        has_zone = getattr(kind, "value_type", kind).tz
+    else:
+        times = (time for time in column.values if isinstance(time, (date, np.datetime64)))
+        has_zone = column.values.dtype.kind != "O" or all(
+            isinstance(time, datetime) and time.tzinfo is not None for time in times
+        )
+    if not has_zone:
+        raise _without_zone(name, f'name their zone, in pandas with frame["{name}"].dt.tz_localize("UTC")')
+    return read_times(name, column, unit, "time")
+
+
+class SparkEngine:
+    """The executors read the files of the tables. The driver reads only their logs."""
+
+    dialect = SPARK
+
+    def __init__(self, examples: Any, query: Query, time: str) -> None:
+        from pyspark.sql import functions
+
+        self._query, self._session = query, examples.sparkSession
+        time_column, unit = split_time_unit(time, "time")
+        types = dict(examples.dtypes)
+        integers = ("tinyint", "smallint", "int", "bigint")
+        for name, key_type in _list_keys(query, examples.columns, time_column).items():
+            # Spark would compare them nevertheless, after a conversion that can make different keys equal.
+            allowed = {"int32": integers, "int64": integers, "bytes": ("binary",), "bool": ("boolean",)}
+            if types[name] not in allowed.get(key_type.element, (key_type.element,)):
+                raise wrong_type(name, key_type, f"the examples have {types[name]}", "cast the column")
+        quoted = f"`{time_column.replace('`', '``')}`"
+        if types[time_column] == "timestamp" and unit is None:
+            micros = f"unix_micros({quoted})"
+        elif types[time_column] in integers and unit is not None:
+            scale = {"s": "* 1000000", "ms": "* 1000", "us": "", "ns": "DIV 1000"}[unit]
+            micros = f"CAST({quoted} AS BIGINT) {scale}"
+        elif types[time_column] in ("timestamp_ntz", "date"):
+            raise _without_zone(time_column, "cast it to `timestamp`, which uses the zone of the session")
+        else:
+            advice = f'give timestamps, or integers with their unit: time="{time_column}:ms"'
+            raise wrong_type(time_column, "timestamp", f"the examples have {types[time_column]}", advice)
+        self._asked = examples.withColumns(
+            {ROW: functions.monotonically_increasing_id(), TIME: functions.expr(micros)}
+        )
+
+    def aggregate(self, expressions: list[str]) -> list[Any]:
+        """Returns aggregates over the examples."""
+        return list(self._asked.selectExpr(*expressions).first())
+
+    def to_frame(self, sources: dict[str, Source]) -> Any:
+        tables = {name: self._read(source) for name, source in sources.items()}
+        if self._query.defaults:
+            tables["defaults"] = self._session.createDataFrame(_new_defaults(self._query))
+        return self._session.sql(self._query.to_sql(SPARK), examples=self._asked, **tables).drop(ROW, TIME)
+
+    def _read(self, source: Source) -> Any:
+        empty = self._session.createDataFrame(source.schema.empty_table())
+        # The tables have no deletion vectors, so Spark needs no JAR for Delta. Hadoop calls S3 s3a.
+        files = [uri.replace("s3://", "s3a://", 1) for table in source.tables for uri in table.file_uris()]
+        return self._session.read.schema(empty.schema).parquet(*files) if files else empty

@@ -1,0 +1,178 @@
+"""The Delta tables of the history: where they are, how complete they are, and what they lack.
+
+`docs/reference/history.md` describes the tables.
+"""
+
+from __future__ import annotations
+
+import inspect
+import os
+import warnings
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from . import _messages as messages
+from ._features import format_micros
+from ._frames import require_package
+from .errors import Error, HistoryWarning, IncompleteHistory, InvalidArgument, NotFound
+
+if TYPE_CHECKING:
+    from deltalake import DeltaTable
+
+StorageOptions = Mapping[str, str] | None
+
+
+@dataclass(frozen=True)
+class Gap:
+    """A period in which the history of a view lacks changes. Times are microseconds since 1970."""
+
+    start: int
+    end: int
+    reason: str
+
+    def __str__(self) -> str:
+        start = f"from {format_micros(self.start)} " if self.start > 0 else ""
+        return f"{start}until {format_micros(self.end)}, because {self.reason}"
+
+
+def select_regions(
+    status: messages.HistoryStatusResponse, view: messages.TrainingView, *, allow_gaps: bool
+) -> list[messages.HistoryRegion]:
+    """Returns the regions that archive a view.
+
+    Raises:
+        InvalidArgument: The view has no history.
+        IncompleteHistory: One of its regions has none.
+    """
+    if not view.path:
+        raise InvalidArgument(
+            f"view {view.name} has `history: none`; remove that from its definition, or leave its"
+            " features out"
+        )
+    regions = [region for region in status.regions if region.name in view.regions]
+    archiving = [region for region in regions if region.url]
+    for region in regions:
+        if region.url:
+            continue
+        message = f"the writes of region {region.name} to view {view.name} are not archived: {region.problem}"
+        if not archiving:
+            raise IncompleteHistory(message)
+        if not allow_gaps:
+            raise IncompleteHistory(f"{message}. If it accepts no such writes, pass allow_gaps=True")
+    return archiving
+
+
+def select_store(
+    status: messages.HistoryStatusResponse, view: messages.TrainingView, name: str | None
+) -> list[messages.HistoryRegion]:
+    """Returns the regions that share the table of the region `name`, or the only table of the view."""
+    regions = select_regions(status, view, allow_gaps=True)
+    urls = {region.url for region in regions if name in (None, region.name)}
+    if len(urls) != 1:
+        names = ", ".join(region.name for region in regions)
+        raise InvalidArgument(
+            f"view {view.name} has tables in {names}; name one as `region`", argument="region"
+        )
+    return [region for region in regions if region.url in urls]
+
+
+def open_tables(
+    regions: list[messages.HistoryRegion],
+    path: str,
+    storage_options: StorageOptions,
+    *,
+    is_required: bool = False,
+) -> list[DeltaTable]:
+    """Opens a table in each object store of the regions.
+
+    Raises:
+        NotFound: A table does not exist.
+        Error: A table cannot be read, or another program has changed it.
+    """
+    stores = {region.url: region for region in sorted(regions, key=lambda region: region.is_writing)}
+    tables = []
+    for region in stores.values():
+        try:
+            tables.append(_open_table(f"{region.url}/{path}", region.endpoint, storage_options))
+        except NotFound:
+            # A region that has stopped for good has no tables for the views that were created later.
+            if region.is_writing or is_required:
+                raise
+    return tables
+
+
+def _open_table(url: str, endpoint: str, storage_options: StorageOptions) -> DeltaTable:
+    require_package("deltalake", extra="history")
+    from deltalake import DeltaTable
+    from deltalake.exceptions import DeltaError, TableNotFoundError
+
+    options = _endpoint_options(url, endpoint) | dict(storage_options or {})
+    try:
+        table = DeltaTable(url, storage_options=options)
+        [last_commit] = table.history(1)
+    except TableNotFoundError as error:
+        advice = "check the permission to list it, and `atoll history status`"
+        if url.startswith("file:"):
+            advice = "it is on the server's machine. Run this there, or give the region an object store"
+        raise NotFound(f"there is no table at {url}; {advice}") from error
+    except (DeltaError, OSError) as error:
+        raise Error(
+            f"cannot read the table at {url} ({error}); this process needs its own credentials for that"
+            " store,"
+            " in its environment or in `storage_options`"
+        ) from error
+    # Atoll adds nothing after the commit of another program, so such a commit is the last one.
+    if last_commit.get("engineInfo") != "Atoll":
+        raise Error(
+            f"another program has changed the table at {url} (version {table.version()},"
+            f" {last_commit.get('operation')}), so it no longer says what lookups returned; `atoll history"
+            " status` says how to repair it"
+        )
+    return table
+
+
+def _endpoint_options(url: str, endpoint: str) -> dict[str, str]:
+    if not url.startswith(("s3:", "s3a:")):
+        return {}
+    endpoint = endpoint or os.environ.get("AWS_ENDPOINT_URL", "")
+    if not endpoint:
+        return {}
+    return {"aws_endpoint_url": endpoint, "allow_http": str(endpoint.startswith("http:")).lower()}
+
+
+def read_gaps(tables: list[DeltaTable], view: messages.TrainingView) -> list[Gap]:
+    """Returns the gaps of a view in their order. Those that overlap, such as of several shards, are one."""
+    import pyarrow as pa
+
+    found: list[Gap] = []
+    for table in tables:
+        rows = pa.table(table.scan(predicate=f"view_id = {view.id}"))
+        starts, ends = (rows[name].cast(pa.int64()).to_pylist() for name in ("start_time", "end_time"))
+        found += map(Gap, starts, ends, rows["reason"].to_pylist())
+    gaps: list[Gap] = []
+    for gap in sorted(found, key=lambda gap: gap.start):
+        if gaps and gap.start <= gaps[-1].end:
+            gaps[-1] = Gap(gaps[-1].start, max(gaps[-1].end, gap.end), gaps[-1].reason)
+        else:
+            gaps.append(gap)
+    return gaps
+
+
+def read_statistics(tables: list[DeltaTable], name: str) -> list[int]:
+    """Returns a number from the log for each file, such as "num_records" or "min.event_time"."""
+    import pyarrow as pa
+
+    numbers: list[Any] = []
+    for table in tables:
+        if table.file_uris():
+            numbers += pa.table(table.get_add_actions(flatten=True))[name].cast(pa.int64()).to_pylist()
+    return numbers
+
+
+def warn(message: str) -> None:
+    """Warns in the name of the code that called the client."""
+    package = os.path.dirname(__file__)
+    frames = (frame.filename for frame in inspect.stack(0))
+    level = next((depth for depth, name in enumerate(frames, 1) if os.path.dirname(name) != package), 1)
+    warnings.warn(message, HistoryWarning, stacklevel=level)

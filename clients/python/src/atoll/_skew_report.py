@@ -1,0 +1,170 @@
+"""The result of a comparison between logged lookups and the history, as numbers and as a page."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass
+from html import escape
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+
+from ._features import format_micros
+from ._frames import require_package
+
+if TYPE_CHECKING:
+    import pandas
+    import pyarrow
+
+CAUSES = ("unexplained", "backfill", "in_flight", "unavailable", "gap", "definitions", "erased")
+
+# The page lists this many unexplained differences.
+LISTED_DIFFERENCES = 100
+
+# An empty bin counts as this share, because the index would be infinite.
+MIN_SHARE = 1e-4
+
+STYLE = """
+body { font: 15px system-ui, sans-serif; max-width: 70em; margin: 2em auto; padding: 0 1em }
+td, th { padding: .2em .7em; text-align: right } td:first-child, th:first-child { text-align: left }
+figure { display: inline-block; margin: 1em 2em 1em 0; vertical-align: top } svg text { font-size: 12px }
+.baseline { fill: #999; color: #666 } .recent { fill: #0072b2; color: #0072b2 }
+"""
+
+
+@dataclass(frozen=True)
+class Histogram:
+    """How many served values each bin has, in the baseline and in the period of the report."""
+
+    quantity: str
+    labels: list[str]
+    baseline: list[int]
+    recent: list[int]
+
+    @property
+    def stability_index(self) -> float | None:
+        """The population stability index; None if a period has no values."""
+        if not sum(self.baseline) or not sum(self.recent):
+            return None
+        old, new = (np.maximum(_to_shares(counts), MIN_SHARE) for counts in (self.baseline, self.recent))
+        return float(((new - old) * np.log(new / old)).sum())
+
+    def to_svg(self) -> str:
+        periods = {"baseline": _to_shares(self.baseline), "recent": _to_shares(self.recent)}
+        shapes = []
+        for number, label in enumerate(self.labels):
+            top = 22 * number
+            shapes.append(f'<text x="115" y="{top + 13}" text-anchor="end">{escape(label[:18])}</text>')
+            for offset, (period, shares) in zip((0, 9), periods.items()):
+                size = f'width="{200 * shares[number]:.1f}" height="8"'
+                title = f"<title>{period}: {shares[number]:.1%}</title>"
+                shapes.append(f'<rect class="{period}" x="120" y="{top + offset}" {size}>{title}</rect>')
+        return f'<svg role="img" width="320" height="{22 * len(self.labels)}">{"".join(shapes)}</svg>'
+
+
+@dataclass(frozen=True)
+class FeatureSkew:
+    name: str
+    values: int
+    causes: dict[str, int]
+    histogram: Histogram
+
+
+class SkewReport:
+    """How the values that a service returned differ from those in training sets, and how they drift.
+
+    Each difference has one of these causes. `backfill`: the training set has a backfilled value, which no
+    lookup returns; write the current rows too. `in_flight`: a write was on its way, within the staleness of
+    the lookup and two seconds. `unavailable`: the lookup could not read the value. `gap`: the history lacks
+    changes of that time. `definitions`: the TTL or the default has changed since, or the lookup asked for
+    no defaults. `erased`: the key was erased. `unexplained`: none of these; please report it as a bug.
+
+    Attributes:
+        unexplained: The number of differences without a cause.
+        drift: The population stability index of each feature between the baseline and the period of the
+            report. Above 0.25 is commonly taken as a large change. None if a period has no lookups.
+        differences: An Arrow table with a row for each difference: `feature`, `key`, `time`, `region`,
+            `served`, `trained` and `cause`.
+    """
+
+    def __init__(
+        self, service: str, start: int, end: int, features: list[FeatureSkew], differences: pyarrow.Table
+    ) -> None:
+        self._title = f"{service} from {format_micros(start)[:19]} to {format_micros(end)[:19]} UTC"
+        self._features = features
+        self.differences = differences
+        self.unexplained = sum(feature.causes.get("unexplained", 0) for feature in features)
+        self.drift = {feature.name: feature.histogram.stability_index for feature in features}
+
+    def __repr__(self) -> str:
+        return f"<SkewReport: {self._summarize()}>"
+
+    def __str__(self) -> str:
+        rows = _to_texts(self._list_features())
+        widths = [max(map(len, column)) for column in zip(*rows)]
+        lines = ["  ".join(text.ljust(width) for text, width in zip(row, widths)).rstrip() for row in rows]
+        return "\n".join([self._title, self._summarize(), "", *lines])
+
+    def to_pandas(self) -> pandas.DataFrame:
+        """Returns for each feature the number of logged values, its differences by cause, and its drift."""
+        require_package("pandas")
+        import pandas as pd
+
+        return pd.DataFrame(self._list_features()).set_index("feature")
+
+    def to_html(self, path: str | os.PathLike[str]) -> None:
+        """Writes a page with plots, which loads nothing from elsewhere. It contains keys and values."""
+        is_unexplained = [cause == "unexplained" for cause in self.differences["cause"].to_pylist()]
+        unexplained = self.differences.filter(np.array(is_unexplained, bool))[:LISTED_DIFFERENCES]
+        figures = [
+            f"<figure><figcaption>{escape(feature.name)} ({feature.histogram.quantity})</figcaption>"
+            f"{feature.histogram.to_svg()}</figure>"
+            for feature in self._features
+        ]
+        parts = [
+            '<!doctype html><html lang="en"><meta charset="utf-8">',
+            f"<title>Skew of {escape(self._title)}</title>",
+            f"<style>{STYLE}</style><h1>Skew of {escape(self._title)}</h1><p>{self._summarize()}.</p>",
+            _to_html_table(self._list_features()),
+            "<h2>The first unexplained differences</h2>" * bool(self.unexplained),
+            _to_html_table(unexplained.to_pylist()),
+            "<h2>Drift</h2><p>The shares of served values",
+            '<b class="baseline">in the baseline</b> (upper bars)',
+            'and <b class="recent">in this period</b> (lower bars).</p>',
+            *figures,
+        ]
+        Path(path).write_text("\n".join(parts), "utf-8")
+
+    def _summarize(self) -> str:
+        values = sum(feature.values for feature in self._features)
+        return f"{len(self.differences)} of {values} values differ, {self.unexplained} of them unexplained"
+
+    def _list_features(self) -> list[dict[str, Any]]:
+        return [
+            {"feature": feature.name, "values": feature.values}
+            | {cause: feature.causes.get(cause, 0) for cause in CAUSES}
+            | {"drift": self.drift[feature.name]}
+            for feature in self._features
+        ]
+
+
+def _to_shares(counts: list[int]) -> list[float]:
+    return [count / max(sum(counts), 1) for count in counts]
+
+
+def _to_texts(rows: list[dict[str, Any]]) -> list[list[str]]:
+    """Returns the header and the rows."""
+
+    def to_text(value: object) -> str:
+        return "-" if value is None else f"{value:.3f}" if isinstance(value, float) else str(value)
+
+    return [list(row) for row in rows[:1]] + [list(map(to_text, row.values())) for row in rows]
+
+
+def _to_html_table(rows: list[dict[str, Any]]) -> str:
+    lines = [
+        "".join(f"<td>{escape(text)}" if number else f"<th>{text}" for text in row)
+        for number, row in enumerate(_to_texts(rows))
+    ]
+    return f"<table><tr>{'<tr>'.join(lines)}</table>" if lines else ""

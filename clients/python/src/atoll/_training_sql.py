@@ -1,0 +1,279 @@
+"""The query of a training set: one SQL text for DuckDB and Spark. It has no IO.
+
+For each example and feature, the largest version wins among the changes that were visible at the example's
+time. Then the TTL and the default apply. `docs/explanation/history.md` says why no as-of join can do that.
+
+The query reads these tables:
+
+    examples    the join keys, ROW and TIME
+    changes_N   the history of the Nth view
+    delays      when late writes of other regions arrived; only with several regions
+    defaults    one row, with the column `_N` for the default of the Nth column; only if there is a default
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Literal
+
+from . import _messages as messages
+
+Known = Literal["available", "served", "event"]
+
+# The position of an example, and its time in microseconds since 1970.
+ROW, TIME = "_atoll_row", "_atoll_time"
+
+# A write of another region that took longer to arrive has a row in `delays`.
+EXPECTED_DELAY_MICROS = 1_000_000
+
+# From this size on, a float64 is rounded to an infinite float32.
+FLOAT32_OVERFLOW = "3.4028235677973366e38"
+INFINITY = "CAST('Infinity' AS DOUBLE)"
+
+
+@dataclass(frozen=True)
+class Dialect:
+    """All that differs between the engines.
+
+    Attributes:
+        micros: The function that returns the microseconds of a timestamp.
+        wide: An integer type of at least 126 bits.
+        max_by: The aggregate that returns the value with the largest version, also if it is null.
+        semi_join: The join that keeps the rows that have a match.
+        name, table: Formats that quote a name, and that refer to one of the tables.
+    """
+
+    micros: str
+    wide: str
+    max_by: str
+    semi_join: str
+    name: str
+    table: str
+
+
+DUCKDB = Dialect("epoch_us", "HUGEINT", "arg_max_null", "SEMI JOIN", '"{}"', "{}")
+SPARK = Dialect("unix_micros", "DECIMAL(38,0)", "max_by", "LEFT SEMI JOIN", "`{}`", "{{{}}}")
+
+
+@dataclass(frozen=True)
+class Query:
+    """What a training set asks for.
+
+    Attributes:
+        region: The id of the region whose lookups it repeats.
+        regions: The ids of all regions, in ascending order.
+        has_delays: Whether the writes of other regions take time to arrive.
+    """
+
+    views: list[messages.TrainingView]
+    columns: list[messages.TrainingColumn]
+    known: Known
+    region: int
+    regions: list[int]
+    has_delays: bool = True
+
+    @property
+    def needs_delays(self) -> bool:
+        return self.has_delays and self.known != "event" and len(self.regions) > 1
+
+    @property
+    def defaults(self) -> dict[str, messages.TrainingColumn]:
+        """The columns that have a default, by their names in the table `defaults`."""
+        numbered = enumerate(self.columns)
+        return {f"_{number}": column for number, column in numbered if column.HasField("default_json")}
+
+    def columns_of(self, view: int) -> dict[int, messages.TrainingColumn]:
+        return {number: column for number, column in enumerate(self.columns) if column.view == view}
+
+    def to_sql(self, dialect: Dialect) -> str:
+        """Returns the columns of `examples` and then the features, in the order of the examples."""
+        quote, table = dialect.name.format, dialect.table.format
+        steps = ",\n".join(_ViewQuery(self, view, dialect).to_sql() for view in range(len(self.views)))
+        columns = [
+            f"{_narrow(_with_default(number, column), column)} AS {quote(column.name)}"
+            for number, column in enumerate(self.columns)
+        ]
+        sources = [f"{table('examples')} AS e"]
+        if self.defaults:
+            sources.append(f"CROSS JOIN {table('defaults')} AS d")
+        for number, view in enumerate(self.views):
+            equal = [f"e.{quote(key.name)} = f{number}._k{index}" for index, key in enumerate(view.keys)]
+            equal.append(f"e.{TIME} = f{number}._t")
+            sources.append(f"LEFT JOIN features_{number} AS f{number} ON {' AND '.join(equal)}")
+        return f"WITH\n{steps}\nSELECT e.*,\n    {_each(columns)}\nFROM {_lines(sources)}\nORDER BY e.{ROW}"
+
+
+@dataclass(frozen=True)
+class _Cell:
+    """What has one winner: a feature, or one region's value of a feature with `combine`."""
+
+    name: str
+    source: str
+    is_set: str
+
+
+class _ViewQuery:
+    """The steps that lead from the changes of one view to its features for each key and time."""
+
+    def __init__(self, query: Query, number: int, dialect: Dialect) -> None:
+        self._query, self._number, self._dialect = query, number, dialect
+        self._view = query.views[number]
+        self._columns = query.columns_of(number)
+        self._cells = {number: self._list_cells(number, column) for number, column in self._columns.items()}
+
+    def to_sql(self) -> str:
+        n, dialect = self._number, self._dialect
+        quote, table, max_by = dialect.name.format, dialect.table.format, dialect.max_by
+        names = [quote(key.name) for key in self._view.keys]
+        keys = ", ".join(f"_k{index}" for index in range(len(names)))
+        named_keys = ", ".join(f"{name} AS _k{index}" for index, name in enumerate(names))
+        is_asked = " AND ".join(f"c.{name} = a._k{index}" for index, name in enumerate(names))
+        sources = [
+            f"c.{quote(column.table_column)} AS _f{number}" for number, column in self._columns.items()
+        ]
+        cells = [cell for cells in self._cells.values() for cell in cells]
+        # A deletion sets every cell to null.
+        versions = {cell: f"CASE WHEN _deleted OR {cell.is_set} THEN _version END" for cell in cells}
+        winners = [
+            f"{max_by}({c.source}, {v}) AS {c.name}, max({v}) AS {c.name}_v" for c, v in versions.items()
+        ]
+        winners_so_far = [
+            f"{max_by}({c.name}, {c.name}_v) OVER so_far AS {c.name},"
+            f" max({c.name}_v) OVER so_far AS {c.name}_v"
+            for c in cells
+        ]
+        return f"""-- {self._view.name}
+asked_{n} AS (SELECT DISTINCT {named_keys}, {TIME} AS _t FROM {table("examples")}),
+timeline_{n} AS (
+  SELECT {named_keys}, {self._visible_time()} AS _t, 0 AS _is_example,
+    {self._version()} AS _version,
+    _deleted, _nulls, _value_region, {", ".join(sources)}
+  FROM {table(f"changes_{n}")} AS c
+  {dialect.semi_join} asked_{n} AS a ON {is_asked}{self._join_delays()}
+  WHERE {"NOT _backfill" if self._query.known == "served" else "TRUE"}
+  UNION ALL
+  SELECT {keys}, _t, 1, {", ".join(["NULL"] * (4 + len(sources)))} FROM asked_{n}),
+-- Each change belongs to the first example that sees it.
+assigned_{n} AS (
+  SELECT *, min(CASE WHEN _is_example = 1 THEN _t END) OVER (
+    PARTITION BY {keys} ORDER BY _t DESC, _is_example DESC ROWS UNBOUNDED PRECEDING) AS _next
+  FROM timeline_{n}),
+-- The winner of each cell among the changes since the previous example.
+steps_{n} AS (
+  SELECT {keys}, _next AS _t,
+    {_each(winners)}
+  FROM assigned_{n} WHERE _next IS NOT NULL GROUP BY {keys}, _next),
+states_{n} AS (
+  SELECT {keys}, _t,
+    {_each(winners_so_far)}
+  FROM steps_{n} WINDOW so_far AS (PARTITION BY {keys} ORDER BY _t ROWS UNBOUNDED PRECEDING)),
+features_{n} AS (
+  SELECT {keys}, _t,
+    {_each([self._feature(number) for number in self._columns])}
+  FROM states_{n})"""
+
+    def _list_cells(self, number: int, column: messages.TrainingColumn) -> list[_Cell]:
+        source = f"_f{number}"
+        is_set = f"({source} IS NOT NULL OR array_contains(_nulls, '{column.table_column}'))"
+        if column.combine == "latest":
+            return [_Cell(f"_c{number}", source, is_set)]
+        return [
+            _Cell(f"_c{number}_{region}", source, f"{is_set} AND _value_region = {region}")
+            for region in self._query.regions
+        ]
+
+    def _visible_time(self) -> str:
+        micros = self._dialect.micros
+        time = f"{micros}({'event_time' if self._query.known == 'event' else '_known_time'})"
+        if self._query.needs_delays:
+            arrival = f"coalesce({micros}(_arrival), {time} + {EXPECTED_DELAY_MICROS})"
+            time = f"CASE WHEN _origin = {self._query.region} OR _backfill THEN {time} ELSE {arrival} END"
+        # An erasure hides the past too, also before the files are rewritten.
+        return f"CASE WHEN _erased THEN 0 ELSE {time} END"
+
+    def _join_delays(self) -> str:
+        if not self._query.needs_delays:
+            return ""
+        return f"""
+  LEFT JOIN (
+    SELECT origin AS _from, shard AS _in, first_known_time AS _first, last_known_time AS _last,
+      arrival_time AS _arrival
+    FROM {self._dialect.table.format("delays")}
+    WHERE region = {self._query.region} AND residency = {self._view.residency}) AS late
+    ON _from = _origin AND _in = _shard AND _known_time BETWEEN _first AND _last"""
+
+    def _version(self) -> str:
+        """One integer that is ordered as (event time, write time, origin, is a deletion)."""
+        event = self._first_version_at(f"{self._dialect.micros}(event_time)")
+        write = f"CAST(_write_time AS {self._dialect.wide}) * 1024"
+        return f"{event} + {write} + _origin * 2 + CAST(_deleted AS INT)"
+
+    def _first_version_at(self, event_micros: str) -> str:
+        return f"CAST({event_micros} AS {self._dialect.wide}) * {2**70}"
+
+    def _feature(self, number: int) -> str:
+        """The value of a feature, and for its default, whether a value or a null is served."""
+        column, cells = self._columns[number], self._cells[number]
+        is_fresh = "IS NOT NULL"
+        if self._view.HasField("ttl_us"):
+            is_fresh = f">= {self._first_version_at(f'_t - {self._view.ttl_us}')}"
+        values = [f"CASE WHEN {cell.name}_v {is_fresh} THEN {cell.name} END" for cell in cells]
+        value = f"{_combine(values, column, self._dialect)} AS _value{number}"
+        if not column.HasField("default_json") or column.default_for_null:
+            return value
+        is_written = " OR ".join(f"{cell.name}_v {is_fresh} AND {cell.name}_v % 2 = 0" for cell in cells)
+        return f"{value}, {is_written} AS _is_written{number}"
+
+
+def _combine(values: list[str], column: messages.TrainingColumn, dialect: Dialect) -> str:
+    """Combines the values of the regions as a gateway does. Nulls do not count, and NaN wins."""
+    if len(values) == 1:
+        return values[0]
+    listed, stored = ", ".join(values), column.stored_type
+    is_float = stored.startswith("float")
+    if column.combine == "max" or (column.combine == "sum" and stored == "bool"):
+        return f"greatest({listed})"
+    if column.combine == "min":
+        nan = f"WHEN isnan(greatest({listed})) THEN greatest({listed})"
+        return f"CASE {nan} ELSE least({listed}) END" if is_float else f"least({listed})"
+    total = " + ".join(
+        f"CAST(coalesce({it}, 0) AS {'DOUBLE' if is_float else dialect.wide})" for it in values
+    )
+    if stored == "float32":
+        infinite = f"sign({total}) * {INFINITY}"
+        total = f"CAST(CASE WHEN {_exceeds_float32(total)} THEN {infinite} ELSE {total} END AS FLOAT)"
+    elif not is_float:
+        limit, name = (2**31, "INT") if stored == "int32" else (2**63, "BIGINT")
+        total = f"CAST(greatest({-limit}, least({limit - 1}, {total})) AS {name})"
+    return f"CASE WHEN coalesce({listed}) IS NOT NULL THEN {total} END"
+
+
+def _with_default(number: int, column: messages.TrainingColumn) -> str:
+    value = f"f{column.view}._value{number}"
+    if not column.HasField("default_json"):
+        return value
+    if column.default_for_null:
+        return f"coalesce({value}, d._{number})"
+    return f"CASE WHEN f{column.view}._is_written{number} THEN {value} ELSE d._{number} END"
+
+
+def _narrow(value: str, column: messages.TrainingColumn) -> str:
+    """A service keeps the type that a feature had before it was widened. What does not fit is missing."""
+    if column.type == column.stored_type:
+        return value
+    if column.type == "int32":
+        return f"TRY_CAST({value} AS INT)"
+    return f"CASE WHEN NOT ({_exceeds_float32(value)}) THEN TRY_CAST({value} AS FLOAT) END"
+
+
+def _exceeds_float32(value: str) -> str:
+    # For both engines, NaN is larger than infinity.
+    return f"abs({value}) >= {FLOAT32_OVERFLOW} AND abs({value}) < {INFINITY}"
+
+
+def _each(items: list[str]) -> str:
+    return ",\n    ".join(items)
+
+
+def _lines(items: list[str]) -> str:
+    return "\n".join(items)

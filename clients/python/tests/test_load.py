@@ -1,0 +1,89 @@
+"""Loads from Arrow streams, and from tables that deltalake and pyiceberg wrote."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta, timezone
+from pathlib import Path
+from typing import Any
+
+import duckdb
+import pyarrow as pa
+import pytest
+from deltalake import DeltaTable, write_deltalake
+from pyiceberg.catalog.sql import SqlCatalog
+
+import atoll
+
+MONDAY = datetime(2024, 1, 1, tzinfo=timezone.utc)
+
+
+def new_rows(units: dict[str, int], day: int = 0) -> pa.Table:
+    times = [MONDAY + timedelta(days=day)] * len(units)
+    return pa.table({"code": list(units), "units": list(units.values()), "ts": times})
+
+
+def look_up(client: atoll.Client, *codes: str) -> list[Any]:
+    return client.lookup(features=["sales:units"], rows={"code": codes}, timeout=30).to_dict()["sales:units"]
+
+
+def test_stream_is_loaded_and_its_rejected_rows_are_counted(client: atoll.Client) -> None:
+    query = """SELECT 'stream' || n AS code, n AS units, 'x' AS other,
+        CASE WHEN n % 10 = 9 THEN 4000000000 ELSE 1700000000 END AS ts FROM range(25000) AS t(n)"""
+    stream = duckdb.connect().sql(query).to_arrow_reader(4_000)
+    loaded = client.load("sales", stream, event_time="ts:s", columns=["code", "units", "ts"])
+    assert (loaded.accepted, loaded.rejected, loaded.version) == (22_500, 2_500, None)
+    assert [row.row for row in loaded.rejected_rows] == list(range(9, 10_000, 10))
+    assert look_up(client, "stream24998", "stream24999") == [24_998, None]
+
+    with pytest.raises(atoll.InvalidArgument, match="no feature 'other'"):
+        client.load("sales", duckdb.sql(query), event_time="ts:s")
+    with pytest.raises(atoll.RowsRejected):
+        client.load("sales", new_rows({"future": 1}, day=99_999), event_time="ts")
+    with pytest.raises(atoll.InvalidArgument, match="give a DeltaTable"):
+        client.load("sales", "s3://lake/sales")
+
+
+def test_change_feed_brings_updates_and_deletions(client: atoll.Client, tmp_path: Path) -> None:
+    first = new_rows({"da": 1, "db": 2, "dc": 3, "dd": 4})
+    write_deltalake(tmp_path, first, configuration={"delta.enableChangeDataFeed": "true"})
+    loaded = client.load("sales", DeltaTable(tmp_path), event_time="ts")
+    assert (loaded.accepted, loaded.version) == (4, 0)
+
+    DeltaTable(tmp_path).update({"units": "10"}, predicate="code = 'da'")
+    DeltaTable(tmp_path).update({"code": "'de'"}, predicate="code = 'db'")
+    DeltaTable(tmp_path).delete("code IN ('dc', 'dd')")
+    write_deltalake(tmp_path, new_rows({"dd": 40}), mode="append")
+    DeltaTable(tmp_path).optimize.compact()
+    loaded = client.load("sales", DeltaTable(tmp_path), event_time="ts", after_version=0)
+    assert (loaded.accepted, loaded.deleted) == (3, 3)
+    assert look_up(client, "da", "db", "dc", "dd", "de") == [10, None, None, 40, 2]
+
+    write_deltalake(tmp_path, new_rows({"da": 11}, day=1), mode="overwrite")
+    loaded = client.load("sales", DeltaTable(tmp_path), event_time="ts", after_version=loaded.version)
+    assert look_up(client, "da", "dd", "de") == [11, None, None]
+    assert (
+        client.load("sales", DeltaTable(tmp_path), event_time="ts", after_version=loaded.version).accepted
+        == 0
+    )
+    with pytest.raises(atoll.InvalidArgument, match="created again"):
+        client.load("sales", DeltaTable(tmp_path), event_time="ts", after_version=99)
+
+
+def test_table_without_change_feed_is_refused(client: atoll.Client, tmp_path: Path) -> None:
+    write_deltalake(tmp_path, new_rows({"na": 1}))
+    write_deltalake(tmp_path, new_rows({"nb": 2}), mode="append")
+    with pytest.raises(atoll.Error, match="enableChangeDataFeed"):
+        client.load("sales", DeltaTable(tmp_path), event_time="ts", after_version=0)
+
+
+@pytest.mark.filterwarnings("ignore:::pyiceberg")
+def test_iceberg_table_is_loaded_without_its_deleted_rows(client: atoll.Client, tmp_path: Path) -> None:
+    catalog = SqlCatalog("lake", uri="sqlite:///:memory:", warehouse=tmp_path.as_uri())
+    catalog.create_namespace("shop")
+    rows = new_rows({"ia": 1, "ib": 2})
+    table = catalog.create_table("shop.sales", rows.schema)
+    table.append(rows)
+    table.delete("code = 'ia'")
+    assert client.load("sales", table, event_time="ts").accepted == 1
+    assert look_up(client, "ia", "ib") == [None, 2]
+    catalog.close()

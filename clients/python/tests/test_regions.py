@@ -1,0 +1,167 @@
+"""Three regions under random writes, a kill and a freeze: the history explains all that they served."""
+
+from __future__ import annotations
+
+import random
+import signal
+import subprocess
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, suppress
+from datetime import datetime, timedelta, timezone
+from pathlib import Path
+
+import pandas as pd
+import pyarrow as pa
+import pytest
+from server import find_binary, find_port, wait_for, wait_until_ready
+from test_skew import log_all
+from test_training_set import DAY, PROFILE, define
+
+import atoll
+
+# Two regions share their tables.
+STORES = {"eu": "shared", "us": "shared", "ap": "own"}
+LISTENERS = ["grpc", "http", "peer", "link", "gossip"]
+KEYS = {"user_id": [0, 1, 2, 3], "code": ["a", "b", "a", "b"]}
+
+
+class Region:
+    """One node, and a client that writes and looks up at random until it is stopped."""
+
+    def __init__(self, name: str, folder: Path, port: int, seeds: list[str]) -> None:
+        self.name, self._folder, self.port = name, folder, port
+        listen = "".join(f'{it} = "127.0.0.1:{port + number}"\n' for number, it in enumerate(LISTENERS))
+        node = f'name = "{name}-0"\nregion = "{name}"\ndata_dir = "{folder / name}"'
+        (folder / f"{name}.toml").write_text(
+            f"[node]\n{node}\n[cluster]\nseeds = {seeds}\n[listen]\n{listen}"
+        )
+        self.client = atoll.Client(f"127.0.0.1:{port}", project="shop")
+        self.steps = 0
+        self.start()
+
+    def start(self) -> None:
+        command = [find_binary(), "serve", "--config", self._folder / f"{self.name}.toml"]
+        with open(self._folder / f"{self.name}.log", "ab") as log:
+            self.process = subprocess.Popen(command, stdout=log, stderr=log)
+
+    def kill(self) -> None:
+        self.process.kill()
+        self.process.wait()
+
+    def work(self, stop: threading.Event) -> None:
+        draw = random.Random(self.name)
+        while not stop.wait(0.02):
+            event_time = datetime.now(timezone.utc) - draw.choice([0, 0, 0, 1, 11]) * DAY
+            names, key = draw.sample(list(PROFILE), 3), {"user_id": draw.randrange(4)}
+            row = {name: None if draw.random() < 0.2 else PROFILE[name][1](draw) for name in names}
+            with suppress(atoll.Unavailable, atoll.DeadlineExceeded):
+                if draw.random() < 0.03:
+                    self.client.delete("profile", key, event_time=event_time, timeout=1)
+                else:
+                    self.client.write("profile", [key | row], event_time=event_time, timeout=1)
+                self.client.lookup("ranking", rows=KEYS)
+                self.steps += 1
+
+
+@pytest.fixture
+def regions(tmp_path: Path) -> Iterator[list[Region]]:
+    first = find_port(len(STORES) * len(LISTENERS))
+    ports = [first + number * len(LISTENERS) for number in range(len(STORES))]
+    seeds = [f"127.0.0.1:{port + LISTENERS.index('peer')}" for port in ports]
+    cluster = '[cluster]\nname = "lab"\nshards = 4\n'
+    for name, store in STORES.items():
+        (tmp_path / store).mkdir(exist_ok=True)
+        cluster += (
+            f'[[region]]\nname = "{name}"\ncopies = 1\nobject_store.url = "{(tmp_path / store).as_uri()}"\n'
+        )
+    (tmp_path / "cluster.toml").write_text(cluster)
+    with ExitStack() as cleanup:
+        regions = []
+        for name, port in zip(STORES, ports):
+            regions.append(Region(name, tmp_path, port, seeds))
+            cleanup.callback(regions[-1].kill)
+            cleanup.enter_context(regions[-1].client)
+        init = [find_binary(), "init", "--at", seeds[0], "--config", tmp_path / "cluster.toml"]
+        wait_for("the cluster", lambda: subprocess.run(init, capture_output=True).returncode == 0)
+        for region in regions:
+            wait_until_ready(region.process, region.port)
+        yield regions
+
+
+def succeeds(call: Callable[[], object]) -> bool:
+    with suppress(atoll.NotFound, atoll.Stale, atoll.Unavailable, atoll.DeadlineExceeded):
+        call()
+        return True
+    return False
+
+
+def wait_until_fresh(regions: list[Region]) -> None:
+    for region in regions:
+
+        def look_up(client: atoll.Client = region.client) -> None:
+            client.lookup("ranking", rows=KEYS, max_staleness="2s")
+
+        wait_for(f"region {region.name} to catch up", lambda: succeeds(look_up))
+
+
+def let_work(regions: list[Region], steps: int) -> None:
+    goals = [region.steps + steps for region in regions]
+    wait_for("more writes", lambda: all(it.steps >= goal for it, goal in zip(regions, goals)))
+
+
+def test_no_difference_is_unexplained_and_late_arrivals_are_known(regions: list[Region]) -> None:
+    eu, us, ap = regions
+    log_all(eu.client)
+    wait_until_fresh(regions)
+    stop = threading.Event()
+    workers = [threading.Thread(target=region.work, args=(stop,)) for region in regions]
+    try:
+        for worker in workers:
+            worker.start()
+        let_work(regions, 50)
+        us.kill()
+        let_work([eu, ap], 50)
+        us.start()
+        let_work(regions, 50)
+        wait_for("the new schema", lambda: succeeds(lambda: define(eu.client, level={"type": "int64"})))
+
+        # The frozen region gets this write seconds after the others.
+        ap.process.send_signal(signal.SIGSTOP)
+        eu.client.write("pair", {"user_id": 0, "code": "a", "clicks": 7})
+        late = datetime.now(timezone.utc) + timedelta(seconds=3)
+        wait_for("the example's time", lambda: datetime.now(timezone.utc) > late + timedelta(seconds=1))
+        example = [{"user_id": 0, "code": "a", "event_time": late}]
+        with pytest.raises(atoll.DeadlineExceeded, match="may not have received all writes of ap"):
+            eu.client.training_set(example, features=["pair:*"], timeout=10)
+        ap.process.send_signal(signal.SIGCONT)
+        wait_until_fresh(regions)
+        let_work(regions, 50)
+    finally:
+        stop.set()
+        for worker in workers:
+            worker.join()
+
+    seen = [it.client.training_set(example, features=["pair:*"]).to_numpy().item() for it in (eu, ap)]
+    assert seen == [7, 0]
+
+    report = eu.client.skew_report("ranking")
+    assert report.unexplained == 0, report.differences.to_pandas().query("cause == 'unexplained'").to_string()
+    assert set(report.differences["region"].to_pylist()) == set(STORES)
+    assert set(report.differences["cause"].to_pylist()) <= {"in_flight", "unavailable"}
+
+    # Once all writes have arrived, each region serves exactly what a training set has.
+    settled = datetime.now(timezone.utc) + timedelta(seconds=3)
+    wait_for("the writes to be older than the staleness", lambda: datetime.now(timezone.utc) > settled)
+    wait_until_fresh(regions)
+    examples = pd.DataFrame(KEYS).assign(event_time=datetime.now(timezone.utc))
+    for region in regions:
+        served = region.client.lookup("ranking", rows=KEYS, timeout=30).to_arrow()
+        assert (
+            region.client.training_set(examples, "ranking").to_arrow().select(served.column_names) == served
+        )
+    origins = [
+        set(pa.table(eu.client.history("profile", region=name).scan())["_origin"].to_pylist())
+        for name in ("us", "ap")
+    ]
+    assert list(map(len, origins)) == [2, 1]

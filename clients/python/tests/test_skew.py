@@ -1,0 +1,134 @@
+"""Logged lookups of a real server, and the skew report."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from datetime import datetime, timedelta, timezone
+from pathlib import Path
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+from server import find_binary, run_server
+from test_documentation import PACKAGE, REPOSITORY
+from test_training_set import JANUARY, PROFILE, define, write_randomly
+
+import atoll
+from atoll.__main__ import main
+
+
+@pytest.fixture(scope="module")
+def own_address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """A server whose files the tests may damage."""
+    with run_server(tmp_path_factory.mktemp("server")) as address:
+        yield address
+
+
+def log_all(client: atoll.Client) -> None:
+    define(client)
+    [service] = client.definitions().content["services"]
+    assert "log" in str(client.plan({"services": [service | {"log": "100%"}]}))
+    client.apply({"services": [service | {"log": "100%"}]})
+
+
+def wait_for_report(client: atoll.Client, values: int) -> atoll.SkewReport:
+    """Returns the first report that has all lookups. No flush waits for the gateway's buffer."""
+    for _ in range(20):
+        report = client.skew_report("ranking")
+        if report.to_pandas()["values"]["pair:clicks"] >= values:
+            return report
+    raise AssertionError("some lookups were not logged")
+
+
+def test_lookups_during_random_writes_have_no_unexplained_difference(own_address: str) -> None:
+    with atoll.Client(own_address, project="busy") as client:
+        log_all(client)
+        writer = threading.Thread(target=write_randomly, args=(client, 4, 100))
+        writer.start()
+        count = 5 * 100
+        while writer.is_alive():
+            client.lookup("ranking", shared={"user_id": count % 3}, rows={"code": ["a", "b"]}, timeout=30)
+            count += 2
+        client.lookup("ranking", shared={"user_id": 9, "code": "a"}, defaults=False, timeout=30)
+        client.backfill(
+            "pair", {"user_id": 8, "code": "a", "clicks": 1}, event_time=JANUARY, known_after="0s"
+        )
+        client.lookup("ranking", shared={"user_id": 8, "code": "a"}, timeout=30)
+        report = wait_for_report(client, count + 2)
+        summary = report.to_pandas()
+        assert report.unexplained == 0, report.differences.to_pandas().query("cause == 'unexplained'")
+        assert (len(summary), summary["values"]["pair:clicks"]) == (1 + len(PROFILE), count + 2)
+        assert (summary["definitions"]["pair:clicks"], summary["backfill"]["pair:clicks"]) == (1, 1)
+
+
+def test_wrong_history_and_drift_fail_the_command(
+    own_address: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with atoll.Client(own_address, project="wrong") as client:
+        log_all(client)
+        command = ["skew", "ranking", "--project", "wrong", "--gateway", own_address]
+        assert main(command) == 2
+        assert "check that it has `log`" in capsys.readouterr().err
+
+        keys = {"user_id": list(range(50)), "code": ["<b>"] * 50}
+        client.write("pair", keys | {"clicks": range(50)})
+        client.lookup("ranking", rows=keys, timeout=30)
+        between = datetime.now(timezone.utc)
+        assert wait_for_report(client, 50).drift["pair:clicks"] is None
+        client.write("pair", keys | {"clicks": range(100, 150)})
+        client.lookup("ranking", rows=keys, timeout=30)
+        wait_for_report(client, 100)
+        assert main(command) == 0
+
+        since = between.isoformat()
+        assert main([*command, "--since", since, "--baseline", "1h", "--max-drift", "0.25"]) == 1
+        assert "error: pair:clicks has drifted" in capsys.readouterr().err
+
+        # What an archiver would have written that gets one value of each batch wrong.
+        for file in client.history("pair").file_uris():
+            rows = pq.read_table(file)
+            clicks = [-1 if value in (7, 107) else value for value in rows["clicks"].to_pylist()]
+            rewrite(Path(file), rows.set_column(rows.num_columns - 1, "clicks", pa.array(clicks)))
+        assert main([*command, "--html", str(tmp_path / "skew.html")]) == 1
+        assert "error: 2 differences are unexplained" in capsys.readouterr().err
+        page = (tmp_path / "skew.html").read_text()
+        assert "user_id=7, code=&lt;b&gt;" in page and page.count("<svg") == 1 + len(PROFILE)
+
+
+def rewrite(file: Path, rows: pa.Table) -> None:
+    """Replaces a file by one of the same size, because readers take the size from the log."""
+    sink = pa.BufferOutputStream()
+    pq.write_table(
+        rows, sink, compression="zstd", store_schema=False, write_statistics=False, use_dictionary=False
+    )
+    data = sink.getvalue().to_pybytes()
+    footer = len(data) - 8 - int.from_bytes(data[-8:-4], "little")
+    file.write_bytes(data[:footer] + bytes(file.stat().st_size - len(data)) + data[footer:])
+
+
+def test_commands_of_the_guide_work(own_address: str, tmp_path: Path) -> None:
+    with atoll.Client(own_address, project="shop") as client:
+        item = {"name": "item", "keys": [{"name": "code", "type": "string"}]}
+        view = {"name": "item_sales", "entity": "item", "features": [{"name": "units", "type": "int64"}]}
+        service = {"name": "item_ranking_v1", "features": ["item_sales:*"], "log": "100%"}
+        client.apply({"entities": [item], "views": [view], "services": [service]})
+        client.lookup("item_ranking_v1", rows={"code": ["a"]}, timeout=30)
+        past = pa.table({"code": ["a"], "units": [5], "event_time": [JANUARY]})
+        pq.write_table(past, tmp_path / "last-year.parquet")
+
+        (tmp_path / "atoll").symlink_to(find_binary())
+        variables = {"PATH": f"{tmp_path}:{Path(sys.executable).parent}:{os.environ['PATH']}"}
+        variables |= {"ATOLL_GATEWAY": own_address, "PYTHONPATH": str(PACKAGE / "src")}
+        page = (REPOSITORY / "docs" / "how-to" / "train-a-model.md").read_text()
+        _, backfill, skew = re.findall(r"```sh\n(.*?)```", page, re.DOTALL)
+        command = ["bash", "-ec", backfill + skew]
+        output = subprocess.check_output(command, cwd=tmp_path, env=os.environ | variables, text=True)
+        assert "1 of 1 values differ, 0 of them unexplained" in output
+
+        examples = {"code": ["a"], "event_time": [JANUARY + timedelta(hours=26)]}
+        assert client.training_set(examples, "item_ranking_v1").to_numpy().tolist() == [[5]]

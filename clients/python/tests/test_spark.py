@@ -1,0 +1,104 @@
+"""Spark with executors in processes of their own: training sets, and the format "atoll"."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pyspark
+import pytest
+from pyspark.sql import SparkSession
+from test_training_set import JANUARY, define, write_randomly
+from test_training_sql import SECOND, Histories, new_query
+
+import atoll
+import atoll.spark
+from atoll._engines import SparkEngine
+
+# Spark leaves its sockets to the garbage collector, and warns of pandas 3.
+pytestmark = pytest.mark.filterwarnings(
+    "ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning", "ignore:::pyspark"
+)
+
+
+@pytest.fixture(scope="module")
+def spark(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SparkSession]:
+    if shutil.which("java") is None:
+        (pytest.fail if os.environ.get("CI") == "true" else pytest.skip)("Spark needs Java 17 or later")
+    folder, java_options = tmp_path_factory.mktemp("spark"), "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC"
+    settings: dict[str, Any] = {
+        "ui.enabled": False,
+        "sql.shuffle.partitions": 3,
+        "sql.session.timeZone": "Europe/Berlin",
+        "sql.warehouse.dir": str(folder),
+        "driver.extraJavaOptions": java_options,
+        "executor.extraJavaOptions": java_options,
+        "task.maxFailures": 1,
+    }
+    variables = {"SPARK_HOME": str(Path(pyspark.__file__).parent), "PYSPARK_PYTHON": sys.executable}
+    with pytest.MonkeyPatch.context() as patch:
+        for name, value in (variables | {"SPARK_LOCAL_IP": "127.0.0.1"}).items():
+            patch.setenv(name, value)
+        builder = SparkSession.Builder().master("local-cluster[2,1,1024]")
+        session = builder.config(
+            map={f"spark.{name}": value for name, value in settings.items()}
+        ).getOrCreate()
+        atoll.spark.register(session)
+        yield session
+        session.stop()
+
+
+def test_query_equals_the_replay(spark: SparkSession, tmp_path: Path) -> None:
+    histories = Histories(tmp_path, 200)
+    engine = SparkEngine(spark.createDataFrame(histories.examples), new_query("served", 10 * SECOND), "at:us")
+    histories.check(engine.to_frame(histories.sources).toArrow(), "served", 10 * SECOND)
+
+
+def test_training_set_equals_that_of_duckdb(spark: SparkSession, address: str) -> None:
+    with atoll.Client(address, project="on_spark") as client:
+        define(client)
+        examples = pa.Table.from_pandas(write_randomly(client, seed=3, steps=40)[0], preserve_index=False)
+        frame = spark.createDataFrame(examples)
+        result = client.training_set(frame, "ranking", time="at").to_spark().toArrow()
+        assert (
+            result.to_pylist() == client.training_set(examples, "ranking", time="at").to_arrow().to_pylist()
+        )
+
+        for column, kind, message in [("at", "timestamp_ntz", "time zone"), ("user_id", "double", "cast")]:
+            with pytest.raises(atoll.InvalidArgument, match=message):
+                client.training_set(frame.withColumn(column, frame[column].cast(kind)), "ranking", time="at")
+
+
+def test_frames_and_streams_are_written(spark: SparkSession, address: str, tmp_path: Path) -> None:
+    options = {"address": address, "project": "from_spark", "view": "pair", "event_time": "ts"}
+    clicks = [2**60 + 1, None, 3]
+    rows = pa.table({"user_id": [1, 2, 3], "code": ["a"] * 3, "clicks": clicks, "ts": [JANUARY] * 3})
+    frame = spark.createDataFrame(rows).repartition(2)
+    with atoll.Client(address, project="from_spark") as client:
+        define(client)
+
+        def look_up() -> atoll.LookupResult:
+            return client.lookup(features=["pair:*"], rows=rows, event_times=True, timeout=30)
+
+        frame.write.format("atoll").options(**options).mode("append").save()
+        assert look_up().to_dict()["pair:clicks"] == clicks
+        assert look_up().event_times[0, 0].item() == JANUARY.replace(tzinfo=None)
+
+        (tmp_path / "new").mkdir()
+        pq.write_table(rows.set_column(2, "clicks", [[4, 5, 6]]), tmp_path / "new" / "rows.parquet")
+        stream = spark.readStream.schema(frame.schema).parquet(str(tmp_path / "new")).writeStream
+        stream = stream.format("atoll").options(**options, checkpointLocation=str(tmp_path / "state"))
+        stream.trigger(availableNow=True).start().awaitTermination()
+        assert look_up().to_dict()["pair:clicks"] == [4, 5, 6]
+
+        with pytest.raises(Exception, match=r'use mode\("append"\)'):
+            frame.write.format("atoll").options(**options).mode("overwrite").save()
+        future = frame.selectExpr("user_id", "code", "clicks", "ts + make_interval((user_id - 1) * 99) AS ts")
+        with pytest.raises(Exception, match="rejected 2 rows, and has written the others"):
+            future.coalesce(1).write.format("atoll").options(**options).mode("append").save()

@@ -1,0 +1,82 @@
+//! Keeps a sample of the lookups of services with `log`, until the history takes them.
+//!
+//! A lookup only hands over the buffers that it no longer needs. If the history is behind, it is dropped.
+
+use super::{
+    EncodedResponse, FeatureSelection,
+    fetch::{KeyBatch, NodeRows},
+    staging::StagedRows,
+};
+use parking_lot::Mutex;
+use proto::time::EventTime;
+use std::{
+    mem,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+use tokio::sync::Notify;
+
+/// What one lookup returned.
+#[derive(Debug)]
+pub struct LoggedLookup {
+    pub service: String,
+    /// The time to which the TTLs were applied.
+    pub time: EventTime,
+    pub selection: Arc<FeatureSelection>,
+    /// For each group of the selection: its keys, and whether all rows share the one key.
+    pub keys: Vec<(KeyBatch, bool)>,
+    /// The values as they were served, with their defaults. A matrix has rounded them afterwards.
+    pub node_rows: Vec<NodeRows>,
+    /// Has the statuses and the staleness.
+    pub response: EncodedResponse,
+}
+
+impl LoggedLookup {
+    fn estimate_bytes(&self) -> usize {
+        let views = self.node_rows.iter().flat_map(|rows| &rows.groups).flat_map(|it| &it.views);
+        let keys = self.keys.iter().map(|(keys, _)| keys.total_bytes() + 8 * keys.len());
+        let rows = views.map(|it| size_of::<StagedRows>() + it.estimate_encoded_bytes());
+        size_of::<Self>() + self.response.message_bytes() + keys.chain(rows).sum::<usize>()
+    }
+}
+
+/// A buffer of limited size.
+#[derive(Debug)]
+pub struct LookupLog {
+    /// The lookups, and their bytes.
+    buffer: Mutex<(Vec<LoggedLookup>, usize)>,
+    max_bytes: usize,
+    half_full: Notify,
+    /// Lookups that were sampled, and are not in the history.
+    pub dropped: AtomicU64,
+}
+
+impl LookupLog {
+    pub fn new(max_bytes: usize) -> Self {
+        Self { buffer: Mutex::default(), max_bytes, half_full: Notify::new(), dropped: 0.into() }
+    }
+
+    pub(super) fn push(&self, lookup: LoggedLookup) {
+        let new_bytes = lookup.estimate_bytes();
+        let (lookups, bytes) = &mut *self.buffer.lock();
+        if *bytes + new_bytes > self.max_bytes {
+            self.dropped.fetch_add(1, Ordering::Relaxed);
+            return;
+        }
+        lookups.push(lookup);
+        *bytes += new_bytes;
+        if *bytes > self.max_bytes / 2 {
+            self.half_full.notify_one();
+        }
+    }
+
+    pub async fn wait_until_half_full(&self) {
+        self.half_full.notified().await;
+    }
+
+    pub fn take(&self) -> Vec<LoggedLookup> {
+        mem::take(&mut *self.buffer.lock()).0
+    }
+}

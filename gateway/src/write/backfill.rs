@@ -1,0 +1,133 @@
+//! A backfill: rows are parsed like those of a write, get the time at which they became known, and go to
+//! the history instead of their shards.
+
+use super::{
+    CompletedWrite, WriteExecutor, count_rows_of_writes,
+    merge::encode_rejection,
+    rows::{ParsedRows, RoutedRow, RowParser},
+};
+use crate::{catalog::GatewayCatalog, cluster::ClusterBackend, error::ApiError};
+use proto::{
+    id::RegionId,
+    limits::MAX_FUTURE,
+    name::KNOWN_TIME,
+    panic_guard::catch_async_decoder_panic,
+    reason::{ErrorReason, RequestError},
+    request::RowRejection,
+    time::EventTime,
+};
+use std::time::Duration;
+use wire::{codec::concat_pieces, packed};
+
+/// The valid rows of one request, in their order.
+#[derive(Debug)]
+pub struct BackfillBatch {
+    /// Each row has an event time, and comes with the time at which it became known.
+    pub rows: Vec<(RoutedRow, EventTime)>,
+    /// The region whose regional value is written, in features with `combine`.
+    pub value_region: RegionId,
+    /// The number of the request in its backfill.
+    pub sequence: u64,
+}
+
+enum KnownTimes {
+    AfterEvent(Duration),
+    /// Microseconds since 1970 for each row that has them.
+    Each(Vec<Option<i64>>),
+}
+
+impl WriteExecutor {
+    /// Executes a write request that has [`packed::WriteRequest::backfill`].
+    pub async fn backfill(
+        &self,
+        catalog: &GatewayCatalog,
+        request: &packed::WriteRequest,
+        cluster: &dyn ClusterBackend,
+    ) -> Result<CompletedWrite, ApiError> {
+        let ([view_rows], Some(backfill)) = (&request.writes[..], request.backfill) else {
+            let message = "a backfill has the rows of one view; send a request for each view";
+            return Err(ApiError::for_field(ErrorReason::InvalidRequest, "writes", message));
+        };
+        let row_count = count_rows_of_writes(std::iter::once(&view_rows.keys[..]))?[0];
+        let mut view_rows = view_rows.clone();
+        let known_times = take_known_times(&mut view_rows, backfill, row_count)?;
+        let parser = RowParser { catalog, project: catalog.project(&request.project)? };
+        let mut parsed = ParsedRows::default();
+        catch_async_decoder_panic(parser.parse_writes(0, &view_rows, &mut parsed)).await??;
+
+        let now = EventTime::saturating(self.clock.now().wall_micros);
+        let (mut rows, mut rejected) = (Vec::new(), parsed.rejected);
+        for routed in parsed.rows {
+            match known_times.for_row(&routed, now) {
+                Ok(known_time) => rows.push((routed, known_time)),
+                Err(error) => rejected.push(RowRejection { write: 0, row: routed.row.row, error }),
+            }
+        }
+        rejected.sort_by_key(|rejection| rejection.row);
+        let response = packed::WriteResponse {
+            request_id: request.request_id.clone(),
+            accepted: rows.len() as u64,
+            rejected: rejected.into_iter().map(encode_rejection).collect(),
+            region: self.region.clone(),
+            ..Default::default()
+        };
+        let value_region = self.value_region(catalog, &request.value_region)?;
+        cluster.backfill(BackfillBatch { rows, value_region, sequence: backfill.sequence }).await?;
+        Ok(CompletedWrite { response, slowest: None })
+    }
+}
+
+/// Returns the known times, and removes their column from the features.
+fn take_known_times(
+    rows: &mut packed::ViewRows,
+    backfill: packed::Backfill,
+    row_count: usize,
+) -> Result<KnownTimes, ApiError> {
+    let refuse = |message| ApiError::for_field(ErrorReason::InvalidRequest, KNOWN_TIME, message);
+    let index = rows.features.iter().position(|column| column.feature == KNOWN_TIME);
+    let column = match (index, backfill.known_after_us) {
+        (None, Some(micros)) => return Ok(KnownTimes::AfterEvent(Duration::from_micros(micros))),
+        (Some(index), None) => rows.features.remove(index),
+        (None, None) | (Some(_), Some(_)) => {
+            return Err(refuse("a backfill needs either known_after_us or the column _known_time"));
+        }
+    };
+    let times = concat_pieces(&column.i64);
+    let has_value = |row| column.cells.get(row).is_none_or(|cell| *cell == 1);
+    if times.len() != 8 * row_count && (0..row_count).any(has_value) {
+        return Err(refuse("the column _known_time needs one timestamp for each row"));
+    }
+    let time = |row| has_value(row).then(|| i64::from_le_bytes(times.as_chunks().0[row]));
+    Ok(KnownTimes::Each((0..row_count).map(time).collect()))
+}
+
+impl KnownTimes {
+    fn for_row(&self, routed: &RoutedRow, now: EventTime) -> Result<EventTime, RequestError> {
+        let refuse = |field, message: &str| {
+            RequestError::for_field(ErrorReason::InvalidRequest, field, message)
+        };
+        let event_time = routed.row.event_time;
+        let event_time = event_time
+            .ok_or_else(|| refuse("event_time", "each row of a backfill needs an event time"))?;
+        let known_time = match self {
+            Self::AfterEvent(delay) => Some(event_time.plus(*delay)),
+            Self::Each(times) => times[routed.row.row as usize].and_then(EventTime::from_micros),
+        };
+        match known_time.filter(|time| *time >= EventTime::FIRST_ACCEPTED) {
+            None => Err(refuse(
+                KNOWN_TIME,
+                "the known time is null or before 1971; give the time at which the row could first be looked up",
+            )),
+            Some(time) if time > now => Err(refuse(
+                KNOWN_TIME,
+                "the known time is in the future; a backfill is for past rows, so write this one as usual",
+            )),
+            // No write would have been accepted then, and an erasure would not hide it.
+            Some(time) if event_time > time.plus(MAX_FUTURE) => Err(refuse(
+                KNOWN_TIME,
+                "the known time is before the event time, so examples would see their future; check that the columns are not swapped",
+            )),
+            Some(time) => Ok(time),
+        }
+    }
+}

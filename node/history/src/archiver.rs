@@ -1,0 +1,368 @@
+//! The archiver of a node: decides when a batch is due, collects it from the shards that the node leads,
+//! and proposes it.
+//!
+//! Committed entries are the same on all replicas, and the group accepts each range once. So leading a
+//! shard only avoids repeated work, and a former primary may still complete a batch.
+
+use crate::{
+    History,
+    batch::{BatchWriter, Gap, PendingRows},
+    collect::{Collector, LogRead},
+    run_in_background,
+};
+use anyhow::{Context as _, ensure};
+use proto::id::{Incarnation, LogPosition, ShardId, ViewId};
+use raft::placement::{
+    Placement,
+    archive::{ArchivePosition, ArchiveRange},
+    command::PlacementError,
+};
+use replication::{ReplicaRole, injected_bug::InjectedBug};
+use runtime::{wait_for_next_period, workers::record_error};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+use tokio::time::{Instant, sleep};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// While a flush waits, the archiver checks this often whether the shards have closed its time.
+const FLUSH_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// After that long, a flush goes on with the shards that have.
+const FLUSH_PATIENCE: Duration = Duration::from_secs(2);
+/// How long a new primary that lacks entries waits for its predecessor to archive them.
+const GAP_PATIENCE: Duration = Duration::from_secs(10);
+
+/// How long a shard is left out of batches after it had to wait, and after an error.
+const WAIT_PAUSE: Duration = Duration::from_secs(1);
+const ERROR_PAUSE: Duration = Duration::from_secs(30);
+
+/// A shard that this node may archive now.
+struct Candidate {
+    shard: ShardId,
+    incarnation: Incarnation,
+    is_primary: bool,
+    from: Option<ArchivePosition>,
+    /// The replica has committed every write that was acknowledged before this time.
+    complete_through_millis: u64,
+}
+
+impl Candidate {
+    fn archived_through_millis(&self) -> u64 {
+        self.from.as_ref().map_or(0, |from| from.complete_through_millis)
+    }
+}
+
+/// What a batch gets from one shard.
+struct Progress {
+    end: LogPosition,
+    /// Whether that is all that the replica had committed.
+    is_complete: bool,
+}
+
+struct Archiver {
+    history: Arc<History>,
+    placement: Arc<Placement>,
+    /// Shards that need a batch now. It may be the last chance for those that gained a replica: that one may
+    /// have begun with a snapshot, and may become the primary at any moment.
+    urgent: BTreeSet<ShardId>,
+    /// Since when the log of a shard has not continued at its archive position.
+    gaps_since: BTreeMap<ShardId, Instant>,
+    paused_until: BTreeMap<ShardId, Instant>,
+    flush_waits_since: Option<Instant>,
+    /// The bytes that the node had appended to its log when the last batch began.
+    appended_bytes: u64,
+}
+
+pub(crate) async fn run(history: Arc<History>) -> anyhow::Result<()> {
+    let mut placements = history.regional.watch();
+    let mut archiver = Archiver {
+        placement: history.regional.latest(),
+        urgent: BTreeSet::new(),
+        gaps_since: BTreeMap::new(),
+        paused_until: BTreeMap::new(),
+        flush_waits_since: None,
+        appended_bytes: history.shard_statuses.appended_bytes(),
+        history,
+    };
+    loop {
+        archiver.update_placement(Arc::clone(&placements.borrow_and_update()));
+        let candidates = archiver.list_candidates();
+        if !archiver.placement.archive.is_full() && archiver.is_due(&candidates) {
+            archiver.archive(candidates).await?;
+        }
+        let pause = async {
+            match archiver.flush_waits_since {
+                Some(since) if since.elapsed() < FLUSH_PATIENCE => {
+                    sleep(FLUSH_CHECK_INTERVAL).await;
+                }
+                Some(_) | None => wait_for_next_period(CHECK_INTERVAL).await,
+            }
+        };
+        tokio::select! {
+            biased;
+            changed = placements.changed() => changed?,
+            () = pause => {}
+        }
+    }
+}
+
+impl Archiver {
+    fn update_placement(&mut self, placement: Arc<Placement>) {
+        for (shard, old) in
+            self.placement.shards.iter().filter(|(_, it)| it.primary.node == self.history.node)
+        {
+            let Some(new) =
+                placement.shards.get(shard).filter(|new| new.incarnation == old.incarnation)
+            else {
+                self.urgent.remove(shard);
+                continue;
+            };
+            if !new.in_sync.is_subset(&old.in_sync) {
+                self.urgent.insert(*shard);
+            }
+        }
+        self.placement = placement;
+    }
+
+    /// Those that are furthest behind come first, because a batch may not have space for all.
+    fn list_candidates(&self) -> Vec<Candidate> {
+        let (statuses, now) = (self.history.shard_statuses.read(), self.history.clock.now());
+        let is_paused =
+            |shard| self.paused_until.get(shard).is_some_and(|until| Instant::now() < *until);
+        let shards = self.placement.shards.iter().filter(|(shard, _)| !is_paused(*shard));
+        let candidates = shards.filter_map(|(shard, config)| {
+            let status = statuses.get(*shard).filter(|status| status.is_readable)?;
+            let is_primary =
+                config.primary.node == self.history.node && status.role == ReplicaRole::Primary;
+            let from = self.placement.archive.positions.get(shard).cloned();
+            let staleness =
+                status.staleness(now.monotonic_micros()).filter(|_| now.may_assign_timestamps);
+            let complete_through_millis = match staleness {
+                Some(staleness) => {
+                    now.wall_micros.saturating_sub(staleness.as_micros() as u64) / 1_000
+                }
+                None => from.as_ref()?.complete_through_millis,
+            };
+            let incarnation = config.incarnation;
+            (is_primary || self.urgent.contains(shard)).then_some(Candidate {
+                shard: *shard,
+                incarnation,
+                is_primary,
+                from,
+                complete_through_millis,
+            })
+        });
+        let mut candidates = Vec::from_iter(candidates);
+        candidates.sort_by_key(Candidate::archived_through_millis);
+        candidates
+    }
+
+    fn is_due(&mut self, candidates: &[Candidate]) -> bool {
+        let config = &self.history.config;
+        let interval = config.batch_interval().as_millis() as u64;
+        let is_overdue = |it: &Candidate| {
+            it.complete_through_millis.abs_diff(it.archived_through_millis()) >= interval
+        };
+        let new_bytes = self.history.shard_statuses.appended_bytes() - self.appended_bytes;
+
+        // One batch should satisfy a flush, so it waits a moment for the shards to close its time.
+        let flush = self.placement.archive.flush_through_millis;
+        let awaited = candidates.iter().filter(|it| it.archived_through_millis() < flush);
+        let (ready, unready): (Vec<_>, Vec<_>) =
+            awaited.partition(|it| it.complete_through_millis >= flush);
+        self.flush_waits_since =
+            (!unready.is_empty()).then(|| self.flush_waits_since.unwrap_or_else(Instant::now));
+        let is_waiting =
+            self.flush_waits_since.is_some_and(|since| since.elapsed() < FLUSH_PATIENCE);
+
+        !ready.is_empty() && !is_waiting
+            || new_bytes >= config.batch_bytes as u64
+            || candidates.iter().any(|it| is_overdue(it) || self.urgent.contains(&it.shard))
+    }
+
+    /// Writes and proposes one batch.
+    async fn archive(&mut self, candidates: Vec<Candidate>) -> anyhow::Result<()> {
+        let history = Arc::clone(&self.history);
+        self.appended_bytes = history.shard_statuses.appended_bytes();
+        self.urgent.clear();
+        let mut batch = BatchWriter::begin(&history);
+        let views = batch.catalog.views().map(|view| &view.view);
+        let skipped_views: BTreeSet<_> =
+            views.filter(|it| it.history().is_none()).map(|it| it.id).collect();
+        let (mut rows, mut ranges) = (PendingRows::default(), Vec::new());
+        let mut has_baseline = false;
+        for candidate in candidates {
+            let shard = candidate.shard;
+            // A baseline takes long, and all of it is lost if the batch is refused.
+            if rows.bytes >= history.config.batch_bytes || has_baseline && !rows.changes.is_empty()
+            {
+                self.urgent.extend(candidate.is_primary.then_some(shard));
+                continue;
+            }
+            let gap_count = rows.gaps.len();
+            let Some(progress) = self.collect(&candidate, &mut batch, &mut rows).await? else {
+                let until = self.paused_until.entry(shard).or_insert_with(Instant::now);
+                *until = (Instant::now() + WAIT_PAUSE).max(*until);
+                continue;
+            };
+            has_baseline |= rows.gaps.len() > gap_count;
+            let mut to = ArchivePosition {
+                incarnation: candidate.incarnation,
+                epoch: progress.end.epoch,
+                position: progress.end.position,
+                complete_through_millis: candidate.complete_through_millis,
+                skipped_views: skipped_views.clone(),
+            };
+            if !progress.is_complete {
+                to.complete_through_millis = candidate.archived_through_millis();
+                self.urgent.extend(candidate.is_primary.then_some(shard));
+            }
+            ranges.push(ArchiveRange { shard, from: candidate.from, to });
+        }
+        if ranges.is_empty() {
+            return Ok(());
+        }
+        batch.write(rows).await?;
+        if history.injected_bug.has(InjectedBug::ArchivePositionNotChecked) {
+            let newest = history.regional.latest();
+            ranges
+                .iter_mut()
+                .for_each(|range| range.from = newest.archive.positions.get(&range.shard).cloned());
+        }
+        match batch.propose(ranges).await? {
+            Err(PlacementError::ArchiveAdvanced) => {
+                tracing::debug!("a batch of the history was refused");
+            }
+            outcome => drop(outcome?),
+        }
+        Ok(())
+    }
+
+    /// Adds a shard's changes to `rows`, or uploads them if they are many. Returns `None` if the shard has to
+    /// wait for another batch.
+    async fn collect(
+        &mut self,
+        candidate: &Candidate,
+        batch: &mut BatchWriter<'_>,
+        rows: &mut PendingRows,
+    ) -> anyhow::Result<Option<Progress>> {
+        let (history, shard) = (Arc::clone(&self.history), candidate.shard);
+        let Some(readable) = history.shards.begin_read(shard) else {
+            return Ok(None);
+        };
+        let (store, catalog) = (Arc::clone(history.shards.store()), Arc::clone(&batch.catalog));
+        let collector = Collector { store, catalog, region: history.region, shard };
+        let archived_views = batch.catalog.views().filter(|it| it.view.history().is_some());
+        let archived_views: BTreeSet<ViewId> = archived_views.map(|it| it.view.id).collect();
+        let from = candidate.from.as_ref();
+        let new_views =
+            from.map_or_else(BTreeSet::new, |from| &from.skipped_views & &archived_views);
+
+        let is_new_log = from.is_some_and(|from| from.incarnation != candidate.incarnation);
+        let read = if is_new_log {
+            Ok(LogRead::Gap)
+        } else {
+            let start = from.map(|from| LogPosition { epoch: from.epoch, position: from.position });
+            let (collector, space) = (collector.clone(), history.config.batch_bytes - rows.bytes);
+            run_in_background(history.blocking, move || {
+                collector.read_log(start.unwrap_or_default(), space)
+            })
+            .await
+        };
+        let (progress, lost_views) = match read {
+            _ if !readable.is_unchanged() => return Ok(None),
+            // The other shards need not wait for this one.
+            Err(error) => {
+                record_error(error.context(format!("read the log of shard {shard}")));
+                self.paused_until.insert(shard, Instant::now() + ERROR_PAUSE);
+                return Ok(None);
+            }
+            Ok(LogRead::Behind) => return Ok(None),
+            Ok(_) if !candidate.is_primary && !new_views.is_empty() => return Ok(None),
+            Ok(LogRead::Entries { rows: new_rows, end, is_complete }) => {
+                rows.append(new_rows);
+                (Progress { end, is_complete }, BTreeSet::new())
+            }
+            Ok(LogRead::Gap) if !candidate.is_primary => return Ok(None),
+            Ok(LogRead::Gap) => {
+                let since = self.gaps_since.entry(shard).or_insert_with(Instant::now);
+                if from.is_some() && !is_new_log && since.elapsed() < GAP_PATIENCE {
+                    return Ok(None);
+                }
+                tracing::warn!(%shard, "the log lacks changes that are not archived; the history gets a gap and a baseline");
+                history.counters.gaps.fetch_add(1, Ordering::Relaxed);
+                // The scan begins later, so it has all of these entries.
+                (Progress { end: collector.committed()?, is_complete: true }, archived_views)
+            }
+        };
+        self.gaps_since.remove(&shard);
+
+        let views = &lost_views | &new_views;
+        if views.is_empty() {
+            return Ok(Some(progress));
+        }
+        write_baseline(&history, collector, views.clone(), batch, rows).await?;
+        ensure!(readable.is_unchanged(), "shard {shard} was replaced during its baseline");
+        // Writes that were in progress, and the clock of the last archiver, may precede the archived time.
+        let margin = 2 * batch.catalog.max_offset().as_millis() as u64;
+        rows.gaps.extend(views.into_iter().map(|view| {
+            let (start_millis, reason) = match from {
+                Some(_) if new_views.contains(&view) => {
+                    (0, "the history of the view was off, or its files were lost")
+                }
+                Some(from) if is_new_log => {
+                    (from.complete_through_millis, "the shard was recovered with data loss")
+                }
+                Some(from) => {
+                    (from.complete_through_millis, "the log was deleted before it was archived")
+                }
+                None => (0, "the region had no history yet"),
+            };
+            let (start_millis, end_millis) =
+                (start_millis.saturating_sub(margin), history.now_millis());
+            Gap {
+                view,
+                origin: history.region,
+                shard: Some(shard),
+                start_millis,
+                end_millis,
+                reason,
+            }
+            .to_row()
+        }));
+        Ok(Some(progress))
+    }
+}
+
+/// Adds the stored rows of these views, and uploads whenever there are enough.
+async fn write_baseline(
+    history: &History,
+    collector: Collector,
+    views: BTreeSet<ViewId>,
+    batch: &mut BatchWriter<'_>,
+    rows: &mut PendingRows,
+) -> anyhow::Result<()> {
+    let (store, shard) = (Arc::clone(&collector.store), collector.shard);
+    let open = move || Ok(store.scan_views(shard, views)?.with_tombstones());
+    let mut scan = run_in_background(history.blocking, open).await?;
+    loop {
+        if rows.bytes >= history.config.batch_bytes {
+            let changes = mem::take(&mut rows.changes);
+            batch.write(PendingRows { changes, ..PendingRows::default() }).await?;
+            rows.bytes = 0;
+        }
+        let (collector, space) = (collector.clone(), history.config.batch_bytes - rows.bytes);
+        let read = move || Ok((collector.read_baseline(&mut scan, space)?, scan));
+        let read = run_in_background(history.blocking, read).await;
+        let (Some(new_rows), rest) =
+            read.with_context(|| format!("read the rows of shard {shard}"))?
+        else {
+            return Ok(());
+        };
+        rows.append(new_rows);
+        scan = rest;
+    }
+}

@@ -1,0 +1,108 @@
+//! Adds past changes to the history as a batch that continues no log.
+
+use crate::{
+    History,
+    batch::{BatchWriter, PendingRows},
+    changes::{Change, ChangeSource},
+};
+use anyhow::Context as _;
+use bytes::Bytes;
+use gateway::write::{backfill::BackfillBatch, writer::WriteRow};
+use proto::{
+    cell_list::CellList,
+    hlc::Hlc,
+    id::RegionId,
+    record::{RecordKind, RecordView, encode},
+    row::{Cell, Row},
+    schema::{Combine, RowSchema},
+    version::{CellVersion, OrderBy},
+};
+use registry::catalog::CatalogView;
+use std::collections::BTreeMap;
+
+#[derive(Debug, thiserror::Error)]
+pub enum BackfillError {
+    #[error("view {0} has `history: none`; give it a history first")]
+    NoHistory(String),
+    #[error("this region does not hold view {0}; send the backfill to one that does")]
+    NotHeldHere(String),
+    /// The rows may be added nevertheless. Adding them again changes no training set.
+    #[error("the rows were not added to the history: {0:#}")]
+    Failed(#[from] anyhow::Error),
+}
+
+impl History {
+    /// Adds the rows, and waits until their table has them.
+    pub async fn backfill(&self, backfill: BackfillBatch) -> Result<(), BackfillError> {
+        let Some((first, _)) = backfill.rows.first() else {
+            return Ok(());
+        };
+        let mut batch = BatchWriter::begin(self);
+        let view = batch.catalog.view(first.row.view).cloned().context("the view was removed")?;
+        if view.view.history().is_none() {
+            return Err(BackfillError::NoHistory(view.view.label()));
+        }
+        if !view.regions.contains(&self.region) {
+            return Err(BackfillError::NotHeldHere(view.view.label()));
+        }
+        let region = self.region;
+        batch.write(self.blocking.run(move || to_changes(&backfill, &view, region)).await?).await?;
+        let manifest = batch.manifest_name();
+        batch.propose(Vec::new()).await?.map_err(anyhow::Error::from)?;
+        let mut placements = self.regional.watch();
+        let published =
+            placements.wait_for(|it| it.archive.waiting.values().all(|it| it.manifest != manifest));
+        published.await.map(drop).map_err(|error| BackfillError::Failed(error.into()))
+    }
+}
+
+/// Gives each row a version. The write time is made of the known time and the request's number, so a later
+/// correction wins, and a repeated request repeats the same versions.
+fn to_changes(
+    backfill: &BackfillBatch,
+    view: &CatalogView,
+    origin: RegionId,
+) -> anyhow::Result<PendingRows> {
+    let schema_of =
+        |row: &WriteRow| view.schema(row.schema).context("the view's schema is not known here yet");
+    // Rows with the same version become one, in which the later values win.
+    let mut rows = BTreeMap::<_, (Row, &WriteRow)>::new();
+    for (routed, known_time) in &backfill.rows {
+        let write = &routed.row;
+        let write_time =
+            Hlc(Hlc::from_millis(known_time.micros() / 1_000).0 + backfill.sequence.min(0xffff));
+        let event_time = match view.view.order_by {
+            OrderBy::EventTime => write.event_time.context("a row has no event time")?,
+            OrderBy::WriteTime => write_time.event_time(),
+        };
+        let version = CellVersion { event_time, write_time, origin };
+        let (row, _) =
+            rows.entry((routed.shard, &write.key, version)).or_insert((Row::default(), write));
+        set_cells(row, write, schema_of(write)?, version, backfill.value_region);
+    }
+    let mut changes = Vec::with_capacity(rows.len());
+    for ((shard, key, _), (row, write)) in rows {
+        let record =
+            Bytes::from(encode(&row, RecordKind::Delta, key.as_bytes(), schema_of(write)?)?.bytes);
+        changes.push(Change::new(
+            shard,
+            ChangeSource::Backfill,
+            record.clone(),
+            &RecordView::parse(&record)?,
+        ));
+    }
+    Ok(PendingRows { changes: [(view.view.id, changes)].into(), ..PendingRows::default() })
+}
+
+fn set_cells(
+    row: &mut Row,
+    write: &WriteRow,
+    schema: &RowSchema,
+    version: CellVersion,
+    region: RegionId,
+) {
+    for (feature, content) in write.change.cells().into_iter().flat_map(CellList::to_values) {
+        let combine = schema.column(feature).map_or(Combine::Latest, |column| column.combine);
+        row.set(feature, Cell::new(version, content, combine, region));
+    }
+}

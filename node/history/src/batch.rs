@@ -1,0 +1,194 @@
+//! A batch: files for several tables, and the manifest that lists them. No table has its files before the
+//! regional group has accepted it.
+
+use crate::{
+    History,
+    changes::{self, Change},
+    data_file::{DataFile, FileName, FileTag, encode_rows},
+    delta::AddFile,
+    lookups, run_in_background,
+    table::{TableDefinition, TableId, view_path},
+};
+use anyhow::Context as _;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use gateway::lookup::log::LoggedLookup;
+use net::object_location::ObjectLocation;
+use proto::id::{RegionId, ShardId, ViewId};
+use raft::placement::{
+    Placement,
+    archive::{ArchiveCommand, ArchiveRange},
+    command::PlacementError,
+};
+use registry::Catalog;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+};
+
+/// The folder of the manifests, below the root of the history.
+pub(crate) const MANIFESTS: &str = "batches";
+const UPLOADS_IN_FLIGHT: usize = 8;
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Manifest {
+    pub files: Vec<(TableId, AddFile)>,
+}
+
+/// Rows that are not encoded yet.
+#[derive(Debug, Default)]
+pub(crate) struct PendingRows {
+    pub changes: BTreeMap<ViewId, Vec<Change>>,
+    pub gaps: Vec<Value>,
+    pub delays: Vec<Value>,
+    pub lookups: Vec<LoggedLookup>,
+    /// The memory that the changes keep.
+    pub bytes: usize,
+}
+
+/// A period in which a table lacks changes of one region. Training sets refuse examples in it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Gap {
+    pub view: ViewId,
+    pub origin: RegionId,
+    /// `None`: all shards.
+    pub shard: Option<ShardId>,
+    pub start_millis: u64,
+    pub end_millis: u64,
+    pub reason: &'static str,
+}
+
+impl Gap {
+    pub fn to_row(self) -> Value {
+        json!({
+            "view_id": self.view,
+            "origin": self.origin,
+            "shard": self.shard,
+            "start_time": self.start_millis * 1_000,
+            "end_time": self.end_millis * 1_000,
+            "reason": self.reason,
+        })
+    }
+}
+
+impl PendingRows {
+    pub fn append(&mut self, other: Self) {
+        for (view, changes) in other.changes {
+            self.changes.entry(view).or_default().extend(changes);
+        }
+        self.gaps.extend(other.gaps);
+        self.delays.extend(other.delays);
+        self.lookups.extend(other.lookups);
+        self.bytes += other.bytes;
+    }
+
+    /// Returns each file with its table and the table's folder.
+    fn encode(
+        self,
+        catalog: &Catalog,
+        name: FileName,
+    ) -> anyhow::Result<Vec<(TableId, String, DataFile)>> {
+        let mut files = Vec::new();
+        for (table, rows) in
+            [(TableDefinition::gaps(), self.gaps), (TableDefinition::delays(), self.delays)]
+        {
+            files
+                .extend(encode_rows(&table, &rows, name)?.map(|file| (table.id, table.path, file)));
+        }
+        let lookups = lookups::encode(&self.lookups, catalog, name)?;
+        files.extend(lookups.into_iter().map(|(table, file)| (table.id, table.path, file)));
+        for (id, changes) in self.changes {
+            let view = catalog.view(id).expect("the changes were collected with this catalog");
+            let file = changes::encode(changes, view, catalog, name)?;
+            files.extend(file.map(|file| (TableId::View(id), view_path(view, catalog), file)));
+        }
+        Ok(files)
+    }
+}
+
+/// Writes the files of one batch.
+pub(crate) struct BatchWriter<'a> {
+    history: &'a History,
+    pub catalog: Arc<Catalog>,
+    name: FileName,
+    manifest: Manifest,
+}
+
+impl<'a> BatchWriter<'a> {
+    pub fn begin(history: &'a History) -> Self {
+        // A clock that is behind the leader's must not make the batch too old.
+        let refused_before = history.regional.latest().archive.refused_before_millis;
+        Self::began_at(history, history.now_millis().max(refused_before))
+    }
+
+    /// A batch with rows that have waited in memory since this time.
+    pub fn began_at(history: &'a History, began_at_millis: u64) -> Self {
+        let name =
+            FileName { region: history.region, began_at_millis, random: history.entropy.id() };
+        Self { history, catalog: history.shards.catalog(), name, manifest: Manifest::default() }
+    }
+
+    /// Uploads a file for each table that has rows.
+    pub async fn write(&mut self, rows: PendingRows) -> anyhow::Result<()> {
+        // The group would refuse the batch, and its files would stay until the publisher works again.
+        if self.history.regional.latest().archive.is_full() {
+            return Err(PlacementError::TooManyWaitingBatches.into());
+        }
+        let (root, catalog, name) =
+            (self.history.root()?, Arc::clone(&self.catalog), self.name.take());
+        let files =
+            run_in_background(self.history.blocking, move || rows.encode(&catalog, name)).await?;
+        let uploads =
+            Vec::from_iter(files.into_iter().map(|(table, path, DataFile { add, bytes })| {
+                let location = root.join(&path).join(&add.path);
+                self.manifest.files.push((table, add));
+                async move { location.put(bytes).await }
+            }));
+        Ok(stream::iter(uploads).buffered(UPLOADS_IN_FLIGHT).try_collect().await?)
+    }
+
+    /// The name of the manifest in [`raft::placement::archive::WaitingBatch`], if the batch has files.
+    pub fn manifest_name(&self) -> Option<String> {
+        (!self.manifest.files.is_empty()).then(|| format!("{}.json", self.name))
+    }
+
+    /// Asks the regional group to accept the batch. If it does not, maintenance deletes the files.
+    pub async fn propose(
+        self,
+        ranges: Vec<ArchiveRange>,
+    ) -> anyhow::Result<Result<Arc<Placement>, PlacementError>> {
+        let (history, manifest) = (self.history, self.manifest_name());
+        if let Some(name) = &manifest {
+            manifest_location(history.root()?, name)
+                .put(serde_json::to_vec(&self.manifest)?.into())
+                .await?;
+        }
+        let began_at_millis = self.name.began_at_millis;
+        let outcome =
+            history.propose(ArchiveCommand::Accept { manifest, began_at_millis, ranges }).await?;
+        if outcome.is_ok() {
+            let of_views =
+                self.manifest.files.iter().filter(|(table, _)| matches!(table, TableId::View(_)));
+            let rows = of_views.filter_map(|(_, file)| FileTag::Rows.get(file)).sum();
+            history.counters.rows.fetch_add(rows, Ordering::Relaxed);
+        }
+        Ok(outcome)
+    }
+}
+
+impl Manifest {
+    /// Returns `None` if it does not exist.
+    pub async fn read(root: &ObjectLocation, name: &str) -> anyhow::Result<Option<Self>> {
+        let location = manifest_location(root, name);
+        let manifest =
+            location.get().await?.map(|bytes| serde_json::from_slice(&bytes)).transpose();
+        manifest.with_context(|| {
+            format!("{} is damaged; delete it, and Atoll records a gap", location.url())
+        })
+    }
+}
+
+fn manifest_location(root: &ObjectLocation, name: &str) -> ObjectLocation {
+    root.join(MANIFESTS).join(name)
+}

@@ -1,0 +1,314 @@
+//! Turns stored records into the rows of a view's table: one row for each version that a record has.
+
+pub(crate) mod column;
+
+use crate::{
+    data_file::{CHUNK_BYTES, DataFile, DataFileWriter, FileName},
+    table::{TableDefinition, column_name},
+};
+use anyhow::Context as _;
+use arrow_array::RecordBatch;
+use bytes::Bytes;
+use column::ColumnBuilder;
+use proto::{
+    id::{FeatureId, RegionId, ShardId},
+    key::EntityKey,
+    record::{CellState, HEADER_BYTES, RecordCells, RecordView},
+    row::CellValue,
+    schema::{Combine, RowSchema},
+    types::{FeatureType, ScalarType},
+    value::{TypedValue, widen},
+    version::CellVersion,
+};
+use registry::{Catalog, catalog::CatalogView};
+use smallvec::SmallVec;
+
+/// A record to archive.
+#[derive(Debug)]
+pub(crate) struct Change {
+    shard: ShardId,
+    source: ChangeSource,
+    key_length: u16,
+    record: Bytes,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ChangeSource {
+    /// The region accepted the record at this time.
+    Log { known_millis: u64 },
+    /// A stored row. Only the versions of this region count, each as known since its write time.
+    Baseline(RegionId),
+    /// Its version's write time has the declared known time.
+    Backfill,
+}
+
+impl Change {
+    /// `record` is the bytes of `parsed`.
+    pub fn new(
+        shard: ShardId,
+        source: ChangeSource,
+        record: Bytes,
+        parsed: &RecordView<'_>,
+    ) -> Self {
+        let key_length = parsed.key().len().try_into().expect("a record stores it in 16 bits");
+        Self { shard, source, key_length, record }
+    }
+
+    fn key(&self) -> &[u8] {
+        &self.record[HEADER_BYTES..][..usize::from(self.key_length)]
+    }
+}
+
+/// Whether a stored deletion is an erasure. Only those are dated further ahead than any write may be.
+pub(crate) fn is_dated_as_erasure(deletion: CellVersion, catalog: &Catalog) -> bool {
+    deletion.event_time
+        == deletion.write_time.event_time().plus(catalog.max_future() + catalog.max_offset())
+}
+
+/// Encodes changes as one file, sorted by shard and key. Those of one key keep their order.
+pub(crate) fn encode(
+    mut changes: Vec<Change>,
+    view: &CatalogView,
+    catalog: &Catalog,
+    name: FileName,
+) -> anyhow::Result<Option<DataFile>> {
+    changes.sort_by(|one, other| (one.shard, one.key()).cmp(&(other.shard, other.key())));
+    let table = TableDefinition::for_view(view, catalog);
+    let mut writer = DataFileWriter::new(&table)?;
+    let mut rows = RowBuilder::new(view, catalog);
+    // A tombstone is small, but its row has a slot in each column.
+    let (min_row_bytes, mut bytes) = (view.newest_schema().fixed_bytes(), 0);
+    for (index, change) in changes.iter().enumerate() {
+        rows.add(change).with_context(|| format!("archive a row of view {}", view.view.label()))?;
+        bytes += change.record.len().max(min_row_bytes);
+        if bytes >= CHUNK_BYTES || index + 1 == changes.len() {
+            writer.write(&rows.take(&table)?)?;
+            bytes = 0;
+        }
+    }
+    writer.finish(name)
+}
+
+/// What the cells of one row of the table share.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct RowHead {
+    version: CellVersion,
+    /// The region whose values it has, in features that combine regions.
+    value_region: Option<RegionId>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum RowKind {
+    Values,
+    Deletion,
+    Erasure,
+}
+
+/// Builds a column for each join key.
+pub(crate) struct KeyColumns {
+    types: Vec<ScalarType>,
+    pub columns: Vec<ColumnBuilder>,
+    scratch: Vec<u8>,
+}
+
+impl KeyColumns {
+    pub fn new(view: &CatalogView) -> Self {
+        let types = Vec::from_iter(view.entity.keys.iter().map(|key| key.ty));
+        let columns = types.iter().map(|ty| ColumnBuilder::new(FeatureType::Scalar(*ty))).collect();
+        Self { types, columns, scratch: Vec::new() }
+    }
+
+    pub fn push(&mut self, canonical_key: &[u8]) -> anyhow::Result<()> {
+        let values = EntityKey::from_canonical(canonical_key).values(&self.types)?;
+        for (column, value) in self.columns.iter_mut().zip(&values) {
+            self.scratch.clear();
+            TypedValue::encode_into(value, column.ty, &mut self.scratch)?;
+            column.push(&self.scratch)?;
+        }
+        Ok(())
+    }
+}
+
+/// Builds the columns in the order of [`TableDefinition::for_view`].
+struct RowBuilder<'a> {
+    view: &'a CatalogView,
+    catalog: &'a Catalog,
+    keys: KeyColumns,
+    /// From `event_time` to `_backfill`.
+    own: [ColumnBuilder; 9],
+    nulls: ColumnBuilder,
+    features: Vec<ColumnBuilder>,
+}
+
+impl<'a> RowBuilder<'a> {
+    fn new(view: &'a CatalogView, catalog: &'a Catalog) -> Self {
+        use ScalarType::{Bool, Int32, Int64, Timestamp};
+        let scalar = |ty| ColumnBuilder::new(FeatureType::Scalar(ty));
+        Self {
+            view,
+            catalog,
+            keys: KeyColumns::new(view),
+            own: [Timestamp, Timestamp, Int64, Int32, Int32, Int32, Bool, Bool, Bool].map(scalar),
+            nulls: ColumnBuilder::new(FeatureType::List(ScalarType::String)),
+            features: view
+                .newest_schema()
+                .columns()
+                .iter()
+                .map(|it| ColumnBuilder::new(it.ty))
+                .collect(),
+        }
+    }
+
+    fn add(&mut self, change: &Change) -> anyhow::Result<()> {
+        let record = RecordView::parse(&change.record)?;
+        let is_wanted = |version: &CellVersion| match change.source {
+            ChangeSource::Baseline(region) => version.origin == region,
+            ChangeSource::Log { .. } | ChangeSource::Backfill => true,
+        };
+        if let Some(version) = record.deletion() {
+            // Each region erases its own files, whichever region accepted the erasure.
+            let is_erasure = record.is_erasure() || is_dated_as_erasure(version, self.catalog);
+            if is_erasure || is_wanted(&version) {
+                let kind = if is_erasure { RowKind::Erasure } else { RowKind::Deletion };
+                self.push_head(change, RowHead { version, value_region: None }, kind)?;
+                self.features
+                    .iter_mut()
+                    .chain([&mut self.nulls])
+                    .for_each(ColumnBuilder::push_null);
+            }
+        }
+        if record.kind().is_tombstone() {
+            return Ok(());
+        }
+        let schema = self
+            .view
+            .schema(record.schema_version())
+            .context("its schema is not known here yet")?;
+        let cells = record.cells(schema)?;
+        let heads = list_heads(&record, &cells, schema)?;
+        for (index, head) in heads.iter().enumerate().filter(|(_, head)| is_wanted(&head.version)) {
+            self.push_head(change, *head, RowKind::Values)?;
+            let is_first_of_version =
+                heads[..index].iter().all(|other| other.version != head.version);
+            self.push_cells(&cells, schema, *head, is_first_of_version)?;
+        }
+        Ok(())
+    }
+
+    fn push_head(&mut self, change: &Change, head: RowHead, kind: RowKind) -> anyhow::Result<()> {
+        self.keys.push(change.key())?;
+        let CellVersion { event_time, write_time, origin } = head.version;
+        let known_millis = match change.source {
+            ChangeSource::Log { known_millis } => known_millis,
+            ChangeSource::Baseline(_) | ChangeSource::Backfill => write_time.millis(),
+        };
+        let int32 = |number: u16| i32::from(number).to_le_bytes();
+        let [event, known, write, origins, shards, value_regions, deleted, erased, backfill] =
+            &mut self.own;
+        event.push(&event_time.micros().to_le_bytes())?;
+        known.push(&(known_millis * 1_000).to_le_bytes())?;
+        write.push(&write_time.0.to_le_bytes())?;
+        origins.push(&int32(origin.0))?;
+        shards.push(&int32(change.shard.0))?;
+        value_regions.push_optional(head.value_region.map(|region| int32(region.0)))?;
+        deleted.push(&[u8::from(kind != RowKind::Values)])?;
+        erased.push(&[u8::from(kind == RowKind::Erasure)])?;
+        Ok(backfill.push(&[u8::from(change.source == ChangeSource::Backfill)])?)
+    }
+
+    /// Adds the cells that belong to `head`. Those of features without regional values belong to the first
+    /// head of their version.
+    fn push_cells(
+        &mut self,
+        cells: &RecordCells<'_>,
+        schema: &RowSchema,
+        head: RowHead,
+        is_first_of_version: bool,
+    ) -> anyhow::Result<()> {
+        let mut null_names = SmallVec::<[&[u8]; 4]>::new();
+        for (id, column) in (0..).map(FeatureId).zip(&mut self.features) {
+            let regional;
+            let (state, ty, bytes) = match schema.column(id) {
+                None => (CellState::NotSet, column.ty, &[][..]),
+                Some(stored) if stored.combine == Combine::Latest => {
+                    let is_own = is_first_of_version && cells.version(id)? == head.version;
+                    (
+                        if is_own { cells.state(id)? } else { CellState::NotSet },
+                        stored.ty,
+                        cells.bytes(id)?,
+                    )
+                }
+                Some(stored) => {
+                    regional = cells.regional_values(id)?;
+                    let mut values = regional.iter();
+                    let own = values.find(|it| {
+                        it.version == head.version && Some(it.region) == head.value_region
+                    });
+                    match own.map(|value| &value.content) {
+                        None => (CellState::NotSet, stored.ty, &[][..]),
+                        Some(CellValue::Null) => (CellState::Null, stored.ty, &[][..]),
+                        Some(CellValue::Value(bytes)) => (CellState::Value, stored.ty, &bytes[..]),
+                    }
+                }
+            };
+            match state {
+                CellState::Value if ty == column.ty => column.push(bytes)?,
+                CellState::Value => {
+                    column.push(&widen(ty, column.ty, bytes).context("a type was narrowed")?)?;
+                }
+                CellState::NotSet => column.push_null(),
+                CellState::Null => {
+                    column.push_null();
+                    null_names.push(
+                        column_name(&self.view.view.features[usize::from(id.0)])
+                            .as_str()
+                            .as_bytes(),
+                    );
+                }
+            }
+        }
+        if null_names.is_empty() {
+            self.nulls.push_null();
+        } else {
+            self.nulls.push_items(&null_names);
+        }
+        Ok(())
+    }
+
+    /// Returns the rows that were added since the last call.
+    fn take(&mut self, table: &TableDefinition) -> anyhow::Result<RecordBatch> {
+        let own = self.own.iter_mut().chain([&mut self.nulls]);
+        let columns = self.keys.columns.iter_mut().chain(own).chain(&mut self.features);
+        Ok(ColumnBuilder::take_batch(columns, &table.schema)?)
+    }
+}
+
+/// The distinct versions and value regions of a record's cells. A write has one; a stored row can have many.
+fn list_heads(
+    record: &RecordView<'_>,
+    cells: &RecordCells<'_>,
+    schema: &RowSchema,
+) -> anyhow::Result<SmallVec<[RowHead; 2]>> {
+    let mut heads = SmallVec::<[RowHead; 2]>::new();
+    if record.extra_versions() == 0 && !schema.combines_regions() {
+        heads.push(RowHead { version: record.version(), value_region: None });
+        return Ok(heads);
+    }
+    let features = || (0..).map(FeatureId).zip(schema.columns());
+    for (id, _) in features().filter(|(_, column)| column.combine != Combine::Latest) {
+        for value in cells.regional_values(id)? {
+            let head = RowHead { version: value.version, value_region: Some(value.region) };
+            if !heads.contains(&head) {
+                heads.push(head);
+            }
+        }
+    }
+    for (id, _) in features().filter(|(_, column)| column.combine == Combine::Latest) {
+        let version = cells.version(id)?;
+        if cells.state(id)? != CellState::NotSet && heads.iter().all(|head| head.version != version)
+        {
+            heads.push(RowHead { version, value_region: None });
+        }
+    }
+    Ok(heads)
+}

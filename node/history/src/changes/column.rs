@@ -1,0 +1,148 @@
+//! Builds an Arrow array from values in their stored form. For most types that is one copy of their bytes.
+
+use arrow_array::{
+    ArrayRef, ArrowPrimitiveType, BinaryArray, BooleanArray, ListArray, PrimitiveArray,
+    RecordBatch, StringArray,
+    types::{
+        Float16Type, Float32Type, Float64Type, Int8Type, Int32Type, Int64Type,
+        TimestampMicrosecondType,
+    },
+};
+use arrow_buffer::{
+    BooleanBuffer, Buffer, MutableBuffer, NullBuffer, NullBufferBuilder, OffsetBuffer,
+};
+use arrow_schema::{ArrowError, DataType, SchemaRef};
+use proto::{
+    codec::DecodeError,
+    types::{ElementType, FeatureType},
+    value::list_items,
+};
+use std::{mem, sync::Arc};
+
+pub(crate) struct ColumnBuilder {
+    pub ty: FeatureType,
+    /// The size of a scalar or of an element, if it is fixed.
+    width: Option<usize>,
+    validity: NullBufferBuilder,
+    /// The number of elements in each row, for lists and vectors.
+    list_lengths: Vec<usize>,
+    /// The size of each scalar or element, for strings and bytes.
+    value_lengths: Vec<usize>,
+    values: MutableBuffer,
+}
+
+impl ColumnBuilder {
+    pub fn new(ty: FeatureType) -> Self {
+        let width = match ty {
+            FeatureType::Scalar(scalar) | FeatureType::List(scalar) => scalar.width(),
+            FeatureType::Vector(element, _) => Some(element.width()),
+        };
+        Self {
+            ty,
+            width,
+            validity: NullBufferBuilder::new(0),
+            list_lengths: Vec::new(),
+            value_lengths: Vec::new(),
+            values: MutableBuffer::new(0),
+        }
+    }
+
+    #[inline]
+    pub fn push(&mut self, stored: &[u8]) -> Result<(), DecodeError> {
+        match (self.ty, self.width) {
+            (FeatureType::Scalar(_), Some(_)) => {}
+            (FeatureType::Scalar(_), None) => self.value_lengths.push(stored.len()),
+            (FeatureType::List(scalar), None) => {
+                self.push_items(&list_items(scalar, stored)?);
+                return Ok(());
+            }
+            (_, width) => self.list_lengths.push(stored.len() / width.unwrap_or(1)),
+        }
+        self.values.extend_from_slice(stored);
+        self.validity.append_non_null();
+        Ok(())
+    }
+
+    pub fn push_optional(&mut self, stored: Option<impl AsRef<[u8]>>) -> Result<(), DecodeError> {
+        match stored {
+            Some(stored) => self.push(stored.as_ref())?,
+            None => self.push_null(),
+        }
+        Ok(())
+    }
+
+    /// Adds a list of strings or of bytes.
+    pub fn push_items(&mut self, items: &[&[u8]]) {
+        for item in items {
+            self.value_lengths.push(item.len());
+            self.values.extend_from_slice(item);
+        }
+        self.list_lengths.push(items.len());
+        self.validity.append_non_null();
+    }
+
+    #[inline]
+    pub fn push_null(&mut self) {
+        match (self.ty, self.width) {
+            (FeatureType::Scalar(_), Some(width)) => self.values.extend_zeros(width),
+            (FeatureType::Scalar(_), None) => self.value_lengths.push(0),
+            (FeatureType::List(_) | FeatureType::Vector(..), _) => self.list_lengths.push(0),
+        }
+        self.validity.append_null();
+    }
+
+    /// Returns the rows that were added to the columns of a table since the last call.
+    pub fn take_batch<'a>(
+        columns: impl Iterator<Item = &'a mut Self>,
+        schema: &SchemaRef,
+    ) -> Result<RecordBatch, ArrowError> {
+        let arrays = columns.zip(schema.fields()).map(|(it, field)| it.take(field.data_type()));
+        RecordBatch::try_new(Arc::clone(schema), arrays.collect::<Result<_, _>>()?)
+    }
+
+    fn take(&mut self, ty: &DataType) -> Result<ArrayRef, ArrowError> {
+        let nulls = self.validity.finish();
+        let DataType::List(element) = ty else {
+            return self.take_values(ty, nulls);
+        };
+        let offsets = OffsetBuffer::from_lengths(self.list_lengths.drain(..));
+        let values = self.take_values(element.data_type(), None)?;
+        Ok(Arc::new(ListArray::try_new(Arc::clone(element), offsets, values, nulls)?))
+    }
+
+    fn take_values(
+        &mut self,
+        ty: &DataType,
+        nulls: Option<NullBuffer>,
+    ) -> Result<ArrayRef, ArrowError> {
+        fn primitive<T: ArrowPrimitiveType>(
+            values: Buffer,
+            nulls: Option<NullBuffer>,
+        ) -> PrimitiveArray<T> {
+            PrimitiveArray::new(values.into(), nulls)
+        }
+        let next = MutableBuffer::new(self.values.len());
+        let values = Buffer::from(mem::replace(&mut self.values, next));
+        let offsets = OffsetBuffer::from_lengths(self.value_lengths.drain(..));
+        Ok(match ty {
+            _ if matches!(self.ty, FeatureType::Vector(ElementType::Float16, _)) => {
+                Arc::new(primitive::<Float16Type>(values, nulls).unary::<_, Float32Type>(f32::from))
+            }
+            DataType::Boolean => Arc::new(BooleanArray::new(
+                BooleanBuffer::from_iter(values.iter().map(|byte| *byte != 0)),
+                nulls,
+            )),
+            DataType::Int8 => Arc::new(primitive::<Int8Type>(values, nulls)),
+            DataType::Int32 => Arc::new(primitive::<Int32Type>(values, nulls)),
+            DataType::Int64 => Arc::new(primitive::<Int64Type>(values, nulls)),
+            DataType::Float32 => Arc::new(primitive::<Float32Type>(values, nulls)),
+            DataType::Float64 => Arc::new(primitive::<Float64Type>(values, nulls)),
+            DataType::Timestamp(..) => Arc::new(
+                primitive::<TimestampMicrosecondType>(values, nulls).with_data_type(ty.clone()),
+            ),
+            DataType::Utf8 => Arc::new(StringArray::try_new(offsets, values, nulls)?),
+            DataType::Binary => Arc::new(BinaryArray::try_new(offsets, values, nulls)?),
+            other => unreachable!("no table has a column of type {other}"),
+        })
+    }
+}

@@ -1,0 +1,186 @@
+//! Reads what a shard has to archive: the entries of its log after the archive position, or its rows as a
+//! baseline. All of it may wait for the disk.
+
+use crate::{
+    batch::PendingRows,
+    changes::{Change, ChangeSource, is_dated_as_erasure},
+};
+use anyhow::{Context as _, ensure};
+use bytes::Bytes;
+use proto::{
+    entry::{EntryHeader, EntryKind, EntryView},
+    id::{LogPosition, RegionId, ShardId},
+    key::KeyHash,
+    record::{RecordKind, RecordView},
+};
+use registry::{Catalog, catalog::CatalogView};
+use serde_json::json;
+use std::sync::Arc;
+use store::{LogReadError, LogReader, ReadRequest, RowPresence, StagingBuffer, Store, ViewScan};
+
+const READ_BYTES: usize = 1 << 20;
+/// Training sets assume that a write of another region arrives within this time, unless it is listed.
+const EXPECTED_DELAY_MILLIS: u64 = 1_000;
+
+/// Reads one shard.
+#[derive(Clone)]
+pub(crate) struct Collector {
+    pub store: Arc<Store>,
+    pub catalog: Arc<Catalog>,
+    pub region: RegionId,
+    pub shard: ShardId,
+}
+
+pub(crate) enum LogRead {
+    /// The rows of the entries through `end`. `is_complete` unless the limit ended the read.
+    Entries { rows: PendingRows, end: LogPosition, is_complete: bool },
+    /// This replica has not committed the archive position yet.
+    Behind,
+    /// The log does not continue at the archive position.
+    Gap,
+}
+
+impl Collector {
+    /// Reads the committed entries after `from`, until they take `max_bytes`.
+    pub fn read_log(&self, from: LogPosition, max_bytes: usize) -> anyhow::Result<LogRead> {
+        let committed = self.committed()?;
+        if committed.position < from.position {
+            // With a later epoch it is another log, such as that of an older volume.
+            return Ok(if committed.epoch > from.epoch { LogRead::Gap } else { LogRead::Behind });
+        }
+        let mut reader = LogReader::open(&self.store, self.shard, from.position);
+        let (mut rows, mut end) = (PendingRows::default(), from);
+        while end.position < committed.position && rows.bytes < max_bytes {
+            let entries = match reader.read(READ_BYTES) {
+                Ok(entries) if entries.is_empty() => return Ok(LogRead::Behind),
+                Ok(entries) => entries,
+                // What precedes the gap is archived first.
+                Err(LogReadError::Gap(_)) if end != from => break,
+                Err(LogReadError::Gap(_)) => return Ok(LogRead::Gap),
+                Err(error @ LogReadError::Disk(_)) => return Err(error.into()),
+            };
+            for bytes in entries {
+                let entry = EntryView::parse(&bytes)?;
+                let header = entry.header();
+                if header.previous_epoch != end.epoch {
+                    return Ok(LogRead::Gap);
+                }
+                self.add_entry(&bytes, &entry, &mut rows)?;
+                end = LogPosition { epoch: header.epoch, position: header.position };
+            }
+        }
+        Ok(LogRead::Entries { rows, end, is_complete: end.position >= committed.position })
+    }
+
+    /// The last committed entry.
+    pub fn committed(&self) -> anyhow::Result<LogPosition> {
+        Ok(self.store.shard_state(self.shard).context("the shard has left this node")?.commit)
+    }
+
+    fn add_entry(
+        &self,
+        bytes: &Bytes,
+        entry: &EntryView<'_>,
+        rows: &mut PendingRows,
+    ) -> anyhow::Result<()> {
+        let header = entry.header();
+        let is_own = matches!(header.kind, EntryKind::Rows | EntryKind::Reissued);
+        // Entries can share a buffer, so those without changes count too.
+        rows.bytes += bytes.len();
+        self.add_delay(header, rows);
+        let mut records = entry.records().map(|(_, record)| record).peekable();
+        while let Some(record) = records.next() {
+            if !(is_own && record.kind().is_shipped() || record.is_erasure()) {
+                continue;
+            }
+            let Some(view) = self.find_archived_view(&record)? else {
+                continue;
+            };
+            let has_changed_row = record.kind().is_indexed()
+                || records.peek().is_some_and(|next| next.kind() == RecordKind::Image);
+            if !has_changed_row && !record.is_erasure() && self.is_hidden_by_erasure(&record, view)
+            {
+                continue;
+            }
+            let source = ChangeSource::Log { known_millis: header.hlc.millis() };
+            let change = Change::new(self.shard, source, bytes.slice_ref(record.bytes()), &record);
+            rows.changes.entry(record.view()).or_default().push(change);
+        }
+        Ok(())
+    }
+
+    /// `None` if the view was removed, or has no history.
+    fn find_archived_view(&self, record: &RecordView<'_>) -> anyhow::Result<Option<&CatalogView>> {
+        let id = record.view();
+        let Some(view) = self.catalog.view(id) else {
+            ensure!(self.catalog.was_removed(id), "this node does not know view {id} yet");
+            return Ok(None);
+        };
+        let schema = record.schema_version();
+        ensure!(
+            view.schema(schema).is_some(),
+            "this node does not know schema {schema} of view {id} yet"
+        );
+        Ok(view.view.history().map(|_| &**view))
+    }
+
+    /// Whether a write lost against an erasure. The history may have forgotten that erasure already, and
+    /// must not get its key back from a late or replayed event.
+    fn is_hidden_by_erasure(&self, record: &RecordView<'_>, view: &CatalogView) -> bool {
+        let (id, key) = (record.view(), record.key());
+        let hash = KeyHash::from_canonical(view.view.project, view.view.entity, key).with_view(id);
+        if self.store.check_presence(self.shard, id, hash) != RowPresence::Unknown {
+            return false;
+        }
+        let mut stored = StagingBuffer::new();
+        self.store.read_batch(
+            &[ReadRequest { shard: self.shard, view_index: 0, hash, key }],
+            &[id],
+            &mut stored,
+        );
+        let deletion = stored.record(0).and_then(|stored| stored.deletion());
+        deletion.is_some_and(|it| it >= record.version() && is_dated_as_erasure(it, &self.catalog))
+    }
+
+    fn add_delay(&self, header: &EntryHeader, rows: &mut PendingRows) {
+        let Some(arrival) = header.arrival() else {
+            return;
+        };
+        if arrival.arrived_millis <= arrival.first_accepted_millis + EXPECTED_DELAY_MILLIS {
+            return;
+        }
+        rows.delays.push(json!({
+            "region": self.region,
+            "origin": header.origin,
+            "residency": header.residency,
+            "shard": self.shard,
+            "first_known_time": arrival.first_accepted_millis * 1_000,
+            "last_known_time": header.hlc.millis() * 1_000,
+            "arrival_time": arrival.arrived_millis * 1_000,
+        }));
+    }
+
+    /// Reads the next rows of a baseline, until they take `max_bytes`. Returns `None` at its end.
+    pub fn read_baseline(
+        &self,
+        scan: &mut ViewScan,
+        max_bytes: usize,
+    ) -> anyhow::Result<Option<PendingRows>> {
+        let mut rows = PendingRows::default();
+        while rows.bytes < max_bytes
+            && let Some(page) = scan.next_records(READ_BYTES)?
+        {
+            rows.bytes += page.len();
+            let mut rest = &page[..];
+            while !rest.is_empty() {
+                let record = RecordView::parse(rest)?;
+                rest = &rest[record.bytes().len()..];
+                let source = ChangeSource::Baseline(self.region);
+                let change =
+                    Change::new(self.shard, source, page.slice_ref(record.bytes()), &record);
+                rows.changes.entry(record.view()).or_default().push(change);
+            }
+        }
+        Ok((rows.bytes > 0).then_some(rows))
+    }
+}

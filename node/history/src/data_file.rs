@@ -1,0 +1,265 @@
+//! The Parquet files of the tables: their names, their statistics and tags, and how they are written and read.
+
+use crate::{
+    delta::{AddFile, json_arrow},
+    table::{ERASED, LOOKUP_TIME, TableDefinition, WRITE_TIME},
+};
+use anyhow::{Context as _, bail};
+use arrow_array::{
+    ArrayRef, RecordBatch,
+    cast::AsArray as _,
+    new_null_array,
+    types::{Float32Type, Float64Type, Int32Type, Int64Type, TimestampMicrosecondType},
+};
+use arrow_schema::{DataType, Field, SchemaRef};
+use bytes::Bytes;
+use parquet::{
+    arrow::{
+        ArrowWriter, arrow_reader::ParquetRecordBatchReaderBuilder,
+        arrow_writer::ArrowWriterOptions,
+    },
+    basic::{Compression, Encoding},
+    file::properties::{EnabledStatistics, WriterProperties},
+    schema::types::ColumnPath,
+};
+use proto::{
+    id::RegionId,
+    name::{EVENT_TIME, KNOWN_TIME},
+    value::widen_float_bits,
+};
+use serde_json::{Value, json};
+use std::{collections::BTreeMap, fmt, sync::Arc};
+
+const ROWS_PER_GROUP: usize = 128 << 10;
+/// The approximate size of the rows that are in Arrow's form at once.
+pub(crate) const CHUNK_BYTES: usize = 2 << 20;
+/// Keys and features have no statistics in the log, because an erasure does not rewrite it.
+const COLUMNS_WITH_STATISTICS: [&str; 3] = [EVENT_TIME, KNOWN_TIME, LOOKUP_TIME];
+
+/// The name of a data file or a manifest, without its ending. Only the region that wrote a file replaces or
+/// deletes it, so regions can share a table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct FileName {
+    pub region: RegionId,
+    /// When the work began that wrote it. A file that nothing lists is deleted when that is long ago.
+    pub began_at_millis: u64,
+    pub random: u64,
+}
+
+impl FileName {
+    pub fn parse(name: &str) -> Option<Self> {
+        let mut parts = name.split_once('.')?.0.strip_prefix("part-")?.split('-');
+        Some(Self {
+            region: RegionId(parts.next()?.parse().ok()?),
+            began_at_millis: parts.next()?.parse().ok()?,
+            random: u64::from_str_radix(parts.next()?, 16).ok()?,
+        })
+    }
+
+    /// Returns this name, and becomes the name of the next file.
+    pub fn take(&mut self) -> Self {
+        let name = *self;
+        self.random = self.random.wrapping_add(1);
+        name
+    }
+}
+
+impl fmt::Display for FileName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "part-{}-{}-{:016x}", self.region, self.began_at_millis, self.random)
+    }
+}
+
+/// A number that the log has for a file.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum FileTag {
+    /// When its newest rows were archived. Retention counts from there, also for the old rows of a backfill.
+    ArchivedAt,
+    /// The known time of its first erasure, if it has any. Other files may still have that key.
+    ErasedAt,
+    /// Present if its rows were folded.
+    Folded,
+    SchemaVersion,
+    Rows,
+}
+
+impl FileTag {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::ArchivedAt => "atoll.archivedAt",
+            Self::ErasedAt => "atoll.erasedAt",
+            Self::Folded => "atoll.folded",
+            Self::SchemaVersion => "atoll.schemaVersion",
+            Self::Rows => "atoll.rows",
+        }
+    }
+
+    pub fn get(self, file: &AddFile) -> Option<u64> {
+        file.tags.get(self.name())?.parse().ok()
+    }
+
+    pub fn set(self, file: &mut AddFile, value: u64) {
+        file.tags.insert(self.name().into(), value.to_string());
+    }
+}
+
+/// A file that is not uploaded yet.
+pub(crate) struct DataFile {
+    pub add: AddFile,
+    pub bytes: Bytes,
+}
+
+/// Writes one file into memory.
+pub(crate) struct DataFileWriter {
+    writer: ArrowWriter<Vec<u8>>,
+    schema_version: u16,
+    rows: u64,
+    /// The smallest and the largest value of each column with statistics.
+    ranges: BTreeMap<&'static str, (i64, i64)>,
+    first_erasure_micros: Option<i64>,
+}
+
+impl DataFileWriter {
+    pub fn new(table: &TableDefinition) -> anyhow::Result<Self> {
+        // Unlike zstd, Snappy needs little memory for each of a view's up to 2,048 columns.
+        let mut properties = WriterProperties::builder()
+            .set_compression(Compression::SNAPPY)
+            .set_statistics_enabled(EnabledStatistics::None)
+            .set_max_row_group_row_count(Some(ROWS_PER_GROUP));
+        for name in [EVENT_TIME, KNOWN_TIME, LOOKUP_TIME, WRITE_TIME] {
+            let column = || ColumnPath::from(name);
+            properties = properties
+                .set_column_dictionary_enabled(column(), false)
+                .set_column_encoding(column(), Encoding::DELTA_BINARY_PACKED)
+                .set_column_statistics_enabled(column(), EnabledStatistics::Chunk);
+        }
+        let options = ArrowWriterOptions::new()
+            .with_properties(properties.build())
+            .with_skip_arrow_metadata(true);
+        let writer =
+            ArrowWriter::try_new_with_options(Vec::new(), Arc::clone(&table.schema), options)?;
+        let schema_version = table.schema_version;
+        Ok(Self {
+            writer,
+            schema_version,
+            rows: 0,
+            ranges: BTreeMap::new(),
+            first_erasure_micros: None,
+        })
+    }
+
+    pub fn write(&mut self, batch: &RecordBatch) -> anyhow::Result<()> {
+        for name in COLUMNS_WITH_STATISTICS {
+            for time in times(batch, name).unwrap_or_default() {
+                let (min, max) = self.ranges.entry(name).or_insert((*time, *time));
+                (*min, *max) = (*time.min(min), *time.max(max));
+            }
+        }
+        if let Some((erased, known)) = batch.column_by_name(ERASED).zip(times(batch, KNOWN_TIME)) {
+            let erasures = erased.as_boolean().values().set_indices().map(|row| known[row]);
+            self.first_erasure_micros = erasures.chain(self.first_erasure_micros).min();
+        }
+        self.rows += batch.num_rows() as u64;
+        Ok(self.writer.write(batch)?)
+    }
+
+    pub fn size_bytes(&self) -> usize {
+        self.writer.bytes_written() + self.writer.in_progress_size()
+    }
+
+    /// Returns `None` if the file has no rows.
+    pub fn finish(self, name: FileName) -> anyhow::Result<Option<DataFile>> {
+        if self.rows == 0 {
+            return Ok(None);
+        }
+        let (mut minima, mut maxima) = (json!({}), json!({}));
+        for (column, (min, max)) in self.ranges {
+            // Statistics have milliseconds. Not all readers allow for a maximum that was cut.
+            minima[column] = format_millis(min.div_euclid(1_000))?;
+            maxima[column] = format_millis((max + 999).div_euclid(1_000))?;
+        }
+        let bytes = Bytes::from(self.writer.into_inner()?);
+        let mut add = AddFile {
+            path: format!("{name}.parquet"),
+            size: bytes.len() as u64,
+            modification_time: name.began_at_millis,
+            data_change: true,
+            stats: json!({ "numRecords": self.rows, "minValues": minima, "maxValues": maxima })
+                .to_string(),
+            ..AddFile::default()
+        };
+        FileTag::ArchivedAt.set(&mut add, name.began_at_millis);
+        FileTag::SchemaVersion.set(&mut add, self.schema_version.into());
+        FileTag::Rows.set(&mut add, self.rows);
+        if let Some(micros) = self.first_erasure_micros {
+            FileTag::ErasedAt.set(&mut add, micros.cast_unsigned() / 1_000);
+        }
+        Ok(Some(DataFile { add, bytes }))
+    }
+}
+
+fn format_millis(millis: i64) -> anyhow::Result<Value> {
+    Ok(format!("{:.3}", jiff::Timestamp::from_millisecond(millis)?).into())
+}
+
+/// The values of a column of times that has no nulls.
+pub(crate) fn times<'a>(batch: &'a RecordBatch, column: &str) -> Option<&'a [i64]> {
+    Some(batch.column_by_name(column)?.as_primitive::<TimestampMicrosecondType>().values())
+}
+
+/// Encodes the rows of the table of gaps or of delays.
+pub(crate) fn encode_rows(
+    table: &TableDefinition,
+    rows: &[Value],
+    name: FileName,
+) -> anyhow::Result<Option<DataFile>> {
+    let mut writer = DataFileWriter::new(table)?;
+    writer.write(&json_arrow::to_batch(&table.schema, rows)?)?;
+    writer.finish(name)
+}
+
+/// Reads a file with the table's present columns, which may be more and wider than the file's.
+pub(crate) fn read_batches(
+    bytes: Bytes,
+    schema: &SchemaRef,
+) -> anyhow::Result<impl Iterator<Item = anyhow::Result<RecordBatch>>> {
+    let builder = ParquetRecordBatchReaderBuilder::try_new(bytes)?;
+    let groups = builder.metadata().row_groups().iter();
+    let row_bytes = groups.map(|group| group.total_byte_size() / group.num_rows().max(1)).max();
+    // A null takes no space in the file, but it does in memory.
+    let row_bytes = usize::try_from(row_bytes.unwrap_or(0))?.max(8 * schema.fields().len());
+    let batches = builder.with_batch_size((CHUNK_BYTES / row_bytes).max(1)).build()?;
+    Ok(batches.map(|batch| {
+        let batch = batch?;
+        let columns = schema.fields().iter().map(|field| read_column(&batch, field));
+        Ok(RecordBatch::try_new(Arc::clone(schema), columns.collect::<anyhow::Result<_>>()?)?)
+    }))
+}
+
+fn read_column(batch: &RecordBatch, field: &Field) -> anyhow::Result<ArrayRef> {
+    let Some(column) = batch.column_by_name(field.name()) else {
+        return Ok(new_null_array(field.data_type(), batch.num_rows()));
+    };
+    Ok(match (column.data_type(), field.data_type()) {
+        (stored, wanted) if stored == wanted => Arc::clone(column),
+        (DataType::Int32, DataType::Int64) => {
+            Arc::new(column.as_primitive::<Int32Type>().unary::<_, Int64Type>(i64::from))
+        }
+        (DataType::Float32, DataType::Float64) => {
+            let widen = |value: f32| f64::from_bits(widen_float_bits(value.to_bits()));
+            Arc::new(column.as_primitive::<Float32Type>().unary::<_, Float64Type>(widen))
+        }
+        (stored, wanted) => bail!("column {} is {stored}, and not {wanted}", field.name()),
+    })
+}
+
+/// Reads a file as JSON objects without their null fields, for the checks of simulations. Times are
+/// microseconds since 1970, and a float64 is its bits. Besides these, only booleans, integers, strings
+/// and lists are read.
+pub fn read_rows(bytes: Bytes) -> anyhow::Result<Vec<Value>> {
+    let mut rows = Vec::new();
+    for batch in ParquetRecordBatchReaderBuilder::try_new(bytes)?.build()? {
+        rows.extend(json_arrow::to_rows(&batch.context("read a data file")?));
+    }
+    Ok(rows)
+}

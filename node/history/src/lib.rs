@@ -1,0 +1,202 @@
+//! The history: each region archives the writes that it accepted in a Delta table for each view.
+//!
+//! ```text
+//! archiver      on each node: reads the log of the shards that it leads, writes Parquet files, and lets the
+//!               regional Raft group accept them as a batch
+//! lookups       on each gateway: writes its logged lookups as further batches
+//! publisher     on the group's leader: commits the accepted batches to their tables, each once
+//! maintenance   on the group's leader: erases keys, folds old changes, compacts, and deletes files
+//! ```
+//!
+//! `docs/explanation/history.md` says why no change is lost or repeated.
+
+mod archiver;
+mod backfill;
+mod batch;
+mod changes;
+mod collect;
+mod data_file;
+pub mod delta;
+mod lookups;
+mod maintenance;
+mod publisher;
+mod retention;
+pub mod table;
+
+pub use backfill::BackfillError;
+pub use data_file::read_rows;
+
+use anyhow::{Context as _, anyhow};
+use gateway::lookup::log::LookupLog;
+use metadata::group::MetadataGroup;
+use net::object_location::ObjectLocation;
+use proto::{
+    environment::{Clock, Entropy},
+    id::{NodeId, RegionId},
+};
+use raft::{
+    group::BlockingExecutor,
+    placement::{
+        Placement, PlacementCommand, PlacementOutcome, archive::ArchiveCommand,
+        command::PlacementError,
+    },
+};
+use replication::injected_bug::BugInjection;
+use runtime::workers::Workers;
+use shards::{
+    local_reads::LocalShardReader, maintenance::store_maintenance::lower_thread_priority,
+    shard::ShardStatusTable,
+};
+use std::{
+    sync::{Arc, atomic::AtomicU64},
+    time::Duration,
+};
+use tokio::{sync::oneshot, time::timeout};
+
+/// The names of the workers begin with this.
+pub const WORKER_PREFIX: &str = "history-";
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How often the history works, and how much at once.
+#[derive(Debug, Clone, Copy)]
+pub struct HistoryConfig {
+    /// How long a write waits for its batch.
+    pub interval: Duration,
+    /// The files of each such period are merged when it has ended.
+    pub compact_every: Duration,
+    /// How long erased values may stay in any file.
+    pub erase_within: Duration,
+    /// The bytes of the log that a batch has in memory. Merged files have up to twice as many.
+    pub batch_bytes: usize,
+}
+
+impl HistoryConfig {
+    /// An erasure waits for its batch, a quarter of `erase_within` for other erasures, and at most
+    /// another quarter for the readers of the old files.
+    fn batch_interval(&self) -> Duration {
+        self.interval.min(self.erase_within / 8)
+    }
+
+    /// How long a file stays after its table has dropped it, and how long a new one may wait for its commit.
+    fn grace_period(&self) -> Duration {
+        self.compact_every.min(self.erase_within / 4)
+    }
+}
+
+/// Totals since the process started.
+#[derive(Debug, Default)]
+pub struct HistoryCounters {
+    /// Rows in accepted batches.
+    pub rows: AtomicU64,
+    /// Shards whose log could not be archived, so that they needed a baseline.
+    pub gaps: AtomicU64,
+}
+
+/// A node's part in the history of its region.
+pub struct History {
+    pub node: NodeId,
+    pub region: RegionId,
+    /// The folder of this cluster's history, or why the store's settings cannot be used.
+    pub root: Result<ObjectLocation, String>,
+    pub config: HistoryConfig,
+    pub regional: MetadataGroup<Placement>,
+    pub shards: LocalShardReader,
+    pub shard_statuses: ShardStatusTable,
+    pub clock: Arc<dyn Clock>,
+    pub entropy: Arc<dyn Entropy>,
+    pub blocking: BlockingExecutor,
+    /// When this process started, in milliseconds since 1970.
+    pub started_at_millis: u64,
+    pub lookup_log: Arc<LookupLog>,
+    pub counters: HistoryCounters,
+    pub injected_bug: BugInjection,
+}
+
+impl History {
+    /// Starts the workers. Call it before the store's maintenance starts, which may delete the log.
+    pub fn start(self: &Arc<Self>, workers: &Workers) {
+        workers.spawn_consumer("history-retention", retention::hold_log(Arc::clone(self)));
+        workers.spawn("history-archiver", Arc::clone(self), archiver::run);
+        workers.spawn("history-lookups", Arc::clone(self), lookups::run);
+        workers.spawn("history-publisher", Arc::clone(self), publisher::run);
+        workers.spawn("history-maintenance", Arc::clone(self), maintenance::run);
+    }
+
+    /// Lets the region archive now, and waits until its tables are complete through a time, or for `max_wait`.
+    pub async fn flush(&self, through_millis: u64, max_wait: Duration) -> anyhow::Result<()> {
+        let through_millis = through_millis.min(self.now_millis() + 1);
+        let mut placements = self.regional.watch();
+        let is_complete = |placement: &Arc<Placement>| {
+            placement.archive.published_through_millis >= through_millis
+        };
+        if is_complete(&self.regional.latest()) {
+            return Ok(());
+        }
+        let flush = async {
+            self.propose(ArchiveCommand::Flush { through_millis }).await??;
+            placements.wait_for(is_complete).await?;
+            Ok(())
+        };
+        timeout(max_wait, flush).await.unwrap_or(Ok(()))
+    }
+
+    /// How far the tables are behind. The time before this process started does not count, because
+    /// the region may have been stopped.
+    pub fn lag(&self) -> Duration {
+        let published = self.regional.latest().archive.published_through_millis;
+        self.age_of(published.max(self.started_at_millis))
+    }
+
+    /// Whether the tables have missed more than two batches.
+    pub fn is_behind(&self) -> bool {
+        self.lag() > (3 * self.config.interval).max(Duration::from_mins(1))
+    }
+
+    fn root(&self) -> anyhow::Result<&ObjectLocation> {
+        self.root.as_ref().map_err(|reason| anyhow!("{reason}"))
+    }
+
+    fn now_millis(&self) -> u64 {
+        self.clock.now().wall_millis()
+    }
+
+    fn age_of(&self, millis: u64) -> Duration {
+        Duration::from_millis(self.now_millis().saturating_sub(millis))
+    }
+
+    /// Returns a placement that has the command, or the group's refusal.
+    async fn propose(
+        &self,
+        command: ArchiveCommand,
+    ) -> anyhow::Result<Result<Arc<Placement>, PlacementError>> {
+        let command = PlacementCommand::Archive(command);
+        let applied = self.regional.propose(&command, PROPOSE_TIMEOUT).await;
+        let (revision, refusal) =
+            match applied.context("the regional group did not answer")?.outcome {
+                PlacementOutcome::Done { revision, .. } => (revision, None),
+                PlacementOutcome::Refused { revision, refusal, .. } => (revision, Some(refusal)),
+            };
+        let mut placements = self.regional.watch();
+        let received = timeout(PROPOSE_TIMEOUT, placements.wait_for(|it| it.revision >= revision));
+        let placement = Arc::clone(&*received.await.context("the new placement did not arrive")??);
+        Ok(refusal.map_or(Ok(placement), Err))
+    }
+}
+
+/// Runs long work that lookups and writes must not wait for. The threads of the blocking pool could not
+/// get their priority back, so each piece of work has its own.
+async fn run_in_background<T: Send + 'static>(
+    executor: BlockingExecutor,
+    work: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
+) -> anyhow::Result<T> {
+    if executor == BlockingExecutor::Inline {
+        return work();
+    }
+    let (sender, result) = oneshot::channel();
+    let run = move || {
+        lower_thread_priority();
+        drop(sender.send(work()));
+    };
+    std::thread::Builder::new().name("history".into()).spawn(run).context("start a thread")?;
+    result.await?
+}

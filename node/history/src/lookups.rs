@@ -1,0 +1,230 @@
+//! Archives the logged lookups of this node. Each view has a table with a row for each key that a lookup read,
+//! so erasures and residency apply to it as to the view's changes.
+
+use crate::{
+    History,
+    batch::{BatchWriter, PendingRows},
+    changes::{KeyColumns, column::ColumnBuilder},
+    data_file::{CHUNK_BYTES, DataFile, DataFileWriter, FileName},
+    table::TableDefinition,
+};
+use anyhow::Context as _;
+use gateway::lookup::{
+    assemble::{ValueStatus, has_value},
+    log::LoggedLookup,
+    staging::StagedRows,
+};
+use proto::{
+    id::ViewId,
+    types::{ElementType, FeatureType, ScalarType},
+    value::widen,
+};
+use raft::placement::Placement;
+use registry::{Catalog, catalog::CatalogView};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    sync::{Arc, atomic::Ordering},
+};
+use tokio::time::sleep;
+use wire::packed::LookupResponse;
+
+pub(crate) async fn run(history: Arc<History>) -> anyhow::Result<()> {
+    let (config, mut placements) = (history.config, history.regional.watch());
+    // A batch is refused if its first lookup is older than the grace period.
+    let interval = config.batch_interval().min(config.grace_period() / 2);
+    let mut flushed = placements.borrow().archive.flush_through_millis;
+    loop {
+        let is_new_flush = move |it: &Arc<Placement>| it.archive.flush_through_millis != flushed;
+        let flush = async { placements.wait_for(is_new_flush).await.map(drop) };
+        tokio::select! {
+            biased;
+            () = history.lookup_log.wait_until_half_full() => {}
+            result = flush => result?,
+            () = sleep(interval) => {}
+        }
+        flushed = placements.borrow().archive.flush_through_millis;
+        let lookups = history.lookup_log.take();
+        let count = lookups.len() as u64;
+        let count_as_dropped = |_: &_| {
+            history.lookup_log.dropped.fetch_add(count, Ordering::Relaxed);
+        };
+        archive(&history, lookups).await.inspect_err(count_as_dropped)?;
+    }
+}
+
+async fn archive(history: &History, lookups: Vec<LoggedLookup>) -> anyhow::Result<()> {
+    let Some(first) = lookups.iter().map(|lookup| lookup.time).min() else {
+        return Ok(());
+    };
+    // Maintenance forgets an erasure once no batch that began before it can be accepted.
+    let mut batch = BatchWriter::began_at(history, first.micros() / 1_000);
+    batch.write(PendingRows { lookups, ..PendingRows::default() }).await?;
+    batch.propose(Vec::new()).await?.context("logged lookups were dropped")?;
+    Ok(())
+}
+
+/// Returns a file for each view that has a history in the region of `name`.
+pub(crate) fn encode(
+    lookups: &[LoggedLookup],
+    catalog: &Catalog,
+    name: FileName,
+) -> anyhow::Result<Vec<(TableDefinition, DataFile)>> {
+    let mut tables = BTreeMap::<ViewId, TableWriter>::new();
+    for (lookup, number) in lookups.iter().zip(0..) {
+        let response = lookup.response.decode();
+        let id = name.random.wrapping_add(number);
+        for (index, selected) in lookup.selection.views.iter().enumerate() {
+            let is_archived = |it: &&Arc<CatalogView>| {
+                it.view.history().is_some() && it.regions.contains(&name.region)
+            };
+            let Some(view) = catalog.view(selected.view.id).filter(is_archived) else {
+                continue;
+            };
+            let table = match tables.entry(view.view.id) {
+                Entry::Occupied(entry) => entry.into_mut(),
+                Entry::Vacant(entry) => entry.insert(TableWriter::new(view, catalog)?),
+            };
+            table.add(&ViewLookup {
+                lookup,
+                response: &response,
+                index,
+                id,
+                region: name.region.0.into(),
+            })?;
+        }
+    }
+    let mut files = Vec::new();
+    for mut table in tables.into_values() {
+        table.flush()?;
+        files.extend(table.file.finish(name)?.map(|file| (table.definition, file)));
+    }
+    Ok(files)
+}
+
+/// What one lookup returned from one view.
+struct ViewLookup<'a> {
+    lookup: &'a LoggedLookup,
+    response: &'a LookupResponse,
+    /// The index of the view in the lookup's selection.
+    index: usize,
+    id: u64,
+    region: i32,
+}
+
+impl ViewLookup<'_> {
+    /// For each key, where its values are. An unavailable row may have no place.
+    fn locate_rows(&self, key_count: usize) -> Vec<Option<(&StagedRows, usize)>> {
+        let selected = &self.lookup.selection.views[self.index];
+        let mut places = vec![None; key_count];
+        for rows in self.lookup.node_rows.iter().map(|it| &it.groups[selected.group]) {
+            for (place, key) in rows.keys.iter().enumerate() {
+                places[*key as usize] = Some((&rows.views[selected.index_in_group], place));
+            }
+        }
+        places
+    }
+
+    /// The largest staleness of any origin. `None` if one is unknown.
+    fn staleness_micros(&self) -> Option<u64> {
+        let mut bounds = self.response.staleness.iter().map(|it| it.micros);
+        let largest = bounds.try_fold(0, |largest, micros| Some(micros?.max(largest)));
+        largest.filter(|_| self.response.excluded_regions.is_empty())
+    }
+}
+
+/// Builds the columns in the order of [`TableDefinition::for_lookups`].
+struct TableWriter {
+    definition: TableDefinition,
+    file: DataFileWriter,
+    keys: KeyColumns,
+    /// From `_lookup_time` to `_ttl_us`.
+    own: [ColumnBuilder; 8],
+    statuses: ColumnBuilder,
+    features: Vec<ColumnBuilder>,
+    /// The approximate size of the rows in the builders, and that of a row's fixed part.
+    bytes: usize,
+    row_bytes: usize,
+}
+
+impl TableWriter {
+    fn new(view: &CatalogView, catalog: &Catalog) -> anyhow::Result<Self> {
+        use ScalarType::{Int32, Int64, String, Timestamp};
+        let (definition, schema) =
+            (TableDefinition::for_lookups(view, catalog), view.newest_schema());
+        Ok(Self {
+            file: DataFileWriter::new(&definition)?,
+            definition,
+            keys: KeyColumns::new(view),
+            own: [Timestamp, Int64, Int32, String, Int32, Int64, Int64, Int64]
+                .map(|ty| ColumnBuilder::new(FeatureType::Scalar(ty))),
+            statuses: ColumnBuilder::new(FeatureType::Vector(ElementType::Int8, 1)),
+            features: schema.columns().iter().map(|it| ColumnBuilder::new(it.ty)).collect(),
+            bytes: 0,
+            row_bytes: 64 + schema.fixed_bytes(),
+        })
+    }
+
+    fn add(&mut self, part: &ViewLookup<'_>) -> anyhow::Result<()> {
+        let ViewLookup { lookup, response, .. } = part;
+        let selected = &lookup.selection.views[part.index];
+        // For each feature that the lookup read: its staged column, and its statuses unless all are present.
+        let mut sources = vec![None; self.features.len()];
+        let columns = lookup.selection.columns.iter().zip(&response.columns);
+        for (column, served) in columns.filter(|(column, _)| column.view == part.index) {
+            let staged = &selected.layout.columns()[column.column];
+            let statuses = served.statuses.checked_sub(1).map(|it| &response.statuses[it as usize]);
+            let source = sources.get_mut(usize::from(staged.feature.0));
+            *source.context("this node does not have the newest definitions yet")? =
+                Some((staged, statuses));
+        }
+        let (keys, is_shared) = &lookup.keys[selected.group];
+        let (staleness, ttl) =
+            (part.staleness_micros(), selected.view.ttl.map(|it| it.as_micros() as u64));
+        let mut row_statuses = vec![0; sources.len()];
+        for (row, place) in part.locate_rows(keys.len()).into_iter().enumerate() {
+            self.keys.push(keys.get(row))?;
+            let [times, ids, rows, services, regions, revisions, stalenesses, ttls] = &mut self.own;
+            times.push(&lookup.time.micros().to_le_bytes())?;
+            ids.push(&part.id.to_le_bytes())?;
+            rows.push_optional((!is_shared).then_some((row as u32).to_le_bytes()))?;
+            services.push(lookup.service.as_bytes())?;
+            regions.push(&part.region.to_le_bytes())?;
+            revisions.push(&response.revision.to_le_bytes())?;
+            stalenesses.push_optional(staleness.map(u64::to_le_bytes))?;
+            ttls.push_optional(ttl.map(u64::to_le_bytes))?;
+            for ((column, source), status) in
+                self.features.iter_mut().zip(&sources).zip(&mut row_statuses)
+            {
+                let Some((staged, statuses)) = source else {
+                    column.push_null();
+                    continue;
+                };
+                *status = statuses.map_or(ValueStatus::Present as u8, |it| it[row]);
+                match place
+                    .filter(|_| has_value(*status))
+                    .and_then(|(rows, at)| rows.value(at, staged))
+                {
+                    None => column.push_null(),
+                    Some(value) if staged.ty == column.ty => column.push(value)?,
+                    Some(value) => column.push(
+                        &widen(staged.ty, column.ty, value).context("a type was narrowed")?,
+                    )?,
+                }
+            }
+            self.statuses.push(&row_statuses)?;
+            self.bytes += self.row_bytes;
+            if self.bytes >= CHUNK_BYTES {
+                self.flush()?;
+            }
+        }
+        Ok(())
+    }
+
+    fn flush(&mut self) -> anyhow::Result<()> {
+        let own = self.own.iter_mut().chain([&mut self.statuses]);
+        let columns = self.keys.columns.iter_mut().chain(own).chain(&mut self.features);
+        let batch = ColumnBuilder::take_batch(columns, &self.definition.schema)?;
+        self.bytes = 0;
+        self.file.write(&batch)
+    }
+}

@@ -1,0 +1,231 @@
+//! Decides which rows of a view's table an erasure or a fold removes. It has no IO.
+
+use crate::{
+    data_file::times,
+    table::{BACKFILL, DELETED, ERASED, NULLS, ORIGIN, TableDefinition, VALUE_REGION, WRITE_TIME},
+};
+use arrow_array::{
+    Array, BooleanArray, RecordBatch,
+    cast::AsArray as _,
+    types::{Int32Type, Int64Type, TimestampMicrosecondType},
+};
+use arrow_buffer::{BooleanBuffer, BooleanBufferBuilder};
+use arrow_schema::DataType;
+use proto::name::{EVENT_TIME, KNOWN_TIME};
+use smallvec::{SmallVec, smallvec};
+use std::{cmp::Reverse, collections::BTreeMap, mem};
+use xxhash_rust::xxh3::xxh3_128;
+
+/// Event time, write time, origin, and whether it is a deletion, which wins a tie.
+type Version = (i64, i64, i32, bool);
+
+/// The key and the version of each row. A key is its hash of 128 bits.
+fn identify(batch: &RecordBatch, key_count: usize) -> impl Iterator<Item = (u128, Version)> {
+    let event_times = times(batch, EVENT_TIME).expect("the table of a view has it");
+    let write_times = batch[WRITE_TIME].as_primitive::<Int64Type>();
+    let (origins, deleted) =
+        (batch[ORIGIN].as_primitive::<Int32Type>(), batch[DELETED].as_boolean());
+    hash_keys(batch, key_count).enumerate().map(move |(row, key)| {
+        (key, (event_times[row], write_times.value(row), origins.value(row), deleted.value(row)))
+    })
+}
+
+fn hash_keys(batch: &RecordBatch, key_count: usize) -> impl Iterator<Item = u128> {
+    let mut key = Vec::new();
+    (0..batch.num_rows()).map(move |row| {
+        key.clear();
+        batch.columns()[..key_count].iter().for_each(|column| append_key(column, row, &mut key));
+        xxh3_128(&key)
+    })
+}
+
+fn append_key(column: &dyn Array, row: usize, key: &mut Vec<u8>) {
+    let (number, bytes) = match column.data_type() {
+        DataType::Boolean => (column.as_boolean().value(row).into(), &[][..]),
+        DataType::Int32 => (column.as_primitive::<Int32Type>().value(row).into(), &[][..]),
+        DataType::Int64 => (column.as_primitive::<Int64Type>().value(row), &[][..]),
+        DataType::Timestamp(..) => {
+            (column.as_primitive::<TimestampMicrosecondType>().value(row), &[][..])
+        }
+        DataType::Utf8 => (0, column.as_string::<i32>().value(row).as_bytes()),
+        DataType::Binary => (0, column.as_binary::<i32>().value(row)),
+        other => unreachable!("no join key has the type {other}"),
+    };
+    key.extend(i64::to_le_bytes(number + bytes.len() as i64));
+    key.extend_from_slice(bytes);
+}
+
+/// The newest erasure of each erased key.
+pub(super) struct Erasures {
+    key_count: usize,
+    versions: BTreeMap<u128, Version>,
+}
+
+impl Erasures {
+    pub const fn new(key_count: usize) -> Self {
+        Self { key_count, versions: BTreeMap::new() }
+    }
+
+    pub fn add(&mut self, batch: &RecordBatch) {
+        let rows = identify(batch, self.key_count).zip(batch[ERASED].as_boolean().values());
+        for ((key, version), _) in rows.filter(|(_, is_erasure)| *is_erasure) {
+            let newest = self.versions.entry(key).or_insert(version);
+            *newest = version.max(*newest);
+        }
+    }
+
+    /// No logged lookup of an erased key remains: a region may have served it before the erasure arrived.
+    pub fn find_remaining_lookups(&self, batch: &RecordBatch) -> BooleanArray {
+        let keys = hash_keys(batch, self.key_count);
+        BooleanBuffer::from_iter(keys.map(|key| !self.versions.contains_key(&key))).into()
+    }
+
+    /// Only what was written after the erasure of its key remains.
+    pub fn find_remaining(&self, batch: &RecordBatch) -> BooleanArray {
+        let remains =
+            |(key, version)| self.versions.get(&key).is_none_or(|erasure| version > *erasure);
+        BooleanBuffer::from_iter(identify(batch, self.key_count).map(remains)).into()
+    }
+}
+
+/// One bit for each feature.
+type FeatureSet = SmallVec<[u64; 2]>;
+
+/// What a fold knows about a row.
+struct FoldedRow {
+    /// A backfill must not replace what lookups have served, so its rows are folded apart.
+    group: (u128, bool),
+    version: Version,
+    known_micros: i64,
+    value_region: Option<i32>,
+    is_erasure: bool,
+    features: FeatureSet,
+    file: usize,
+    row: usize,
+}
+
+/// Finds the rows of some files that still decide a value: the winner of each cell, and the last deletion.
+/// If the rows of all keys do not fit in memory, it takes several passes over the files.
+pub(super) struct Fold {
+    key_count: usize,
+    /// The index of each feature, by the name of its column. Features are the last columns.
+    features: BTreeMap<String, usize>,
+    remaining_passes: u128,
+    pass_count: u128,
+    next: (usize, usize),
+    rows: Vec<FoldedRow>,
+    /// For each file, which of its rows remain.
+    remaining: Vec<BooleanBufferBuilder>,
+    last_replacement_micros: Option<i64>,
+}
+
+impl Fold {
+    pub fn new(table: &TableDefinition, row_counts: &[usize], max_bytes: usize) -> Self {
+        let names = table.schema.fields().iter().map(|field| field.name().clone());
+        let features: BTreeMap<_, _> =
+            names.skip_while(|name| name != NULLS).skip(1).zip(0..).collect();
+        let row_bytes = size_of::<FoldedRow>() + features.len() / 8;
+        let pass_count =
+            (row_counts.iter().sum::<usize>() * row_bytes).div_ceil(max_bytes).max(1) as u128;
+        let all_rows = |count: &usize| {
+            let mut bits = BooleanBufferBuilder::new(*count);
+            bits.append_n(*count, true);
+            bits
+        };
+        Self {
+            key_count: table.key_count,
+            features,
+            remaining_passes: pass_count,
+            pass_count,
+            next: (0, 0),
+            rows: Vec::new(),
+            remaining: row_counts.iter().map(all_rows).collect(),
+            last_replacement_micros: None,
+        }
+    }
+
+    /// Returns false after the last pass.
+    pub const fn begin_pass(&mut self) -> bool {
+        let has_pass = self.remaining_passes > 0;
+        self.remaining_passes = self.remaining_passes.saturating_sub(1);
+        has_pass
+    }
+
+    pub const fn begin_file(&mut self, index: usize) {
+        self.next = (index, 0);
+    }
+
+    /// Adds the next rows of the file.
+    pub fn add(&mut self, batch: &RecordBatch) {
+        let (file, first_row) = self.next;
+        let known_times = times(batch, KNOWN_TIME).expect("the table of a view has it");
+        let (backfill, erased) = (batch[BACKFILL].as_boolean(), batch[ERASED].as_boolean());
+        let value_regions = batch[VALUE_REGION].as_primitive::<Int32Type>();
+        for (row, (key, version)) in identify(batch, self.key_count).enumerate() {
+            if key % self.pass_count == self.remaining_passes {
+                self.rows.push(FoldedRow {
+                    group: (key, backfill.value(row)),
+                    version,
+                    known_micros: known_times[row],
+                    value_region: value_regions.is_valid(row).then(|| value_regions.value(row)),
+                    is_erasure: erased.value(row),
+                    features: self.find_set_features(batch, row),
+                    file,
+                    row: first_row + row,
+                });
+            }
+        }
+        self.next.1 += batch.num_rows();
+    }
+
+    fn find_set_features(&self, batch: &RecordBatch, row: usize) -> FeatureSet {
+        let columns = &batch.columns()[batch.num_columns() - self.features.len()..];
+        let with_values = columns.iter().enumerate().filter(|(_, column)| column.is_valid(row));
+        let nulls = batch[NULLS].as_list::<i32>().value(row);
+        let with_nulls =
+            nulls.as_string::<i32>().iter().filter_map(|name| self.features.get(name?).copied());
+        let mut set: FeatureSet = smallvec![0; self.features.len().div_ceil(64)];
+        for index in with_values.map(|(index, _)| index).chain(with_nulls) {
+            set[index / 64] |= 1 << (index % 64);
+        }
+        set
+    }
+
+    pub fn end_pass(mut self) -> Self {
+        let mut rows = mem::take(&mut self.rows);
+        rows.sort_unstable_by_key(|row| (row.group, Reverse(row.version), row.known_micros));
+        for group in rows.chunk_by(|one, other| one.group == other.group) {
+            let (mut decided, mut is_deleted) = (BTreeMap::<Option<i32>, FeatureSet>::new(), false);
+            let last_known_micros = group.iter().map(|row| row.known_micros).max();
+            for row in group {
+                let decided = decided
+                    .entry(row.value_region)
+                    .or_insert_with(|| smallvec![0; row.features.len()]);
+                let mut is_winner = row.version.3;
+                for (decided, set) in decided.iter_mut().zip(&row.features) {
+                    is_winner |= set & !*decided != 0;
+                    *decided |= set;
+                }
+                if (is_deleted || !is_winner) && !row.is_erasure {
+                    self.remaining[row.file].set_bit(row.row, false);
+                    self.last_replacement_micros =
+                        self.last_replacement_micros.max(last_known_micros);
+                }
+                is_deleted |= row.version.3;
+            }
+        }
+        self
+    }
+
+    /// From this known time on, the remaining rows give the same values as all rows. `None` if all remain.
+    pub fn last_replacement_millis(&self) -> Option<u64> {
+        self.last_replacement_micros.map(|micros| micros.cast_unsigned() / 1_000)
+    }
+
+    pub fn find_remaining(&self, file: usize, first_row: usize, count: usize) -> BooleanArray {
+        BooleanBuffer::from_iter(
+            (first_row..first_row + count).map(|row| self.remaining[file].get_bit(row)),
+        )
+        .into()
+    }
+}

@@ -1,0 +1,250 @@
+use super::*;
+use crate::{
+    delta::{Metadata, json_arrow},
+    read_rows,
+};
+use net::object_location::ObjectLocation;
+use object_store::memory::InMemory;
+use proto::environment::ClockReading;
+use serde_json::{Value, json};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+const DAY: u64 = 86_400_000;
+
+#[derive(Default)]
+struct DayClock(AtomicU64);
+
+impl Clock for DayClock {
+    fn now(&self) -> ClockReading {
+        ClockReading::new(Duration::ZERO, self.0.load(Ordering::Relaxed) * DAY * 1_000)
+    }
+}
+
+struct Fixture {
+    folder: ObjectLocation,
+    definition: Arc<TableDefinition>,
+    clock: Arc<DayClock>,
+    next_random: AtomicU64,
+}
+
+/// A change of key `id` that happened and became known at `time`.
+fn change(id: i64, time: i64, mut fields: Value) -> Value {
+    let head = json!({
+        "id": id, "event_time": time * 1_000, "_known_time": time * 1_000, "_write_time": time, "_origin": 1,
+        "_deleted": false, "_erased": false, "_backfill": false,
+    });
+    for (name, value) in head.as_object().unwrap() {
+        fields.as_object_mut().unwrap().entry(name).or_insert(value.clone());
+    }
+    fields
+}
+
+impl Fixture {
+    async fn new() -> Self {
+        let catalog = registry::testing::catalog_with(&["eu"],
+            "project: lab
+entities: [{ name: thing, keys: [{ name: id, type: int64 }] }]
+views: [{ name: state, entity: thing, features: [{ name: a, type: int64 }, { name: b, type: string }] }]",
+        );
+        let definition =
+            Arc::new(TableDefinition::for_view(catalog.views().next().unwrap(), &catalog));
+        let folder = ObjectLocation::in_store(Arc::new(InMemory::new()), "memory://").join("table");
+        let metadata = Action::MetaData(Metadata::new(&definition, 1, 0));
+        DeltaTable::open(folder.clone())
+            .await
+            .unwrap()
+            .commit("WRITE", vec![metadata], 0)
+            .await
+            .unwrap();
+        Self { folder, definition, clock: Arc::default(), next_random: AtomicU64::new(0) }
+    }
+
+    async fn upload(&self, region: u16, day: u64, rows: &[Value]) -> AddFile {
+        let mut writer = DataFileWriter::new(&self.definition).unwrap();
+        writer.write(&json_arrow::to_batch(&self.definition.schema, rows).unwrap()).unwrap();
+        let random = self.next_random.fetch_add(1, Ordering::Relaxed);
+        let name = FileName { region: RegionId(region), began_at_millis: day * DAY, random };
+        let DataFile { add, bytes } = writer.finish(name).unwrap().unwrap();
+        self.folder.join(&add.path).put(bytes).await.unwrap();
+        add
+    }
+
+    async fn add(&self, region: u16, day: u64, rows: &[Value]) {
+        let add = Action::Add(self.upload(region, day, rows).await);
+        DeltaTable::open(self.folder.clone())
+            .await
+            .unwrap()
+            .commit("WRITE", vec![add], 0)
+            .await
+            .unwrap();
+    }
+
+    /// The maintenance of region 1 on a day.
+    async fn on_day(&self, day: u64) -> TableMaintenance {
+        self.clock.0.store(day, Ordering::Relaxed);
+        let days = |count: u64| Duration::from_millis(count * DAY);
+        TableMaintenance {
+            table: DeltaTable::open(self.folder.clone()).await.unwrap(),
+            definition: Arc::clone(&self.definition),
+            region: RegionId(1),
+            config: HistoryConfig {
+                interval: days(0),
+                compact_every: days(1),
+                erase_within: days(8),
+                batch_bytes: 1 << 20,
+            },
+            clock: self.clock.clone(),
+            blocking: BlockingExecutor::Inline,
+            random: self.next_random.fetch_add(1, Ordering::Relaxed) << 48,
+        }
+    }
+
+    /// The key and time of each row in these files, sorted.
+    async fn read(&self, names: impl IntoIterator<Item = String>) -> Vec<(i64, i64)> {
+        let mut rows = Vec::new();
+        for name in names.into_iter().filter(|name| name.starts_with("part-")) {
+            let file = read_rows(self.folder.join(&name).get().await.unwrap().unwrap()).unwrap();
+            rows.extend(
+                file.iter()
+                    .map(|row| (row["id"].as_i64().unwrap(), row["_write_time"].as_i64().unwrap())),
+            );
+        }
+        rows.sort_unstable();
+        rows
+    }
+
+    async fn table_rows(&self) -> Vec<(i64, i64)> {
+        self.read(DeltaTable::open(self.folder.clone()).await.unwrap().snapshot.files.into_keys())
+            .await
+    }
+
+    async fn stored_rows(&self) -> Vec<(i64, i64)> {
+        self.read(self.folder.list().await.unwrap()).await
+    }
+}
+
+#[tokio::test]
+async fn erasure_removes_the_key_from_all_files_of_the_region_but_not_what_was_written_later() {
+    let fixture = Fixture::new().await;
+    let a = || json!({ "a": 1 });
+    fixture.add(1, 0, &[change(7, 1, a()), change(8, 2, a())]).await;
+    fixture.add(2, 0, &[change(7, 3, a())]).await;
+    fixture
+        .add(
+            1,
+            0,
+            &[
+                change(7, 4, a()),
+                change(7, 5, json!({ "_deleted": true, "_erased": true })),
+                change(7, 6, a()),
+            ],
+        )
+        .await;
+    fixture.on_day(1).await.erase(&mut Fixture::new().await.on_day(0).await).await.unwrap();
+    assert_eq!(fixture.table_rows().await.len(), 6, "it waits for other erasures");
+
+    fixture.on_day(3).await.erase(&mut Fixture::new().await.on_day(0).await).await.unwrap();
+    let remaining = [(7, 3), (7, 6), (8, 2)];
+    assert_eq!(fixture.table_rows().await, remaining);
+    fixture.on_day(3).await.vacuum(2 * DAY).await.unwrap();
+    assert!(fixture.stored_rows().await.contains(&(7, 1)), "a reader may still need the old files");
+    fixture.on_day(5).await.vacuum(4 * DAY).await.unwrap();
+    assert_eq!(fixture.stored_rows().await, remaining);
+}
+
+#[tokio::test]
+async fn fold_keeps_the_winner_of_each_cell_and_the_last_deletion_in_any_number_of_passes() {
+    for batch_bytes in [1 << 20, 300] {
+        let fixture = Fixture::new().await;
+        let (a, both) = (|| json!({ "a": 1 }), || json!({ "a": 1, "b": "x" }));
+        let deletion = || json!({ "_deleted": true });
+        let of_region = |region: i32| json!({ "a": 1, "_value_region": region });
+        fixture
+            .add(
+                1,
+                0,
+                &[
+                    change(1, 1, both()),
+                    change(1, 2, both()),
+                    change(2, 1, both()),
+                    change(2, 2, deletion()),
+                ],
+            )
+            .await;
+        fixture
+            .add(
+                1,
+                1,
+                &[
+                    change(1, 3, a()),
+                    change(1, 4, json!({ "_nulls": ["a"] })),
+                    change(2, 3, deletion()),
+                    change(2, 4, a()),
+                ],
+            )
+            .await;
+        fixture
+            .add(
+                1,
+                1,
+                &[
+                    change(3, 1, of_region(1)),
+                    change(3, 2, of_region(2)),
+                    change(3, 3, of_region(2)),
+                ],
+            )
+            .await;
+        fixture
+            .add(1, 1, &[change(4, 1, a()), change(4, 9, json!({ "a": 1, "_backfill": true }))])
+            .await;
+        fixture.add(1, 5, &[change(1, 5, both()), change(1, 6, both())]).await;
+        let mut gaps = Vec::new();
+        for day in [10, 12, 13] {
+            let mut maintenance = fixture.on_day(day).await;
+            maintenance.config.batch_bytes = batch_bytes;
+            let record_gap = async |millis| {
+                gaps.push((day, millis));
+                Ok(())
+            };
+            maintenance.fold(Duration::from_millis(10 * DAY), record_gap).await.unwrap();
+        }
+        assert_eq!(gaps, [(12, 4)]);
+        let remaining =
+            [(1, 2), (1, 4), (1, 5), (1, 6), (2, 3), (2, 4), (3, 1), (3, 3), (4, 1), (4, 9)];
+        assert_eq!(fixture.table_rows().await, remaining);
+    }
+}
+
+#[tokio::test]
+async fn compaction_merges_the_files_of_each_past_day() {
+    let fixture = Fixture::new().await;
+    for (time, day) in (0..).zip([0, 0, 0, 1, 1, 2, 2]) {
+        fixture.add(1, day, &[change(1, time, json!({ "a": 1 }))]).await;
+    }
+    let (before, mut maintenance) = (fixture.table_rows().await, fixture.on_day(2).await);
+    maintenance.compact().await.unwrap();
+    let row_counts =
+        maintenance.own_files().into_iter().filter_map(|file| FileTag::Rows.get(&file));
+    assert_eq!(Vec::from_iter(row_counts), [3, 2, 1, 1]);
+    assert_eq!(fixture.table_rows().await, before);
+}
+
+#[tokio::test]
+async fn former_leader_commits_no_files_that_were_replaced_or_deleted_meanwhile() {
+    let fixture = Fixture::new().await;
+    for time in [1, 2] {
+        fixture.add(1, 0, &[change(1, time, json!({ "a": 1 }))]).await;
+    }
+    fixture.upload(1, 0, &[change(9, 9, json!({ "a": 1 }))]).await;
+    let mut former = fixture.on_day(1).await;
+    let old = former.own_files();
+    let (name, new) = former.rewrite(&old, None).await.unwrap();
+    fixture.on_day(3).await.vacuum(2 * DAY).await.unwrap();
+    assert!(former.commit_replacement("OPTIMIZE", name, &old, new).await.is_err());
+    assert_eq!(fixture.stored_rows().await, [(1, 1), (1, 2)]);
+
+    let (name, new) = former.rewrite(&old, None).await.unwrap();
+    fixture.on_day(3).await.compact().await.unwrap();
+    assert!(former.commit_replacement("OPTIMIZE", name, &old, new).await.is_err());
+    assert_eq!(fixture.table_rows().await, [(1, 1), (1, 2)]);
+}

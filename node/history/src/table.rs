@@ -1,0 +1,183 @@
+//! The tables of the history: their folders and their columns. `docs/reference/history.md` describes them.
+
+use arrow_schema::{DataType, Field, Schema, SchemaRef, TimeUnit};
+use proto::{
+    id::ViewId,
+    name::{EVENT_TIME, KNOWN_TIME, Name},
+    types::{ElementType, FeatureType, ScalarType},
+};
+use registry::{Catalog, catalog::CatalogView, state::Feature};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+pub(crate) const LOOKUP_TIME: &str = "_lookup_time";
+pub(crate) const WRITE_TIME: &str = "_write_time";
+pub(crate) const ORIGIN: &str = "_origin";
+pub(crate) const VALUE_REGION: &str = "_value_region";
+pub(crate) const NULLS: &str = "_nulls";
+pub(crate) const DELETED: &str = "_deleted";
+pub(crate) const ERASED: &str = "_erased";
+pub(crate) const BACKFILL: &str = "_backfill";
+
+/// Batches are published to the tables in this order, so a reader that sees a baseline also sees its gap.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TableId {
+    /// The periods in which a table lacks changes.
+    Gaps,
+    /// The writes of other regions that took more than a second to arrive.
+    Delays,
+    View(ViewId),
+    /// What logged lookups returned from a view.
+    Lookups(ViewId),
+}
+
+#[derive(Debug, Clone)]
+pub struct TableDefinition {
+    pub id: TableId,
+    /// The folder, below the root of the history.
+    pub path: String,
+    pub schema: SchemaRef,
+    /// Rises with each change of the schema.
+    pub schema_version: u16,
+    /// The number of join keys, which are the first columns.
+    pub key_count: usize,
+}
+
+impl TableDefinition {
+    /// `None` if the catalog does not have the view.
+    pub fn find(id: TableId, catalog: &Catalog) -> Option<Self> {
+        match id {
+            TableId::Gaps => Some(Self::gaps()),
+            TableId::Delays => Some(Self::delays()),
+            TableId::View(view) => Some(Self::for_view(catalog.view(view)?, catalog)),
+            TableId::Lookups(view) => Some(Self::for_lookups(catalog.view(view)?, catalog)),
+        }
+    }
+
+    pub fn gaps() -> Self {
+        let (integer, time) = (DataType::Int32, time_type());
+        let columns = [
+            ("view_id", DataType::Int64),
+            ("origin", integer.clone()),
+            ("shard", integer),
+            ("start_time", time.clone()),
+            ("end_time", time),
+            ("reason", DataType::Utf8),
+        ];
+        Self::with_columns(TableId::Gaps, "gaps", columns)
+    }
+
+    pub fn delays() -> Self {
+        let integers = ["region", "origin", "residency", "shard"].map(|it| (it, DataType::Int32));
+        let times =
+            ["first_known_time", "last_known_time", "arrival_time"].map(|it| (it, time_type()));
+        Self::with_columns(TableId::Delays, "delays", integers.into_iter().chain(times))
+    }
+
+    pub fn for_view(view: &CatalogView, catalog: &Catalog) -> Self {
+        let own = [
+            (EVENT_TIME, time_type()),
+            (KNOWN_TIME, time_type()),
+            (WRITE_TIME, DataType::Int64),
+            (ORIGIN, DataType::Int32),
+            ("_shard", DataType::Int32),
+            (VALUE_REGION, DataType::Int32),
+            (DELETED, DataType::Boolean),
+            (ERASED, DataType::Boolean),
+            (BACKFILL, DataType::Boolean),
+            (NULLS, list_type(DataType::Utf8)),
+        ];
+        Self::with_features(TableId::View(view.view.id), &view_path(view, catalog), view, own)
+    }
+
+    pub fn for_lookups(view: &CatalogView, catalog: &Catalog) -> Self {
+        let own = [
+            (LOOKUP_TIME, time_type()),
+            ("_lookup_id", DataType::Int64),
+            ("_row", DataType::Int32),
+            ("_service", DataType::Utf8),
+            ("_region", DataType::Int32),
+            ("_revision", DataType::Int64),
+            ("_staleness_us", DataType::Int64),
+            ("_ttl_us", DataType::Int64),
+            ("_statuses", list_type(DataType::Int8)),
+        ];
+        let path = view_path(view, catalog).replacen("views/", "lookups/", 1);
+        Self::with_features(TableId::Lookups(view.view.id), &path, view, own)
+    }
+
+    /// Features come last, so that a new one is added at the end.
+    fn with_features<'a>(
+        id: TableId,
+        path: &str,
+        view: &'a CatalogView,
+        own: impl IntoIterator<Item = (&'a str, DataType)>,
+    ) -> Self {
+        let keys = view.entity.keys.iter().map(|key| (key.name.as_str(), scalar_type(key.ty)));
+        let features =
+            view.view.features.iter().map(|it| (column_name(it).as_str(), data_type(it.ty())));
+        let columns = keys.chain(own).chain(features);
+        Self {
+            schema_version: view.view.schema.0,
+            key_count: view.entity.keys.len(),
+            ..Self::with_columns(id, path, columns)
+        }
+    }
+
+    fn with_columns<'a>(
+        id: TableId,
+        path: &str,
+        columns: impl IntoIterator<Item = (&'a str, DataType)>,
+    ) -> Self {
+        let fields =
+            Vec::from_iter(columns.into_iter().map(|(name, ty)| Field::new(name, ty, true)));
+        let schema = Arc::new(Schema::new(fields));
+        Self { id, path: path.to_owned(), schema, schema_version: 1, key_count: 0 }
+    }
+}
+
+/// The folder of a view's table. It has the id, because a view that is created again has other rows.
+pub fn view_path(view: &CatalogView, catalog: &Catalog) -> String {
+    let view = &view.view;
+    let project = &catalog.registry().projects[&view.project];
+    format!("views/{project}/{}-v{}-{}", view.name, view.version, view.id)
+}
+
+/// The column of a feature keeps its first name: not all readers of Delta tables support renaming.
+pub fn column_name(feature: &Feature) -> &Name {
+    feature.names.first().unwrap_or(&feature.name)
+}
+
+/// Vectors are plain lists, and float16 is float32, because Spark and Polars refuse the exact types.
+fn data_type(ty: FeatureType) -> DataType {
+    match ty {
+        FeatureType::Scalar(scalar) => scalar_type(scalar),
+        FeatureType::List(scalar) => list_type(scalar_type(scalar)),
+        FeatureType::Vector(ElementType::Int8, _) => list_type(DataType::Int8),
+        FeatureType::Vector(ElementType::Float16 | ElementType::Float32, _) => {
+            list_type(DataType::Float32)
+        }
+    }
+}
+
+fn scalar_type(scalar: ScalarType) -> DataType {
+    match scalar {
+        ScalarType::Bool => DataType::Boolean,
+        ScalarType::Int32 => DataType::Int32,
+        ScalarType::Int64 => DataType::Int64,
+        ScalarType::Float32 => DataType::Float32,
+        ScalarType::Float64 => DataType::Float64,
+        ScalarType::String => DataType::Utf8,
+        ScalarType::Bytes => DataType::Binary,
+        ScalarType::Timestamp => time_type(),
+    }
+}
+
+pub(crate) fn list_type(element: DataType) -> DataType {
+    DataType::List(Arc::new(Field::new("element", element, true)))
+}
+
+fn time_type() -> DataType {
+    DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()))
+}

@@ -1,0 +1,354 @@
+//! Reports and flushes the history of all regions, and describes its tables to clients.
+
+use super::{AdminHandler, nodes_with_store};
+use crate::node::Node;
+use async_trait::async_trait;
+use futures::future::join_all;
+use gateway::{
+    access::{Caller, Permission},
+    catalog::GatewayServiceColumn,
+    error::ApiError,
+    write::backfill::BackfillBatch,
+};
+use history::{
+    BackfillError, WORKER_PREFIX,
+    table::{column_name, view_path},
+};
+use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
+use proto::{
+    conversion::value_json,
+    id::{NodeId, RegionId},
+    reason::ErrorReason,
+};
+use registry::{Catalog, catalog::CatalogView, region::Region};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, sync::Weak, time::Duration};
+use tokio::time::timeout;
+use wire::v1;
+
+/// How long one call waits for a flush. Callers repeat it, and can show why it takes long.
+const FLUSH_WAIT: Duration = Duration::from_secs(5);
+/// How much longer another region may take. It asks its own nodes for their errors.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The number of nodes of another region that are asked, one after the other.
+const MAX_CONTACTS: usize = 3;
+/// An older error of a worker does not explain why the archive is behind now. An object store's client
+/// retries for three minutes.
+const ERROR_AGE_SECONDS: f64 = 300.0;
+const BACKFILL_TIMEOUT: Duration = Duration::from_secs(15);
+const NO_OBJECT_STORE: &str = "the region has no object store; see `object_store` in cluster.toml";
+
+/// Asks for the state of the callee's region, after a flush through this time if there is one.
+#[derive(Serialize, Deserialize)]
+pub struct ReportArchive {
+    flush_through_millis: Option<u64>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub struct ArchiveReport {
+    url: String,
+    complete_through_millis: u64,
+    problem: String,
+}
+
+impl Call for ReportArchive {
+    const NUMBER: u8 = 27;
+    const CLASS: TrafficClass = TrafficClass::Metadata;
+    type Response = ArchiveReport;
+    type Encoding = Postcard;
+}
+
+/// The node owns its handlers, so they must not own it.
+pub struct ArchiveReporter(pub Weak<Node>);
+
+#[async_trait]
+impl Handler<ReportArchive> for ArchiveReporter {
+    async fn call(
+        &self,
+        _: NodeId,
+        request: ReportArchive,
+    ) -> Result<ArchiveReport, PeerHandlerError> {
+        Ok(match self.0.upgrade() {
+            Some(node) => node.report_archive(&request).await,
+            None => ArchiveReport::with_problem("the node that was asked is stopping"),
+        })
+    }
+}
+
+impl ArchiveReport {
+    fn with_problem(problem: &str) -> Self {
+        Self { problem: problem.to_owned(), ..Self::default() }
+    }
+}
+
+impl Node {
+    async fn report_archive(&self, request: &ReportArchive) -> ArchiveReport {
+        let Some(history) = &self.history else {
+            return ArchiveReport::with_problem(NO_OBJECT_STORE);
+        };
+        let url = match &history.root {
+            Ok(root) => root.url().to_owned(),
+            Err(problem) => return ArchiveReport::with_problem(problem),
+        };
+        let mut problem = None;
+        if let Some(millis) = request.flush_through_millis {
+            problem =
+                history.flush(millis, FLUSH_WAIT).await.err().map(|error| format!("{error:#}"));
+        }
+        let complete_through_millis = self.regional.latest().archive.published_through_millis;
+        let is_late = Some(complete_through_millis) < request.flush_through_millis.or(Some(1));
+        if problem.is_none() && (is_late || history.is_behind()) {
+            problem = self.find_history_error().await;
+        }
+        ArchiveReport { url, complete_through_millis, problem: problem.unwrap_or_default() }
+    }
+
+    /// The newest error of a worker of the history, on any node of the region.
+    async fn find_history_error(&self) -> Option<String> {
+        let workers = self.list_workers().await.workers.into_iter();
+        workers
+            .filter(|worker| worker.name.starts_with(WORKER_PREFIX))
+            .filter_map(|worker| Some((worker.last_error_age_seconds?, worker)))
+            .filter(|(age, _)| *age < ERROR_AGE_SECONDS)
+            .min_by(|one, other| one.0.total_cmp(&other.0))
+            .map(|(_, worker)| format!("node {}: {}", worker.node, worker.last_error))
+    }
+
+    async fn fetch_archive_report(
+        &self,
+        region: &Region,
+        request: &ReportArchive,
+    ) -> ArchiveReport {
+        if region.id == self.region.id() {
+            return self.report_archive(request).await;
+        }
+        // The tables of a region that has stopped for good are still part of the history.
+        let objects = region.settings.objects.as_ref();
+        let url =
+            objects.map(|it| format!("{}/history/{}", it.url.trim_end_matches('/'), self.cluster));
+        let unreachable = |problem| ArchiveReport {
+            url: url.unwrap_or_default(),
+            ..ArchiveReport::with_problem(problem)
+        };
+        if region.state.is_lost_or_removed() {
+            return unreachable(
+                "the region is lost or decommissioned, so its last writes may not be archived",
+            );
+        }
+        let wait =
+            RESPONSE_TIMEOUT + request.flush_through_millis.map_or(Duration::ZERO, |_| FLUSH_WAIT);
+        let members = self.region_directory.members_of(region.id);
+        for node in members.iter().flat_map(|it| it.members.keys()).take(MAX_CONTACTS) {
+            if let Ok(report) = self.mesh.call(*node, request, wait).await {
+                return report;
+            }
+        }
+        unreachable("no node of the region answers; see `atoll region list`")
+    }
+}
+
+impl AdminHandler {
+    /// Reports on all regions. With a time, they are flushed through it first.
+    pub(super) async fn report_history(
+        &self,
+        caller: &Caller,
+        project: &str,
+        flush_through_micros: Option<u64>,
+    ) -> Result<v1::HistoryStatusResponse, ApiError> {
+        let (catalog, now) =
+            (self.node.global.catalog(), self.node.components.clock.now().wall_micros);
+        if !project.is_empty() {
+            caller.require_in_project(Permission::See, project)?;
+            catalog.project(project)?;
+        }
+        let flush_through_millis =
+            flush_through_micros.map(|micros| micros.min(now).div_ceil(1_000));
+        let request = ReportArchive { flush_through_millis };
+        let regions = &catalog.registry().regions;
+        let reports =
+            join_all(regions.values().map(|it| self.node.fetch_archive_report(it, &request))).await;
+        let reports: BTreeMap<RegionId, ArchiveReport> =
+            regions.keys().copied().zip(reports).collect();
+
+        let placement = self.node.regional.latest();
+        let mut senders = Vec::new();
+        if regions.len() > 1 {
+            senders = self.collect_lag(nodes_with_store(&placement), &placement).await.origins;
+            senders.retain(|it| it.origin != self.node.region.name());
+        }
+        let arrived_through = |name: &str| {
+            let sender = senders.iter().find(|it| it.origin == name);
+            Some(now.saturating_sub(sender.map_or(Some(0), |it| it.staleness_us)?).cast_signed())
+        };
+
+        let mut tables = Vec::new();
+        for view in catalog.views().filter(|view| view.view.history().is_some()) {
+            let name = catalog.registry().projects[&view.view.project].as_str();
+            if caller.can_see(name) && (project.is_empty() || project == name) {
+                tables.extend(list_tables(view, &catalog, &reports));
+            }
+        }
+        let describe = |(id, report): (RegionId, ArchiveReport)| v1::HistoryRegion {
+            name: regions[&id].settings.name.to_string(),
+            id: id.0.into(),
+            is_writing: regions[&id].state.is_required_for_operations(),
+            url: report.url,
+            endpoint: regions[&id]
+                .settings
+                .objects
+                .as_ref()
+                .and_then(|it| it.endpoint.clone())
+                .unwrap_or_default(),
+            complete_through_us: Some(report.complete_through_millis.cast_signed() * 1_000)
+                .filter(|it| *it > 0),
+            problem: report.problem,
+            arrived_through_us: arrived_through(regions[&id].settings.name.as_str()),
+        };
+        let regions = reports.into_iter().map(describe).collect();
+        Ok(v1::HistoryStatusResponse {
+            region: self.node.region.name(),
+            now_us: now.cast_signed(),
+            regions,
+            tables,
+        })
+    }
+
+    /// The line of `atoll status` about the history.
+    pub(super) fn describe_history(&self) -> String {
+        match self.node.history.as_ref().map(|history| &history.root) {
+            None => format!("there is no history for training sets: {NO_OBJECT_STORE}"),
+            Some(Ok(root)) => format!("the history is in {}", root.url()),
+            Some(Err(problem)) => format!("the history cannot be written: {problem}"),
+        }
+    }
+
+    pub(super) fn describe_late_history(&self) -> Vec<String> {
+        let late = self.node.history.iter().filter(|history| history.is_behind());
+        let minutes = late.map(|history| history.lag().as_secs() / 60);
+        minutes
+            .map(|it| format!("the history is {it} minutes behind; see `atoll history status`"))
+            .collect()
+    }
+
+    pub(super) async fn add_to_history(&self, batch: BackfillBatch) -> Result<(), ApiError> {
+        let Some(history) = &self.node.history else {
+            let message = format!("there is no history to add the rows to: {NO_OBJECT_STORE}");
+            return Err(ApiError::new(ErrorReason::InvalidRequest, message));
+        };
+        let Ok(result) = timeout(BACKFILL_TIMEOUT, history.backfill(batch)).await else {
+            let message = "the history has not got the rows in time; see `atoll history status`, and send them again";
+            return Err(ApiError::new(ErrorReason::Deadline, message));
+        };
+        result.map_err(|error| {
+            let reason = match error {
+                BackfillError::NoHistory(_) => ErrorReason::InvalidRequest,
+                BackfillError::NotHeldHere(_) => ErrorReason::NotHeldHere,
+                BackfillError::Failed(_) => ErrorReason::NotReady,
+            };
+            ApiError::new(reason, error.to_string())
+        })
+    }
+
+    pub(super) fn describe_training_set(
+        &self,
+        request: &v1::DescribeTrainingSetRequest,
+    ) -> Result<v1::DescribeTrainingSetResponse, ApiError> {
+        // The gateway's catalog selects and names the columns, as it does for a lookup.
+        let gateway_catalog = self.catalog_feed.subscribe().borrow().clone();
+        let project = gateway_catalog.project(&request.project)?;
+        let columns = match (request.service.as_str(), &request.features[..]) {
+            ("", features @ [_, ..]) => project.features(features)?,
+            (service, []) if !service.is_empty() => project.service(service)?.to_vec(),
+            _ => {
+                return Err(ApiError::new(
+                    ErrorReason::InvalidRequest,
+                    "name either a feature service or features",
+                ));
+            }
+        };
+        let (catalog, mut response) =
+            (self.node.global.catalog(), v1::DescribeTrainingSetResponse::default());
+        for column in &columns {
+            let removed = || {
+                ApiError::new(ErrorReason::RevisionChanged, "a view was just removed; try again")
+            };
+            let view = catalog.view(column.view.id).ok_or_else(removed)?;
+            let index =
+                response.views.iter().position(|it| it.id == view.view.id.0).unwrap_or_else(|| {
+                    response.views.push(describe_view(view, &catalog));
+                    response.views.len() - 1
+                });
+            response
+                .columns
+                .push(v1::TrainingColumn { view: index as u32, ..describe_column(column, view) });
+        }
+        Ok(response)
+    }
+}
+
+/// One table for each object store of the view's regions.
+fn list_tables(
+    view: &CatalogView,
+    catalog: &Catalog,
+    reports: &BTreeMap<RegionId, ArchiveReport>,
+) -> impl Iterator<Item = v1::HistoryTable> {
+    let mut regions_by_url = BTreeMap::<&str, Vec<String>>::new();
+    for (region, report) in
+        reports.iter().filter(|(region, it)| view.regions.contains(region) && !it.url.is_empty())
+    {
+        regions_by_url
+            .entry(&report.url)
+            .or_default()
+            .push(catalog.registry().regions[region].settings.name.to_string());
+    }
+    regions_by_url.into_iter().map(|(url, regions)| v1::HistoryTable {
+        project: catalog.registry().projects[&view.view.project].to_string(),
+        view: view.view.name.to_string(),
+        version: view.view.version.into(),
+        url: format!("{url}/{}", view_path(view, catalog)),
+        regions,
+    })
+}
+
+fn describe_view(view: &CatalogView, catalog: &Catalog) -> v1::TrainingView {
+    let keys = view.entity.keys.iter();
+    // A decommissioned region no longer holds the view, but its tables have what it accepted.
+    let residency = catalog.registry().residencies.get(&view.view.residency);
+    let regions = catalog
+        .registry()
+        .regions
+        .values()
+        .filter(|it| residency.is_none_or(|set| set.contains(&it.id)));
+    v1::TrainingView {
+        name: view.view.label(),
+        id: view.view.id.0,
+        path: view.view.history().map(|_| view_path(view, catalog)).unwrap_or_default(),
+        keys: keys
+            .map(|key| v1::TrainingKey {
+                name: key.name.to_string(),
+                r#type: key.ty.as_str().into(),
+            })
+            .collect(),
+        ttl_us: view.view.settings.ttl.span().map(|ttl| ttl.millis() * 1_000),
+        regions: regions.map(|region| region.settings.name.to_string()).collect(),
+        residency: view.view.residency.0.into(),
+    }
+}
+
+fn describe_column(column: &GatewayServiceColumn, view: &CatalogView) -> v1::TrainingColumn {
+    let feature = &view.view.features[usize::from(column.feature.0)];
+    let default = feature.default.as_ref().and_then(|default| default.value(feature.ty()).ok());
+    v1::TrainingColumn {
+        name: column.label.to_string(),
+        view: 0,
+        table_column: column_name(feature).to_string(),
+        r#type: column.ty.to_string(),
+        stored_type: feature.ty().to_string(),
+        combine: format!("{:?}", feature.combine).to_lowercase(),
+        default_json: default
+            .map(|value| value_json::render(&value))
+            .filter(|it| !it.is_null())
+            .map(|it| it.to_string()),
+        default_for_null: feature.default_for_null,
+    }
+}

@@ -1,0 +1,63 @@
+//! Metrics of the history. In a region without one, they have no samples.
+
+use history::History;
+use prometheus_client::{
+    collector::Collector,
+    encoding::{DescriptorEncoder, EncodeMetric},
+    metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
+};
+use std::{
+    fmt,
+    sync::{Arc, atomic::Ordering},
+};
+
+pub struct HistoryMetrics(pub Option<Arc<History>>);
+
+impl fmt::Debug for HistoryMetrics {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("HistoryMetrics")
+    }
+}
+
+impl Collector for HistoryMetrics {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let history = self.0.as_deref();
+        for (name, help, value) in [
+            (
+                "atoll_history_lag_seconds",
+                "The age of the oldest write of the region that its tables may lack, at most that of this process",
+                history.map(|it| it.lag().as_secs_f64()),
+            ),
+            (
+                "atoll_history_waiting_batches",
+                "Batches of the region that wait for their commit to the tables",
+                history.map(|it| it.regional.latest().archive.waiting.len() as f64),
+            ),
+        ] {
+            let metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+            value.map_or(Ok(()), |value| ConstGauge::new(value).encode(metric))?;
+        }
+        for (name, help, count) in [
+            (
+                "atoll_history_rows",
+                "Rows that this node has archived",
+                history.map(|it| &it.counters.rows),
+            ),
+            (
+                "atoll_history_gaps",
+                "Shards whose log lacked changes to archive, so that this node wrote a baseline",
+                history.map(|it| &it.counters.gaps),
+            ),
+            (
+                "atoll_history_dropped_lookups",
+                "Lookups that a service with `log` sampled, and that this node could not archive",
+                history.map(|it| &it.lookup_log.dropped),
+            ),
+        ] {
+            let metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+            let count = count.map(|count| ConstCounter::new(count.load(Ordering::Relaxed)));
+            count.map_or(Ok(()), |count| count.encode(metric))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,248 @@
+//! How far a region's writes are archived. The group accepts each range of a shard's log once, and
+//! numbers the batches that wait for their tables. `docs/explanation/history.md` has the whole protocol.
+
+use super::{command::PlacementError, state::ShardConfig};
+use proto::id::{Epoch, Incarnation, Position, ShardId, ViewId};
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+/// Beyond this, batches are refused and their changes stay in the log. Each takes about 100 bytes.
+const MAX_WAITING_BATCHES: usize = 2_000;
+/// More than the batches of the changes that a group can lose with its majority.
+const LOST_BATCH_NUMBERS: u64 = 1 << 32;
+/// A flush that is further ahead of the next one came from a wrong clock.
+const MAX_FLUSH_LEAD_MILLIS: u64 = 60_000;
+
+/// The state of a region's archive. Times are milliseconds since 1970.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Archive {
+    /// Where the next batch of each shard begins. A shard without one was never archived.
+    pub positions: BTreeMap<ShardId, ArchivePosition>,
+    /// The accepted batches that some table may still lack, by their numbers.
+    pub waiting: BTreeMap<u64, WaitingBatch>,
+    pub last_batch: u64,
+    /// The tables have every write that the region acknowledged before this time, or a gap for it.
+    pub published_through_millis: u64,
+    /// Someone waits until the tables are complete through this time.
+    pub flush_through_millis: u64,
+    /// Batches that began earlier are refused, because their files may be deleted.
+    pub refused_before_millis: u64,
+    /// The views whose tables the region has published to. If one of them is missing, it was lost.
+    pub tables: BTreeSet<ViewId>,
+}
+
+/// The last archived entry of a shard's log.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ArchivePosition {
+    pub incarnation: Incarnation,
+    pub epoch: Epoch,
+    pub position: Position,
+    /// Every write that was acknowledged before this time is at or before the position.
+    pub complete_through_millis: u64,
+    /// The views whose tables lack earlier changes. They need a baseline once they have a history.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub skipped_views: BTreeSet<ViewId>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct WaitingBatch {
+    /// The name of the object that lists its files. `None` if it has no files.
+    pub manifest: Option<String>,
+    /// [`Archive::published_through_millis`] once this batch is published.
+    pub complete_through_millis: u64,
+}
+
+/// The part of a shard's log that a batch has.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ArchiveRange {
+    pub shard: ShardId,
+    pub from: Option<ArchivePosition>,
+    pub to: ArchivePosition,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum ArchiveCommand {
+    /// Accepts a batch if each range begins at its shard's position. A backfill has no ranges.
+    Accept { manifest: Option<String>, began_at_millis: u64, ranges: Vec<ArchiveRange> },
+    /// All tables have the batches up to this number.
+    Published { through_batch: u64, new_tables: BTreeSet<ViewId> },
+    /// Asks all nodes to archive now.
+    Flush { through_millis: u64 },
+    /// Raises [`Archive::refused_before_millis`].
+    RefuseBefore { millis: u64 },
+    /// Files of these views were found missing while `batch` was published, so they need a baseline.
+    /// Refused if that batch no longer waits: the proposer may have found files that were cleaned up.
+    Rebuild { views: BTreeSet<ViewId>, batch: u64 },
+}
+
+impl Archive {
+    /// Whether so many batches wait for their tables that further ones are refused.
+    pub fn is_full(&self) -> bool {
+        self.waiting.len() >= MAX_WAITING_BATCHES
+    }
+
+    pub(super) fn execute(
+        &mut self,
+        command: ArchiveCommand,
+        shards: &BTreeMap<ShardId, Arc<ShardConfig>>,
+    ) -> Result<(), PlacementError> {
+        match command {
+            ArchiveCommand::Accept { manifest, began_at_millis, ranges } => {
+                let continues = |range: &ArchiveRange| {
+                    self.positions.get(&range.shard) == range.from.as_ref()
+                        && shards.get(&range.shard).map(|config| config.incarnation)
+                            == Some(range.to.incarnation)
+                };
+                if began_at_millis < self.refused_before_millis || !ranges.iter().all(continues) {
+                    return Err(PlacementError::ArchiveAdvanced);
+                }
+                if self.is_full() {
+                    return Err(PlacementError::TooManyWaitingBatches);
+                }
+                self.positions.extend(ranges.into_iter().map(|range| (range.shard, range.to)));
+                let complete_through =
+                    |shard| self.positions.get(shard).map_or(0, |it| it.complete_through_millis);
+                let complete_through_millis =
+                    shards.keys().map(complete_through).min().unwrap_or(0);
+                self.add_batch(WaitingBatch { manifest, complete_through_millis });
+            }
+            ArchiveCommand::Published { through_batch, new_tables } => {
+                for (_, batch) in self.waiting.extract_if(..=through_batch, |_, _| true) {
+                    self.published_through_millis = batch.complete_through_millis;
+                }
+                self.tables.extend(new_tables);
+            }
+            ArchiveCommand::Flush { through_millis } => {
+                let lead = self.flush_through_millis.saturating_sub(through_millis);
+                if lead == 0 || lead > MAX_FLUSH_LEAD_MILLIS {
+                    self.flush_through_millis = through_millis;
+                }
+            }
+            ArchiveCommand::RefuseBefore { millis } => {
+                self.refused_before_millis = self.refused_before_millis.max(millis);
+            }
+            ArchiveCommand::Rebuild { views, batch } => {
+                if !self.waiting.contains_key(&batch) {
+                    return Err(PlacementError::ArchiveAdvanced);
+                }
+                self.require_baselines(&views);
+            }
+        }
+        Ok(())
+    }
+
+    /// A batch without files replaces another one, so that idle nodes do not fill the queue.
+    fn add_batch(&mut self, batch: WaitingBatch) {
+        if let Some(last) = self.waiting.last_entry()
+            && last.get().manifest.is_none()
+        {
+            last.remove();
+        }
+        self.last_batch = self.last_batch.saturating_add(1);
+        self.waiting.insert(self.last_batch, batch);
+    }
+
+    fn require_baselines(&mut self, views: &BTreeSet<ViewId>) {
+        for position in self.positions.values_mut() {
+            position.skipped_views.extend(views);
+            position.complete_through_millis = 0;
+        }
+        self.waiting.values_mut().for_each(|batch| batch.complete_through_millis = 0);
+        self.published_through_millis = 0;
+    }
+
+    /// The group may have lost its last changes. A table would ignore a batch whose number it has seen.
+    pub(super) const fn skip_lost_numbers(&mut self) {
+        self.last_batch = self.last_batch.saturating_add(LOST_BATCH_NUMBERS);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proto::id::{NodeId, ProcessRunId, ReplicaId, StoreId};
+
+    fn execute(archive: &mut Archive, command: ArchiveCommand) -> Result<(), PlacementError> {
+        let config = Arc::new(ShardConfig {
+            incarnation: Incarnation(1),
+            epoch: Epoch(1),
+            primary: ReplicaId { node: NodeId(1), store: StoreId(1), process_run: None },
+            process_run: ProcessRunId(1),
+            in_sync: BTreeSet::new(),
+            joining: BTreeSet::new(),
+            committed: Position(0),
+        });
+        archive.execute(command, &[0, 1].map(|id| (ShardId(id), Arc::clone(&config))).into())
+    }
+
+    /// The position 7 is complete through the time 700.
+    fn at(position: u64) -> ArchivePosition {
+        ArchivePosition {
+            incarnation: Incarnation(1),
+            epoch: Epoch(1),
+            position: Position(position),
+            complete_through_millis: 100 * position,
+            skipped_views: BTreeSet::new(),
+        }
+    }
+
+    fn batch(shard: u16, from: Option<u64>, to: ArchivePosition) -> ArchiveCommand {
+        let ranges = vec![ArchiveRange { shard: ShardId(shard), from: from.map(at), to }];
+        ArchiveCommand::Accept { manifest: Some("files".into()), began_at_millis: 50, ranges }
+    }
+
+    fn published(through_batch: u64) -> ArchiveCommand {
+        ArchiveCommand::Published { through_batch, new_tables: BTreeSet::new() }
+    }
+
+    #[test]
+    fn range_is_accepted_once_and_only_in_time_and_from_the_present_incarnation() {
+        let archive = &mut Archive::default();
+        let refused = Err(PlacementError::ArchiveAdvanced);
+        execute(archive, batch(0, None, at(7))).unwrap();
+        assert_eq!(execute(archive, batch(0, None, at(9))), refused);
+        let other_log = ArchivePosition { incarnation: Incarnation(2), ..at(9) };
+        assert_eq!(execute(archive, batch(0, Some(7), other_log)), refused);
+        execute(archive, batch(0, Some(7), at(9))).unwrap();
+        execute(archive, ArchiveCommand::RefuseBefore { millis: 51 }).unwrap();
+        assert_eq!(execute(archive, batch(0, Some(9), at(10))), refused);
+        assert_eq!(Vec::from_iter(archive.waiting.keys()), [&1, &2]);
+    }
+
+    #[test]
+    fn tables_are_as_complete_as_the_slowest_shard_of_the_published_batches() {
+        let archive = &mut Archive::default();
+        for command in [batch(0, None, at(7)), batch(1, None, at(3)), batch(1, Some(3), at(8))] {
+            execute(archive, command).unwrap();
+        }
+        for (batch, millis) in [(1, 0), (2, 300), (1, 300), (3, 700)] {
+            execute(archive, published(batch)).unwrap();
+            assert_eq!(archive.published_through_millis, millis);
+        }
+    }
+
+    #[test]
+    fn lost_table_makes_the_archive_incomplete_unless_the_report_is_outdated() {
+        let archive = &mut Archive::default();
+        let rebuild = |batch| ArchiveCommand::Rebuild { views: [ViewId(5)].into(), batch };
+        for command in [batch(0, None, at(7)), batch(1, None, at(3)), published(2)] {
+            execute(archive, command).unwrap();
+        }
+        assert!(execute(archive, rebuild(2)).is_err());
+        assert_eq!(archive.published_through_millis, 300);
+        for command in [batch(1, Some(3), at(8)), rebuild(3), published(3)] {
+            execute(archive, command).unwrap();
+        }
+        assert_eq!(archive.published_through_millis, 0);
+        assert_eq!(archive.positions[&ShardId(0)].skipped_views, [ViewId(5)].into());
+        assert!(execute(archive, batch(0, Some(7), at(9))).is_err(), "it lacks the baseline");
+    }
+}
