@@ -21,6 +21,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import contextmanager, suppress
 from datetime import timedelta
+from itertools import cycle, islice
 from multiprocessing import get_context
 from pathlib import Path
 
@@ -32,7 +33,8 @@ import atoll
 FEATURES = [f"f{number}" for number in range(20)]
 START = pd.Timestamp("2025-01-01", tz="UTC")
 DAY_MILLIS = 86_400_000
-ROUNDS = 5
+# The log of a round is less than a batch, so nothing is archived during its steps.
+ROUNDS, STEPS_PER_ROUND = 10, 100
 
 
 @contextmanager
@@ -137,19 +139,32 @@ def compare_queries(address: str, folder: Path, count: int) -> None:
         )
 
 
-def compare_rounds(name: str, process: int, runs: dict[str, Callable[[], int]]) -> None:
-    """Prints the server's CPU for each unit that a run counts. The first run is the reference."""
+def compare_rounds(
+    name: str, process: int, steps: dict[str, Callable[[], int]], flush: Callable[[], object]
+) -> None:
+    """Prints the server's CPU for each unit that a step counts. The first step is the reference.
+
+    The speed of a machine drifts, so short steps alternate. The flush after each round counts for the second.
+    """
 
     def read_cpu_micros() -> float:
         # This clock includes the threads that have ended.
         return time.clock_gettime(~process << 3 | 2) * 1e6
 
-    costs: dict[str, list[float]] = {label: [] for label in runs}
-    for number in range(ROUNDS):
-        for label in list(runs)[:: -1 if number % 2 else 1]:
-            before, units = read_cpu_micros(), runs[label]()
-            costs[label].append((read_cpu_micros() - before) / units)
-    (first, reference), (second, other) = costs.items()
+    first, second = steps
+    costs: dict[str, list[float]] = {label: [] for label in steps}
+    for _ in range(ROUNDS):
+        micros, units = dict.fromkeys(steps, 0.0), dict.fromkeys(steps, 0)
+        for label in [first, second, second, first] * (STEPS_PER_ROUND // 2):
+            before = read_cpu_micros()
+            units[label] += steps[label]()
+            micros[label] += read_cpu_micros() - before
+        before = read_cpu_micros()
+        flush()
+        micros[second] += read_cpu_micros() - before
+        for label in steps:
+            costs[label].append(micros[label] / units[label])
+    reference, other = costs.values()
     ratios = sorted(one / base for one, base in zip(other, reference))
     print(
         f"{name}: {statistics.median(reference):.1f} µs {first}, {statistics.median(other):.1f} µs {second};"
@@ -166,29 +181,30 @@ def compare_server(address: str, process: int, folder: Path, count: int) -> None
     rows = new_rows(random, count // ROUNDS, count // 20)
     requests = [rows[start : start + 100].to_dict("series") for start in range(0, len(rows), 100)]
 
+    pending = {view: cycle(requests) for view in ("plain", "kept")}
+
     def write(view: str) -> int:
-        accepted = sum(client.write(view, request).accepted for request in requests)
-        client.history("kept")
-        return accepted
+        step = islice(pending[view], len(requests) // STEPS_PER_ROUND)
+        return sum(client.write(view, request).accepted for request in step)
 
     def look_up(service: str) -> int:
-        for _ in range(10_000):
+        for _ in range(100):
             client.lookup(service, rows={"user_id": random.integers(count // 20, size=50)}, timeout=10)
-        client.history("kept")
-        return 10_000
+        return 100
 
     writes = {"without a history": lambda: write("plain"), "with it": lambda: write("kept")}
-    compare_rounds("a row in writes of 100", process, writes)
+    compare_rounds("a row in writes of 100", process, writes, lambda: client.history("kept"))
     lookups = {"without a log": lambda: look_up("a"), "with 1 %": lambda: look_up("b")}
-    compare_rounds("a lookup of 50 rows", process, lookups)
+    compare_rounds("a lookup of 50 rows", process, lookups, lambda: client.history("kept"))
 
     import pyarrow as pa
     import pyarrow.parquet as pq
 
     table = client.history("kept")
-    pq.write_table(pa.table(table.scan(["user_id", "event_time", *FEATURES])), folder / "one.parquet")
-    ratio = sum(map(os.path.getsize, table.file_uris())) / os.path.getsize(folder / "one.parquet")
-    print(f"the table: {len(table.file_uris())} files, {ratio:.2f} times one file of pyarrow with its rows")
+    for name, columns in [("its rows", None), ("only what was written", ["user_id", "event_time", *FEATURES])]:
+        pq.write_table(pa.table(table.scan(columns)), folder / "one.parquet")
+        ratio = sum(map(os.path.getsize, table.file_uris())) / os.path.getsize(folder / "one.parquet")
+        print(f"the table: {len(table.file_uris())} files, {ratio:.2f} times one file of pyarrow with {name}")
 
 
 def main() -> None:

@@ -27,8 +27,9 @@ pub trait ClusterBackend: Send + Sync {
     /// erased rows can remain in their files.
     fn erasure_retention(&self, residencies: &BTreeSet<ResidencyId>) -> Vec<ErasureRetention>;
 
-    /// Adds past changes to the region's history, and returns when its tables have them.
-    async fn backfill(&self, batch: BackfillBatch) -> Result<(), ApiError>;
+    /// Adds past changes to the region's history, and returns when its tables have them. Returns the number of
+    /// rows that it left out because their keys were erased.
+    async fn backfill(&self, batch: BackfillBatch) -> Result<u64, ApiError>;
 }
 
 /// How long bytes of erased rows can remain in a region.
@@ -39,6 +40,8 @@ pub struct ErasureRetention {
     pub disk_retention: Duration,
     /// How long they remain in the topics of the region's Kafka cluster, if it has one.
     pub topic_retention: Option<Duration>,
+    /// How long they remain in the region's history, if it has one.
+    pub history_retention: Option<Duration>,
     /// Set if the region holds no rows of these views itself: how long its cache can still return
     /// rows of other regions.
     pub cache_retention: Option<Duration>,

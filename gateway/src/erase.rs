@@ -46,6 +46,7 @@ pub fn build_receipt(
             unreadable_at_us: removed_after(Duration::ZERO),
             erased_from_disks_at_us: removed_after(retention.disk_retention),
             erased_from_topics_at_us: retention.topic_retention.and_then(removed_after),
+            erased_from_history_at_us: retention.history_retention.and_then(removed_after),
         }
     };
     Ok(packed::EraseResponse {
@@ -76,6 +77,7 @@ mod tests {
             region: region.into(),
             disk_retention: Duration::from_secs(10),
             topic_retention: (region == "us").then_some(Duration::from_secs(20)),
+            history_retention: None,
             cache_retention: None,
         })
     }

@@ -86,6 +86,8 @@ pub const JAVA: Tool = Tool { probe: &["java", "-version"], remedy: "install Jav
 pub const MAVEN: Tool = Tool { probe: &["mvn", "--version"], remedy: "install Maven" };
 pub const GO: Tool = Tool { probe: &["go", "version"], remedy: "install Go" };
 pub const NPM: Tool = Tool { probe: &["npm", "--version"], remedy: "install Node.js with npm" };
+pub const MICROMAMBA: Tool =
+    Tool { probe: &["micromamba", "--version"], remedy: "install micromamba" };
 pub const PYTHON: Tool = Tool {
     probe: &["python3", "-c", "import ensurepip, sys, venv; sys.exit(sys.version_info < (3, 10))"],
     remedy: "install Python 3.10 or later with venv",

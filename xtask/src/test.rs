@@ -1,24 +1,29 @@
 //! `test`: fetches what the tests need, and runs those of the server and of the clients.
 
 use crate::{
-    steps::{self, CLIENTS, GO, JAVA, MAVEN, NPM, Steps, Tool, find_missing, program},
+    steps::{self, CLIENTS, GO, JAVA, MAVEN, MICROMAMBA, NPM, Steps, Tool, find_missing, program},
     test_run::{self, TestScope},
 };
 use anyhow::{Result, ensure};
 use std::path::Path;
 
-/// The real servers that tests use: the name of each, the command that installs it once, and what that needs.
-const SERVERS: [(&str, &[&str], &[Tool]); 5] = [
+/// A real server that tests use: its name, the command that installs it once, and what that needs.
+type Server = (&'static str, &'static [&'static str], &'static [Tool]);
+
+const SERVERS: [Server; 5] = [
     ("Kafka", &["deploy/dev/kafka.sh", "install"], &[JAVA, MAVEN]),
     ("a schema registry", &["deploy/dev/schema_registry.sh", "install"], &[JAVA, MAVEN]),
     ("an S3 server", &["deploy/dev/object-store.sh", "install", "s3"], &[GO]),
     ("an Azure server", &["deploy/dev/object-store.sh", "install", "azure"], &[NPM]),
     ("promtool", &["deploy/observability/check.sh", "install"], &[GO]),
 ];
+const SERVERS_OF_LONG_TESTS: [Server; 1] =
+    [("SeaweedFS", &["deploy/dev/object-store.sh", "install", "seaweedfs"], &[MICROMAMBA])];
 
 pub fn run(root: &Path, scope: TestScope) -> Result<()> {
     let mut steps = Steps::default();
-    for (server, install, tools) in SERVERS {
+    let more_servers = SERVERS_OF_LONG_TESTS.into_iter().filter(|_| scope == TestScope::Full);
+    for (server, install, tools) in SERVERS.into_iter().chain(more_servers) {
         let name = format!("install {server}");
         match find_missing(tools) {
             Some(remedy) => steps.skip(&name, remedy),

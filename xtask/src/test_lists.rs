@@ -61,6 +61,7 @@ pub const LONG_TESTS: TestList = &[
             "address_changes::",
             "alerts::",
             "corrupt_row_is_read",
+            "history::seaweedfs",
             "leaders::",
             "memory::",
             "primary_refuses_writes_while",

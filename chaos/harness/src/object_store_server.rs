@@ -1,9 +1,9 @@
-//! Starts a real object store for a test: versitygw for S3 or Azurite for Azure Blob Storage.
-//! `deploy/dev/object-store.sh` installs them.
+//! Starts a real object store for a test: versitygw or SeaweedFS for S3, or Azurite for Azure Blob
+//! Storage. `deploy/dev/object-store.sh` installs them.
 
 use crate::{
     http,
-    ports::free_ports,
+    ports::find_free_ports,
     process::{ChildProcess, wait_for},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
@@ -19,6 +19,8 @@ use tempfile::TempDir;
 
 /// The bucket or container that exists when the server starts.
 const BUCKET: &str = "atoll-tests";
+/// SeaweedFS has four services with two ports each.
+const PORT_COUNT: u16 = 8;
 const ACCOUNT: &str = "tester";
 const SECRET: &str = "a-secret-of-a-test";
 
@@ -27,6 +29,8 @@ pub enum ObjectStoreKind {
     S3,
     /// S3 over TLS, with the certificate of an authority that only the test knows.
     S3OverTls,
+    /// S3, from a server that does not keep objects as files.
+    SeaweedFs,
     Azure,
 }
 
@@ -48,6 +52,7 @@ impl ObjectStoreKind {
     const fn name(self) -> &'static str {
         match self {
             Self::S3 | Self::S3OverTls => "s3",
+            Self::SeaweedFs => "seaweedfs",
             Self::Azure => "azure",
         }
     }
@@ -104,12 +109,16 @@ impl ObjectStoreServer {
             fs::write(file("certificate.pem"), server.cert.pem()).unwrap();
             fs::write(file("key.pem"), server.signing_key.serialize_pem()).unwrap();
         }
-        let port = free_ports();
+        let port = find_free_ports(PORT_COUNT).unwrap();
         let process = kind.spawn(folder.path(), port);
         if kind == ObjectStoreKind::Azure {
             create_container(port);
         }
         Some(Self { process, kind, folder, port })
+    }
+
+    pub const fn port(&self) -> u16 {
+        self.port
     }
 
     pub fn kill(&mut self) {
@@ -130,7 +139,7 @@ impl ObjectStoreServer {
     /// Returns the URL of a folder or an object in the bucket.
     pub fn url(&self, path: &str) -> String {
         let scheme = match self.kind {
-            ObjectStoreKind::S3 | ObjectStoreKind::S3OverTls => "s3",
+            ObjectStoreKind::S3 | ObjectStoreKind::S3OverTls | ObjectStoreKind::SeaweedFs => "s3",
             ObjectStoreKind::Azure => "az",
         };
         format!("{scheme}://{BUCKET}/{path}")
@@ -140,7 +149,7 @@ impl ObjectStoreServer {
     pub fn endpoint(&self) -> String {
         let port = self.port;
         match self.kind {
-            ObjectStoreKind::S3 => format!("http://127.0.0.1:{port}"),
+            ObjectStoreKind::S3 | ObjectStoreKind::SeaweedFs => format!("http://127.0.0.1:{port}"),
             ObjectStoreKind::S3OverTls => format!("https://127.0.0.1:{port}"),
             ObjectStoreKind::Azure => format!("http://127.0.0.1:{port}/{ACCOUNT}"),
         }
@@ -159,7 +168,9 @@ impl ObjectStoreServer {
     /// Returns the environment variables that a command needs to use the server.
     pub fn environment_with_endpoint(&self) -> Vec<(String, String)> {
         let name = match self.kind {
-            ObjectStoreKind::S3 | ObjectStoreKind::S3OverTls => "AWS_ENDPOINT_URL",
+            ObjectStoreKind::S3 | ObjectStoreKind::S3OverTls | ObjectStoreKind::SeaweedFs => {
+                "AWS_ENDPOINT_URL"
+            }
             ObjectStoreKind::Azure => "AZURE_STORAGE_ENDPOINT",
         };
         let mut variables = self.environment();

@@ -81,6 +81,11 @@ impl SingleRegionCluster {
         Self::start_nodes(1, "", |_| {})
     }
 
+    /// As [`Self::start_one_node`], with the arguments of [`Self::start_with_region_settings`].
+    pub fn start_one_node_with(lines: &str, change: impl Fn(&mut NodeProcess)) -> Self {
+        Self::start_nodes(1, lines, change)
+    }
+
     fn start_nodes(count: usize, region_lines: &str, change: impl Fn(&mut NodeProcess)) -> Self {
         let settings = &format!("{SETTINGS}store.max_bytes = '{NO_LIMIT}'");
         let nodes = &[ALL_ROLES; NODES][..count];

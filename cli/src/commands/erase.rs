@@ -124,9 +124,16 @@ fn format_receipt(receipt: &EraseResponse, related: &[String]) -> String {
             time(region.unreadable_at_us),
             time(region.erased_from_disks_at_us),
             time(region.erased_from_topics_at_us),
+            time(region.erased_from_history_at_us),
         ]
     };
-    let header = ["region", "unreadable since", "removed from disks by", "removed from topics by"];
+    let header = [
+        "region",
+        "unreadable since",
+        "removed from disks by",
+        "removed from topics by",
+        "removed from history by",
+    ];
     let notes = related.iter().map(|entity| {
         format!("not erased: the rows of entity {entity} with this key; find them with `atoll export`, and erase each\n")
     });
@@ -145,6 +152,7 @@ fn to_json(receipt: &EraseResponse, related: &[String]) -> Json {
             "unreadable_since": region.unreadable_at_us.map(format_micros),
             "erased_from_disks_by": region.erased_from_disks_at_us.map(format_micros),
             "erased_from_topics_by": region.erased_from_topics_at_us.map(format_micros),
+            "erased_from_history_by": region.erased_from_history_at_us.map(format_micros),
         })
     };
     json!({
@@ -167,7 +175,7 @@ mod tests {
             region: "eu".into(),
             unreadable_at_us: Some(0),
             erased_from_disks_at_us: Some(86_400_000_000),
-            erased_from_topics_at_us: None,
+            ..Default::default()
         };
         let us = ErasedRegion { region: "us".into(), ..Default::default() };
         let receipt = EraseResponse {

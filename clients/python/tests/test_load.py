@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
 from typing import Any
@@ -15,6 +16,7 @@ from pyiceberg.catalog.sql import SqlCatalog
 import atoll
 
 MONDAY = datetime(2024, 1, 1, tzinfo=timezone.utc)
+WITH_FEED = {"delta.enableChangeDataFeed": "true"}
 
 
 def new_rows(units: dict[str, int], day: int = 0) -> pa.Table:
@@ -31,7 +33,7 @@ def test_stream_is_loaded_and_its_rejected_rows_are_counted(client: atoll.Client
         CASE WHEN n % 10 = 9 THEN 4000000000 ELSE 1700000000 END AS ts FROM range(25000) AS t(n)"""
     stream = duckdb.connect().sql(query).to_arrow_reader(4_000)
     loaded = client.load("sales", stream, event_time="ts:s", columns=["code", "units", "ts"])
-    assert (loaded.accepted, loaded.rejected, loaded.version) == (22_500, 2_500, None)
+    assert (loaded.accepted, loaded.rejected, loaded.position) == (22_500, 2_500, None)
     assert [row.row for row in loaded.rejected_rows] == list(range(9, 10_000, 10))
     assert look_up(client, "stream24998", "stream24999") == [24_998, None]
 
@@ -45,35 +47,80 @@ def test_stream_is_loaded_and_its_rejected_rows_are_counted(client: atoll.Client
 
 def test_change_feed_brings_updates_and_deletions(client: atoll.Client, tmp_path: Path) -> None:
     first = new_rows({"da": 1, "db": 2, "dc": 3, "dd": 4})
-    write_deltalake(tmp_path, first, configuration={"delta.enableChangeDataFeed": "true"})
+    write_deltalake(tmp_path, first, configuration=WITH_FEED)
     loaded = client.load("sales", DeltaTable(tmp_path), event_time="ts")
-    assert (loaded.accepted, loaded.version) == (4, 0)
+    assert (loaded.accepted, loaded.position) == (4, f"{DeltaTable(tmp_path).metadata().id}@0")
 
     DeltaTable(tmp_path).update({"units": "10"}, predicate="code = 'da'")
     DeltaTable(tmp_path).update({"code": "'de'"}, predicate="code = 'db'")
     DeltaTable(tmp_path).delete("code IN ('dc', 'dd')")
     write_deltalake(tmp_path, new_rows({"dd": 40}), mode="append")
     DeltaTable(tmp_path).optimize.compact()
-    loaded = client.load("sales", DeltaTable(tmp_path), event_time="ts", after_version=0)
+    loaded = client.load("sales", DeltaTable(tmp_path), event_time="ts", after=loaded.position)
     assert (loaded.accepted, loaded.deleted) == (3, 3)
     assert look_up(client, "da", "db", "dc", "dd", "de") == [10, None, None, 40, 2]
 
     write_deltalake(tmp_path, new_rows({"da": 11}, day=1), mode="overwrite")
-    loaded = client.load("sales", DeltaTable(tmp_path), event_time="ts", after_version=loaded.version)
+    loaded = client.load("sales", DeltaTable(tmp_path), event_time="ts", after=loaded.position)
     assert look_up(client, "da", "dd", "de") == [11, None, None]
-    assert (
-        client.load("sales", DeltaTable(tmp_path), event_time="ts", after_version=loaded.version).accepted
-        == 0
-    )
+    assert client.load("sales", DeltaTable(tmp_path), event_time="ts", after=loaded.position).accepted == 0
+
+
+def test_changes_of_another_or_a_cleaned_table_are_refused(client: atoll.Client, tmp_path: Path) -> None:
+    write_deltalake(tmp_path, new_rows({"ra": 1}), configuration=WITH_FEED)
+    position = client.load("sales", DeltaTable(tmp_path), event_time="ts").position
+    write_deltalake(tmp_path, new_rows({"ra": 2}), mode="overwrite")
+    DeltaTable(tmp_path).vacuum(0, dry_run=False, enforce_retention_duration=False)
+    with pytest.raises(atoll.Error, match="cannot read the changes of version 1"):
+        client.load("sales", DeltaTable(tmp_path), event_time="ts", after=position)
+    shutil.rmtree(tmp_path)
+    write_deltalake(tmp_path, new_rows({"ra": 3}), configuration=WITH_FEED)
     with pytest.raises(atoll.InvalidArgument, match="created again"):
-        client.load("sales", DeltaTable(tmp_path), event_time="ts", after_version=99)
+        client.load("sales", DeltaTable(tmp_path), event_time="ts", after=position)
+
+
+def test_deletion_counts_only_if_it_hides_its_row(client: atoll.Client, tmp_path: Path) -> None:
+    rows = new_rows({"ua": 1, "ub": 2}).rename_columns({"ts": "event_time"})
+    write_deltalake(tmp_path, rows, configuration=WITH_FEED)
+    position = client.load("sales", DeltaTable(tmp_path), columns=["code", "units"]).position
+    DeltaTable(tmp_path).delete("code = 'ua'")
+    # The rows have the time of their write, which is later than that of the table's column.
+    for columns, counts, units in [(None, (0, 1), 1), (["code", "units"], (1, 0), None)]:
+        loaded = client.load("sales", DeltaTable(tmp_path), columns=columns, after=position)
+        assert ((loaded.deleted, loaded.superseded), look_up(client, "ua")) == (counts, [units])
+
+
+def test_row_that_is_older_than_max_late_is_deleted(address: str, tmp_path: Path) -> None:
+    entity = {"name": "item", "keys": [{"name": "code", "type": "string"}]}
+    view = {"name": "sales", "entity": "item", "features": [{"name": "units", "type": "int64"}]}
+    rows = new_rows({"a": 1}, day=(datetime.now(timezone.utc) - MONDAY).days - 2)
+    write_deltalake(tmp_path, rows, configuration=WITH_FEED)
+    with atoll.Client(address, project="late_deletion") as client:
+        client.apply({"entities": [entity], "views": [view | {"max_late": "7d"}]})
+        position = client.load("sales", DeltaTable(tmp_path), event_time="ts").position
+        client.apply({"entities": [entity], "views": [view | {"max_late": "1h"}]})
+        DeltaTable(tmp_path).delete()
+        assert client.load("sales", DeltaTable(tmp_path), event_time="ts", after=position).deleted == 1
+        assert look_up(client, "a") == [None]
+
+
+def test_table_with_two_rows_of_one_key_and_time_is_refused(client: atoll.Client, tmp_path: Path) -> None:
+    for units, day in [(1, 0), (2, 1)]:
+        write_deltalake(tmp_path, new_rows({"twice": units}, day), mode="append")
+    with pytest.raises(atoll.InvalidArgument, match="several rows with code=twice, and no order"):
+        client.load("sales", DeltaTable(tmp_path), columns=["code", "units"])
+    assert look_up(client, "twice") == [None]
+    client.load("sales", DeltaTable(tmp_path), event_time="ts")
+    assert look_up(client, "twice") == [2]
 
 
 def test_table_without_change_feed_is_refused(client: atoll.Client, tmp_path: Path) -> None:
     write_deltalake(tmp_path, new_rows({"na": 1}))
     write_deltalake(tmp_path, new_rows({"nb": 2}), mode="append")
     with pytest.raises(atoll.Error, match="enableChangeDataFeed"):
-        client.load("sales", DeltaTable(tmp_path), event_time="ts", after_version=0)
+        client.load(
+            "sales", DeltaTable(tmp_path), event_time="ts", after=f"{DeltaTable(tmp_path).metadata().id}@0"
+        )
 
 
 @pytest.mark.filterwarnings("ignore:::pyiceberg")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import shutil
 import signal
 import subprocess
 import threading
@@ -14,11 +15,13 @@ from pathlib import Path
 import pandas as pd
 import pyarrow as pa
 import pytest
+from deltalake import DeltaTable
 from server import find_binary, find_port, wait_for, wait_until_ready
 from test_skew import log_all
 from test_training_set import DAY, PROFILE, define
 
 import atoll
+from atoll._history import COMPLETE_THROUGH
 
 # Two regions share their tables.
 STORES = {"eu": "shared", "us": "shared", "ap": "own"}
@@ -34,7 +37,7 @@ class Region:
         listen = "".join(f'{it} = "127.0.0.1:{port + number}"\n' for number, it in enumerate(LISTENERS))
         node = f'name = "{name}-0"\nregion = "{name}"\ndata_dir = "{folder / name}"'
         (folder / f"{name}.toml").write_text(
-            f"[node]\n{node}\n[cluster]\nseeds = {seeds}\n[listen]\n{listen}"
+            f'[node]\n{node}\n[cluster]\nseeds = {seeds}\n[listen]\n{listen}[history]\ninterval = "2s"\n'
         )
         self.client = atoll.Client(f"127.0.0.1:{port}", project="shop")
         self.steps = 0
@@ -165,3 +168,51 @@ def test_no_difference_is_unexplained_and_late_arrivals_are_known(regions: list[
         for name in ("us", "ap")
     ]
     assert list(map(len, origins)) == [2, 1]
+
+
+def test_remaining_regions_archive_the_writes_of_a_lost_one(regions: list[Region], tmp_path: Path) -> None:
+    eu, _, ap = regions
+    define(eu.client)
+    wait_until_fresh(regions)
+
+    def write(user: int, clicks: int) -> None:
+        ap.client.write("pair", {"user_id": user, "code": "a", "clicks": clicks}, ack="all")
+
+    def train(time: datetime) -> list[float]:
+        examples = {"user_id": [0, 1], "code": ["a", "a"], "event_time": [time, time]}
+        return eu.client.training_set(examples, features=["pair:*"]).to_numpy()[:, 0].tolist()
+
+    def now() -> datetime:
+        return datetime.now(timezone.utc)
+
+    write(0, 1)
+    early = now() + timedelta(seconds=2)
+    table = ap.client.history("pair", region="ap")
+    gaps = DeltaTable(table.table_uri.partition("views/")[0] + "gaps")
+    origin = pa.table(table.scan())["_origin"][0].as_py()
+
+    def is_archived() -> bool:
+        gaps.update_incremental()
+        return (gaps.transaction_version(COMPLETE_THROUGH.format(origin)) or 0) > early.timestamp() * 1_000
+
+    wait_for("the region to say how complete it is", is_archived)
+    # From now on, it cannot archive.
+    (tmp_path / "own").rename(tmp_path / "away")
+    (tmp_path / "own").touch()
+    write(1, 2)
+    ap.kill()
+    late = now()
+    (tmp_path / "own").unlink()
+    (tmp_path / "away").rename(tmp_path / "own")
+    remove = ["region", "decommission", "ap", "--accept-loss", "--cluster", "lab"]
+    command = [find_binary(), "--gateway", f"127.0.0.1:{eu.port}", *remove]
+    wait_for("the removal", lambda: subprocess.run(command, capture_output=True).returncode == 0)
+
+    with pytest.raises(atoll.IncompleteHistory, match="may not have archived its last writes"):
+        train(late)
+    assert (train(early), train(now() + timedelta(seconds=1))) == ([1, 0], [1, 2])
+
+    shutil.rmtree(tmp_path / "own")
+    assert train(now()) == [1, 2]
+    with pytest.raises(atoll.IncompleteHistory, match="its tables cannot be read"):
+        train(early)

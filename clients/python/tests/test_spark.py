@@ -6,6 +6,7 @@ import os
 import shutil
 import sys
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +14,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pyspark
 import pytest
+from deltalake import DeltaTable
 from pyspark.sql import SparkSession
 from test_training_set import JANUARY, define, write_randomly
 from test_training_sql import SECOND, Histories, new_query
@@ -55,9 +57,13 @@ def spark(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SparkSession]:
 
 
 def test_query_equals_the_replay(spark: SparkSession, tmp_path: Path) -> None:
-    histories = Histories(tmp_path, 200)
+    histories = Histories(tmp_path / "tables", 200)
+    folder = (tmp_path / "tables").rename(tmp_path / "not a [pattern]")
+    sources = {
+        name: replace(it, tables=[DeltaTable(folder / name)]) for name, it in histories.sources.items()
+    }
     engine = SparkEngine(spark.createDataFrame(histories.examples), new_query("served", 10 * SECOND), "at:us")
-    histories.check(engine.to_frame(histories.sources).toArrow(), "served", 10 * SECOND)
+    histories.check(engine.to_frame(sources).toArrow(), "served", 10 * SECOND)
 
 
 def test_training_set_equals_that_of_duckdb(spark: SparkSession, address: str) -> None:
@@ -69,6 +75,11 @@ def test_training_set_equals_that_of_duckdb(spark: SparkSession, address: str) -
         assert (
             result.to_pylist() == client.training_set(examples, "ranking", time="at").to_arrow().to_pylist()
         )
+
+        # Spark draws other rows if it reads other columns.
+        sample = frame.repartition(4).sample(fraction=0.3, seed=1)
+        rows = client.training_set(sample, "ranking", time="at").to_spark().toArrow().to_pylist()
+        assert rows and all(row in result.to_pylist() for row in rows)
 
         for column, kind, message in [("at", "timestamp_ntz", "time zone"), ("user_id", "double", "cast")]:
             with pytest.raises(atoll.InvalidArgument, match=message):
@@ -99,6 +110,15 @@ def test_frames_and_streams_are_written(spark: SparkSession, address: str, tmp_p
 
         with pytest.raises(Exception, match=r'use mode\("append"\)'):
             frame.write.format("atoll").options(**options).mode("overwrite").save()
-        future = frame.selectExpr("user_id", "code", "clicks", "ts + make_interval((user_id - 1) * 99) AS ts")
+        local = frame.withColumn("ts", frame["ts"].cast("timestamp_ntz"))
+        with pytest.raises(Exception, match="has no time zone"):
+            local.write.format("atoll").options(**options).mode("append").save()
+
+        # The second row has no key, and the third is from the future.
+        time = "ts + make_interval(IF(user_id = 3, 99, 0)) AS ts"
+        faulty = frame.selectExpr("nullif(user_id, 2) AS user_id", "code", "7 AS clicks", time)
+        writer = faulty.coalesce(1).write.format("atoll").options(**options).mode("append")
         with pytest.raises(Exception, match="rejected 2 rows, and has written the others"):
-            future.coalesce(1).write.format("atoll").options(**options).mode("append").save()
+            writer.save()
+        assert look_up().to_dict()["pair:clicks"] == [7, 5, 6]
+        writer.option("on_rejected", "skip").save()

@@ -168,9 +168,20 @@ def test_backfill_is_known_from_its_declared_time_and_never_served(shop: atoll.C
         shop.backfill("brief", {"user_id": 1, "x": 1}, event_time=JANUARY, known_after="0s")
 
 
-def test_last_row_of_a_large_backfill_wins(shop: atoll.Client) -> None:
+def test_backfill_warns_of_times_without_a_zone(shop: atoll.Client) -> None:
+    row, local = {"user_id": 1, "code": "a", "clicks": 1}, JANUARY.replace(tzinfo=None)
+    for rows in ([row | {"day": local}], pd.DataFrame([row | {"day": local}]), [row | {"day": local.date()}]):
+        with pytest.warns(atoll.HistoryWarning, match="without a time zone"):
+            shop.backfill("pair", rows, event_time="day", known_after="0s")
+    with pytest.warns(atoll.HistoryWarning, match="without a time zone"):
+        shop.backfill("pair", row, event_time=local, known_after="0s")
+
+
+@pytest.mark.parametrize("is_stream", [False, True], ids=["table", "stream"])
+def test_last_row_of_a_large_backfill_wins(shop: atoll.Client, is_stream: bool) -> None:
     rows = pd.DataFrame({"user_id": np.arange(25_000) % 2, "code": "a", "clicks": np.arange(25_000)})
-    shop.backfill("pair", rows, event_time=JANUARY, known_after="0s")
+    data = pa.table(rows).to_reader(max_chunksize=4_000) if is_stream else rows
+    assert shop.backfill("pair", data, event_time=JANUARY, known_after="0s").accepted == 25_000
     examples = {"user_id": [0, 1], "code": ["a", "a"], "at": [int(JANUARY.timestamp())] * 2}
     assert shop.training_set(examples, features=["pair:*"], time="at:s").to_numpy().tolist() == [
         [24_998],
@@ -290,3 +301,20 @@ def test_table_with_checkpoint_is_read_and_refused_after_another_tool_changed_it
         DeltaTable(url).delete("clicks = 104")
         with pytest.raises(atoll.Error, match="another program has changed the table"):
             client.training_set(examples, features=["pair:*"])
+
+
+def test_result_that_is_larger_than_the_memory_is_written_to_parquet(address: str, tmp_path: Path) -> None:
+    entity = {"name": "item", "keys": [{"name": "id", "type": "int64"}]}
+    view = {"name": "text", "entity": "item", "features": [{"name": "v", "type": "vector<float32, 512>"}]}
+    ids = np.arange(150_000) * 7 % 100
+    with atoll.Client(address, project="wide") as client:
+        client.apply({"entities": [entity], "views": [view]})
+        vectors = np.arange(100, dtype="float32").repeat(512).reshape(100, 512)
+        client.backfill("text", {"id": np.arange(100), "v": vectors}, event_time=JANUARY, known_after="0s")
+        examples = {"id": ids, "at": int(JANUARY.timestamp()) + np.arange(len(ids))}
+        training = client.training_set(examples, features=["text:v"], time="at:s", memory_limit="250MB")
+        training.to_parquet(tmp_path / "wide.parquet")
+        with pytest.raises(atoll.InvalidArgument, match="a size with its unit"):
+            client.training_set(examples, features=["text:v"], time="at:s", memory_limit="much")
+    batches = pq.ParquetFile(tmp_path / "wide.parquet").iter_batches(10_000, columns=["text:v"])
+    assert np.array_equal(np.concatenate([it[0].flatten().to_numpy()[511::512] for it in batches]), ids)

@@ -64,7 +64,7 @@ impl WriteExecutor {
             }
         }
         rejected.sort_by_key(|rejection| rejection.row);
-        let response = packed::WriteResponse {
+        let mut response = packed::WriteResponse {
             request_id: request.request_id.clone(),
             accepted: rows.len() as u64,
             rejected: rejected.into_iter().map(encode_rejection).collect(),
@@ -72,7 +72,8 @@ impl WriteExecutor {
             ..Default::default()
         };
         let value_region = self.value_region(catalog, &request.value_region)?;
-        cluster.backfill(BackfillBatch { rows, value_region, sequence: backfill.sequence }).await?;
+        let batch = BackfillBatch { rows, value_region, sequence: backfill.sequence };
+        response.superseded = cluster.backfill(batch).await?;
         Ok(CompletedWrite { response, slowest: None })
     }
 }

@@ -2,21 +2,22 @@
 //! and proposes it.
 //!
 //! Committed entries are the same on all replicas, and the group accepts each range once. So leading a
-//! shard only avoids repeated work, and a former primary may still complete a batch.
+//! shard only avoids repeated work, and a secondary steps in for a primary that may lack entries.
 
 use crate::{
     History,
     batch::{BatchWriter, Gap, PendingRows},
     collect::{Collector, LogRead},
-    run_in_background,
+    list_removed_regions, run_in_background,
 };
 use anyhow::{Context as _, ensure};
-use proto::id::{Incarnation, LogPosition, ShardId, ViewId};
+use proto::id::{Incarnation, LogPosition, NodeId, RegionId, ShardId, ViewId};
 use raft::placement::{
     Placement,
     archive::{ArchivePosition, ArchiveRange},
     command::PlacementError,
 };
+use registry::Catalog;
 use replication::{ReplicaRole, injected_bug::InjectedBug};
 use runtime::{wait_for_next_period, workers::record_error};
 use std::{
@@ -32,12 +33,14 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const FLUSH_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// After that long, a flush goes on with the shards that have.
 const FLUSH_PATIENCE: Duration = Duration::from_secs(2);
-/// How long a new primary that lacks entries waits for its predecessor to archive them.
+/// How long a new primary that lacks entries waits for a secondary to archive them.
 const GAP_PATIENCE: Duration = Duration::from_secs(10);
 
 /// How long a shard is left out of batches after it had to wait, and after an error.
 const WAIT_PAUSE: Duration = Duration::from_secs(1);
 const ERROR_PAUSE: Duration = Duration::from_secs(30);
+
+const REMOVED_REGION: &str = "a region was removed, and may not have archived its last writes";
 
 /// A shard that this node may archive now.
 struct Candidate {
@@ -45,6 +48,8 @@ struct Candidate {
     incarnation: Incarnation,
     is_primary: bool,
     from: Option<ArchivePosition>,
+    /// The nodes of the in-sync set.
+    nodes: BTreeSet<NodeId>,
     /// The replica has committed every write that was acknowledged before this time.
     complete_through_millis: u64,
 }
@@ -52,6 +57,11 @@ struct Candidate {
 impl Candidate {
     fn archived_through_millis(&self) -> u64 {
         self.from.as_ref().map_or(0, |from| from.complete_through_millis)
+    }
+
+    /// A new member may have begun with a snapshot, and can become the primary at any moment.
+    fn has_other_members(&self) -> bool {
+        self.from.as_ref().is_some_and(|from| from.nodes != self.nodes)
     }
 }
 
@@ -65,8 +75,7 @@ struct Progress {
 struct Archiver {
     history: Arc<History>,
     placement: Arc<Placement>,
-    /// Shards that need a batch now. It may be the last chance for those that gained a replica: that one may
-    /// have begun with a snapshot, and may become the primary at any moment.
+    /// Shards that did not fit into the last batch.
     urgent: BTreeSet<ShardId>,
     /// Since when the log of a shard has not continued at its archive position.
     gaps_since: BTreeMap<ShardId, Instant>,
@@ -88,7 +97,7 @@ pub(crate) async fn run(history: Arc<History>) -> anyhow::Result<()> {
         history,
     };
     loop {
-        archiver.update_placement(Arc::clone(&placements.borrow_and_update()));
+        archiver.placement = Arc::clone(&placements.borrow_and_update());
         let candidates = archiver.list_candidates();
         if !archiver.placement.archive.is_full() && archiver.is_due(&candidates) {
             archiver.archive(candidates).await?;
@@ -110,23 +119,6 @@ pub(crate) async fn run(history: Arc<History>) -> anyhow::Result<()> {
 }
 
 impl Archiver {
-    fn update_placement(&mut self, placement: Arc<Placement>) {
-        for (shard, old) in
-            self.placement.shards.iter().filter(|(_, it)| it.primary.node == self.history.node)
-        {
-            let Some(new) =
-                placement.shards.get(shard).filter(|new| new.incarnation == old.incarnation)
-            else {
-                self.urgent.remove(shard);
-                continue;
-            };
-            if !new.in_sync.is_subset(&old.in_sync) {
-                self.urgent.insert(*shard);
-            }
-        }
-        self.placement = placement;
-    }
-
     /// Those that are furthest behind come first, because a batch may not have space for all.
     fn list_candidates(&self) -> Vec<Candidate> {
         let (statuses, now) = (self.history.shard_statuses.read(), self.history.clock.now());
@@ -146,12 +138,16 @@ impl Archiver {
                 }
                 None => from.as_ref()?.complete_through_millis,
             };
-            let incarnation = config.incarnation;
-            (is_primary || self.urgent.contains(shard)).then_some(Candidate {
+            let nodes = BTreeSet::from_iter(config.in_sync.iter().map(|member| member.node));
+            let has_log = |node: &NodeId| self.placement.archive.has_log_on(*shard, *node);
+            let is_substitute = !has_log(&config.primary.node)
+                && nodes.iter().copied().find(has_log) == Some(self.history.node);
+            (is_primary || is_substitute).then_some(Candidate {
                 shard: *shard,
-                incarnation,
+                incarnation: config.incarnation,
                 is_primary,
                 from,
+                nodes,
                 complete_through_millis,
             })
         });
@@ -180,7 +176,9 @@ impl Archiver {
 
         !ready.is_empty() && !is_waiting
             || new_bytes >= config.batch_bytes as u64
-            || candidates.iter().any(|it| is_overdue(it) || self.urgent.contains(&it.shard))
+            || candidates.iter().any(|it| {
+                is_overdue(it) || it.has_other_members() || self.urgent.contains(&it.shard)
+            })
     }
 
     /// Writes and proposes one batch.
@@ -192,6 +190,7 @@ impl Archiver {
         let views = batch.catalog.views().map(|view| &view.view);
         let skipped_views: BTreeSet<_> =
             views.filter(|it| it.history().is_none()).map(|it| it.id).collect();
+        let removed_regions = list_removed_regions(&batch.catalog);
         let (mut rows, mut ranges) = (PendingRows::default(), Vec::new());
         let mut has_baseline = false;
         for candidate in candidates {
@@ -199,7 +198,7 @@ impl Archiver {
             // A baseline takes long, and all of it is lost if the batch is refused.
             if rows.bytes >= history.config.batch_bytes || has_baseline && !rows.changes.is_empty()
             {
-                self.urgent.extend(candidate.is_primary.then_some(shard));
+                self.urgent.insert(shard);
                 continue;
             }
             let gap_count = rows.gaps.len();
@@ -215,10 +214,13 @@ impl Archiver {
                 position: progress.end.position,
                 complete_through_millis: candidate.complete_through_millis,
                 skipped_views: skipped_views.clone(),
+                nodes: candidate.nodes.clone(),
+                removed_regions: removed_regions.clone(),
             };
             if !progress.is_complete {
                 to.complete_through_millis = candidate.archived_through_millis();
-                self.urgent.extend(candidate.is_primary.then_some(shard));
+                to.nodes.retain(|node| self.placement.archive.has_log_on(shard, *node));
+                self.urgent.insert(shard);
             }
             ranges.push(ArchiveRange { shard, from: candidate.from, to });
         }
@@ -261,6 +263,10 @@ impl Archiver {
         let new_views =
             from.map_or_else(BTreeSet::new, |from| &from.skipped_views & &archived_views);
 
+        let removed_regions = list_removed_regions(&batch.catalog);
+        let needs_baseline = !new_views.is_empty()
+            || from.is_some_and(|from| !removed_regions.is_subset(&from.removed_regions));
+
         let is_new_log = from.is_some_and(|from| from.incarnation != candidate.incarnation);
         let read = if is_new_log {
             Ok(LogRead::Gap)
@@ -281,7 +287,8 @@ impl Archiver {
                 return Ok(None);
             }
             Ok(LogRead::Behind) => return Ok(None),
-            Ok(_) if !candidate.is_primary && !new_views.is_empty() => return Ok(None),
+            // A secondary may not have applied all that a baseline must have.
+            Ok(_) if !candidate.is_primary && needs_baseline => return Ok(None),
             Ok(LogRead::Entries { rows: new_rows, end, is_complete }) => {
                 rows.append(new_rows);
                 (Progress { end, is_complete }, BTreeSet::new())
@@ -301,16 +308,11 @@ impl Archiver {
         self.gaps_since.remove(&shard);
 
         let views = &lost_views | &new_views;
-        if views.is_empty() {
-            return Ok(Some(progress));
-        }
-        write_baseline(&history, collector, views.clone(), batch, rows).await?;
-        ensure!(readable.is_unchanged(), "shard {shard} was replaced during its baseline");
         // Writes that were in progress, and the clock of the last archiver, may precede the archived time.
         let margin = 2 * batch.catalog.max_offset().as_millis() as u64;
-        rows.gaps.extend(views.into_iter().map(|view| {
+        let mut gaps = Vec::from_iter(views.iter().map(|view| {
             let (start_millis, reason) = match from {
-                Some(_) if new_views.contains(&view) => {
+                Some(_) if new_views.contains(view) => {
                     (0, "the history of the view was off, or its files were lost")
                 }
                 Some(from) if is_new_log => {
@@ -321,30 +323,51 @@ impl Archiver {
                 }
                 None => (0, "the region had no history yet"),
             };
-            let (start_millis, end_millis) =
-                (start_millis.saturating_sub(margin), history.now_millis());
-            Gap {
-                view,
-                origin: history.region,
-                shard: Some(shard),
-                start_millis,
-                end_millis,
-                reason,
+            (*view, history.region, Some(start_millis.saturating_sub(margin)), reason)
+        }));
+        write_baseline(&history, &collector, history.region, views.clone(), batch, rows).await?;
+        for origin in removed_regions {
+            let mut views = views.clone();
+            if from.is_some_and(|from| !from.removed_regions.contains(&origin)) {
+                let held = list_held_views(&batch.catalog, origin);
+                gaps.extend(held.iter().map(|view| (*view, origin, None, REMOVED_REGION)));
+                views.extend(held);
             }
-            .to_row()
+            write_baseline(&history, &collector, origin, views, batch, rows).await?;
+        }
+        ensure!(
+            gaps.is_empty() || readable.is_unchanged(),
+            "shard {shard} was replaced during its baseline"
+        );
+        let end_millis = history.now_millis();
+        rows.gaps.extend(gaps.into_iter().map(|(view, origin, start_millis, reason)| {
+            Gap { view, origin, shard: Some(shard), start_millis, end_millis, reason }.to_row()
         }));
         Ok(Some(progress))
     }
 }
 
-/// Adds the stored rows of these views, and uploads whenever there are enough.
+/// The views with a history that a region held before it was removed.
+fn list_held_views(catalog: &Catalog, region: RegionId) -> BTreeSet<ViewId> {
+    let views = catalog.views().map(|it| &it.view).filter(|view| {
+        let residency = catalog.registry().residencies.get(&view.residency);
+        view.history().is_some() && residency.is_none_or(|regions| regions.contains(&region))
+    });
+    views.map(|view| view.id).collect()
+}
+
+/// Adds the stored cells of one origin in these views, and uploads whenever there are enough.
 async fn write_baseline(
     history: &History,
-    collector: Collector,
+    collector: &Collector,
+    origin: RegionId,
     views: BTreeSet<ViewId>,
     batch: &mut BatchWriter<'_>,
     rows: &mut PendingRows,
 ) -> anyhow::Result<()> {
+    if views.is_empty() {
+        return Ok(());
+    }
     let (store, shard) = (Arc::clone(&collector.store), collector.shard);
     let open = move || Ok(store.scan_views(shard, views)?.with_tombstones());
     let mut scan = run_in_background(history.blocking, open).await?;
@@ -355,7 +378,7 @@ async fn write_baseline(
             rows.bytes = 0;
         }
         let (collector, space) = (collector.clone(), history.config.batch_bytes - rows.bytes);
-        let read = move || Ok((collector.read_baseline(&mut scan, space)?, scan));
+        let read = move || Ok((collector.read_baseline(&mut scan, origin, space)?, scan));
         let read = run_in_background(history.blocking, read).await;
         let (Some(new_rows), rest) =
             read.with_context(|| format!("read the rows of shard {shard}"))?

@@ -4,21 +4,24 @@ use crate::{
     History,
     batch::{BatchWriter, PendingRows},
     changes::{Change, ChangeSource},
+    collect::Collector,
 };
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use gateway::write::{backfill::BackfillBatch, writer::WriteRow};
 use proto::{
     cell_list::CellList,
     hlc::Hlc,
-    id::RegionId,
-    record::{RecordKind, RecordView, encode},
+    id::{RegionId, ShardId, ViewId},
+    record::{RecordKind, encode},
     row::{Cell, Row},
     schema::{Combine, RowSchema},
     version::{CellVersion, OrderBy},
 };
 use registry::catalog::CatalogView;
-use std::collections::BTreeMap;
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, sync::Arc};
+use store::StoreFullError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum BackfillError {
@@ -26,12 +29,42 @@ pub enum BackfillError {
     NoHistory(String),
     #[error("this region does not hold view {0}; send the backfill to one that does")]
     NotHeldHere(String),
+    #[error("the history shares the disk of this node, and {0}")]
+    DiskFull(StoreFullError),
     /// The rows may be added nevertheless. Adding them again changes no training set.
     #[error("the rows were not added to the history: {0:#}")]
     Failed(#[from] anyhow::Error),
 }
 
+/// The keys of a backfill's rows in the shards of one node, in their canonical form.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct BackfillKeys {
+    pub view: ViewId,
+    pub keys: Vec<(ShardId, Vec<u8>)>,
+}
+
 impl History {
+    /// Returns for each key that was erased the event time up to which the erasure hides its rows, in
+    /// microseconds since 1970.
+    pub async fn find_erasures(&self, request: BackfillKeys) -> anyhow::Result<Vec<Option<u64>>> {
+        let (shards, region) = (self.shards.clone(), self.region);
+        let find = move || {
+            let (store, catalog) = (Arc::clone(shards.store()), shards.catalog());
+            let view =
+                catalog.view(request.view).cloned().context("the view is not known there")?;
+            let mut collector = Collector { store, catalog, region, shard: ShardId(0) };
+            let find_one = |(shard, key): &(ShardId, Vec<u8>)| {
+                let readable = shards.begin_read(*shard);
+                collector.shard = *shard;
+                let erasure = collector.find_erasure(&view, key);
+                ensure!(readable.is_some_and(|it| it.is_unchanged()), "shard {shard} is moving");
+                Ok(erasure.map(|version| version.event_time.micros()))
+            };
+            request.keys.iter().map(find_one).collect()
+        };
+        self.blocking.run(find).await
+    }
+
     /// Adds the rows, and waits until their table has them.
     pub async fn backfill(&self, backfill: BackfillBatch) -> Result<(), BackfillError> {
         let Some((first, _)) = backfill.rows.first() else {
@@ -44,6 +77,9 @@ impl History {
         }
         if !view.regions.contains(&self.region) {
             return Err(BackfillError::NotHeldHere(view.view.label()));
+        }
+        if self.root()?.url().starts_with("file:") {
+            self.shards.store().check_disk().map_err(BackfillError::DiskFull)?;
         }
         let region = self.region;
         batch.write(self.blocking.run(move || to_changes(&backfill, &view, region)).await?).await?;
@@ -84,12 +120,7 @@ fn to_changes(
     for ((shard, key, _), (row, write)) in rows {
         let record =
             Bytes::from(encode(&row, RecordKind::Delta, key.as_bytes(), schema_of(write)?)?.bytes);
-        changes.push(Change::new(
-            shard,
-            ChangeSource::Backfill,
-            record.clone(),
-            &RecordView::parse(&record)?,
-        ));
+        changes.push(Change { shard, source: ChangeSource::Backfill, record });
     }
     Ok(PendingRows { changes: [(view.view.id, changes)].into(), ..PendingRows::default() })
 }

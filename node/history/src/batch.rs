@@ -54,7 +54,8 @@ pub(crate) struct Gap {
     pub origin: RegionId,
     /// `None`: all shards.
     pub shard: Option<ShardId>,
-    pub start_millis: u64,
+    /// `None`: the time through which the origin has said that its tables are complete.
+    pub start_millis: Option<u64>,
     pub end_millis: u64,
     pub reason: &'static str,
 }
@@ -65,7 +66,7 @@ impl Gap {
             "view_id": self.view,
             "origin": self.origin,
             "shard": self.shard,
-            "start_time": self.start_millis * 1_000,
+            "start_time": self.start_millis.map(|millis| millis * 1_000),
             "end_time": self.end_millis * 1_000,
             "reason": self.reason,
         })
@@ -100,7 +101,7 @@ impl PendingRows {
         files.extend(lookups.into_iter().map(|(table, file)| (table.id, table.path, file)));
         for (id, changes) in self.changes {
             let view = catalog.view(id).expect("the changes were collected with this catalog");
-            let file = changes::encode(changes, view, catalog, name)?;
+            let file = changes::encode(&changes, view, catalog, name)?;
             files.extend(file.map(|file| (TableId::View(id), view_path(view, catalog), file)));
         }
         Ok(files)

@@ -11,9 +11,10 @@ use arrow_array::RecordBatch;
 use bytes::Bytes;
 use column::ColumnBuilder;
 use proto::{
+    codec::DecodeError,
     id::{FeatureId, RegionId, ShardId},
     key::EntityKey,
-    record::{CellState, HEADER_BYTES, RecordCells, RecordView},
+    record::{CellState, RecordCells, RecordView},
     row::CellValue,
     schema::{Combine, RowSchema},
     types::{FeatureType, ScalarType},
@@ -26,10 +27,9 @@ use smallvec::SmallVec;
 /// A record to archive.
 #[derive(Debug)]
 pub(crate) struct Change {
-    shard: ShardId,
-    source: ChangeSource,
-    key_length: u16,
-    record: Bytes,
+    pub shard: ShardId,
+    pub source: ChangeSource,
+    pub record: Bytes,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,25 +38,10 @@ pub(crate) enum ChangeSource {
     Log { known_millis: u64 },
     /// A stored row. Only the versions of this region count, each as known since its write time.
     Baseline(RegionId),
+    /// A row that was copied from another region. Only its erasure counts.
+    Copy,
     /// Its version's write time has the declared known time.
     Backfill,
-}
-
-impl Change {
-    /// `record` is the bytes of `parsed`.
-    pub fn new(
-        shard: ShardId,
-        source: ChangeSource,
-        record: Bytes,
-        parsed: &RecordView<'_>,
-    ) -> Self {
-        let key_length = parsed.key().len().try_into().expect("a record stores it in 16 bits");
-        Self { shard, source, key_length, record }
-    }
-
-    fn key(&self) -> &[u8] {
-        &self.record[HEADER_BYTES..][..usize::from(self.key_length)]
-    }
 }
 
 /// Whether a stored deletion is an erasure. Only those are dated further ahead than any write may be.
@@ -65,14 +50,13 @@ pub(crate) fn is_dated_as_erasure(deletion: CellVersion, catalog: &Catalog) -> b
         == deletion.write_time.event_time().plus(catalog.max_future() + catalog.max_offset())
 }
 
-/// Encodes changes as one file, sorted by shard and key. Those of one key keep their order.
+/// Encodes changes as one file. They keep the order of the log, in which their three times take the least space.
 pub(crate) fn encode(
-    mut changes: Vec<Change>,
+    changes: &[Change],
     view: &CatalogView,
     catalog: &Catalog,
     name: FileName,
 ) -> anyhow::Result<Option<DataFile>> {
-    changes.sort_by(|one, other| (one.shard, one.key()).cmp(&(other.shard, other.key())));
     let table = TableDefinition::for_view(view, catalog);
     let mut writer = DataFileWriter::new(&table)?;
     let mut rows = RowBuilder::new(view, catalog);
@@ -163,6 +147,7 @@ impl<'a> RowBuilder<'a> {
         let record = RecordView::parse(&change.record)?;
         let is_wanted = |version: &CellVersion| match change.source {
             ChangeSource::Baseline(region) => version.origin == region,
+            ChangeSource::Copy => false,
             ChangeSource::Log { .. } | ChangeSource::Backfill => true,
         };
         if let Some(version) = record.deletion() {
@@ -170,7 +155,12 @@ impl<'a> RowBuilder<'a> {
             let is_erasure = record.is_erasure() || is_dated_as_erasure(version, self.catalog);
             if is_erasure || is_wanted(&version) {
                 let kind = if is_erasure { RowKind::Erasure } else { RowKind::Deletion };
-                self.push_head(change, RowHead { version, value_region: None }, kind)?;
+                self.push_head(
+                    change,
+                    record.key(),
+                    RowHead { version, value_region: None },
+                    kind,
+                )?;
                 self.features
                     .iter_mut()
                     .chain([&mut self.nulls])
@@ -186,8 +176,16 @@ impl<'a> RowBuilder<'a> {
             .context("its schema is not known here yet")?;
         let cells = record.cells(schema)?;
         let heads = list_heads(&record, &cells, schema)?;
+        let is_complete_write = record.is_all_values()
+            && record.extra_versions() == 0
+            && !schema.combines_regions()
+            && record.schema_version() == self.view.view.schema;
         for (index, head) in heads.iter().enumerate().filter(|(_, head)| is_wanted(&head.version)) {
-            self.push_head(change, *head, RowKind::Values)?;
+            self.push_head(change, record.key(), *head, RowKind::Values)?;
+            if is_complete_write {
+                self.push_all_values(&cells)?;
+                continue;
+            }
             let is_first_of_version =
                 heads[..index].iter().all(|other| other.version != head.version);
             self.push_cells(&cells, schema, *head, is_first_of_version)?;
@@ -195,12 +193,20 @@ impl<'a> RowBuilder<'a> {
         Ok(())
     }
 
-    fn push_head(&mut self, change: &Change, head: RowHead, kind: RowKind) -> anyhow::Result<()> {
-        self.keys.push(change.key())?;
+    fn push_head(
+        &mut self,
+        change: &Change,
+        key: &[u8],
+        head: RowHead,
+        kind: RowKind,
+    ) -> anyhow::Result<()> {
+        self.keys.push(key)?;
         let CellVersion { event_time, write_time, origin } = head.version;
         let known_millis = match change.source {
             ChangeSource::Log { known_millis } => known_millis,
-            ChangeSource::Baseline(_) | ChangeSource::Backfill => write_time.millis(),
+            ChangeSource::Baseline(_) | ChangeSource::Copy | ChangeSource::Backfill => {
+                write_time.millis()
+            }
         };
         let int32 = |number: u16| i32::from(number).to_le_bytes();
         let [event, known, write, origins, shards, value_regions, deleted, erased, backfill] =
@@ -214,6 +220,15 @@ impl<'a> RowBuilder<'a> {
         deleted.push(&[u8::from(kind != RowKind::Values)])?;
         erased.push(&[u8::from(kind == RowKind::Erasure)])?;
         Ok(backfill.push(&[u8::from(change.source == ChangeSource::Backfill)])?)
+    }
+
+    /// The usual case: each feature has a value of its present type.
+    fn push_all_values(&mut self, cells: &RecordCells<'_>) -> Result<(), DecodeError> {
+        self.nulls.push_null();
+        (0..)
+            .map(FeatureId)
+            .zip(&mut self.features)
+            .try_for_each(|(id, column)| column.push(cells.bytes(id)?))
     }
 
     /// Adds the cells that belong to `head`. Those of features without regional values belong to the first

@@ -12,6 +12,7 @@ use proto::{
     id::{LogPosition, RegionId, ShardId},
     key::KeyHash,
     record::{RecordKind, RecordView},
+    version::CellVersion,
 };
 use registry::{Catalog, catalog::CatalogView};
 use serde_json::json;
@@ -90,20 +91,26 @@ impl Collector {
         self.add_delay(header, rows);
         let mut records = entry.records().map(|(_, record)| record).peekable();
         while let Some(record) = records.next() {
-            if !(is_own && record.kind().is_shipped() || record.is_erasure()) {
+            let source = if is_own && record.kind().is_shipped() || record.is_erasure() {
+                ChangeSource::Log { known_millis: header.hlc.millis() }
+            } else if header.kind == EntryKind::Merged && self.erasure_of(&record).is_some() {
+                ChangeSource::Copy
+            } else {
                 continue;
-            }
+            };
             let Some(view) = self.find_archived_view(&record)? else {
                 continue;
             };
             let has_changed_row = record.kind().is_indexed()
                 || records.peek().is_some_and(|next| next.kind() == RecordKind::Image);
-            if !has_changed_row && !record.is_erasure() && self.is_hidden_by_erasure(&record, view)
+            if !has_changed_row
+                && !record.is_erasure()
+                && self.find_erasure(view, record.key()) >= Some(record.version())
             {
                 continue;
             }
-            let source = ChangeSource::Log { known_millis: header.hlc.millis() };
-            let change = Change::new(self.shard, source, bytes.slice_ref(record.bytes()), &record);
+            let change =
+                Change { shard: self.shard, source, record: bytes.slice_ref(record.bytes()) };
             rows.changes.entry(record.view()).or_default().push(change);
         }
         Ok(())
@@ -124,13 +131,13 @@ impl Collector {
         Ok(view.view.history().map(|_| &**view))
     }
 
-    /// Whether a write lost against an erasure. The history may have forgotten that erasure already, and
-    /// must not get its key back from a late or replayed event.
-    fn is_hidden_by_erasure(&self, record: &RecordView<'_>, view: &CatalogView) -> bool {
-        let (id, key) = (record.view(), record.key());
+    /// The version of the stored erasure of a key. The history may have forgotten that erasure already, and
+    /// must not get its key back from a late event, a replay or a backfill.
+    pub fn find_erasure(&self, view: &CatalogView, key: &[u8]) -> Option<CellVersion> {
+        let id = view.view.id;
         let hash = KeyHash::from_canonical(view.view.project, view.view.entity, key).with_view(id);
         if self.store.check_presence(self.shard, id, hash) != RowPresence::Unknown {
-            return false;
+            return None;
         }
         let mut stored = StagingBuffer::new();
         self.store.read_batch(
@@ -138,8 +145,11 @@ impl Collector {
             &[id],
             &mut stored,
         );
-        let deletion = stored.record(0).and_then(|stored| stored.deletion());
-        deletion.is_some_and(|it| it >= record.version() && is_dated_as_erasure(it, &self.catalog))
+        self.erasure_of(&stored.record(0)?)
+    }
+
+    fn erasure_of(&self, record: &RecordView<'_>) -> Option<CellVersion> {
+        record.deletion().filter(|deletion| is_dated_as_erasure(*deletion, &self.catalog))
     }
 
     fn add_delay(&self, header: &EntryHeader, rows: &mut PendingRows) {
@@ -160,10 +170,11 @@ impl Collector {
         }));
     }
 
-    /// Reads the next rows of a baseline, until they take `max_bytes`. Returns `None` at its end.
+    /// Reads the next rows of a baseline of one origin's cells, until they take `max_bytes`. Returns `None` at its end.
     pub fn read_baseline(
         &self,
         scan: &mut ViewScan,
+        origin: RegionId,
         max_bytes: usize,
     ) -> anyhow::Result<Option<PendingRows>> {
         let mut rows = PendingRows::default();
@@ -175,9 +186,9 @@ impl Collector {
             while !rest.is_empty() {
                 let record = RecordView::parse(rest)?;
                 rest = &rest[record.bytes().len()..];
-                let source = ChangeSource::Baseline(self.region);
+                let source = ChangeSource::Baseline(origin);
                 let change =
-                    Change::new(self.shard, source, page.slice_ref(record.bytes()), &record);
+                    Change { shard: self.shard, source, record: page.slice_ref(record.bytes()) };
                 rows.changes.entry(record.view()).or_default().push(change);
             }
         }

@@ -30,14 +30,16 @@ use proto::{
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
-const ROWS_PER_GROUP: usize = 128 << 10;
-/// The approximate size of the rows that are in Arrow's form at once.
-pub(crate) const CHUNK_BYTES: usize = 2 << 20;
+/// Each group repeats the dictionaries of its columns.
+const ROWS_PER_GROUP: usize = 512 << 10;
+/// The approximate size of the rows that are in Arrow's form at once. Each chunk loads the dictionaries of all
+/// columns into the processor's cache again.
+pub(crate) const CHUNK_BYTES: usize = 8 << 20;
 /// Keys and features have no statistics in the log, because an erasure does not rewrite it.
 const COLUMNS_WITH_STATISTICS: [&str; 3] = [EVENT_TIME, KNOWN_TIME, LOOKUP_TIME];
 
 /// The name of a data file or a manifest, without its ending. Only the region that wrote a file replaces or
-/// deletes it, so regions can share a table.
+/// deletes it, until that region is removed. So regions can share a table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FileName {
     pub region: RegionId,

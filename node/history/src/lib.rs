@@ -23,7 +23,7 @@ mod publisher;
 mod retention;
 pub mod table;
 
-pub use backfill::BackfillError;
+pub use backfill::{BackfillError, BackfillKeys};
 pub use data_file::read_rows;
 
 use anyhow::{Context as _, anyhow};
@@ -41,6 +41,7 @@ use raft::{
         command::PlacementError,
     },
 };
+use registry::Catalog;
 use replication::injected_bug::BugInjection;
 use runtime::workers::Workers;
 use shards::{
@@ -48,6 +49,7 @@ use shards::{
     shard::ShardStatusTable,
 };
 use std::{
+    collections::BTreeSet,
     sync::{Arc, atomic::AtomicU64},
     time::Duration,
 };
@@ -181,6 +183,12 @@ impl History {
         let placement = Arc::clone(&*received.await.context("the new placement did not arrive")??);
         Ok(refusal.map_or(Ok(placement), Err))
     }
+}
+
+/// Each remaining region archives the cells of these, and maintains their files in its own store.
+fn list_removed_regions(catalog: &Catalog) -> BTreeSet<RegionId> {
+    let regions = catalog.registry().regions.values();
+    regions.filter(|region| !region.state.holds_data()).map(|region| region.id).collect()
 }
 
 /// Runs long work that lookups and writes must not wait for. The threads of the blocking pool could not

@@ -1,7 +1,7 @@
 //! Maintenance, on the leader of the regional group. For each table it erases keys, folds the changes that are
 //! older than the view's `history`, merges small files, and deletes the files that nothing needs.
 //!
-//! A region touches only the files that it wrote. Each step replaces files in one commit, so it can stop at
+//! A region touches only the files that it or a removed region wrote. Each step replaces files in one commit, so it can stop at
 //! any moment, and two leaders can run it at once.
 
 mod rows;
@@ -13,6 +13,7 @@ use crate::{
     batch::{BatchWriter, Gap, MANIFESTS, PendingRows},
     data_file::{DataFile, DataFileWriter, FileName, FileTag, read_batches},
     delta::{Action, AddFile, DeltaTable, TOMBSTONE_MILLIS, Transaction},
+    list_removed_regions,
     publisher::MAX_COMMIT_ATTEMPTS,
     run_in_background,
     table::{TableDefinition, TableId},
@@ -25,7 +26,11 @@ use proto::{environment::Clock, id::RegionId};
 use raft::{group::BlockingExecutor, placement::archive::ArchiveCommand};
 use rows::{Erasures, Fold};
 use runtime::workers::record_error;
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 use tokio::time::{Instant, sleep, timeout};
 
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_mins(1);
@@ -80,7 +85,7 @@ async fn maintain_tables(history: &History) -> anyhow::Result<()> {
                         view: id,
                         origin: history.region,
                         shard: None,
-                        start_millis: 0,
+                        start_millis: Some(0),
                         end_millis,
                         reason,
                     };
@@ -150,6 +155,7 @@ struct TableMaintenance {
     table: DeltaTable,
     definition: Arc<TableDefinition>,
     region: RegionId,
+    removed_regions: BTreeSet<RegionId>,
     config: HistoryConfig,
     clock: Arc<dyn Clock>,
     blocking: BlockingExecutor,
@@ -163,6 +169,7 @@ impl TableMaintenance {
             table: DeltaTable::open(history.root()?.join(&definition.path)).await?,
             definition: Arc::new(definition),
             region: history.region,
+            removed_regions: list_removed_regions(&history.shards.catalog()),
             config: history.config,
             clock: Arc::clone(&history.clock),
             blocking: history.blocking,
@@ -278,7 +285,7 @@ impl TableMaintenance {
         let names = self.table.folder.list().await?;
         let is_old = |name: &String| {
             FileName::parse(name)
-                .is_some_and(|it| it.region == self.region && it.began_at_millis < settled_before)
+                .is_some_and(|it| self.is_own(it) && it.began_at_millis < settled_before)
         };
         let mut names = Vec::from_iter(names.into_iter().filter(is_old));
         // Without its log, every file of the table would look unused. But logged lookups get their table
@@ -427,11 +434,14 @@ impl TableMaintenance {
         location.get().await?.with_context(|| format!("{} is missing; {advice}", location.url()))
     }
 
+    fn is_own(&self, name: FileName) -> bool {
+        name.region == self.region || self.removed_regions.contains(&name.region)
+    }
+
     /// The region's files, oldest first.
     fn own_files(&self) -> Vec<AddFile> {
-        let is_own = |file: &&AddFile| {
-            FileName::parse(&file.path).is_some_and(|name| name.region == self.region)
-        };
+        let is_own =
+            |file: &&AddFile| FileName::parse(&file.path).is_some_and(|name| self.is_own(name));
         let mut files = Vec::from_iter(self.table.snapshot.files.values().filter(is_own).cloned());
         files.sort_by_key(archived_at);
         files

@@ -128,7 +128,36 @@ impl<'a> Publisher<'a> {
             self.commit(Commit { through_batch: archive.last_batch, files: Vec::new(), ..commit })
                 .await?;
         }
-        self.history.propose(ArchiveCommand::Published { through_batch, new_tables }).await??;
+        let command = ArchiveCommand::Published { through_batch, new_tables };
+        let placement = self.history.propose(command).await??;
+        if catalog.registry().regions.len() > 1 {
+            self.record_completeness(&placement, &catalog).await?;
+        }
+        Ok(())
+    }
+
+    /// Says in the table of gaps how complete the region's tables are. If the region is lost, its gap
+    /// begins there.
+    async fn record_completeness(
+        &mut self,
+        placement: &Placement,
+        catalog: &Catalog,
+    ) -> anyhow::Result<()> {
+        let history = self.history;
+        let margin = 2 * catalog.max_offset().as_millis() as u64;
+        let version = placement.archive.published_through_millis.saturating_sub(margin);
+        let app_id = format!("atoll/region-{}/complete-through", history.region);
+        let table = self.tables.get_mut(&TableId::Gaps).expect("each publication opens it");
+        let recorded = table.snapshot.transactions.get(&app_id).copied().unwrap_or(0);
+        if version < recorded + history.config.batch_interval().as_millis() as u64 / 2 {
+            return Ok(());
+        }
+        table.refresh().await?;
+        // If the table was deleted, or another commit comes first, the next publication does it.
+        if table.snapshot.version.is_some() {
+            let actions = vec![Action::Txn(Transaction { app_id, version })];
+            table.commit("WRITE", actions, history.now_millis()).await?;
+        }
         Ok(())
     }
 

@@ -122,7 +122,7 @@ impl ClusterBackend for AdminHandler {
         Ok(self.all_regions())
     }
 
-    async fn backfill(&self, batch: BackfillBatch) -> Result<(), ApiError> {
+    async fn backfill(&self, batch: BackfillBatch) -> Result<u64, ApiError> {
         self.add_to_history(batch).await
     }
 
@@ -147,9 +147,13 @@ impl ClusterBackend for AdminHandler {
             let region: &Arc<Region> = registry.regions.get(&region)?;
             let kafka = region.settings.kafka.as_ref();
             let topics = kafka.map(|kafka| Duration::from_millis(kafka.retention_millis));
+            let erase_within = self.node.store.settings().erase_within;
+            let has_history =
+                region.settings.objects.is_some() || self.node.components.history_store.is_some();
             Some(ErasureRetention {
                 region: region.settings.name.to_string(),
-                disk_retention: self.node.store.settings().erase_within,
+                disk_retention: erase_within,
+                history_retention: (has_history && cached.is_none()).then_some(erase_within),
                 topic_retention: topics.filter(|_| cached.is_none()),
                 cache_retention: cached,
             })

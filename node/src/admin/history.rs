@@ -2,6 +2,7 @@
 
 use super::{AdminHandler, nodes_with_store};
 use crate::node::Node;
+use anyhow::Context as _;
 use async_trait::async_trait;
 use futures::future::join_all;
 use gateway::{
@@ -11,7 +12,7 @@ use gateway::{
     write::backfill::BackfillBatch,
 };
 use history::{
-    BackfillError, WORKER_PREFIX,
+    BackfillError, BackfillKeys, WORKER_PREFIX,
     table::{column_name, view_path},
 };
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
@@ -19,6 +20,7 @@ use proto::{
     conversion::value_json,
     id::{NodeId, RegionId},
     reason::ErrorReason,
+    time::EventTime,
 };
 use registry::{Catalog, catalog::CatalogView, region::Region};
 use serde::{Deserialize, Serialize};
@@ -58,8 +60,33 @@ impl Call for ReportArchive {
     type Encoding = Postcard;
 }
 
+/// Asks a primary which keys of a backfill were erased.
+#[derive(Serialize, Deserialize)]
+pub struct FindErasures(BackfillKeys);
+
+impl Call for FindErasures {
+    const NUMBER: u8 = 52;
+    const CLASS: TrafficClass = TrafficClass::Bulk;
+    type Response = Vec<Option<u64>>;
+    type Encoding = Postcard;
+}
+
 /// The node owns its handlers, so they must not own it.
 pub struct ArchiveReporter(pub Weak<Node>);
+
+pub struct ErasureFinder(pub Weak<Node>);
+
+#[async_trait]
+impl Handler<FindErasures> for ErasureFinder {
+    async fn call(
+        &self,
+        _: NodeId,
+        FindErasures(keys): FindErasures,
+    ) -> Result<Vec<Option<u64>>, PeerHandlerError> {
+        let node = self.0.upgrade().ok_or_else(|| PeerHandlerError("it is stopping".into()))?;
+        node.find_erasures(keys).await.map_err(|error| PeerHandlerError(format!("{error:#}")))
+    }
+}
 
 #[async_trait]
 impl Handler<ReportArchive> for ArchiveReporter {
@@ -82,6 +109,35 @@ impl ArchiveReport {
 }
 
 impl Node {
+    async fn find_erasures(&self, keys: BackfillKeys) -> anyhow::Result<Vec<Option<u64>>> {
+        self.history.as_ref().context(NO_OBJECT_STORE)?.find_erasures(keys).await
+    }
+
+    /// Removes the rows that an erasure hides, as it would in a write. Returns their number.
+    async fn remove_erased_rows(&self, batch: &mut BackfillBatch) -> anyhow::Result<u64> {
+        let (placement, row_count) = (self.regional.latest(), batch.rows.len());
+        let mut rows_by_node = BTreeMap::<NodeId, Vec<_>>::new();
+        for row in batch.rows.drain(..) {
+            let config = placement.shards.get(&row.0.shard).context("a shard has no primary")?;
+            rows_by_node.entry(config.primary.node).or_default().push(row);
+        }
+        for (node, rows) in rows_by_node {
+            let keys = rows.iter().map(|(it, _)| (it.shard, it.row.key.as_bytes().to_vec()));
+            let keys = BackfillKeys { view: rows[0].0.row.view, keys: keys.collect() };
+            let erasures = if node == self.region.node_id() {
+                self.find_erasures(keys).await?
+            } else {
+                self.mesh.call(node, &FindErasures(keys), RESPONSE_TIMEOUT).await?
+            };
+            let remaining =
+                rows.into_iter().zip(erasures).filter(|((routed, _), erased_through)| {
+                    routed.row.event_time.map(EventTime::micros) > *erased_through
+                });
+            batch.rows.extend(remaining.map(|(row, _)| row));
+        }
+        Ok((row_count - batch.rows.len()) as u64)
+    }
+
     async fn report_archive(&self, request: &ReportArchive) -> ArchiveReport {
         let Some(history) = &self.history else {
             return ArchiveReport::with_problem(NO_OBJECT_STORE);
@@ -192,6 +248,7 @@ impl AdminHandler {
             name: regions[&id].settings.name.to_string(),
             id: id.0.into(),
             is_writing: regions[&id].state.is_required_for_operations(),
+            is_removed: !regions[&id].state.holds_data(),
             url: report.url,
             endpoint: regions[&id]
                 .settings
@@ -230,12 +287,17 @@ impl AdminHandler {
             .collect()
     }
 
-    pub(super) async fn add_to_history(&self, batch: BackfillBatch) -> Result<(), ApiError> {
+    /// Returns the number of rows whose keys were erased.
+    pub(super) async fn add_to_history(&self, mut batch: BackfillBatch) -> Result<u64, ApiError> {
         let Some(history) = &self.node.history else {
             let message = format!("there is no history to add the rows to: {NO_OBJECT_STORE}");
             return Err(ApiError::new(ErrorReason::InvalidRequest, message));
         };
-        let Ok(result) = timeout(BACKFILL_TIMEOUT, history.backfill(batch)).await else {
+        let backfill = async {
+            let erased_count = self.node.remove_erased_rows(&mut batch).await?;
+            history.backfill(batch).await.map(|()| erased_count)
+        };
+        let Ok(result) = timeout(BACKFILL_TIMEOUT, backfill).await else {
             let message = "the history has not got the rows in time; see `atoll history status`, and send them again";
             return Err(ApiError::new(ErrorReason::Deadline, message));
         };
@@ -243,6 +305,7 @@ impl AdminHandler {
             let reason = match error {
                 BackfillError::NoHistory(_) => ErrorReason::InvalidRequest,
                 BackfillError::NotHeldHere(_) => ErrorReason::NotHeldHere,
+                BackfillError::DiskFull(_) => ErrorReason::NearlyFull,
                 BackfillError::Failed(_) => ErrorReason::NotReady,
             };
             ApiError::new(reason, error.to_string())

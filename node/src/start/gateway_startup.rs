@@ -3,9 +3,14 @@
 use super::bound_listeners::ClientListeners;
 use crate::{
     admin::{
-        AdminHandler, debug_bundle::DebugBundle, history::ArchiveReporter,
-        lag_collector::LagCollector, registry_handler::RegistryHandler,
-        replica_positions::PositionCollector, row_explainer::RowExplainer, tokens::TokenHandler,
+        AdminHandler,
+        debug_bundle::DebugBundle,
+        history::{ArchiveReporter, ErasureFinder},
+        lag_collector::LagCollector,
+        registry_handler::RegistryHandler,
+        replica_positions::PositionCollector,
+        row_explainer::RowExplainer,
+        tokens::TokenHandler,
     },
     config::{FeastCompat, NodeConfig, NodeRole},
     controllers::region_operations::RegionOperationDriver,
@@ -203,6 +208,7 @@ fn start_admin(
         }),
     };
     peers.register(ArchiveReporter(Arc::downgrade(node)));
+    peers.register(ErasureFinder(Arc::downgrade(node)));
     peers.register(RestoreHandler(admin.restore_writer.clone()));
     peers.register(admin.consistency_checker.clone());
     peers.register(admin.row_explainer.clone());

@@ -62,6 +62,7 @@ impl<'a> RecordCells<'a> {
     }
 
     /// The stored bytes of a feature's cell. Without a value, they are zeros or empty.
+    #[inline]
     pub fn bytes(&self, feature: FeatureId) -> Result<&'a [u8], DecodeError> {
         let column = &self.schema.columns()[usize::from(feature.0)];
         let offset = self.fixed_offset + self.schema.offset(feature);

@@ -2,7 +2,7 @@
 //! numbers the batches that wait for their tables. `docs/explanation/history.md` has the whole protocol.
 
 use super::{command::PlacementError, state::ShardConfig};
-use proto::id::{Epoch, Incarnation, Position, ShardId, ViewId};
+use proto::id::{Epoch, Incarnation, NodeId, Position, RegionId, ShardId, ViewId};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -47,6 +47,13 @@ pub struct ArchivePosition {
     /// The views whose tables lack earlier changes. They need a baseline once they have a history.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub skipped_views: BTreeSet<ViewId>,
+    /// The nodes whose replicas were in sync at the position, and so have the log after it. A replica that
+    /// joined later may have begun with a snapshot.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub nodes: BTreeSet<NodeId>,
+    /// The removed regions whose cells the tables have. They may not have archived their last writes.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub removed_regions: BTreeSet<RegionId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,6 +91,11 @@ pub enum ArchiveCommand {
 }
 
 impl Archive {
+    /// Whether a node's replica has all entries that the archive still needs.
+    pub fn has_log_on(&self, shard: ShardId, node: NodeId) -> bool {
+        self.positions.get(&shard).is_none_or(|position| position.nodes.contains(&node))
+    }
+
     /// Whether so many batches wait for their tables that further ones are refused.
     pub fn is_full(&self) -> bool {
         self.waiting.len() >= MAX_WAITING_BATCHES
@@ -168,7 +180,7 @@ impl Archive {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::id::{NodeId, ProcessRunId, ReplicaId, StoreId};
+    use proto::id::{ProcessRunId, ReplicaId, StoreId};
 
     fn execute(archive: &mut Archive, command: ArchiveCommand) -> Result<(), PlacementError> {
         let config = Arc::new(ShardConfig {
@@ -191,6 +203,8 @@ mod tests {
             position: Position(position),
             complete_through_millis: 100 * position,
             skipped_views: BTreeSet::new(),
+            nodes: BTreeSet::new(),
+            removed_regions: BTreeSet::new(),
         }
     }
 

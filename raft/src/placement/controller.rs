@@ -39,6 +39,9 @@ pub struct ControllerConfig {
     pub max_moves: usize,
     /// The number of primaries that draining nodes hand over in one round.
     pub max_hand_overs: usize,
+    /// How long a planned move waits until the archive has passed the snapshot of a new replica. It is
+    /// limited, so that nodes can be drained while the object store is away.
+    pub archive_wait_millis: u64,
     /// A joiner that is silent for this long is removed.
     pub joiner_lost_after_millis: u64,
     /// How long the controller waits for more nodes before it creates the shards.
@@ -64,6 +67,7 @@ impl Default for ControllerConfig {
             balance_after_millis: 5_000,
             max_moves: 4,
             max_hand_overs: 4,
+            archive_wait_millis: 600_000,
             joiner_lost_after_millis: 10_000,
             creation_delay_millis: 2_000,
             proposal_timeout_millis: 2_000,
@@ -199,6 +203,8 @@ pub struct PlacementController {
     proposed_at_millis: BTreeMap<ShardId, u64>,
     /// The shards with fewer replicas than configured, and since when.
     under_replicated_since_millis: BTreeMap<ShardId, u64>,
+    /// The shards with a member that may lack unarchived entries, and since when.
+    archive_awaited_since_millis: BTreeMap<ShardId, u64>,
     /// Since when every shard is fully replicated.
     fully_replicated_since_millis: Option<u64>,
     voters: BTreeSet<NodeId>,
@@ -217,6 +223,7 @@ impl PlacementController {
             reports: BTreeMap::new(),
             proposed_at_millis: BTreeMap::new(),
             under_replicated_since_millis: BTreeMap::new(),
+            archive_awaited_since_millis: BTreeMap::new(),
             fully_replicated_since_millis: None,
             voters: BTreeSet::new(),
             voters_proposed_at_millis: None,
@@ -240,6 +247,7 @@ impl PlacementController {
                 self.leading_since_millis = None;
                 self.proposed_at_millis.clear();
                 self.under_replicated_since_millis.clear();
+                self.archive_awaited_since_millis.clear();
                 self.fully_replicated_since_millis = None;
                 self.voters_proposed_at_millis = None;
             }

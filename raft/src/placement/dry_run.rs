@@ -60,6 +60,8 @@ pub fn dry_run(
     let settings = ControllerConfig {
         // Later balancing is not an effect of the command.
         balance_after_millis: u64::MAX,
+        // No archiver takes part.
+        archive_wait_millis: 0,
         ..ControllerConfig::default()
     };
     let mut simulation = DryRunController {

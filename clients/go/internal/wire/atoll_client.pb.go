@@ -1854,8 +1854,11 @@ type ErasedRegion struct {
 	ErasedFromDisksAtUs *int64 `protobuf:"fixed64,3,opt,name=erased_from_disks_at_us,json=erasedFromDisksAtUs,proto3,oneof" json:"erased_from_disks_at_us,omitempty"`
 	// The same for the topics of the region's Kafka broker. Absent: the region has none.
 	ErasedFromTopicsAtUs *int64 `protobuf:"fixed64,4,opt,name=erased_from_topics_at_us,json=erasedFromTopicsAtUs,proto3,oneof" json:"erased_from_topics_at_us,omitempty"`
-	unknownFields        protoimpl.UnknownFields
-	sizeCache            protoimpl.SizeCache
+	// The same for the files of the region's history, unless that reports a problem. Absent: the region
+	// has none.
+	ErasedFromHistoryAtUs *int64 `protobuf:"fixed64,5,opt,name=erased_from_history_at_us,json=erasedFromHistoryAtUs,proto3,oneof" json:"erased_from_history_at_us,omitempty"`
+	unknownFields         protoimpl.UnknownFields
+	sizeCache             protoimpl.SizeCache
 }
 
 func (x *ErasedRegion) Reset() {
@@ -1912,6 +1915,13 @@ func (x *ErasedRegion) GetErasedFromDisksAtUs() int64 {
 func (x *ErasedRegion) GetErasedFromTopicsAtUs() int64 {
 	if x != nil && x.ErasedFromTopicsAtUs != nil {
 		return *x.ErasedFromTopicsAtUs
+	}
+	return 0
+}
+
+func (x *ErasedRegion) GetErasedFromHistoryAtUs() int64 {
+	if x != nil && x.ErasedFromHistoryAtUs != nil {
+		return *x.ErasedFromHistoryAtUs
 	}
 	return 0
 }
@@ -2391,15 +2401,17 @@ const file_atoll_client_proto_rawDesc = "" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x14\n" +
 	"\x05views\x18\x03 \x01(\rR\x05views\x127\n" +
-	"\aregions\x18\x04 \x03(\v2\x1d.atoll.client.v1.ErasedRegionR\aregions\"\x9b\x02\n" +
+	"\aregions\x18\x04 \x03(\v2\x1d.atoll.client.v1.ErasedRegionR\aregions\"\xf8\x02\n" +
 	"\fErasedRegion\x12\x16\n" +
 	"\x06region\x18\x01 \x01(\tR\x06region\x12-\n" +
 	"\x10unreadable_at_us\x18\x02 \x01(\x10H\x00R\x0eunreadableAtUs\x88\x01\x01\x129\n" +
 	"\x17erased_from_disks_at_us\x18\x03 \x01(\x10H\x01R\x13erasedFromDisksAtUs\x88\x01\x01\x12;\n" +
-	"\x18erased_from_topics_at_us\x18\x04 \x01(\x10H\x02R\x14erasedFromTopicsAtUs\x88\x01\x01B\x13\n" +
+	"\x18erased_from_topics_at_us\x18\x04 \x01(\x10H\x02R\x14erasedFromTopicsAtUs\x88\x01\x01\x12=\n" +
+	"\x19erased_from_history_at_us\x18\x05 \x01(\x10H\x03R\x15erasedFromHistoryAtUs\x88\x01\x01B\x13\n" +
 	"\x11_unreadable_at_usB\x1a\n" +
 	"\x18_erased_from_disks_at_usB\x1b\n" +
-	"\x19_erased_from_topics_at_us\"\x93\x02\n" +
+	"\x19_erased_from_topics_at_usB\x1c\n" +
+	"\x1a_erased_from_history_at_us\"\x93\x02\n" +
 	"\rDeleteRequest\x12\x18\n" +
 	"\aproject\x18\x01 \x01(\tR\aproject\x12\x14\n" +
 	"\x04view\x18\x02 \x01(\tH\x00R\x04view\x12\x18\n" +

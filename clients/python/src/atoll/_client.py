@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import time
 from collections.abc import Mapping, Sequence
@@ -13,9 +14,9 @@ import grpc
 from ._calls import Call, Caller, Operation, Result
 from ._connection import FORK_BARRIER, Channels, ConnectionConfig, read_failure
 from ._core import Ack, Core, Nulls, WriteOptions
-from ._features import datetime_to_micros
+from ._features import ViewSchema, datetime_to_micros
 from ._history import StorageOptions, open_tables, select_store
-from ._load import Loader, LoadResult
+from ._load import ChangeLoader, Loader, LoadResult, is_stream
 from ._lookup_request import Matrix, OnStale, new_lookup_request, parse_seconds
 from ._lookup_result import LookupResult
 from ._registry import ApplyResult, ClusterStatus, Definitions, Paths, Plan
@@ -243,7 +244,7 @@ class Client:
         *,
         event_time: str | date | None = None,
         columns: Sequence[str] | None = None,
-        after_version: int | None = None,
+        after: str | None = None,
         ack: Ack = "region",
         nulls: Nulls = "value",
         value_region: str | None = None,
@@ -252,26 +253,30 @@ class Client:
         """Writes a table of any size piece by piece, with a priority below that of lookups.
 
             loaded = client.load("item_sales", DeltaTable(url), event_time="ts")
-            client.load("item_sales", DeltaTable(url), event_time="ts", after_version=loaded.version)
+            client.load("item_sales", DeltaTable(url), event_time="ts", after=loaded.position)
 
         Args:
             source: A `deltalake.DeltaTable`, a table or scan of pyiceberg, or any Arrow stream, such as
-                the result of a DuckDB query.
+                the result of a DuckDB query. A lake's table must have one row for each key and event time.
             columns: Only these columns of the source. List the join keys and the event time too.
-            after_version: Loads only what has changed in a Delta table since this version, from its change
-                data feed. A key that a commit removes is deleted. The table must have one row for each key.
+            after: The `position` of an earlier load of this Delta table. Only the changes since then are
+                loaded, from its change data feed. A key that a commit removes is deleted, unless Atoll has a
+                newer event. The table must have one row for each key.
 
         The other arguments and the errors are those of `write`. A load is not atomic, and can be repeated.
         """
         options = WriteOptions(event_time, ack, nulls, value_region=value_region, is_bulk=True)
-        loader = Loader(
-            view,
-            list(self._run(self._core.read_schema(view, timeout)).keys),
-            event_time,
-            lambda rows: self._run(self._core.write(view, rows, options, timeout)),
-            lambda keys, time: self._run(self._core.delete(view, keys, time, ack, timeout)),
-        )
-        return loader.load(source, columns, after_version)
+
+        def write(rows: Any) -> WriteResult:
+            return self._run(self._core.write(view, rows, options, timeout))
+
+        def delete(keys: Any, time: date | None) -> WriteResult:
+            return self._run(self._core.delete(view, keys, time, ack, timeout))
+
+        schema = self._read_schema(view, timeout)
+        if after is None:
+            return Loader(schema, write, event_time, columns).load(source)
+        return ChangeLoader(schema, write, event_time, columns, delete=delete).load_changes(source, after)
 
     def backfill(
         self,
@@ -284,7 +289,7 @@ class Client:
         nulls: Nulls = "value",
         value_region: str | None = None,
         timeout: float = 60.0,
-    ) -> WriteResult:
+    ) -> WriteResult | LoadResult:
         """Adds past rows to the history of a view, for training sets. Lookups never return them.
 
         Say when each row could first have been looked up, so that no example sees its future. Give one of:
@@ -293,8 +298,10 @@ class Client:
             known_after: The time from a row's event until then, such as "26h" for a nightly job, or "0s".
             known_time: The column with that time, named as `event_time` is.
 
-        The other arguments, the result and the errors are those of `write`. A backfill can be repeated,
-        but its rows cannot be taken back: correct them with a later known time.
+        The other arguments, the result and the errors are those of `write`. `data` can also be a lake's table
+        or a stream of any size, with the result of `load`. Rows of erased keys count as superseded.
+
+        A backfill can be repeated, but its rows cannot be taken back: correct them with a later known time.
         """
         if (known_after is None) == (known_time is None):
             raise InvalidArgument(
@@ -305,9 +312,21 @@ class Client:
             require_type("known_after", known_after, (str, timedelta), 'name its unit, such as "26h"')
         micros = None if known_after is None else round(parse_seconds(known_after, "known_after") * 1e6)
         options = WriteOptions(
-            event_time, nulls=nulls, value_region=value_region, known_after_us=micros, known_time=known_time
+            event_time,
+            nulls=nulls,
+            value_region=value_region,
+            known_after_us=micros,
+            known_time=known_time,
+            sequence=itertools.count(),
         )
-        return self._run(self._core.write(view, data, options, timeout))
+
+        def write(rows: Any) -> WriteResult:
+            return self._run(self._core.write(view, rows, options, timeout))
+
+        if not is_stream(data):
+            return write(data)
+        schema = self._read_schema(view, timeout)
+        return Loader(schema, write, event_time, known_time=known_time).load(data)
 
     def training_set(
         self,
@@ -320,6 +339,7 @@ class Client:
         allow_gaps: bool = False,
         storage_options: StorageOptions = None,
         progress: bool = True,
+        memory_limit: str | None = None,
         timeout: float = 300.0,
     ) -> TrainingSet:
         """Returns for each example what a lookup in this client's region would have returned at its time.
@@ -342,6 +362,7 @@ class Client:
             allow_gaps: Whether to only warn if the history lacks changes for some examples.
             storage_options: Settings of the object store for `deltalake`. Default: from the environment.
             progress: Whether a long query shows its progress.
+            memory_limit: The memory that DuckDB may use, such as "4GB". Default: 80 % of the machine's.
             timeout: Seconds to wait until the regions have archived the time of the last example.
 
         Raises:
@@ -361,6 +382,7 @@ class Client:
             allow_gaps=allow_gaps,
             storage_options=storage_options,
             progress=progress,
+            memory_limit=memory_limit,
         )
 
     def skew_report(
@@ -419,7 +441,8 @@ class Client:
         The other arguments and the errors are those of `training_set`.
         """
         [described] = self._run(self._core.describe_training_set(None, [f"{view}:*"], timeout)).views
-        regions = select_store(self._run(self._core.history_status(timeout)), described, region)
+        status = self._run(self._core.history_status(timeout))
+        regions = select_store(status, described, region, storage_options)
         self._run(self._core.flush_history(regions, None, timeout))
         return open_tables(regions, described.path, storage_options, is_required=True)[0]
 
@@ -482,6 +505,9 @@ class Client:
 
     def __exit__(self, *exception: object) -> None:
         self.close()
+
+    def _read_schema(self, view: str, timeout: float) -> ViewSchema:
+        return self._run(self._core.read_schema(view, timeout))
 
     def _run(self, operation: Operation[Result], stream: WriteStream | None = None) -> Result:
         """Carries out the steps of an operation. Only writers have a stream."""

@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import itertools
 import os
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -28,6 +27,7 @@ from ._features import (
     read_times,
     split_time_unit,
 )
+from ._history import warn
 from ._lookup_request import LookupRequest, check_token
 from ._lookup_result import LookupResult
 from ._registry import (
@@ -41,7 +41,7 @@ from ._registry import (
     new_definitions,
     read_definitions,
 )
-from ._tables import Table, TableColumn, is_scalar, read_table
+from ._tables import Table, TableColumn, from_objects, is_scalar, read_table
 from ._write_result import RejectedRow, WriteResult, require_accepted_row
 from .errors import DeadlineExceeded, Error, InvalidArgument, require_type
 
@@ -97,6 +97,8 @@ class WriteOptions:
     # One of these makes the write a backfill.
     known_after_us: int | None = None
     known_time: str | None = None
+    # Numbers the requests of a backfill, so that a later row wins over an equal one.
+    sequence: Iterator[int] | None = None
 
 
 @dataclass(frozen=True)
@@ -156,12 +158,13 @@ class Core:
         # A gateway of another region would replace that region's value.
         only_first = options.value_region is None and not schema.combined.isdisjoint(table.columns)
         send = self._write_on_stream if options.is_streamed else partial(self._caller.call, WRITE)
-        sequence = itertools.count()
+        if options.sequence is not None:
+            _warn_of_times_without_zone(table, options)
         for start in range(0, table.row_count, WRITE_ROWS):
             part = table.slice(start, start + WRITE_ROWS)
             for offset, request in _new_write_requests(self.project, schema, part, options):
-                if request.HasField("backfill"):
-                    request.backfill.sequence = next(sequence)
+                if options.sequence is not None:
+                    request.backfill.sequence = next(options.sequence)
                 call = partial(send, request, timeout, is_bulk=is_bulk, only_first=only_first)
                 response = yield from _call_after(result.token, request, call)
                 _add_response(result, response, start + offset)
@@ -460,6 +463,18 @@ def _check_columns(table: Table, schema: ViewSchema, options: WriteOptions) -> N
         )
     if options.nulls not in ("value", "skip"):
         raise InvalidArgument(f'nulls is {options.nulls!r}; use "value" or "skip"', argument="nulls")
+
+
+def _warn_of_times_without_zone(table: Table, options: WriteOptions) -> None:
+    names = [
+        split_time_unit(it, "time")[0] for it in (options.event_time, options.known_time) if type(it) is str
+    ]
+    columns = [table.columns[name] for name in names if name in table.columns]
+    if any(it.has_times_without_zone for it in [*columns, from_objects([options.event_time])]):
+        warn(
+            "the backfill has times without a time zone, which are taken as UTC. If they are in a zone west"
+            ' of it, examples see their future; name the zone, in pandas with .dt.tz_localize("UTC")'
+        )
 
 
 def _encode_keys(table: Table, schema: ViewSchema) -> list[messages.KeyColumn]:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import base64
 import json
+import re
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import date, datetime
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -32,7 +32,10 @@ if TYPE_CHECKING:
     import pyarrow
     from deltalake import DeltaTable
 
-RESULT_BATCH_ROWS = 65_536
+RESULT_BATCH_BYTES = 32 << 20
+
+# The steps of the query have several copies of each value.
+MEMORY_PER_RESULT_BYTE = 8
 
 # Shorter steps show no progress.
 PROGRESS_DELAY_SECONDS = 2.0
@@ -134,13 +137,15 @@ class DuckDbEngine:
 
     dialect = DUCKDB
 
-    def __init__(self, examples: Any, query: Query, time: str, *, progress: bool) -> None:
+    def __init__(
+        self, examples: Any, query: Query, time: str, *, progress: bool, memory_limit: str | None = None
+    ) -> None:
         for package in ("duckdb", "pyarrow", "tqdm"):
             require_package(package, extra="history")
         import pyarrow as pa
 
         self.examples = examples = _read_examples(examples)
-        self._query, self._progress = query, progress
+        self._query, self._progress, self._memory_bytes = query, progress, _parse_memory_limit(memory_limit)
         time_column, unit = split_time_unit(time, "time")
         names = list(examples.column_names if isinstance(examples, pa.Table) else examples)
         keys = {
@@ -162,43 +167,94 @@ class DuckDbEngine:
             return list(database.sql(f"SELECT {', '.join(expressions)} FROM examples").fetchall()[0])
 
     def read_features(self, sources: dict[str, Source]) -> Iterator[pyarrow.RecordBatch]:
-        """Yields the features in the order of the examples. The query spills to a temporary folder."""
+        """Yields the features in the order of the examples.
+
+        DuckDB spills the changes to a temporary folder, but not the values that it carries forward. So each
+        pass over the changes takes only as many examples as fit into memory with their features.
+        """
+        import duckdb
+
+        tables = [table for source in sources.values() for table in source.tables]
+        row_bytes = _estimate_row_bytes(self._query, sources)
+        pass_rows = max(self._memory_bytes // (MEMORY_PER_RESULT_BYTE * row_bytes), 1)
+        starts = range(0, len(self._asked), pass_rows)
+        with (
+            self._show("reading changes", len(starts) * sum(read_statistics(tables, "num_records"))) as read,
+            self._show("joining examples", len(self._asked)) as joined,
+        ):
+            try:
+                for start in starts:
+                    examples = self._asked.slice(start, pass_rows)
+                    for batch in self._run(examples, sources, max(RESULT_BATCH_BYTES // row_bytes, 1), read):
+                        joined.update(len(batch))
+                        yield batch.select(range(examples.num_columns, batch.num_columns))
+            except duckdb.OutOfMemoryException as error:
+                raise Error(
+                    f"the training set needs more memory or disk space ({str(error).splitlines()[0]}); raise"
+                    " memory_limit, set TMPDIR to a larger disk, or use Spark"
+                ) from error
+            except (duckdb.Error, OSError) as error:
+                raise Error(
+                    f"cannot compute the training set ({error}). If a file is missing, the history was"
+                    " compacted meanwhile: call training_set again. If space is, set TMPDIR or use Spark"
+                ) from error
+
+    def _run(
+        self, examples: pyarrow.Table, sources: dict[str, Source], batch_rows: int, progress: Any
+    ) -> Iterator[pyarrow.RecordBatch]:
         import duckdb
         import pyarrow as pa
 
-        tables = [table for source in sources.values() for table in source.tables]
         with (
             tempfile.TemporaryDirectory(prefix="atoll-") as folder,
-            duckdb.connect(config={"temp_directory": folder}) as database,
-            self._show("reading changes", sum(read_statistics(tables, "num_records"))) as read,
-            self._show("joining examples", len(self._asked)) as joined,
+            duckdb.connect(
+                config={"temp_directory": folder, "memory_limit": f"{self._memory_bytes}B"}
+            ) as database,
         ):
             # DuckDB takes a stream for small, and would keep all changes in the hash table of a join.
             database.sql("SET disabled_optimizers = 'join_order,build_side_probe_side'")
             database.sql("SET enable_progress_bar = false")
-            database.register("examples", self._asked)
+            database.register("examples", examples)
             if self._query.defaults:
                 database.register("defaults", _new_defaults(self._query))
-            try:
-                for name, source in sources.items():
-                    stream = pa.RecordBatchReader.from_batches(source.schema, scan(source, progress=read))
-                    # The query reads the delays once for each view.
-                    database.register(name, stream.read_all() if name == "delays" else stream)
-                for batch in database.sql(self._query.to_sql(DUCKDB)).to_arrow_reader(RESULT_BATCH_ROWS):
-                    joined.update(len(batch))
-                    yield batch.select(range(self._asked.num_columns, batch.num_columns))
-            except (duckdb.Error, OSError) as error:
-                raise Error(
-                    f"cannot compute the training set ({error}). If a file is missing, the history was"
-                    " compacted"
-                    " meanwhile: call training_set again. If space is, set TMPDIR or use Spark"
-                ) from error
+            for name, source in sources.items():
+                stream = pa.RecordBatchReader.from_batches(source.schema, scan(source, progress=progress))
+                # The query reads the delays once for each view.
+                database.register(name, stream.read_all() if name == "delays" else stream)
+            yield from database.sql(self._query.to_sql(DUCKDB)).to_arrow_reader(batch_rows)
 
     def _show(self, step: str, total: int) -> Any:
         from tqdm import tqdm
 
         options: dict[str, Any] = {"unit": " rows", "unit_scale": True, "delay": PROGRESS_DELAY_SECONDS}
         return tqdm(desc=step, total=total, disable=not self._progress, leave=False, **options)
+
+
+def _parse_memory_limit(text: str | None) -> int:
+    import duckdb
+
+    try:
+        with duckdb.connect(config={} if text is None else {"memory_limit": text}) as database:
+            return database.sql("SELECT parse_formatted_bytes(current_setting('memory_limit'))").fetchall()[
+                0
+            ][0]
+    except duckdb.Error as error:
+        message = f'memory_limit is {text!r}; give a size with its unit, such as "4GB"'
+        raise InvalidArgument(message, argument="memory_limit") from error
+
+
+def _estimate_row_bytes(query: Query, sources: dict[str, Source]) -> int:
+    """The memory of one example's features, each with its version. Only the files show how long texts are."""
+    types = [FeatureType.parse(column.stored_type) for column in query.columns]
+    row_bytes = sum(24 + 4 * it.dimension for it in types)
+    for number in range(len(query.views)):
+        tables = sources[f"changes_{number}"].tables
+        if any(
+            types[it].is_list or types[it].element in ("string", "bytes") for it in query.columns_of(number)
+        ):
+            size, count = (sum(read_statistics(tables, name)) for name in ("size_bytes", "num_records"))
+            row_bytes += 2 * size // max(count, 1)
+    return row_bytes
 
 
 def scan(source: Source, predicate: str | None = None, progress: Any = None) -> Iterator[pyarrow.RecordBatch]:
@@ -245,18 +301,8 @@ def _read_key(name: str, data: object, key_type: FeatureType) -> pyarrow.Array:
 
 
 def _read_example_times(name: str, data: Any, unit: str | None) -> Any:
-    import pyarrow as pa
-
     column = read_column(data, name)
-    if column.values.dtype.kind == "M":
-        kind = (data if isinstance(data, (pa.Array, pa.ChunkedArray)) else pa.array(data)).type
-        has_zone = getattr(kind, "value_type", kind).tz
-    else:
-        times = (time for time in column.values if isinstance(time, (date, np.datetime64)))
-        has_zone = column.values.dtype.kind != "O" or all(
-            isinstance(time, datetime) and time.tzinfo is not None for time in times
-        )
-    if not has_zone:
+    if column.has_times_without_zone:
         raise _without_zone(name, f'name their zone, in pandas with frame["{name}"].dt.tz_localize("UTC")')
     return read_times(name, column, unit, "time")
 
@@ -289,9 +335,9 @@ class SparkEngine:
         else:
             advice = f'give timestamps, or integers with their unit: time="{time_column}:ms"'
             raise wrong_type(time_column, "timestamp", f"the examples have {types[time_column]}", advice)
-        self._asked = examples.withColumns(
-            {ROW: functions.monotonically_increasing_id(), TIME: functions.expr(micros)}
-        )
+        added = {ROW: functions.monotonically_increasing_id(), TIME: functions.expr(micros)}
+        # The query reads them several times. A sample, also with a seed, can have other rows each time.
+        self._asked = examples.withColumns(added).localCheckpoint()
 
     def aggregate(self, expressions: list[str]) -> list[Any]:
         """Returns aggregates over the examples."""
@@ -301,10 +347,19 @@ class SparkEngine:
         tables = {name: self._read(source) for name, source in sources.items()}
         if self._query.defaults:
             tables["defaults"] = self._session.createDataFrame(_new_defaults(self._query))
-        return self._session.sql(self._query.to_sql(SPARK), examples=self._asked, **tables).drop(ROW, TIME)
+        frame = self._session.sql(self._query.to_sql(SPARK), examples=self._asked, **tables)
+        # Spark Connect drops the examples once no plan in Python refers to them, and that of a text does not.
+        return frame.unionByName(self._asked.limit(0), allowMissingColumns=True).drop(ROW, TIME)
 
     def _read(self, source: Source) -> Any:
-        empty = self._session.createDataFrame(source.schema.empty_table())
+        from pyspark.sql.pandas.types import from_arrow_schema
+
+        schema = from_arrow_schema(source.schema)
         # The tables have no deletion vectors, so Spark needs no JAR for Delta. Hadoop calls S3 s3a.
         files = [uri.replace("s3://", "s3a://", 1) for table in source.tables for uri in table.file_uris()]
-        return self._session.read.schema(empty.schema).parquet(*files) if files else empty
+        if not files:
+            return self._session.createDataFrame([], schema)
+        # Spark takes each path for a pattern.
+        return self._session.read.schema(schema).parquet(
+            *(re.sub(r"[][{}*?\\]", r"\\\g<0>", it) for it in files)
+        )

@@ -126,6 +126,7 @@ class ViewSchema:
     features: dict[str, FeatureType]
     combined: set[str]
     version: int = 1
+    max_late: str | None = None
 
     @staticmethod
     def entity_of(view: str) -> str:
@@ -145,7 +146,8 @@ class ViewSchema:
             features += [item | {"name": old} for old in ([former] if isinstance(former, str) else former)]
         version = json.loads(view).get("version", 1)
         combined = {item["name"] for item in features if item.get("combine") not in (None, "latest")}
-        return cls(name, types(json.loads(entity)["keys"]), types(features), combined, version)
+        keys = types(json.loads(entity)["keys"])
+        return cls(name, keys, types(features), combined, version, json.loads(view).get("max_late"))
 
 
 def wrong_type(argument: str, expected: object, found: str, advice: str = "") -> InvalidArgument:

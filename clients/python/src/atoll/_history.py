@@ -9,6 +9,7 @@ import inspect
 import os
 import warnings
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -21,6 +22,9 @@ if TYPE_CHECKING:
     from deltalake import DeltaTable
 
 StorageOptions = Mapping[str, str] | None
+
+# The transaction in the table of gaps whose version is the millisecond through which a region is archived.
+COMPLETE_THROUGH = "atoll/region-{}/complete-through"
 
 
 @dataclass(frozen=True)
@@ -37,9 +41,13 @@ class Gap:
 
 
 def select_regions(
-    status: messages.HistoryStatusResponse, view: messages.TrainingView, *, allow_gaps: bool
+    status: messages.HistoryStatusResponse,
+    view: messages.TrainingView,
+    storage_options: StorageOptions,
+    *,
+    allow_gaps: bool,
 ) -> list[messages.HistoryRegion]:
-    """Returns the regions that archive a view.
+    """Returns the regions that archive a view, and the removed ones whose table can still be read.
 
     Raises:
         InvalidArgument: The view has no history.
@@ -51,6 +59,7 @@ def select_regions(
             " features out"
         )
     regions = [region for region in status.regions if region.name in view.regions]
+    regions = [it for it in regions if not it.is_removed or _has_table(it, view.path, storage_options)]
     archiving = [region for region in regions if region.url]
     for region in regions:
         if region.url:
@@ -63,11 +72,20 @@ def select_regions(
     return archiving
 
 
+def _has_table(region: messages.HistoryRegion, path: str, storage_options: StorageOptions) -> bool:
+    with suppress(Error):
+        return bool(region.url and open_tables([region], path, storage_options))
+    return False
+
+
 def select_store(
-    status: messages.HistoryStatusResponse, view: messages.TrainingView, name: str | None
+    status: messages.HistoryStatusResponse,
+    view: messages.TrainingView,
+    name: str | None,
+    storage_options: StorageOptions,
 ) -> list[messages.HistoryRegion]:
     """Returns the regions that share the table of the region `name`, or the only table of the view."""
-    regions = select_regions(status, view, allow_gaps=True)
+    regions = select_regions(status, view, storage_options, allow_gaps=True)
     urls = {region.url for region in regions if name in (None, region.name)}
     if len(urls) != 1:
         names = ", ".join(region.name for region in regions)
@@ -107,7 +125,7 @@ def _open_table(url: str, endpoint: str, storage_options: StorageOptions) -> Del
     from deltalake import DeltaTable
     from deltalake.exceptions import DeltaError, TableNotFoundError
 
-    options = _endpoint_options(url, endpoint) | dict(storage_options or {})
+    options = _complete_options(url, endpoint, storage_options or {})
     try:
         table = DeltaTable(url, storage_options=options)
         [last_commit] = table.history(1)
@@ -132,24 +150,49 @@ def _open_table(url: str, endpoint: str, storage_options: StorageOptions) -> Del
     return table
 
 
-def _endpoint_options(url: str, endpoint: str) -> dict[str, str]:
-    if not url.startswith(("s3:", "s3a:")):
-        return {}
-    endpoint = endpoint or os.environ.get("AWS_ENDPOINT_URL", "")
-    if not endpoint:
-        return {}
-    return {"aws_endpoint_url": endpoint, "allow_http": str(endpoint.startswith("http:")).lower()}
+def _complete_options(url: str, endpoint: str, options: Mapping[str, str]) -> dict[str, str]:
+    """Adds the region's S3 server, unless the caller names one. Of two spellings, deltalake takes any."""
+    by_name = {name.lower().removeprefix("aws_"): value for name, value in options.items()}
+    named = by_name.get("endpoint_url") or by_name.get("endpoint")
+    endpoint = named or endpoint or os.environ.get("AWS_ENDPOINT_URL", "")
+    added = {}
+    if url.startswith(("s3:", "s3a:")) and endpoint:
+        if not named:
+            added["aws_endpoint_url"] = endpoint
+        if "allow_http" not in by_name:
+            added["allow_http"] = str(endpoint.startswith("http:")).lower()
+    return added | dict(options)
 
 
-def read_gaps(tables: list[DeltaTable], view: messages.TrainingView) -> list[Gap]:
-    """Returns the gaps of a view in their order. Those that overlap, such as of several shards, are one."""
+def read_gaps(
+    tables: list[DeltaTable], view: messages.TrainingView, regions: list[messages.HistoryRegion]
+) -> list[Gap]:
+    """Returns the gaps of a view in their order. Those that overlap, such as of several shards, are one.
+
+    Args:
+        tables: The tables of gaps.
+        regions: The regions whose changes of the view are read.
+    """
     import pyarrow as pa
 
+    # The gap of a removed region begins where its own tables end.
+    ends_of_tables = {
+        region.id: 1_000 * millis
+        for region in regions
+        for table in tables
+        if region.is_removed and (millis := table.transaction_version(COMPLETE_THROUGH.format(region.id)))
+    }
     found: list[Gap] = []
     for table in tables:
         rows = pa.table(table.scan(predicate=f"view_id = {view.id}"))
         starts, ends = (rows[name].cast(pa.int64()).to_pylist() for name in ("start_time", "end_time"))
-        found += map(Gap, starts, ends, rows["reason"].to_pylist())
+        for origin, start, end, reason in zip(
+            rows["origin"].to_pylist(), starts, ends, rows["reason"].to_pylist()
+        ):
+            if start is None and origin not in ends_of_tables:
+                found.append(Gap(0, end, "a region was removed, and its tables cannot be read"))
+            else:
+                found.append(Gap(ends_of_tables[origin] if start is None else start, end, reason))
     gaps: list[Gap] = []
     for gap in sorted(found, key=lambda gap: gap.start):
         if gaps and gap.start <= gaps[-1].end:

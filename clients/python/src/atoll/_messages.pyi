@@ -357,16 +357,18 @@ class EraseResponse(_message.Message):
     def __init__(self, request_id: _Optional[bytes] = ..., revision: _Optional[int] = ..., views: _Optional[int] = ..., regions: _Optional[_Iterable[_Union[ErasedRegion, _Mapping]]] = ...) -> None: ...
 
 class ErasedRegion(_message.Message):
-    __slots__ = ("region", "unreadable_at_us", "erased_from_disks_at_us", "erased_from_topics_at_us")
+    __slots__ = ("region", "unreadable_at_us", "erased_from_disks_at_us", "erased_from_topics_at_us", "erased_from_history_at_us")
     REGION_FIELD_NUMBER: _ClassVar[int]
     UNREADABLE_AT_US_FIELD_NUMBER: _ClassVar[int]
     ERASED_FROM_DISKS_AT_US_FIELD_NUMBER: _ClassVar[int]
     ERASED_FROM_TOPICS_AT_US_FIELD_NUMBER: _ClassVar[int]
+    ERASED_FROM_HISTORY_AT_US_FIELD_NUMBER: _ClassVar[int]
     region: str
     unreadable_at_us: int
     erased_from_disks_at_us: int
     erased_from_topics_at_us: int
-    def __init__(self, region: _Optional[str] = ..., unreadable_at_us: _Optional[int] = ..., erased_from_disks_at_us: _Optional[int] = ..., erased_from_topics_at_us: _Optional[int] = ...) -> None: ...
+    erased_from_history_at_us: int
+    def __init__(self, region: _Optional[str] = ..., unreadable_at_us: _Optional[int] = ..., erased_from_disks_at_us: _Optional[int] = ..., erased_from_topics_at_us: _Optional[int] = ..., erased_from_history_at_us: _Optional[int] = ...) -> None: ...
 
 class DeleteRequest(_message.Message):
     __slots__ = ("project", "view", "entity", "keys", "event_time_us", "request_id", "ack")
@@ -686,7 +688,7 @@ class HistoryStatusResponse(_message.Message):
     def __init__(self, region: _Optional[str] = ..., now_us: _Optional[int] = ..., regions: _Optional[_Iterable[_Union[HistoryRegion, _Mapping]]] = ..., tables: _Optional[_Iterable[_Union[HistoryTable, _Mapping]]] = ...) -> None: ...
 
 class HistoryRegion(_message.Message):
-    __slots__ = ("name", "id", "is_writing", "url", "endpoint", "complete_through_us", "problem", "arrived_through_us")
+    __slots__ = ("name", "id", "is_writing", "url", "endpoint", "complete_through_us", "problem", "arrived_through_us", "is_removed")
     NAME_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     IS_WRITING_FIELD_NUMBER: _ClassVar[int]
@@ -695,6 +697,7 @@ class HistoryRegion(_message.Message):
     COMPLETE_THROUGH_US_FIELD_NUMBER: _ClassVar[int]
     PROBLEM_FIELD_NUMBER: _ClassVar[int]
     ARRIVED_THROUGH_US_FIELD_NUMBER: _ClassVar[int]
+    IS_REMOVED_FIELD_NUMBER: _ClassVar[int]
     name: str
     id: int
     is_writing: bool
@@ -703,7 +706,8 @@ class HistoryRegion(_message.Message):
     complete_through_us: int
     problem: str
     arrived_through_us: int
-    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., is_writing: _Optional[bool] = ..., url: _Optional[str] = ..., endpoint: _Optional[str] = ..., complete_through_us: _Optional[int] = ..., problem: _Optional[str] = ..., arrived_through_us: _Optional[int] = ...) -> None: ...
+    is_removed: bool
+    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., is_writing: _Optional[bool] = ..., url: _Optional[str] = ..., endpoint: _Optional[str] = ..., complete_through_us: _Optional[int] = ..., problem: _Optional[str] = ..., arrived_through_us: _Optional[int] = ..., is_removed: _Optional[bool] = ...) -> None: ...
 
 class HistoryTable(_message.Message):
     __slots__ = ("project", "view", "version", "url", "regions")

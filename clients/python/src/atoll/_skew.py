@@ -72,7 +72,7 @@ class SkewCheck:
 class _ViewCheck:
     def __init__(self, check: SkewCheck, number: int) -> None:
         self._check, self._view = check, check.described.views[number]
-        self.regions = select_regions(check.status, self._view, allow_gaps=True)
+        self.regions = select_regions(check.status, self._view, check.storage_options, allow_gaps=True)
         # The log has the values as they were before a service narrowed them.
         self._columns = [
             _copy(column, view=0, type=column.stored_type)
@@ -91,7 +91,7 @@ class _ViewCheck:
             self._read_logged_lookups()
             tables = self._open(self._view.path)
             changes = Source(tables, new_changes_schema(self._query, 0))
-            gaps = read_gaps(self._open("gaps"), self._view)
+            gaps = read_gaps(self._open("gaps"), self._view, self.regions)
             differences = [table for region in self.regions for table in self._compare(region, changes, gaps)]
             return [self._summarize(number, differences) for number in range(len(self._columns))], differences
 

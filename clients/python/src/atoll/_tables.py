@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from datetime import date
 from decimal import Decimal
 from typing import Any
 
@@ -36,17 +37,26 @@ class TableColumn:
             datetime64 in UTC. The value of a null is arbitrary.
         nulls: Where the value is null; None if there is no null.
         absent: Where the row has no such field; None if every row has it.
+        had_zone: Whether values of the type datetime64 had a time zone before they were converted to UTC.
     """
 
     values: npt.NDArray[Any]
     nulls: Mask | None = None
     absent: Mask | None = None
+    had_zone: bool = False
+
+    @property
+    def has_times_without_zone(self) -> bool:
+        if self.values.dtype.kind != "O":
+            return self.values.dtype.kind == "M" and not self.had_zone
+        times = (time for time in self.values if isinstance(time, (date, np.datetime64)))
+        return any(getattr(time, "tzinfo", None) is None for time in times)
 
     def slice(self, start: int, end: int) -> TableColumn:
         def cut(mask: Mask | None) -> Mask | None:
             return None if mask is None else mask[start:end]
 
-        return TableColumn(self.values[start:end], cut(self.nulls), cut(self.absent))
+        return TableColumn(self.values[start:end], cut(self.nulls), cut(self.absent), self.had_zone)
 
 
 @dataclass
@@ -62,10 +72,10 @@ class Table:
         return Table(columns, end - start)
 
 
-def library_of(data: object) -> str | None:
+def library_of(data: object, among: Sequence[str] = LIBRARIES) -> str | None:
     """Returns the library that defines the type of `data` or a base class, without importing it."""
     packages = (kind.__module__.partition(".")[0] for kind in type(data).__mro__)
-    return next((package for package in packages if package in LIBRARIES), None)
+    return next((package for package in packages if package in among), None)
 
 
 def is_scalar(value: object) -> bool:
@@ -247,7 +257,8 @@ def _read_pandas(data: Any) -> TableColumn:
             return from_objects([categories[code] for code in series.cat.codes])
         return _read_pandas(series.astype(dtype.categories.dtype))
     if type(dtype).__name__ == "DatetimeTZDtype":
-        return _read_numpy(series.dt.tz_convert("UTC").dt.tz_localize(None).to_numpy())
+        column = _read_numpy(series.dt.tz_convert("UTC").dt.tz_localize(None).to_numpy())
+        return replace(column, had_zone=True)
     numpy_dtype = getattr(dtype, "numpy_dtype", None)
     if numpy_dtype is not None and numpy_dtype.kind in "biuf":
         nulls = series.isna().to_numpy()
@@ -265,8 +276,8 @@ def _read_polars(series: Any) -> TableColumn:
     if kind == "Boolean":
         return TableColumn(series.fill_null(False).to_numpy(), nulls)
     if kind == "Datetime":
-        instants = series.to_physical().fill_null(0).to_numpy()
-        return TableColumn(instants.view(f"datetime64[{series.dtype.time_unit}]"), nulls)
+        instants = series.to_physical().fill_null(0).to_numpy().view(f"datetime64[{series.dtype.time_unit}]")
+        return TableColumn(instants, nulls, had_zone=series.dtype.time_zone is not None)
     if kind == "Array" and nulls is None and _has_numpy_type(series.dtype.inner):
         matrix = series.to_numpy()
         # `to_numpy` turns a null element into NaN. Only lists tell the two apart.
@@ -290,7 +301,7 @@ def _read_arrow(array: Any) -> TableColumn:
     nulls = array.is_null().to_numpy(zero_copy_only=False) if array.null_count else None
     if pa.types.is_timestamp(kind):
         instants = pc.fill_null(array.cast(pa.int64()), 0).to_numpy(zero_copy_only=False)
-        return TableColumn(instants.view(f"datetime64[{kind.unit}]"), nulls)
+        return TableColumn(instants.view(f"datetime64[{kind.unit}]"), nulls, had_zone=kind.tz is not None)
     if pa.types.is_integer(kind) or pa.types.is_floating(kind) or pa.types.is_boolean(kind):
         filled = pc.fill_null(array, pa.scalar(0, pa.int8()).cast(kind)) if array.null_count else array
         return TableColumn(filled.to_numpy(zero_copy_only=False), nulls)

@@ -24,7 +24,7 @@ from ._frames import (
     to_arrow_type,
     without_views,
 )
-from ._history import StorageOptions, open_tables, read_gaps, read_statistics, select_regions, warn
+from ._history import Gap, StorageOptions, open_tables, read_gaps, read_statistics, select_regions, warn
 from ._tables import library_of, read_column
 from ._training_sql import TIME, Known, Query
 from .errors import IncompleteHistory, InvalidArgument, NotFound
@@ -231,6 +231,7 @@ def new_training_set(
     allow_gaps: bool,
     storage_options: StorageOptions,
     progress: bool,
+    memory_limit: str | None,
 ) -> TrainingSet:
     """Checks the examples, waits for the history, and opens its tables; see `Client.training_set`."""
     if known not in ("available", "served", "event"):
@@ -241,13 +242,13 @@ def new_training_set(
     if is_spark_frame(examples):
         engine = SparkEngine(examples, query, time)
     else:
-        engine = DuckDbEngine(examples, query, time, progress=progress)
+        engine = DuckDbEngine(examples, query, time, progress=progress, memory_limit=memory_limit)
     last_time = _check_examples(engine, query, status.now_us)
 
-    holders = [select_regions(status, view, allow_gaps=allow_gaps) for view in query.views]
+    holders = [select_regions(status, view, storage_options, allow_gaps=allow_gaps) for view in query.views]
     regions = list({region.name: region for regions in holders for region in regions}.values())
     for region in regions:
-        if not region.is_writing:
+        if not region.is_writing and not region.is_removed:
             warn(f"region {region.name} archives no more, so its last writes may be missing")
 
     def open_sources() -> dict[str, Source]:
@@ -276,7 +277,9 @@ def new_training_set(
         flush(regions, None)
         sources = open_sources()
     # A gap is published before its baseline, so it is read after the changes.
-    _check_gaps(engine, query, open_tables(regions, "gaps", storage_options), allow_gaps=allow_gaps)
+    tables = open_tables(regions, "gaps", storage_options)
+    gaps = [(view, gap) for view, its in zip(query.views, holders) for gap in read_gaps(tables, view, its)]
+    _check_gaps(engine, query, gaps, allow_gaps=allow_gaps)
     _warn_of_early_examples(engine, query, sources)
     return TrainingSet(engine, query, sources)
 
@@ -302,9 +305,12 @@ def _check_examples(engine: DuckDbEngine | SparkEngine, query: Query, now: int) 
 
 
 def _check_gaps(
-    engine: DuckDbEngine | SparkEngine, query: Query, tables: list[Any], *, allow_gaps: bool
+    engine: DuckDbEngine | SparkEngine,
+    query: Query,
+    gaps: list[tuple[messages.TrainingView, Gap]],
+    *,
+    allow_gaps: bool,
 ) -> None:
-    gaps = [(view, gap) for view in query.views for gap in read_gaps(tables, view)]
     if not gaps:
         return
     # The events of the missing changes can be older than the gap.

@@ -39,20 +39,18 @@ class Dialect:
         micros: The function that returns the microseconds of a timestamp.
         wide: An integer type of at least 126 bits.
         max_by: The aggregate that returns the value with the largest version, also if it is null.
-        semi_join: The join that keeps the rows that have a match.
         name, table: Formats that quote a name, and that refer to one of the tables.
     """
 
     micros: str
     wide: str
     max_by: str
-    semi_join: str
     name: str
     table: str
 
 
-DUCKDB = Dialect("epoch_us", "HUGEINT", "arg_max_null", "SEMI JOIN", '"{}"', "{}")
-SPARK = Dialect("unix_micros", "DECIMAL(38,0)", "max_by", "LEFT SEMI JOIN", "`{}`", "{{{}}}")
+DUCKDB = Dialect("epoch_us", "HUGEINT", "arg_max_null", '"{}"', "{}")
+SPARK = Dialect("unix_micros", "DECIMAL(38,0)", "max_by", "`{}`", "{{{}}}")
 
 
 @dataclass(frozen=True)
@@ -144,13 +142,14 @@ class _ViewQuery:
         ]
         return f"""-- {self._view.name}
 asked_{n} AS (SELECT DISTINCT {named_keys}, {TIME} AS _t FROM {table("examples")}),
+periods_{n} AS (SELECT {keys}, min(_t) AS _earliest, max(_t) AS _latest FROM asked_{n} GROUP BY {keys}),
 timeline_{n} AS (
   SELECT {named_keys}, {self._visible_time()} AS _t, 0 AS _is_example,
     {self._version()} AS _version,
     _deleted, _nulls, _value_region, {", ".join(sources)}
   FROM {table(f"changes_{n}")} AS c
-  {dialect.semi_join} asked_{n} AS a ON {is_asked}{self._join_delays()}
-  WHERE {"NOT _backfill" if self._query.known == "served" else "TRUE"}
+  JOIN periods_{n} AS a ON {is_asked}{self._join_delays()}
+  WHERE {self._is_relevant()}
   UNION ALL
   SELECT {keys}, _t, 1, {", ".join(["NULL"] * (4 + len(sources)))} FROM asked_{n}),
 -- Each change belongs to the first example that sees it.
@@ -162,7 +161,7 @@ assigned_{n} AS (
 steps_{n} AS (
   SELECT {keys}, _next AS _t,
     {_each(winners)}
-  FROM assigned_{n} WHERE _next IS NOT NULL GROUP BY {keys}, _next),
+  FROM assigned_{n} GROUP BY {keys}, _next),
 states_{n} AS (
   SELECT {keys}, _t,
     {_each(winners_so_far)}
@@ -181,6 +180,15 @@ features_{n} AS (
             _Cell(f"_c{number}_{region}", source, f"{is_set} AND _value_region = {region}")
             for region in self._query.regions
         ]
+
+    def _is_relevant(self) -> str:
+        """Some example of the key sees the change. One that has expired for all hides only expired ones."""
+        conditions = [f"{self._visible_time()} <= _latest"]
+        if self._view.HasField("ttl_us"):
+            conditions.append(f"{self._dialect.micros}(event_time) >= _earliest - {self._view.ttl_us}")
+        if self._query.known == "served":
+            conditions.append("NOT _backfill")
+        return " AND ".join(conditions)
 
     def _visible_time(self) -> str:
         micros = self._dialect.micros

@@ -10,6 +10,7 @@ The executors need this package too. `docs/how-to/train-a-model.md` lists the op
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from itertools import chain
@@ -24,10 +25,11 @@ from pyspark.sql.datasource import (
 
 from ._client import Client
 from ._features import split_time_unit
-from .errors import Error, InvalidArgument
+from .errors import Error, InvalidArgument, RowsRejected
 
 CLIENT_OPTIONS = ("address", "project", "token", "ca_file")
 LOAD_OPTIONS = ("view", "event_time", "ack", "nulls", "value_region", "timeout")
+OPTIONS = (*CLIENT_OPTIONS, *LOAD_OPTIONS, "on_rejected")
 REQUIRED_OPTIONS = ("project", "view", "event_time")
 
 # Spark passes these on, in lower case as all others.
@@ -49,25 +51,31 @@ class AtollDataSource(DataSource):
     def writer(self, schema: Any, overwrite: bool) -> DataSourceArrowWriter:
         if overwrite:
             raise InvalidArgument('Atoll would keep the rows that the frame lacks; use mode("append")')
-        return _BatchWriter(self.options, schema.names)
+        return _BatchWriter(self.options, schema)
 
     def streamWriter(self, schema: Any, overwrite: bool) -> DataSourceStreamArrowWriter:
         if overwrite:
-            raise InvalidArgument('Atoll would keep the rows that a batch lacks; use outputMode("append")')
-        return _StreamWriter(self.options, schema.names)
+            raise InvalidArgument(
+                'Atoll would keep the rows that a batch lacks; use outputMode("append"), or for an'
+                ' aggregation outputMode("update") with foreachBatch, and write each batch as atoll'
+            )
+        return _StreamWriter(self.options, schema)
 
 
 @dataclass
 class _TaskResult(WriterCommitMessage):
-    rejected: int
-    first_reason: str
+    rejected: int = 0
+    first_reason: str = ""
+
+    def add(self, count: int, reason: str) -> None:
+        self.rejected, self.first_reason = self.rejected + count, self.first_reason or reason
 
 
 class _Writer:
-    def __init__(self, options: Mapping[str, str], columns: list[str]) -> None:
+    def __init__(self, options: Mapping[str, str], schema: Any) -> None:
         for name in options:
-            if name not in CLIENT_OPTIONS + LOAD_OPTIONS + SPARK_OPTIONS:
-                known = ", ".join(CLIENT_OPTIONS + LOAD_OPTIONS)
+            if name not in OPTIONS + SPARK_OPTIONS:
+                known = ", ".join(OPTIONS)
                 raise InvalidArgument(
                     f"the format atoll has no option {name!r}; it has {known}", argument=name
                 )
@@ -75,35 +83,66 @@ class _Writer:
             if name not in options:
                 reason = ", because Spark repeats tasks, and old rows must not win" * (name == "event_time")
                 raise InvalidArgument(f"the format atoll needs the option {name}{reason}", argument=name)
-        if (time := split_time_unit(options["event_time"], "event_time")[0]) not in columns:
+        if (time := split_time_unit(options["event_time"], "event_time")[0]) not in schema.names:
             raise InvalidArgument(
                 f"the frame has no column {time!r} for the event time", argument="event_time"
             )
+        if (kind := schema[time].dataType.simpleString()) in ("timestamp_ntz", "date"):
+            raise InvalidArgument(
+                f"column {time!r} is a {kind}, which has no time zone; cast it to `timestamp`, which uses the"
+                " zone of the session",
+                argument="event_time",
+            )
+        if (on_rejected := options.get("on_rejected", "fail")) not in ("fail", "skip"):
+            message = f'on_rejected is {on_rejected!r}; use "fail" or "skip"'
+            raise InvalidArgument(message, argument="on_rejected")
+        self._time_column, self._skips_rejected = time, on_rejected == "skip"
         self._client: dict[str, Any] = {name: options[name] for name in CLIENT_OPTIONS if name in options}
         self._load: dict[str, Any] = {name: options[name] for name in LOAD_OPTIONS if name in options}
         if "timeout" in options:
             self._load["timeout"] = float(options["timeout"])
 
     def write(self, iterator: Iterator[Any]) -> _TaskResult:
-        import pyarrow as pa
-
-        first = next(iterator, None)
-        if first is None:
-            return _TaskResult(0, "")
-        stream = pa.RecordBatchReader.from_batches(first.schema, chain([first], iterator))
+        result, batches = _TaskResult(), filter(len, iterator)
+        if (first := next(batches, None)) is None:
+            return result
         with Client(**self._client) as client:
-            result = client.load(source=stream, **self._load)
-        return _TaskResult(result.rejected, "".join(row.message for row in result.rejected_rows[:1]))
+            keys = list(client._read_schema(self._load["view"], self._load.get("timeout", 60.0)).keys)
+            for name in keys:
+                if name not in first.column_names:
+                    message = f"the frame has no column {name!r}, which is a join key; add or rename one"
+                    raise InvalidArgument(message, reason="MISSING_KEY", argument=name)
+            for batch in chain([first], batches):
+                self._write_batch(client, batch, keys, result)
+        return result
+
+    def _write_batch(self, client: Client, batch: Any, keys: list[str], result: _TaskResult) -> None:
+        # The client would refuse the whole batch for these rows.
+        for name in [*keys, self._time_column]:
+            if batch[name].null_count:
+                result.add(batch[name].null_count, f"{name} is null")
+                batch = batch.filter(batch[name].is_valid())
+        try:
+            loaded = client.load(source=batch, **self._load)
+            count, rows = loaded.rejected, loaded.rejected_rows
+        except RowsRejected as error:
+            count, rows = len(batch), error.result.rejected_rows
+        if count:
+            key = ", ".join(f"{name}={batch[name][rows[0].row]}" for name in keys)
+            result.add(count, f"{rows[0].message} ({key})")
 
     def check(self, results: list[Any]) -> None:
         """Fails the job if rows were rejected. It is not atomic: the other rows stay."""
         rejecting = [result for result in results if result is not None and result.rejected]
-        if rejecting:
-            raise Error(
-                f"Atoll rejected {sum(result.rejected for result in rejecting)} rows, and has written the"
-                " others."
-                f" One reason: {rejecting[0].first_reason}"
-            )
+        if not rejecting:
+            return
+        message = (
+            f"Atoll rejected {sum(result.rejected for result in rejecting)} rows, and has written the others."
+            f" One reason: {rejecting[0].first_reason}"
+        )
+        if not self._skips_rejected:
+            raise Error(f'{message}. To go on without such rows, set the option on_rejected="skip"')
+        logging.getLogger("atoll").warning(message)
 
 
 class _BatchWriter(_Writer, DataSourceArrowWriter):

@@ -142,8 +142,6 @@ struct LoadRun {
     is_resumed: bool,
     /// Batches that an earlier run sent after the last completed row, in order.
     earlier_batches: VecDeque<SentBatch>,
-    /// Numbers the requests of a backfill.
-    next_sequence: u64,
     rejects: RejectsFile,
     progress: LoadProgress,
     rate_limiter: RowRateLimiter,
@@ -260,7 +258,6 @@ impl LoadRun {
             rate_limiter: RowRateLimiter::new(options.rows_per_second, Instant::now()),
             earlier_batches: state.batches.clone().into(),
             blocked_batch: None,
-            next_sequence: 0,
             conflict_hashes: ConflictHashes::default(),
             in_flight: JoinSet::new(),
             absent_features,
@@ -310,6 +307,7 @@ impl LoadRun {
             .and_then(|batch| batch.usable_id(now_millis()))
             .unwrap_or_else(request_id::new_request_id);
         self.state.record_sent(batch.last_row, id);
+        self.state.request_count += 1;
         self.state.write(&self.options.state_path)?;
         self.rate_limiter.wait(batch.sent.count()).await;
         self.conflict_hashes.insert(&batch);
@@ -321,8 +319,7 @@ impl LoadRun {
         let gateways = Arc::clone(&self.gateways);
         let limits = self.options.retry_limits;
         let rows = batch.rows.take();
-        let sequence = self.next_sequence;
-        self.next_sequence += 1;
+        let sequence = self.state.request_count - 1;
         let request = rows.map(|rows| packed::WriteRequest {
             value_region: self.state.value_region.clone(),
             backfill: self

@@ -53,6 +53,9 @@ pub struct LoadState {
     pub done: u64,
     /// The batches that were sent after row `done`.
     pub batches: Vec<SentBatch>,
+    /// The number of requests so far. A backfill numbers them, so that later rows win.
+    #[serde(default)]
+    pub request_count: u64,
     /// The length of the rejects file after the completed rows.
     pub rejects_bytes: u64,
     /// The outcomes of the completed rows.
@@ -127,6 +130,7 @@ impl LoadState {
             value_region,
             done: 0,
             batches: Vec::new(),
+            request_count: 0,
             rejects_bytes: 0,
             counts: RowCounts::default(),
             reject_counts: RejectCounts::default(),

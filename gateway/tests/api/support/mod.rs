@@ -227,7 +227,7 @@ impl ClusterBackend for SingleNodeCluster {
         1
     }
 
-    async fn backfill(&self, _: gateway::write::backfill::BackfillBatch) -> Result<(), ApiError> {
+    async fn backfill(&self, _: gateway::write::backfill::BackfillBatch) -> Result<u64, ApiError> {
         Err(ApiError::internal("this cluster has no history"))
     }
 
@@ -236,6 +236,7 @@ impl ClusterBackend for SingleNodeCluster {
             region: region.into(),
             disk_retention: Duration::from_hours(24),
             topic_retention,
+            history_retention: None,
             cache_retention: None,
         };
         let topic_retention = Some(Duration::from_hours(48));

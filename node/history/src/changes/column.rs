@@ -49,6 +49,17 @@ impl ColumnBuilder {
 
     #[inline]
     pub fn push(&mut self, stored: &[u8]) -> Result<(), DecodeError> {
+        // With a constant length, the copy is one instruction instead of a call.
+        match (self.ty, self.width, stored.len()) {
+            (FeatureType::Scalar(_), Some(_), 8) => self.values.extend_from_slice(&stored[..8]),
+            (FeatureType::Scalar(_), Some(_), 4) => self.values.extend_from_slice(&stored[..4]),
+            _ => return self.push_of_any_length(stored),
+        }
+        self.validity.append_non_null();
+        Ok(())
+    }
+
+    fn push_of_any_length(&mut self, stored: &[u8]) -> Result<(), DecodeError> {
         match (self.ty, self.width) {
             (FeatureType::Scalar(_), Some(_)) => {}
             (FeatureType::Scalar(_), None) => self.value_lengths.push(stored.len()),

@@ -87,6 +87,7 @@ views: [{ name: state, entity: thing, features: [{ name: a, type: int64 }, { nam
             table: DeltaTable::open(self.folder.clone()).await.unwrap(),
             definition: Arc::clone(&self.definition),
             region: RegionId(1),
+            removed_regions: [RegionId(3)].into(),
             config: HistoryConfig {
                 interval: days(0),
                 compact_every: days(1),
@@ -129,6 +130,8 @@ async fn erasure_removes_the_key_from_all_files_of_the_region_but_not_what_was_w
     let a = || json!({ "a": 1 });
     fixture.add(1, 0, &[change(7, 1, a()), change(8, 2, a())]).await;
     fixture.add(2, 0, &[change(7, 3, a())]).await;
+    // Region 3 was removed, so nobody else would erase its file.
+    fixture.add(3, 0, &[change(7, 2, a())]).await;
     fixture
         .add(
             1,
@@ -141,7 +144,7 @@ async fn erasure_removes_the_key_from_all_files_of_the_region_but_not_what_was_w
         )
         .await;
     fixture.on_day(1).await.erase(&mut Fixture::new().await.on_day(0).await).await.unwrap();
-    assert_eq!(fixture.table_rows().await.len(), 6, "it waits for other erasures");
+    assert_eq!(fixture.table_rows().await.len(), 7, "it waits for other erasures");
 
     fixture.on_day(3).await.erase(&mut Fixture::new().await.on_day(0).await).await.unwrap();
     let remaining = [(7, 3), (7, 6), (8, 2)];

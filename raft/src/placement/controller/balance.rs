@@ -32,14 +32,18 @@ impl PlacementController {
         // Complete moves that have begun first: a shard with a surplus replica is in the middle of
         // a move.
         let surplus = shards.iter().filter_map(|(shard, config)| {
-            let change = self.remove_surplus_member(round, config)?;
+            let change = self.remove_surplus_member(round, *shard, config)?;
             Some((*shard, Arc::clone(config), change))
         });
         let mut changes: Vec<_> = surplus.collect();
         let fully_replicated_since_millis =
             *self.fully_replicated_since_millis.get_or_insert(round.now_millis);
-        let may_balance =
-            round.now_millis - fully_replicated_since_millis >= self.settings.balance_after_millis;
+        let is_move_waiting = shards.iter().any(|(shard, config)| {
+            config.in_sync.iter().any(|member| self.awaits_archive(round, *shard, member.node))
+        });
+        let may_balance = !is_move_waiting
+            && round.now_millis - fully_replicated_since_millis
+                >= self.settings.balance_after_millis;
         if changes.is_empty() && may_balance {
             changes = self.move_copies(round, &shards);
         }
@@ -73,6 +77,7 @@ impl PlacementController {
     fn remove_surplus_member(
         &self,
         round: &DecisionRound,
+        shard: ShardId,
         config: &ShardConfig,
     ) -> Option<ShardChange> {
         if config.in_sync.len() <= usize::from(round.policy.copies) {
@@ -91,7 +96,7 @@ impl PlacementController {
             )
         })?;
         if *leaver == config.primary {
-            return self.promote_least_loaded(round, config);
+            return self.promote_least_loaded(round, shard, config);
         }
         Some(ShardChange::Shrink { leaver: *leaver })
     }
@@ -109,10 +114,12 @@ impl PlacementController {
     fn promote_least_loaded(
         &self,
         round: &DecisionRound,
+        shard: ShardId,
         config: &ShardConfig,
     ) -> Option<ShardChange> {
         let new_primary = self
             .promotable(config)
+            .filter(|member| !self.awaits_archive(round, shard, member.node))
             .min_by_key(|member| (round.replica_counts.primary_count(member.node), member.node))?;
         let process_run = self.placement.nodes.get(&new_primary.node)?.process_run;
         Some(ShardChange::Promote {
@@ -186,7 +193,7 @@ impl PlacementController {
         let unbalanced = shards.iter().filter(|(_, config)| gain(config) >= MIN_DIFFERENCE);
         let (shard, config) =
             unbalanced.max_by_key(|(shard, config)| (gain(config), Reverse(**shard)))?;
-        let change = self.promote_least_loaded(round, config)?;
+        let change = self.promote_least_loaded(round, *shard, config)?;
         Some((*shard, Arc::clone(config), change))
     }
 

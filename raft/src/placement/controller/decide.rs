@@ -56,6 +56,7 @@ impl PlacementController {
             hand_over_count: 0,
         };
         self.record_under_replicated(&round);
+        self.record_awaited_archives(now_millis);
         for shard in (0..policy.shards).map(ShardId) {
             if self.proposed_at_millis.len() >= self.settings.max_proposals {
                 break;
@@ -131,6 +132,30 @@ impl PlacementController {
         for shard in shards {
             self.under_replicated_since_millis.entry(shard).or_insert(round.now_millis);
         }
+    }
+
+    fn record_awaited_archives(&mut self, now_millis: u64) {
+        for (shard, config) in &self.placement.shards {
+            let has_log =
+                |member: &ReplicaId| self.placement.archive.has_log_on(*shard, member.node);
+            if config.in_sync.iter().all(has_log) {
+                self.archive_awaited_since_millis.remove(shard);
+            } else {
+                self.archive_awaited_since_millis.entry(*shard).or_insert(now_millis);
+            }
+        }
+    }
+
+    /// Whether a planned move must not make this node the primary yet: the history could get a gap.
+    pub(super) fn awaits_archive(
+        &self,
+        round: &DecisionRound,
+        shard: ShardId,
+        node: NodeId,
+    ) -> bool {
+        let is_recent = |since: &u64| round.now_millis - since < self.settings.archive_wait_millis;
+        !self.placement.archive.has_log_on(shard, node)
+            && self.archive_awaited_since_millis.get(&shard).is_some_and(is_recent)
     }
 
     /// The replicas of a configuration that can stay or become in sync. Silent ones are included,

@@ -64,8 +64,9 @@ impl PlacementController {
         {
             return None;
         }
-        let new_primary =
-            self.select_new_primary(round, shard, config, |node| !self.is_draining(node))?;
+        let may_be_primary =
+            |node| !self.is_draining(node) && !self.awaits_archive(round, shard, node);
+        let new_primary = self.select_new_primary(round, shard, config, may_be_primary)?;
         round.hand_over_count += 1;
         self.promote(round, new_primary, BTreeSet::new())
     }

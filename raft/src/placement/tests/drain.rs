@@ -3,10 +3,11 @@
 use super::{apply_successfully, controller::ControllerHarness, policy, replica};
 use crate::placement::{
     ControllerEffect, ControllerEvent, PlacementCommand, PlacementOutcome, ShardChange,
+    archive::ArchivePosition,
     command::PlacementError,
     dry_run::{DryRunReport, DryRunStep, dry_run},
 };
-use proto::id::{NodeId, ProcessRunId, ShardId};
+use proto::id::{NodeId, Position, ProcessRunId, ShardId};
 use std::{collections::BTreeSet, sync::Arc};
 
 const SHARDS_CREATED_MILLIS: u64 = 2_300;
@@ -50,6 +51,55 @@ fn drain_starts_at_once_and_moves_a_few_copies_at_a_time() {
     assert!(harness.placement.is_drained(NodeId(1)));
     let sets = harness.placement.shards.values();
     assert!(sets.map(|config| config.in_sync.len()).all(|count| count == 2));
+}
+
+/// Moves the archive position of each shard beyond the snapshots of its present members.
+fn archive_all(harness: &mut ControllerHarness) {
+    for (shard, config) in harness.placement.shards.clone() {
+        let position = ArchivePosition {
+            incarnation: config.incarnation,
+            epoch: config.epoch,
+            position: Position(1),
+            complete_through_millis: 1,
+            skipped_views: BTreeSet::new(),
+            nodes: config.in_sync.iter().map(|member| member.node).collect(),
+            removed_regions: BTreeSet::new(),
+        };
+        Arc::make_mut(&mut harness.placement.archive).positions.insert(shard, position);
+    }
+}
+
+#[test]
+fn new_replica_takes_over_once_the_archive_has_passed_it_or_after_ten_minutes() {
+    for is_store_away in [false, true] {
+        let mut harness = ControllerHarness::new(2, policy(1, 1, 1));
+        harness.run(SHARDS_CREATED_MILLIS, &[1, 2]);
+        archive_all(&mut harness);
+        apply_successfully(&mut harness.placement, drain(1, false));
+        harness.run(100, &[1, 2]);
+        assert_eq!(count_joiners(&harness), 1);
+        complete_joins(&mut harness);
+        assert_eq!(harness.run(599_000, &[1, 2]), []);
+        if !is_store_away {
+            archive_all(&mut harness);
+        }
+        harness.run(if is_store_away { 2_000 } else { 300 }, &[1, 2]);
+        assert!(harness.placement.is_drained(NodeId(1)));
+    }
+}
+
+#[test]
+fn balancing_moves_no_primary_to_a_replica_that_the_archive_has_not_passed() {
+    let mut harness = ControllerHarness::new(2, policy(2, 1, 1));
+    harness.run(SHARDS_CREATED_MILLIS, &[1]);
+    archive_all(&mut harness);
+    harness.run(6_000, &[1, 2]);
+    assert_eq!(count_joiners(&harness), 1);
+    complete_joins(&mut harness);
+    assert_eq!(harness.run(60_000, &[1, 2]), []);
+    archive_all(&mut harness);
+    harness.run(1_000, &[1, 2]);
+    assert_eq!([1, 2].map(|node| harness.placement.shards_of(NodeId(node)).count()), [1, 1]);
 }
 
 #[test]
