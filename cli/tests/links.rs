@@ -15,6 +15,7 @@ mod links {
     mod operations;
     mod power;
     mod region_failover;
+    mod replacements;
     mod snapshots;
     mod streams;
 }

@@ -4,6 +4,7 @@ Run it after a docstring has changed: `python clients/python/reference.py`. A te
 is not current.
 """
 
+import dataclasses
 import inspect
 import re
 import textwrap
@@ -19,9 +20,14 @@ INTRODUCTION = """\
 The package `atoll` is the Python client: `pip install ./clients/python`. Its
 [README](../../clients/python/README.md) shows how to begin. This page is made from the docstrings.
 
-`AsyncClient` has the methods of `Client`, with `await`, except `load`, `backfill`, `training_set`,
-`skew_report` and `history`. `AsyncWriter` has those of `Writer`.
+`AsyncClient` has the methods of `Client`, with `await`, except `load`, `replace`, `undo`, `backfill`,
+`training_set`, `skew_report` and `history`. `AsyncWriter` has those of `Writer`.
 """
+
+DEFINITIONS = """\
+The classes of `atoll.definitions` have the fields of [definition files](registry.md#settings). A field
+that is `None` is left out, and `atoll.definitions.NULL` is the `null` that removes a default or a source.
+[Test a model server](../how-to/test-a-model-server.md) has an example."""
 
 CLASSES = [
     atoll.Client,
@@ -128,8 +134,19 @@ def render_errors() -> str:
     return "\n\n".join(["## Error", render_docstring(atoll.Error), "Subclasses:", "\n".join(items)])
 
 
+def render_definitions() -> str:
+    parts = ["## Definitions as classes", DEFINITIONS]
+    for name, kind in vars(atoll.definitions).items():
+        if dataclasses.is_dataclass(kind) and not name.startswith("_"):
+            parts += [f"### definitions.{name}", render_signature(name, kind), render_docstring(kind)]
+    from_frame = atoll.definitions.View.from_frame
+    parts += ["### definitions.View.from_frame", render_signature("from_frame", from_frame)]
+    return "\n\n".join([*parts, render_docstring(from_frame)])
+
+
 def render_page() -> str:
-    return "\n\n".join([INTRODUCTION.rstrip(), *map(render_class, CLASSES), render_errors()]) + "\n"
+    parts = [INTRODUCTION.rstrip(), *map(render_class, CLASSES), render_definitions(), render_errors()]
+    return "\n\n".join(parts) + "\n"
 
 
 if __name__ == "__main__":

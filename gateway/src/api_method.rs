@@ -60,7 +60,7 @@ pub const LOOKUP_ERRORS: &[ErrorReason] = body_reasons!(
 pub const WRITE_ERRORS: &[ErrorReason] = body_reasons!(
     UnknownProject UnknownView UnknownFeature UnknownEntity WrongType MissingKey UnequalLengths TooManyRows
     EventTimeInFuture EventTimeTooOld Stale TokenUnknown NotHeldHere NotAGateway RequestIdExpired RequestIdReused
-    NearlyFull NoPrimary
+    BeingReplaced NearlyFull NoPrimary
     UnderReplicated Damaged
 );
 pub const DEFINITION_CHANGE_ERRORS: &[ErrorReason] = body_reasons!(
@@ -73,5 +73,5 @@ pub const CLUSTER_ERRORS: &[ErrorReason] = reasons!(Deadline);
 /// What any administrative call may return.
 pub const ADMIN_ERRORS: &[ErrorReason] = body_reasons!(
     UnknownProject UnknownView UnknownFeature UnknownService UnknownEntity UnknownNode WrongType MissingKey InvalidDefinition RevisionChanged
-    IncompatibleChange NotHeldHere StillNeeded CannotRecover NoPrimary NoGlobalQuorum RequestIdReused
+    IncompatibleChange NotHeldHere StillNeeded CannotRecover BeingReplaced NoPrimary NoGlobalQuorum RequestIdReused
 );

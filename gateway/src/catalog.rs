@@ -19,7 +19,11 @@ use proto::{
     time::EventTime,
     types::{FeatureType, ScalarType},
 };
-use registry::{percentage::Percentage, quota::Quota};
+use registry::{
+    generation::{being_replaced_error, ended_replacement_error},
+    percentage::Percentage,
+    quota::Quota,
+};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// All definitions at one revision.
@@ -74,7 +78,7 @@ pub struct GatewayEntity {
 }
 
 /// One join key.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub struct GatewayJoinKey {
     pub name: Name,
     pub ty: ScalarType,
@@ -83,7 +87,11 @@ pub struct GatewayJoinKey {
 /// One version of a feature view.
 #[derive(Debug)]
 pub struct GatewayView {
+    /// The id of its generation.
     pub id: ViewId,
+    pub generations: ViewGenerations,
+    /// The name under which a service reads it. Its entity then has the names of the role's join keys.
+    pub role: Option<Name>,
     pub name: Name,
     /// The version number, from 1.
     pub version: u32,
@@ -101,6 +109,17 @@ pub struct GatewayView {
     pub feature_ids_by_name: BTreeMap<Name, FeatureId>,
     /// The ids of renamed features, by the names that they had.
     pub feature_ids_by_former_name: BTreeMap<Name, FeatureId>,
+}
+
+/// What the current generation of a view knows about the others; see [`registry::generation`].
+#[derive(Debug, Default)]
+pub struct ViewGenerations {
+    /// If it is a replacement: the time, in milliseconds since 1970, through which a replica must be complete.
+    pub complete_at_millis: Option<u64>,
+    pub replacement: Option<Arc<GatewayView>>,
+    pub retired: Vec<Arc<GatewayView>>,
+    /// Ids from this one on were not assigned yet.
+    pub next_id: u32,
 }
 
 /// One feature.
@@ -136,6 +155,36 @@ impl GatewayEntity {
 }
 
 impl GatewayView {
+    /// Whether a lookup reads both with the same keys.
+    pub fn is_same_read(&self, other: &Self) -> bool {
+        (self.id, &self.role) == (other.id, &other.role)
+    }
+
+    /// This generation, and the others whose rows are stored.
+    pub fn with_other_generations(self: &Arc<Self>) -> impl Iterator<Item = &Arc<Self>> {
+        [self].into_iter().chain(&self.generations.replacement).chain(&self.generations.retired)
+    }
+
+    /// Refuses a write that the switch to a replacement would drop.
+    pub fn check_not_being_replaced(&self) -> Result<(), ApiError> {
+        match self.generations.replacement {
+            Some(_) => {
+                Err(being_replaced_error(self.name.as_str(), "this write would be lost").into())
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn find_replacement(&self, generation: &str) -> Result<&Arc<Self>, ApiError> {
+        let id = generation.parse::<u32>().ok();
+        if id >= Some(self.generations.next_id) {
+            let message = "this gateway does not know the replacement yet; try again";
+            return Err(ApiError::new(ErrorReason::NotReady, message));
+        }
+        let replacement = self.generations.replacement.as_ref().filter(|it| Some(it.id.0) == id);
+        replacement.ok_or_else(|| ended_replacement_error(self.name.as_str()).into())
+    }
+
     pub fn type_of(&self, feature: FeatureId) -> FeatureType {
         self.schema.columns()[usize::from(feature.0)].ty
     }
@@ -206,8 +255,11 @@ impl GatewayProject {
     }
 
     /// Finds a view by a reference: `view@version`, or `view` for the newest version that is not
-    /// deprecated as a whole, as a rollback leaves one.
+    /// deprecated as a whole, as a rollback leaves one. `view@version#generation` is a replacement in progress.
     pub fn view(&self, reference: &str) -> Result<&Arc<GatewayView>, ApiError> {
+        if let Some((view, generation)) = reference.split_once('#') {
+            return self.view(view)?.find_replacement(generation);
+        }
         let (name, version) = match reference.split_once('@') {
             Some((name, version)) => (name, Some(version)),
             None => (reference, None),
@@ -232,9 +284,15 @@ impl GatewayProject {
         })
     }
 
-    /// Like [`Self::view`], for a write or deletion. Refuses a name without a version while a service
-    /// reads another version, because the write would never reach that service.
+    /// Like [`Self::view_to_change`], for a write or deletion.
     pub fn view_to_write(&self, reference: &str) -> Result<&Arc<GatewayView>, ApiError> {
+        let view = self.view_to_change(reference)?;
+        view.check_not_being_replaced().map(|()| view)
+    }
+
+    /// Like [`Self::view`], for a change of rows. Refuses a name without a version while a service
+    /// reads another version, because the change would never reach that service.
+    pub fn view_to_change(&self, reference: &str) -> Result<&Arc<GatewayView>, ApiError> {
         let view = self.view(reference)?;
         if reference.contains('@') || self.views[&view.name].len() == 1 {
             return Ok(view);

@@ -135,7 +135,10 @@ impl LookupExecutor {
         deadline: Deadline,
         trace: Option<TraceContext>,
     ) -> Result<CompletedLookup, ApiError> {
-        let started = self.clock.now().monotonic_micros();
+        let before_plan = self.clock.now();
+        let started = before_plan.monotonic_micros();
+        let age_of =
+            |millis| Duration::from_millis(before_plan.wall_millis().saturating_sub(millis));
         let keys = guard(|| plan::admit(request))?;
         let selection = self.select(catalog, &request.project, request.select.as_ref())?;
         let mut plan = guard(|| plan::plan(&selection, request, &keys, &catalog.sharding))?;
@@ -146,6 +149,7 @@ impl LookupExecutor {
             groups: std::mem::take(&mut plan.groups),
             token: request.token.clone(),
             max_staleness: request.max_staleness_us.map(Duration::from_micros),
+            replacement_age: selection.complete_at_millis.map(age_of),
             deadline,
             trace,
             memory: LookupMemory::new(&self.pending_responses),

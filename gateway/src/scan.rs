@@ -121,6 +121,7 @@ impl ShardScan {
             parts: self.parts,
             position: self.records.applied().0,
             revision: self.selection.revision.0,
+            generation: self.selection.views[0].view.id.0,
             ..Default::default()
         }
     }

@@ -126,6 +126,7 @@ impl WriteExecutor {
     ) -> Result<CompletedWrite, ApiError> {
         let project = catalog.project(&request.project)?;
         let views = find_views_to_delete(project, request.what.as_ref())?;
+        views.iter().try_for_each(|view| view.check_not_being_replaced())?;
         let context = WriteContext {
             id: parse_request_id(&request.request_id, &*self.clock, &*self.entropy)?,
             ack: parse_ack(request.ack)?,
@@ -157,6 +158,8 @@ impl WriteExecutor {
         let project = catalog.project(&request.project)?;
         let views =
             find_views_to_delete(project, Some(&DeleteTarget::Entity(request.entity.clone())))?;
+        let view_count = views.len();
+        let views = Vec::from_iter(views.into_iter().flat_map(GatewayView::with_other_generations));
         if count_rows(&request.keys)? != 1 {
             let message =
                 "an erasure needs exactly one entity key: give one value for each join key";
@@ -177,7 +180,7 @@ impl WriteExecutor {
         }
         Ok(CompletedErasure {
             revision: catalog.definitions_revision,
-            view_count: views.len(),
+            view_count,
             residencies: views.iter().map(|view| view.residency).collect(),
             response: self.execute(catalog, project, rows, context).await?.response,
         })

@@ -16,6 +16,7 @@ mod recover_group;
 mod region_operations;
 mod regions;
 pub mod registry_handler;
+pub mod replacements;
 mod replica_moves;
 pub mod replica_positions;
 pub mod row_explainer;

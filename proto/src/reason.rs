@@ -153,6 +153,8 @@ reasons! {
     NoWritesHere = 37, "REGION_READ_ONLY", Unavailable, 503, FailOver;
     /// The nodes that answer do not allow the recovery that was requested.
     CannotRecover = 38, "CANNOT_RECOVER", FailedPrecondition, 412, Correct;
+    /// A job is replacing all rows of the view.
+    BeingReplaced = 39, "BEING_REPLACED", FailedPrecondition, 412, Correct;
     /// The store is nearly full. It refuses writes and still answers lookups.
     NearlyFull = 40, "NEARLY_FULL", ResourceExhausted, 429, Retry;
     /// Too much work is queued.

@@ -2,7 +2,10 @@
 //! watermarks, and the longest lateness of events. The definitions of views are in the registry.
 
 use proto::{id::ViewId, time::EventTime};
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 /// The number of a view in the index of this process. It is not stored: each hint file has its own
 /// table of views.
@@ -20,7 +23,9 @@ impl ViewNumber {
 pub(crate) struct ViewTable {
     numbers: BTreeMap<ViewId, ViewNumber>,
     policies: Vec<PurgePolicy>,
-    shared_number_policies: BTreeMap<ViewId, PurgePolicy>,
+    /// Of the views without a number of their own. A removed view keeps its watermark for ever, but after a restart
+    /// it takes a number only if it still has rows.
+    other_policies: BTreeMap<ViewId, PurgePolicy>,
 }
 
 /// Which rows and tombstones of a view can be purged.
@@ -41,7 +46,7 @@ impl ViewTable {
         }
         let number = match u16::try_from(self.policies.len()) {
             Ok(next) if next < ViewNumber::SHARED.0 => {
-                self.policies.push(PurgePolicy::default());
+                self.policies.push(self.other_policies.remove(&view).unwrap_or_default());
                 ViewNumber(next)
             }
             _ => ViewNumber::SHARED,
@@ -58,11 +63,10 @@ impl ViewTable {
     /// The purge policy of `view`.
     pub(crate) fn purge_policy(&self, view: ViewId) -> PurgePolicy {
         match self.numbers.get(&view) {
-            Some(&ViewNumber::SHARED) => {
-                self.shared_number_policies.get(&view).copied().unwrap_or_default()
+            Some(&ViewNumber::SHARED) | None => {
+                self.other_policies.get(&view).copied().unwrap_or_default()
             }
             Some(number) => self.policies[usize::from(number.0)],
-            None => PurgePolicy::default(),
         }
     }
 
@@ -80,15 +84,15 @@ impl ViewTable {
     }
 
     pub(crate) fn set_longest_lateness(&mut self, view: ViewId, max_late: Option<Duration>) {
+        self.assign_number(view);
         self.purge_policy_mut(view).longest_lateness = max_late;
     }
 
     fn purge_policy_mut(&mut self, view: ViewId) -> &mut PurgePolicy {
-        let number = self.assign_number(view);
-        if number == ViewNumber::SHARED {
-            return self.shared_number_policies.entry(view).or_default();
+        match self.numbers.get(&view) {
+            Some(&ViewNumber::SHARED) | None => self.other_policies.entry(view).or_default(),
+            Some(number) => &mut self.policies[usize::from(number.0)],
         }
-        &mut self.policies[usize::from(number.0)]
     }
 
     /// All views that the store has seen.
@@ -98,8 +102,8 @@ impl ViewTable {
 
     /// The expiry watermarks that are set, by view.
     pub(crate) fn expiry_watermarks(&self) -> Vec<(ViewId, EventTime)> {
-        self.numbers
-            .keys()
+        BTreeSet::from_iter(self.numbers.keys().chain(self.other_policies.keys()))
+            .into_iter()
             .map(|view| (*view, self.purge_policy(*view).expiry_watermark))
             .filter(|(_, watermark)| *watermark > EventTime::default())
             .collect()
@@ -120,6 +124,18 @@ impl ViewTable {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn watermark_takes_no_number_and_stays_when_the_view_gets_one() {
+        let mut views = ViewTable::default();
+        for id in 0..3_000 {
+            views.raise_expiry_watermark(ViewId(id), EventTime::MAX);
+        }
+        let number = views.assign_number(ViewId(2_500));
+        assert_eq!(views.views_by_number(), [ViewId(2_500)]);
+        assert_eq!(views.purge_policy_of_number(number).unwrap().expiry_watermark, EventTime::MAX);
+        assert_eq!(views.expiry_watermarks().len(), 3_000);
+    }
 
     #[test]
     fn views_beyond_the_last_number_share_it_but_have_their_own_expiry_watermarks() {

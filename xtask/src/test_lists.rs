@@ -51,6 +51,7 @@ pub const LONG_TESTS: TestList = &[
             "failpoints::",
             "operations::",
             "power::",
+            "replacements::no_lookup_mixes",
             "replication_over_kafka_recovers",
             "snapshots::",
         ],

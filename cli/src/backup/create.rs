@@ -95,7 +95,7 @@ pub async fn create(
     rows_per_second: Option<f64>,
     mut progress: impl FnMut(usize, usize, u64),
 ) -> Result<BackupSummary, BackupError> {
-    let mut registry = load_definitions(gateways).await?;
+    let mut registry = load_definitions(gateways, &[]).await?;
     let run = BackupRun {
         folder,
         gateways,
@@ -108,7 +108,7 @@ pub async fn create(
         parts = run.read_parts(&registry, parts, &mut progress).await?;
         // The backup stores the newest definitions. If they have a residency whose rows were not
         // read, for example because the gateway received them late, read those rows too.
-        let previous = std::mem::replace(&mut registry, load_definitions(gateways).await?);
+        let previous = std::mem::replace(&mut registry, load_definitions(gateways, &parts).await?);
         let was_read = |residency| previous.residencies.contains(residency);
         if registry.residencies.iter().all(was_read) {
             break;
@@ -121,8 +121,10 @@ pub async fn create(
 
 async fn load_definitions(
     gateways: &GatewayClient,
+    parts: &[BackupPart],
 ) -> Result<v1::BackUpRegistryResponse, ClientError> {
-    let request = v1::BackUpRegistryRequest {};
+    let ages = parts.iter().map(|part| now_us().saturating_sub(part.began_at_us));
+    let request = v1::BackUpRegistryRequest { age_us: ages.max().unwrap_or(0) };
     gateways.back_up_registry(request, COMMAND_DEADLINE).await
 }
 

@@ -34,6 +34,7 @@ use super::{
     status::StatusArguments,
     token::TokenArguments,
     verify::VerifyArguments,
+    view::ViewArguments,
     write::WriteArguments,
 };
 use crate::output::Output;
@@ -85,6 +86,8 @@ pub enum Command {
     Load(LoadArguments),
     /// Kafka topics that feed views: lag, pause, replay
     Ingest(IngestArguments),
+    /// Undo or cancel the replacement of a view's rows
+    View(ViewArguments),
     /// The archive of changes for training sets: its tables, and how complete they are
     History(HistoryArguments),
     /// Export a view to Parquet files; run it again to resume
@@ -149,6 +152,7 @@ pub async fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Erase(arguments) => super::erase::run(&context()?, arguments).await,
         Command::Load(arguments) => super::load::run(&context()?, arguments).await,
         Command::Ingest(arguments) => super::ingest::run(&context()?, arguments).await,
+        Command::View(arguments) => super::view::run(&context()?, arguments).await,
         Command::History(arguments) => super::history::run(&context()?, arguments).await,
         Command::Export(arguments) => super::export::run(&context()?, arguments).await,
         Command::Backup(arguments) => super::backup::run(&context()?, arguments).await,
@@ -194,6 +198,7 @@ impl Command {
             Self::Node(arguments) => return arguments.access.token.as_deref(),
             Self::Region(arguments) => return arguments.access.token.as_deref(),
             Self::Ingest(arguments) => return arguments.access.token.as_deref(),
+            Self::View(arguments) => &arguments.named_view().access,
             Self::History(arguments) => return arguments.access.token.as_deref(),
             Self::Write(arguments) => &arguments.access,
             Self::Delete(arguments) => &arguments.access,

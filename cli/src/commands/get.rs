@@ -10,11 +10,11 @@ use bytes::Bytes;
 use clap::{ArgGroup, Args, ValueEnum};
 use client::{
     calls::COMMAND_DEADLINE,
-    definition::{self, ClientJoinKey},
+    definition::{self, ClientJoinKey, ViewRead},
     duration, table_text, value_text,
 };
 use std::{
-    collections::BTreeSet,
+    collections::BTreeMap,
     io::{self, IsTerminal as _},
     time::Duration,
 };
@@ -133,28 +133,23 @@ async fn load_join_keys(
     arguments: &GetArguments,
 ) -> anyhow::Result<Vec<ClientJoinKey>> {
     let gateways = &context.gateways;
-    let references = match &arguments.service {
+    let views = match &arguments.service {
         Some(service) => {
-            definition::load_service_columns(gateways, &arguments.project, service).await?
+            definition::load_service_views(gateways, &arguments.project, service).await?
         }
-        None => arguments.features.clone(),
+        None => arguments.features.iter().map(|it| ViewRead::new(it, BTreeMap::new())).collect(),
     };
-    let views: BTreeSet<&str> = references.iter().map(|reference| parse_view(reference)).collect();
     let mut keys: Vec<ClientJoinKey> = Vec::new();
-    for view in views {
-        let schema = definition::load_view_schema(gateways, &arguments.project, view).await?;
-        for key in schema.keys {
+    for ViewRead { view, mut key_names } in views {
+        let schema = definition::load_view_schema(gateways, &arguments.project, &view).await?;
+        for mut key in schema.keys {
+            key.name = key_names.remove(&key.name).unwrap_or(key.name);
             if !keys.contains(&key) {
                 keys.push(key);
             }
         }
     }
     Ok(keys)
-}
-
-/// Returns the view in a feature reference: `view@2` for `view@2:feature`.
-fn parse_view(reference: &str) -> &str {
-    reference.split_once(':').map_or(reference, |(view, _)| view)
 }
 
 /// Parses the base64 text of a consistency token, as the HTTP API has it.

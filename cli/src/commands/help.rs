@@ -42,6 +42,7 @@ const GROUPS: [CommandGroup; 4] = [
                     "atoll ingest peek clicks",
                 ],
             ),
+            ("view", &["atoll view undo item_sales --project shop"]),
             ("history", &["atoll history status", "atoll history flush"]),
             ("export", &["atoll export --project shop --view customer_activity --to activity"]),
             ("delete", &["atoll delete --project shop --view customer_activity customer_id=17850"]),

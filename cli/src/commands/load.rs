@@ -21,6 +21,7 @@ use client::{
         source_row::BatchLimits,
         state::{self, LoadIdentity, RowCounts},
     },
+    replacement::Replacement,
     value_text::format_micros,
 };
 use proto::{
@@ -34,7 +35,10 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use wire::{packed::Backfill, v1::GetClusterRequest};
+use wire::{
+    packed::Backfill,
+    v1::{CompleteReplacementResponse, GetClusterRequest},
+};
 
 /// Approximate limit of a request in bytes. It is far below the limit of a message, so that several
 /// requests in flight fit into a gateway's memory.
@@ -69,6 +73,22 @@ pub struct LoadArguments {
     /// times without a zone are in UTC
     #[arg(long, value_name = "COLUMN[:UNIT]")]
     pub event_time: Option<EventTimeColumn>,
+
+    /// Make the file the whole view, at one moment; if anything fails, nothing changes
+    #[arg(long, conflicts_with = "backfill")]
+    pub replace: bool,
+
+    /// With --replace: accept a file that is empty, or has less than half as many rows as the view
+    #[arg(long, requires = "replace")]
+    pub allow_smaller: bool,
+
+    /// With --replace: how long to wait until all regions have the new rows
+    #[arg(long, value_name = "DURATION", default_value = "1h", requires = "replace", value_parser = duration::parse)]
+    pub wait: Duration,
+
+    /// The replacement that gets the rows instead of the view.
+    #[arg(skip)]
+    pub target: Option<String>,
 
     /// Add the rows to the history only, as past changes for training sets; lookups never return them
     #[arg(long, requires = "known")]
@@ -126,53 +146,115 @@ fn parse_up_to(text: &str, limit: usize) -> anyhow::Result<usize> {
 }
 
 /// Loads the files and prints a summary.
-///
-/// The last row of a key wins, also over several files. Rows without event times get the time at
-/// which their file began, so the files must begin in their order. Therefore the progress of
-/// complete files is kept until all are complete, and if a file starts from the beginning, all
-/// later ones do too.
-pub async fn run(context: &CommandContext, mut arguments: LoadArguments) -> anyhow::Result<()> {
+pub async fn run(context: &CommandContext, arguments: LoadArguments) -> anyhow::Result<()> {
     let files = input_files::find(&arguments.file).await?;
     if files.len() != 1 && (arguments.rejects.is_some() || arguments.state.is_some()) {
         let message = "--rejects and --state apply to a single file; leave them out for a folder";
         return Err(UsageError(message.to_owned()).into());
     }
-    let mut summary = LoadSummary::default();
-    let (mut rejects, mut state_paths) = (Vec::new(), Vec::new());
-    for file in &files {
-        let loaded = load_one(context, arguments.clone(), file, files.len() > 1).await?;
-        let file_summary = loaded.summary;
-        if file_summary.counts.rejected > 0 {
-            rejects.push(loaded.rejects_path.display().to_string());
-        }
-        state_paths.push(loaded.state_path);
-        arguments.restart |= !file_summary.is_resumed;
-        summary = summary.combine(&file_summary);
-        if summary.interrupted {
-            break;
-        }
+    if arguments.replace {
+        return replace(context, arguments, &files).await;
     }
-    let expired = definition::describe_expired_rows(
-        &context.gateways,
-        &arguments.project,
-        &arguments.view,
-        summary.counts.expired,
-    )
-    .await;
-    print_summary(context, &summary, &rejects.join(", "), expired.as_deref())?;
-    if summary.interrupted {
+    let load = load_all(context, arguments.clone(), &files).await?;
+    print_summary(context, &load, None)?;
+    if load.summary.interrupted {
         bail!(
             "stopped after {} rows; run the same command again to continue from there",
-            summary.completed_rows
+            load.summary.completed_rows
         );
     }
-    for path in &state_paths {
-        state::remove(path)?;
-    }
-    if summary.counts.rejected > 0 {
+    load.remove_progress()?;
+    if load.summary.counts.rejected > 0 {
         return Err(PartialFailureError.into());
     }
     Ok(())
+}
+
+/// Makes the files the whole view, or changes nothing.
+async fn replace(
+    context: &CommandContext,
+    arguments: LoadArguments,
+    files: &[InputFile],
+) -> anyhow::Result<()> {
+    let replacement =
+        Replacement::begin(&context.gateways, &arguments.project, &arguments.view).await?;
+    let job = async {
+        let target = Some(replacement.target.clone());
+        let load =
+            load_all(context, LoadArguments { target, restart: true, ..arguments.clone() }, files)
+                .await?;
+        load.remove_progress()?;
+        let LoadSummary { interrupted, counts, absent_features, .. } = &load.summary;
+        let problem = match absent_features.join(", ") {
+            _ if *interrupted => "the load was stopped".to_owned(),
+            _ if counts.rejected > 0 => format!("{} rows were rejected", counts.rejected),
+            _ if counts.expired > 0 && counts.expired == counts.accepted => {
+                "all new rows have expired".to_owned()
+            }
+            names if !names.is_empty() => format!(
+                "there is no column for {names}; add one, name it with --map, or deprecate the feature"
+            ),
+            _ => tokio::select! {
+                replaced = replacement.complete(arguments.allow_smaller, arguments.wait) => {
+                    return print_summary(context, &load, Some(&replaced?));
+                }
+                Ok(()) = tokio::signal::ctrl_c() => {
+                    bail!("stopped while waiting for the switch; `atoll registry history` shows whether it was made")
+                }
+            },
+        };
+        print_summary(context, &load, None)?;
+        bail!("view {} was not replaced: {problem}", arguments.view)
+    };
+    let result = replacement.keep_alive(job).await;
+    if result.is_err() {
+        replacement.cancel().await;
+    }
+    result
+}
+
+/// What happened to all files.
+#[derive(Default)]
+struct Load {
+    summary: LoadSummary,
+    /// The files with rejected rows.
+    rejects: Vec<String>,
+    state_paths: Vec<PathBuf>,
+    /// Says why rows have expired.
+    expired: Option<String>,
+}
+
+impl Load {
+    fn remove_progress(&self) -> anyhow::Result<()> {
+        Ok(self.state_paths.iter().try_for_each(|path| state::remove(path))?)
+    }
+}
+
+/// The last row of a key wins, also over several files. Rows without event times get the time at
+/// which their file began, so the files must begin in their order. Therefore the progress of
+/// complete files is kept until all are complete, and if a file starts from the beginning, all
+/// later ones do too.
+async fn load_all(
+    context: &CommandContext,
+    mut arguments: LoadArguments,
+    files: &[InputFile],
+) -> anyhow::Result<Load> {
+    let mut load = Load::default();
+    for file in files {
+        let loaded = load_one(context, arguments.clone(), file, files.len() > 1).await?;
+        if loaded.summary.counts.rejected > 0 {
+            load.rejects.push(loaded.rejects_path.display().to_string());
+        }
+        load.state_paths.push(loaded.state_path);
+        arguments.restart |= !loaded.summary.is_resumed;
+        load.summary = load.summary.combine(&loaded.summary);
+        if load.summary.interrupted {
+            break;
+        }
+    }
+    let (project, view, count) = (&arguments.project, &arguments.view, load.summary.counts.expired);
+    load.expired = definition::describe_expired_rows(&context.gateways, project, view, count).await;
+    Ok(load)
 }
 
 /// A file that was loaded.
@@ -236,6 +318,7 @@ async fn build_load_options(
         schema.view.features.push(ClientFeature {
             name: KNOWN_TIME.into(),
             renamed_from: Vec::new(),
+            deprecated: false,
             ty,
         });
         arguments.map.push(ColumnMapping { column, target: Some(KNOWN_TIME.into()) });
@@ -246,6 +329,7 @@ async fn build_load_options(
     let binding =
         ColumnBinding::new(&schema, arguments.map, arguments.event_time)?.with_partition(partition);
     let sidecar = |ending: &str| append_extension(&local_file.sidecar_path, ending);
+    let view = arguments.target.unwrap_or(arguments.view);
     Ok(LoadOptions {
         binding,
         rejects_path: arguments.rejects.unwrap_or_else(|| sidecar("rejects.jsonl")),
@@ -253,14 +337,14 @@ async fn build_load_options(
         identity: LoadIdentity {
             cluster: cluster.id,
             project: arguments.project,
-            view: arguments.view.clone(),
+            view: view.clone(),
             view_revision: schema.created_revision,
             file_bytes,
             fingerprint,
             options,
         },
         view_schema: schema,
-        view: arguments.view,
+        view,
         limits: BatchLimits {
             rows: rows_per_batch(arguments.batch_rows, arguments.rows_per_second),
             bytes: BYTES_PER_REQUEST,
@@ -304,10 +388,10 @@ fn append_extension(file: &Path, ending: &str) -> PathBuf {
 
 fn print_summary(
     context: &CommandContext,
-    summary: &LoadSummary,
-    rejects: &str,
-    expired: Option<&str>,
+    load: &Load,
+    replaced: Option<&CompleteReplacementResponse>,
 ) -> anyhow::Result<()> {
+    let (summary, rejects, expired) = (&load.summary, &load.rejects.join(", "), &load.expired);
     let counts = summary.counts;
     let seconds = summary.elapsed.as_secs_f64();
     let rows = summary.completed_rows - summary.resumed_rows;
@@ -360,6 +444,16 @@ fn print_summary(
                 summary.absent_features.join(", ")
             ));
         }
+        if let Some(replaced) = replaced {
+            let count = |rows: Option<u64>| {
+                rows.map_or("an unknown number of".to_owned(), |it| it.to_string())
+            };
+            text.push_str(&format!(
+                "\nthe view now has {} rows instead of {}; `atoll view undo` takes that back for a day",
+                count(replaced.rows),
+                count(replaced.previous_rows)
+            ));
+        }
         text
     };
     context.output.print_result(text, || {
@@ -378,6 +472,7 @@ fn print_summary(
             "reject_reasons": reject_reasons,
             "absent_features": summary.absent_features,
             "interrupted": summary.interrupted,
+            "replaced": replaced.is_some(),
         })
     })?;
     Ok(())

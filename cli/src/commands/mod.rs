@@ -25,6 +25,7 @@ mod import;
 pub mod plan;
 pub mod registry;
 pub mod registry_export;
+pub mod view;
 
 pub mod export;
 pub mod ingest;

@@ -2,16 +2,22 @@
 
 use super::exit_status::UsageError;
 use anstream::{eprintln, println};
-use anyhow::anyhow;
+use anyhow::{Context as _, anyhow};
 use clap::Args;
 use node::{
     NodeFailure, NodeRemovedError, RunningNode, StartError,
-    components::Components,
+    components::{Components, SystemEntropy},
     config::{self, ConfigError, MemoryBudget, NodeConfig},
     single,
 };
+use proto::environment::Entropy as _;
 use runtime::detect_memory_limit;
-use std::{collections::BTreeMap, path::PathBuf};
+use serde_json::json;
+use std::{
+    collections::BTreeMap,
+    net::{Ipv4Addr, TcpListener, UdpSocket},
+    path::PathBuf,
+};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// The arguments of `atoll serve`.
@@ -30,11 +36,11 @@ pub struct ServeArguments {
     #[arg(long, value_name = "DIR", default_value = "atoll-data", conflicts_with = "config")]
     pub data_dir: PathBuf,
 
-    /// gRPC port of the node; HTTP uses the next port
+    /// gRPC port of the node; HTTP uses the next port; 0 takes free ports, and prints them as one line of JSON
     #[arg(
         long,
         default_value_t = 6570,
-        value_parser = clap::value_parser!(u16).range(1..=65_500),
+        value_parser = clap::value_parser!(u16).range(..=65_500),
         conflicts_with = "config"
     )]
     pub port: u16,
@@ -44,10 +50,14 @@ pub struct ServeArguments {
     pub print_config: bool,
 }
 
-pub async fn run(arguments: ServeArguments) -> anyhow::Result<()> {
+pub async fn run(mut arguments: ServeArguments) -> anyhow::Result<()> {
     if !arguments.single && arguments.config.is_none() {
         let message = "add --single for one server that needs no settings, or --config FILE for a node of a cluster";
         return Err(UsageError(message.to_owned()).into());
+    }
+    let has_free_ports = arguments.port == 0;
+    if has_free_ports {
+        arguments.port = find_free_ports()?;
     }
     let (settings, sources) = match &arguments.config {
         Some(file) => config::load(file, std::env::vars())?,
@@ -73,7 +83,15 @@ pub async fn run(arguments: ServeArguments) -> anyhow::Result<()> {
         Err(StartError::Removed(removal)) => return exit_after_removal(removal),
         started => started?,
     };
-    println!("atoll: gRPC at {}, HTTP at {}, data in {}", node.grpc, node.http, data_dir.display());
+    let (grpc, http) = (node.grpc, node.http);
+    if has_free_ports {
+        println!(
+            "{}",
+            json!({ "grpc": grpc, "http": http, "grpc_port": grpc.port(), "http_port": http.port() })
+        );
+    } else {
+        println!("atoll: gRPC at {grpc}, HTTP at {http}, data in {}", data_dir.display());
+    }
     let error = tokio::select! {
         error = node.wait_for_failure() => Some(error),
         _ = tokio::signal::ctrl_c() => None,
@@ -93,6 +111,19 @@ pub async fn run(arguments: ServeArguments) -> anyhow::Result<()> {
         Some(NodeFailure::Removed(removal)) => exit_after_removal(removal),
         Some(NodeFailure::Fault(error)) => Err(anyhow!("the node stopped by itself: {error}")),
     }
+}
+
+/// Returns the first of five free ports in a row. They are below those that the kernel gives to outgoing
+/// connections, so none of these takes one before the node listens.
+fn find_free_ports() -> anyhow::Result<u16> {
+    let is_free = |port| {
+        let address = (Ipv4Addr::LOCALHOST, port);
+        TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok()
+    };
+    let mut candidates = (0..100).map(|_| 10_000 + (SystemEntropy.id() % 4_000) as u16 * 5);
+    candidates
+        .find(|first| (*first..first + 5).all(is_free))
+        .context("no free ports were found; name one with --port")
 }
 
 /// An operator wanted this end, so the exit status is 0, and systemd does not restart the node.

@@ -167,7 +167,7 @@ fn inspect_accepts_files_and_topics() {
 fn serve_single_needs_no_config() {
     let single: ServeArguments = parse_command("serve --single --data-dir d --port 7000").unwrap();
     assert_eq!((single.single, single.port), (true, 7_000));
-    assert!(parse_command::<ServeArguments>("serve --single --port 0").is_err());
+    assert!(parse_command::<ServeArguments>("serve --single --port 65501").is_err());
 }
 
 #[test]

@@ -3,7 +3,9 @@
 mod order;
 mod types;
 
-use super::registry::{DataSource, EntitySpec, FeastRegistry, Projection, ServiceSpec, ViewSpec};
+use super::registry::{
+    DataSource, EntitySpec, FeastRegistry, Field, Projection, ServiceSpec, ViewSpec,
+};
 use proto::name::Name;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -289,16 +291,6 @@ impl Conversion {
 
     fn convert_service(&mut self, service: &ServiceSpec) {
         let object = format!("feature service {:?}", service.name);
-        if let Some(part) = service.features.iter().find(|part| {
-            let mut roles = service.features.iter().filter(|other| other.view == part.view);
-            part.join_key_map.iter().any(|(from, to)| from != to)
-                || roles.any(|other| other.alias != part.alias)
-        }) {
-            return self.names.note(format!(
-                "{object} was not imported: it reads {:?} with a join key map or under several names",
-                part.view
-            ));
-        }
         // With fewer columns, it would give its model other inputs under the same name.
         let missing = service.features.iter().find_map(|part| {
             let Some(imported) = self.imported.get(&part.view) else {
@@ -312,11 +304,8 @@ impl Conversion {
                 "{object} was not imported: it reads {missing}, which was not imported"
             ));
         }
-        let references: Vec<_> = service
-            .features
-            .iter()
-            .flat_map(|part| self.convert_references(&object, part))
-            .collect();
+        let references: Vec<_> =
+            service.features.iter().flat_map(|part| self.convert_references(part)).collect();
         if references.is_empty() {
             return self.names.note(format!("{object} was not imported: it has no features"));
         }
@@ -331,18 +320,31 @@ impl Conversion {
         self.services.insert(name, definition.into());
     }
 
-    fn convert_references(&mut self, object: &str, part: &Projection) -> Vec<String> {
-        if !part.alias.is_empty() && part.alias != part.view {
-            self.names.note(format!(
-                "{object}: {:?} keeps its own name; aliases are not supported",
-                part.view
-            ));
-        }
+    /// An alias or a join key map becomes a role. Feast ignores the entries of a map that name no join key.
+    fn convert_references(&mut self, part: &Projection) -> Vec<Value> {
         let view = self.names.convert("feature view", &part.view);
-        part.features
-            .iter()
-            .map(|field| format!("{view}:{}", self.names.convert("feature", &field.name)))
-            .collect()
+        let entity = self.views.get(&view).and_then(|it| self.entities.get(it["entity"].as_str()?));
+        let own_keys =
+            entity.and_then(|it| it.definition["keys"].as_array().cloned()).unwrap_or_default();
+        let mut keys = Map::new();
+        for (from, to) in part.join_key_map.iter().filter(|(from, to)| from != to) {
+            let from = Name::from_foreign(from);
+            if own_keys.iter().any(|key| key["name"] == from.as_str()) {
+                keys.insert(from.to_string(), self.names.convert("join key", to).into());
+            }
+        }
+        let role = match part.alias.as_str() {
+            alias if alias.is_empty() || alias == part.view => view.clone(),
+            alias => self.names.convert("alias", alias),
+        };
+        let convert = |field: &Field| {
+            let features = format!("{view}:{}", self.names.convert("feature", &field.name));
+            if role == view && keys.is_empty() {
+                return features.into();
+            }
+            json!({ "features": features, "as": role, "keys": keys })
+        };
+        part.features.iter().map(convert).collect()
     }
 }
 

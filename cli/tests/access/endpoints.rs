@@ -68,6 +68,11 @@ fn grpc_body(path: &str, project: &str) -> (ProjectScope, Vec<u8>) {
         | "PeekSource"
         | "HistoryStatus"
         | "FlushHistory"
+        | "BeginReplacement"
+        | "RenewReplacement"
+        | "CompleteReplacement"
+        | "CancelReplacement"
+        | "UndoReplacement"
         | "DescribeTrainingSet" => {
             v1::LookupRequest { project: project_name(), ..Default::default() }.encode_to_vec()
         }

@@ -7,7 +7,9 @@ const BLOCK_BEGIN: &str = "```sh";
 /// Pages with tests of their own. The checks of the clients run those that need Python packages, and
 /// `cli/tests/ingest.rs` runs the one that needs Kafka. The commands of the last page are tests
 /// themselves.
-const PAGES_WITH_OWN_TESTS: [&str; 5] = [
+const PAGES_WITH_OWN_TESTS: [&str; 7] = [
+    "test-a-model-server.md",
+    "refresh-a-view.md",
     "your-own-data.md",
     "train-a-model.md",
     "from-feast-and-redis.md",

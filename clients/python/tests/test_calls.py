@@ -123,3 +123,10 @@ def test_request_id_is_a_uuid_of_version_7() -> None:
 
     request_id = uuid.UUID(bytes=new_request_id())
     assert (request_id.version, request_id.variant) == (7, uuid.RFC_4122)
+
+
+def test_starting_gateway_is_called_until_the_timeout() -> None:
+    starting = [CallFailure(14, "the node is starting", "NOT_READY")] * 30
+    assert Network("a").run(LOOKUP, *starting, None, timeout=10).count("a") == 31
+    with pytest.raises(atoll.Unavailable, match="is starting"):
+        Network("a").run(LOOKUP, *starting, None, timeout=1)

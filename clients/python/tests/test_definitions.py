@@ -1,73 +1,94 @@
-"""Definitions as dicts and files, and as the registry returns them."""
+"""Definitions as classes: they have the fields of definition files, and make the same definitions."""
+
+from __future__ import annotations
 
 import json
-from datetime import timedelta
+from dataclasses import MISSING, fields, replace
+from datetime import datetime, timedelta, timezone
+from decimal import Decimal
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal, get_args, get_origin, get_type_hints
 
+import numpy as np
+import polars as pl
+import pyarrow as pa
 import pytest
+from test_documentation import REPOSITORY
 
 import atoll
-from atoll import _messages as messages
-from atoll._registry import new_definitions, read_definitions
+from atoll import definitions
+from atoll.definitions import NULL, Entity, Feature, Key, Project, Role, Service, View
+
+SCHEMA = json.loads((REPOSITORY / "docs" / "reference" / "definitions.schema.json").read_text())
+CLASSES = {name.removesuffix("Definition"): it for name, it in SCHEMA["$defs"].items() if "properties" in it}
+# The client names the project, and only exported files have the others.
+WITHOUT_FIELD = {"project", "columns", "types"}
+ITEM = Entity("item", [Key("code", "string")])
 
 
-def define(**settings: Any) -> dict[str, Any]:
-    view = {"name": "a", "entity": "e", "tags": [], "features": [{"name": "n", "type": "int64"}]}
-    return {
-        "project": "dicts",
-        "entities": [{"name": "e", "keys": ({"name": "id", "type": "int64"},)}],
-        "views": [view, {**view, "name": "b", **settings}],
-    }
+def list_literals(hint: Any) -> set[str]:
+    arguments = get_args(hint)
+    return set(arguments) if get_origin(hint) is Literal else set().union(*map(list_literals, arguments))
 
 
-@pytest.mark.parametrize(
-    ("settings", "place"),
-    [
-        ({"tags": {"team": "a"}}, "views[1].tags"),
-        ({"ttl": "soon"}, "views[1].ttl"),
-        ({"colour": "red"}, "views[1].colour"),
-        ({"features": [{"name": "n", "type": "integer"}]}, "views[1].features[0].type"),
-    ],
-)
-def test_error_names_the_place_in_a_dict(address: str, settings: dict[str, Any], place: str) -> None:
-    with atoll.Client(address, project="dicts") as client:
-        for call in (client.plan, client.apply):
-            with pytest.raises(atoll.InvalidArgument) as error:
-                call(define(**settings))
-            assert str(error.value).startswith(f"{place}: ") and str(error.value).count(place) == 1
+@pytest.mark.parametrize(("name", "schema"), [*CLASSES.items(), ("Project", SCHEMA)])
+def test_class_has_the_fields_of_the_schema(name: str, schema: dict[str, Any]) -> None:
+    kind = getattr(definitions, name)
+    own = {field.name.rstrip("_"): field for field in fields(kind)}
+    assert own.keys() == schema["properties"].keys() - WITHOUT_FIELD
+    assert {name for name, field in own.items() if field.default is MISSING} == set(schema["required"])
+    hints = get_type_hints(kind)
+    for key, field in own.items():
+        if choices := schema["properties"][key].get("enum"):
+            assert list_literals(hints[field.name]) == set(choices) - {None}
 
 
-def test_durations_can_be_timedeltas(address: str) -> None:
-    with atoll.Client(address, project="dicts") as client:
-        client.apply(define(ttl=timedelta(days=1, hours=12), freshness=timedelta(seconds=1.5)))
-        assert client.plan(define(ttl="36h", freshness="1500ms")).changes == []
-        assert client.plan(client.definitions().content).changes == []
+def test_classes_and_a_file_make_the_same_definitions(address: str, tmp_path: Path) -> None:
+    (tmp_path / "file.yaml").write_text("""
+entities: [{ name: item, keys: [{ name: code, type: string }] }]
+views:
+  - { name: sales, entity: item, ttl: 2d, owner: ann, features: [{ name: units, type: int64, default: 0 }] }
+services:
+  - { name: pair, features: ['sales:*', { features: 'sales:units', as: other, keys: { code: next } }] }
+""")
+    view = View("sales", ITEM, [Feature("units", "int64", default=0)], ttl=timedelta(days=2), owner="ann")
+    service = Service("pair", ["sales:*", Role("sales:units", "other", {"code": "next"})])
+    project = Project(entities=[ITEM], views=[view], services=[service])
+    with atoll.Client(address, project="classes") as client:
+        client.apply(project)
+        assert client.plan(tmp_path).changes == []
+
+        view = replace(view, features=[Feature("units", "int64", default=NULL)])
+        assert ["default" in it.summary for it in client.plan(Project(views=[view])).changes] == [True]
+        with pytest.raises(atoll.InvalidArgument, match=r"views\[0\].ttl"):
+            client.apply(Project(views=[replace(view, ttl="soon")]))
 
 
-def test_client_changes_only_its_own_project(address: str) -> None:
-    with atoll.Client(address, project="trial") as client:
-        for call in (client.plan, client.apply):
-            with pytest.raises(atoll.InvalidArgument, match="the file is for project dicts"):
-                call(define())
-        client.apply({key: value for key, value in define().items() if key != "project"})
-        assert client.definitions().content["project"] == "trial"
+@pytest.mark.parametrize("library", ["arrow", "polars", "pandas"])
+def test_view_from_a_frame_takes_that_frame(address: str, library: str) -> None:
+    now = datetime.now(timezone.utc)
+    table = pa.table(
+        {
+            "code": ["a"],
+            "at": [now],
+            "small": pa.array([1], pa.uint16()),
+            "colour": pa.array(["red"]).dictionary_encode(),
+            "seen": [now],
+            "prices": [[1.5]],
+            "embedding": pa.FixedSizeListArray.from_arrays(np.ones(2, np.float32), 2),
+        }
+    )
+    frame = {"arrow": table, "polars": pl.from_arrow(table), "pandas": table.to_pandas()}[library]
+    view = View.from_frame(library, ITEM, frame, without=["at"])
+    # The type of a pandas column does not say that its arrays have one length.
+    embedding = "list<float32>" if library == "pandas" else "vector<float32, 2>"
+    assert [it.type for it in view.features] == ["int32", "string", "timestamp", "list<float64>", embedding]
+    with atoll.Client(address, project="frames") as client:
+        client.apply(Project(entities=[ITEM], views=[view]))
+        assert client.write(library, frame, event_time="at").accepted == 1
 
 
-def test_definitions_include_sources() -> None:
-    source = {"name": "clicks", "topic": "web-clicks"}
-    listed = messages.RegistryObject(object="source", name="clicks", definition=json.dumps(source))
-    content = new_definitions("shop", messages.ListResponse(objects=[listed])).content
-    assert content == {"project": "shop", "entities": [], "sources": [source], "views": [], "services": []}
-
-
-def test_schema_files_of_keys_and_values_are_sent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.chdir(tmp_path)
-    Path("key.avsc").write_text("key")
-    Path("value.proto").write_text("value")
-    content = {"sources": [{"name": "s", "key_schema": "./key.avsc", "schema": "value.proto"}]}
-    Path("a.json").write_text(json.dumps(content))
-    Path("a.yaml").write_text("sources:\n  - { name: s, key_schema: ./key.avsc, schema: 'value.proto' }\n")
-    for paths in (content, "a.json", "a.yaml"):
-        schemas = {file.name: file.text for file in read_definitions(paths)[1:]}
-        assert schemas == {"./key.avsc": "key", "value.proto": "value"}
+@pytest.mark.parametrize("values", [[Decimal("1.5")], pa.array([1], pa.uint64()), [None], [{"a": 1}]])
+def test_column_that_no_type_holds_is_refused(values: Any) -> None:
+    with pytest.raises(atoll.InvalidArgument, match="of column odd; cast it"):
+        View.from_frame("sales", ITEM, pa.table({"code": ["a"], "odd": values}))

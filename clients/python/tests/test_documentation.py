@@ -21,6 +21,7 @@ PAGES = [
     "docs/reference/http.md",
     "docs/tutorial.md",
     "docs/how-to/your-own-data.md",
+    "docs/how-to/test-a-model-server.md",
 ]
 
 

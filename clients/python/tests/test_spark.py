@@ -7,6 +7,7 @@ import shutil
 import sys
 from collections.abc import Iterator
 from dataclasses import replace
+from datetime import datetime, timezone
 from pathlib import Path
 from typing import Any
 
@@ -108,8 +109,20 @@ def test_frames_and_streams_are_written(spark: SparkSession, address: str, tmp_p
         stream.trigger(availableNow=True).start().awaitTermination()
         assert look_up().to_dict()["pair:clicks"] == [4, 5, 6]
 
-        with pytest.raises(Exception, match=r'use mode\("append"\)'):
-            frame.write.format("atoll").options(**options).mode("overwrite").save()
+        before = datetime.now(timezone.utc)
+        overwrite = frame.where("user_id = 1").write.format("atoll").options(**options).mode("overwrite")
+        with pytest.raises(Exception, match="has 1 rows, and the view has 3"):
+            overwrite.save()
+        overwrite.option("allow_smaller", True).save()
+        assert look_up().to_dict()["pair:clicks"] == [2**60 + 1, 0, 0]
+        times = [before, datetime.now(timezone.utc)]
+        examples = spark.createDataFrame(
+            pa.table({"user_id": [2, 2], "code": ["a", "a"], "event_time": times})
+        )
+        training = client.training_set(examples, features=["pair:*"]).to_spark().toArrow()
+        assert training["pair:clicks"].to_pylist() == [5, 0]
+        client.undo("pair")
+
         local = frame.withColumn("ts", frame["ts"].cast("timestamp_ntz"))
         with pytest.raises(Exception, match="has no time zone"):
             local.write.format("atoll").options(**options).mode("append").save()

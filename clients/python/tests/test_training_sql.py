@@ -33,7 +33,7 @@ FEATURES: dict[str, tuple[str, str, object, list[Any]]] = {
 
 
 def new_query(known: Known, ttl: int | None) -> Query:
-    key = messages.TrainingKey(name="user_id", type="int64")
+    key = messages.TrainingKey(name="user_id", type="int64", table_column="user_id")
     columns = [
         messages.TrainingColumn(
             name=name,

@@ -13,6 +13,7 @@ use proto::{
     version::OrderBy,
 };
 use serde::Deserialize;
+use std::collections::{BTreeMap, BTreeSet};
 use wire::v1;
 
 /// An entity with its join keys.
@@ -54,6 +55,8 @@ pub struct ClientFeature {
     pub renamed_from: Vec<Name>,
     #[serde(rename = "type")]
     pub ty: FeatureType,
+    #[serde(default)]
+    pub deprecated: bool,
 }
 
 /// A view with the join keys of its entity. Together they define the columns of a row.
@@ -114,18 +117,53 @@ pub async fn load_entity_keys(
     Ok(entity.keys)
 }
 
-/// Loads the columns of a service in order, each as `view@version:feature`.
-pub async fn load_service_columns(
+/// A view that a lookup reads, and the names that the lookup gives to some of its join keys.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ViewRead {
+    /// `view`, or `view@version`.
+    pub view: String,
+    pub key_names: BTreeMap<String, String>,
+}
+
+impl ViewRead {
+    /// Takes the view from a reference such as `view@2:feature`.
+    pub fn new(reference: &str, key_names: BTreeMap<String, String>) -> Self {
+        Self {
+            view: reference.split_once(':').map_or(reference, |(view, _)| view).to_owned(),
+            key_names,
+        }
+    }
+}
+
+/// Loads the views that a service reads.
+pub async fn load_service_views(
     gateways: &GatewayClient,
     project: &str,
     name: &str,
-) -> Result<Vec<String>, LoadDefinitionError> {
-    let request = v1::GetRequest {
-        project: project.to_owned(),
-        object: "service".to_owned(),
-        name: name.to_owned(),
-    };
-    Ok(gateways.get(request, COMMAND_DEADLINE).await?.columns)
+) -> Result<BTreeSet<ViewRead>, LoadDefinitionError> {
+    #[derive(Deserialize)]
+    #[serde(untagged)]
+    enum Reference {
+        Plain(String),
+        Role {
+            features: String,
+            #[serde(default)]
+            keys: BTreeMap<String, String>,
+        },
+    }
+    #[derive(Deserialize)]
+    struct Service {
+        features: Vec<Reference>,
+        /// Present if `features` would select other versions or columns by now.
+        columns: Option<Vec<Reference>>,
+    }
+    let (service, _): (Service, u64) = load_definition(gateways, project, "service", name).await?;
+    let views =
+        service.columns.unwrap_or(service.features).into_iter().map(|reference| match reference {
+            Reference::Plain(features) => ViewRead::new(&features, BTreeMap::new()),
+            Reference::Role { features, keys } => ViewRead::new(&features, keys),
+        });
+    Ok(views.collect())
 }
 
 /// Says how many rows are stored but too old to be served; `None` if there are none.

@@ -163,6 +163,11 @@ const ENDPOINTS: &[Endpoint] = &[
     // Each training set may need it, and it changes no data.
     grpc_endpoint("/atoll.v1.AdminService/FlushHistory", InProject(Read)),
     grpc_endpoint("/atoll.v1.AdminService/DescribeTrainingSet", InProject(See)),
+    audited_grpc_endpoint("/atoll.v1.AdminService/BeginReplacement", InProject(Write)),
+    grpc_endpoint("/atoll.v1.AdminService/RenewReplacement", InProject(Write)),
+    audited_grpc_endpoint("/atoll.v1.AdminService/CompleteReplacement", InProject(Write)),
+    audited_grpc_endpoint("/atoll.v1.AdminService/CancelReplacement", InProject(Write)),
+    audited_grpc_endpoint("/atoll.v1.AdminService/UndoReplacement", InProject(Write)),
     grpc_endpoint("/grpc.health.v1.Health/Check", Open),
     grpc_endpoint("/grpc.health.v1.Health/Watch", Open),
     grpc_endpoint("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Open),

@@ -3,7 +3,7 @@
 
 use super::{
     GatewayCatalog, GatewayEntity, GatewayFeature, GatewayJoinKey, GatewayProject,
-    GatewayServiceColumn, GatewayView,
+    GatewayServiceColumn, GatewayView, ViewGenerations,
 };
 use crate::error::ApiError;
 use proto::{
@@ -13,6 +13,8 @@ use proto::{
 use registry::{
     catalog::{CatalogProject, CatalogView},
     duration::HumanDuration,
+    reference::Role,
+    state::ServiceColumn,
 };
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -32,24 +34,29 @@ impl GatewayCatalog {
             .map(|source_entity| (source_entity.id, Arc::new(new_entity(source_entity))))
             .collect();
         let views: BTreeMap<ViewId, Arc<GatewayView>> = catalog
-            .views()
-            .map(|source_view| (source_view.view.id, Arc::new(new_view(source_view, &entities))))
+            .current_views()
+            .map(|source_view| {
+                let generations = list_generations(source_view, catalog, &entities);
+                (
+                    source_view.view.id,
+                    Arc::new(GatewayView { generations, ..new_view(source_view, &entities) }),
+                )
+            })
             .collect();
         let regions =
             registry.regions.values().map(|region| (region.settings.name.clone(), region.id));
         let projects = registry.projects.values().map(|name| {
             Ok((
                 name.clone(),
-                new_project(registry, &**catalog.project(name.as_str())?, &entities, &views),
+                new_project(catalog, &**catalog.project(name.as_str())?, &entities, &views),
             ))
         });
         Ok(Self {
             revision: catalog.revision(),
             definitions_revision: catalog.definitions_revision(),
-            expiry_watermarks: registry
-                .views
-                .values()
-                .map(|view| (view.id, view.expiry_watermark))
+            expiry_watermarks: catalog
+                .views()
+                .map(|it| (it.view.id, it.view.expiry_watermark))
                 .collect(),
             sharding: record.sharding,
             regions: regions.collect(),
@@ -85,6 +92,8 @@ fn new_view(
     });
     GatewayView {
         id: view.id,
+        generations: ViewGenerations::default(),
+        role: None,
         name: view.name.clone(),
         version: view.version.into(),
         entity: Arc::clone(&entities[&view.entity]),
@@ -104,20 +113,69 @@ fn new_view(
     }
 }
 
+/// The view with an entity of its own, whose join keys have the names that lookups give.
+fn new_role(
+    id: ViewId,
+    role: &Role,
+    catalog: &registry::Catalog,
+    entities: &BTreeMap<EntityId, Arc<GatewayEntity>>,
+) -> GatewayView {
+    let view = catalog.view(id).expect("a service reads only views that exist");
+    let mut entity = new_entity(&view.entity);
+    entity.keys.iter_mut().for_each(|key| key.name = role.key_name(&key.name).clone());
+    GatewayView {
+        entity: Arc::new(entity),
+        role: Some(role.name.clone()),
+        generations: list_generations(view, catalog, entities),
+        ..new_view(view, entities)
+    }
+}
+
+fn list_generations(
+    current: &CatalogView,
+    catalog: &registry::Catalog,
+    entities: &BTreeMap<EntityId, Arc<GatewayEntity>>,
+) -> ViewGenerations {
+    let next_id = catalog.registry().next_ids.view.0;
+    let Some(generations) = catalog.registry().generations.get(&current.definition.id) else {
+        return ViewGenerations { next_id, ..ViewGenerations::default() };
+    };
+    let convert = |id| catalog.view(id).map(|view| Arc::new(new_view(view, entities)));
+    ViewGenerations {
+        complete_at_millis: generations.current.complete_at_millis,
+        replacement: generations.replacement.and_then(|it| convert(it.generation)),
+        retired: generations
+            .retired
+            .iter()
+            .filter_map(|it| convert(it.switch.generation))
+            .collect(),
+        next_id,
+    }
+}
+
 fn new_project(
-    registry: &registry::Registry,
+    catalog: &registry::Catalog,
     source_project: &CatalogProject,
     entities: &BTreeMap<EntityId, Arc<GatewayEntity>>,
     views: &BTreeMap<ViewId, Arc<GatewayView>>,
 ) -> GatewayProject {
     let collect_versions = |versions: &BTreeMap<u16, ViewId>| {
         let mut versions: Vec<_> = versions.values().map(|id| Arc::clone(&views[id])).collect();
-        versions.sort_by_key(|view| registry.views[&view.id].precedence());
+        versions.sort_by_key(|view| catalog.view(view.id).map(|it| it.view.precedence()));
         versions
     };
     let new_columns = |service: &registry::catalog::CatalogService| {
+        let mut roles = BTreeMap::new();
+        let mut find_view = |ServiceColumn { view, role, .. }: &ServiceColumn| match role {
+            Some(role) => Arc::clone(
+                roles
+                    .entry((*view, role.clone()))
+                    .or_insert_with(|| Arc::new(new_role(*view, role, catalog, entities))),
+            ),
+            None => Arc::clone(&views[view]),
+        };
         let columns = service.columns.iter().map(|column| GatewayServiceColumn {
-            view: Arc::clone(&views[&column.source.view]),
+            view: find_view(&column.source),
             feature: column.source.feature,
             label: Arc::clone(&column.name),
             ty: column.ty,

@@ -41,6 +41,9 @@ pub struct FetchRequest {
     pub token: Bytes,
     /// The staleness limit.
     pub max_staleness: Option<Duration>,
+    /// How long ago the newest replacement among the views became complete. A replica that is staler may lack
+    /// some of its rows. Only the gateway of the lookup checks that.
+    pub replacement_age: Option<Duration>,
     pub deadline: Deadline,
     pub trace: Option<TraceContext>,
     /// Counts the rows as they are read.

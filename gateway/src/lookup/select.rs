@@ -37,6 +37,8 @@ pub struct FeatureSelection {
     pub columns: Vec<SelectedColumn>,
     /// The share of its lookups that the history keeps. Zero unless it is a service with `log`.
     pub log: Percentage,
+    /// The latest [`crate::catalog::ViewGenerations::complete_at_millis`] of the views.
+    pub complete_at_millis: Option<u64>,
 }
 
 /// A view and the columns to read from it.
@@ -64,7 +66,7 @@ pub(super) struct CopiedColumn {
     pub width: usize,
 }
 
-/// Views with the same entity and residency. They are read with the same keys, in the same region.
+/// Views with the same entity, names of join keys, and residency. They are read with the same keys, in the same region.
 #[derive(Debug)]
 pub struct EntityGroup {
     pub entity: Arc<GatewayEntity>,
@@ -117,9 +119,13 @@ impl FeatureSelection {
             groups: vec![],
             columns: vec![],
             log: Percentage::default(),
+            complete_at_millis: columns
+                .iter()
+                .filter_map(|it| it.view.generations.complete_at_millis)
+                .max(),
         };
         for column in columns {
-            if !selection.views.iter().any(|known| known.view.id == column.view.id) {
+            if !selection.views.iter().any(|known| known.view.is_same_read(&column.view)) {
                 selection.add_view(&column.view, columns);
             }
         }
@@ -130,12 +136,15 @@ impl FeatureSelection {
     }
 
     fn add_view(&mut self, view: &Arc<GatewayView>, columns: &[GatewayServiceColumn]) {
-        let features =
-            columns.iter().filter(|column| column.view.id == view.id).map(|column| column.feature);
+        let features = columns
+            .iter()
+            .filter(|column| column.view.is_same_read(view))
+            .map(|column| column.feature);
         let layout = Arc::new(RowLayout::new(Arc::clone(&view.schema), features));
         let index = self.views.len();
         let has_view = |group: &EntityGroup| {
-            (group.entity.id, group.residency) == (view.entity.id, view.residency)
+            (group.entity.id, &group.entity.keys, group.residency)
+                == (view.entity.id, &view.entity.keys, view.residency)
         };
         let group = self.groups.iter().position(has_view).unwrap_or_else(|| {
             self.groups.push(EntityGroup {
@@ -158,7 +167,7 @@ impl FeatureSelection {
 
     fn add_column(&mut self, column: &GatewayServiceColumn) {
         let is_selected_view =
-            |selected_view: &SelectedView| selected_view.view.id == column.view.id;
+            |selected_view: &SelectedView| selected_view.view.is_same_read(&column.view);
         let view = self
             .views
             .iter()

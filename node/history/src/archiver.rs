@@ -340,7 +340,8 @@ impl Archiver {
             "shard {shard} was replaced during its baseline"
         );
         let end_millis = history.now_millis();
-        rows.gaps.extend(gaps.into_iter().map(|(view, origin, start_millis, reason)| {
+        rows.gaps.extend(gaps.into_iter().map(|(generation, origin, start_millis, reason)| {
+            let view = batch.catalog.view(generation).map_or(generation, |it| it.definition.id);
             Gap { view, origin, shard: Some(shard), start_millis, end_millis, reason }.to_row()
         }));
         Ok(Some(progress))

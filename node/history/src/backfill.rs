@@ -18,7 +18,7 @@ use proto::{
     schema::{Combine, RowSchema},
     version::{CellVersion, OrderBy},
 };
-use registry::catalog::CatalogView;
+use registry::{catalog::CatalogView, generation::Generations};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
 use store::StoreFullError;
@@ -27,6 +27,10 @@ use store::StoreFullError;
 pub enum BackfillError {
     #[error("view {0} has `history: none`; give it a history first")]
     NoHistory(String),
+    #[error(
+        "some rows are older than the `history` of view {0}, which has been replaced since; leave them out"
+    )]
+    BeforeHistory(String),
     #[error("this region does not hold view {0}; send the backfill to one that does")]
     NotHeldHere(String),
     #[error("the history shares the disk of this node, and {0}")]
@@ -50,13 +54,17 @@ impl History {
         let (shards, region) = (self.shards.clone(), self.region);
         let find = move || {
             let (store, catalog) = (Arc::clone(shards.store()), shards.catalog());
-            let view =
-                catalog.view(request.view).cloned().context("the view is not known there")?;
+            let definition =
+                catalog.view(request.view).context("the view is not known there")?.definition.id;
+            let generations = Vec::from_iter(
+                catalog.views().filter(|it| it.definition.id == definition).cloned(),
+            );
             let mut collector = Collector { store, catalog, region, shard: ShardId(0) };
             let find_one = |(shard, key): &(ShardId, Vec<u8>)| {
                 let readable = shards.begin_read(*shard);
                 collector.shard = *shard;
-                let erasure = collector.find_erasure(&view, key);
+                let erasure =
+                    generations.iter().filter_map(|it| collector.find_erasure(it, key)).max();
                 ensure!(readable.is_some_and(|it| it.is_unchanged()), "shard {shard} is moving");
                 Ok(erasure.map(|version| version.event_time.micros()))
             };
@@ -81,8 +89,15 @@ impl History {
         if self.root()?.url().starts_with("file:") {
             self.shards.store().check_disk().map_err(BackfillError::DiskFull)?;
         }
+        let generations = batch.catalog.registry().generations.get(&view.definition.id).cloned();
+        let first_switch = generations.as_ref().and_then(|it| it.switches().next());
+        let since_millis = first_switch.map_or(0, |it| it.at_millis);
+        if backfill.rows.iter().any(|(_, known_time)| known_time.micros() / 1_000 < since_millis) {
+            return Err(BackfillError::BeforeHistory(view.view.label()));
+        }
         let region = self.region;
-        batch.write(self.blocking.run(move || to_changes(&backfill, &view, region)).await?).await?;
+        let convert = move || to_changes(&backfill, &view, generations.as_deref(), region);
+        batch.write(self.blocking.run(convert).await?).await?;
         let manifest = batch.manifest_name();
         batch.propose(Vec::new()).await?.map_err(anyhow::Error::from)?;
         let mut placements = self.regional.watch();
@@ -97,6 +112,7 @@ impl History {
 fn to_changes(
     backfill: &BackfillBatch,
     view: &CatalogView,
+    generations: Option<&Generations>,
     origin: RegionId,
 ) -> anyhow::Result<PendingRows> {
     let schema_of =
@@ -116,13 +132,20 @@ fn to_changes(
             rows.entry((routed.shard, &write.key, version)).or_insert((Row::default(), write));
         set_cells(row, write, schema_of(write)?, version, backfill.value_region);
     }
-    let mut changes = Vec::with_capacity(rows.len());
-    for ((shard, key, _), (row, write)) in rows {
+    let mut pending = PendingRows::default();
+    for ((shard, key, version), (row, write)) in rows {
         let record =
             Bytes::from(encode(&row, RecordKind::Delta, key.as_bytes(), schema_of(write)?)?.bytes);
-        changes.push(Change { shard, source: ChangeSource::Backfill, record });
+        // As a write of that time would, it lasts until the next replacement.
+        let generation =
+            generations.map_or(view.view.id, |it| it.served_at(version.write_time.millis()));
+        pending.changes.entry(generation).or_default().push(Change {
+            shard,
+            source: ChangeSource::Backfill,
+            record,
+        });
     }
-    Ok(PendingRows { changes: [(view.view.id, changes)].into(), ..PendingRows::default() })
+    Ok(pending)
 }
 
 fn set_cells(

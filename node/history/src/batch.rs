@@ -39,6 +39,7 @@ pub(crate) struct Manifest {
 /// Rows that are not encoded yet.
 #[derive(Debug, Default)]
 pub(crate) struct PendingRows {
+    /// By the id of their generation.
     pub changes: BTreeMap<ViewId, Vec<Change>>,
     pub gaps: Vec<Value>,
     pub delays: Vec<Value>,
@@ -88,7 +89,7 @@ impl PendingRows {
     fn encode(
         self,
         catalog: &Catalog,
-        name: FileName,
+        mut name: FileName,
     ) -> anyhow::Result<Vec<(TableId, String, DataFile)>> {
         let mut files = Vec::new();
         for (table, rows) in
@@ -100,9 +101,15 @@ impl PendingRows {
         let lookups = lookups::encode(&self.lookups, catalog, name)?;
         files.extend(lookups.into_iter().map(|(table, file)| (table.id, table.path, file)));
         for (id, changes) in self.changes {
-            let view = catalog.view(id).expect("the changes were collected with this catalog");
-            let file = changes::encode(&changes, view, catalog, name)?;
-            files.extend(file.map(|file| (TableId::View(id), view_path(view, catalog), file)));
+            let view = catalog
+                .view_or_successor(id)
+                .expect("the changes were collected with this catalog");
+            let file = changes::encode(&changes, id, view, catalog, name.take())?;
+            files.extend(
+                file.map(|file| {
+                    (TableId::View(view.definition.id), view_path(view, catalog), file)
+                }),
+            );
         }
         Ok(files)
     }
@@ -136,8 +143,9 @@ impl<'a> BatchWriter<'a> {
         if self.history.regional.latest().archive.is_full() {
             return Err(PlacementError::TooManyWaitingBatches.into());
         }
-        let (root, catalog, name) =
-            (self.history.root()?, Arc::clone(&self.catalog), self.name.take());
+        // Generations share a folder, so each needs a name.
+        let (root, catalog, name) = (self.history.root()?, Arc::clone(&self.catalog), self.name);
+        self.name.random = name.random.wrapping_add(rows.changes.len().max(1) as u64);
         let files =
             run_in_background(self.history.blocking, move || rows.encode(&catalog, name)).await?;
         let uploads =

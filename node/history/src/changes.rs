@@ -3,7 +3,7 @@
 pub(crate) mod column;
 
 use crate::{
-    data_file::{CHUNK_BYTES, DataFile, DataFileWriter, FileName},
+    data_file::{CHUNK_BYTES, DataFile, DataFileWriter, FileName, FileTag},
     table::{TableDefinition, column_name},
 };
 use anyhow::Context as _;
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use column::ColumnBuilder;
 use proto::{
     codec::DecodeError,
-    id::{FeatureId, RegionId, ShardId},
+    id::{FeatureId, RegionId, ShardId, ViewId},
     key::EntityKey,
     record::{CellState, RecordCells, RecordView},
     row::CellValue,
@@ -50,16 +50,18 @@ pub(crate) fn is_dated_as_erasure(deletion: CellVersion, catalog: &Catalog) -> b
         == deletion.write_time.event_time().plus(catalog.max_future() + catalog.max_offset())
 }
 
-/// Encodes changes as one file. They keep the order of the log, in which their three times take the least space.
+/// Encodes changes of one generation as one file. They keep the order of the log, in which their three times take the least space.
 pub(crate) fn encode(
     changes: &[Change],
+    generation: ViewId,
     view: &CatalogView,
     catalog: &Catalog,
     name: FileName,
 ) -> anyhow::Result<Option<DataFile>> {
     let table = TableDefinition::for_view(view, catalog);
     let mut writer = DataFileWriter::new(&table)?;
-    let mut rows = RowBuilder::new(view, catalog);
+    let generation = (generation != view.definition.id).then_some(generation);
+    let mut rows = RowBuilder::new(view, generation, catalog);
     // A tombstone is small, but its row has a slot in each column.
     let (min_row_bytes, mut bytes) = (view.newest_schema().fixed_bytes(), 0);
     for (index, change) in changes.iter().enumerate() {
@@ -70,7 +72,11 @@ pub(crate) fn encode(
             bytes = 0;
         }
     }
-    writer.finish(name)
+    let mut file = writer.finish(name)?;
+    if let Some((file, generation)) = file.as_mut().zip(generation) {
+        FileTag::Generation.set(&mut file.add, generation.0.into());
+    }
+    Ok(file)
 }
 
 /// What the cells of one row of the table share.
@@ -117,22 +123,26 @@ impl KeyColumns {
 struct RowBuilder<'a> {
     view: &'a CatalogView,
     catalog: &'a Catalog,
+    /// `None` for the first generation of the view.
+    generation: Option<ViewId>,
     keys: KeyColumns,
     /// From `event_time` to `_backfill`.
-    own: [ColumnBuilder; 9],
+    own: [ColumnBuilder; 10],
     nulls: ColumnBuilder,
     features: Vec<ColumnBuilder>,
 }
 
 impl<'a> RowBuilder<'a> {
-    fn new(view: &'a CatalogView, catalog: &'a Catalog) -> Self {
+    fn new(view: &'a CatalogView, generation: Option<ViewId>, catalog: &'a Catalog) -> Self {
         use ScalarType::{Bool, Int32, Int64, Timestamp};
         let scalar = |ty| ColumnBuilder::new(FeatureType::Scalar(ty));
         Self {
             view,
             catalog,
+            generation,
             keys: KeyColumns::new(view),
-            own: [Timestamp, Timestamp, Int64, Int32, Int32, Int32, Bool, Bool, Bool].map(scalar),
+            own: [Timestamp, Timestamp, Int64, Int32, Int32, Int64, Int32, Bool, Bool, Bool]
+                .map(scalar),
             nulls: ColumnBuilder::new(FeatureType::List(ScalarType::String)),
             features: view
                 .newest_schema()
@@ -209,13 +219,24 @@ impl<'a> RowBuilder<'a> {
             }
         };
         let int32 = |number: u16| i32::from(number).to_le_bytes();
-        let [event, known, write, origins, shards, value_regions, deleted, erased, backfill] =
-            &mut self.own;
+        let [
+            event,
+            known,
+            write,
+            origins,
+            shards,
+            generations,
+            value_regions,
+            deleted,
+            erased,
+            backfill,
+        ] = &mut self.own;
         event.push(&event_time.micros().to_le_bytes())?;
         known.push(&(known_millis * 1_000).to_le_bytes())?;
         write.push(&write_time.0.to_le_bytes())?;
         origins.push(&int32(origin.0))?;
         shards.push(&int32(change.shard.0))?;
+        generations.push_optional(self.generation.map(|id| i64::from(id.0).to_le_bytes()))?;
         value_regions.push_optional(head.value_region.map(|region| int32(region.0)))?;
         deleted.push(&[u8::from(kind != RowKind::Values)])?;
         erased.push(&[u8::from(kind == RowKind::Erasure)])?;

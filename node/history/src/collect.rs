@@ -119,7 +119,7 @@ impl Collector {
     /// `None` if the view was removed, or has no history.
     fn find_archived_view(&self, record: &RecordView<'_>) -> anyhow::Result<Option<&CatalogView>> {
         let id = record.view();
-        let Some(view) = self.catalog.view(id) else {
+        let Some(view) = self.catalog.view_or_successor(id) else {
             ensure!(self.catalog.was_removed(id), "this node does not know view {id} yet");
             return Ok(None);
         };

@@ -81,6 +81,8 @@ pub(crate) enum FileTag {
     ErasedAt,
     /// Present if its rows were folded.
     Folded,
+    /// The generation of all its rows, unless that is the first one of the view.
+    Generation,
     SchemaVersion,
     Rows,
 }
@@ -91,6 +93,7 @@ impl FileTag {
             Self::ArchivedAt => "atoll.archivedAt",
             Self::ErasedAt => "atoll.erasedAt",
             Self::Folded => "atoll.folded",
+            Self::Generation => "atoll.generation",
             Self::SchemaVersion => "atoll.schemaVersion",
             Self::Rows => "atoll.rows",
         }

@@ -16,6 +16,7 @@ use gateway::lookup::{
 };
 use proto::{
     id::ViewId,
+    name::Name,
     types::{ElementType, FeatureType, ScalarType},
     value::widen,
 };
@@ -77,10 +78,10 @@ pub(crate) fn encode(
             let is_archived = |it: &&Arc<CatalogView>| {
                 it.view.history().is_some() && it.regions.contains(&name.region)
             };
-            let Some(view) = catalog.view(selected.view.id).filter(is_archived) else {
+            let Some(view) = catalog.view_or_successor(selected.view.id).filter(is_archived) else {
                 continue;
             };
-            let table = match tables.entry(view.view.id) {
+            let table = match tables.entry(view.definition.id) {
                 Entry::Occupied(entry) => entry.into_mut(),
                 Entry::Vacant(entry) => entry.insert(TableWriter::new(view, catalog)?),
             };
@@ -138,7 +139,7 @@ struct TableWriter {
     file: DataFileWriter,
     keys: KeyColumns,
     /// From `_lookup_time` to `_ttl_us`.
-    own: [ColumnBuilder; 8],
+    own: [ColumnBuilder; 9],
     statuses: ColumnBuilder,
     features: Vec<ColumnBuilder>,
     /// The approximate size of the rows in the builders, and that of a row's fixed part.
@@ -155,7 +156,7 @@ impl TableWriter {
             file: DataFileWriter::new(&definition)?,
             definition,
             keys: KeyColumns::new(view),
-            own: [Timestamp, Int64, Int32, String, Int32, Int64, Int64, Int64]
+            own: [Timestamp, Int64, Int32, String, String, Int32, Int64, Int64, Int64]
                 .map(|ty| ColumnBuilder::new(FeatureType::Scalar(ty))),
             statuses: ColumnBuilder::new(FeatureType::Vector(ElementType::Int8, 1)),
             features: schema.columns().iter().map(|it| ColumnBuilder::new(it.ty)).collect(),
@@ -183,11 +184,13 @@ impl TableWriter {
         let mut row_statuses = vec![0; sources.len()];
         for (row, place) in part.locate_rows(keys.len()).into_iter().enumerate() {
             self.keys.push(keys.get(row))?;
-            let [times, ids, rows, services, regions, revisions, stalenesses, ttls] = &mut self.own;
+            let [times, ids, rows, services, roles, regions, revisions, stalenesses, ttls] =
+                &mut self.own;
             times.push(&lookup.time.micros().to_le_bytes())?;
             ids.push(&part.id.to_le_bytes())?;
             rows.push_optional((!is_shared).then_some((row as u32).to_le_bytes()))?;
             services.push(lookup.service.as_bytes())?;
+            roles.push_optional(selected.view.role.as_ref().map(Name::as_str))?;
             regions.push(&part.region.to_le_bytes())?;
             revisions.push(&response.revision.to_le_bytes())?;
             stalenesses.push_optional(staleness.map(u64::to_le_bytes))?;

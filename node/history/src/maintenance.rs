@@ -22,8 +22,12 @@ use anyhow::{Context as _, bail};
 use arrow_array::{BooleanArray, RecordBatch};
 use arrow_select::filter::filter_record_batch;
 use bytes::Bytes;
-use proto::{environment::Clock, id::RegionId};
+use proto::{
+    environment::Clock,
+    id::{RegionId, ViewId},
+};
 use raft::{group::BlockingExecutor, placement::archive::ArchiveCommand};
+use registry::Registry;
 use rows::{Erasures, Fold};
 use runtime::workers::record_error;
 use std::{
@@ -69,11 +73,12 @@ async fn maintain_tables(history: &History) -> anyhow::Result<()> {
         let maintain = async {
             let mut maintenance = TableMaintenance::open(history, definition).await?;
             if let TableId::View(id) = maintenance.definition.id {
-                let view = catalog.view(id).expect("its table was found in this catalog");
+                let view = catalog.current_view(id).expect("its table was found in this catalog");
                 let (retention, lookups) =
                     (view.view.history(), TableDefinition::for_lookups(view, &catalog));
                 let mut lookups = TableMaintenance::open(history, lookups).await?;
                 maintenance.erase(&mut lookups).await?;
+                maintenance.drop_generations(id, catalog.registry()).await?;
                 let expired_before =
                     retention.map(|it| history.now_millis().saturating_sub(to_millis(it)));
                 lookups.clear(expired_before.unwrap_or(settled_before)).await?;
@@ -98,7 +103,7 @@ async fn maintain_tables(history: &History) -> anyhow::Result<()> {
                         .archive
                         .positions
                         .values()
-                        .all(|it| it.skipped_views.contains(&id)) =>
+                        .all(|it| it.skipped_views.contains(&view.view.id)) =>
                     {
                         maintenance.clear(settled_before).await?;
                     }
@@ -145,6 +150,10 @@ fn to_millis(duration: Duration) -> u64 {
 
 fn archived_at(file: &AddFile) -> u64 {
     FileTag::ArchivedAt.get(file).unwrap_or(file.modification_time)
+}
+
+fn generation_of(file: &AddFile) -> Option<u64> {
+    FileTag::Generation.get(file)
 }
 
 /// Says which rows stay. It gets the index of a file, the number of the first row in that file, and the rows.
@@ -214,6 +223,21 @@ impl TableMaintenance {
         Ok(())
     }
 
+    /// Drops the files of abandoned replacements, and of generations that ended before the view's `history`.
+    async fn drop_generations(&mut self, view: ViewId, registry: &Registry) -> anyhow::Result<()> {
+        let needed = match registry.generations.get(&view) {
+            Some(all) => all.switches().map(|it| it.generation).chain(all.stored()).collect(),
+            None => BTreeSet::from([view]),
+        };
+        let mut files = self.own_files();
+        files.retain(|file| {
+            let generation = generation_of(file).map_or(view, |id| ViewId(id as u32));
+            // This node may not know a new one yet.
+            generation < registry.next_ids.view && !needed.contains(&generation)
+        });
+        self.drop_files(&files).await
+    }
+
     /// Replaces the files that are older than `retention` by those of their rows that still decide a value.
     /// `record_gap` gets the time before which examples no longer have all their changes.
     async fn fold(
@@ -228,9 +252,11 @@ impl TableMaintenance {
         let is_due = |file: &AddFile| {
             FileTag::Folded.get(file).is_none() && archived_at(file) + retention / 10 * 11 <= now
         };
-        if !files.iter().any(is_due) {
+        // No row replaces one of another generation. The next maintenance takes the next one.
+        let Some(generation) = files.iter().find(|file| is_due(file)).map(generation_of) else {
             return Ok(());
-        }
+        };
+        files.retain(|file| generation_of(file) == generation);
         let row_counts =
             Vec::from_iter(files.iter().map(|file| FileTag::Rows.get(file).unwrap_or(0) as usize));
         let mut fold = Fold::new(&self.definition, &row_counts, self.config.batch_bytes);
@@ -256,23 +282,30 @@ impl TableMaintenance {
     async fn clear(&mut self, before_millis: u64) -> anyhow::Result<()> {
         let mut files = self.own_files();
         files.retain(|file| archived_at(file) < before_millis);
+        self.drop_files(&files).await
+    }
+
+    async fn drop_files(&mut self, files: &[AddFile]) -> anyhow::Result<()> {
         if files.is_empty() {
             return Ok(());
         }
         let name = self.new_name();
-        self.commit_replacement("DELETE", name, &files, Vec::new()).await
+        self.commit_replacement("DELETE", name, files, Vec::new()).await
     }
 
     /// Merges the small files of each period that has ended.
     async fn compact(&mut self) -> anyhow::Result<()> {
         let period = to_millis(self.config.compact_every).max(1);
-        let mut periods = BTreeMap::<u64, Vec<AddFile>>::new();
+        let mut periods = BTreeMap::<(u64, Option<u64>), Vec<AddFile>>::new();
         for file in self.own_files() {
             if file.size < self.config.batch_bytes as u64 && FileTag::Folded.get(&file).is_none() {
-                periods.entry(archived_at(&file) / period).or_default().push(file);
+                periods
+                    .entry((archived_at(&file) / period, generation_of(&file)))
+                    .or_default()
+                    .push(file);
             }
         }
-        periods.split_off(&(self.now_millis() / period));
+        periods.split_off(&(self.now_millis() / period, None));
         for files in periods.values().filter(|files| files.len() > 1) {
             self.replace("OPTIMIZE", files, None).await?;
         }
@@ -345,8 +378,9 @@ impl TableMaintenance {
         for (index, file) in files.iter().enumerate() {
             let (bytes, definition, filter) =
                 (self.download(file).await?, Arc::clone(&self.definition), filter.cloned());
-            let (is_last, max_bytes, name) =
-                (index + 1 == files.len(), self.config.batch_bytes, name.take());
+            // A file has rows of one generation.
+            let is_last = files.get(index + 1).map(generation_of) != Some(generation_of(file));
+            let (max_bytes, name) = (self.config.batch_bytes, name.take());
             let copy = move || {
                 let mut first_row = 0;
                 for batch in read_batches(bytes, &definition.schema)? {
@@ -371,6 +405,9 @@ impl TableMaintenance {
                 self.table.folder.join(&add.path).put(bytes).await?;
                 FileTag::ArchivedAt
                     .set(&mut add, files[..=index].iter().map(archived_at).max().unwrap_or(0));
+                if let Some(generation) = generation_of(file) {
+                    FileTag::Generation.set(&mut add, generation);
+                }
                 if files.iter().all(|file| FileTag::Folded.get(file).is_some()) {
                     FileTag::Folded.set(&mut add, 1);
                 }

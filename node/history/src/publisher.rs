@@ -74,9 +74,9 @@ impl<'a> Publisher<'a> {
     async fn publish(&mut self, placement: &Placement) -> anyhow::Result<()> {
         let (archive, catalog) = (&placement.archive, self.history.shards.catalog());
         let views = catalog
-            .views()
+            .current_views()
             .filter(|it| it.view.history().is_some() && it.regions.contains(&self.history.region));
-        let views: BTreeSet<ViewId> = views.map(|it| it.view.id).collect();
+        let views: BTreeSet<ViewId> = views.map(|it| it.definition.id).collect();
         // Each view has a table, also without changes: a reader must not take a missing table for an empty one.
         let tables =
             views.iter().copied().map(TableId::View).chain([TableId::Gaps, TableId::Delays]);
@@ -168,7 +168,10 @@ impl<'a> Publisher<'a> {
         batch: u64,
         lost: &str,
     ) -> anyhow::Result<()> {
-        self.history.propose(ArchiveCommand::Rebuild { views: views.clone(), batch }).await??;
+        let catalog = self.history.shards.catalog();
+        let generations = catalog.views().filter(|it| views.contains(&it.definition.id));
+        let views = generations.map(|it| it.view.id).collect();
+        self.history.propose(ArchiveCommand::Rebuild { views, batch }).await??;
         tracing::error!(
             lost,
             root = self.root.url(),
@@ -232,10 +235,11 @@ struct Commit<'a> {
 }
 
 impl Commit<'_> {
-    /// Another region may have committed a newer schema than this node knows.
+    /// Another region may have committed a newer schema than this node knows. A later release may add columns.
     fn has_schema(&self, table: &DeltaTable) -> bool {
-        let version = table.snapshot.metadata.as_ref().map(Metadata::schema_version);
-        version >= Some(self.definition.schema_version)
+        let age =
+            table.snapshot.metadata.as_ref().map(|it| (it.schema_version(), it.column_count()));
+        age >= Some((self.definition.schema_version, self.definition.schema.fields().len()))
     }
 }
 
@@ -245,7 +249,10 @@ fn find_definition(
     files: &[(u64, AddFile)],
     catalog: &Catalog,
 ) -> anyhow::Result<Option<TableDefinition>> {
-    if matches!(id, TableId::View(view) | TableId::Lookups(view) if catalog.was_removed(view)) {
+    if let TableId::View(view) | TableId::Lookups(view) = id
+        && catalog.was_removed(view)
+        && catalog.current_view(view).is_none()
+    {
         return Ok(None);
     }
     let needed = files.iter().filter_map(|(_, file)| FileTag::SchemaVersion.get(file)).max();

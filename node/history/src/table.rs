@@ -50,8 +50,8 @@ impl TableDefinition {
         match id {
             TableId::Gaps => Some(Self::gaps()),
             TableId::Delays => Some(Self::delays()),
-            TableId::View(view) => Some(Self::for_view(catalog.view(view)?, catalog)),
-            TableId::Lookups(view) => Some(Self::for_lookups(catalog.view(view)?, catalog)),
+            TableId::View(view) => Some(Self::for_view(catalog.current_view(view)?, catalog)),
+            TableId::Lookups(view) => Some(Self::for_lookups(catalog.current_view(view)?, catalog)),
         }
     }
 
@@ -82,13 +82,14 @@ impl TableDefinition {
             (WRITE_TIME, DataType::Int64),
             (ORIGIN, DataType::Int32),
             ("_shard", DataType::Int32),
+            ("_generation", DataType::Int64),
             (VALUE_REGION, DataType::Int32),
             (DELETED, DataType::Boolean),
             (ERASED, DataType::Boolean),
             (BACKFILL, DataType::Boolean),
             (NULLS, list_type(DataType::Utf8)),
         ];
-        Self::with_features(TableId::View(view.view.id), &view_path(view, catalog), view, own)
+        Self::with_features(TableId::View(view.definition.id), &view_path(view, catalog), view, own)
     }
 
     pub fn for_lookups(view: &CatalogView, catalog: &Catalog) -> Self {
@@ -97,6 +98,7 @@ impl TableDefinition {
             ("_lookup_id", DataType::Int64),
             ("_row", DataType::Int32),
             ("_service", DataType::Utf8),
+            ("_role", DataType::Utf8),
             ("_region", DataType::Int32),
             ("_revision", DataType::Int64),
             ("_staleness_us", DataType::Int64),
@@ -104,7 +106,7 @@ impl TableDefinition {
             ("_statuses", list_type(DataType::Int8)),
         ];
         let path = view_path(view, catalog).replacen("views/", "lookups/", 1);
-        Self::with_features(TableId::Lookups(view.view.id), &path, view, own)
+        Self::with_features(TableId::Lookups(view.definition.id), &path, view, own)
     }
 
     /// Features come last, so that a new one is added at the end.
@@ -139,7 +141,7 @@ impl TableDefinition {
 
 /// The folder of a view's table. It has the id, because a view that is created again has other rows.
 pub fn view_path(view: &CatalogView, catalog: &Catalog) -> String {
-    let view = &view.view;
+    let view = &view.definition;
     let project = &catalog.registry().projects[&view.project];
     format!("views/{project}/{}-v{}-{}", view.name, view.version, view.id)
 }

@@ -86,7 +86,7 @@ pub fn plan_source(catalog: &Catalog, source: &Arc<Source>) -> SourceReadPlan {
     SourceReadPlan {
         source: Arc::clone(source),
         project: catalog.registry().projects[&source.project].clone(),
-        views: catalog.views().filter_map(fed_view).collect(),
+        views: catalog.current_views().filter_map(fed_view).collect(),
     }
 }
 

@@ -151,8 +151,14 @@ impl LocalShardReader {
     }
 
     fn read_statuses(&self, request: &NodeFetchRequest) -> ShardStatusBeforeRead {
+        // A gateway that has missed a replacement must not take the dropped rows for missing ones.
+        let is_dropped = {
+            let catalog = self.catalogs.borrow();
+            let mut layouts = request.fetch.groups.iter().flat_map(|group| &group.views);
+            layouts.any(|layout| catalog.was_removed(layout.view()))
+        };
         ShardStatusBeforeRead {
-            statuses: self.table.read(),
+            statuses: if is_dropped { Arc::default() } else { self.table.read() },
             coverages: request
                 .shards()
                 .map(|shard| self.token_coverage(&request.token, shard))

@@ -92,6 +92,11 @@ impl ViewScanner for ShardScanner {
     async fn scan(&self, view: ViewId, shard: ShardId) -> Result<Box<dyn RecordStream>, ApiError> {
         let me = self.region.node_id();
         let catalog = self.reader.catalog();
+        if catalog.was_removed(view) {
+            let message =
+                "the view was removed or replaced, and this gateway does not know that yet";
+            return Err(ApiError::new(ErrorReason::RevisionChanged, message));
+        }
         let catalog_view = catalog.view(view);
         if catalog_view.is_some_and(|view| !view.regions.contains(&self.region.id())) {
             let message =

@@ -18,7 +18,10 @@ use std::{collections::BTreeSet, time::Duration};
 use wire::v1;
 
 impl AdminHandler {
-    pub(super) fn backup_definitions(&self) -> Result<v1::BackUpRegistryResponse, ApiError> {
+    pub(super) fn backup_definitions(
+        &self,
+        age_micros: u64,
+    ) -> Result<v1::BackUpRegistryResponse, ApiError> {
         let catalog = self.node.global.catalog();
         let (registry, record) = (catalog.registry(), founding(catalog.cluster_settings())?);
         if let Some(progress) = &registry.restore_progress {
@@ -27,8 +30,10 @@ impl AdminHandler {
         let residencies: BTreeSet<ResidencyId> =
             registry.views.values().map(|view| view.residency).collect();
         // A clock is at most this far ahead, so no row of the backup has a later write time.
-        let latest_millis =
-            self.node.components.clock.now().wall_millis() + record.max_offset_millis;
+        let now_millis = self.node.components.clock.now().wall_millis();
+        let latest_millis = now_millis + record.max_offset_millis;
+        let registry =
+            registry.with_generations_at(now_millis.saturating_sub(age_micros / 1_000))?;
         Ok(v1::BackUpRegistryResponse {
             cluster_id: record.id.to_string(),
             cluster_name: record.name.clone(),

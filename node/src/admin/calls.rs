@@ -253,10 +253,10 @@ impl AdminCallHandler<v1::BackUpRegistryRequest> for AdminHandler {
     async fn handle(
         &self,
         context: &AdminContext,
-        _: v1::BackUpRegistryRequest,
+        request: v1::BackUpRegistryRequest,
     ) -> Result<v1::BackUpRegistryResponse> {
         context.note.write("back up all definitions");
-        self.backup_definitions()
+        self.backup_definitions(request.age_us)
     }
 }
 
@@ -367,5 +367,57 @@ impl AdminCallHandler<v1::DescribeTrainingSetRequest> for AdminHandler {
     ) -> Result<v1::DescribeTrainingSetResponse> {
         context.caller.require_in_project(Permission::See, &request.project)?;
         self.describe_training_set(&request)
+    }
+}
+
+impl AdminCallHandler<v1::BeginReplacementRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::BeginReplacementRequest,
+    ) -> Result<v1::BeginReplacementResponse> {
+        self.begin_replacement(context, &request).await
+    }
+}
+
+impl AdminCallHandler<v1::RenewReplacementRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::RenewReplacementRequest,
+    ) -> Result<v1::ReplacementResponse> {
+        Ok(v1::ReplacementResponse { revision: self.renew_replacement(context, &request).await?.0 })
+    }
+}
+
+impl AdminCallHandler<v1::CompleteReplacementRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::CompleteReplacementRequest,
+    ) -> Result<v1::CompleteReplacementResponse> {
+        self.complete_replacement(context, &request).await
+    }
+}
+
+impl AdminCallHandler<v1::CancelReplacementRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::CancelReplacementRequest,
+    ) -> Result<v1::ReplacementResponse> {
+        Ok(v1::ReplacementResponse {
+            revision: self.cancel_replacement(context, &request).await?.0,
+        })
+    }
+}
+
+impl AdminCallHandler<v1::UndoReplacementRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::UndoReplacementRequest,
+    ) -> Result<v1::ReplacementResponse> {
+        Ok(v1::ReplacementResponse { revision: self.undo_replacement(context, &request).await?.0 })
     }
 }

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use futures::future::join_all;
 use gateway::{
     access::{Caller, Permission},
-    catalog::GatewayServiceColumn,
+    catalog::{GatewayServiceColumn, GatewayView},
     error::ApiError,
     write::backfill::BackfillBatch,
 };
@@ -22,7 +22,7 @@ use proto::{
     reason::ErrorReason,
     time::EventTime,
 };
-use registry::{Catalog, catalog::CatalogView, region::Region};
+use registry::{Catalog, catalog::CatalogView, generation::Switch, region::Region};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Weak, time::Duration};
 use tokio::time::timeout;
@@ -238,7 +238,7 @@ impl AdminHandler {
         };
 
         let mut tables = Vec::new();
-        for view in catalog.views().filter(|view| view.view.history().is_some()) {
+        for view in catalog.current_views().filter(|view| view.view.history().is_some()) {
             let name = catalog.registry().projects[&view.view.project].as_str();
             if caller.can_see(name) && (project.is_empty() || project == name) {
                 tables.extend(list_tables(view, &catalog, &reports));
@@ -303,7 +303,9 @@ impl AdminHandler {
         };
         result.map_err(|error| {
             let reason = match error {
-                BackfillError::NoHistory(_) => ErrorReason::InvalidRequest,
+                BackfillError::NoHistory(_) | BackfillError::BeforeHistory(_) => {
+                    ErrorReason::InvalidRequest
+                }
                 BackfillError::NotHeldHere(_) => ErrorReason::NotHeldHere,
                 BackfillError::DiskFull(_) => ErrorReason::NearlyFull,
                 BackfillError::Failed(_) => ErrorReason::NotReady,
@@ -336,9 +338,10 @@ impl AdminHandler {
                 ApiError::new(ErrorReason::RevisionChanged, "a view was just removed; try again")
             };
             let view = catalog.view(column.view.id).ok_or_else(removed)?;
+            let described = describe_view(view, &column.view, &catalog);
             let index =
-                response.views.iter().position(|it| it.id == view.view.id.0).unwrap_or_else(|| {
-                    response.views.push(describe_view(view, &catalog));
+                response.views.iter().position(|it| *it == described).unwrap_or_else(|| {
+                    response.views.push(described);
                     response.views.len() - 1
                 });
             response
@@ -373,8 +376,8 @@ fn list_tables(
     })
 }
 
-fn describe_view(view: &CatalogView, catalog: &Catalog) -> v1::TrainingView {
-    let keys = view.entity.keys.iter();
+fn describe_view(view: &CatalogView, read: &GatewayView, catalog: &Catalog) -> v1::TrainingView {
+    let keys = view.entity.keys.iter().zip(&read.entity.keys);
     // A decommissioned region no longer holds the view, but its tables have what it accepted.
     let residency = catalog.registry().residencies.get(&view.view.residency);
     let regions = catalog
@@ -382,19 +385,33 @@ fn describe_view(view: &CatalogView, catalog: &Catalog) -> v1::TrainingView {
         .regions
         .values()
         .filter(|it| residency.is_none_or(|set| set.contains(&it.id)));
+    let switches = catalog
+        .registry()
+        .generations
+        .get(&view.definition.id)
+        .into_iter()
+        .flat_map(|it| it.switches());
+    let describe_switch = |switch: &Switch| v1::TrainingSwitch {
+        generation: switch.generation.0,
+        at_us: switch.at_millis.cast_signed() * 1_000,
+        revision: switch.revision.0,
+    };
     v1::TrainingView {
         name: view.view.label(),
-        id: view.view.id.0,
+        id: view.definition.id.0,
         path: view.view.history().map(|_| view_path(view, catalog)).unwrap_or_default(),
         keys: keys
-            .map(|key| v1::TrainingKey {
-                name: key.name.to_string(),
+            .map(|(key, in_lookups)| v1::TrainingKey {
+                name: in_lookups.name.to_string(),
+                table_column: key.name.to_string(),
                 r#type: key.ty.as_str().into(),
             })
             .collect(),
         ttl_us: view.view.settings.ttl.span().map(|ttl| ttl.millis() * 1_000),
         regions: regions.map(|region| region.settings.name.to_string()).collect(),
         residency: view.view.residency.0.into(),
+        role: read.role.as_ref().map(ToString::to_string).unwrap_or_default(),
+        switches: switches.map(describe_switch).collect(),
     }
 }
 

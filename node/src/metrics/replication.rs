@@ -138,15 +138,17 @@ fn encode_record_counts(
         encoder.encode_descriptor("atoll_merge_conflicts", help, None, MetricType::Counter)?;
     let mut all_conflicts: BTreeMap<_, u64> = catalog
         .views()
-        .map(|view| view.view.id)
+        .map(|view| view.view.label())
         .filter(|_| catalog.registry().regions.len() > 1)
         .map(|view| (view, 0))
         .collect();
-    all_conflicts.extend(&counts.conflicts);
-    for (view, cells) in all_conflicts {
-        let catalog_view = catalog.view(view);
+    for (view, cells) in &counts.conflicts {
+        let catalog_view = catalog.view_or_successor(*view);
         let label =
             catalog_view.map_or_else(|| view.to_string(), |catalog_view| catalog_view.view.label());
+        *all_conflicts.entry(label).or_default() += cells;
+    }
+    for (label, cells) in all_conflicts {
         ConstCounter::new(cells).encode(family.encode_family(&[("view", label)])?)?;
     }
     Ok(())

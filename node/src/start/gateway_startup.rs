@@ -8,6 +8,7 @@ use crate::{
         history::{ArchiveReporter, ErasureFinder},
         lag_collector::LagCollector,
         registry_handler::RegistryHandler,
+        replacements::{CountRows, ReplacementChecker, ReportStaleness},
         replica_positions::PositionCollector,
         row_explainer::RowExplainer,
         tokens::TokenHandler,
@@ -215,7 +216,10 @@ fn start_admin(
     peers.register(admin.position_collector.clone());
     peers.register(admin.lag_collector.clone());
     peers.register(Arc::clone(&admin.source_operator));
-    Ok((guard, Arc::new(admin)))
+    let admin = Arc::new(admin);
+    peers.register::<ReportStaleness>(ReplacementChecker(Arc::downgrade(&admin)));
+    peers.register::<CountRows>(ReplacementChecker(Arc::downgrade(&admin)));
+    Ok((guard, admin))
 }
 
 fn new_metrics(

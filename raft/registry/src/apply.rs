@@ -3,6 +3,7 @@
 
 use super::{
     command::{RegistryCommand, RegistryOutcome, RegistryRequest},
+    generation::GenerationChange,
     plan::{OmittedObjects, RegistryPlan},
     quota::Quota,
     region::{ClusterSettings, Region, RegionConfig, RegionState, RegionalGroup},
@@ -33,7 +34,14 @@ impl Registry {
         let mut next = self.clone();
         // The system itself sends these commands regularly. In the history, they would replace the
         // changes of people.
-        let is_regular = matches!(command.request, RegistryRequest::RecordRestoreProgress { .. });
+        let is_regular = matches!(
+            command.request,
+            RegistryRequest::RecordRestoreProgress { .. }
+                | RegistryRequest::ChangeGeneration {
+                    change: GenerationChange::Renew { .. } | GenerationChange::Expire,
+                    ..
+                }
+        );
         let raises_watermarks =
             matches!(command.request, RegistryRequest::RaiseExpiryWatermarks { .. });
         let changes_definitions = command.request.changes_definitions();
@@ -141,6 +149,9 @@ impl Registry {
             RegistryRequest::Restore { source, registry } => self.begin_restore(source, *registry),
             RegistryRequest::RecordRestoreProgress { backup_id, loaded_parts } => {
                 self.record_restore_progress(&backup_id, loaded_parts)
+            }
+            RegistryRequest::ChangeGeneration { view, change } => {
+                self.change_generation(view, change, at_millis)
             }
             RegistryRequest::RecordNodeRemoval { node } => Ok(self.access.record_removal(node)),
             RegistryRequest::UseJoinToken { id, node } => {

@@ -157,10 +157,14 @@ impl Registry {
                     view.is_some_and(|view| usize::from(column.feature.0) < view.features.len())
                 })
         });
+        let generations = self.generations.iter().all(|(view, generations)| {
+            self.views.contains_key(view) && generations.stored().all(|id| id < self.next_ids.view)
+        });
         let last = self.projects.keys().last();
         entities
             && sources
             && views
+            && generations
             && services
             && last.is_none_or(|last| *last < self.next_ids.project)
     }
@@ -220,6 +224,7 @@ impl Registry {
             }
         }
         self.views = backup_registry.views;
+        self.generations = backup_registry.generations;
         self.services = backup_registry.services;
         self.quotas = backup_registry.quotas;
         // Objects name the revisions that created them, so the numbering continues.

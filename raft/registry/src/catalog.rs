@@ -28,7 +28,10 @@ use std::{
 pub struct Catalog {
     registry: Registry,
     projects: BTreeMap<Name, Arc<CatalogProject>>,
+    /// Each stored generation of each view, by its id.
     views: BTreeMap<ViewId, Arc<CatalogView>>,
+    /// The view of each generation that was served earlier.
+    owners: BTreeMap<ViewId, ViewId>,
 }
 
 /// The names of one project's objects.
@@ -38,15 +41,18 @@ pub struct CatalogProject {
     pub name: Name,
     pub quota: Quota,
     pub entities: BTreeMap<Name, EntityId>,
-    /// Views by name, then version.
+    /// The current generations of the views, by name and then version.
     pub views: BTreeMap<Name, BTreeMap<u16, ViewId>>,
     pub services: BTreeMap<Name, Arc<CatalogService>>,
 }
 
-/// One version of a view with everything that lookups and writes need.
+/// One [generation](super::generation) of one version of a view, with everything that lookups and writes need.
 #[derive(Debug)]
 pub struct CatalogView {
+    /// Its id is that of the generation, which rows have.
     pub view: Arc<View>,
+    /// The same with the id that the registry and the history know.
+    pub definition: Arc<View>,
     pub entity: Arc<Entity>,
     /// The regions that hold the view.
     pub regions: BTreeSet<RegionId>,
@@ -71,7 +77,7 @@ pub struct CatalogService {
 /// One column of a service.
 #[derive(Debug, Clone)]
 pub struct CatalogColumn {
-    /// The view and feature that the column is read from.
+    /// The generation and feature that the column is read from.
     pub source: ServiceColumn,
     /// The name in responses: `view:feature`.
     pub name: Arc<str>,
@@ -83,24 +89,26 @@ impl Catalog {
     /// Builds the catalog of a registry. It shares unchanged views with the catalog `previous`, of an
     /// earlier revision.
     pub fn from_registry(registry: &Registry, previous: &Self) -> Self {
-        let views = registry.views.iter().map(|(id, view)| {
+        let (mut views, mut owners) = (BTreeMap::new(), BTreeMap::new());
+        for (id, view) in &registry.views {
             let regions = registry.residency_regions(view.residency);
-            let present = previous.views.get(id);
-            let unchanged =
-                present.filter(|old| Arc::ptr_eq(&old.view, view) && old.regions == regions);
-            (
-                *id,
-                unchanged
-                    .cloned()
-                    .unwrap_or_else(|| Arc::new(catalog_view(registry, view, regions))),
-            )
-        });
-        let views = views.collect();
+            let generations = registry.generations.get(id);
+            for generation in generations.map_or(vec![*id], |it| it.stored().collect()) {
+                let present = previous.views.get(&generation);
+                let unchanged = present
+                    .filter(|old| Arc::ptr_eq(&old.definition, view) && old.regions == regions);
+                let build = || Arc::new(catalog_view(registry, view, generation, regions.clone()));
+                views.insert(generation, unchanged.cloned().unwrap_or_else(build));
+            }
+            owners.extend(
+                generations.iter().flat_map(|it| &it.earlier).map(|it| (it.generation, *id)),
+            );
+        }
         let projects = registry
             .projects
             .iter()
             .map(|(id, name)| (name.clone(), Arc::new(catalog_project(registry, *id, name))));
-        Self { projects: projects.collect(), views, registry: registry.clone() }
+        Self { projects: projects.collect(), views, owners, registry: registry.clone() }
     }
 
     pub fn revision(&self) -> Revision {
@@ -149,18 +157,35 @@ impl Catalog {
         })
     }
 
-    /// Finds a view version by id.
+    /// Finds the current generation of a view by the id of its definition.
+    pub fn current_view(&self, definition: ViewId) -> Option<&Arc<CatalogView>> {
+        let generation = self.registry.current_generation(definition);
+        self.views.get(&generation).filter(|it| it.definition.id == definition)
+    }
+
+    /// Like [`Self::view`]. For a generation whose rows are dropped, it returns the current one of its view.
+    pub fn view_or_successor(&self, id: ViewId) -> Option<&Arc<CatalogView>> {
+        self.view(id).or_else(|| self.current_view(*self.owners.get(&id)?))
+    }
+
+    /// Finds a stored generation by its id.
     #[inline]
     pub fn view(&self, id: ViewId) -> Option<&Arc<CatalogView>> {
         self.views.get(&id)
     }
 
-    /// Whether a view existed and was removed. Data that still arrives for a removed view is
+    /// Whether a generation existed and was dropped. Data that still arrives for a removed view is
     /// dropped, but data for a view that this revision does not know yet has to wait.
     pub fn was_removed(&self, id: ViewId) -> bool {
         id < self.registry.next_ids.view && id.0 > 0 && !self.views.contains_key(&id)
     }
 
+    /// The generation of each view that lookups read.
+    pub fn current_views(&self) -> impl Iterator<Item = &Arc<CatalogView>> {
+        self.registry.views.keys().filter_map(|id| self.current_view(*id))
+    }
+
+    /// All stored generations of all views.
     pub fn views(&self) -> impl Iterator<Item = &Arc<CatalogView>> {
         self.views.values()
     }
@@ -212,7 +237,17 @@ impl CatalogView {
     }
 }
 
-fn catalog_view(registry: &Registry, view: &Arc<View>, regions: BTreeSet<RegionId>) -> CatalogView {
+fn catalog_view(
+    registry: &Registry,
+    definition: &Arc<View>,
+    id: ViewId,
+    regions: BTreeSet<RegionId>,
+) -> CatalogView {
+    let view = &if id == definition.id {
+        Arc::clone(definition)
+    } else {
+        Arc::new(View { id, ..View::clone(definition) })
+    };
     let default = |feature: &Feature| {
         let value = feature.default.as_ref()?.value(feature.ty()).ok()?;
         value.encode(feature.ty()).ok().map(Bytes::from)
@@ -225,6 +260,7 @@ fn catalog_view(registry: &Registry, view: &Arc<View>, regions: BTreeSet<RegionI
         defaults: view.features.iter().map(default).collect(),
         features: names.map(|(index, feature)| (feature.name.clone(), feature_id(index))).collect(),
         view: view.clone(),
+        definition: definition.clone(),
     }
 }
 
@@ -241,7 +277,8 @@ fn catalog_project(registry: &Registry, id: ProjectId, name: &Name) -> CatalogPr
         project.entities.insert(entity.name.clone(), entity.id);
     }
     for view in registry.views.values().filter(|view| view.project == id) {
-        project.views.entry(view.name.clone()).or_default().insert(view.version, view.id);
+        let generation = registry.current_generation(view.id);
+        project.views.entry(view.name.clone()).or_default().insert(view.version, generation);
     }
     for service in registry.services.values().filter(|service| service.project == id) {
         project.services.insert(service.name.clone(), Arc::new(catalog_service(registry, service)));
@@ -251,8 +288,8 @@ fn catalog_project(registry: &Registry, id: ProjectId, name: &Name) -> CatalogPr
 
 fn catalog_service(registry: &Registry, service: &Service) -> CatalogService {
     let columns = service.columns.iter().enumerate().map(|(index, source)| CatalogColumn {
-        source: *source,
-        name: registry.column_name(*source).into(),
+        source: ServiceColumn { view: registry.current_generation(source.view), ..source.clone() },
+        name: registry.column_name(source).into(),
         ty: service.types[index],
     });
     CatalogService {

@@ -2,7 +2,7 @@
 //! that read them.
 
 use super::{
-    reference::{FeatureReference, ViewReference},
+    reference::{FeatureReference, Role, ViewReference},
     state::{Feature, Registry, Service, ServiceColumn, View, feature_id},
 };
 use proto::{
@@ -12,7 +12,10 @@ use proto::{
     suggestion,
     types::FeatureType,
 };
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 impl Registry {
     /// Returns the columns that a reference selects now. `*` selects all features that are not
@@ -23,10 +26,12 @@ impl Registry {
         reference: &FeatureReference,
     ) -> Result<Vec<ServiceColumn>, RequestError> {
         let view = self.find_view(project, reference)?;
+        reference.role.iter().try_for_each(|role| self.check_role(role, view))?;
         let column = |id, feature: &Feature, name: &Name| ServiceColumn {
             view: view.id,
             feature: id,
             name: feature.names.iter().position(|other| other == name).unwrap_or(0),
+            role: reference.role.clone(),
         };
         let Some(name) = &reference.feature else {
             let current =
@@ -45,6 +50,30 @@ impl Registry {
             suggestion::suggest_names(name.as_str(), names, "its features")
         );
         Err(RequestError::new(ErrorReason::UnknownFeature, message))
+    }
+
+    fn check_role(&self, role: &Role, view: &View) -> Result<(), RequestError> {
+        let entity = &self.entities[&view.entity];
+        let keys = Vec::from_iter(entity.keys.iter().map(|key| &key.name));
+        let names = BTreeSet::from_iter(keys.iter().map(|key| role.key_name(key)));
+        let problem = match role.keys.keys().find(|name| !keys.contains(name)) {
+            Some(name) => {
+                let hint = suggestion::suggest_names(
+                    name.as_str(),
+                    keys.iter().map(|key| key.as_str()),
+                    "its keys",
+                );
+                format!("entity {} has no join key {name}; {hint}", entity.name)
+            }
+            None if names.len() < keys.len() => {
+                "two join keys have the same name; give each its own".to_owned()
+            }
+            None => return Ok(()),
+        };
+        Err(RequestError::new(
+            ErrorReason::InvalidDefinition,
+            format!("role {}: {problem}", role.name),
+        ))
     }
 
     fn find_view(
@@ -96,7 +125,8 @@ impl Registry {
             let view = &self.views[&column.view];
             FeatureReference {
                 view: ViewReference { name: view.name.clone(), version: Some(view.version) },
-                feature: Some(self.feature_name(*column).clone()),
+                feature: Some(self.feature_name(column).clone()),
+                role: column.role.clone(),
             }
         };
         columns.iter().map(reference).collect()
@@ -133,7 +163,7 @@ impl Registry {
     }
 
     /// The present type of the feature that a service's column is read from.
-    pub(super) fn type_of_column(&self, column: ServiceColumn) -> FeatureType {
+    pub(super) fn type_of_column(&self, column: &ServiceColumn) -> FeatureType {
         self.views[&column.view].features[usize::from(column.feature.0)].ty()
     }
 
@@ -143,17 +173,27 @@ impl Registry {
             .columns
             .iter()
             .zip(&service.types)
-            .filter(|(column, ty)| self.type_of_column(**column) != **ty)
-            .map(|(column, ty)| (self.column_name(*column), *ty))
+            .filter(|(column, ty)| self.type_of_column(column) != **ty)
+            .map(|(column, ty)| (self.column_name(column), *ty))
             .collect()
     }
 
-    /// The name of a service's column in responses: `view:feature`.
-    pub fn column_name(&self, column: ServiceColumn) -> String {
-        format!("{}:{}", self.views[&column.view].name, self.feature_name(column))
+    /// The name of a service's column in responses: `view:feature`, or `role:feature`.
+    pub fn column_name(&self, column: &ServiceColumn) -> String {
+        let prefix = column.role.as_ref().map_or(&self.views[&column.view].name, |role| &role.name);
+        format!("{prefix}:{}", self.feature_name(column))
     }
 
-    fn feature_name(&self, column: ServiceColumn) -> &Name {
+    /// Which rows a column has, whichever version of its view it reads: the view, and the join keys that lookups give.
+    pub(super) fn describe_rows_of(&self, column: &ServiceColumn) -> String {
+        let view = &self.views[&column.view];
+        let renamed =
+            column.role.iter().flat_map(|role| &role.keys).filter(|(key, name)| key != name);
+        let keys = String::from_iter(renamed.map(|(key, name)| format!(" with {name} as {key}")));
+        format!("view {}{keys}", view.name)
+    }
+
+    fn feature_name(&self, column: &ServiceColumn) -> &Name {
         let feature = &self.views[&column.view].features[usize::from(column.feature.0)];
         feature.names.get(column.name).unwrap_or(&feature.name)
     }

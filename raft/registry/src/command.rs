@@ -6,6 +6,7 @@
 use super::{
     access::{AccessToken, ClusterSecurity, JoinedNode},
     definition::DefinitionFile,
+    generation::GenerationChange,
     plan::RegistryPlan,
     quota::Quota,
     region::{ClusterSettings, RegionConfig, RegionState},
@@ -62,6 +63,7 @@ pub enum RegistryRequest {
     },
     /// Applies definition files. The plan is made again, for the present revision.
     Apply {
+        /// Since version 8, services can have roles.
         definitions: Vec<DefinitionFile>,
         /// Whether objects that the files omit are removed.
         prune: bool,
@@ -155,6 +157,8 @@ pub enum RegistryRequest {
         /// The number of loaded parts.
         loaded_parts: u32,
     },
+    /// Takes a step in the replacement of a view's rows. Since version 8.
+    ChangeGeneration { view: ViewId, change: GenerationChange },
 }
 
 impl RegistryRequest {
@@ -166,6 +170,9 @@ impl RegistryRequest {
             | Self::Apply { .. }
             | Self::Rollback { .. }
             | Self::Restore { .. } => true,
+            Self::ChangeGeneration { change, .. } => {
+                !matches!(change, GenerationChange::Renew { .. })
+            }
             Self::AddRegion { .. }
             | Self::SetRegionState { .. }
             | Self::CreateRegionalGroup { .. }
@@ -221,5 +228,5 @@ pub enum RegistryOutcome {
 }
 
 impl state_machine::VersionedCommand for RegistryCommand {
-    const VERSION: u8 = 7;
+    const VERSION: u8 = 8;
 }

@@ -109,6 +109,7 @@ impl Registry {
             return Err(breaking_errors);
         }
         next.record_revisions(self, Revision(self.revision.0 + 1));
+        next.generations.retain(|view, _| next.views.contains_key(view));
         *self = next;
         let descriptions = plan.changes.iter().map(ToString::to_string).collect();
         Ok((descriptions, Some(plan)))

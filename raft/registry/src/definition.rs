@@ -195,7 +195,8 @@ pub struct ServiceDefinition {
     /// The name of the service.
     #[schemars(schema_with = "schema::name")]
     pub name: Name,
-    /// The features, in order: `view:feature`, `view@2:feature` or `view:*`.
+    /// The features, in order: `view:feature`, `view@2:feature` or `view:*`. To read a view under another name
+    /// and with other join keys, write `{ features: "view:*", as: seller, keys: { customer_id: seller_id } }`.
     #[schemars(schema_with = "schema::references")]
     pub features: Vec<FeatureReference>,
     /// The columns that `features` selected when the service was created, each as

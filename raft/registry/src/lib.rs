@@ -17,6 +17,7 @@ pub mod validate;
 pub mod yaml;
 
 pub mod access;
+pub mod generation;
 pub mod history;
 pub mod object;
 pub mod plan;
@@ -38,7 +39,7 @@ mod region_lifecycle;
 mod state_entries;
 
 pub mod catalog;
-#[cfg(feature = "testing")]
+#[cfg(any(test, feature = "testing"))]
 pub mod testing;
 
 pub use catalog::Catalog;

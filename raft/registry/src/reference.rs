@@ -2,8 +2,11 @@
 //! `view@2:feature`, `view:*`.
 
 use proto::name::Name;
-use serde::{Deserialize, Serialize};
-use std::{fmt, str::FromStr};
+use serde::{
+    Deserialize, Deserializer, Serialize, Serializer,
+    de::{self, value::MapAccessDeserializer},
+};
+use std::{collections::BTreeMap, fmt, str::FromStr};
 
 /// A view name with an optional version.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -14,12 +17,37 @@ pub struct ViewReference {
 }
 
 /// A reference to one feature of a view, or to all.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FeatureReference {
     pub view: ViewReference,
     /// The feature. `None`, written `*`, selects all features that are not deprecated.
     pub feature: Option<Name>,
+    /// Only the references of services can have one.
+    pub role: Option<Role>,
+}
+
+/// Another name and other join keys with which a service reads a view, such as `seller` for a view of customers.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Role {
+    /// It replaces the name of the view in the names of columns.
+    pub name: Name,
+    /// The name in lookups of each join key that has another one there.
+    pub keys: BTreeMap<Name, Name>,
+}
+
+impl Role {
+    /// The name of a join key in lookups.
+    pub fn key_name<'a>(&'a self, key: &'a Name) -> &'a Name {
+        self.keys.get(key).unwrap_or(key)
+    }
+}
+
+impl FeatureReference {
+    /// The text without the role.
+    pub fn without_role(&self) -> String {
+        format!("{}:{}", self.view, self.feature.as_ref().map_or("*", Name::as_str))
+    }
 }
 
 /// The error for a text that is not a reference.
@@ -69,7 +97,7 @@ impl FromStr for FeatureReference {
             "*" => None,
             name => Some(Name::new(name).map_err(|error| invalid(error.to_string()))?),
         };
-        Ok(Self { view: view.parse()?, feature })
+        Ok(Self { view: view.parse()?, feature, role: None })
     }
 }
 
@@ -84,20 +112,61 @@ impl fmt::Display for ViewReference {
 
 impl fmt::Display for FeatureReference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.view, self.feature.as_ref().map_or("*", Name::as_str))
+        f.write_str(&self.without_role())?;
+        self.role.iter().try_for_each(|role| write!(f, " as {}", role.name))
     }
 }
 
-impl TryFrom<String> for FeatureReference {
-    type Error = InvalidReferenceError;
-    fn try_from(text: String) -> Result<Self, Self::Error> {
-        text.parse()
+/// A reference with a role, as definition files have it.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RoleReference {
+    features: String,
+    #[serde(rename = "as")]
+    name: Name,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    keys: BTreeMap<Name, Name>,
+}
+
+impl Serialize for FeatureReference {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let features = self.without_role();
+        match self.role.clone() {
+            Some(Role { name, keys }) => {
+                RoleReference { features, name, keys }.serialize(serializer)
+            }
+            None => features.serialize(serializer),
+        }
     }
 }
 
-impl From<FeatureReference> for String {
-    fn from(reference: FeatureReference) -> Self {
-        reference.to_string()
+impl<'de> Deserialize<'de> for FeatureReference {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(ReferenceVisitor)
+    }
+}
+
+/// Unlike an untagged enum, it keeps the error of the form that was meant.
+struct ReferenceVisitor;
+
+impl<'de> de::Visitor<'de> for ReferenceVisitor {
+    type Value = FeatureReference;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("view:feature, or a mapping with features, as and keys")
+    }
+
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<Self::Value, E> {
+        text.parse().map_err(E::custom)
+    }
+
+    fn visit_map<A: de::MapAccess<'de>>(self, map: A) -> Result<Self::Value, A::Error> {
+        let RoleReference { features, name, keys } =
+            RoleReference::deserialize(MapAccessDeserializer::new(map))?;
+        Ok(FeatureReference {
+            role: Some(Role { name, keys }),
+            ..self.visit_str::<A::Error>(&features)?
+        })
     }
 }
 

@@ -55,6 +55,9 @@ impl Registry {
             return Err(region_error(ErrorReason::IncompatibleChange, message.to_lowercase()));
         }
         region.enter_state(new_state, revision);
+        if new_state == RegionState::Lost {
+            self.cancel_replacements_in(id);
+        }
         Ok(vec![format!("region {name}: {expected_state:?} → {new_state:?}").to_lowercase()])
     }
 
@@ -119,6 +122,9 @@ impl Registry {
             reason,
             started_at_millis: at_millis,
         });
+        if new_state == RegionState::Lost {
+            self.cancel_replacements_in(id);
+        }
         Ok(vec![summary])
     }
 

@@ -73,20 +73,31 @@ pub(super) fn version(_: &mut SchemaGenerator) -> Schema {
     json_schema!({ "type": "integer", "minimum": 1, "maximum": u16::MAX, "default": 1 })
 }
 
-pub(super) fn references(_: &mut SchemaGenerator) -> Schema {
+/// A text of this pattern, alone or with a role.
+fn reference(pattern: &str, generator: &mut SchemaGenerator) -> Schema {
+    let (text, name) = (json_schema!({ "type": "string", "pattern": pattern }), name(generator));
+    let keys =
+        json_schema!({ "type": "object", "propertyNames": name, "additionalProperties": name });
+    json_schema!({ "anyOf": [text, {
+        "type": "object",
+        "properties": { "features": text, "as": name, "keys": keys },
+        "required": ["features", "as"],
+        "additionalProperties": false,
+    }] })
+}
+
+pub(super) fn references(generator: &mut SchemaGenerator) -> Schema {
     let name = name_pattern();
     let pattern = format!("^{name}(@[1-9][0-9]{{0,4}})?:(\\*|{name})$");
-    let reference = json_schema!({ "type": "string", "pattern": pattern });
-    let mut references = list(&reference, 1, FEATURES_PER_LOOKUP);
+    let mut references = list(&reference(&pattern, generator), 1, FEATURES_PER_LOOKUP);
     references.insert("uniqueItems".into(), json!(true));
     references
 }
 
-pub(super) fn columns(_: &mut SchemaGenerator) -> Schema {
+pub(super) fn columns(generator: &mut SchemaGenerator) -> Schema {
     let name = name_pattern();
     let pattern = format!("^{name}@[1-9][0-9]{{0,4}}:{name}$");
-    let column = json_schema!({ "type": "string", "pattern": pattern });
-    or_null(&list(&column, 0, FEATURES_PER_LOOKUP))
+    or_null(&list(&reference(&pattern, generator), 0, FEATURES_PER_LOOKUP))
 }
 
 pub(super) fn optional_name(generator: &mut SchemaGenerator) -> Schema {

@@ -9,12 +9,13 @@ use super::{
     access::AccessControl,
     definition::RemoteReads,
     duration::{DurationLimit, HumanDuration},
+    generation::Generations,
     literal::Literal,
     object::{ObjectInfo, ObjectRevisions},
     percentage::Percentage,
     plan::RegistryPlan,
     quota::Quota,
-    reference::FeatureReference,
+    reference::{FeatureReference, Role},
     region::{ClusterSettings, Region, RegionState},
     restore::RestoreProgress,
     source::{Source, ViewSource, is_default},
@@ -77,6 +78,9 @@ pub struct Registry {
     pub sources: BTreeMap<SourceId, Arc<Source>>,
     /// Every version of every view.
     pub views: BTreeMap<ViewId, Arc<View>>,
+    /// Only for the views that were replaced, or are being replaced.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub generations: BTreeMap<ViewId, Arc<Generations>>,
     pub services: BTreeMap<ServiceId, Arc<Service>>,
     pub access: AccessControl,
     /// Request limits; a project without an entry has none.
@@ -288,7 +292,7 @@ pub struct Service {
 }
 
 /// One column of a service's response.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceColumn {
     /// The view version that the column is read from.
     pub view: ViewId,
@@ -296,6 +300,8 @@ pub struct ServiceColumn {
     /// The index in [`Feature::names`] of the name that the column has, whatever the feature is called now.
     #[serde(default, skip_serializing_if = "is_default")]
     pub name: usize,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub role: Option<Role>,
 }
 
 /// One recorded change.

@@ -104,6 +104,13 @@ impl StateMachine for Registry {
         );
         collect_changes("view", |id: &ViewId| id.0.into(), &self.views, &next.views, &mut changes);
         collect_changes(
+            "generations",
+            |id: &ViewId| id.0.into(),
+            &self.generations,
+            &next.generations,
+            &mut changes,
+        );
+        collect_changes(
             "service",
             |id: &ServiceId| id.0.into(),
             &self.services,
@@ -131,6 +138,7 @@ impl StateMachine for Registry {
             entities: decode_family(entries, "entity", |id| convert_id(id).map(EntityId))?,
             sources: decode_family(entries, "source", |id| convert_id(id).map(SourceId))?,
             views: decode_family(entries, "view", |id| convert_id(id).map(ViewId))?,
+            generations: decode_family(entries, "generations", |id| convert_id(id).map(ViewId))?,
             services: decode_family(entries, "service", |id| convert_id(id).map(ServiceId))?,
             access: AccessControl {
                 authority: head.authority,

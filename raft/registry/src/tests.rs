@@ -4,12 +4,14 @@
 mod access;
 mod definitions;
 mod export;
+mod generations;
 mod history;
 mod quota;
 mod renames;
 mod repeated_requests;
 mod replay;
 mod restore;
+mod roles;
 mod rules;
 mod schema;
 mod sources;

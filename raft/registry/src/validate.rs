@@ -377,7 +377,7 @@ impl DefinitionValidator {
 fn can_select(service: &ServiceDefinition, column: &FeatureReference) -> bool {
     service.features.iter().any(|reference| {
         let (view, column_view) = (&reference.view, &column.view);
-        view.name == column_view.name
+        (&view.name, &reference.role) == (&column_view.name, &column.role)
             && (view.version.is_none() || view.version == column_view.version)
             && (reference.feature.is_none() || reference.feature == column.feature)
     })

@@ -38,7 +38,7 @@ impl SimulatedObjectStore {
 
     /// Carries a request or a response. A host that crashes meanwhile has made a part of its call.
     async fn transmit(&self) -> Result<()> {
-        let now = turmoil::sim_elapsed().expect("only running hosts call the store");
+        let now = now();
         let (millis, is_lost) = {
             let (mut random, has_faults) = (self.random.lock(), self.fault_period.contains(&now));
             let max_millis = if has_faults && random.next_chance(1) { 5_000 } else { 30 };
@@ -65,6 +65,10 @@ impl SimulatedObjectStore {
     }
 }
 
+fn now() -> Duration {
+    turmoil::sim_elapsed().expect("only running hosts call the store")
+}
+
 impl fmt::Display for SimulatedObjectStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a simulated object store")
@@ -79,6 +83,11 @@ impl ObjectStore for SimulatedObjectStore {
         payload: PutPayload,
         options: PutOptions,
     ) -> Result<PutResult> {
+        // So a primary is often replaced while it archives.
+        if self.fault_period.contains(&now()) && path.extension() == Some("parquet") {
+            let seconds = self.random.lock().next_in(0..4);
+            sleep(Duration::from_secs(seconds)).await;
+        }
         self.call(self.objects.put_opts(path, payload, options)).await
     }
 

@@ -191,7 +191,7 @@ const NOTES: &[&str] = &[
     "entity \"User_item\" has the name \"user_item\" in Atoll; Feast's clients can use both",
     "feature \"Count\" has the name \"count\" in Atoll; Feast's clients can use both",
     "feature \"event_time\" has the name \"event_time_\" in Atoll; Feast's clients can use both",
-    "feature service \"model\" was not imported: it reads \"pairs\" with a join key map or under several names",
+    "feature service \"model\" was not imported: it reads \"profile\" of \"Clicks\", which was not imported",
     "feature service \"nothing\" was not imported: it reads \"everywhere\", which was not imported",
     "feature view \"Clicks\" has the name \"clicks\" in Atoll; Feast's clients can use both",
     "feature view \"Clicks\": feature \"colours\" was not imported: its type, set, is not supported",
@@ -244,11 +244,18 @@ fn registry_with_unusual_objects_is_converted() {
 }
 
 #[test]
-fn service_with_a_view_in_two_roles_is_left_out() {
-    let mut registry = unsupported_objects();
-    let service = registry.feature_services[0].spec.as_mut().unwrap();
-    service.features[1].view = "Clicks".into();
-    let imported = convert(registry, "shop");
-    assert!(imported.definitions.services.is_empty());
-    assert!(imported.notes.last().unwrap().ends_with("under several names"));
+fn alias_and_join_key_map_become_a_role() {
+    let mut registry = FeastRegistry::decode(SHAPES).unwrap();
+    let services = registry.feature_services.iter_mut().filter_map(|it| it.spec.as_mut());
+    let service = services.into_iter().find(|it| it.name == "model").unwrap();
+    service.features.retain(|part| part.view == "pairs");
+    service.features[0].alias = "Other".into();
+    let json = serde_json::to_value(&convert(registry, "OddShapes").definitions).unwrap();
+    let role = &json["services"][0]["features"][0];
+    assert_eq!(
+        (&role["as"], &role["keys"]),
+        (&json!("other"), &json!({ "pair": "couple" })),
+        "{json}"
+    );
+    assert!(role["features"].as_str().unwrap().starts_with("pairs:"));
 }

@@ -262,7 +262,9 @@ def plan_removal(project: Project, views: Iterable[FeatureView], known: dict[str
             )
             continue
         for service in known["services"]:
-            if any(re.match(f"{present['name']}(@1)?:", feature) for feature in service["features"]):
+            # A role is a mapping.
+            references = (it if isinstance(it, str) else it["features"] for it in service["features"])
+            if any(re.match(f"{present['name']}(@1)?:", reference) for reference in references):
                 raise ValueError(
                     f"feature view {view.name} cannot be deleted, because feature service {service['name']}"
                     " reads it in Atoll; remove the service from your definition files, and apply them with"

@@ -2141,8 +2141,10 @@ type ScanPage struct {
 	// The event time of each row: the latest one of its values. Has a packed form.
 	EventTimesUs [][]byte `protobuf:"bytes,10,rep,name=event_times_us,json=eventTimesUs,proto3" json:"event_times_us,omitempty"`
 	// Set in the last page, which has no rows but the total number of rows.
-	End           bool   `protobuf:"varint,11,opt,name=end,proto3" json:"end,omitempty"`
-	TotalRows     uint64 `protobuf:"varint,12,opt,name=total_rows,json=totalRows,proto3" json:"total_rows,omitempty"`
+	End       bool   `protobuf:"varint,11,opt,name=end,proto3" json:"end,omitempty"`
+	TotalRows uint64 `protobuf:"varint,12,opt,name=total_rows,json=totalRows,proto3" json:"total_rows,omitempty"`
+	// If it differs between two parts, the view was replaced in between, and they do not belong together.
+	Generation    uint32 `protobuf:"varint,13,opt,name=generation,proto3" json:"generation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2257,6 +2259,13 @@ func (x *ScanPage) GetEnd() bool {
 func (x *ScanPage) GetTotalRows() uint64 {
 	if x != nil {
 		return x.TotalRows
+	}
+	return 0
+}
+
+func (x *ScanPage) GetGeneration() uint32 {
+	if x != nil {
+		return x.Generation
 	}
 	return 0
 }
@@ -2428,7 +2437,7 @@ const file_atoll_client_proto_rawDesc = "" +
 	"\x04view\x18\x02 \x01(\tR\x04view\x12\x12\n" +
 	"\x04part\x18\x03 \x01(\rR\x04part\x12\x1e\n" +
 	"\bsince_us\x18\x04 \x01(\x04H\x00R\asinceUs\x88\x01\x01B\v\n" +
-	"\t_since_us\"\x8d\x03\n" +
+	"\t_since_us\"\xad\x03\n" +
 	"\bScanPage\x12\x12\n" +
 	"\x04part\x18\x01 \x01(\rR\x04part\x12\x14\n" +
 	"\x05parts\x18\x02 \x01(\rR\x05parts\x12\x1a\n" +
@@ -2443,7 +2452,10 @@ const file_atoll_client_proto_rawDesc = "" +
 	" \x03(\fR\feventTimesUs\x12\x10\n" +
 	"\x03end\x18\v \x01(\bR\x03end\x12\x1d\n" +
 	"\n" +
-	"total_rows\x18\f \x01(\x04R\ttotalRows*\xc5\x01\n" +
+	"total_rows\x18\f \x01(\x04R\ttotalRows\x12\x1e\n" +
+	"\n" +
+	"generation\x18\r \x01(\rR\n" +
+	"generation*\xc5\x01\n" +
 	"\x04Type\x12\x14\n" +
 	"\x10TYPE_UNSPECIFIED\x10\x00\x12\r\n" +
 	"\tTYPE_BOOL\x10\x01\x12\x0e\n" +

@@ -9,6 +9,7 @@ model.predict(features.to_numpy())
 
 import importlib
 
+from . import definitions
 from ._async_client import AsyncClient
 from ._client import Client
 from ._load import LoadResult
@@ -61,6 +62,7 @@ __all__ = [
     "WriteResult",
     "WriteTotals",
     "Writer",
+    "definitions",
 ]
 
 

@@ -154,8 +154,8 @@ class Caller:
                 return reply
             self._report(address, reply)
             tried.add(address)
-            # A gateway that is busy says when to return, and only the deadline limits these retries.
-            failures += reply.retry_after is None
+            # Only the deadline limits the retries at a gateway that is starting, or says when to return.
+            failures += reply.retry_after is None and reply.reason != "NOT_READY"
             is_unknown = is_unknown or (method.is_write and _may_have_arrived(reply))
             following = address if is_unknown or only_first else self._addresses.select(tried)
             pause = self._pause_before_retry(reply, failures, is_other=following not in tried)
@@ -179,6 +179,8 @@ class Caller:
             return max(failure.retry_after, MIN_PAUSE_SECONDS)
         if is_other and (failure.reason in FAILOVER_REASONS or failure.code == UNAVAILABLE):
             return 0.0
+        if failure.reason == "NOT_READY":
+            return FIRST_BACKOFF_SECONDS * random.uniform(1, 3)
         if failure.code == UNAVAILABLE:
             return FIRST_BACKOFF_SECONDS * 2 ** (failures - 1) * random.uniform(0.75, 1.25)
         return None

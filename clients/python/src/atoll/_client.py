@@ -20,6 +20,7 @@ from ._load import ChangeLoader, Loader, LoadResult, is_stream
 from ._lookup_request import Matrix, OnStale, new_lookup_request, parse_seconds
 from ._lookup_result import LookupResult
 from ._registry import ApplyResult, ClusterStatus, Definitions, Paths, Plan
+from ._replacement import LEASE_SECONDS, keep_alive, require_complete
 from ._skew import SkewCheck
 from ._skew_report import SkewReport
 from ._training_set import TrainingSet, new_training_set
@@ -278,6 +279,55 @@ class Client:
             return Loader(schema, write, event_time, columns).load(source)
         return ChangeLoader(schema, write, event_time, columns, delete=delete).load_changes(source, after)
 
+    def replace(
+        self,
+        view: str,
+        data: Any,
+        *,
+        event_time: str | date | None = None,
+        allow_smaller: bool = False,
+        wait: str | float | timedelta = "1h",
+        timeout: float = 60.0,
+    ) -> WriteResult | LoadResult:
+        """Makes these rows the whole view, at one moment. If anything fails, nothing changes.
+
+        Lookups return the old rows until all regions have the new ones. Other writes to the view are refused
+        meanwhile. `undo` takes it back for a day.
+
+        Args:
+            data: What `write` or `load` takes, with a column for each feature that is not deprecated.
+            allow_smaller: Whether to accept no rows, or less than half as many as the view has.
+            wait: How long to wait until all regions have the new rows.
+
+        The other arguments and the result are those of `write`, or of `load` for a lake's table or a stream.
+
+        Raises:
+            RowsRejected: Atoll rejected a row.
+            InvalidArgument: There are too few rows, or all have expired; a column is missing; or the view has
+                a source, or another replacement.
+            DeadlineExceeded: A region did not get the rows in time.
+        """
+        wait_seconds = parse_seconds(wait, "wait")
+        target = self._run(self._core.begin_replacement(view, LEASE_SECONDS))
+        try:
+            with keep_alive(lambda: self._run(self._core.renew_replacement(target))):
+                write = self.load if is_stream(data) else self.write
+                result = write(target, data, event_time=event_time, timeout=timeout)
+                require_complete(result, view)
+                self._run(self._core.complete_replacement(target, wait_seconds, allow_smaller=allow_smaller))
+        except BaseException:
+            self._run(self._core.cancel_replacement(target))
+            raise
+        return result
+
+    def undo(self, view: str, *, timeout: float = 30.0) -> None:
+        """Returns to the rows before the last replacement. Writes since then are dropped with it.
+
+        Raises:
+            InvalidArgument: The view was not replaced within the last day, or that was undone already.
+        """
+        self._run(self._core.undo(view, timeout))
+
     def backfill(
         self,
         view: str,
@@ -475,8 +525,9 @@ class Client:
         """Applies definition files to the registry: all changes or none.
 
         Args:
-            paths: Files or folders with YAML or JSON files, or a dict with the content of a file. In a
-                dict, durations can be timedeltas, and paths of schemas start at the working directory.
+            paths: Files or folders with YAML or JSON files, an `atoll.definitions.Project`, or a dict with
+                the content of a file. In the last two, durations can be timedeltas, and paths of schemas
+                start at the working directory.
             prune: Whether to remove objects that the files do not contain.
             break_readers: Whether to apply changes that make lookups fail that succeed now.
             expect_revision: Fail if the definitions have changed since this revision of a `Plan`.

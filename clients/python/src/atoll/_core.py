@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import date
 from functools import partial
@@ -43,7 +44,7 @@ from ._registry import (
 )
 from ._tables import Table, TableColumn, from_objects, is_scalar, read_table
 from ._write_result import RejectedRow, WriteResult, require_accepted_row
-from .errors import DeadlineExceeded, Error, InvalidArgument, require_type
+from .errors import DeadlineExceeded, Error, InvalidArgument, Unavailable, require_type
 
 Ack = Literal["region", "one_other", "all"]
 Nulls = Literal["value", "skip"]
@@ -64,6 +65,16 @@ FLUSH_HISTORY = Method("/atoll.v1.AdminService/FlushHistory", messages.HistorySt
 DESCRIBE_TRAINING_SET = Method(
     "/atoll.v1.AdminService/DescribeTrainingSet", messages.DescribeTrainingSetResponse
 )
+BEGIN_REPLACEMENT = Method("/atoll.v1.AdminService/BeginReplacement", messages.BeginReplacementResponse)
+RENEW_REPLACEMENT = Method("/atoll.v1.AdminService/RenewReplacement", messages.ReplacementResponse)
+COMPLETE_REPLACEMENT = Method(
+    "/atoll.v1.AdminService/CompleteReplacement", messages.CompleteReplacementResponse
+)
+CANCEL_REPLACEMENT = Method("/atoll.v1.AdminService/CancelReplacement", messages.ReplacementResponse)
+UNDO_REPLACEMENT = Method("/atoll.v1.AdminService/UndoReplacement", messages.ReplacementResponse)
+
+# The gateway waits ten seconds for other regions before it answers a call of a replacement.
+REPLACEMENT_SECONDS = 30.0
 
 # The server's limit for one write.
 WRITE_ROWS = 10_000
@@ -210,6 +221,49 @@ class Core:
             _add_response(result, response, start)
         return result
 
+    def begin_replacement(self, view: str, lease_seconds: int) -> Operation[str]:
+        """Returns the target, which stands for the view in the writes of the new rows."""
+        _check_view(view)
+        request = messages.BeginReplacementRequest(
+            project=self.project, view=view, lease_seconds=lease_seconds, request_id=new_request_id()
+        )
+        return (yield from self._caller.call(BEGIN_REPLACEMENT, request, REPLACEMENT_SECONDS)).target
+
+    def renew_replacement(self, target: str) -> Operation[None]:
+        request = messages.RenewReplacementRequest(project=self.project, target=target)
+        yield from self._caller.call(RENEW_REPLACEMENT, request, REPLACEMENT_SECONDS)
+
+    def complete_replacement(
+        self, target: str, wait_seconds: float, *, allow_smaller: bool
+    ) -> Operation[None]:
+        self._schemas.pop(target, None)
+        request = messages.CompleteReplacementRequest(
+            project=self.project, target=target, allow_smaller=allow_smaller
+        )
+        end = time.monotonic() + wait_seconds
+        while True:
+            try:
+                yield from self._caller.call(COMPLETE_REPLACEMENT, request, REPLACEMENT_SECONDS)
+                return
+            except (DeadlineExceeded, Unavailable):
+                if time.monotonic() >= end:
+                    raise
+            yield Pause(1.0)
+
+    def cancel_replacement(self, target: str) -> Operation[None]:
+        """Reports no error: the one that led here matters more, and the replacement expires anyway."""
+        self._schemas.pop(target, None)
+        request = messages.CancelReplacementRequest(project=self.project, view=target)
+        with suppress(Error):
+            yield from self._caller.call(CANCEL_REPLACEMENT, request, REPLACEMENT_SECONDS)
+
+    def undo(self, view: str, timeout: float) -> Operation[None]:
+        _check_view(view)
+        request = messages.UndoReplacementRequest(
+            project=self.project, view=view, request_id=new_request_id()
+        )
+        yield from self._caller.call(UNDO_REPLACEMENT, request, timeout)
+
     def definitions(self, timeout: float) -> Operation[Definitions]:
         response = yield from self._caller.call(LIST, messages.ListRequest(project=self.project), timeout)
         return new_definitions(self.project, response)
@@ -329,7 +383,7 @@ class Core:
 
     def read_schema(self, view: str, timeout: float) -> Operation[ViewSchema]:
         """Returns the present types of a view's keys and features, which the client then remembers."""
-        request = messages.GetRequest(project=self.project, object="view", name=view)
+        request = messages.GetRequest(project=self.project, object="view", name=view.partition("#")[0])
         found = yield from self._caller.call(GET, request, timeout)
         entity_name = ViewSchema.entity_of(found.definition)
         request = messages.GetRequest(project=self.project, object="entity", name=entity_name)
@@ -453,6 +507,13 @@ def _check_columns(table: Table, schema: ViewSchema, options: WriteOptions) -> N
             f" {advice}",
             reason="UNKNOWN_FEATURE",
             argument=unknown[0],
+        )
+    absent = [names[0] for names in schema.active_names if table.columns.keys().isdisjoint(names)]
+    if absent and "#" in schema.name:
+        raise InvalidArgument(
+            f"the data has no column {absent[0]!r}, so the replacement would remove all its values; add the"
+            " column, or deprecate the feature",
+            argument=absent[0],
         )
     time_column, _ = _split_event_time(options)
     if isinstance(options.event_time, str) and time_column not in table.columns:

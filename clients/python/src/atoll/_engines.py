@@ -57,9 +57,10 @@ def new_changes_schema(query: Query, view: int) -> pyarrow.Schema:
     import pyarrow as pa
 
     time = pa.timestamp("us", tz="UTC")
-    fields = {key.name: to_arrow_type(FeatureType(key.type)) for key in query.views[view].keys}
+    fields = {key.table_column: to_arrow_type(FeatureType(key.type)) for key in query.views[view].keys}
     fields |= {"event_time": time, "_known_time": time, "_write_time": pa.int64()}
     fields |= dict.fromkeys(["_origin", "_shard", "_value_region"], pa.int32())
+    fields["_generation"] = pa.int64()
     fields |= dict.fromkeys(["_deleted", "_erased", "_backfill"], pa.bool_())
     fields["_nulls"] = pa.list_(pa.string())
     fields |= {column.table_column: _to_stored_type(column) for column in query.columns_of(view).values()}

@@ -119,6 +119,7 @@ class ViewSchema:
         keys: The type of each join key.
         features: The type of each feature, also by the names that it had.
         combined: The features that have a value for each region (`combine: sum`, `min` or `max`).
+        active_names: For each feature that is not deprecated, its name and those that it had.
     """
 
     name: str
@@ -127,6 +128,7 @@ class ViewSchema:
     combined: set[str]
     version: int = 1
     max_late: str | None = None
+    active_names: tuple[tuple[str, ...], ...] = ()
 
     @staticmethod
     def entity_of(view: str) -> str:
@@ -141,13 +143,18 @@ class ViewSchema:
             return {item["name"]: FeatureType.parse(item["type"]) for item in items}
 
         features = json.loads(view)["features"]
+        active_names = []
         for item in list(features):
             former = item.get("renamed_from", [])
-            features += [item | {"name": old} for old in ([former] if isinstance(former, str) else former)]
+            former = [former] if isinstance(former, str) else former
+            features += [item | {"name": old} for old in former]
+            if not item.get("deprecated"):
+                active_names.append((item["name"], *former))
         version = json.loads(view).get("version", 1)
         combined = {item["name"] for item in features if item.get("combine") not in (None, "latest")}
         keys = types(json.loads(entity)["keys"])
-        return cls(name, keys, types(features), combined, version, json.loads(view).get("max_late"))
+        max_late = json.loads(view).get("max_late")
+        return cls(name, keys, types(features), combined, version, max_late, tuple(active_names))
 
 
 def wrong_type(argument: str, expected: object, found: str, advice: str = "") -> InvalidArgument:

@@ -182,7 +182,8 @@ def read_gaps(
         for table in tables
         if region.is_removed and (millis := table.transaction_version(COMPLETE_THROUGH.format(region.id)))
     }
-    found: list[Gap] = []
+    reason = "its rows of that time were replaced, and are older than its `history`"
+    found = [Gap(0, switch.at_us - 1, reason) for switch in view.switches[:1] if switch.at_us]
     for table in tables:
         rows = pa.table(table.scan(predicate=f"view_id = {view.id}"))
         starts, ends = (rows[name].cast(pa.int64()).to_pylist() for name in ("start_time", "end_time"))

@@ -401,7 +401,7 @@ class ScanRequest(_message.Message):
     def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., part: _Optional[int] = ..., since_us: _Optional[int] = ...) -> None: ...
 
 class ScanPage(_message.Message):
-    __slots__ = ("part", "parts", "position", "revision", "row_count", "keys", "columns", "statuses", "times", "event_times_us", "end", "total_rows")
+    __slots__ = ("part", "parts", "position", "revision", "row_count", "keys", "columns", "statuses", "times", "event_times_us", "end", "total_rows", "generation")
     PART_FIELD_NUMBER: _ClassVar[int]
     PARTS_FIELD_NUMBER: _ClassVar[int]
     POSITION_FIELD_NUMBER: _ClassVar[int]
@@ -414,6 +414,7 @@ class ScanPage(_message.Message):
     EVENT_TIMES_US_FIELD_NUMBER: _ClassVar[int]
     END_FIELD_NUMBER: _ClassVar[int]
     TOTAL_ROWS_FIELD_NUMBER: _ClassVar[int]
+    GENERATION_FIELD_NUMBER: _ClassVar[int]
     part: int
     parts: int
     position: int
@@ -426,7 +427,8 @@ class ScanPage(_message.Message):
     event_times_us: _containers.RepeatedScalarFieldContainer[bytes]
     end: bool
     total_rows: int
-    def __init__(self, part: _Optional[int] = ..., parts: _Optional[int] = ..., position: _Optional[int] = ..., revision: _Optional[int] = ..., row_count: _Optional[int] = ..., keys: _Optional[_Iterable[_Union[KeyColumn, _Mapping]]] = ..., columns: _Optional[_Iterable[_Union[Column, _Mapping]]] = ..., statuses: _Optional[_Iterable[bytes]] = ..., times: _Optional[_Iterable[_Union[Times, _Mapping]]] = ..., event_times_us: _Optional[_Iterable[bytes]] = ..., end: _Optional[bool] = ..., total_rows: _Optional[int] = ...) -> None: ...
+    generation: int
+    def __init__(self, part: _Optional[int] = ..., parts: _Optional[int] = ..., position: _Optional[int] = ..., revision: _Optional[int] = ..., row_count: _Optional[int] = ..., keys: _Optional[_Iterable[_Union[KeyColumn, _Mapping]]] = ..., columns: _Optional[_Iterable[_Union[Column, _Mapping]]] = ..., statuses: _Optional[_Iterable[bytes]] = ..., times: _Optional[_Iterable[_Union[Times, _Mapping]]] = ..., event_times_us: _Optional[_Iterable[bytes]] = ..., end: _Optional[bool] = ..., total_rows: _Optional[int] = ..., generation: _Optional[int] = ...) -> None: ...
 
 class DefinitionFile(_message.Message):
     __slots__ = ("name", "text")
@@ -742,7 +744,7 @@ class DescribeTrainingSetResponse(_message.Message):
     def __init__(self, views: _Optional[_Iterable[_Union[TrainingView, _Mapping]]] = ..., columns: _Optional[_Iterable[_Union[TrainingColumn, _Mapping]]] = ...) -> None: ...
 
 class TrainingView(_message.Message):
-    __slots__ = ("name", "id", "path", "keys", "ttl_us", "regions", "residency")
+    __slots__ = ("name", "id", "path", "keys", "ttl_us", "regions", "residency", "switches", "role")
     NAME_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     PATH_FIELD_NUMBER: _ClassVar[int]
@@ -750,6 +752,8 @@ class TrainingView(_message.Message):
     TTL_US_FIELD_NUMBER: _ClassVar[int]
     REGIONS_FIELD_NUMBER: _ClassVar[int]
     RESIDENCY_FIELD_NUMBER: _ClassVar[int]
+    SWITCHES_FIELD_NUMBER: _ClassVar[int]
+    ROLE_FIELD_NUMBER: _ClassVar[int]
     name: str
     id: int
     path: str
@@ -757,15 +761,99 @@ class TrainingView(_message.Message):
     ttl_us: int
     regions: _containers.RepeatedScalarFieldContainer[str]
     residency: int
-    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., path: _Optional[str] = ..., keys: _Optional[_Iterable[_Union[TrainingKey, _Mapping]]] = ..., ttl_us: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ..., residency: _Optional[int] = ...) -> None: ...
+    switches: _containers.RepeatedCompositeFieldContainer[TrainingSwitch]
+    role: str
+    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., path: _Optional[str] = ..., keys: _Optional[_Iterable[_Union[TrainingKey, _Mapping]]] = ..., ttl_us: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ..., residency: _Optional[int] = ..., switches: _Optional[_Iterable[_Union[TrainingSwitch, _Mapping]]] = ..., role: _Optional[str] = ...) -> None: ...
+
+class TrainingSwitch(_message.Message):
+    __slots__ = ("generation", "at_us", "revision")
+    GENERATION_FIELD_NUMBER: _ClassVar[int]
+    AT_US_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    generation: int
+    at_us: int
+    revision: int
+    def __init__(self, generation: _Optional[int] = ..., at_us: _Optional[int] = ..., revision: _Optional[int] = ...) -> None: ...
+
+class BeginReplacementRequest(_message.Message):
+    __slots__ = ("project", "view", "lease_seconds", "request_id")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    VIEW_FIELD_NUMBER: _ClassVar[int]
+    LEASE_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    view: str
+    lease_seconds: int
+    request_id: bytes
+    def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., lease_seconds: _Optional[int] = ..., request_id: _Optional[bytes] = ...) -> None: ...
+
+class BeginReplacementResponse(_message.Message):
+    __slots__ = ("target",)
+    TARGET_FIELD_NUMBER: _ClassVar[int]
+    target: str
+    def __init__(self, target: _Optional[str] = ...) -> None: ...
+
+class RenewReplacementRequest(_message.Message):
+    __slots__ = ("project", "target")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    TARGET_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    target: str
+    def __init__(self, project: _Optional[str] = ..., target: _Optional[str] = ...) -> None: ...
+
+class CompleteReplacementRequest(_message.Message):
+    __slots__ = ("project", "target", "allow_smaller")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    TARGET_FIELD_NUMBER: _ClassVar[int]
+    ALLOW_SMALLER_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    target: str
+    allow_smaller: bool
+    def __init__(self, project: _Optional[str] = ..., target: _Optional[str] = ..., allow_smaller: _Optional[bool] = ...) -> None: ...
+
+class CompleteReplacementResponse(_message.Message):
+    __slots__ = ("revision", "rows", "previous_rows")
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    PREVIOUS_ROWS_FIELD_NUMBER: _ClassVar[int]
+    revision: int
+    rows: int
+    previous_rows: int
+    def __init__(self, revision: _Optional[int] = ..., rows: _Optional[int] = ..., previous_rows: _Optional[int] = ...) -> None: ...
+
+class CancelReplacementRequest(_message.Message):
+    __slots__ = ("project", "view")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    VIEW_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    view: str
+    def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ...) -> None: ...
+
+class UndoReplacementRequest(_message.Message):
+    __slots__ = ("project", "view", "request_id")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    VIEW_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    view: str
+    request_id: bytes
+    def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., request_id: _Optional[bytes] = ...) -> None: ...
+
+class ReplacementResponse(_message.Message):
+    __slots__ = ("revision",)
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    revision: int
+    def __init__(self, revision: _Optional[int] = ...) -> None: ...
 
 class TrainingKey(_message.Message):
-    __slots__ = ("name", "type")
+    __slots__ = ("name", "type", "table_column")
     NAME_FIELD_NUMBER: _ClassVar[int]
     TYPE_FIELD_NUMBER: _ClassVar[int]
+    TABLE_COLUMN_FIELD_NUMBER: _ClassVar[int]
     name: str
     type: str
-    def __init__(self, name: _Optional[str] = ..., type: _Optional[str] = ...) -> None: ...
+    table_column: str
+    def __init__(self, name: _Optional[str] = ..., type: _Optional[str] = ..., table_column: _Optional[str] = ...) -> None: ...
 
 class TrainingColumn(_message.Message):
     __slots__ = ("name", "view", "table_column", "type", "stored_type", "combine", "default_json", "default_for_null")
@@ -946,8 +1034,10 @@ class PeekedRow(_message.Message):
     def __init__(self, view: _Optional[str] = ..., result: _Optional[str] = ...) -> None: ...
 
 class BackUpRegistryRequest(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("age_us",)
+    AGE_US_FIELD_NUMBER: _ClassVar[int]
+    age_us: int
+    def __init__(self, age_us: _Optional[int] = ...) -> None: ...
 
 class BackUpRegistryResponse(_message.Message):
     __slots__ = ("cluster_id", "cluster_name", "revision", "shards", "residencies", "registry", "latest_hlc")

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from . import _messages as messages
+from .definitions import Project
 from .errors import InvalidArgument, describe, require_type
 
 SUFFIXES = {".yaml", ".yml", ".json"}
@@ -31,7 +32,7 @@ DURATION_UNITS = {
     "us": timedelta(microseconds=1),
 }
 
-Paths = str | os.PathLike[str] | Iterable[str | os.PathLike[str]] | Mapping[str, Any]
+Paths = str | os.PathLike[str] | Iterable[str | os.PathLike[str]] | Mapping[str, Any] | Project
 
 
 @dataclass(frozen=True)
@@ -128,6 +129,8 @@ def read_definitions(paths: Paths) -> list[messages.DefinitionFile]:
     Raises:
         InvalidArgument: A path does not exist, or there is no definition file.
     """
+    if isinstance(paths, Project):
+        paths = paths.to_dict()
     if isinstance(paths, Mapping):
         return _with_schema_files({Path(DICT_FILE): _to_json(paths)})
     advice = "give files or folders, or a dict with the content of a file"
@@ -184,6 +187,8 @@ def _to_json_value(value: object) -> object:
 
 def name_places(paths: Paths, message: str) -> str:
     """Replaces positions in the JSON of a dict, which the caller never sees, by places: `views[0].tags`."""
+    if isinstance(paths, Project):
+        paths = paths.to_dict()
     if not isinstance(paths, Mapping):
         return message
     places = dict(enumerate(_list_places(paths, ""), 1))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from copy import deepcopy
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
@@ -25,6 +26,9 @@ if TYPE_CHECKING:
 # How far the known time of a change can be from the moment at which lookups begin to return it, besides
 # their staleness: the offset of two clocks, and a clock that starts ahead after a restart.
 MARGIN_MICROS = 2_000_000
+
+# A gateway that is cut off from the registry can serve the rows before a replacement for this long.
+GRACE_MICROS = 86_400_000_000
 
 HISTOGRAM_BINS = 10
 
@@ -71,7 +75,10 @@ class SkewCheck:
 
 class _ViewCheck:
     def __init__(self, check: SkewCheck, number: int) -> None:
-        self._check, self._view = check, check.described.views[number]
+        self._check, self._view = check, deepcopy(check.described.views[number])
+        # The log has the join keys under their own names, also those of a role.
+        for key in self._view.keys:
+            key.name = key.table_column
         self.regions = select_regions(check.status, self._view, check.storage_options, allow_gaps=True)
         # The log has the values as they were before a service narrowed them.
         self._columns = [
@@ -115,6 +122,7 @@ class _ViewCheck:
         stored = new_changes_schema(self._query, 0)
         own = dict.fromkeys(["_region", "_revision", "_staleness_us", "_ttl_us"], pa.int64())
         own |= {"_lookup_time": pa.timestamp("us", tz="UTC"), "_statuses": pa.list_(pa.int8())}
+        own["_role"] = pa.string()
         wanted = [key.name for key in self._view.keys] + [column.table_column for column in self._columns]
         source = Source(tables, pa.schema({name: stored.field(name).type for name in wanted} | own))
         since = format_micros(self._check.baseline_start)
@@ -132,7 +140,9 @@ class _ViewCheck:
             SELECT {", ".join(self._keys)}, epoch_us(_lookup_time) AS _t, _region, _revision, _ttl_us,
               coalesce(epoch_us(_lookup_time) - _staleness_us - {MARGIN_MICROS}, 0) AS _settled,
               {", ".join(served)}
-            FROM log WHERE epoch_us(_lookup_time) <= {self._check.status.now_us}""")
+            FROM log
+            WHERE epoch_us(_lookup_time) <= {self._check.status.now_us}
+              AND coalesce(_role, '') = '{self._view.role}'""")
 
     def _compare(
         self, region: messages.HistoryRegion, changes: Source, gaps: list[Gap]
@@ -176,6 +186,10 @@ class _ViewCheck:
         was_settled = f"{served} IS NOT DISTINCT FROM _settled{number} AND {served} IS DISTINCT FROM {stored}"
         is_in_gap = " OR ".join(f"_t BETWEEN {gap.start} AND {gap.end}" for gap in gaps) or "FALSE"
         has_other_default = f"{status} IN (3, 4) OR {status} > 1 AND _revision < {self._check.revision}"
+        switches = (
+            it for it in self._view.switches if it.at_us >= self._check.start - GRACE_MICROS and it.at_us
+        )
+        is_switching = " OR ".join(f"(_t >= {it.at_us}) <> (_revision >= {it.revision})" for it in switches)
         ttl = self._view.ttl_us if self._view.HasField("ttl_us") else "NULL"
         may_have_expired = f"{served} IS NULL OR {stored} IS NULL OR {is_combined}"
         key = " || ', ' || ".join(f"'{it.name}=' || \"{it.name}\"::VARCHAR" for it in self._view.keys)
@@ -186,6 +200,7 @@ class _ViewCheck:
                 WHEN {status} = 5 THEN 'unavailable'
                 WHEN EXISTS ({changes_of_key} AND _erased) THEN 'erased'
                 WHEN {is_in_gap} THEN 'gap'
+                WHEN {is_switching or "FALSE"} THEN 'in_flight'
                 WHEN {served} IS NOT DISTINCT FROM {stored} AND EXISTS ({changes_of_key} AND _backfill)
                   THEN 'backfill'
                 WHEN {was_settled} THEN 'in_flight'

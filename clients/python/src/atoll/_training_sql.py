@@ -122,10 +122,16 @@ class _ViewQuery:
     def to_sql(self) -> str:
         n, dialect = self._number, self._dialect
         quote, table, max_by = dialect.name.format, dialect.table.format, dialect.max_by
-        names = [quote(key.name) for key in self._view.keys]
-        keys = ", ".join(f"_k{index}" for index in range(len(names)))
-        named_keys = ", ".join(f"{name} AS _k{index}" for index, name in enumerate(names))
-        is_asked = " AND ".join(f"c.{name} = a._k{index}" for index, name in enumerate(names))
+        join_keys = {f"_k{index}": key for index, key in enumerate(self._view.keys)}
+        keys = ", ".join(join_keys)
+        asked_keys = ", ".join(f"{quote(key.name)} AS {alias}" for alias, key in join_keys.items())
+        is_asked = " AND ".join(
+            f"c.{quote(key.table_column)} = a.{alias}" for alias, key in join_keys.items()
+        )
+        # After a replacement, a key is like another one: only erasures and its generation's changes count.
+        if self._view.switches:
+            keys, asked_keys = f"{keys}, _g", f"{asked_keys}, {self._generation_of_example()} AS _g"
+            is_asked += f" AND (_erased OR coalesce(_generation, {self._view.id}) = a._g)"
         sources = [
             f"c.{quote(column.table_column)} AS _f{number}" for number, column in self._columns.items()
         ]
@@ -141,10 +147,10 @@ class _ViewQuery:
             for c in cells
         ]
         return f"""-- {self._view.name}
-asked_{n} AS (SELECT DISTINCT {named_keys}, {TIME} AS _t FROM {table("examples")}),
+asked_{n} AS (SELECT DISTINCT {asked_keys}, {TIME} AS _t FROM {table("examples")}),
 periods_{n} AS (SELECT {keys}, min(_t) AS _earliest, max(_t) AS _latest FROM asked_{n} GROUP BY {keys}),
 timeline_{n} AS (
-  SELECT {named_keys}, {self._visible_time()} AS _t, 0 AS _is_example,
+  SELECT {keys}, {self._visible_time()} AS _t, 0 AS _is_example,
     {self._version()} AS _version,
     _deleted, _nulls, _value_region, {", ".join(sources)}
   FROM {table(f"changes_{n}")} AS c
@@ -181,6 +187,11 @@ features_{n} AS (
             for region in self._query.regions
         ]
 
+    def _generation_of_example(self) -> str:
+        first, *later = self._view.switches
+        cases = "".join(f" WHEN {TIME} >= {it.at_us} THEN {it.generation}" for it in reversed(later))
+        return f"CASE{cases} ELSE {first.generation} END" if later else str(first.generation)
+
     def _is_relevant(self) -> str:
         """Some example of the key sees the change. One that has expired for all hides only expired ones."""
         conditions = [f"{self._visible_time()} <= _latest"]
@@ -188,6 +199,8 @@ features_{n} AS (
             conditions.append(f"{self._dialect.micros}(event_time) >= _earliest - {self._view.ttl_us}")
         if self._query.known == "served":
             conditions.append("NOT _backfill")
+        if not self._view.switches:
+            conditions.append("_generation IS NULL")
         return " AND ".join(conditions)
 
     def _visible_time(self) -> str:

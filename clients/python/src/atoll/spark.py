@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import chain
 from typing import Any
@@ -25,15 +26,20 @@ from pyspark.sql.datasource import (
 
 from ._client import Client
 from ._features import split_time_unit
+from ._load import LoadResult
+from ._replacement import keep_alive, require_complete
 from .errors import Error, InvalidArgument, RowsRejected
 
 CLIENT_OPTIONS = ("address", "project", "token", "ca_file")
 LOAD_OPTIONS = ("view", "event_time", "ack", "nulls", "value_region", "timeout")
-OPTIONS = (*CLIENT_OPTIONS, *LOAD_OPTIONS, "on_rejected")
+OPTIONS = (*CLIENT_OPTIONS, *LOAD_OPTIONS, "on_rejected", "allow_smaller")
 REQUIRED_OPTIONS = ("project", "view", "event_time")
 
 # Spark passes these on, in lower case as all others.
 SPARK_OPTIONS = ("checkpointlocation", "queryname")
+
+# How long an overwrite may be without a running task, and how long it waits for all regions to have its rows.
+LEASE_SECONDS = WAIT_SECONDS = 3_600
 
 
 def register(spark: Any) -> None:
@@ -49,9 +55,7 @@ class AtollDataSource(DataSource):
         return "atoll"
 
     def writer(self, schema: Any, overwrite: bool) -> DataSourceArrowWriter:
-        if overwrite:
-            raise InvalidArgument('Atoll would keep the rows that the frame lacks; use mode("append")')
-        return _BatchWriter(self.options, schema)
+        return (_ReplacingWriter if overwrite else _BatchWriter)(self.options, schema)
 
     def streamWriter(self, schema: Any, overwrite: bool) -> DataSourceStreamArrowWriter:
         if overwrite:
@@ -66,12 +70,16 @@ class AtollDataSource(DataSource):
 class _TaskResult(WriterCommitMessage):
     rejected: int = 0
     first_reason: str = ""
+    accepted: int = 0
+    expired: int = 0
 
     def add(self, count: int, reason: str) -> None:
         self.rejected, self.first_reason = self.rejected + count, self.first_reason or reason
 
 
 class _Writer:
+    _effect_of_rejections = "has written the others"
+
     def __init__(self, options: Mapping[str, str], schema: Any) -> None:
         for name in options:
             if name not in OPTIONS + SPARK_OPTIONS:
@@ -125,6 +133,10 @@ class _Writer:
         try:
             loaded = client.load(source=batch, **self._load)
             count, rows = loaded.rejected, loaded.rejected_rows
+            result.accepted, result.expired = (
+                result.accepted + loaded.accepted,
+                result.expired + loaded.expired,
+            )
         except RowsRejected as error:
             count, rows = len(batch), error.result.rejected_rows
         if count:
@@ -132,22 +144,67 @@ class _Writer:
             result.add(count, f"{rows[0].message} ({key})")
 
     def check(self, results: list[Any]) -> None:
-        """Fails the job if rows were rejected. It is not atomic: the other rows stay."""
+        """Fails the job if rows were rejected."""
         rejecting = [result for result in results if result is not None and result.rejected]
         if not rejecting:
             return
-        message = (
-            f"Atoll rejected {sum(result.rejected for result in rejecting)} rows, and has written the others."
-            f" One reason: {rejecting[0].first_reason}"
-        )
+        count, reason = sum(result.rejected for result in rejecting), rejecting[0].first_reason
         if not self._skips_rejected:
-            raise Error(f'{message}. To go on without such rows, set the option on_rejected="skip"')
-        logging.getLogger("atoll").warning(message)
+            raise Error(
+                f"Atoll rejected {count} rows, and {self._effect_of_rejections}. One reason: {reason}. To go"
+                ' on without such rows, set the option on_rejected="skip"'
+            )
+        logging.getLogger("atoll").warning("Atoll rejected %d rows. One reason: %s", count, reason)
 
 
 class _BatchWriter(_Writer, DataSourceArrowWriter):
     def commit(self, messages: list[Any]) -> None:
         self.check(messages)
+
+
+class _ReplacingWriter(_Writer, DataSourceArrowWriter):
+    """The mode "overwrite". Spark runs each method in another process, so no thread can renew all along."""
+
+    _effect_of_rejections = "has not replaced the view"
+
+    def __init__(self, options: Mapping[str, str], schema: Any) -> None:
+        super().__init__(options, schema)
+        if (allow_smaller := options.get("allow_smaller", "false").lower()) not in ("true", "false"):
+            raise InvalidArgument(
+                f"allow_smaller is {allow_smaller!r}; use true or false", argument="allow_smaller"
+            )
+        self._view, self._allows_smaller = options["view"], allow_smaller == "true"
+        with Client(**self._client) as client:
+            self._load["view"] = client._run(client._core.begin_replacement(self._view, LEASE_SECONDS))
+
+    def write(self, iterator: Iterator[Any]) -> _TaskResult:
+        with self._keep_alive():
+            return super().write(iterator)
+
+    def commit(self, messages: list[Any]) -> None:
+        self.check(messages)
+        accepted, expired = sum(it.accepted for it in messages), sum(it.expired for it in messages)
+        require_complete(LoadResult(accepted=accepted, expired=expired), self._view)
+        with self._keep_alive() as client:
+            target = self._load["view"]
+            client._run(
+                client._core.complete_replacement(target, WAIT_SECONDS, allow_smaller=self._allows_smaller)
+            )
+
+    def abort(self, messages: list[Any]) -> None:
+        with Client(**self._client) as client:
+            client._run(client._core.cancel_replacement(self._load["view"]))
+
+    @contextmanager
+    def _keep_alive(self) -> Iterator[Client]:
+        with Client(**self._client) as client:
+
+            def renew() -> None:
+                client._run(client._core.renew_replacement(self._load["view"]))
+
+            renew()
+            with keep_alive(renew):
+                yield client
 
 
 class _StreamWriter(_Writer, DataSourceStreamArrowWriter):

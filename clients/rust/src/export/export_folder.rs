@@ -34,6 +34,9 @@ pub struct CompletedShard {
     pub identity: ExportIdentity,
     /// The index of the shard's scan.
     pub part: u32,
+    /// The generation of the view's rows.
+    #[serde(default)]
+    pub generation: Option<u32>,
     pub rows: u64,
     pub files: Vec<String>,
 }

@@ -79,6 +79,8 @@ pub enum ExportError {
         /// The export that was found there.
         content: &'static str,
     },
+    #[error("the view was replaced since this export began; delete it, and begin a new one")]
+    Replaced,
     /// The gateway refused a scan.
     #[error("part {part} could not be exported: {cause}; run the same command again to continue")]
     Client { part: u32, cause: ClientError },
@@ -146,6 +148,9 @@ pub async fn export(
             let (shard, count) = run.export_shard(part, is_complete).await?;
             parts = Some(count);
             shards.extend(shard);
+        }
+        if BTreeSet::from_iter(shards.iter().filter_map(|shard| shard.generation)).len() > 1 {
+            return Err(ExportError::Replaced);
         }
         part += 1;
         let rows = shards.iter().map(|shard| shard.rows).sum();
@@ -277,8 +282,13 @@ impl ExportRun<'_> {
                 }
                 let last = files.finish().map_err(ExportError::from)?;
                 self.write_file(last, part, &mut names).await?;
-                let shard =
-                    CompletedShard { identity: self.identity.clone(), part, rows, files: names };
+                let shard = CompletedShard {
+                    identity: self.identity.clone(),
+                    part,
+                    generation: Some(page.generation),
+                    rows,
+                    files: names,
+                };
                 let json = serde_json::to_vec_pretty(&shard).expect("it serializes to JSON");
                 self.write(&completed_shard_file_name(part), json.into()).await?;
                 return Ok((Some(shard), page.parts));

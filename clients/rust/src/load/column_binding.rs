@@ -59,7 +59,7 @@ pub struct ColumnBinding {
     pub event_time: EventTimeColumn,
     /// Whether every row must have an event time.
     pub event_time_required: bool,
-    /// The features without a column. They keep their values.
+    /// The features without a column, except deprecated ones. They keep their values.
     pub absent_features: Vec<String>,
     /// The fields that are the same in all rows, from the file's path.
     pub constants: Vec<(RowField, TypedValue)>,
@@ -248,8 +248,9 @@ impl ColumnBinding {
                 view: self.view.clone(),
             });
         }
-        let name = |index: usize| self.features[index].name.clone();
-        self.absent_features = absent.into_iter().map(name).collect();
+        let absent = absent.into_iter().map(|index| &self.features[index]);
+        self.absent_features =
+            absent.filter(|it| !it.deprecated).map(|it| it.name.clone()).collect();
         self.features = present.into_iter().map(|index| self.features[index].clone()).collect();
         let mut targets = self.resolve_targets(all)?;
         self.bind_constants(&targets.split_off(columns.len()))?;

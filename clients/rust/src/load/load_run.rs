@@ -19,7 +19,7 @@ use crate::{
 };
 use proto::{request::RequestId, time::NO_EVENT_TIME, version::OrderBy};
 use std::{
-    collections::{HashSet, VecDeque},
+    collections::{BTreeSet, HashSet, VecDeque},
     io,
     path::{Path, PathBuf},
     sync::Arc,
@@ -96,7 +96,11 @@ impl LoadSummary {
             is_resumed: self.is_resumed || next.is_resumed,
             interrupted: next.interrupted,
             reject_counts: self.reject_counts.combine(&next.reject_counts),
-            absent_features: next.absent_features.clone(),
+            absent_features: BTreeSet::from_iter(
+                [&self.absent_features[..], &next.absent_features].concat(),
+            )
+            .into_iter()
+            .collect(),
         }
     }
 }

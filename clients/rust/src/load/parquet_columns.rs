@@ -310,7 +310,12 @@ mod tests {
     fn check_column(array: &dyn Array) -> Vec<&'static str> {
         let is_converted = |name: &&str| {
             let ty = name.parse().unwrap();
-            let feature = ClientFeature { renamed_from: Vec::new(), name: "f".to_owned(), ty };
+            let feature = ClientFeature {
+                renamed_from: Vec::new(),
+                name: "f".to_owned(),
+                ty,
+                deprecated: false,
+            };
             if !arrow_value::accepts_type(array.data_type(), ty) {
                 return false;
             }

@@ -59,6 +59,8 @@ struct RequestedFeature {
     /// the names of their own registry.
     view_name: String,
     feature_name: String,
+    /// Set in a service with roles, which no list of features can replace.
+    service: Option<Name>,
 }
 
 /// Reads features for the entities of a request.
@@ -93,17 +95,20 @@ fn service_features(
     project: &GatewayProject,
     name: &str,
 ) -> Result<Vec<RequestedFeature>, FeastError> {
-    let found = project.service(Name::from_foreign(name).as_str());
+    let service = Name::from_foreign(name);
+    let found = project.service(service.as_str());
     let columns = found.map_err(|_| {
         let message = format!("Feature service {name} does not exist in project {}", project.name);
         FeastError::feast(StatusCode::NOT_FOUND, "FeatureServiceNotFoundException", message)
     })?;
+    let has_roles = columns.iter().any(|column| column.view.role.is_some());
     let column = |column: &crate::catalog::GatewayServiceColumn| {
         let feature = &column.view.features[usize::from(column.feature.0)].name;
         RequestedFeature {
             view: Arc::clone(&column.view),
             feature: feature.clone(),
-            view_name: column.view.name.to_string(),
+            view_name: column.view.role.as_ref().unwrap_or(&column.view.name).to_string(),
+            service: has_roles.then(|| service.clone()),
             feature_name: column.label.rsplit(':').next().unwrap_or_default().to_owned(),
         }
     };
@@ -148,6 +153,7 @@ fn referenced_feature(
         view: Arc::clone(view),
         feature,
         view_name: view_name.to_owned(),
+        service: None,
         feature_name: feature_name.to_owned(),
     })
 }
@@ -248,7 +254,7 @@ impl RequestedEntities {
             let has_some = missing.len() < required().count() && self.row_count > 0;
             match (missing.is_empty() && self.row_count > 0, compat) {
                 (true, _) => complete.push(feature),
-                (false, FeastCompatibility::Python) if has_some => {
+                (false, FeastCompatibility::Python) if has_some && feature.service.is_none() => {
                     partial.insert(index);
                 }
                 _ => {
@@ -321,7 +327,10 @@ async fn look_up(
     });
     let request = packed::LookupRequest {
         project: project.name.to_string(),
-        select: Some(Select::Features(packed::Features { names: names.collect() })),
+        select: Some(match features.first().and_then(|feature| feature.service.as_ref()) {
+            Some(service) => Select::Service(service.to_string()),
+            None => Select::Features(packed::Features { names: names.collect() }),
+        }),
         rows: rows
             .collect::<Result<_, _>>()
             .map_err(|error| FeastError::from(ApiError::from(error)))?,

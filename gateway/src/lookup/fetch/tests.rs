@@ -37,6 +37,7 @@ fn fetch() -> FetchRequest {
         deadline: Deadline(0),
         memory: LookupMemory::default(),
         trace: None,
+        replacement_age: None,
     }
 }
 

@@ -85,7 +85,14 @@ pub fn own_region_has_all_rows(
     };
     regions.len() < 2
         || (!regions.get(&own_region_id).is_some_and(is_joining)
+            && !may_lack_replacement(fetch, catalog.registry(), own_region_id)
             && fetch.groups.iter().all(|group| group.views.iter().all(holds_view)))
+}
+
+/// A replacement does not wait for a region that is out of service.
+fn may_lack_replacement(fetch: &FetchRequest, registry: &Registry, region: RegionId) -> bool {
+    fetch.replacement_age.is_some()
+        && registry.regions.get(&region).is_some_and(|it| !it.state.serves_lookups())
 }
 
 /// Splits a lookup by the residency of its views. Fails if a view must not be read from this
@@ -117,10 +124,12 @@ pub fn split_by_residency(
             Arc::new(select_groups(fetch, &groups))
         };
         let is_cacheable = !residency.contains(&own_region_id) && allows_caching(&part, catalog);
-        let eligible_regions = EligibleRegions {
+        let mut eligible_regions = EligibleRegions {
             is_cacheable,
             ..EligibleRegions::from_residency(&residency, registry, own_region_id)
         };
+        eligible_regions.includes_own_region &=
+            !may_lack_replacement(fetch, registry, own_region_id);
         (part, eligible_regions)
     });
     Ok(parts.collect())

@@ -60,6 +60,10 @@ fn complete_times<'a>(
         .map(move |staleness| complete_as_of(staleness, started_at_micros))
 }
 
+/// A restarted replica without a primary does not know its staleness. It must not be unreadable for ever because a
+/// view was once replaced.
+const UNKNOWN_STALENESS: Duration = Duration::from_hours(1);
+
 /// The status of a shard that no node read.
 const UNREAD: ShardReadStatus = ShardReadStatus {
     is_read: false,
@@ -161,7 +165,7 @@ impl AttemptResponse {
                 })
             };
             let is_too_stale = limit.is_some_and(exceeds_limit);
-            if !shard.is_read {
+            if !shard.is_read || self.may_lack_replacement(shard) {
                 ResponseQuality::Refused
             } else if shard.coverage == TokenCoverage::NotYet || is_too_stale {
                 ResponseQuality::Behind
@@ -174,6 +178,12 @@ impl AttemptResponse {
             }
         };
         self.request.shard_indexes.iter().zip(&self.shards).map(quality_of).collect()
+    }
+
+    /// Such a replica would answer `NOT_FOUND` for rows that exist.
+    fn may_lack_replacement(&self, shard: &ShardReadStatus) -> bool {
+        let assumed_staleness = shard.staleness.unwrap_or(UNKNOWN_STALENESS);
+        self.request.fetch.replacement_age.is_some_and(|age| assumed_staleness > age)
     }
 
     /// Whether the response satisfies the request for every shard.

@@ -80,6 +80,8 @@ pub fn view(
         .collect();
     GatewayView {
         id: ViewId(id),
+        generations: Default::default(),
+        role: None,
         name: name(text),
         version: 1,
         entity: Arc::clone(entity),

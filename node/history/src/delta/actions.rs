@@ -109,6 +109,11 @@ impl Metadata {
         self
     }
 
+    pub fn column_count(&self) -> usize {
+        let schema = serde_json::from_str::<Value>(&self.schema_string).unwrap_or_default();
+        schema["fields"].as_array().map_or(0, Vec::len)
+    }
+
     pub fn schema_version(&self) -> u16 {
         self.configuration.get(SCHEMA_VERSION).and_then(|text| text.parse().ok()).unwrap_or(0)
     }

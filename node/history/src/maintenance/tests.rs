@@ -251,3 +251,25 @@ async fn former_leader_commits_no_files_that_were_replaced_or_deleted_meanwhile(
     assert!(former.commit_replacement("OPTIMIZE", name, &old, new).await.is_err());
     assert_eq!(fixture.table_rows().await, [(1, 1), (1, 2)]);
 }
+
+#[tokio::test]
+async fn generations_are_neither_merged_nor_folded_together_and_abandoned_ones_are_dropped() {
+    let fixture = Fixture::new().await;
+    for (time, generation) in [(1, None), (2, Some(2)), (3, Some(2)), (4, Some(9))] {
+        let mut file = fixture.upload(1, 0, &[change(7, time, json!({ "a": 1 }))]).await;
+        generation.inspect(|id| FileTag::Generation.set(&mut file, *id));
+        fixture.on_day(0).await.table.commit("WRITE", vec![Action::Add(file)], 0).await.unwrap();
+    }
+    fixture.on_day(2).await.compact().await.unwrap();
+    for _generation in 0..3 {
+        let record_gap = async |_| Ok(());
+        fixture.on_day(9).await.fold(Duration::from_millis(DAY), record_gap).await.unwrap();
+    }
+    assert_eq!(fixture.table_rows().await, [(7, 1), (7, 3), (7, 4)]);
+
+    // The registry has never served generation 2, and does not know 9 yet.
+    let mut registry = Registry::default();
+    registry.next_ids.view = ViewId(3);
+    fixture.on_day(9).await.drop_generations(ViewId(1), &registry).await.unwrap();
+    assert_eq!(fixture.table_rows().await, [(7, 1), (7, 4)]);
+}

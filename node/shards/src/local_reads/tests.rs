@@ -189,6 +189,7 @@ fn response_has_the_staleness_relative_to_each_region() {
         deadline: Deadline(u64::MAX),
         memory: LookupMemory::default(),
         trace: None,
+        replacement_age: None,
     });
     let request = NodeFetchRequest::all(&fetch, &ConsistencyToken::default(), Duration::ZERO);
     let response = test.reader.fetch_cached(&request).unwrap();

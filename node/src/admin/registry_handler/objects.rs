@@ -8,6 +8,7 @@ use registry::{
     Registry,
     definition::{EntityDefinition, ServiceDefinition, ViewDefinition},
     object::ObjectRevisions,
+    reference::FeatureReference,
     source::SourceDefinition,
 };
 use serde::Serialize;
@@ -129,7 +130,7 @@ impl ProjectContext<'_> {
         let summary = with_owner(summary, &service.info.owner);
         let columns = self.registry.column_references(&service.columns);
         Some(v1::RegistryObject {
-            columns: columns.iter().map(ToString::to_string).collect(),
+            columns: columns.iter().map(FeatureReference::without_role).collect(),
             ..description.into_object(definition, summary)
         })
     }

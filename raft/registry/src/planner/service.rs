@@ -128,7 +128,7 @@ impl PlanDraft {
         let mut named = definition.types.clone();
         let types = columns.iter().map(|column| {
             let (name, ty) =
-                (self.registry.column_name(*column), self.registry.type_of_column(*column));
+                (self.registry.column_name(column), self.registry.type_of_column(column));
             match named.get(&name) {
                 Some(narrower) if *narrower == ty || narrower.widens_to(ty) => {
                     named.remove(&name).unwrap_or(ty)
@@ -215,28 +215,32 @@ impl PlanDraft {
         can_add: bool,
     ) -> Result<Vec<ServiceColumn>, ColumnDifference> {
         let names = self.column_names(requested);
-        let mut requested_by_name: BTreeMap<&str, ServiceColumn> =
-            names.iter().map(String::as_str).zip(requested.iter().copied()).collect();
+        let mut requested_by_name: BTreeMap<&str, &ServiceColumn> =
+            names.iter().map(String::as_str).zip(requested).collect();
         let mut difference = ColumnDifference::default();
         let mut columns = Vec::with_capacity(requested.len());
         for column in &present.columns {
-            let name = self.registry.column_name(*column);
+            let name = self.registry.column_name(column);
             let Some(new) = requested_by_name.remove(name.as_str()) else {
                 difference.left_out.push(name);
                 continue;
             };
-            let old_type = self.registry.type_of_column(*column);
+            let old_type = self.registry.type_of_column(column);
             let new_type = self.registry.type_of_column(new);
             if old_type != new_type && !old_type.widens_to(new_type) {
                 let text = format!("{name} from {old_type} to {new_type}");
                 difference.retyped.push(text);
             }
-            columns.push(new);
+            let [old_rows, new_rows] = [column, new].map(|it| self.registry.describe_rows_of(it));
+            if old_rows != new_rows {
+                difference.retyped.push(format!("{name} from {old_rows} to {new_rows}"));
+            }
+            columns.push(new.clone());
         }
         let is_new = |name: &str| requested_by_name.contains_key(name);
         let added = names.iter().zip(requested).filter(|(name, _)| is_new(name.as_str()));
         if can_add {
-            columns.extend(added.map(|(_, column)| *column));
+            columns.extend(added.map(|(_, column)| column.clone()));
         } else {
             difference.added = added.map(|(name, _)| name.clone()).collect();
             difference.is_reordered = difference.is_empty() && columns != requested;
@@ -252,7 +256,7 @@ impl PlanDraft {
         object: &str,
     ) -> Result<Vec<ServiceColumn>, RequestError> {
         let mut columns = Vec::new();
-        let mut references_by_name = BTreeMap::new();
+        let (mut references_by_name, mut rows_by_prefix) = (BTreeMap::new(), BTreeMap::new());
         let references = definition.columns.as_ref().unwrap_or(&definition.features);
         for reference in references {
             let selected = self.registry.select_columns(project, reference);
@@ -264,7 +268,23 @@ impl PlanDraft {
                 {
                     continue;
                 }
-                let name = self.registry.column_name(column);
+                let name = self.registry.column_name(&column);
+                // One name must not stand for the rows of two keys.
+                let (prefix, rows) = (
+                    name.split(':').next().map(str::to_owned),
+                    self.registry.describe_rows_of(&column),
+                );
+                let first = rows_by_prefix.entry(prefix).or_insert_with(|| rows.clone());
+                if *first != rows {
+                    let message = format!(
+                        "{reference} reads {rows}, but that name stands for {first}; choose another name"
+                    );
+                    return Err(RequestError::for_field(
+                        ErrorReason::InvalidDefinition,
+                        object,
+                        message,
+                    ));
+                }
                 if let Some(earlier) = references_by_name.insert(name.clone(), reference) {
                     let message = format!(
                         "{earlier} and {reference} both give the column {name}; remove one"
@@ -289,7 +309,7 @@ impl PlanDraft {
     }
 
     fn column_names(&self, columns: &[ServiceColumn]) -> Vec<String> {
-        columns.iter().map(|column| self.registry.column_name(*column)).collect()
+        columns.iter().map(|column| self.registry.column_name(column)).collect()
     }
 }
 
@@ -298,7 +318,7 @@ impl PlanDraft {
 struct ColumnDifference {
     added: Vec<String>,
     left_out: Vec<String>,
-    /// Columns whose type cannot change in this way, with both types.
+    /// Columns whose type or rows cannot change in this way, with both.
     retyped: Vec<String>,
     is_reordered: bool,
 }

@@ -116,6 +116,7 @@ fn fetch(views: &[ViewId]) -> FetchRequest {
         deadline: Deadline(0),
         memory: crate::admission::LookupMemory::default(),
         trace: None,
+        replacement_age: None,
     }
 }
 
@@ -278,4 +279,21 @@ fn regions_without_all_rows_are_not_eligible() {
 fn regions_of_a_new_cluster_answer_for_themselves() {
     let catalog = catalog(&REGIONS, &[]);
     assert_eq!(split(&catalog, &["all"], 2), [(true, vec![], vec![10])]);
+}
+
+#[test]
+fn lost_region_does_not_answer_for_a_replaced_view() {
+    let catalog = catalog(&REGIONS, &[(1, &[]), (2, &[]), (3, &[Lost])]);
+    let replacement_age = Some(std::time::Duration::ZERO);
+    let fetch = Arc::new(FetchRequest {
+        replacement_age,
+        ..FetchRequest::clone(&fetch_with_keys(&catalog, &["all"]))
+    });
+    for (region, expected) in [(RegionId(2), true), (RegionId(3), false)] {
+        assert_eq!(own_region_has_all_rows(&fetch, &catalog, region), expected);
+        assert_eq!(
+            split_by_residency(&fetch, &catalog, region).unwrap()[0].1.includes_own_region,
+            expected
+        );
+    }
 }

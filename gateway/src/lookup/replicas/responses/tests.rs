@@ -51,6 +51,7 @@ fn fetch(max_staleness_micros: Option<u64>) -> Arc<FetchRequest> {
         deadline: Deadline(u64::MAX),
         memory: crate::admission::LookupMemory::default(),
         trace: None,
+        replacement_age: None,
     })
 }
 
@@ -306,4 +307,22 @@ fn merged_response_has_the_largest_staleness_relative_to_each_origin() {
     assert_eq!(merged.regions, ["us", "eu"]);
     assert_eq!(merged.excluded_regions, ["ap"]);
     assert_eq!(merged.token, token_of_shards(&[1, 2]).encode(CLUSTER));
+}
+
+#[test]
+fn replica_that_may_lack_rows_of_a_replacement_is_not_used() {
+    use ResponseQuality::{Good, Refused};
+    let shards = [Some(Duration::from_secs(1)), Some(Duration::from_hours(3)), None]
+        .map(|staleness| ShardReadStatus { staleness, ..READ });
+    for (replacement_age, expected) in [
+        (None, [Good, Good, Good]),
+        (Some(Duration::from_secs(2)), [Good, Refused, Refused]),
+        (Some(Duration::from_hours(2)), [Good, Refused, Good]),
+    ] {
+        let fetch = Arc::new(FetchRequest { replacement_age, ..FetchRequest::clone(&fetch(None)) });
+        assert_eq!(
+            response_with(&fetch, &[0, 1, 2], &shards, 7).evaluate(&single_region(), 1_000),
+            expected
+        );
+    }
 }

@@ -230,6 +230,7 @@ impl ShardDriver {
         let after_log = replica.map_or(Hlc::ZERO, |replica| Hlc(replica.largest_hlc().0 + 1));
         ValidationContext {
             catalog: &self.catalog,
+            revision: write.batch.revision,
             region: self.host.region,
             value_region: write.batch.value_region,
             min_write_time,

@@ -12,7 +12,8 @@ use anyhow::{Context as _, anyhow};
 use proto::{
     entry::EntryView,
     hlc::{Hlc, HybridClock},
-    id::ShardId,
+    id::{EntityId, ProjectId, ShardId},
+    key::KeyHash,
     schema::SchemaProvider,
 };
 use registry::Catalog;
@@ -217,15 +218,23 @@ fn index_hashes(entry: &LogEntry, catalog: &Catalog) -> anyhow::Result<Vec<u64>>
     let view = EntryView::parse(entry.bytes())?;
     let indexed = view.records().filter(|(_, record)| record.kind().is_indexed());
     let hash = |(_, record): (usize, proto::record::RecordView<'_>)| {
-        row_hash(&record, catalog).with_context(|| {
-            let view = record.view();
+        let view = record.view();
+        // Nobody reads the rows of a removed view, so any hash serves until they are dropped.
+        let of_removed_view = || {
+            let hash =
+                || KeyHash::from_canonical(ProjectId(0), EntityId(0), record.key()).with_view(view);
+            catalog.was_removed(view).then(hash)
+        };
+        let hash = row_hash(&record, catalog).or_else(of_removed_view);
+        hash.with_context(|| {
             format!("a log entry has a row of view {view}, which the registry lacks")
         })
     };
     indexed.map(hash).collect()
 }
 
-/// Returns whether the catalog has the schemas of all rows in a message.
+/// Returns whether the catalog has the schemas of all rows in a message, except of removed views: a replica that was
+/// behind when a view was removed must still get past its entries.
 pub(super) fn has_known_schemas(message: &ReplicaMessage, catalog: &Catalog) -> bool {
     let ReplicaMessageBody::Append(append) = &message.body else {
         return true;
@@ -233,7 +242,9 @@ pub(super) fn has_known_schemas(message: &ReplicaMessage, catalog: &Catalog) -> 
     append.entries.iter().all(|entry| {
         let view =
             EntryView::parse(entry.bytes()).expect("entries are validated when they are received");
-        view.records()
-            .all(|(_, record)| catalog.schema(record.view(), record.schema_version()).is_some())
+        view.records().all(|(_, record)| {
+            catalog.schema(record.view(), record.schema_version()).is_some()
+                || catalog.was_removed(record.view())
+        })
     })
 }

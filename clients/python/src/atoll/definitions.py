@@ -1,0 +1,241 @@
+"""Definitions as classes that an editor checks.
+
+They have the fields of definition files, which `docs/reference/registry.md` describes. A field that is `None`
+is left out, as in a file. The registry validates the values.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, fields, is_dataclass
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, Literal
+
+from .errors import InvalidArgument
+
+if TYPE_CHECKING:
+    import pyarrow
+
+# A text such as "30d", or "none" for no limit.
+Duration = str | timedelta
+Scalar = bool | int | float | str
+
+
+class _Null(enum.Enum):
+    NULL = None
+
+
+# The `null` of a file, which removes a default or a source.
+NULL = _Null.NULL
+
+
+@dataclass(frozen=True)
+class Key:
+    """A join key."""
+
+    name: str
+    type: Literal["bool", "int32", "int64", "string", "bytes", "timestamp"]
+
+
+@dataclass(frozen=True, kw_only=True)
+class _Described:
+    description: str | None = None
+    owner: str | None = None
+    tags: Sequence[str] | None = None
+
+
+@dataclass(frozen=True)
+class Entity(_Described):
+    """A kind of object that features describe, such as a customer."""
+
+    name: str
+    keys: Sequence[Key]
+    copies: Literal["sharded", "every_node"] | None = None
+    shard_by: Sequence[str] | None = None
+
+
+@dataclass(frozen=True)
+class Feature:
+    """A column of a view. Its `type` is a text such as "int64", "list<string>" or "vector<float32, 64>"."""
+
+    name: str
+    type: str
+    default: Scalar | Sequence[Scalar] | _Null | None = None
+    default_for_null: bool | None = None
+    combine: Literal["latest", "sum", "min", "max"] | None = None
+    deprecated: bool | None = None
+    renamed_from: str | Sequence[str] | None = None
+    description: str | None = None
+
+
+@dataclass(frozen=True)
+class EventTime:
+    """The field of a record that has its event time."""
+
+    field: str
+    unit: Literal["s", "ms", "us", "ns"] | None = None
+
+
+@dataclass(frozen=True)
+class Source:
+    """A Kafka topic that feeds views."""
+
+    name: str
+    topic: str
+    format: (
+        Literal["auto", "json", "avro", "protobuf", "debezium", "hopsworks", "long", "double", "string"]
+        | None
+    ) = None
+    key_format: (
+        Literal["auto", "json", "string", "long", "integer", "avro", "protobuf", "kafka_streams_window"]
+        | None
+    ) = None
+    schema: str | None = None
+    key_schema: str | None = None
+    registry: str | None = None
+    brokers: str | None = None
+    region: str | None = None
+    start: str | None = None
+    time_zone: str | None = None
+
+
+@dataclass(frozen=True)
+class ViewSource:
+    """The source that feeds a view, and the fields that the view takes."""
+
+    source: str | Source
+    keys: Mapping[str, str] | None = None
+    features: Mapping[str, str] | None = None
+    event_time: EventTime | None = None
+    where: Mapping[str, str | int | bool | Sequence[str | int | bool]] | None = None
+    missing: Literal["keep", "null"] | None = None
+    nulls: Literal["value", "absent"] | None = None
+    tombstones: Literal["delete", "ignore"] | None = None
+
+
+@dataclass(frozen=True)
+class View(_Described):
+    """Features of one entity that are written together. `from_` is the `from` of a file."""
+
+    name: str
+    entity: str | Entity
+    features: Sequence[Feature]
+    version: int | None = None
+    ttl: Duration | None = None
+    history: Duration | None = None
+    freshness: Duration | None = None
+    max_late: Duration | None = None
+    purge_after: Duration | None = None
+    order_by: Literal["event_time", "write_time"] | None = None
+    regions: Literal["all"] | Sequence[str] | None = None
+    remote_reads: Literal["refuse", "fetch", "cache"] | None = None
+    from_: ViewSource | _Null | None = None
+
+    @classmethod
+    def from_frame(cls, name: str, entity: Entity, frame: Any, *, without: Collection[str] = ()) -> View:
+        """Returns a view with a feature for each column, except the join keys. Needs pyarrow.
+
+        `dataclasses.replace(view, ttl="30d")` adds settings.
+
+        Args:
+            frame: A frame of pandas or polars, or an Arrow table. Lists become vectors only if their type
+                has a fixed size.
+            without: Further columns that are no features, such as that of the event time.
+
+        Raises:
+            InvalidArgument: A named column is missing, or no type of a feature holds all values of a column.
+        """
+        import pyarrow as pa
+
+        is_pandas = type(frame).__module__.startswith("pandas")
+        columns = list(frame.columns if is_pandas else pa.table(frame).column_names)
+        others = [key.name for key in entity.keys] + ([without] if isinstance(without, str) else [*without])
+        if missing := [column for column in others if column not in columns]:
+            raise InvalidArgument(f"the frame has no column {missing[0]}, but {columns}", argument="frame")
+        names = [column for column in columns if column not in others]
+        schema = pa.Schema.from_pandas(frame[names]) if is_pandas else pa.table(frame).schema
+        return cls(name, entity, [_to_feature(schema.field(str(column))) for column in names])
+
+
+@dataclass(frozen=True)
+class Role:
+    """Reads `features` under the name `as_`. `keys` maps join keys to their names in lookups."""
+
+    features: str
+    as_: str
+    keys: Mapping[str, str] | None = None
+
+
+@dataclass(frozen=True)
+class Service(_Described):
+    """The features of a model, in their order: texts such as "view:feature" or "view:*", and roles."""
+
+    name: str
+    features: Sequence[str | Role]
+    add_columns: bool | None = None
+    log: str | None = None
+
+
+@dataclass(frozen=True, kw_only=True)
+class Project:
+    """The content of a definition file, for `Client.plan` and `Client.apply`."""
+
+    entities: Sequence[Entity] | None = None
+    sources: Sequence[Source] | None = None
+    views: Sequence[View] | None = None
+    services: Sequence[Service] | None = None
+
+    def to_dict(self) -> dict[str, Any]:
+        """Returns the content as a YAML file would have it."""
+        return _to_content(self)
+
+
+def _to_content(value: Any) -> Any:
+    if isinstance(value, (list, tuple)):
+        return [_to_content(item) for item in value]
+    if not is_dataclass(value):
+        return None if value is NULL else value
+    content = {field.name.rstrip("_"): getattr(value, field.name) for field in fields(value)}
+    # These fields refer to a definition that the project lists itself.
+    return {
+        name: item.name if isinstance(item, (Entity, Source)) else _to_content(item)
+        for name, item in content.items()
+        if item is not None
+    }
+
+
+def _to_feature(column: pyarrow.Field) -> Feature:
+    import pyarrow as pa
+
+    kind = column.type
+    if pa.types.is_fixed_size_list(kind) and kind.value_type in (pa.float16(), pa.float32(), pa.int8()):
+        element = "int8" if kind.value_type == pa.int8() else f"float{kind.value_type.bit_width}"
+        return Feature(column.name, f"vector<{element}, {kind.list_size}>")
+    is_list = pa.types.is_list(kind) or pa.types.is_large_list(kind) or pa.types.is_fixed_size_list(kind)
+    element = _to_scalar_type(kind.value_type if is_list else kind)
+    if element is None:
+        raise InvalidArgument(
+            f"no feature can hold the {kind} of column {column.name}; cast it, or name it in `without`",
+            argument="frame",
+        )
+    return Feature(column.name, f"list<{element}>" if is_list else element)
+
+
+def _to_scalar_type(kind: pyarrow.DataType) -> str | None:
+    import pyarrow as pa
+
+    if pa.types.is_dictionary(kind):
+        return _to_scalar_type(kind.value_type)
+    if pa.types.is_timestamp(kind):
+        return "timestamp"
+    types = {
+        "bool": [pa.bool_()],
+        "int32": [pa.int8(), pa.int16(), pa.int32(), pa.uint8(), pa.uint16()],
+        "int64": [pa.int64(), pa.uint32()],
+        "float32": [pa.float16(), pa.float32()],
+        "float64": [pa.float64()],
+        "string": [pa.string(), pa.large_string(), pa.string_view()],
+        "bytes": [pa.binary(), pa.large_binary(), pa.binary_view()],
+    }
+    return next((name for name, kinds in types.items() if kind in kinds), None)

@@ -1,0 +1,143 @@
+"""Replacing all rows of a view, undoing that, and what training sets make of both."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import time
+from collections.abc import Iterator
+from datetime import datetime, timedelta, timezone
+from pathlib import Path
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+from server import find_binary
+from test_documentation import REPOSITORY
+
+import atoll
+
+MONDAY = datetime(2024, 1, 1, tzinfo=timezone.utc)
+CODES = {"code": ["a", "b", "c"]}
+
+
+def define(client: atoll.Client, **settings: Any) -> None:
+    item = {"name": "item", "keys": [{"name": "code", "type": "string"}]}
+    features = [{"name": "units", "type": "int64"}, {"name": "old", "type": "bool", "deprecated": True}]
+    view = {"name": "item_sales", "entity": "item", "features": features} | settings
+    service = {"name": "ranking", "features": ["item_sales:units"], "log": "100%"}
+    client.apply({"entities": [item], "views": [view], "services": [service]})
+
+
+@pytest.fixture
+def shop(address: str, request: pytest.FixtureRequest) -> Iterator[atoll.Client]:
+    with atoll.Client(address, project=request.node.name[:40]) as client:
+        define(client)
+        client.write("item_sales", new_rows(a=1, b=2), event_time=MONDAY)
+        yield client
+
+
+def new_rows(**units: int) -> pa.Table:
+    return pa.table({"code": list(units), "units": list(units.values())})
+
+
+def look_up(client: atoll.Client) -> list[Any]:
+    return client.lookup("ranking", rows=CODES, timeout=30).to_dict()["item_sales:units"]
+
+
+def test_training_sets_see_each_switch_at_its_time(shop: atoll.Client) -> None:
+    times, served = [], []
+
+    def record(expected: list[int | None]) -> None:
+        assert look_up(shop) == expected
+        # Known times have milliseconds, so an example must not share one with a change.
+        time.sleep(0.002)
+        times.append(datetime.now(timezone.utc))
+        served.extend(expected)
+        time.sleep(0.002)
+
+    record([1, 2, None])
+    shop.replace("item_sales", new_rows(b=-1, c=-1), event_time=MONDAY + timedelta(days=9))
+    record([None, -1, -1])
+    shop.undo("item_sales")
+    record([1, 2, None])
+    # The repaired job has older event times than the bad one.
+    shop.write("item_sales", new_rows(b=3), event_time=MONDAY + timedelta(days=1))
+    record([1, 3, None])
+    shop.replace("item_sales", new_rows(a=4, c=5).to_reader(1), event_time=MONDAY)
+    record([4, None, 5])
+
+    examples = {"code": CODES["code"] * len(times), "event_time": [it for it in times for _ in range(3)]}
+    assert shop.training_set(examples, "ranking").to_arrow()["item_sales:units"].to_pylist() == served
+    assert shop.skew_report("ranking").unexplained == 0
+
+    # A backfill lasts until the first replacement after its known time.
+    shop.backfill("item_sales", new_rows(c=7), event_time=MONDAY, known_after="0s")
+    trained = shop.training_set(examples, "ranking").to_arrow()["item_sales:units"].to_pylist()
+    assert trained[2::3] == [7, -1, 7, 7, 5]
+
+
+def test_job_that_fails_changes_nothing_and_blocks_nothing(shop: atoll.Client) -> None:
+    def fail_later() -> Iterator[pa.RecordBatch]:
+        yield from new_rows(a=8, b=8).to_batches()
+        assert look_up(shop) == [1, 2, None]
+        for call in (shop.write, shop.replace):
+            with pytest.raises(atoll.Error, match="is being replaced"):
+                call("item_sales", new_rows(c=3))
+        raise RuntimeError("the source is gone")
+
+    late = new_rows(a=8, b=8).append_column("event_time", [[MONDAY, MONDAY + timedelta(days=99_999)]])
+    for data, message in [
+        (pa.RecordBatchReader.from_batches(late.schema.remove(2), fail_later()), "the source is gone"),
+        (late, "rejected rows; row 1"),
+        (new_rows(a=8, b=8).slice(0, 0), "has 0 rows, and the view has 2"),
+        (new_rows(a=8).rename_columns({"units": "other"}), "no feature 'other'"),
+        ({"code": ["a"], "old": [True]}, "no column 'units'"),
+    ]:
+        with pytest.raises(Exception, match=message):
+            shop.replace("item_sales", data)
+    with pytest.raises(atoll.InvalidArgument, match="nothing to undo"):
+        shop.undo("item_sales")
+    shop.write("item_sales", new_rows(c=3))
+    examples = CODES | {"event_time": [datetime.now(timezone.utc) + timedelta(milliseconds=2)] * 3}
+    assert shop.training_set(examples, "ranking").to_numpy()[:, 0].tolist() == look_up(shop) == [1, 2, 3]
+
+    define(shop, ttl="1d")
+    with pytest.raises(atoll.InvalidArgument, match="older than its ttl"):
+        shop.replace("item_sales", new_rows(a=8, b=8), event_time=MONDAY)
+
+
+def test_erased_key_does_not_return_with_an_undo(shop: atoll.Client, address: str) -> None:
+    shop.replace("item_sales", new_rows(a=3, b=4))
+    erase = ["erase", "--project", shop.definitions().content["project"], "--entity", "item", "code=a"]
+    subprocess.run([find_binary(), "--gateway", address, *erase], check=True, capture_output=True)
+    assert look_up(shop) == [None, 4, None]
+    shop.undo("item_sales")
+    assert look_up(shop) == [None, 2, None]
+
+
+def test_commands_of_the_guide_work(atoll_address: str, tmp_path: Path) -> None:
+    page = (REPOSITORY / "docs" / "how-to" / "refresh-a-view.md").read_text()
+    replace, undo = re.findall(r"```sh\n(.*?)```", page, re.DOTALL)
+    (tmp_path / "atoll").symlink_to(find_binary())
+    variables = os.environ | {"PATH": f"{tmp_path}:{os.environ['PATH']}", "ATOLL_GATEWAY": atoll_address}
+
+    def run(commands: str, rows: pa.Table) -> str:
+        pq.write_table(rows, tmp_path / "tonight.parquet")
+        result = subprocess.run(["bash", "-ec", commands], cwd=tmp_path, env=variables, capture_output=True)
+        return f"{result.returncode} {(result.stdout + result.stderr).decode()}"
+
+    with atoll.Client(atoll_address, project="shop") as client:
+        define(client)
+        assert re.match("0 .*now has 3 rows instead of 0", run(replace, new_rows(a=1, b=2, c=3)), re.DOTALL)
+        assert re.match("1 .*has 1 rows, and the view has 3", run(replace, new_rows(a=9)), re.DOTALL)
+        assert re.match(
+            "1 .*no column for units", run(replace, pa.table(CODES | {"old": [True] * 3})), re.DOTALL
+        )
+        assert run(replace, new_rows(a=-1, b=-1)).startswith("0 ")
+        assert look_up(client) == [-1, -1, None]
+        assert run(undo, new_rows(a=1)).startswith("0 ")
+        assert look_up(client) == [1, 2, 3]
+        assert re.match("1 .*nothing to undo", run(undo, new_rows(a=1)))

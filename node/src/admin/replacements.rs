@@ -1,0 +1,373 @@
+//! Replaces the rows of a view, and undoes that. The registry decides each step; this file checks what it cannot know:
+//! whether all regions have the new rows, and how many there are.
+
+use super::{AdminHandler, nodes_with_store};
+use async_trait::async_trait;
+use futures::future::join_all;
+use gateway::{
+    access::Permission, admin::AdminContext, error::ApiError,
+    lookup::replicas::node_fetch::LocalReplicas as _,
+};
+use metadata::registry_client::idempotency_key;
+use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
+use proto::{
+    id::{NodeId, RegionId, Revision, ShardId, ViewId},
+    reason::ErrorReason,
+    state_machine::IdempotencyKey,
+};
+use registry::{
+    RegistryRequest,
+    catalog::CatalogView,
+    generation::{GenerationChange, Replacement, ended_replacement_error},
+};
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+use tokio::time::{Instant, sleep};
+use wire::v1;
+
+const DEFAULT_LEASE: Duration = Duration::from_mins(1);
+/// How long one call waits for the other regions. Callers repeat it.
+const ARRIVAL_WAIT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The number of nodes of another region that are asked, one after the other.
+const MAX_CONTACTS: usize = 3;
+/// More than the staleness of a healthy secondary. Without that pause before a switch, only primaries could answer.
+const SECONDARY_PAUSE: Duration = Duration::from_millis(500);
+
+/// Asks for the largest staleness in the callee's region, against any region. `None` means unknown.
+#[derive(Serialize, Deserialize)]
+pub struct ReportStaleness;
+
+impl Call for ReportStaleness {
+    const NUMBER: u8 = 53;
+    const CLASS: TrafficClass = TrafficClass::Metadata;
+    type Response = Option<Duration>;
+    type Encoding = Postcard;
+}
+
+/// Asks for the rows of a generation in each shard that the callee can read and count.
+#[derive(Serialize, Deserialize)]
+pub struct CountRows(ViewId);
+
+impl Call for CountRows {
+    const NUMBER: u8 = 54;
+    const CLASS: TrafficClass = TrafficClass::Metadata;
+    type Response = Vec<(ShardId, u64)>;
+    type Encoding = Postcard;
+}
+
+/// The node owns its handlers, so they must not own it.
+pub struct ReplacementChecker(pub Weak<AdminHandler>);
+
+impl ReplacementChecker {
+    fn admin(&self) -> Result<Arc<AdminHandler>, PeerHandlerError> {
+        self.0.upgrade().ok_or_else(|| PeerHandlerError("it is stopping".into()))
+    }
+}
+
+#[async_trait]
+impl Handler<ReportStaleness> for ReplacementChecker {
+    async fn call(
+        &self,
+        _: NodeId,
+        _: ReportStaleness,
+    ) -> Result<Option<Duration>, PeerHandlerError> {
+        Ok(self.admin()?.measure_staleness().await)
+    }
+}
+
+#[async_trait]
+impl Handler<CountRows> for ReplacementChecker {
+    async fn call(
+        &self,
+        _: NodeId,
+        CountRows(view): CountRows,
+    ) -> Result<Vec<(ShardId, u64)>, PeerHandlerError> {
+        Ok(self.admin()?.count_local_rows(view))
+    }
+}
+
+/// A view that a request names.
+struct Target {
+    current: Arc<CatalogView>,
+    /// The generation of a replacement, if the request names one.
+    generation: Option<ViewId>,
+}
+
+impl Target {
+    fn require_generation(&self) -> Result<ViewId, ApiError> {
+        let message = "give the `target` that BeginReplacement returned";
+        self.generation
+            .ok_or_else(|| ApiError::for_field(ErrorReason::InvalidRequest, "target", message))
+    }
+}
+
+impl AdminHandler {
+    pub(super) async fn begin_replacement(
+        &self,
+        context: &AdminContext,
+        request: &v1::BeginReplacementRequest,
+    ) -> Result<v1::BeginReplacementResponse, ApiError> {
+        let target = self.find_target(context, &request.project, &request.view)?;
+        self.check_has_one_meaning(&request.project, &request.view)?;
+        let view = &target.current.definition;
+        if !target.current.regions.contains(&self.node.region.id()) {
+            let message =
+                format!("this region does not hold view {}; call one that does", view.label());
+            return Err(ApiError::new(ErrorReason::NotHeldHere, message));
+        }
+        let lease =
+            Some(Duration::from_secs(request.lease_seconds.into())).filter(|it| !it.is_zero());
+        let change = GenerationChange::Begin {
+            lease_millis: lease.unwrap_or(DEFAULT_LEASE).as_millis() as u64,
+        };
+        let key = idempotency_key(&request.request_id, request)?;
+        let revision = self.change_generation(context, &target, key, change).await?;
+
+        let replacement = self.find_replacement(&target).filter(|it| it.revision == revision);
+        let generation =
+            replacement.ok_or_else(|| ended_replacement_error(&view.label()))?.generation;
+        Ok(v1::BeginReplacementResponse { target: format!("{}#{generation}", view.label()) })
+    }
+
+    pub(super) async fn renew_replacement(
+        &self,
+        context: &AdminContext,
+        request: &v1::RenewReplacementRequest,
+    ) -> Result<Revision, ApiError> {
+        let target = self.find_target(context, &request.project, &request.target)?;
+        let (generation, catalog) = (target.require_generation()?, self.node.global.catalog());
+        // Each of the thousands of tasks of a job may call this.
+        let now_millis = self.node.clock().now().wall_millis();
+        let is_fresh = |it: Replacement| {
+            it.generation == generation
+                && it.expires_at_millis > now_millis + it.lease_millis / 10 * 9
+        };
+        if self.find_replacement(&target).is_some_and(is_fresh) {
+            return Ok(catalog.revision());
+        }
+        let change = GenerationChange::Renew { generation };
+        self.change_generation(context, &target, None, change).await
+    }
+
+    pub(super) async fn complete_replacement(
+        &self,
+        context: &AdminContext,
+        request: &v1::CompleteReplacementRequest,
+    ) -> Result<v1::CompleteReplacementResponse, ApiError> {
+        let target = self.find_target(context, &request.project, &request.target)?;
+        let (generation, current) = (target.require_generation()?, target.current.view.id);
+        if generation == current {
+            let (revision, rows) =
+                (self.node.global.catalog().revision().0, self.count_rows(generation).await);
+            return Ok(v1::CompleteReplacementResponse { revision, rows, previous_rows: None });
+        }
+        // That also fails early if it has ended.
+        self.change_generation(context, &target, None, GenerationChange::Renew { generation })
+            .await?;
+        self.wait_until_all_regions_are_complete(&target.current).await?;
+        let max_offset = self.node.global.catalog().max_offset();
+        let complete_at_millis =
+            self.node.clock().now().wall_millis() + max_offset.as_millis() as u64;
+
+        let (rows, previous_rows) =
+            (self.count_rows(generation).await, self.count_rows(current).await);
+        if !request.allow_smaller {
+            check_size(&target.current, rows, previous_rows)?;
+        }
+        sleep(max_offset + SECONDARY_PAUSE).await;
+        let change = GenerationChange::Complete { generation, complete_at_millis };
+        let revision = self.change_generation(context, &target, None, change).await?.0;
+        Ok(v1::CompleteReplacementResponse { revision, rows, previous_rows })
+    }
+
+    pub(super) async fn cancel_replacement(
+        &self,
+        context: &AdminContext,
+        request: &v1::CancelReplacementRequest,
+    ) -> Result<Revision, ApiError> {
+        let target = self.find_target(context, &request.project, &request.view)?;
+        let (view, in_progress) = (&target.current.definition, self.find_replacement(&target));
+        let Some(generation) = target.generation.or(in_progress.map(|it| it.generation)) else {
+            let message = format!("view {} is not being replaced", view.label());
+            return Err(ApiError::for_field(ErrorReason::InvalidRequest, "view", message));
+        };
+        self.change_generation(context, &target, None, GenerationChange::Cancel { generation })
+            .await
+    }
+
+    pub(super) async fn undo_replacement(
+        &self,
+        context: &AdminContext,
+        request: &v1::UndoReplacementRequest,
+    ) -> Result<Revision, ApiError> {
+        let target = self.find_target(context, &request.project, &request.view)?;
+        self.check_has_one_meaning(&request.project, &request.view)?;
+        let key = idempotency_key(&request.request_id, request)?;
+        self.change_generation(context, &target, key, GenerationChange::Undo).await
+    }
+
+    fn find_target(
+        &self,
+        context: &AdminContext,
+        project: &str,
+        reference: &str,
+    ) -> Result<Target, ApiError> {
+        context.caller.require_in_project(Permission::Write, project)?;
+        context.note.write(format!("view {project}/{reference}"));
+        let (name, generation) =
+            match reference.rsplit_once('#').map(|(name, id)| (name, id.parse())) {
+                Some((name, Ok(id))) => (name, Some(ViewId(id))),
+                Some(_) | None => (reference, None),
+            };
+        let id = self.catalog_feed.current().project(project)?.view(name)?.id;
+        let catalog = self.node.global.catalog();
+        let current =
+            catalog.view_or_successor(id).and_then(|it| catalog.current_view(it.definition.id));
+        let removed =
+            || ApiError::new(ErrorReason::UnknownView, format!("view {name} was removed"));
+        Ok(Target { current: Arc::clone(current.ok_or_else(removed)?), generation })
+    }
+
+    fn find_replacement(&self, target: &Target) -> Option<Replacement> {
+        self.node
+            .global
+            .catalog()
+            .registry()
+            .generations
+            .get(&target.current.definition.id)?
+            .replacement
+    }
+
+    fn check_has_one_meaning(&self, project: &str, reference: &str) -> Result<(), ApiError> {
+        self.catalog_feed.current().project(project)?.view_to_change(reference).map(drop)
+    }
+
+    async fn change_generation(
+        &self,
+        context: &AdminContext,
+        target: &Target,
+        key: Option<IdempotencyKey>,
+        change: GenerationChange,
+    ) -> Result<Revision, ApiError> {
+        let request =
+            RegistryRequest::ChangeGeneration { view: target.current.definition.id, change };
+        let revision = self.node.global.change(&context.caller, key, request).await?;
+        // The caller's next request through this gateway sees the change.
+        self.catalog_feed.wait_for_revision(revision).await;
+        Ok(revision)
+    }
+
+    /// Waits until each region that serves the view has every write that was acknowledged before this call.
+    async fn wait_until_all_regions_are_complete(
+        &self,
+        view: &CatalogView,
+    ) -> Result<(), ApiError> {
+        let (started, catalog) = (Instant::now(), self.node.global.catalog());
+        let regions = view.regions.iter().map(|id| &catalog.registry().regions[id]);
+        let mut late = Vec::from_iter(regions.filter(|region| region.state.serves_lookups()));
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let elapsed = started.elapsed();
+            let mut stalenesses =
+                join_all(late.iter().map(|it| self.fetch_staleness(it.id))).await.into_iter();
+            late.retain(|_| {
+                stalenesses.next().flatten().is_none_or(|staleness| staleness > elapsed)
+            });
+            if late.is_empty() {
+                return Ok(());
+            }
+            if elapsed > ARRIVAL_WAIT {
+                let names = Vec::from_iter(late.iter().map(|region| region.settings.name.as_str()));
+                let message = format!(
+                    "region {} may not have all new rows of view {} yet; see `atoll lag` there",
+                    names.join(", "),
+                    view.view.label()
+                );
+                return Err(ApiError::new(ErrorReason::Deadline, message));
+            }
+        }
+    }
+
+    async fn fetch_staleness(&self, region: RegionId) -> Option<Duration> {
+        if region == self.node.region.id() {
+            return self.measure_staleness().await;
+        }
+        let members = self.node.region_directory.members_of(region)?;
+        for node in members.members.keys().take(MAX_CONTACTS) {
+            if let Ok(staleness) =
+                self.node.mesh.call(*node, &ReportStaleness, RESPONSE_TIMEOUT).await
+            {
+                return staleness;
+            }
+        }
+        None
+    }
+
+    async fn measure_staleness(&self) -> Option<Duration> {
+        let placement = self.node.regional.latest();
+        let origins = self.collect_lag(self.live_nodes_with_store(), &placement).await.origins;
+        let micros: Option<Vec<u64>> = origins.iter().map(|origin| origin.staleness_us).collect();
+        micros?.into_iter().max().map(Duration::from_micros)
+    }
+
+    fn live_nodes_with_store(&self) -> Vec<NodeId> {
+        let placement = self.node.regional.latest();
+        let alive = self.alive_members(&placement);
+        nodes_with_store(&placement).into_iter().filter(|node| alive.contains(node)).collect()
+    }
+
+    /// The rows of a generation in this region. `None` if a shard could not be counted.
+    async fn count_rows(&self, generation: ViewId) -> Option<u64> {
+        let count = async |node| {
+            if node == self.node.region.node_id() {
+                return self.count_local_rows(generation);
+            }
+            self.node
+                .mesh
+                .call(node, &CountRows(generation), RESPONSE_TIMEOUT)
+                .await
+                .unwrap_or_default()
+        };
+        let mut counts = BTreeMap::<ShardId, u64>::new();
+        for (shard, rows) in
+            join_all(self.live_nodes_with_store().into_iter().map(count)).await.concat()
+        {
+            let most = counts.entry(shard).or_default();
+            *most = rows.max(*most);
+        }
+        (counts.len() == self.node.regional.latest().shards.len()).then(|| counts.values().sum())
+    }
+
+    fn count_local_rows(&self, generation: ViewId) -> Vec<(ShardId, u64)> {
+        let statuses = self.node.reader.replica_statuses();
+        let shards = statuses.iter().filter(|(_, status)| status.is_readable);
+        let count = |(shard, _)| {
+            Some((shard, self.node.store.usage_by_view([shard].into_iter()).get(&generation)?.rows))
+        };
+        shards.filter_map(count).collect()
+    }
+}
+
+/// A job whose input was missing or cut off must not empty a view.
+fn check_size(
+    view: &CatalogView,
+    rows: Option<u64>,
+    previous_rows: Option<u64>,
+) -> Result<(), ApiError> {
+    let problem = match rows.zip(previous_rows) {
+        Some((rows, previous)) if rows > 0 && 2 * rows >= previous => return Ok(()),
+        Some((rows, previous)) => format!("has {rows} rows, and the view has {previous}"),
+        None => "could not be counted, so it may be much smaller than the view".to_owned(),
+    };
+    let message = format!(
+        "the replacement of view {} {problem}; check its input, or accept that with --allow-smaller (allow_smaller)",
+        view.view.label()
+    );
+    Err(ApiError::for_field(ErrorReason::InvalidRequest, "allow_smaller", message))
+}

@@ -1,0 +1,327 @@
+//! Replaces all rows of a view at one moment, and undoes that.
+//!
+//! A *generation* is one set of a view's rows. It has a [`ViewId`] of its own, so stores, links and backups treat it
+//! as they treat a view. The first one has the id of the view. A replacement writes a new generation, and one change of
+//! the registry *switches* to it. `docs/explanation/replacing-a-view.md` has the whole protocol.
+
+use super::state::{Registry, View};
+use proto::{
+    id::{RegionId, Revision, ViewId},
+    reason::{ErrorReason, RequestError},
+    schema::Combine,
+};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// How long a replacement can be undone.
+const UNDO_MILLIS: u64 = 86_400_000;
+/// How long other generations stay after they were served, for gateways that learn of a switch late.
+const GRACE_MILLIS: u64 = 600_000;
+/// More than five years of nightly replacements. Each takes about 100 bytes.
+const MAX_SWITCHES: usize = 2_000;
+/// A generation can have as many rows as its view, so there may be only a few.
+const MAX_RETIRED: usize = 16;
+pub const MAX_LEASE_MILLIS: u64 = 86_400_000;
+
+/// The generations of a view that was replaced, or is being replaced. Times are milliseconds since 1970.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Generations {
+    /// The switch to the generation that lookups read.
+    pub current: Switch,
+    /// The earlier switches in their order, as far back as the view has a history.
+    pub earlier: Vec<Switch>,
+    /// The generations that were served, and whose rows are still stored.
+    pub retired: Vec<RetiredGeneration>,
+    pub replacement: Option<Replacement>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Switch {
+    pub generation: ViewId,
+    /// Zero for the generation with which the view, or the restored cluster, began.
+    pub at_millis: u64,
+    pub revision: Revision,
+    /// A replica that has everything from before this time has all rows of the replacement.
+    pub complete_at_millis: Option<u64>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RetiredGeneration {
+    /// The last switch to it.
+    pub switch: Switch,
+    pub drop_at_millis: u64,
+    /// Whether an undo returns to it.
+    pub is_previous: bool,
+}
+
+/// A generation that a job is writing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Replacement {
+    pub generation: ViewId,
+    /// The revision that began it.
+    pub revision: Revision,
+    /// It is abandoned if its job does not renew it for this long.
+    pub lease_millis: u64,
+    pub expires_at_millis: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum GenerationChange {
+    Begin {
+        lease_millis: u64,
+    },
+    Renew {
+        generation: ViewId,
+    },
+    /// Switches to the replacement. The proposer has checked that all regions have its rows.
+    Complete {
+        generation: ViewId,
+        complete_at_millis: u64,
+    },
+    /// Drops the replacement, if it is still in progress.
+    Cancel {
+        generation: ViewId,
+    },
+    Undo,
+    /// Drops what has expired.
+    Expire,
+}
+
+impl Switch {
+    const fn initial(generation: ViewId) -> Self {
+        Self { generation, at_millis: 0, revision: Revision(0), complete_at_millis: None }
+    }
+}
+
+impl Generations {
+    const fn new(generation: ViewId) -> Self {
+        let current = Switch::initial(generation);
+        Self { current, earlier: Vec::new(), retired: Vec::new(), replacement: None }
+    }
+
+    /// All switches in their order.
+    pub fn switches(&self) -> impl DoubleEndedIterator<Item = &Switch> {
+        self.earlier.iter().chain([&self.current])
+    }
+
+    /// The generations whose rows are stored, beginning with the current one.
+    pub fn stored(&self) -> impl Iterator<Item = ViewId> {
+        let retired = self.retired.iter().map(|it| it.switch.generation);
+        let replacement = self.replacement.map(|it| it.generation);
+        [self.current.generation].into_iter().chain(replacement).chain(retired)
+    }
+
+    /// The revision of the last switch, or of the beginning of a replacement.
+    pub fn revision(&self) -> Revision {
+        self.replacement.map_or(self.current.revision, |it| it.revision.max(self.current.revision))
+    }
+
+    /// The generation that was served at a time. For a time before the first known switch, it is that of this switch.
+    pub fn served_at(&self, millis: u64) -> ViewId {
+        let first = self.earlier.first().unwrap_or(&self.current);
+        self.switches().rfind(|it| it.at_millis <= millis).unwrap_or(first).generation
+    }
+
+    fn switch_to(&mut self, next: Switch, can_undo: bool) {
+        let at_millis = next.at_millis.max(self.current.at_millis + 1);
+        self.retired.retain(|it| it.switch.generation != next.generation);
+        for retired in self.retired.iter_mut().filter(|it| it.is_previous) {
+            retired.is_previous = false;
+            retired.drop_at_millis = retired.drop_at_millis.min(at_millis + GRACE_MILLIS);
+        }
+        let drop_at_millis = at_millis + if can_undo { UNDO_MILLIS } else { GRACE_MILLIS };
+        self.retired.push(RetiredGeneration {
+            switch: self.current,
+            drop_at_millis,
+            is_previous: can_undo,
+        });
+        self.retired.drain(..self.retired.len().saturating_sub(MAX_RETIRED));
+        self.earlier.push(self.current);
+        self.earlier.drain(..self.earlier.len().saturating_sub(MAX_SWITCHES));
+        self.current = Switch { at_millis, ..next };
+    }
+
+    fn expire(&mut self, view: &View, now_millis: u64) {
+        self.replacement.take_if(|it| it.expires_at_millis <= now_millis);
+        self.retired.retain(|it| it.drop_at_millis > now_millis);
+        let kept_millis = view.history().map_or(0, |it| it.as_millis() as u64).max(UNDO_MILLIS);
+        let successors = self.switches().skip(1);
+        let ended = successors.take_while(|it| it.at_millis + kept_millis <= now_millis).count();
+        self.earlier.drain(..ended);
+    }
+}
+
+impl Registry {
+    /// The generation of a view that lookups read.
+    pub fn current_generation(&self, view: ViewId) -> ViewId {
+        self.generations.get(&view).map_or(view, |it| it.current.generation)
+    }
+
+    /// The views that need [`GenerationChange::Expire`].
+    pub fn views_with_expired_generations(&self, now_millis: u64) -> Vec<ViewId> {
+        let expired = self.generations.iter().filter(|(view, generations)| {
+            let mut remaining = Generations::clone(generations);
+            remaining.expire(&self.views[view], now_millis);
+            remaining != ***generations
+        });
+        expired.map(|(view, _)| *view).collect()
+    }
+
+    /// The registry for a backup whose rows were read since this time. Each view has only the generation of that
+    /// time, because later ones may have been read in part.
+    pub fn with_generations_at(&self, millis: u64) -> Result<Self, RequestError> {
+        let mut registry = self.clone();
+        for (view, generations) in &mut registry.generations {
+            let served = generations.served_at(millis);
+            let is_known = generations.switches().any(|it| it.at_millis <= millis);
+            if !is_known || generations.stored().all(|stored| stored != served) {
+                let message = format!(
+                    "view {} was replaced since this backup began, and its rows of that time are gone; begin a \
+                     backup in a new folder",
+                    self.views[view].label()
+                );
+                return Err(RequestError::new(ErrorReason::IncompatibleChange, message));
+            }
+            *generations = Arc::new(Generations::new(served));
+        }
+        Ok(registry)
+    }
+
+    pub(super) fn change_generation(
+        &mut self,
+        id: ViewId,
+        change: GenerationChange,
+        now_millis: u64,
+    ) -> Result<Vec<String>, RequestError> {
+        self.check_not_restoring()?;
+        let removed = || RequestError::new(ErrorReason::UnknownView, "the view was removed");
+        let view = Arc::clone(self.views.get(&id).ok_or_else(removed)?);
+        let before =
+            self.generations.get(&id).map_or(Generations::new(id), |it| Generations::clone(it));
+        let (mut generations, revision) = (before.clone(), Revision(self.revision.0 + 1));
+        let label = view.label();
+        let action = match change {
+            GenerationChange::Begin { lease_millis } => {
+                self.check_can_replace(&view)?;
+                if generations.replacement.is_some_and(|it| it.expires_at_millis > now_millis) {
+                    return Err(being_replaced_error(&label, "a second replacement has to wait"));
+                }
+                let (generation, lease_millis) =
+                    (self.next_ids.view, lease_millis.min(MAX_LEASE_MILLIS));
+                self.next_ids.view = ViewId(generation.0 + 1);
+                let expires_at_millis = now_millis + lease_millis;
+                generations.replacement =
+                    Some(Replacement { generation, revision, lease_millis, expires_at_millis });
+                "begin to replace"
+            }
+            GenerationChange::Renew { generation } => {
+                let replacement =
+                    generations.replacement.as_mut().filter(|it| it.generation == generation);
+                let replacement = replacement.ok_or_else(|| ended_replacement_error(&label))?;
+                replacement.expires_at_millis = now_millis + replacement.lease_millis;
+                "continue to replace"
+            }
+            GenerationChange::Complete { generation, .. }
+                if generation == before.current.generation =>
+            {
+                ""
+            }
+            GenerationChange::Complete { generation, complete_at_millis } => {
+                self.check_can_replace(&view)?;
+                let replacement = generations.replacement.take_if(|it| it.generation == generation);
+                replacement.ok_or_else(|| ended_replacement_error(&label))?;
+                let complete_at_millis = Some(complete_at_millis);
+                generations.switch_to(
+                    Switch { generation, at_millis: now_millis, revision, complete_at_millis },
+                    true,
+                );
+                "replace"
+            }
+            GenerationChange::Cancel { generation } => {
+                generations.replacement.take_if(|it| it.generation == generation);
+                "stop replacing"
+            }
+            GenerationChange::Undo => {
+                self.check_can_replace(&view)?;
+                let Some(previous) = generations.retired.iter().find(|it| it.is_previous) else {
+                    let message = format!(
+                        "view {label} has nothing to undo: only the last replacement can be undone, once and for a day"
+                    );
+                    return Err(RequestError::for_field(
+                        ErrorReason::InvalidRequest,
+                        "view",
+                        message,
+                    ));
+                };
+                generations.switch_to(
+                    Switch { at_millis: now_millis, revision, ..previous.switch },
+                    false,
+                );
+                "undo the replacement of"
+            }
+            GenerationChange::Expire => {
+                generations.expire(&view, now_millis);
+                "drop earlier or abandoned generations of"
+            }
+        };
+        if generations == before {
+            return Ok(Vec::new());
+        }
+        if generations == Generations::new(id) {
+            self.generations.remove(&id);
+        } else {
+            self.generations.insert(id, Arc::new(generations));
+        }
+        Ok(vec![format!("{action} the rows of view {}/{label}", self.projects[&view.project])])
+    }
+
+    /// A job may have written rows that only a lost region had, so no replacement there can be known to be complete.
+    pub(super) fn cancel_replacements_in(&mut self, region: RegionId) {
+        for (id, view) in &self.views {
+            if self.residency_regions(view.residency).contains(&region)
+                && let Some(generations) = self.generations.get_mut(id)
+                && generations.replacement.is_some()
+            {
+                Arc::make_mut(generations).replacement = None;
+                self.definitions_revision = Revision(self.revision.0 + 1);
+            }
+        }
+    }
+
+    /// Refuses the views in which a switch would drop values that no job can bring.
+    fn check_can_replace(&self, view: &View) -> Result<(), RequestError> {
+        let is_combined = view.features.iter().any(|feature| feature.combine != Combine::Latest);
+        let reason = if view.settings.source.is_some() {
+            "a source writes to it, and would not repeat its records"
+        } else if is_combined && self.residency_regions(view.residency).len() > 1 {
+            "it has features with `combine`, and would lose the values of the other regions"
+        } else {
+            return Ok(());
+        };
+        let message = format!(
+            "the rows of view {} cannot be replaced: {reason}; keep the features of the job in a view of their own",
+            view.label()
+        );
+        Err(RequestError::for_field(ErrorReason::IncompatibleChange, "view", message))
+    }
+}
+
+/// The error for what a replacement in progress prevents.
+pub fn being_replaced_error(view: &str, effect: &str) -> RequestError {
+    let message = format!(
+        "view {view} is being replaced, so {effect}; try again when that has ended, or end it with `atoll view cancel`"
+    );
+    RequestError::for_field(ErrorReason::BeingReplaced, "view", message)
+}
+
+pub fn ended_replacement_error(view: &str) -> RequestError {
+    let message = format!(
+        "this replacement of view {view} has ended, was cancelled, or has expired; begin a new one"
+    );
+    RequestError::for_field(ErrorReason::InvalidRequest, "view", message)
+}

@@ -1,0 +1,64 @@
+//! Tests of services that read a view under other names and join keys.
+
+use super::{apply, check_refused, empty_registry};
+use crate::{Catalog, Registry};
+use proto::{reason::ErrorReason, state_machine::StateMachine as _};
+
+const SELLER: &str = "{ features: 'activity:*', as: seller, keys: { customer_id: seller_id } }";
+
+fn with_features(features: &str) -> String {
+    format!(
+        "project: shop
+entities: [{{ name: customer, keys: [{{ name: customer_id, type: int64 }}, {{ name: shop, type: string }}] }}]
+views:
+  - {{ name: activity, entity: customer, features: [{{ name: orders, type: int64 }}] }}
+  - {{ name: other, entity: customer, features: [{{ name: orders, type: int64 }}, {{ name: age, type: int64 }}] }}
+services: [{{ name: ranking, features: ['activity:*', {features}] }}]"
+    )
+}
+
+#[test]
+fn role_names_its_columns_and_never_changes_their_rows() {
+    let registry = &mut empty_registry();
+    apply(registry, &with_features(SELLER)).unwrap();
+    let catalog = Catalog::from_registry(registry, &Catalog::default());
+    let columns = &catalog.project("shop").unwrap().service("ranking").unwrap().columns;
+    assert_eq!(
+        Vec::from_iter(columns.iter().map(|it| &*it.name)),
+        ["activity:orders", "seller:orders"]
+    );
+    assert_eq!(Registry::from_entries(&registry.entries()).unwrap(), *registry);
+
+    for (from, to) in [("seller_id", "author_id"), ("activity:*", "other:orders")] {
+        let changed = with_features(&SELLER.replace(from, to));
+        check_refused(
+            registry,
+            &changed,
+            ErrorReason::IncompatibleChange,
+            &["changes seller:orders from view"],
+        );
+    }
+}
+
+#[test]
+fn role_with_an_unknown_key_or_a_taken_name_is_refused() {
+    for (features, message) in [
+        (SELLER.replace("customer_id:", "customer:"), "has no join key customer"),
+        (SELLER.replace("seller_id", "shop"), "two join keys have the same name"),
+        (
+            "{ features: 'other:age', as: activity }".to_owned(),
+            "that name stands for view activity",
+        ),
+        (
+            format!("{SELLER}, {{ features: 'other:age', as: seller }}"),
+            "that name stands for view activity with",
+        ),
+    ] {
+        check_refused(
+            &mut empty_registry(),
+            &with_features(&features),
+            ErrorReason::InvalidDefinition,
+            &[message],
+        );
+    }
+}
