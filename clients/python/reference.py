@@ -35,6 +35,8 @@ CLASSES = [
     atoll.Status,
     atoll.TrainingSet,
     atoll.SkewReport,
+    atoll.ViewStats,
+    atoll.FeatureStats,
     atoll.WriteResult,
     atoll.LoadResult,
     atoll.RejectedRow,

@@ -24,7 +24,7 @@ mod lookup_format;
 mod lookup_response;
 mod registry;
 mod text;
-mod values;
+pub(crate) mod values;
 mod write;
 
 pub use endpoints::document;

@@ -7,6 +7,7 @@
 use crate::{
     catalog::{GatewayCatalog, GatewayProject, GatewayServiceColumn, GatewayView},
     error::ApiError,
+    http::values::{ColumnValues, JsonStyle},
     lookup::{
         FeatureSelection,
         assemble::{EventTimeLimits, LookupOptions, assemble_rows},
@@ -16,6 +17,7 @@ use crate::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use proto::{
+    conversion::value_json,
     id::{FeatureId, Position, ShardId, ViewId},
     key::EntityKey,
     reason::ErrorReason,
@@ -26,6 +28,7 @@ use proto::{
     types::ScalarType,
     value::TypedValue,
 };
+use serde_json::Value as Json;
 use std::sync::Arc;
 use wire::packed;
 
@@ -127,52 +130,96 @@ impl ShardScan {
     }
 
     fn build_page(&self, records: &[u8]) -> Result<packed::ScanPage, ApiError> {
-        let selected = &self.selection.views[0];
-        let view = &selected.view;
-        let earliest_time = self.limits.earliest_served_time().max(self.since);
-        let scalars: Vec<ScalarType> = view.entity.keys.iter().map(|key| key.ty).collect();
-        let mut staging = StagedRows::with_capacity(Arc::clone(&selected.layout), 0);
-        let (mut keys, mut times) = (vec![Vec::new(); scalars.len()], Vec::new());
-        let schemas = self.scanner.schemas();
-        let mut rest = records;
-        while !rest.is_empty() {
-            let record = RecordView::parse(rest).map_err(unreadable_row)?;
-            rest = &rest[record.bytes().len()..];
-            // A row's version is the newest of its cells' versions: if it is too old, all cells
-            // are.
-            let time = record.version().event_time;
-            if record.kind().is_tombstone() || time < earliest_time {
-                continue;
-            }
-            let schema = schemas.schema(view.id, record.schema_version());
-            let schema =
-                schema.ok_or_else(|| unreadable_row("its schema is not known here yet"))?;
-            staging.push_record(&record, schema).map_err(unreadable_row)?;
-            let values = EntityKey::from_canonical(record.key()).values(&scalars);
-            for (column, value) in keys.iter_mut().zip(values.map_err(unreadable_row)?) {
-                column.push(value);
-            }
-            times.push(time);
-        }
-        let options = LookupOptions {
-            include_defaults: false,
-            include_event_times: true,
-            include_names: true,
-        };
-        let columns = assemble_rows(&self.selection, &mut staging, self.limits, options)?;
-        let names = view.entity.keys.iter().map(|key| key.name.as_str());
+        let (keys, page) =
+            read_rows(records, &self.selection, &*self.scanner.schemas(), self.limits, self.since)?;
+        let names = self.selection.views[0].view.entity.keys.iter().map(|key| key.name.as_str());
+        let packed::ScanPage { row_count, columns, statuses, times, event_times_us, .. } = page;
         Ok(packed::ScanPage {
-            row_count: times.len() as u32,
+            row_count,
             keys: names.zip(keys).map(|(name, values)| new_key_column(name, values)).collect(),
-            columns: columns.columns,
-            statuses: columns.statuses,
-            times: columns.times,
-            event_times_us: vec![encode_integers(
-                times.iter().map(|time| time.micros().cast_signed()),
-            )],
+            columns,
+            statuses,
+            times,
+            event_times_us,
             ..self.new_page()
         })
     }
+}
+
+/// Returns what lookups without defaults would make of these records, in the JSON of the HTTP API: a column for each
+/// join key, and then one for each feature.
+pub fn to_json_columns(
+    records: &[u8],
+    catalog: &GatewayCatalog,
+    project: &GatewayProject,
+    view: &Arc<GatewayView>,
+    schemas: &dyn SchemaProvider,
+    now: EventTime,
+) -> Result<Vec<Vec<Json>>, ApiError> {
+    let (selection, limits) = (
+        select_all_features(catalog, project, view)?,
+        EventTimeLimits::for_view(catalog, view, now),
+    );
+    let (keys, page) = read_rows(records, &selection, schemas, limits, EventTime::default())?;
+    let mut columns =
+        Vec::from_iter(keys.iter().map(|values| values.iter().map(value_json::render).collect()));
+    for column in &page.columns {
+        let statuses =
+            (column.statuses as usize).checked_sub(1).map(|index| &*page.statuses[index]);
+        let values =
+            ColumnValues::new(column, page.row_count as usize, statuses, JsonStyle::Numbers);
+        // Through text, so that a float32 keeps its few digits.
+        let text = serde_json::to_vec(&values).map_err(unreadable_row)?;
+        columns.push(serde_json::from_slice(&text).map_err(unreadable_row)?);
+    }
+    Ok(columns)
+}
+
+/// Returns the values of each join key, and a page with the rest of the rows.
+fn read_rows(
+    records: &[u8],
+    selection: &FeatureSelection,
+    schemas: &dyn SchemaProvider,
+    limits: EventTimeLimits,
+    since: EventTime,
+) -> Result<(Vec<Vec<TypedValue>>, packed::ScanPage), ApiError> {
+    let selected = &selection.views[0];
+    let view = &selected.view;
+    let earliest_time = limits.earliest_served_time().max(since);
+    let scalars: Vec<ScalarType> = view.entity.keys.iter().map(|key| key.ty).collect();
+    let mut staging = StagedRows::with_capacity(Arc::clone(&selected.layout), 0);
+    let (mut keys, mut times) = (vec![Vec::new(); scalars.len()], Vec::new());
+    let mut rest = records;
+    while !rest.is_empty() {
+        let record = RecordView::parse(rest).map_err(unreadable_row)?;
+        rest = &rest[record.bytes().len()..];
+        // A row's version is the newest of its cells' versions: if it is too old, all cells
+        // are.
+        let time = record.version().event_time;
+        if record.kind().is_tombstone() || time < earliest_time {
+            continue;
+        }
+        let schema = schemas.schema(view.id, record.schema_version());
+        let schema = schema.ok_or_else(|| unreadable_row("its schema is not known here yet"))?;
+        staging.push_record(&record, schema).map_err(unreadable_row)?;
+        let values = EntityKey::from_canonical(record.key()).values(&scalars);
+        for (column, value) in keys.iter_mut().zip(values.map_err(unreadable_row)?) {
+            column.push(value);
+        }
+        times.push(time);
+    }
+    let options =
+        LookupOptions { include_defaults: false, include_event_times: true, include_names: true };
+    let columns = assemble_rows(selection, &mut staging, limits, options)?;
+    let page = packed::ScanPage {
+        row_count: times.len() as u32,
+        columns: columns.columns,
+        statuses: columns.statuses,
+        times: columns.times,
+        event_times_us: vec![encode_integers(times.iter().map(|time| time.micros().cast_signed()))],
+        ..Default::default()
+    };
+    Ok((keys, page))
 }
 
 /// Selects all features of the view, including deprecated ones: an export must be complete.

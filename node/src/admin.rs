@@ -25,6 +25,7 @@ mod shard_status;
 #[cfg(test)]
 pub(crate) mod test_fixtures;
 pub mod tokens;
+pub mod view_stats;
 mod warnings;
 pub mod workers;
 
@@ -84,6 +85,23 @@ pub struct AdminHandler {
     /// Collects the files of `atoll debug` for this process.
     pub debug_bundle: DebugBundle,
     pub position_collector: PositionCollector,
+}
+
+/// Answers other nodes. The node owns its handlers, so they must not own it.
+pub struct AdminPeerHandler(pub std::sync::Weak<AdminHandler>);
+
+impl AdminPeerHandler {
+    fn admin(&self) -> Result<Arc<AdminHandler>, peer::PeerHandlerError> {
+        self.0.upgrade().ok_or_else(|| peer::PeerHandlerError("it is stopping".into()))
+    }
+}
+
+impl AdminHandler {
+    fn live_nodes_with_store(&self) -> Vec<NodeId> {
+        let placement = self.node.regional.latest();
+        let alive = self.alive_members(&placement);
+        nodes_with_store(&placement).into_iter().filter(|node| alive.contains(node)).collect()
+    }
 }
 
 /// The nodes that store rows.

@@ -115,5 +115,5 @@ pub use store::{
         CompactionOutcome, IndexSpace, MaintenanceError, RepairCandidate, RepairError, SweepOutcome,
     },
 };
-pub use usage::StorageUsage;
+pub use usage::{StorageUsage, ViewContents};
 pub use writer::{AppendReceipt, NewEntry, StoreWriteBatch, StoreWriter};

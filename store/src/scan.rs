@@ -17,8 +17,12 @@ use bytes::{Bytes, BytesMut};
 use proto::id::{Position, ShardId, ViewId};
 use std::{
     collections::{BTreeMap, BTreeSet},
+    iter::successors,
     sync::Arc,
 };
+
+/// Writes to the shard wait while a sample searches its index. These tables have about 300,000 rows.
+const MAX_SAMPLED_TABLES: usize = 64;
 
 /// The rows of some views in one shard, read in the order in which they lie on disk.
 pub struct ViewScan {
@@ -57,6 +61,33 @@ impl Store {
         views: BTreeSet<ViewId>,
         ranges: HashRangeSet,
     ) -> Result<ViewScan, SnapshotScanError> {
+        self.begin_scan(shard, views, |index, views| find_locations(index, views, ranges))
+    }
+
+    /// Starts a scan of at most `row_count` rows. Their hashes choose them, so they are as good as random.
+    pub fn sample_view(
+        self: &Arc<Self>,
+        shard: ShardId,
+        view: ViewId,
+        row_count: usize,
+    ) -> Result<ViewScan, SnapshotScanError> {
+        self.begin_scan(shard, BTreeSet::from([view]), |index, views| {
+            let first = index.walk(IndexCursor(0));
+            let tables = successors(Some(first), |(_, next)| next.map(|next| index.walk(next)));
+            let entries = tables.take(MAX_SAMPLED_TABLES).flat_map(|(entries, _)| entries);
+            let rows = entries.filter(|it| {
+                views.contains(&it.view_and_event_time.view()) && !it.location.is_tombstone()
+            });
+            rows.take(row_count).map(|it| (it.hash, it.location)).collect()
+        })
+    }
+
+    fn begin_scan(
+        self: &Arc<Self>,
+        shard: ShardId,
+        views: BTreeSet<ViewId>,
+        find: impl FnOnce(&RowIndex, &BTreeSet<ViewNumber>) -> Vec<(u64, RecordLocation)>,
+    ) -> Result<ViewScan, SnapshotScanError> {
         let incomplete = || SnapshotScanError::Incomplete(shard);
         let numbers: BTreeSet<ViewNumber> = {
             let table = self.views.read();
@@ -67,7 +98,7 @@ impl Store {
         if !rows.is_usable() {
             return Err(incomplete());
         }
-        let mut locations = find_locations(&rows.index, &numbers, ranges);
+        let mut locations = find(&rows.index, &numbers);
         let pinned = self.pin(&locations);
         let applied = rows.applied_position();
         drop(rows);

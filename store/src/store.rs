@@ -15,7 +15,7 @@ use crate::{
     shard::{Shard, ShardRows},
     state::{ShardHealth, ShardState, StoredWatermark},
     tail::TailCache,
-    usage::StorageUsage,
+    usage::{StorageUsage, ViewContents},
     views::{PurgePolicy, ViewNumber, ViewTable},
 };
 use bytes::Bytes;
@@ -199,6 +199,16 @@ impl Store {
             }
         }
         views.into_iter().zip(usages).collect()
+    }
+
+    /// What a shard has of a view. `None` if the view shares its number in the index.
+    pub fn view_contents(&self, shard: ShardId, view: ViewId) -> Option<ViewContents> {
+        let number = self.views.read().find_number(view);
+        match number.zip(self.shard(shard)) {
+            Some((ViewNumber::SHARED, _)) => None,
+            Some((number, shard)) => Some(shard.rows.read().index.usage().get(number)),
+            None => Some(ViewContents::default()),
+        }
     }
 
     /// Whether the shard's rows can be read. If not, the shard waits for a new copy from another

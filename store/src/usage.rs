@@ -1,6 +1,7 @@
 //! Counts the rows of each view and their bytes.
 
 use crate::{index_entry::IndexEntry, views::ViewNumber};
+use proto::time::EventTime;
 use std::ops::AddAssign;
 
 /// A number of stored rows, and the size of their records. Tombstones count too, because they take
@@ -18,30 +19,51 @@ impl AddAssign for StorageUsage {
     }
 }
 
-/// The usage of each view in one index, by the number of the view.
+/// What an index has of one view.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct ViewContents {
+    pub usage: StorageUsage,
+    /// The part of the rows that are tombstones.
+    pub tombstones: u64,
+    /// Of all rows that the index has had since it was loaded.
+    pub newest_event_time: Option<EventTime>,
+}
+
+/// The contents of each view in one index, by the number of the view.
 #[derive(Debug, Default)]
-pub(crate) struct ViewUsageTable(Vec<StorageUsage>);
+pub(crate) struct ViewUsageTable(Vec<ViewContents>);
 
 impl ViewUsageTable {
     pub(crate) fn add(&mut self, entry: &IndexEntry) {
         let number = usize::from(entry.view_and_event_time.view().0);
         if number >= self.0.len() {
-            self.0.resize(number + 1, StorageUsage::default());
+            self.0.resize(number + 1, ViewContents::default());
         }
-        self.0[number].rows += 1;
-        self.0[number].bytes += entry.location.length() as u64;
+        let contents = &mut self.0[number];
+        contents.usage += StorageUsage { rows: 1, bytes: entry.location.length() as u64 };
+        if entry.location.is_tombstone() {
+            contents.tombstones += 1;
+        } else {
+            let event_time = Some(entry.view_and_event_time.event_time());
+            contents.newest_event_time = contents.newest_event_time.max(event_time);
+        }
     }
 
     /// Subtracts an entry that was added.
     pub(crate) fn subtract(&mut self, entry: &IndexEntry) {
-        let usage = &mut self.0[usize::from(entry.view_and_event_time.view().0)];
-        usage.rows -= 1;
-        usage.bytes -= entry.location.length() as u64;
+        let contents = &mut self.0[usize::from(entry.view_and_event_time.view().0)];
+        contents.usage.rows -= 1;
+        contents.usage.bytes -= entry.location.length() as u64;
+        contents.tombstones -= u64::from(entry.location.is_tombstone());
+    }
+
+    pub(crate) fn get(&self, view: ViewNumber) -> ViewContents {
+        self.0.get(usize::from(view.0)).copied().unwrap_or_default()
     }
 
     /// The views that have rows.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (ViewNumber, StorageUsage)> {
-        let numbered = (0..).map(ViewNumber).zip(self.0.iter().copied());
+        let numbered = (0..).map(ViewNumber).zip(self.0.iter().map(|contents| contents.usage));
         numbered.filter(|(_, usage)| usage.rows > 0)
     }
 }

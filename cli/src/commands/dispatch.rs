@@ -86,7 +86,7 @@ pub enum Command {
     Load(LoadArguments),
     /// Kafka topics that feed views: lag, pause, replay
     Ingest(IngestArguments),
-    /// Undo or cancel the replacement of a view's rows
+    /// The rows of a view: statistics, a sample, undo of a replacement
     View(ViewArguments),
     /// The archive of changes for training sets: its tables, and how complete they are
     History(HistoryArguments),

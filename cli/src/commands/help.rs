@@ -42,7 +42,15 @@ const GROUPS: [CommandGroup; 4] = [
                     "atoll ingest peek clicks",
                 ],
             ),
-            ("view", &["atoll view undo item_sales --project shop"]),
+            (
+                "view",
+                &[
+                    "atoll view stats item_sales --project shop",
+                    "atoll view sample item_sales --project shop --rows 3",
+                    "atoll view undo item_sales --project shop",
+                    "atoll view cancel item_sales --project shop",
+                ],
+            ),
             ("history", &["atoll history status", "atoll history flush"]),
             ("export", &["atoll export --project shop --view customer_activity --to activity"]),
             ("delete", &["atoll delete --project shop --view customer_activity customer_id=17850"]),

@@ -1,9 +1,14 @@
-//! `atoll view`: undoes or cancels the replacement of a view's rows.
+//! `atoll view`: describes the rows of a view, and undoes or cancels their replacement.
 
-use super::{arguments::AccessArguments, context::CommandContext};
+use super::{arguments::AccessArguments, context::CommandContext, status::format_bytes};
+use crate::output::format_table;
 use clap::{Args, Subcommand};
-use client::calls::CHANGE_DEADLINE;
-use wire::v1::{CancelReplacementRequest, UndoReplacementRequest};
+use client::calls::{CHANGE_DEADLINE, COMMAND_DEADLINE};
+use proto::conversion::value_text::format_micros;
+use wire::v1::{
+    CancelReplacementRequest, FeatureStats, UndoReplacementRequest, ViewStatsRequest,
+    ViewStatsResponse,
+};
 
 /// The arguments of `atoll view`.
 #[derive(Debug, Args)]
@@ -15,6 +20,17 @@ pub struct ViewArguments {
 /// Operations on the rows of a view.
 #[derive(Debug, Subcommand)]
 pub enum ViewCommand {
+    /// Show how many rows a view has, how new they are, and the nulls and quantiles of its features
+    Stats(NamedView),
+    /// Show a few rows, each as a line of JSON
+    Sample {
+        #[command(flatten)]
+        named: NamedView,
+
+        /// Number of rows, at most 1000
+        #[arg(long, default_value_t = 10)]
+        rows: u32,
+    },
     /// Return to the rows before the last replacement, if that is less than a day old
     Undo(NamedView),
     /// Drop a replacement that is in progress; lookups do not notice
@@ -36,13 +52,28 @@ pub struct NamedView {
 
 impl ViewArguments {
     pub const fn named_view(&self) -> &NamedView {
-        let (ViewCommand::Undo(named) | ViewCommand::Cancel(named)) = &self.command;
+        let (ViewCommand::Stats(named)
+        | ViewCommand::Sample { named, .. }
+        | ViewCommand::Undo(named)
+        | ViewCommand::Cancel(named)) = &self.command;
         named
     }
 }
 
 pub async fn run(context: &CommandContext, arguments: ViewArguments) -> anyhow::Result<()> {
     let (response, text) = match arguments.command {
+        ViewCommand::Stats(NamedView { view, project, .. }) => {
+            let request = ViewStatsRequest { project, view, sample_rows: 0 };
+            let stats = context.gateways.view_stats(request, COMMAND_DEADLINE).await?;
+            return Ok(context.output.print_response(&stats, format_stats)?);
+        }
+        ViewCommand::Sample { named: NamedView { view, project, .. }, rows } => {
+            let request = ViewStatsRequest { project, view, sample_rows: rows };
+            let lines = context.gateways.view_stats(request, COMMAND_DEADLINE).await?.sample;
+            let records: Vec<_> =
+                lines.iter().map(|line| serde_json::from_str(line)).collect::<Result<_, _>>()?;
+            return Ok(context.output.print_records(|| lines.join("\n"), records)?);
+        }
         ViewCommand::Undo(NamedView { view, project, .. }) => {
             let text = format!("view {view} has the rows from before its last replacement again");
             let request = UndoReplacementRequest { project, view, ..Default::default() };
@@ -55,4 +86,31 @@ pub async fn run(context: &CommandContext, arguments: ViewArguments) -> anyhow::
         }
     };
     Ok(context.output.print_response(&response, |_| text.clone())?)
+}
+
+fn format_stats(stats: &ViewStatsResponse) -> String {
+    let newest = stats.newest_event_time_us.map_or_else(|| "none".into(), format_micros);
+    let freshness = match stats.is_fresh {
+        Some(true) => ", within its freshness",
+        Some(false) => ", NOT within its freshness",
+        None => "",
+    };
+    let to_line = |feature: &FeatureStats| {
+        let nulls = feature
+            .null_share
+            .map_or_else(|| "-".into(), |share| format!("{:.1} %", 100.0 * share));
+        let quantile =
+            |index: usize| feature.quantiles.get(index).map_or_else(|| "-".into(), f64::to_string);
+        let [min, q25, median, q75, max] = std::array::from_fn(quantile);
+        [feature.name.clone(), feature.r#type.clone(), nulls, min, q25, median, q75, max]
+    };
+    let header = ["feature", "type", "nulls", "min", "25 %", "median", "75 %", "max"];
+    format!(
+        "view {}: {} rows, {}\nnewest event time: {newest}{freshness}\n\nfrom a sample of {} rows:\n{}",
+        stats.view,
+        stats.rows,
+        format_bytes(stats.bytes),
+        stats.sampled_rows,
+        format_table(header, stats.features.iter().map(to_line))
+    )
 }

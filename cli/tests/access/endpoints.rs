@@ -73,6 +73,7 @@ fn grpc_body(path: &str, project: &str) -> (ProjectScope, Vec<u8>) {
         | "CompleteReplacement"
         | "CancelReplacement"
         | "UndoReplacement"
+        | "ViewStats"
         | "DescribeTrainingSet" => {
             v1::LookupRequest { project: project_name(), ..Default::default() }.encode_to_vec()
         }

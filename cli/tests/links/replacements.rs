@@ -109,6 +109,11 @@ fn no_lookup_mixes_two_nights_and_undo_brings_the_old_one_back() {
         wait_for_night(&ports, 1);
         wait_for("equal replicas", || cluster.verify(1).0.then_some(()));
 
+        // The gateway has no rows of its own.
+        let stats =
+            cluster.gateway(2).run_json(&["view", "stats", "state", "--project", "lab"]).unwrap();
+        assert_eq!((&stats[0]["rows"], &stats[0]["sampled_rows"]), (&json!(ROWS), &json!(1_000)));
+
         // A backup has only the generation that is served.
         let backup = cluster.gateway(0).file("backup");
         cluster.gateway(0).atoll(&["backup", "--to", backup.to_str().unwrap()]).expect_success();

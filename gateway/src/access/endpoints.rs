@@ -168,6 +168,7 @@ const ENDPOINTS: &[Endpoint] = &[
     audited_grpc_endpoint("/atoll.v1.AdminService/CompleteReplacement", InProject(Write)),
     audited_grpc_endpoint("/atoll.v1.AdminService/CancelReplacement", InProject(Write)),
     audited_grpc_endpoint("/atoll.v1.AdminService/UndoReplacement", InProject(Write)),
+    grpc_endpoint("/atoll.v1.AdminService/ViewStats", InProject(Read)),
     grpc_endpoint("/grpc.health.v1.Health/Check", Open),
     grpc_endpoint("/grpc.health.v1.Health/Watch", Open),
     grpc_endpoint("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Open),

@@ -421,3 +421,14 @@ impl AdminCallHandler<v1::UndoReplacementRequest> for AdminHandler {
         Ok(v1::ReplacementResponse { revision: self.undo_replacement(context, &request).await?.0 })
     }
 }
+
+impl AdminCallHandler<v1::ViewStatsRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::ViewStatsRequest,
+    ) -> Result<v1::ViewStatsResponse> {
+        context.caller.require_in_project(Permission::Read, &request.project)?;
+        self.view_stats(&request).await
+    }
+}

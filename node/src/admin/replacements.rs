@@ -1,17 +1,14 @@
 //! Replaces the rows of a view, and undoes that. The registry decides each step; this file checks what it cannot know:
 //! whether all regions have the new rows, and how many there are.
 
-use super::{AdminHandler, nodes_with_store};
+use super::{AdminHandler, AdminPeerHandler};
 use async_trait::async_trait;
 use futures::future::join_all;
-use gateway::{
-    access::Permission, admin::AdminContext, error::ApiError,
-    lookup::replicas::node_fetch::LocalReplicas as _,
-};
+use gateway::{access::Permission, admin::AdminContext, error::ApiError};
 use metadata::registry_client::idempotency_key;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use proto::{
-    id::{NodeId, RegionId, Revision, ShardId, ViewId},
+    id::{NodeId, RegionId, Revision, ViewId},
     reason::ErrorReason,
     state_machine::IdempotencyKey,
 };
@@ -21,11 +18,7 @@ use registry::{
     generation::{GenerationChange, Replacement, ended_replacement_error},
 };
 use serde::{Deserialize, Serialize};
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Weak},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
 use wire::v1;
 
@@ -50,45 +43,14 @@ impl Call for ReportStaleness {
     type Encoding = Postcard;
 }
 
-/// Asks for the rows of a generation in each shard that the callee can read and count.
-#[derive(Serialize, Deserialize)]
-pub struct CountRows(ViewId);
-
-impl Call for CountRows {
-    const NUMBER: u8 = 54;
-    const CLASS: TrafficClass = TrafficClass::Metadata;
-    type Response = Vec<(ShardId, u64)>;
-    type Encoding = Postcard;
-}
-
-/// The node owns its handlers, so they must not own it.
-pub struct ReplacementChecker(pub Weak<AdminHandler>);
-
-impl ReplacementChecker {
-    fn admin(&self) -> Result<Arc<AdminHandler>, PeerHandlerError> {
-        self.0.upgrade().ok_or_else(|| PeerHandlerError("it is stopping".into()))
-    }
-}
-
 #[async_trait]
-impl Handler<ReportStaleness> for ReplacementChecker {
+impl Handler<ReportStaleness> for AdminPeerHandler {
     async fn call(
         &self,
         _: NodeId,
         _: ReportStaleness,
     ) -> Result<Option<Duration>, PeerHandlerError> {
         Ok(self.admin()?.measure_staleness().await)
-    }
-}
-
-#[async_trait]
-impl Handler<CountRows> for ReplacementChecker {
-    async fn call(
-        &self,
-        _: NodeId,
-        CountRows(view): CountRows,
-    ) -> Result<Vec<(ShardId, u64)>, PeerHandlerError> {
-        Ok(self.admin()?.count_local_rows(view))
     }
 }
 
@@ -316,41 +278,8 @@ impl AdminHandler {
         micros?.into_iter().max().map(Duration::from_micros)
     }
 
-    fn live_nodes_with_store(&self) -> Vec<NodeId> {
-        let placement = self.node.regional.latest();
-        let alive = self.alive_members(&placement);
-        nodes_with_store(&placement).into_iter().filter(|node| alive.contains(node)).collect()
-    }
-
-    /// The rows of a generation in this region. `None` if a shard could not be counted.
     async fn count_rows(&self, generation: ViewId) -> Option<u64> {
-        let count = async |node| {
-            if node == self.node.region.node_id() {
-                return self.count_local_rows(generation);
-            }
-            self.node
-                .mesh
-                .call(node, &CountRows(generation), RESPONSE_TIMEOUT)
-                .await
-                .unwrap_or_default()
-        };
-        let mut counts = BTreeMap::<ShardId, u64>::new();
-        for (shard, rows) in
-            join_all(self.live_nodes_with_store().into_iter().map(count)).await.concat()
-        {
-            let most = counts.entry(shard).or_default();
-            *most = rows.max(*most);
-        }
-        (counts.len() == self.node.regional.latest().shards.len()).then(|| counts.values().sum())
-    }
-
-    fn count_local_rows(&self, generation: ViewId) -> Vec<(ShardId, u64)> {
-        let statuses = self.node.reader.replica_statuses();
-        let shards = statuses.iter().filter(|(_, status)| status.is_readable);
-        let count = |(shard, _)| {
-            Some((shard, self.node.store.usage_by_view([shard].into_iter()).get(&generation)?.rows))
-        };
-        shards.filter_map(count).collect()
+        Some(self.count_shards(generation).await.ok()?.values().map(|(_, count)| count.rows).sum())
     }
 }
 

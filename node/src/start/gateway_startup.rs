@@ -3,15 +3,16 @@
 use super::bound_listeners::ClientListeners;
 use crate::{
     admin::{
-        AdminHandler,
+        AdminHandler, AdminPeerHandler,
         debug_bundle::DebugBundle,
         history::{ArchiveReporter, ErasureFinder},
         lag_collector::LagCollector,
         registry_handler::RegistryHandler,
-        replacements::{CountRows, ReplacementChecker, ReportStaleness},
+        replacements::ReportStaleness,
         replica_positions::PositionCollector,
         row_explainer::RowExplainer,
         tokens::TokenHandler,
+        view_stats::{CountRows, SampleRows},
     },
     config::{FeastCompat, NodeConfig, NodeRole},
     controllers::region_operations::RegionOperationDriver,
@@ -217,8 +218,9 @@ fn start_admin(
     peers.register(admin.lag_collector.clone());
     peers.register(Arc::clone(&admin.source_operator));
     let admin = Arc::new(admin);
-    peers.register::<ReportStaleness>(ReplacementChecker(Arc::downgrade(&admin)));
-    peers.register::<CountRows>(ReplacementChecker(Arc::downgrade(&admin)));
+    peers.register::<ReportStaleness>(AdminPeerHandler(Arc::downgrade(&admin)));
+    peers.register::<CountRows>(AdminPeerHandler(Arc::downgrade(&admin)));
+    peers.register::<SampleRows>(AdminPeerHandler(Arc::downgrade(&admin)));
     Ok((guard, admin))
 }
 

@@ -138,7 +138,7 @@ pub struct ViewDefinition {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::tags")]
     pub tags: Option<Vec<String>>,
-    /// The age that served values should not exceed. It is only recorded; `none` by default.
+    /// The age that served values should not exceed. `atoll view stats` checks it; `none` by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub freshness: Option<DurationLimit>,
     /// The source that feeds the view, and the fields that it takes; none by default.

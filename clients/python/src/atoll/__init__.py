@@ -17,6 +17,7 @@ from ._lookup_result import LookupResult, Status
 from ._registry import ApplyResult, Change, ClusterStatus, Definitions, Plan
 from ._skew_report import SkewReport
 from ._training_set import TrainingSet
+from ._view_stats import FeatureStats, ViewStats
 from ._write_result import RejectedRow, WriteResult
 from ._writer import AsyncWriter, Writer, WriteTotals
 from .errors import (
@@ -43,6 +44,7 @@ __all__ = [
     "DeadlineExceeded",
     "Definitions",
     "Error",
+    "FeatureStats",
     "HistoryWarning",
     "IncompleteHistory",
     "InvalidArgument",
@@ -59,6 +61,7 @@ __all__ = [
     "Status",
     "TrainingSet",
     "Unavailable",
+    "ViewStats",
     "WriteResult",
     "WriteTotals",
     "Writer",

@@ -17,6 +17,7 @@ from ._core import Ack, Core, Nulls, WriteOptions
 from ._lookup_request import Matrix, OnStale, new_lookup_request
 from ._lookup_result import LookupResult
 from ._registry import ApplyResult, ClusterStatus, Definitions, Paths, Plan
+from ._view_stats import ViewStats
 from ._write_result import WriteResult
 from ._write_stream import AsyncWriteStream
 from ._writer import AsyncWriter
@@ -135,6 +136,17 @@ class AsyncClient:
     ) -> WriteResult:
         """Deletes rows of a view; see `Client.delete`."""
         return await self._run(self._core.delete(view, keys, event_time, ack, timeout))
+
+    async def stats(self, view: str, *, timeout: float = 30.0) -> ViewStats:
+        """Returns how many rows a view has, how new they are, and the nulls and quantiles of its features."""
+        return await self._run(self._core.stats(view, timeout))
+
+    async def sample(self, view: str, rows: int = 10, *, timeout: float = 30.0) -> list[dict[str, Any]]:
+        """Returns up to 1,000 rows of a view, with their join keys and without defaults.
+
+        Values are as in JSON, so times and bytes are text. `pandas.DataFrame(rows)` makes a table of them.
+        """
+        return await self._run(self._core.sample(view, rows, timeout))
 
     async def definitions(self, *, timeout: float = 30.0) -> Definitions:
         """Returns the definitions of the project, as the registry has them."""

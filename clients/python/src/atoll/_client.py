@@ -25,6 +25,7 @@ from ._skew import SkewCheck
 from ._skew_report import SkewReport
 from ._training_set import TrainingSet, new_training_set
 from ._training_sql import Known
+from ._view_stats import ViewStats
 from ._write_result import WriteResult
 from ._write_stream import WriteStream
 from ._writer import Writer, WriterSet
@@ -495,6 +496,17 @@ class Client:
         regions = select_store(status, described, region, storage_options)
         self._run(self._core.flush_history(regions, None, timeout))
         return open_tables(regions, described.path, storage_options, is_required=True)[0]
+
+    def stats(self, view: str, *, timeout: float = 30.0) -> ViewStats:
+        """Returns how many rows a view has, how new they are, and the nulls and quantiles of its features."""
+        return self._run(self._core.stats(view, timeout))
+
+    def sample(self, view: str, rows: int = 10, *, timeout: float = 30.0) -> list[dict[str, Any]]:
+        """Returns up to 1,000 rows of a view, with their join keys and without defaults.
+
+        Values are as in JSON, so times and bytes are text. `pandas.DataFrame(rows)` makes a table of them.
+        """
+        return self._run(self._core.sample(view, rows, timeout))
 
     def definitions(self, *, timeout: float = 30.0) -> Definitions:
         """Returns the definitions of the project, as the registry has them.

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -43,6 +44,7 @@ from ._registry import (
     read_definitions,
 )
 from ._tables import Table, TableColumn, from_objects, is_scalar, read_table
+from ._view_stats import ViewStats, new_view_stats
 from ._write_result import RejectedRow, WriteResult, require_accepted_row
 from .errors import DeadlineExceeded, Error, InvalidArgument, Unavailable, require_type
 
@@ -71,10 +73,14 @@ COMPLETE_REPLACEMENT = Method(
     "/atoll.v1.AdminService/CompleteReplacement", messages.CompleteReplacementResponse
 )
 CANCEL_REPLACEMENT = Method("/atoll.v1.AdminService/CancelReplacement", messages.ReplacementResponse)
+VIEW_STATS = Method("/atoll.v1.AdminService/ViewStats", messages.ViewStatsResponse)
 UNDO_REPLACEMENT = Method("/atoll.v1.AdminService/UndoReplacement", messages.ReplacementResponse)
 
 # The gateway waits ten seconds for other regions before it answers a call of a replacement.
 REPLACEMENT_SECONDS = 30.0
+
+# The server's limit for a sample.
+SAMPLE_ROWS = 1_000
 
 # The server's limit for one write.
 WRITE_ROWS = 10_000
@@ -263,6 +269,20 @@ class Core:
             project=self.project, view=view, request_id=new_request_id()
         )
         yield from self._caller.call(UNDO_REPLACEMENT, request, timeout)
+
+    def stats(self, view: str, timeout: float) -> Operation[ViewStats]:
+        _check_view(view)
+        request = messages.ViewStatsRequest(project=self.project, view=view)
+        return new_view_stats((yield from self._caller.call(VIEW_STATS, request, timeout)))
+
+    def sample(self, view: str, rows: int, timeout: float) -> Operation[list[dict[str, Any]]]:
+        _check_view(view)
+        require_type("rows", rows, (int,), "give a number of rows")
+        if not 0 <= rows <= SAMPLE_ROWS:
+            raise InvalidArgument(f"rows is {rows}; a sample has at most {SAMPLE_ROWS:,}", argument="rows")
+        request = messages.ViewStatsRequest(project=self.project, view=view, sample_rows=rows)
+        response = yield from self._caller.call(VIEW_STATS, request, timeout)
+        return [json.loads(row) for row in response.sample]
 
     def definitions(self, timeout: float) -> Operation[Definitions]:
         response = yield from self._caller.call(LIST, messages.ListRequest(project=self.project), timeout)

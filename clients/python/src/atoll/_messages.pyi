@@ -663,6 +663,48 @@ class ClusterIdentity(_message.Message):
     region: str
     def __init__(self, name: _Optional[str] = ..., id: _Optional[str] = ..., region: _Optional[str] = ...) -> None: ...
 
+class ViewStatsRequest(_message.Message):
+    __slots__ = ("project", "view", "sample_rows")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    VIEW_FIELD_NUMBER: _ClassVar[int]
+    SAMPLE_ROWS_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    view: str
+    sample_rows: int
+    def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., sample_rows: _Optional[int] = ...) -> None: ...
+
+class ViewStatsResponse(_message.Message):
+    __slots__ = ("view", "rows", "bytes", "newest_event_time_us", "is_fresh", "sampled_rows", "features", "sample")
+    VIEW_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    BYTES_FIELD_NUMBER: _ClassVar[int]
+    NEWEST_EVENT_TIME_US_FIELD_NUMBER: _ClassVar[int]
+    IS_FRESH_FIELD_NUMBER: _ClassVar[int]
+    SAMPLED_ROWS_FIELD_NUMBER: _ClassVar[int]
+    FEATURES_FIELD_NUMBER: _ClassVar[int]
+    SAMPLE_FIELD_NUMBER: _ClassVar[int]
+    view: str
+    rows: int
+    bytes: int
+    newest_event_time_us: int
+    is_fresh: bool
+    sampled_rows: int
+    features: _containers.RepeatedCompositeFieldContainer[FeatureStats]
+    sample: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, view: _Optional[str] = ..., rows: _Optional[int] = ..., bytes: _Optional[int] = ..., newest_event_time_us: _Optional[int] = ..., is_fresh: _Optional[bool] = ..., sampled_rows: _Optional[int] = ..., features: _Optional[_Iterable[_Union[FeatureStats, _Mapping]]] = ..., sample: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class FeatureStats(_message.Message):
+    __slots__ = ("name", "type", "null_share", "quantiles")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    TYPE_FIELD_NUMBER: _ClassVar[int]
+    NULL_SHARE_FIELD_NUMBER: _ClassVar[int]
+    QUANTILES_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    type: str
+    null_share: float
+    quantiles: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, name: _Optional[str] = ..., type: _Optional[str] = ..., null_share: _Optional[float] = ..., quantiles: _Optional[_Iterable[bytes]] = ...) -> None: ...
+
 class HistoryStatusRequest(_message.Message):
     __slots__ = ("project",)
     PROJECT_FIELD_NUMBER: _ClassVar[int]

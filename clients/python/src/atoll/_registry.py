@@ -9,9 +9,11 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
+from textwrap import shorten
 from typing import Any
 
 from . import _messages as messages
+from ._display import to_html_table, to_text_table
 from .definitions import Project
 from .errors import InvalidArgument, describe, require_type
 
@@ -89,7 +91,7 @@ class ApplyResult:
 
 @dataclass(frozen=True)
 class Definitions:
-    """The definitions of a project.
+    """The definitions of a project. They print as a table with owners and descriptions.
 
     Attributes:
         revision: The revision that they are from. Give it to `apply` as `expect_revision` if you apply
@@ -100,6 +102,30 @@ class Definitions:
 
     revision: int
     content: dict[str, Any]
+
+    def __str__(self) -> str:
+        return to_text_table(self._list_objects())
+
+    def _repr_html_(self) -> str:
+        return to_html_table(self._list_objects())
+
+    def _list_objects(self) -> list[dict[str, Any]]:
+        def name_of(part: str | dict[str, Any]) -> str:
+            if isinstance(part, str):
+                return part
+            return part["name"] if "name" in part else f"{part['features']} as {part['as']}"
+
+        return [
+            {
+                "kind": kind,
+                "name": f"{item['name']}@{item['version']}" if "version" in item else item["name"],
+                "owner": item.get("owner"),
+                "description": item.get("description"),
+                "columns": shorten(", ".join(map(name_of, item.get("features") or item["keys"])), 100),
+            }
+            for kind, key in {"entity": "entities", "view": "views", "service": "services"}.items()
+            for item in self.content[key]
+        ]
 
 
 @dataclass(frozen=True)

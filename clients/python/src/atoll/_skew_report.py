@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from ._display import to_html_table, to_text_table
 from ._features import format_micros
 from ._frames import require_package
 
@@ -101,10 +102,7 @@ class SkewReport:
         return f"<SkewReport: {self._summarize()}>"
 
     def __str__(self) -> str:
-        rows = _to_texts(self._list_features())
-        widths = [max(map(len, column)) for column in zip(*rows)]
-        lines = ["  ".join(text.ljust(width) for text, width in zip(row, widths)).rstrip() for row in rows]
-        return "\n".join([self._title, self._summarize(), "", *lines])
+        return "\n".join([self._title, self._summarize(), "", to_text_table(self._list_features())])
 
     def to_pandas(self) -> pandas.DataFrame:
         """Returns for each feature the number of logged values, its differences by cause, and its drift."""
@@ -126,9 +124,9 @@ class SkewReport:
             '<!doctype html><html lang="en"><meta charset="utf-8">',
             f"<title>Skew of {escape(self._title)}</title>",
             f"<style>{STYLE}</style><h1>Skew of {escape(self._title)}</h1><p>{self._summarize()}.</p>",
-            _to_html_table(self._list_features()),
+            to_html_table(self._list_features()),
             "<h2>The first unexplained differences</h2>" * bool(self.unexplained),
-            _to_html_table(unexplained.to_pylist()),
+            to_html_table(unexplained.to_pylist()),
             "<h2>Drift</h2><p>The shares of served values",
             '<b class="baseline">in the baseline</b> (upper bars)',
             'and <b class="recent">in this period</b> (lower bars).</p>',
@@ -151,20 +149,3 @@ class SkewReport:
 
 def _to_shares(counts: list[int]) -> list[float]:
     return [count / max(sum(counts), 1) for count in counts]
-
-
-def _to_texts(rows: list[dict[str, Any]]) -> list[list[str]]:
-    """Returns the header and the rows."""
-
-    def to_text(value: object) -> str:
-        return "-" if value is None else f"{value:.3f}" if isinstance(value, float) else str(value)
-
-    return [list(row) for row in rows[:1]] + [list(map(to_text, row.values())) for row in rows]
-
-
-def _to_html_table(rows: list[dict[str, Any]]) -> str:
-    lines = [
-        "".join(f"<td>{escape(text)}" if number else f"<th>{text}" for text in row)
-        for number, row in enumerate(_to_texts(rows))
-    ]
-    return f"<table><tr>{'<tr>'.join(lines)}</table>" if lines else ""

@@ -1,0 +1,247 @@
+//! Counts the rows of a view in this region, and describes its features from a sample. Neither reads all rows.
+
+use super::{AdminHandler, AdminPeerHandler};
+use async_trait::async_trait;
+use futures::future::{join_all, try_join_all};
+use gateway::{
+    error::ApiError, lookup::replicas::node_fetch::LocalReplicas as _, scan::to_json_columns,
+};
+use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
+use proto::{
+    id::{NodeId, ShardId, ViewId},
+    reason::ErrorReason,
+    time::EventTime,
+};
+use registry::state::Feature;
+use serde::{Deserialize, Serialize};
+use serde_json::Value as Json;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use wire::v1;
+
+const SAMPLE_ROWS: usize = 1_000;
+/// Views with very large rows get a smaller sample.
+const SAMPLE_BYTES: usize = 4 << 20;
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Asks what the callee has of a generation, in each shard that it can read and count.
+#[derive(Serialize, Deserialize)]
+pub struct CountRows(ViewId);
+
+#[derive(Serialize, Deserialize)]
+pub struct ShardCount {
+    pub(super) rows: u64,
+    bytes: u64,
+    newest_event_micros: Option<u64>,
+}
+
+impl Call for CountRows {
+    const NUMBER: u8 = 54;
+    const CLASS: TrafficClass = TrafficClass::Metadata;
+    type Response = Vec<(ShardId, ShardCount)>;
+    type Encoding = Postcard;
+}
+
+/// Asks for some records of a shard, concatenated.
+#[derive(Serialize, Deserialize)]
+pub struct SampleRows {
+    view: ViewId,
+    shard: ShardId,
+    max_rows: usize,
+    max_bytes: usize,
+}
+
+impl Call for SampleRows {
+    const NUMBER: u8 = 55;
+    const CLASS: TrafficClass = TrafficClass::Bulk;
+    type Response = Vec<u8>;
+    type Encoding = Postcard;
+}
+
+#[async_trait]
+impl Handler<CountRows> for AdminPeerHandler {
+    async fn call(
+        &self,
+        _: NodeId,
+        request: CountRows,
+    ) -> Result<Vec<(ShardId, ShardCount)>, PeerHandlerError> {
+        Ok(self.admin()?.count_local_rows(request.0))
+    }
+}
+
+#[async_trait]
+impl Handler<SampleRows> for AdminPeerHandler {
+    async fn call(&self, _: NodeId, request: SampleRows) -> Result<Vec<u8>, PeerHandlerError> {
+        self.admin()?
+            .sample_local_rows(request)
+            .await
+            .map_err(|error| PeerHandlerError(error.to_string()))
+    }
+}
+
+impl AdminHandler {
+    pub(super) async fn view_stats(
+        &self,
+        request: &v1::ViewStatsRequest,
+    ) -> Result<v1::ViewStatsResponse, ApiError> {
+        if request.sample_rows as usize > SAMPLE_ROWS {
+            let message =
+                format!("a sample has at most {SAMPLE_ROWS} rows; get more with `atoll export`");
+            return Err(ApiError::for_field(ErrorReason::InvalidRequest, "sample_rows", message));
+        }
+        let (gateway_catalog, catalog) = (self.catalog_feed.current(), self.node.global.catalog());
+        let project = gateway_catalog.project(&request.project)?;
+        let view = project.view(&request.view)?;
+        let changed =
+            || ApiError::new(ErrorReason::RevisionChanged, "the view has just changed; try again");
+        let stored = catalog.view(view.id).ok_or_else(changed)?;
+        if !stored.regions.contains(&self.node.region.id()) {
+            let message = format!(
+                "this region does not hold view {}; call one that does",
+                stored.view.label()
+            );
+            return Err(ApiError::new(ErrorReason::NotHeldHere, message));
+        }
+
+        let shards = self.count_shards(view.id).await?;
+        let records = self.sample_rows(view.id, &shards).await?;
+        let now = EventTime::saturating(self.node.clock().now().wall_micros);
+        let mut columns =
+            to_json_columns(&records, &gateway_catalog, project, view, &*catalog, now)?;
+        columns.iter_mut().for_each(|column| column.truncate(SAMPLE_ROWS));
+        let keys = view.entity.keys.iter().map(|key| &key.name);
+        let names = Vec::from_iter(keys.chain(view.features.iter().map(|feature| &feature.name)));
+        let to_object = |row: usize| {
+            let fields = names
+                .iter()
+                .zip(&columns)
+                .map(|(name, column)| format!("\"{name}\":{}", column[row]));
+            format!("{{{}}}", Vec::from_iter(fields).join(","))
+        };
+
+        let counts = || shards.values().map(|(_, count)| count);
+        let newest = counts().filter_map(|count| count.newest_event_micros).max();
+        let is_fresh =
+            |limit: u64| newest.is_some_and(|it| now.micros().saturating_sub(it) / 1_000 <= limit);
+        let features = stored.view.features.iter().zip(&columns[view.entity.keys.len()..]);
+        Ok(v1::ViewStatsResponse {
+            view: stored.view.label(),
+            rows: counts().map(|count| count.rows).sum(),
+            bytes: counts().map(|count| count.bytes).sum(),
+            newest_event_time_us: newest.map(u64::cast_signed),
+            is_fresh: stored.view.settings.freshness.span().map(|limit| is_fresh(limit.millis())),
+            sampled_rows: columns[0].len() as u32,
+            features: features.map(|(feature, values)| describe(feature, values)).collect(),
+            sample: (0..columns[0].len())
+                .take(request.sample_rows as usize)
+                .map(to_object)
+                .collect(),
+        })
+    }
+
+    /// The count of each shard, and the node that gave it: the primary, if that answered.
+    pub(super) async fn count_shards(
+        &self,
+        view: ViewId,
+    ) -> Result<BTreeMap<ShardId, (NodeId, ShardCount)>, ApiError> {
+        let ask = async |node| {
+            if node == self.node.region.node_id() {
+                return (node, self.count_local_rows(view));
+            }
+            (
+                node,
+                self.node
+                    .mesh
+                    .call(node, &CountRows(view), RESPONSE_TIMEOUT)
+                    .await
+                    .unwrap_or_default(),
+            )
+        };
+        let responses = join_all(self.live_nodes_with_store().into_iter().map(ask)).await;
+        let (placement, mut shards) = (self.node.regional.latest(), BTreeMap::new());
+        for (node, counts) in responses {
+            for (shard, count) in counts {
+                let is_primary =
+                    placement.shards.get(&shard).is_some_and(|it| it.primary.node == node);
+                if is_primary || !shards.contains_key(&shard) {
+                    shards.insert(shard, (node, count));
+                }
+            }
+        }
+        match placement.shards.keys().find(|shard| !shards.contains_key(shard)) {
+            Some(shard) => {
+                let message = format!(
+                    "no replica of shard {shard} can count the rows of the view; see `atoll status`"
+                );
+                Err(ApiError::new(ErrorReason::NoPrimary, message))
+            }
+            None => Ok(shards),
+        }
+    }
+
+    fn count_local_rows(&self, view: ViewId) -> Vec<(ShardId, ShardCount)> {
+        let statuses = self.node.reader.replica_statuses();
+        let count = |(shard, _)| {
+            let contents = self.node.store.view_contents(shard, view)?;
+            let (rows, bytes) = (contents.usage.rows - contents.tombstones, contents.usage.bytes);
+            let newest_event_micros = contents.newest_event_time.map(EventTime::micros);
+            Some((shard, ShardCount { rows, bytes, newest_event_micros }))
+        };
+        statuses.iter().filter(|(_, status)| status.is_readable).filter_map(count).collect()
+    }
+
+    /// Takes from each shard in proportion to its rows, so that the sample has all rows of a small view.
+    async fn sample_rows(
+        &self,
+        view: ViewId,
+        shards: &BTreeMap<ShardId, (NodeId, ShardCount)>,
+    ) -> Result<Vec<u8>, ApiError> {
+        let total: u64 = shards.values().map(|(_, count)| count.rows).sum();
+        let ask = async |shard: ShardId, node: NodeId, rows: u64| {
+            let share_of = |limit: usize| (limit as u64 * rows).div_ceil(total) as usize;
+            let request = SampleRows {
+                view,
+                shard,
+                max_rows: share_of(SAMPLE_ROWS),
+                max_bytes: share_of(SAMPLE_BYTES),
+            };
+            if node == self.node.region.node_id() {
+                return self.sample_local_rows(request).await;
+            }
+            Ok(self.node.mesh.call(node, &request, RESPONSE_TIMEOUT).await?)
+        };
+        let mut requests = Vec::new();
+        for (shard, (node, count)) in shards.iter().filter(|(_, (_, count))| count.rows > 0) {
+            requests.push(ask(*shard, *node, count.rows));
+        }
+        let failed = |error| {
+            ApiError::new(
+                ErrorReason::NotReady,
+                format!("a shard could not be sampled: {error:#}; try again"),
+            )
+        };
+        Ok(try_join_all(requests).await.map_err(failed)?.concat())
+    }
+
+    async fn sample_local_rows(&self, request: SampleRows) -> anyhow::Result<Vec<u8>> {
+        let store = Arc::clone(&self.node.store);
+        let read = move || {
+            let mut scan = store.sample_view(request.shard, request.view, request.max_rows)?;
+            Ok(scan.next_records(request.max_bytes)?.unwrap_or_default().to_vec())
+        };
+        self.node.components.blocking.run(read).await
+    }
+}
+
+fn describe(feature: &Feature, values: &[Json]) -> v1::FeatureStats {
+    let mut numbers = Vec::from_iter(values.iter().filter_map(Json::as_f64));
+    numbers.sort_by(f64::total_cmp);
+    let quantile =
+        |quarter: usize| numbers.get(numbers.len().checked_sub(1)? * quarter / 4).copied();
+    let nulls = values.iter().filter(|value| value.is_null()).count();
+    v1::FeatureStats {
+        name: feature.name.to_string(),
+        r#type: feature.ty().to_string(),
+        null_share: (!values.is_empty()).then(|| nulls as f64 / values.len() as f64),
+        quantiles: (0..=4).filter_map(quantile).collect(),
+    }
+}
