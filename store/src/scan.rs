@@ -14,7 +14,10 @@ use crate::{
     views::ViewNumber,
 };
 use bytes::{Bytes, BytesMut};
-use proto::id::{Position, ShardId, ViewId};
+use proto::{
+    id::{Position, ShardId, ViewId},
+    time::EventTime,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     iter::successors,
@@ -64,19 +67,23 @@ impl Store {
         self.begin_scan(shard, views, |index, views| find_locations(index, views, ranges))
     }
 
-    /// Starts a scan of at most `row_count` rows. Their hashes choose them, so they are as good as random.
+    /// Starts a scan of at most `row_count` rows with event times from `since` on. Their hashes choose them, so
+    /// they are as good as random.
     pub fn sample_view(
         self: &Arc<Self>,
         shard: ShardId,
         view: ViewId,
         row_count: usize,
+        since: EventTime,
     ) -> Result<ViewScan, SnapshotScanError> {
         self.begin_scan(shard, BTreeSet::from([view]), |index, views| {
             let first = index.walk(IndexCursor(0));
             let tables = successors(Some(first), |(_, next)| next.map(|next| index.walk(next)));
             let entries = tables.take(MAX_SAMPLED_TABLES).flat_map(|(entries, _)| entries);
             let rows = entries.filter(|it| {
-                views.contains(&it.view_and_event_time.view()) && !it.location.is_tombstone()
+                views.contains(&it.view_and_event_time.view())
+                    && it.view_and_event_time.event_time() >= since
+                    && !it.location.is_tombstone()
             });
             rows.take(row_count).map(|it| (it.hash, it.location)).collect()
         })

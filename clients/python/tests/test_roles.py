@@ -25,9 +25,14 @@ def market(address: str) -> Iterator[atoll.Client]:
     features = [Feature("orders", "int64", default=0), Feature("rating", "float32", default=-1.0)]
     seller = Role("activity:*", "seller", {"customer_id": "seller_id"})
     service = Service("deal", ["activity:orders", seller], log="100%")
+    reversed_service = Service("reversed", [seller, "activity:orders"])
     with atoll.Client(address, project="market") as client:
         client.apply(
-            Project(entities=[customer], views=[View("activity", customer, features)], services=[service])
+            Project(
+                entities=[customer],
+                views=[View("activity", customer, features)],
+                services=[service, reversed_service],
+            )
         )
         client.write("activity", {"customer_id": [1, 2], "orders": [10, 20], "rating": [0.5, 0.25]})
         yield client
@@ -63,8 +68,9 @@ def test_command_line_and_feast_clients_know_the_keys_of_a_role(market: atoll.Cl
     assert b"0.25" in output.stdout
 
     host, _, port = address.rpartition(":")
-    entities = {"customer_id": [1], "seller_id": [2]}
-    body = {"feature_service": "deal", "entities": entities, "full_feature_names": True}
+    # The name of an entity stands for its own join key, and not for that of a role.
+    entities = {"customer": [1], "seller_id": [2]}
+    body = {"feature_service": "reversed", "entities": entities, "full_feature_names": True}
     url = f"http://{host}:{int(port) + 1}/feast/market/get-online-features"
     request = urllib.request.Request(url, json.dumps(body).encode(), {"content-type": "application/json"})
     with urllib.request.urlopen(request) as response:

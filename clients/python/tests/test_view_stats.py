@@ -55,11 +55,14 @@ def test_small_view_is_described_exactly(shop: atoll.Client) -> None:
     assert shop.stats("items").is_fresh
 
 
-def test_sample_of_a_large_view_does_not_follow_the_order_of_the_writes(shop: atoll.Client) -> None:
+def test_sample_of_a_large_view_is_random_among_the_rows_within_the_ttl(shop: atoll.Client) -> None:
     ids = np.arange(30_000)
     shop.write("items", {"id": ids, "price": ids.astype(np.float32)})
+    shop.write(
+        "items", {"id": -1 - ids, "price": -ids.astype(np.float32)}, event_time=NOW - timedelta(days=3)
+    )
     stats = shop.stats("items")
-    assert (stats.rows, stats.sampled_rows, stats.features["tags"].null_share) == (30_000, 1_000, 1.0)
+    assert (stats.rows, stats.sampled_rows, stats.features["tags"].null_share) == (60_000, 1_000, 1.0)
     # Six standard errors.
     assert stats.features["price"].quantiles == pytest.approx([0, 7_500, 15_000, 22_500, 30_000], abs=3_000)
     assert len(shop.sample("items", 3)) == 3

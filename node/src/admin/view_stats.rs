@@ -48,6 +48,8 @@ pub struct SampleRows {
     shard: ShardId,
     max_rows: usize,
     max_bytes: usize,
+    /// Expired rows would take the place of others.
+    since_micros: u64,
 }
 
 impl Call for SampleRows {
@@ -103,8 +105,11 @@ impl AdminHandler {
         }
 
         let shards = self.count_shards(view.id).await?;
-        let records = self.sample_rows(view.id, &shards).await?;
         let now = EventTime::saturating(self.node.clock().now().wall_micros);
+        let ttl_micros =
+            stored.view.settings.ttl.span().map_or(u64::MAX, |ttl| ttl.millis() * 1_000);
+        let records =
+            self.sample_rows(view.id, now.micros().saturating_sub(ttl_micros), &shards).await?;
         let mut columns =
             to_json_columns(&records, &gateway_catalog, project, view, &*catalog, now)?;
         columns.iter_mut().for_each(|column| column.truncate(SAMPLE_ROWS));
@@ -193,6 +198,7 @@ impl AdminHandler {
     async fn sample_rows(
         &self,
         view: ViewId,
+        since_micros: u64,
         shards: &BTreeMap<ShardId, (NodeId, ShardCount)>,
     ) -> Result<Vec<u8>, ApiError> {
         let total: u64 = shards.values().map(|(_, count)| count.rows).sum();
@@ -203,6 +209,7 @@ impl AdminHandler {
                 shard,
                 max_rows: share_of(SAMPLE_ROWS),
                 max_bytes: share_of(SAMPLE_BYTES),
+                since_micros,
             };
             if node == self.node.region.node_id() {
                 return self.sample_local_rows(request).await;
@@ -225,7 +232,12 @@ impl AdminHandler {
     async fn sample_local_rows(&self, request: SampleRows) -> anyhow::Result<Vec<u8>> {
         let store = Arc::clone(&self.node.store);
         let read = move || {
-            let mut scan = store.sample_view(request.shard, request.view, request.max_rows)?;
+            let mut scan = store.sample_view(
+                request.shard,
+                request.view,
+                request.max_rows,
+                EventTime::saturating(request.since_micros),
+            )?;
             Ok(scan.next_records(request.max_bytes)?.unwrap_or_default().to_vec())
         };
         self.node.components.blocking.run(read).await

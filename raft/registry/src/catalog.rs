@@ -180,6 +180,29 @@ impl Catalog {
         id < self.registry.next_ids.view && id.0 > 0 && !self.views.contains_key(&id)
     }
 
+    /// Refuses a write that was parsed with definitions from before the last replacement or undo of its view. It would
+    /// be lost with the old rows, and an erasure would miss the new ones.
+    pub fn check_generations_known(
+        &self,
+        id: ViewId,
+        revision: Revision,
+    ) -> Result<(), RequestError> {
+        let is_newer = |view: &&Arc<CatalogView>| {
+            self.registry
+                .generations
+                .get(&view.definition.id)
+                .is_some_and(|it| it.revision() > revision)
+        };
+        let Some(view) = self.view_or_successor(id).filter(is_newer) else {
+            return Ok(());
+        };
+        let message = format!(
+            "this gateway does not know yet of a replacement of view {}; try again",
+            view.view.label()
+        );
+        Err(RequestError::new(ErrorReason::RevisionChanged, message))
+    }
+
     /// The generation of each view that lookups read.
     pub fn current_views(&self) -> impl Iterator<Item = &Arc<CatalogView>> {
         self.registry.views.keys().filter_map(|id| self.current_view(*id))

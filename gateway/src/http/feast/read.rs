@@ -281,9 +281,10 @@ fn find_key<'a>(
     let name = Name::from_foreign(given_name);
     let entities =
         features.iter().map(|feature| &feature.view.entity).chain(project.entities.values());
-    let mut keys = entities.clone().flat_map(|entity| &entity.keys);
+    let mut keys = entities.flat_map(|entity| &entity.keys);
     let key_of_entity = || {
-        let entity = { entities }.find(|entity| entity.name == name)?;
+        // The entity of a role has the same name, but another join key.
+        let entity = project.entities.values().find(|entity| entity.name == name)?;
         entity.keys.first().filter(|_| entity.keys.len() == 1)
     };
     keys.find(|key| key.name == name).or_else(key_of_entity)

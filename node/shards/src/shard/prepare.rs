@@ -12,7 +12,7 @@ use gateway::write::{
 use proto::{
     changelog::date_change,
     hlc::Hlc,
-    id::{RegionId, Revision, ViewId},
+    id::{RegionId, ViewId},
     limits::ENTRY_BYTES,
     merge::merge,
     reason::{ErrorReason, RequestError},
@@ -88,8 +88,6 @@ pub trait CurrentRows {
 /// The rules for admitting rows.
 pub struct ValidationContext<'a> {
     pub catalog: &'a Catalog,
-    /// The revision of the definitions with which the gateway parsed the rows.
-    pub revision: Revision,
     pub region: RegionId,
     /// The region whose regional value a write sets, for features with `combine`.
     pub value_region: RegionId,
@@ -210,15 +208,6 @@ fn admit_row(
             format!("view {} does not exist any more; refresh the definitions", row.view),
         )
     })?;
-    // A write would be lost with the old rows, and an erasure would miss the new ones.
-    let generations = context.catalog.registry().generations.get(&view.definition.id);
-    if generations.is_some_and(|it| it.revision() > context.revision) {
-        let message = format!(
-            "this gateway does not know yet of a replacement of view {}; try again",
-            view.view.label()
-        );
-        return Err(RequestError::new(ErrorReason::RevisionChanged, message));
-    }
     let order = match (view.view.order_by, &row.change) {
         // The margin includes the clock offset, because another region may have admitted an event
         // that is dated this far ahead of this region's clock.

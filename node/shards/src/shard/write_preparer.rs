@@ -155,7 +155,6 @@ impl PrepareTask {
         let min_write_time = Hlc::from_millis(self.wall_millis);
         let context = ValidationContext {
             catalog: &self.catalog,
-            revision: self.batch.revision,
             region: self.region,
             value_region: self.batch.value_region,
             min_write_time,

@@ -153,3 +153,18 @@ fn loss_of_a_region_ends_a_replacement() {
     assert_eq!(change(registry, DAY, complete(2)), Err(ErrorReason::InvalidRequest));
     assert_eq!(generations(registry), (1, vec![1]));
 }
+
+#[test]
+fn write_of_a_gateway_that_missed_a_step_is_refused() {
+    let registry = &mut new_registry();
+    for step in [BEGIN, complete(2), GenerationChange::Undo] {
+        let before = registry.definitions_revision;
+        change(registry, DAY, step).unwrap();
+        let catalog = Catalog::from_registry(registry, &Catalog::default());
+        let check = |revision| {
+            catalog.check_generations_known(VIEW, revision).map_err(|error| error.reason)
+        };
+        assert_eq!(check(before), Err(ErrorReason::RevisionChanged));
+        assert_eq!(check(catalog.definitions_revision()), Ok(()));
+    }
+}

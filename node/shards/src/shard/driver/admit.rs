@@ -90,6 +90,12 @@ impl ShardDriver {
                 retry_after: Some(RETRY_AFTER_WHEN_FULL),
             });
         }
+        // Waiting does not help: the gateway must parse the rows again.
+        let check_generations =
+            |row: &WriteRow| self.catalog.check_generations_known(row.view, write.batch.revision);
+        if let Err(error) = part.rows.iter().try_for_each(check_generations) {
+            return Err(WritePartOutcome::Refused { error, retry_after: None });
+        }
         let is_known = |row: &WriteRow| self.catalog.schema(row.view, row.schema).is_some();
         if part.rows.iter().all(is_known) {
             return Ok(());
@@ -230,7 +236,6 @@ impl ShardDriver {
         let after_log = replica.map_or(Hlc::ZERO, |replica| Hlc(replica.largest_hlc().0 + 1));
         ValidationContext {
             catalog: &self.catalog,
-            revision: write.batch.revision,
             region: self.host.region,
             value_region: write.batch.value_region,
             min_write_time,

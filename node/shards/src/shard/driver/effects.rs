@@ -8,13 +8,15 @@ use crate::{
         snapshot_event::{SnapshotId, SnapshotRequest},
     },
 };
-use anyhow::{Context as _, anyhow};
+use anyhow::{anyhow, ensure};
 use proto::{
     entry::EntryView,
     hlc::{Hlc, HybridClock},
     id::{EntityId, ProjectId, ShardId},
     key::KeyHash,
+    record::RecordView,
     schema::SchemaProvider,
+    time::EventTime,
 };
 use registry::Catalog;
 use replication::{
@@ -121,12 +123,35 @@ impl ShardDriver {
         write_id: LogWriteId,
         entry: &LogEntry,
     ) -> anyhow::Result<()> {
-        let hashes = index_hashes(entry, &self.catalog)?;
+        let hashes = self.index_hashes(entry)?;
         let new_entry = NewEntry { bytes: entry.bytes().clone(), hashes: &hashes };
         let appended = self.writer.append(&[new_entry])?;
         self.status_table.add_appended_bytes(entry.bytes().len());
         self.track_log_write(appended.group, shard, write_id);
         Ok(())
+    }
+
+    /// Returns the index hashes of an entry's indexed records. The store may never have seen a view that was removed
+    /// while this replica was behind, so it learns here to drop its rows.
+    fn index_hashes(&mut self, entry: &LogEntry) -> anyhow::Result<Vec<u64>> {
+        let entry = EntryView::parse(entry.bytes())?;
+        let indexed = entry.records().filter(|(_, record)| record.kind().is_indexed());
+        let hash = |(_, record): (usize, RecordView<'_>)| {
+            if let Some(hash) = row_hash(&record, &self.catalog) {
+                return Ok(hash);
+            }
+            let view = record.view();
+            ensure!(
+                self.catalog.was_removed(view),
+                "a log entry has a row of view {view}, which the registry lacks"
+            );
+            if self.writer.store().expiry_watermark(view) < EventTime::MAX {
+                self.writer.raise_expiry_watermark(view, EventTime::MAX)?;
+            }
+            // Nobody reads the row, so any hash serves.
+            Ok(KeyHash::from_canonical(ProjectId(0), EntityId(0), record.key()).with_view(view))
+        };
+        indexed.map(hash).collect()
     }
 
     /// Records a log write that is durable once the last appended write group is.
@@ -211,26 +236,6 @@ fn log_closed_timestamp(shard: ShardId, timestamp: ClosedTimestamp) {
 /// Returns how far timestamps may be ahead of the wall clock if all clocks are right.
 pub(super) fn max_clock_lead(clock: &HybridClock) -> Duration {
     HEADROOM + 2 * clock.max_offset()
-}
-
-/// Returns the index hashes of an entry's indexed records.
-fn index_hashes(entry: &LogEntry, catalog: &Catalog) -> anyhow::Result<Vec<u64>> {
-    let view = EntryView::parse(entry.bytes())?;
-    let indexed = view.records().filter(|(_, record)| record.kind().is_indexed());
-    let hash = |(_, record): (usize, proto::record::RecordView<'_>)| {
-        let view = record.view();
-        // Nobody reads the rows of a removed view, so any hash serves until they are dropped.
-        let of_removed_view = || {
-            let hash =
-                || KeyHash::from_canonical(ProjectId(0), EntityId(0), record.key()).with_view(view);
-            catalog.was_removed(view).then(hash)
-        };
-        let hash = row_hash(&record, catalog).or_else(of_removed_view);
-        hash.with_context(|| {
-            format!("a log entry has a row of view {view}, which the registry lacks")
-        })
-    };
-    indexed.map(hash).collect()
 }
 
 /// Returns whether the catalog has the schemas of all rows in a message, except of removed views: a replica that was

@@ -8,9 +8,7 @@ use proto::{
     key::EntityKey,
     record::{seal, set_write_time},
 };
-use registry::{
-    RegistryCommand, RegistryRequest, generation::GenerationChange, testing::catalog_with,
-};
+use registry::testing::catalog_with;
 use std::collections::BTreeMap;
 
 const NOW_MILLIS: u64 = 1_795_000_000_000;
@@ -125,8 +123,6 @@ pub fn set(cells: &[(u16, i64)]) -> RowChange {
 fn prepare_one(catalog: &Catalog, row: WriteRow, rows: &impl CurrentRows) -> PreparedPart {
     let context = ValidationContext {
         catalog,
-        // Before any replacement.
-        revision: Revision(1),
         region: RegionId(1),
         value_region: RegionId(1),
         min_write_time: Hlc::from_millis(NOW_MILLIS),
@@ -456,23 +452,4 @@ fn deletion_of_a_changelog_that_may_have_been_collected_leaves_newer_values() {
     };
     let rejected = prepare_one(&catalog, replayed, &rows).outcome.rejected;
     assert_eq!(rejected[0].error.reason, ErrorReason::EventTimeTooOld);
-}
-
-#[test]
-fn gateway_that_missed_a_replacement_can_neither_write_nor_erase() {
-    let mut registry = catalog().registry().clone();
-    let (view, change) = (view(&catalog(), "facts"), GenerationChange::Begin { lease_millis: 1 });
-    let request = RegistryRequest::ChangeGeneration { view, change };
-    registry.apply(RegistryCommand {
-        idempotency_key: None,
-        author: "test".into(),
-        at_millis: 1,
-        request,
-    });
-    let catalog = Catalog::from_registry(&registry, &Catalog::default());
-    for change in [set(&[(0, 1)]), RowChange::Erase] {
-        let row = new_write(&catalog, "facts", EVENT_MICROS, change);
-        let rejected = prepare_one(&catalog, row, &TestRows::default()).outcome.rejected;
-        assert_eq!(rejected[0].error.reason, ErrorReason::RevisionChanged);
-    }
 }
