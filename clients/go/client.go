@@ -21,6 +21,7 @@ import (
 	"crypto/tls"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
@@ -35,6 +36,9 @@ import (
 
 // maxMessageBytes is the server's limit for a message.
 const maxMessageBytes = 64 << 20
+
+// startPause is the time between two calls to a gateway that is starting.
+const startPause = 100 * time.Millisecond
 
 // A repeated write has the same request id, so Atoll applies it once.
 const serviceConfig = `{"methodConfig": [{
@@ -53,6 +57,8 @@ type Client struct {
 	project    string
 	token      string
 	connection *grpc.ClientConn
+	// hasConnected is set by the first answer. Until then, a gateway that is not there counts as starting.
+	hasConnected atomic.Bool
 	// viewTypes has the featureTypes of each view to which the client has written vectors.
 	viewTypes sync.Map
 }
@@ -76,7 +82,8 @@ func WithTLS(config *tls.Config) Option {
 }
 
 // NewClient returns a client for the gateway at address, HOST:PORT. It connects with the first call. If a DNS name
-// stands for several gateways, they must be in one region.
+// stands for several gateways, they must be in one region. A call with a deadline waits that long for a gateway
+// that is starting.
 func NewClient(address, project string, opts ...Option) (*Client, error) {
 	o := options{credentials: insecure.NewCredentials()}
 	for _, apply := range opts {
@@ -105,11 +112,25 @@ func (c *Client) call(ctx context.Context, method string, request, response prot
 	if c.token != "" {
 		ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+c.token)
 	}
-	err := c.connection.Invoke(ctx, "/atoll.v1."+method, request, response)
-	if err != nil {
-		return newError(err)
+	_, hasDeadline := ctx.Deadline()
+	for {
+		err := c.connection.Invoke(ctx, "/atoll.v1."+method, request, response)
+		if err == nil {
+			c.hasConnected.Store(true)
+			return nil
+		}
+		failure := newError(err)
+		isAbsent := failure.Reason == "" && failure.Code() == codes.Unavailable && !c.hasConnected.Load()
+		if !hasDeadline || (!isAbsent && failure.Reason != "NOT_READY") {
+			return failure
+		}
+		select {
+		case <-ctx.Done():
+			return failure
+		case <-time.After(startPause):
+			c.connection.ResetConnectBackoff()
+		}
 	}
-	return nil
 }
 
 // Error is the error of a call.

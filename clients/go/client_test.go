@@ -367,3 +367,63 @@ func TestRunningClientFollowsNewVectors(t *testing.T) {
 	result = writeAndRead(t, client, "model", []int{1}, atoll.Columns{"small": [][]int8{{7}}})
 	expectValues(t, result, "model:small", []int8{7})
 }
+
+func TestAnonymousVisitorWithRequestFeaturesFromAStartingServer(t *testing.T) {
+	port := findPort()
+	own := fmt.Sprintf("127.0.0.1:%d", port)
+	client, err := atoll.NewClient(own, "visits")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
+	defer cancel()
+	request := atoll.LookupRequest{
+		Service: "model",
+		Shared:  atoll.Row{"id": nil, "at": time.Unix(64, 0)},
+		Rows: atoll.Columns{
+			"device": []string{"phone", "fridge"},
+			"score":  atoll.Nullable{Values: []float64{0.5, 1}, Null: []bool{false, true}},
+		},
+	}
+	early := make(chan error)
+	go func() {
+		_, err := client.Lookup(ctx, request)
+		early <- err
+	}()
+	server := exec.Command(binary, "serve", "--single", "--port", fmt.Sprint(port), "--data-dir", t.TempDir())
+	if err := server.Start(); err != nil {
+		t.Fatal(err)
+	}
+	defer server.Wait()
+	defer server.Process.Signal(os.Interrupt)
+	var refusal *atoll.Error
+	if err := <-early; !errors.As(err, &refusal) || refusal.Reason != "UNKNOWN_PROJECT" {
+		t.Fatalf("the call did not wait for the server: %v", err)
+	}
+
+	path := filepath.Join(t.TempDir(), "visits.yaml")
+	text := `project: visits
+entities: [{ name: user, keys: [{ name: id, type: int64 }] }]
+views: [{ name: user, entity: user, features: [{ name: n, type: int64, default: 7 }] }]
+services:
+  - name: model
+    features: ["user:n"]
+    request:
+      - { name: at, type: timestamp }
+      - { name: device, type: string, categories: [desktop, phone] }
+      - { name: score, type: float32 }`
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if output, err := exec.Command(binary, "--gateway", own, "apply", "--yes", path).CombinedOutput(); err != nil {
+		t.Fatal(string(output))
+	}
+	result, err := client.Lookup(ctx, request)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if matrix, _, err := result.Matrix(); fmt.Sprint(matrix) != "[7 64 1 0.5 7 64 NaN NaN]" {
+		t.Fatal(matrix, err)
+	}
+}

@@ -5,12 +5,13 @@ import (
 	"encoding/binary"
 	"fmt"
 	"reflect"
+	"slices"
 	"time"
 
 	"atoll/internal/wire"
 )
 
-// Row has one value for each join key: an integer, string, []byte, bool or time.Time.
+// Row has one value for each join key or request feature: a number, string, []byte, bool, time.Time or nil.
 type Row map[string]any
 
 // Columns has a slice for each join key or feature, with one value for each row.
@@ -53,7 +54,7 @@ func convert[From, To any](values []From, to func(From) To) []To {
 	return converted
 }
 
-// encodeKeys encodes the values of one join key.
+// encodeKeys encodes the values of one join key or request feature.
 func encodeKeys(name string, values any) (*wire.KeyColumn, error) {
 	column := &wire.KeyColumn{Name: name}
 	switch values := values.(type) {
@@ -70,6 +71,19 @@ func encodeKeys(name string, values any) (*wire.KeyColumn, error) {
 			}
 			return 0
 		}))
+	case []float64:
+		column.Floats = pack(values)
+	case []float32:
+		column.Floats = pack(convert(values, func(v float32) float64 { return float64(v) }))
+	case Nullable:
+		inner, err := encodeKeys(name, values.Values)
+		if err != nil {
+			return nil, err
+		}
+		column = inner
+		if slices.Contains(values.Null, true) {
+			column.Nulls = pack(values.Null)[0]
+		}
 	case []time.Time:
 		column.Ints = pack(convert(values, time.Time.UnixMicro))
 	case []string:
@@ -85,7 +99,7 @@ func encodeKeys(name string, values any) (*wire.KeyColumn, error) {
 // encodeShared encodes a single value of a join key.
 func encodeShared(name string, value any) (*wire.KeyColumn, error) {
 	if value == nil {
-		return nil, fmt.Errorf("atoll: join key %s has no value", name)
+		return &wire.KeyColumn{Name: name, Nulls: []byte{1}}, nil
 	}
 	values := reflect.MakeSlice(reflect.SliceOf(reflect.TypeOf(value)), 0, 1)
 	return encodeKeys(name, reflect.Append(values, reflect.ValueOf(value)).Interface())

@@ -35,7 +35,8 @@ type LookupRequest struct {
 	Service string
 	// Features lists features instead of a service: "view:feature", "view@version:feature" or "view:*".
 	Features []string
-	// Shared has the join keys of the entity that all rows share, such as the user.
+	// Shared has the join keys of the entity that all rows share, such as the user, and request features.
+	// A key that is nil finds no row.
 	Shared Row
 	// Rows has the join keys of the rows, such as the candidates: at most 10,000.
 	Rows Columns
@@ -150,8 +151,8 @@ func (r *LookupResult) Statuses(feature string) ([]Status, error) {
 
 // Matrix returns all features as rows of equal width, one after the other, as models expect them.
 //
-// A vector takes as many elements as it has. Bools are 0 and 1, and missing values are NaN. All features must be
-// numeric.
+// A vector takes as many elements as it has. Bools are 0 and 1, times are seconds since 1970, a string is its index
+// among the feature's categories, and missing values and other strings are NaN. Other types are an error.
 func (r *LookupResult) Matrix() (matrix []float32, width int, err error) {
 	for _, column := range r.response.Columns {
 		width += max(int(column.Dimension), 1)
@@ -215,6 +216,17 @@ func floats(column *wire.Column) ([]float32, error) {
 			return unpack[float32](column.F32), nil
 		case wire.Type_TYPE_FLOAT64:
 			return convert(unpack[float64](column.F64), func(v float64) float32 { return float32(v) }), nil
+		case wire.Type_TYPE_TIMESTAMP:
+			return convert(unpack[int64](column.I64), func(v int64) float32 { return float32(float64(v) / 1e6) }), nil
+		case wire.Type_TYPE_STRING:
+			if len(column.Categories) > 0 {
+				return convert(column.Strings, func(v string) float32 {
+					if index := slices.Index(column.Categories, v); index >= 0 {
+						return float32(index)
+					}
+					return float32(math.NaN())
+				}), nil
+			}
 		case wire.Type_TYPE_INT8:
 			return convert(unpack[int8]([][]byte{column.Raw}), func(v int8) float32 { return float32(v) }), nil
 		case wire.Type_TYPE_FLOAT16:

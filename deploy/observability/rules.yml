@@ -285,6 +285,15 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The history of {{ $labels.cluster }} lacks changes, and continues with a baseline"
+      - alert: AtollViewNotFresh
+        expr: |
+          max by (cluster, project, view) (atoll_view_freshness_seconds)
+            unless min by (cluster, project, view) (atoll_view_event_age_seconds)
+              <= max by (cluster, project, view) (atoll_view_freshness_seconds)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "View {{ $labels.project }}/{{ $labels.view }} of {{ $labels.cluster }} has no event of the last {{ $value | humanizeDuration }}"
       - alert: AtollReplicasDiffered
         expr: increase(atoll_divergent_rows_total[1h]) > 0
         labels: { severity: critical }

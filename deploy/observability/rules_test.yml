@@ -600,6 +600,27 @@ tests:
         eval_time: 25m
         exp_samples:
           - { labels: '{alertname="AtollHistoryGap"}', value: 1 }
+  - name: one view gets no more events, one has none, and one gets them on only one node
+    interval: 15s
+    input_series:
+      - { series: 'up{cluster="c",instance="a",job="atoll"}', values: '1x480' }
+      - { series: 'up{cluster="c",instance="b",job="atoll"}', values: '1x480' }
+      - { series: 'atoll_view_freshness_seconds{cluster="c",instance="a",job="atoll",project="shop",view="late@1"}', values: '300x60' }
+      - { series: 'atoll_view_event_age_seconds{cluster="c",instance="a",job="atoll",project="shop",view="late@1"}', values: '0+15x60' }
+      - { series: 'atoll_view_freshness_seconds{cluster="c",instance="a",job="atoll",project="shop",view="empty@1"}', values: '300x60' }
+      - { series: 'atoll_view_freshness_seconds{cluster="c",instance="a",job="atoll",project="shop",view="fresh@1"}', values: '300x60' }
+      - { series: 'atoll_view_event_age_seconds{cluster="c",instance="a",job="atoll",project="shop",view="fresh@1"}', values: '0+15x60' }
+      - { series: 'atoll_view_event_age_seconds{cluster="c",instance="b",job="atoll",project="shop",view="fresh@1"}', values: '1x60' }
+    promql_expr_test:
+      - expr: count by (alertname, view) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples:
+          - { labels: '{alertname="AtollViewNotFresh", view="empty@1"}', value: 1 }
+      - expr: count by (alertname, view) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - { labels: '{alertname="AtollViewNotFresh", view="empty@1"}', value: 1 }
+          - { labels: '{alertname="AtollViewNotFresh", view="late@1"}', value: 1 }
   - name: a source lags, and some of its records cannot be used
     interval: 15s
     input_series:

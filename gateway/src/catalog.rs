@@ -58,6 +58,8 @@ pub struct GatewayProject {
     pub entities: BTreeMap<Name, Arc<GatewayEntity>>,
     /// Views by name, each with its versions. The last one is what the name alone means.
     pub views: BTreeMap<Name, Vec<Arc<GatewayView>>>,
+    /// All generations of the removed views whose rows are still stored. Only erasures reach them.
+    pub removed_views: Vec<Arc<GatewayView>>,
     /// Services by name.
     pub services: BTreeMap<Name, Vec<GatewayServiceColumn>>,
     /// The services with `log`, and the share of their lookups that the history keeps.
@@ -89,6 +91,8 @@ pub struct GatewayJoinKey {
 pub struct GatewayView {
     /// The id of its generation.
     pub id: ViewId,
+    /// The id that all its generations share.
+    pub definition: ViewId,
     pub generations: ViewGenerations,
     /// The name under which a service reads it. Its entity then has the names of the role's join keys.
     pub role: Option<Name>,
@@ -132,7 +136,12 @@ pub struct GatewayFeature {
     pub has_default_for_null: bool,
     /// Whether `*` omits the feature.
     pub is_deprecated: bool,
+    /// The expected values of a string, in order.
+    pub categories: Vec<String>,
 }
+
+/// The request features of a service form a view with this id, which no stored view has.
+pub const REQUEST_VIEW: ViewId = ViewId(0);
 
 /// One column of a feature service.
 #[derive(Debug, Clone)]
@@ -155,6 +164,11 @@ impl GatewayEntity {
 }
 
 impl GatewayView {
+    /// Whether its values come with the lookup.
+    pub fn is_request(&self) -> bool {
+        self.id == REQUEST_VIEW
+    }
+
     /// Whether a lookup reads both with the same keys.
     pub fn is_same_read(&self, other: &Self) -> bool {
         (self.id, &self.role) == (other.id, &other.role)
@@ -299,7 +313,9 @@ impl GatewayProject {
         }
         for (service, columns) in &self.services {
             let mut read_views = columns.iter().map(|column| &column.view);
-            if let Some(other) = read_views.find(|it| it.name == view.name && it.id != view.id) {
+            if let Some(other) =
+                read_views.find(|it| it.name == view.name && it.id != view.id && !it.is_request())
+            {
                 let message = format!(
                     "{reference} means {reference}@{}, but service {service} reads {reference}@{}; name the version to write, \
                      and write both while services read both",

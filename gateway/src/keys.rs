@@ -1,4 +1,4 @@
-//! Reads the join keys of a request, by the types that the entity defines.
+//! Reads the join keys of a request, by the types that the entity defines, and its request features.
 //!
 //! A malformed column rejects the request. An invalid value rejects only its row, because a write
 //! still applies its other rows.
@@ -10,7 +10,8 @@ use proto::{
     key::{EntityKey, KeyError},
     reason::{ErrorReason, RequestError},
     shard::Sharding,
-    types::ScalarType,
+    types::{FeatureType, ScalarType},
+    value::TypedValue,
 };
 use wire::{codec::concat_pieces, packed};
 
@@ -20,12 +21,16 @@ pub struct KeyValues<'a> {
     name: &'a str,
     ty: ScalarType,
     data: KeyColumnData<'a>,
+    /// Empty, or not zero for each row that has no value.
+    nulls: &'a [u8],
 }
 
 #[derive(Debug)]
 enum KeyColumnData<'a> {
     /// 8 bytes for each value.
     Numbers(Bytes),
+    /// The same for float64.
+    Floats(Bytes),
     /// One buffer for each value.
     Pieces(&'a [Bytes]),
     /// All values in one buffer, and the end of each.
@@ -39,6 +44,7 @@ enum KeyColumnData<'a> {
 enum KeyColumnForm {
     Nothing,
     Ints,
+    Floats,
     Strings,
     Blobs,
     Joined,
@@ -49,6 +55,7 @@ impl KeyColumnForm {
         match self {
             Self::Nothing => "nothing",
             Self::Ints => "ints",
+            Self::Floats => "floats",
             Self::Strings => "strings",
             Self::Blobs => "blobs",
             Self::Joined => "joined",
@@ -58,14 +65,15 @@ impl KeyColumnForm {
 
 /// Counts the values of a column, whatever its type is, and checks its form.
 pub fn count_values(column: &packed::KeyColumn) -> Result<usize, RequestError> {
-    Ok(match find_form(column)? {
+    let count = match find_form(column)? {
+        KeyColumnForm::Nothing if !column.nulls.contains(&0) => column.nulls.len(),
         KeyColumnForm::Nothing => 0,
-        KeyColumnForm::Ints => {
-            let bytes: usize = column.ints.iter().map(Bytes::len).sum();
+        KeyColumnForm::Ints | KeyColumnForm::Floats => {
+            let bytes: usize = column.ints.iter().chain(&column.floats).map(Bytes::len).sum();
             if !bytes.is_multiple_of(8) {
                 return Err(invalid_column_error(
                     column,
-                    "the length of its ints is not a multiple of 8 bytes",
+                    "the length of its ints or floats is not a multiple of 8 bytes",
                 ));
             }
             bytes / 8
@@ -83,12 +91,20 @@ pub fn count_values(column: &packed::KeyColumn) -> Result<usize, RequestError> {
             }
             column.ends.len()
         }
-    })
+    };
+    if !column.nulls.is_empty() && column.nulls.len() != count {
+        return Err(invalid_column_error(
+            column,
+            "its nulls must be empty, or have one byte for each value",
+        ));
+    }
+    Ok(count)
 }
 
 fn find_form(column: &packed::KeyColumn) -> Result<KeyColumnForm, RequestError> {
     let filled = [
         (KeyColumnForm::Ints, !column.ints.is_empty()),
+        (KeyColumnForm::Floats, !column.floats.is_empty()),
         (KeyColumnForm::Strings, !column.strings.is_empty()),
         (KeyColumnForm::Blobs, !column.blobs.is_empty()),
         (KeyColumnForm::Joined, !column.joined.is_empty() || !column.ends.is_empty()),
@@ -98,7 +114,7 @@ fn find_form(column: &packed::KeyColumn) -> Result<KeyColumnForm, RequestError> 
     if forms.next().is_some() {
         return Err(invalid_column_error(
             column,
-            "more than one of ints, strings, blobs and joined is filled",
+            "more than one of ints, floats, strings, blobs and joined is filled",
         ));
     }
     Ok(first)
@@ -112,18 +128,31 @@ fn invalid_column_error(column: &packed::KeyColumn, error: &str) -> RequestError
     )
 }
 
-/// Reads a column as values of a join key of type `ty`. [`count_values`] must have accepted it.
+/// Like [`parse_nullable_values`], for a join key that must name a row.
 pub fn parse_values(
+    column: &packed::KeyColumn,
+    ty: ScalarType,
+) -> Result<KeyValues<'_>, RequestError> {
+    if !column.nulls.is_empty() {
+        return Err(invalid_column_error(column, "only lookups can have nulls"));
+    }
+    parse_nullable_values(column, ty)
+}
+
+/// Reads a column as values of type `ty`. [`count_values`] must have accepted it.
+pub fn parse_nullable_values(
     column: &packed::KeyColumn,
     ty: ScalarType,
 ) -> Result<KeyValues<'_>, RequestError> {
     let form = find_form(column)?;
     let data = match (ty, form) {
         (_, KeyColumnForm::Nothing) => KeyColumnData::Pieces(&[]),
-        (
-            ScalarType::Bool | ScalarType::Int32 | ScalarType::Int64 | ScalarType::Timestamp,
-            KeyColumnForm::Ints,
-        ) => KeyColumnData::Numbers(concat_pieces(&column.ints)),
+        (_, KeyColumnForm::Ints) if ty.width().is_some() => {
+            KeyColumnData::Numbers(concat_pieces(&column.ints))
+        }
+        (ScalarType::Float32 | ScalarType::Float64, KeyColumnForm::Floats) => {
+            KeyColumnData::Floats(concat_pieces(&column.floats))
+        }
         (ScalarType::String, KeyColumnForm::Strings) => KeyColumnData::Pieces(&column.strings),
         (ScalarType::Bytes, KeyColumnForm::Blobs) => KeyColumnData::Pieces(&column.blobs),
         (ScalarType::String | ScalarType::Bytes, KeyColumnForm::Joined) => {
@@ -148,18 +177,64 @@ pub fn parse_values(
             ));
         }
     };
-    Ok(KeyValues { name: &column.name, ty, data })
+    Ok(KeyValues { name: &column.name, ty, data, nulls: &column.nulls })
 }
 
 impl KeyValues<'_> {
-    /// Appends the value of `row` to `key`.
+    pub fn has_nulls(&self) -> bool {
+        !self.nulls.is_empty()
+    }
+
+    pub fn is_null(&self, row: usize) -> bool {
+        self.nulls.get(row).is_some_and(|flag| *flag != 0)
+    }
+
+    /// Returns the value of a request feature in `row`.
+    pub fn value(&self, row: usize) -> Result<TypedValue, RequestError> {
+        if self.is_null(row) {
+            return Ok(TypedValue::Null);
+        }
+        let float = match &self.data {
+            KeyColumnData::Floats(bytes) => f64::from_le_bytes(bytes.as_chunks().0[row]),
+            KeyColumnData::Numbers(bytes)
+                if matches!(self.ty, ScalarType::Float32 | ScalarType::Float64) =>
+            {
+                i64::from_le_bytes(bytes.as_chunks().0[row]) as f64
+            }
+            KeyColumnData::Pieces(pieces) => return self.decode_text(&pieces[row]),
+            KeyColumnData::Joined(bytes, ends) => {
+                return self.decode_text(&bytes[range_of_row(ends, row)]);
+            }
+            KeyColumnData::JoinedAscii(text, ends) => {
+                return self.decode_text(text[range_of_row(ends, row)].as_bytes());
+            }
+            KeyColumnData::Numbers(_) => {
+                let mut key = EntityKey::new();
+                self.append_to_key(row, &mut key)?;
+                return Ok(key
+                    .values(&[self.ty])
+                    .expect("it was just built from this type")
+                    .swap_remove(0));
+            }
+        };
+        match self.ty {
+            _ if float.is_nan() => Ok(TypedValue::Null),
+            ScalarType::Float32 if float.is_finite() && (float as f32).is_infinite() => {
+                let message = format!("{float:e} is too large for float32");
+                Err(RequestError::for_field(ErrorReason::WrongType, self.name, message))
+            }
+            ScalarType::Float32 => Ok(TypedValue::Float32(float as f32)),
+            _ => Ok(TypedValue::Float64(float)),
+        }
+    }
+
+    /// Appends the value of `row`, which must not be null, to `key`.
     pub fn append_to_key(&self, row: usize, key: &mut EntityKey) -> Result<(), RequestError> {
         match &self.data {
             KeyColumnData::Numbers(bytes) => {
-                let number =
-                    i64::from_le_bytes(*bytes[row * 8..].first_chunk().expect("rows were counted"));
-                self.push_number(number, key)
+                self.push_number(i64::from_le_bytes(bytes.as_chunks().0[row]), key)
             }
+            KeyColumnData::Floats(_) => unreachable!("no join key is a float"),
             KeyColumnData::Pieces(pieces) => self.push_bytes(&pieces[row], key),
             KeyColumnData::Joined(bytes, ends) => {
                 self.push_bytes(&bytes[range_of_row(ends, row)], key)
@@ -168,6 +243,13 @@ impl KeyValues<'_> {
                 .push_string(&text[range_of_row(ends, row)])
                 .map_err(|error| self.new_row_error(&error)),
         }
+    }
+
+    /// Unlike a key, it can be long.
+    fn decode_text(&self, bytes: &[u8]) -> Result<TypedValue, RequestError> {
+        TypedValue::decode(FeatureType::Scalar(self.ty), bytes).map_err(|_| {
+            RequestError::for_field(ErrorReason::WrongType, self.name, "a value is not UTF-8")
+        })
     }
 
     fn push_number(&self, number: i64, key: &mut EntityKey) -> Result<(), RequestError> {

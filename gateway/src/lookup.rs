@@ -10,7 +10,9 @@ pub mod replicas;
 mod select;
 pub mod staging;
 
-pub use select::{EntityGroup, FeatureSelection, SelectedColumn, SelectedView, SelectionCache};
+pub use select::{
+    EntityGroup, FeatureSelection, LookupCounts, SelectedColumn, SelectedView, SelectionCache,
+};
 pub(crate) use select::{check_feature_count, type_number};
 
 use crate::{
@@ -23,7 +25,7 @@ use crate::{
 use assemble::{EncodedColumns, LookupOptions, ValueCounts};
 use bytes::Bytes;
 use fetch::{FetchAttemptProfile, FetchRequest, FetchResponse, ReplicaReader};
-use log::{LoggedLookup, LookupLog};
+use log::{LoggedKeys, LoggedLookup, LookupLog};
 use plan::{LookupPlan, MatrixLayout, response_too_large_error};
 use prost::Message as _;
 use proto::{
@@ -117,6 +119,12 @@ impl LookupExecutor {
         Self { log, ..self }
     }
 
+    /// Counts the lookups of each view there.
+    pub fn with_counts(mut self, counts: Arc<LookupCounts>) -> Self {
+        self.selections.lookup_counts = counts;
+        self
+    }
+
     /// Returns the features that a request selects by a feature service or by their names.
     pub(crate) fn select(
         &self,
@@ -170,7 +178,9 @@ impl LookupExecutor {
         }
         let mut rows =
             fetch::validate_rows(std::mem::take(&mut fetch_response.node_rows), &fetch_request);
+        plan.complete_rows(&selection, &mut rows);
         let now = EventTime::saturating(after_fetch.wall_micros);
+        selection.lookup_counts.iter().for_each(|count| count.add(1, after_fetch.wall_millis()));
         let options = LookupOptions {
             include_defaults: !request.no_defaults,
             include_event_times: request.event_times,
@@ -202,12 +212,18 @@ impl LookupExecutor {
         if selection.log.includes(lookup_number as u64)
             && let (Some(log), Some(Select::Service(service))) = (&self.log, &request.select)
         {
-            let keys = fetch_request.groups.iter().map(|group| group.keys.clone());
+            let keys = fetch_request.groups.iter().enumerate().map(|(index, group)| LoggedKeys {
+                keys: group.keys.clone(),
+                rows: plan
+                    .rows_of_keys(index)
+                    .map_or_else(|| (0..).take(group.keys.len()).collect(), Vec::from),
+            });
             log.push(LoggedLookup {
                 service: service.clone(),
                 time: now,
                 selection: Arc::clone(&selection),
-                keys: keys.zip(plan.is_shared.iter().copied()).collect(),
+                keys: keys.collect(),
+                is_shared: plan.is_shared.clone(),
                 node_rows: rows.node_rows,
                 response: response.clone(),
             });

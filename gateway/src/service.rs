@@ -16,8 +16,8 @@ use crate::{
     erase,
     error::ApiError,
     lookup::{
-        CompletedLookup, EncodedResponse, FeatureSelection, LookupExecutor, fetch::ReplicaReader,
-        log::LookupLog,
+        CompletedLookup, EncodedResponse, FeatureSelection, LookupCounts, LookupExecutor,
+        fetch::ReplicaReader, log::LookupLog,
     },
     metrics::GatewayMetrics,
     registry::RegistryBackend,
@@ -141,6 +141,8 @@ impl Default for GatewayConfig {
 pub struct GatewayDependencies {
     /// Takes the lookups of services with `log`. `None` if the region has no history.
     pub lookup_log: Option<Arc<LookupLog>>,
+    /// Takes the number of lookups of each view.
+    pub lookup_counts: Arc<LookupCounts>,
     /// The name of the gateway's region.
     pub region: String,
     /// The newest committed definitions that this process knows.
@@ -223,7 +225,8 @@ impl Gateway {
             region.clone(),
             Arc::clone(admission.pending_responses()),
         )
-        .with_log(dependencies.lookup_log);
+        .with_log(dependencies.lookup_log)
+        .with_counts(dependencies.lookup_counts);
         Self {
             catalogs,
             lookups,

@@ -1,7 +1,6 @@
 //! A write: admit → parse → group → replicate → acknowledge. Only the replicate step waits.
 //!
-//! The admit step is in this file. It checks that the request is well formed and within the limits,
-//! and does not need the registry.
+//! The admit step is in this file. It checks that the request is well formed and within the limits.
 
 pub mod backfill;
 mod column;
@@ -27,7 +26,7 @@ use proto::{
     reason::ErrorReason,
     request::{RequestId, RowRejection},
 };
-use rows::{ParsedRows, RowParser, count_rows};
+use rows::{ParsedRows, RowParser, count_deleted_rows, count_rows, count_written_rows};
 use std::{collections::BTreeSet, sync::Arc};
 use wire::packed::{self, delete_request::What as DeleteTarget};
 use writer::{AckLevel, ShardWriter, SlowestShard, WriteBatch, WriteBatchOutcome};
@@ -93,6 +92,7 @@ impl WriteExecutor {
         trace: Option<TraceContext>,
     ) -> Result<CompletedWrite, ApiError> {
         check_token(&request.token)?;
+        let project = catalog.project(&request.project)?;
         let context = WriteContext {
             id: parse_request_id(&request.request_id, &*self.clock, &*self.entropy)?,
             ack: parse_ack(request.ack)?,
@@ -101,10 +101,9 @@ impl WriteExecutor {
             deadline,
             trace,
             row_counts: count_rows_of_writes(
-                request.writes.iter().map(|rows| rows.keys.as_slice()),
+                request.writes.iter().map(|rows| count_written_rows(project, rows)),
             )?,
         };
-        let project = catalog.project(&request.project)?;
         let parser = RowParser { catalog, project };
         let mut rows = ParsedRows::with_rejected(already_rejected);
         for (write_index, view_rows) in (0..).zip(&request.writes) {
@@ -134,7 +133,9 @@ impl WriteExecutor {
             value_region: self.value_region(catalog, "")?,
             deadline,
             trace,
-            row_counts: count_rows_of_writes(views.iter().map(|_| request.keys.as_slice()))?,
+            row_counts: count_rows_of_writes(
+                views.iter().map(|view| count_deleted_rows(view, &request.keys)),
+            )?,
         };
         let parser = RowParser { catalog, project };
         let mut rows = ParsedRows::with_rejected(already_rejected);
@@ -159,7 +160,15 @@ impl WriteExecutor {
         let views =
             find_views_to_delete(project, Some(&DeleteTarget::Entity(request.entity.clone())))?;
         let view_count = views.len();
-        let views = Vec::from_iter(views.into_iter().flat_map(GatewayView::with_other_generations));
+        // A rollback can bring a removed view back, also after its entity was removed and defined again.
+        let entity = project.entity(&request.entity)?;
+        let removed = project
+            .removed_views
+            .iter()
+            .filter(|it| (&it.entity.name, &it.entity.keys) == (&entity.name, &entity.keys));
+        let views = Vec::from_iter(
+            views.into_iter().flat_map(GatewayView::with_other_generations).chain(removed),
+        );
         if count_rows(&request.keys)? != 1 {
             let message =
                 "an erasure needs exactly one entity key: give one value for each join key";
@@ -303,12 +312,11 @@ fn check_token(token: &[u8]) -> Result<(), ApiError> {
     Err(ApiError::for_field(ErrorReason::TooLarge, "token", message))
 }
 
-/// Counts the rows of each write in the request by its key columns, and checks the limit for all of
-/// them together.
-fn count_rows_of_writes<'a>(
-    keys: impl Iterator<Item = &'a [packed::KeyColumn]>,
+/// Collects the number of rows of each write in the request, and checks the limit for all of them together.
+fn count_rows_of_writes(
+    counts: impl Iterator<Item = Result<usize, ApiError>>,
 ) -> Result<Vec<usize>, ApiError> {
-    let counts = keys.map(count_rows).collect::<Result<Vec<_>, _>>()?;
+    let counts = counts.collect::<Result<Vec<_>, _>>()?;
     let total: usize = counts.iter().sum();
     if total == 0 {
         return Err(ApiError::for_field(

@@ -5,6 +5,7 @@ mod calls;
 mod cluster_backend;
 pub mod debug_bundle;
 mod failure_tolerance;
+pub mod freshness;
 pub mod history;
 mod lag;
 pub mod lag_collector;
@@ -25,6 +26,7 @@ mod shard_status;
 #[cfg(test)]
 pub(crate) mod test_fixtures;
 pub mod tokens;
+mod view_restore;
 pub mod view_stats;
 mod warnings;
 pub mod workers;
@@ -36,7 +38,7 @@ use crate::{
     membership::gossip::{liveness::Liveness, usage::check_storage_quotas},
     node::Node,
 };
-use gateway::{access::AuditLog, cluster::lag_json};
+use gateway::{access::AuditLog, cluster::lag_json, lookup::LookupCounts};
 use ingest::SourceOperator;
 #[cfg(test)]
 pub(crate) use lag::OutboxBacklog;
@@ -78,6 +80,7 @@ pub struct AdminHandler {
     pub tokens: TokenHandler,
     /// The catalog that this node's gateway serves requests with.
     pub catalog_feed: Arc<CatalogFeed>,
+    pub lookup_counts: Arc<LookupCounts>,
     /// Records administrators' calls to this node.
     pub audit_log: Arc<AuditLog>,
     /// Shows and operates the sources of the region.

@@ -46,6 +46,8 @@ pub struct Components {
     pub max_open_files: u64,
     /// The memory that the process may use, in bytes.
     pub max_memory_bytes: u64,
+    /// The size of the files of a log that is nearly empty; 0 for their full size, which reserves disk space from the start.
+    pub first_segment_bytes: u64,
     /// The bug that a test injects. Without the feature `injected-bugs` there is none.
     pub injected_bug: BugInjection,
 }
@@ -66,6 +68,7 @@ impl Components {
             blocking: BlockingExecutor::Threads,
             max_open_files: raise_open_file_limit(),
             max_memory_bytes: detect_memory_limit(),
+            first_segment_bytes: 0,
             injected_bug: BugInjection::NONE,
         }
     }

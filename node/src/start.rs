@@ -330,6 +330,7 @@ fn open_data_directory(
         Arc::clone(&disk),
         store::StoreConfig {
             opened_at: Hlc::from_millis(components.clock.now().wall_millis()),
+            first_segment_bytes: components.first_segment_bytes,
             ..store_settings(settings, memory)
         },
         new_store_id,

@@ -20,6 +20,7 @@ pub mod value;
 pub mod duration;
 pub mod environment;
 pub mod hlc;
+pub mod hourly_count;
 pub mod random;
 pub mod time;
 pub mod version;

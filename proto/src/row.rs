@@ -187,6 +187,21 @@ impl Row {
         self
     }
 
+    /// The cells of the row, each with its event time and this write time.
+    #[must_use]
+    pub fn cells_written_at(mut self, write_time: Hlc) -> Self {
+        for cell in self.cells.iter_mut().flatten() {
+            match cell {
+                Cell::Latest { version, .. } => version.write_time = write_time,
+                Cell::Regional(values) => {
+                    values.iter_mut().for_each(|it| it.version.write_time = write_time);
+                }
+            }
+        }
+        self.trim_empty_cells();
+        Self { cells: self.cells, ..Self::default() }
+    }
+
     /// Drops everything older than the view's expiry watermark: that data no longer exists.
     pub fn drop_expired(&mut self, watermark: EventTime) {
         self.retain(|version| version.event_time >= watermark);

@@ -74,6 +74,8 @@ pub enum InjectedBug {
     ArchivePositionNotChecked,
     /// The publisher adds a batch to a table without checking whether the table has it.
     BatchPublishedAgain,
+    /// A replacement is served although other regions may lack its rows.
+    SwitchBeforeArrival,
 }
 
 /// The injected bugs, if any.

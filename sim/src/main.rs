@@ -190,6 +190,8 @@ enum LinkBugArgument {
     StalenessFromWallClock,
     EchoOfAnotherProcessRun,
     DeletionNotDelayed,
+    /// A replacement is served although other regions may lack its rows
+    SwitchBeforeArrival,
 }
 
 impl LinkBugArgument {
@@ -201,6 +203,7 @@ impl LinkBugArgument {
             Self::CloseBeforeCommit => InjectedBug::ClosedTimestampCountsBeforeCommit,
             Self::StalenessFromWallClock => InjectedBug::StalenessFromWallClock,
             Self::EchoOfAnotherProcessRun => InjectedBug::EchoOfAnotherProcessRun,
+            Self::SwitchBeforeArrival => InjectedBug::SwitchBeforeArrival,
             Self::DeletionNotDelayed => InjectedBug::DeletionNotDelayed,
         }
     }

@@ -6,6 +6,7 @@ mod changelog;
 mod coverage;
 mod faults;
 mod operator;
+mod replacement;
 mod residency;
 
 pub use coverage::MultiRegionCoverage;
@@ -146,7 +147,8 @@ fn simulate(
     let inspector = residency::traffic_inspector();
     let changelog = Changelog::new();
     add_nodes(scenario, &mut simulation, &machines, &clocks, &inspector, &changelog);
-    let workload = add_clients(scenario, &mut simulation, &changelog);
+    let switches = Arc::<AtomicUsize>::default();
+    let workload = add_clients(scenario, &mut simulation, &changelog, &switches);
     let schedule = scenario.schedule();
     let result = simulation.run(&schedule, |fault| match fault {
         HostFault::Crash(host) => drop(machines[host.0].crash()),
@@ -167,7 +169,10 @@ fn simulate(
     {
         return Err(failure);
     }
-    let coverage = MultiRegionCoverage::from_run(&workload, changelog.coverage(), &lines);
+    let coverage = MultiRegionCoverage {
+        switches: switches.load(Ordering::Relaxed),
+        ..MultiRegionCoverage::from_run(&workload, changelog.coverage(), &lines)
+    };
     coverage.add_to_trace(&workload, &trace);
     Ok(MultiRegionOutcome { hash: trace.hash(), coverage })
 }
@@ -221,6 +226,7 @@ fn add_clients(
     scenario: &MultiRegionScenario,
     simulation: &mut Simulation,
     changelog: &Arc<Changelog>,
+    switches: &Arc<AtomicUsize>,
 ) -> Arc<ConflictWorkload> {
     let (start, started) = watch::channel(false);
     let (stop, stop_signal) = watch::channel(false);
@@ -239,10 +245,12 @@ fn add_clients(
     };
     let workload = ConflictWorkload::new(scenario.workload_config(), environment);
     let running_clients = Rc::<Cell<usize>>::default();
-    let other_clients: [ConflictClient; 3] = [
+    let other_clients: [ConflictClient; 5] = [
         Box::pin(residency::run_client(Arc::clone(&workload))),
         Box::pin(Arc::clone(changelog).run_producer(Arc::clone(&workload))),
         Box::pin(Arc::clone(changelog).run_reader(Arc::clone(&workload))),
+        Box::pin(replacement::run_job(Arc::clone(&workload), Arc::clone(switches))),
+        Box::pin(replacement::run_reader(Arc::clone(&workload))),
     ];
     let clients = workload.clients().into_iter().chain(other_clients);
     for (number, client) in clients.enumerate() {

@@ -20,6 +20,8 @@ pub struct StoreConfig {
     pub directory: String,
     /// The size of a segment file. It must be at least 2 MiB, since the largest entry must fit.
     pub segment_bytes: u64,
+    /// See [`SegmentLogConfig::first_segment_bytes`].
+    pub first_segment_bytes: u64,
     /// The number of spare segment files to prepare.
     pub spare_count: usize,
     /// The largest total size of all files. The file system's own limit applies too.
@@ -48,6 +50,7 @@ impl Default for StoreConfig {
         Self {
             directory: "store".to_owned(),
             segment_bytes: 64 << 20,
+            first_segment_bytes: 0,
             spare_count: 2,
             max_bytes: u64::MAX,
             index_memory_bytes: 4 << 30,
@@ -65,6 +68,7 @@ impl StoreConfig {
     pub(crate) fn segment_log_config(&self) -> SegmentLogConfig {
         SegmentLogConfig {
             segment_bytes: self.segment_bytes,
+            first_segment_bytes: self.first_segment_bytes,
             spare_count: self.spare_count,
             disposal: SegmentDisposal::Deleted,
             ..SegmentLogConfig::new(self.directory.clone())

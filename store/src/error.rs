@@ -130,7 +130,7 @@ pub enum TruncateError {
 pub enum StoreFullError {
     /// New keys would use more than three quarters of the index memory.
     #[error(
-        "the index takes {used} of {limit} bytes; remove views, add nodes, or raise node.memory or store.index_memory"
+        "the index takes {used} of {limit} bytes; remove and purge views, add nodes, or raise node.memory or store.index_memory"
     )]
     IndexMemory { used: u64, limit: u64 },
     /// The disk is nearly full.

@@ -9,7 +9,7 @@ use crate::{
     state::{ShardHealth, ShardState},
 };
 use parking_lot::RwLock;
-use proto::id::{Position, ShardId};
+use proto::id::{Position, ShardId, ViewId};
 use std::collections::BTreeSet;
 
 /// A shard. One lock guards its index and its state, so a batch of reads under the lock sees one
@@ -36,6 +36,7 @@ pub(crate) struct ShardRows {
 pub(crate) struct CommittedRow<'a> {
     pub(crate) row: HintRow,
     pub(crate) key: &'a [u8],
+    pub(crate) view: ViewId,
 }
 
 impl Shard {

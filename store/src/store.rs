@@ -15,7 +15,7 @@ use crate::{
     shard::{Shard, ShardRows},
     state::{ShardHealth, ShardState, StoredWatermark},
     tail::TailCache,
-    usage::{StorageUsage, ViewContents},
+    usage::{StorageUsage, ViewContents, WriteActivity},
     views::{PurgePolicy, ViewNumber, ViewTable},
 };
 use bytes::Bytes;
@@ -49,6 +49,7 @@ pub struct Store {
     pub(crate) segments: SegmentTable,
     pub(crate) cache: RowCache,
     pub(crate) views: RwLock<ViewTable>,
+    pub(crate) write_activity: Mutex<BTreeMap<(ViewId, ShardId), WriteActivity>>,
     pub(crate) tail: Mutex<TailCache>,
     pub(crate) corrupt_rows: Mutex<CorruptRowMap>,
     pub(crate) log_consumers: Mutex<LogConsumerMap>,
@@ -198,7 +199,8 @@ impl Store {
                 }
             }
         }
-        views.into_iter().zip(usages).collect()
+        // A dropped view can have several numbers.
+        views.into_iter().zip(usages).filter(|(_, usage)| usage.rows > 0).collect()
     }
 
     /// What a shard has of a view. `None` if the view shares its number in the index.
@@ -209,6 +211,17 @@ impl Store {
             Some((number, shard)) => Some(shard.rows.read().index.usage().get(number)),
             None => Some(ViewContents::default()),
         }
+    }
+
+    /// When a row of a view last changed in a shard, and how many changed in the last hour. `None` if none has since the
+    /// store was opened.
+    pub fn recent_writes(
+        &self,
+        shard: ShardId,
+        view: ViewId,
+        now_millis: u64,
+    ) -> Option<(Hlc, u64)> {
+        self.write_activity.lock().get(&(view, shard)).map(|it| (it.last, it.rows.sum(now_millis)))
     }
 
     /// Whether the shard's rows can be read. If not, the shard waits for a new copy from another

@@ -1,7 +1,7 @@
 //! Counts the rows of each view and their bytes.
 
 use crate::{index_entry::IndexEntry, views::ViewNumber};
-use proto::time::EventTime;
+use proto::{hlc::Hlc, hourly_count::HourlyCount, time::EventTime};
 use std::ops::AddAssign;
 
 /// A number of stored rows, and the size of their records. Tombstones count too, because they take
@@ -27,6 +27,13 @@ pub struct ViewContents {
     pub tombstones: u64,
     /// Of all rows that the index has had since it was loaded.
     pub newest_event_time: Option<EventTime>,
+}
+
+/// The changes of a view's rows in one shard, since the store was opened.
+#[derive(Debug, Default)]
+pub(crate) struct WriteActivity {
+    pub(crate) last: Hlc,
+    pub(crate) rows: HourlyCount,
 }
 
 /// The contents of each view in one index, by the number of the view.
@@ -55,6 +62,13 @@ impl ViewUsageTable {
         contents.usage.rows -= 1;
         contents.usage.bytes -= entry.location.length() as u64;
         contents.tombstones -= u64::from(entry.location.is_tombstone());
+    }
+
+    /// Forgets the view that had a number. It must have no rows.
+    pub(crate) fn clear(&mut self, view: ViewNumber) {
+        if let Some(contents) = self.0.get_mut(usize::from(view.0)) {
+            *contents = ViewContents::default();
+        }
     }
 
     pub(crate) fn get(&self, view: ViewNumber) -> ViewContents {

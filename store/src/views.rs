@@ -3,7 +3,7 @@
 
 use proto::{id::ViewId, time::EventTime};
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     time::Duration,
 };
 
@@ -13,7 +13,7 @@ use std::{
 pub(crate) struct ViewNumber(pub(crate) u16);
 
 impl ViewNumber {
-    /// All views after the 2,047th share this number; only the record tells which of them a row
+    /// The views beyond 2,047 at a time share this number; only the record tells which of them a row
     /// belongs to.
     pub(crate) const SHARED: Self = Self(2_047);
 }
@@ -22,7 +22,12 @@ impl ViewNumber {
 #[derive(Debug, Default)]
 pub(crate) struct ViewTable {
     numbers: BTreeMap<ViewId, ViewNumber>,
-    policies: Vec<PurgePolicy>,
+    /// The view and the policy of each number.
+    slots: Vec<(ViewId, PurgePolicy)>,
+    /// The numbers of dropped views that rows may still have, each with the time since which no further row gets it.
+    retired: BTreeMap<ViewNumber, u64>,
+    /// The numbers that nothing has any more, the oldest first.
+    free: VecDeque<ViewNumber>,
     /// Of the views without a number of their own. A removed view keeps its watermark for ever, but after a restart
     /// it takes a number only if it still has rows.
     other_policies: BTreeMap<ViewId, PurgePolicy>,
@@ -44,15 +49,48 @@ impl ViewTable {
         if let Some(number) = self.numbers.get(&view) {
             return *number;
         }
-        let number = match u16::try_from(self.policies.len()) {
+        let number = match u16::try_from(self.slots.len()) {
             Ok(next) if next < ViewNumber::SHARED.0 => {
-                self.policies.push(self.other_policies.remove(&view).unwrap_or_default());
+                self.slots.push((view, PurgePolicy::default()));
                 ViewNumber(next)
             }
-            _ => ViewNumber::SHARED,
+            _ => self.free.pop_front().unwrap_or(ViewNumber::SHARED),
         };
+        if let Some(slot) = self.slots.get_mut(usize::from(number.0)) {
+            *slot = (view, self.other_policies.remove(&view).unwrap_or_default());
+        }
         self.numbers.insert(view, number);
         number
+    }
+
+    /// Takes their numbers from the views that were dropped, and returns these views. A late row gets a new number.
+    pub(crate) fn retire_dropped_views(&mut self, now_millis: u64) -> Vec<ViewId> {
+        let slots = &self.slots;
+        let is_dropped = |_: &ViewId, number: &mut ViewNumber| {
+            slots
+                .get(usize::from(number.0))
+                .is_some_and(|(_, policy)| policy.expiry_watermark == EventTime::MAX)
+        };
+        let retire = |(view, number): (ViewId, ViewNumber)| {
+            self.other_policies.insert(view, slots[usize::from(number.0)].1);
+            self.retired.insert(number, now_millis);
+            view
+        };
+        self.numbers.extract_if(.., is_dropped).map(retire).collect()
+    }
+
+    /// Whether a quarter of all numbers can still be assigned.
+    pub(crate) fn has_spare_numbers(&self) -> bool {
+        self.slots.len() - self.free.len() < usize::from(ViewNumber::SHARED.0) / 4 * 3
+    }
+
+    pub(crate) fn numbers_retired_before(&self, millis: u64) -> BTreeSet<ViewNumber> {
+        self.retired.iter().filter(|(_, at)| **at < millis).map(|(number, _)| *number).collect()
+    }
+
+    /// Lets other views have a retired number.
+    pub(crate) fn release(&mut self, number: ViewNumber) {
+        self.free.extend(self.retired.remove(&number).map(|_| number));
     }
 
     /// The number of `view`, if the view was seen before.
@@ -66,13 +104,13 @@ impl ViewTable {
             Some(&ViewNumber::SHARED) | None => {
                 self.other_policies.get(&view).copied().unwrap_or_default()
             }
-            Some(number) => self.policies[usize::from(number.0)],
+            Some(number) => self.slots[usize::from(number.0)].1,
         }
     }
 
     /// The purge policy of the view with this number; `None` if several views share the number.
     pub(crate) fn purge_policy_of_number(&self, number: ViewNumber) -> Option<PurgePolicy> {
-        self.policies.get(usize::from(number.0)).copied()
+        self.slots.get(usize::from(number.0)).map(|(_, policy)| *policy)
     }
 
     /// Raises the expiry watermark of `view`. Returns whether it changed.
@@ -91,11 +129,11 @@ impl ViewTable {
     fn purge_policy_mut(&mut self, view: ViewId) -> &mut PurgePolicy {
         match self.numbers.get(&view) {
             Some(&ViewNumber::SHARED) | None => self.other_policies.entry(view).or_default(),
-            Some(number) => &mut self.policies[usize::from(number.0)],
+            Some(number) => &mut self.slots[usize::from(number.0)].1,
         }
     }
 
-    /// All views that the store has seen.
+    /// All views that the store has seen, except those that were dropped some time ago.
     pub(crate) fn ids(&self) -> Vec<ViewId> {
         self.numbers.keys().copied().collect()
     }
@@ -111,13 +149,7 @@ impl ViewTable {
 
     /// The view of each number.
     pub(crate) fn views_by_number(&self) -> Vec<ViewId> {
-        let mut views = vec![ViewId(0); self.policies.len()];
-        for (view, number) in
-            self.numbers.iter().filter(|(_, number)| **number != ViewNumber::SHARED)
-        {
-            views[usize::from(number.0)] = *view;
-        }
-        views
+        self.slots.iter().map(|(view, _)| *view).collect()
     }
 }
 

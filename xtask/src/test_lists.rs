@@ -67,6 +67,7 @@ pub const LONG_TESTS: TestList = &[
             "memory::",
             "primary_refuses_writes_while",
             "read_replicas::",
+            "replacement_without_space",
             "slow_requests::",
         ],
     ),

@@ -12,10 +12,11 @@ use client::{
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use node::config::{ClusterConfig, ConfigDuration, LinkTransport, RegionSection};
 use proto::{codec::DecodeError, record::RecordView};
-use registry::Registry;
+use registry::{Registry, state::View};
 use shards::backup::{
     manifest::BackupPart,
     objects::{self, BackupObjectError},
+    restore::view_rows::BackedUpView,
 };
 use std::time::Duration;
 use tokio::time::Instant;
@@ -141,6 +142,63 @@ async fn load_part(
         responses.map_err(|cause| RestoreError::Rows { shard: part.shard, cause })?;
     }
     Ok(part.rows)
+}
+
+/// Writes the rows of one view to its replacement `target`. It calls `progress` as [`restore`] does.
+pub async fn restore_view(
+    backup: &Backup,
+    gateways: &GatewayClient,
+    project: &str,
+    target: &str,
+    mut progress: impl FnMut(usize, usize, u64),
+) -> anyhow::Result<()> {
+    let ((_, registry), label) =
+        (backup.definitions().await?, target.split('#').next().unwrap_or_default());
+    let view = registry
+        .views
+        .values()
+        .find(|it| registry.projects[&it.project].as_str() == project && it.label() == label);
+    let view = view.with_context(|| {
+        format!(
+            "the backup has no view {project}/{label}; see `atoll inspect {}`",
+            backup.folder.url()
+        )
+    })?;
+    let (generation, keys) =
+        (registry.current_generation(view.id), registry.entities[&view.entity].keys.clone());
+    let definition = serde_json::to_string(&BackedUpView { view: View::clone(view), keys })?;
+    let parts = Vec::from_iter(
+        backup.manifest.parts.iter().filter(|it| it.residency == u32::from(view.residency.0)),
+    );
+    let mut rows = 0;
+    for (done, part) in parts.iter().enumerate() {
+        for object in &part.objects {
+            let (all, mut own) =
+                (objects::read_row_object(&backup.folder, object).await?, Vec::new());
+            let mut rest = &all[..];
+            while !rest.is_empty() {
+                let record = RecordView::parse(rest)?;
+                rest = &rest[record.bytes().len()..];
+                own.extend_from_slice(if record.view() == generation {
+                    record.bytes()
+                } else {
+                    &[]
+                });
+            }
+            for records in split_into_batches(&own.into())? {
+                let (project, target, definition) =
+                    (project.into(), target.into(), definition.clone());
+                let request = v1::RestoreViewRowsRequest { project, target, definition, records };
+                rows += retry(RETRY_TIMEOUT, || {
+                    gateways.restore_view_rows(request.clone(), BATCH_TIMEOUT)
+                })
+                .await?
+                .rows;
+            }
+        }
+        progress(done + 1, parts.len(), rows);
+    }
+    Ok(())
 }
 
 /// Splits records that follow each other into batches of about [`BATCH_BYTES`].

@@ -33,7 +33,7 @@ pub struct DeleteArguments {
     pub ack: AckArgument,
 
     /// All join keys of the row
-    #[arg(value_name = "KEY=VALUE", required = true)]
+    #[arg(value_name = "KEY=VALUE")]
     pub keys: Vec<KeyArgument>,
 
     #[command(flatten)]

@@ -9,12 +9,14 @@ use super::{
 use crate::output::format_table;
 use anyhow::bail;
 use clap::Args;
+use client::definition::LoadDefinitionError;
 use client::{
     calls::COMMAND_DEADLINE,
     definition::{self, ClientEntity, ClientJoinKey},
     duration, request_id,
     value_text::format_micros,
 };
+use proto::reason::ErrorReason;
 use proto::request::RequestId;
 use serde_json::{Value as Json, json};
 use std::time::Duration;
@@ -51,7 +53,11 @@ pub struct EraseArguments {
 /// Erases the key and prints the receipt. Fails if a region has not confirmed yet.
 pub async fn run(context: &CommandContext, arguments: EraseArguments) -> anyhow::Result<()> {
     let (project, entity) = (arguments.project, arguments.entity);
-    let keys = definition::load_entity_keys(&context.gateways, &project, &entity).await?;
+    let keys = definition::load_entity_keys(&context.gateways, &project, &entity).await.inspect_err(|error| {
+        if matches!(error, LoadDefinitionError::Call(it) if it.reason() == Some(ErrorReason::UnknownEntity)) {
+            context.output.print_note("if the entity was removed within a day, its views still have rows; drop them with `atoll view purge`");
+        }
+    })?;
     let has_key = |name: &str| arguments.keys.iter().any(|key| key.name == name);
     if let Some(missing) = keys.iter().find(|key| !has_key(&key.name)) {
         let name = &missing.name;

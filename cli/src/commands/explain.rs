@@ -27,7 +27,7 @@ pub struct ExplainArguments {
     pub view: String,
 
     /// All join keys of the row
-    #[arg(value_name = "KEY=VALUE", required = true)]
+    #[arg(value_name = "KEY=VALUE")]
     pub keys: Vec<KeyArgument>,
 
     #[command(flatten)]

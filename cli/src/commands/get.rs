@@ -36,7 +36,7 @@ pub struct GetArguments {
     #[arg(long, value_name = "VIEW:FEATURE", value_delimiter = ',')]
     pub features: Vec<String>,
 
-    /// The entity that all rows have in common, usually the user: customer_id=17850
+    /// The entity that all rows have in common, usually the user, and request features: customer_id=17850
     #[arg(long, value_name = "KEY=VALUE", num_args = 1..)]
     pub shared: Vec<KeyArgument>,
 
@@ -127,19 +127,21 @@ fn build_key_columns(
     arguments.iter().map(|argument| build_column(argument, keys)).collect()
 }
 
-/// Loads the join keys of all views that the lookup reads.
+/// Loads the join keys of all views that the lookup reads, and its request features.
 async fn load_join_keys(
     context: &CommandContext,
     arguments: &GetArguments,
 ) -> anyhow::Result<Vec<ClientJoinKey>> {
     let gateways = &context.gateways;
-    let views = match &arguments.service {
+    let (views, mut keys) = match &arguments.service {
         Some(service) => {
             definition::load_service_views(gateways, &arguments.project, service).await?
         }
-        None => arguments.features.iter().map(|it| ViewRead::new(it, BTreeMap::new())).collect(),
+        None => (
+            arguments.features.iter().map(|it| ViewRead::new(it, BTreeMap::new())).collect(),
+            Vec::new(),
+        ),
     };
-    let mut keys: Vec<ClientJoinKey> = Vec::new();
     for ViewRead { view, mut key_names } in views {
         let schema = definition::load_view_schema(gateways, &arguments.project, &view).await?;
         for mut key in schema.keys {

@@ -182,7 +182,13 @@ async fn replace(
         let target = Some(replacement.target.clone());
         let load =
             load_all(context, LoadArguments { target, restart: true, ..arguments.clone() }, files)
-                .await?;
+                .await
+                .with_context(|| {
+                    format!(
+                        "view {} was not replaced, and a new run begins at the first row",
+                        arguments.view
+                    )
+                })?;
         load.remove_progress()?;
         let LoadSummary { interrupted, counts, absent_features, .. } = &load.summary;
         let problem = match absent_features.join(", ") {

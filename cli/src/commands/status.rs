@@ -8,7 +8,7 @@ use gateway::cluster::json;
 use serde_json::Value as Json;
 use wire::v1::{
     GroupStatus, ListWorkersRequest, ListWorkersResponse, NodeStatus, ReplicaMove, StatusRequest,
-    StatusResponse, WorkerStatus,
+    StatusResponse, ViewFreshness, WorkerStatus,
 };
 
 /// The arguments of `atoll status`.
@@ -93,6 +93,12 @@ fn format_status(status: &StatusResponse) -> String {
             status.groups.iter().map(group_row),
         ),
     ];
+    if !status.freshness.is_empty() {
+        parts.push(format_table(
+            ["view", "state", "newest event", "freshness"],
+            status.freshness.iter().map(freshness_row),
+        ));
+    }
     if !status.moves.is_empty() {
         parts.push(format_moves(&status.moves));
     }
@@ -101,6 +107,22 @@ fn format_status(status: &StatusResponse) -> String {
         parts.push(warnings.collect::<Vec<_>>().join("\n"));
     }
     parts.join("\n\n")
+}
+
+fn freshness_row(view: &ViewFreshness) -> [String; 4] {
+    let format_seconds = |seconds: f64| match seconds {
+        ..120.0 => format!("{seconds:.0} s"),
+        ..7_200.0 => format!("{:.0} min", seconds / 60.0),
+        _ => format!("{:.1} h", seconds / 3_600.0),
+    };
+    let age =
+        view.age_seconds.map_or_else(|| "-".into(), |it| format!("{} ago", format_seconds(it)));
+    [
+        format!("{}/{}", view.project, view.view),
+        view.state.clone(),
+        age,
+        format_seconds(view.freshness_seconds),
+    ]
 }
 
 fn node_row(node: &NodeStatus) -> [String; 11] {

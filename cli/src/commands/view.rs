@@ -1,4 +1,6 @@
-//! `atoll view`: describes the rows of a view, and undoes or cancels their replacement.
+//! `atoll view`: describes the rows of a view, restores them, and undoes or cancels their replacement.
+
+mod restore;
 
 use super::{arguments::AccessArguments, context::CommandContext, status::format_bytes};
 use crate::output::format_table;
@@ -6,8 +8,8 @@ use clap::{Args, Subcommand};
 use client::calls::{CHANGE_DEADLINE, COMMAND_DEADLINE};
 use proto::conversion::value_text::format_micros;
 use wire::v1::{
-    CancelReplacementRequest, FeatureStats, UndoReplacementRequest, ViewStatsRequest,
-    ViewStatsResponse,
+    CancelReplacementRequest, FeatureStats, PurgeViewRequest, UndoReplacementRequest,
+    ViewStatsRequest, ViewStatsResponse,
 };
 
 /// The arguments of `atoll view`.
@@ -35,6 +37,10 @@ pub enum ViewCommand {
     Undo(NamedView),
     /// Drop a replacement that is in progress; lookups do not notice
     Cancel(NamedView),
+    /// Replace the rows by those of a time in the history, or of a backup
+    Restore(restore::RestoreViewArguments),
+    /// Free the space of the rows that are kept for an undo, or of a removed view, without waiting a day
+    Purge(NamedView),
 }
 
 #[derive(Debug, Args)]
@@ -55,6 +61,8 @@ impl ViewArguments {
         let (ViewCommand::Stats(named)
         | ViewCommand::Sample { named, .. }
         | ViewCommand::Undo(named)
+        | ViewCommand::Restore(restore::RestoreViewArguments { named, .. })
+        | ViewCommand::Purge(named)
         | ViewCommand::Cancel(named)) = &self.command;
         named
     }
@@ -78,6 +86,19 @@ pub async fn run(context: &CommandContext, arguments: ViewArguments) -> anyhow::
             let text = format!("view {view} has the rows from before its last replacement again");
             let request = UndoReplacementRequest { project, view, ..Default::default() };
             (context.gateways.undo_replacement(request, CHANGE_DEADLINE).await?, text)
+        }
+        ViewCommand::Restore(arguments) => return restore::run(context, &arguments).await,
+        ViewCommand::Purge(NamedView { view, project, .. }) => {
+            let text = format!(
+                "the earlier rows of view {view} are dropped: no undo or rollback brings them back"
+            );
+            (
+                context
+                    .gateways
+                    .purge_view(PurgeViewRequest { project, view }, CHANGE_DEADLINE)
+                    .await?,
+                text,
+            )
         }
         ViewCommand::Cancel(NamedView { view, project, .. }) => {
             let text = format!("the replacement of view {view} is cancelled");
@@ -106,10 +127,13 @@ fn format_stats(stats: &ViewStatsResponse) -> String {
     };
     let header = ["feature", "type", "nulls", "min", "25 %", "median", "75 %", "max"];
     format!(
-        "view {}: {} rows, {}\nnewest event time: {newest}{freshness}\n\nfrom a sample of {} rows:\n{}",
+        "view {}: {} rows, {}\nnewest event time: {newest}{freshness}\nlast write: {}\nlast hour: {} rows written, {} lookups\n\nfrom a sample of {} rows:\n{}",
         stats.view,
         stats.rows,
         format_bytes(stats.bytes),
+        stats.last_write_us.map_or_else(|| "none".into(), format_micros),
+        stats.writes_last_hour,
+        stats.lookups_last_hour,
         stats.sampled_rows,
         format_table(header, stats.features.iter().map(to_line))
     )

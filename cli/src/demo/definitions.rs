@@ -52,8 +52,8 @@ pub fn view_schema(view: &str) -> anyhow::Result<ViewSchema> {
     let entity = files
         .iter()
         .flat_map(|file| &file.entities)
-        .find(|entity| entity.name == view.entity)
-        .with_context(|| format!("examples/shop defines no entity {}", view.entity))?;
+        .find(|entity| Some(&entity.name) == view.entity.as_ref())
+        .with_context(|| format!("examples/shop defines no entity of view {}", view.name))?;
     Ok(ViewSchema {
         project: PROJECT.to_owned(),
         created_revision: 0,

@@ -132,12 +132,12 @@ impl Conversion {
                 .note(format!("{object} was not imported: none of its features could be imported"));
             return;
         }
-        let entity = self.convert_entity(view, specs, keys);
+        let entity = (!keys.is_empty()).then(|| self.convert_entity(view, specs, keys));
         let name = self.names.convert("feature view", &view.name);
         self.check_source(&object, view, &name);
         let mut definition = Map::new();
         definition.insert("name".into(), name.clone().into());
-        definition.insert("entity".into(), entity.into());
+        definition.extend(entity.map(|entity| ("entity".into(), entity.into())));
         if let Some(ttl) = ttl(view.ttl.as_ref()) {
             definition.insert("ttl".into(), ttl.into());
         } else if view.ttl.as_ref().is_some_and(|ttl| ttl.seconds > 0) {
@@ -215,10 +215,9 @@ impl Conversion {
             };
             keys.push((entity.join_key.clone(), ty));
         }
-        if keys.is_empty() {
-            self.names.note(format!(
-                "{object} was not imported: it has no entity, but every row needs a key"
-            ));
+        if keys.is_empty() && view.entities.iter().any(|name| name != NO_ENTITY) {
+            self.names
+                .note(format!("{object} was not imported: the registry does not have its entity"));
             return None;
         }
         Some(keys)

@@ -48,8 +48,14 @@ fn create_reader_request(project: &str) -> v1::CreateTokenRequest {
 }
 
 /// Methods that back up and restore the whole cluster.
-const BACKUP_METHODS: [&str; 5] =
-    ["BackUpRegistry", "BackUpPart", "BeginRestore", "RestoreRows", "ReportRestoreProgress"];
+const BACKUP_METHODS: [&str; 6] = [
+    "BackUpRegistry",
+    "BackUpPart",
+    "BeginRestore",
+    "RestoreRows",
+    "RestoreViewRows",
+    "ReportRestoreProgress",
+];
 
 /// Returns the body of a gRPC request that names the project. The request may fail after the access
 /// check.
@@ -73,6 +79,8 @@ fn grpc_body(path: &str, project: &str) -> (ProjectScope, Vec<u8>) {
         | "CompleteReplacement"
         | "CancelReplacement"
         | "UndoReplacement"
+        | "PurgeView"
+        | "RestoreViewFromHistory"
         | "ViewStats"
         | "DescribeTrainingSet" => {
             v1::LookupRequest { project: project_name(), ..Default::default() }.encode_to_vec()

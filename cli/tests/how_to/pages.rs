@@ -7,7 +7,8 @@ const BLOCK_BEGIN: &str = "```sh";
 /// Pages with tests of their own. The checks of the clients run those that need Python packages, and
 /// `cli/tests/ingest.rs` runs the one that needs Kafka. The commands of the last page are tests
 /// themselves.
-const PAGES_WITH_OWN_TESTS: [&str; 7] = [
+const PAGES_WITH_OWN_TESTS: [&str; 8] = [
+    "real-requests.md",
     "test-a-model-server.md",
     "refresh-a-view.md",
     "your-own-data.md",

@@ -1,18 +1,28 @@
-//! Three regions replace the rows of a view while lookups run, a primary dies and a region is away.
+//! Three regions replace the rows of a view while lookups run, a primary dies and the links are cut.
 
+use anyhow::Context as _;
 use serde_json::{Value as Json, json};
 use std::{
-    sync::atomic::{AtomicBool, Ordering},
+    sync::{
+        LazyLock,
+        atomic::{AtomicBool, Ordering},
+    },
     thread,
+    time::Duration,
 };
 use test_harness::{
     http,
-    multi_region::MultiRegionCluster,
-    process::{ChildProcess, wait_for},
+    link_relay::LinkRelay,
+    multi_region::{CLUSTER, MultiRegionCluster},
+    process::{ChildProcess, wait_for, wait_until},
     single_node::SingleNode,
 };
 
-const ROWS: i64 = 20_000;
+/// `ATOLL_REPLACEMENT_ROWS` sets it. A million takes eleven minutes on two cores.
+static ROWS: LazyLock<i64> = LazyLock::new(|| {
+    std::env::var("ATOLL_REPLACEMENT_ROWS").map_or(100_000, |it| it.parse().unwrap())
+});
+const LOAD_TIMEOUT: Duration = Duration::from_mins(10);
 const DEFINITIONS: &str = "
 project: lab
 entities: [{ name: thing, keys: [{ name: id, type: int64 }] }]
@@ -21,12 +31,15 @@ views: [{ name: state, entity: thing, features: [{ name: a, type: int64 }] }]
 
 /// Each night has the value of its number, and a tenth of its keys are new.
 fn ids_of(night: i64) -> std::ops::Range<i64> {
-    night * ROWS / 10..night * ROWS / 10 + ROWS
+    night * *ROWS / 10..night * *ROWS / 10 + *ROWS
 }
 
 /// Returns the night whose rows a gateway serves, and fails if it is no single one.
 fn look_up_night(port: u16) -> i64 {
-    let ids = Vec::from_iter((0..2 * ROWS).step_by(499));
+    look_up_night_of(port, Vec::from_iter((0..2 * *ROWS).step_by(*ROWS as usize / 40 - 1)))
+}
+
+fn look_up_night_of(port: u16, ids: Vec<i64>) -> i64 {
     let body = json!({ "project": "lab", "features": ["state:a"], "rows": { "id": ids }, "deadline": "20s" });
     let (status, response) = http::post(port, "/v1/lookup", &body.to_string()).unwrap();
     assert_eq!(status, 200, "{response}");
@@ -40,15 +53,16 @@ fn start_replacement(cluster: &MultiRegionCluster, night: i64) -> ChildProcess {
     let gateway = cluster.gateway(0);
     let lines = String::from_iter(ids_of(night).map(|id| format!("{id},{night}\n")));
     let file = gateway.write_file("night.csv", &format!("id,a\n{lines}"));
-    let load =
-        ["load", "--project", "lab", "--view", "state", "--replace", "--rows-per-second", "4000"];
+    let load = ["load", "--project", "lab", "--view", "state", "--replace"];
     let mut command = gateway.command(&[&load[..], &["--file", file.to_str().unwrap()]].concat());
     command.args(["--gateway", &gateway.grpc_address().to_string()]);
     ChildProcess::spawn_with_log(&mut command, &gateway.file("load.log")).unwrap()
 }
 
 fn wait_for_success(cluster: &MultiRegionCluster, mut load: ChildProcess) {
-    let status = wait_for("the load to end", || load.exit_status());
+    let status =
+        wait_until("the load to end", LOAD_TIMEOUT, || load.exit_status().context("it runs"))
+            .unwrap();
     assert!(status.success(), "{:?}", std::fs::read_to_string(cluster.gateway(0).file("load.log")));
 }
 
@@ -68,7 +82,8 @@ impl Drop for StopOnDrop<'_> {
 
 #[test]
 fn no_lookup_mixes_two_nights_and_undo_brings_the_old_one_back() {
-    let mut cluster = MultiRegionCluster::start();
+    let relay = LinkRelay::default();
+    let mut cluster = MultiRegionCluster::start_with(CLUSTER, |node| relay.add(node));
     wait_for("the definitions", || (cluster.apply(0, DEFINITIONS).0 == 200).then_some(()));
     wait_for_success(&cluster, start_replacement(&cluster, 0));
     let ports = [0, 1, 2].map(|region| cluster.gateway(region).http_port());
@@ -82,29 +97,32 @@ fn no_lookup_mixes_two_nights_and_undo_brings_the_old_one_back() {
     let is_stopped = &AtomicBool::new(false);
     thread::scope(|scope| {
         let _stop = StopOnDrop(is_stopped);
-        for port in &ports[..2] {
+        for port in &ports {
             scope.spawn(|| {
                 while !is_stopped.load(Ordering::Relaxed) {
                     look_up_night(*port);
-                    thread::sleep(std::time::Duration::from_millis(20));
+                    thread::sleep(Duration::from_millis(50));
                 }
             });
         }
-        (0..3).for_each(|node| cluster.node_mut(2, node).pause());
         let mut load = start_replacement(&cluster, 1);
         let state = cluster.gateway(0).file("night.csv.atoll-load");
         wait_for("the load to begin", || state.exists().then_some(()));
+        relay.set_cut(true);
         cluster.kill(0, 0);
-        wait_for("all rows to be written", || (!state.exists()).then_some(()));
+        wait_until("all rows to be written", LOAD_TIMEOUT, || {
+            (!state.exists()).then_some(()).context("it runs")
+        })
+        .unwrap();
         cluster.restart(0, 0);
         cluster.wait_until_fully_replicated(0);
 
-        // One region lacks the rows, so no region switches.
+        // Two regions lack rows, so no region switches.
         let complete = json!({ "project": "lab", "target": "state@1#3" });
         let (_, refusal) = cluster.post(0, "/v1/admin/CompleteReplacement", &complete);
         assert!(refusal.to_string().contains("c may not have all new rows"), "{refusal}");
         assert_eq!((load.exit_status(), look_up_night(ports[0])), (None, 0));
-        (0..3).for_each(|node| cluster.node_mut(2, node).resume());
+        relay.set_cut(false);
         wait_for_success(&cluster, load);
         wait_for_night(&ports, 1);
         wait_for("equal replicas", || cluster.verify(1).0.then_some(()));
@@ -112,7 +130,7 @@ fn no_lookup_mixes_two_nights_and_undo_brings_the_old_one_back() {
         // The gateway has no rows of its own.
         let stats =
             cluster.gateway(2).run_json(&["view", "stats", "state", "--project", "lab"]).unwrap();
-        assert_eq!((&stats[0]["rows"], &stats[0]["sampled_rows"]), (&json!(ROWS), &json!(1_000)));
+        assert_eq!((&stats[0]["rows"], &stats[0]["sampled_rows"]), (&json!(*ROWS), &json!(1_000)));
 
         // A backup has only the generation that is served.
         let backup = cluster.gateway(0).file("backup");
@@ -123,6 +141,9 @@ fn no_lookup_mixes_two_nights_and_undo_brings_the_old_one_back() {
 
         cluster.gateway(1).atoll(&["view", "undo", "state", "--project", "lab"]).expect_success();
         wait_for_night(&ports, 0);
+        for start in (0..ids_of(1).end).step_by(10_000) {
+            assert_eq!(look_up_night_of(ports[2], (start..start + 10_000).collect()), 0);
+        }
     });
 }
 

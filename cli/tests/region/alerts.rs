@@ -25,7 +25,8 @@ const MINUTES_OF_UPGRADE: usize = 130;
 /// Alerts about speed. The test does not depend on how busy the machine is.
 const SPEED_ALERTS: [&str; 2] = ["AtollLookupsSlow", "AtollWritesSlow"];
 /// The alerts that other tests check.
-const COVERED_BY_OTHER_TESTS: [&str; 9] = [
+const COVERED_BY_OTHER_TESTS: [&str; 10] = [
+    "AtollViewNotFresh",
     "AtollHistoryBehind",
     "AtollHistoryGap",
     "AtollIngestLag",

@@ -131,6 +131,31 @@ fn writes_are_refused_near_max_bytes_and_accepted_after_it_is_raised() {
     node.check_reads_and_definitions(row_count + ROWS_PER_WRITE);
 }
 
+#[test]
+fn replacement_without_space_for_both_copies_fails_and_changes_nothing() {
+    let node = FullDiskNode::start(None, 48 * MIB);
+    assert!(node.write_batch(0));
+    let blob = "y".repeat(ROW_BYTES);
+    let lines = String::from_iter((1_000..1_400).map(|id| format!("{id},{blob}\n")));
+    let file = node.0.write_file("night.csv", &format!("id,blob\n{lines}"));
+    let load = node.0.atoll(&[
+        "load",
+        "--project=lab",
+        "--view=state",
+        "--replace",
+        "--file",
+        file.to_str().unwrap(),
+    ]);
+    assert!(
+        load.status == Some(1)
+            && ["was not replaced", "NEARLY_FULL"].iter().all(|it| load.stderr.contains(it)),
+        "{}",
+        load.stderr
+    );
+    node.check_reads(ROWS_PER_WRITE);
+    wait_for("the space of the new rows", || node.write_batch(ROWS_PER_WRITE).then_some(()));
+}
+
 /// Writes a file that takes all free space.
 fn fill(file_system: &SmallFileSystem) -> File {
     let mut file = File::create(file_system.path().join("ballast")).unwrap();

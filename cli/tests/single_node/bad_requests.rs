@@ -182,10 +182,10 @@ fn invalid_join_keys_are_refused_in_lookups() {
         &["id", "int64"],
     );
     node_with_row.expect_lookup_refusal(
-        json!({ "rows": { "id": [null] } }),
+        json!({ "rows": { "id": [[1]] } }),
         400,
         "WRONG_TYPE",
-        &["id", "null"],
+        &["id"],
     );
     node_with_row.expect_lookup_refusal(
         json!({ "rows": { "ident": [1] } }),

@@ -124,6 +124,23 @@ fn interrupted_export_resumes_and_refuses_other_options() {
 }
 
 #[test]
+fn interrupted_export_does_not_resume_after_a_replacement() {
+    let node = start_node_with_articles();
+    let (complete, target) = (node.file("complete"), node.file("out"));
+    let (complete, target) = (complete.to_str().unwrap(), target.to_str().unwrap());
+    let report = export_articles(&node, &Vec::new(), complete, &[]);
+    let obstacle = node.file("out").join(report["files"][9].as_str().unwrap());
+    fs::create_dir_all(&obstacle).unwrap();
+    let run = |arguments: &[&str]| {
+        node.atoll(&[arguments, &["--project=shop", "--view=article_features"]].concat())
+    };
+    run(&["export", "--to", target]).expect_failure(1, &["part-"]);
+    fs::remove_dir(&obstacle).unwrap();
+    run(&["load", "--replace", "--file", complete]).expect_success();
+    run(&["export", "--to", target]).expect_failure(1, &["was replaced since this export began"]);
+}
+
+#[test]
 fn deleted_rows_and_rows_before_since_are_not_exported() {
     let node = start_node_with_articles();
     let all_articles = articles::read_articles();

@@ -53,6 +53,7 @@ fn full_index_is_announced_and_accepts_keys_again_when_a_view_is_removed() {
     let without_views = node.write_file("other.yaml", "project: other\n");
     let path = without_views.to_str().unwrap();
     node.atoll(&["apply", path, "--prune", "--break-readers", "--yes"]).expect_success();
+    node.atoll(&["view", "purge", "state", "--project", "other"]).expect_success();
     wait_for("new keys to be accepted", || write(&node, "lab", 1..2).ok());
     wait_for("the warning to end", || (!read_warnings(&node).contains("the index")).then_some(()));
 }
@@ -98,4 +99,15 @@ fn quota_limits_the_stored_rows_and_bytes_of_one_project() {
     set_quota("--stored-bytes", "none");
     set_quota("--stored-rows", "1M");
     wait_for("a new key to be accepted", || write_new_key().ok());
+}
+
+#[test]
+fn server_with_few_rows_takes_at_most_20_mb() {
+    let node = SingleNode::start();
+    node.apply(LAB);
+    write(&node, "lab", 0..100).unwrap();
+    let usage = std::process::Command::new("du").arg("-sk").arg(&node.data_dir).output().unwrap();
+    let usage = String::from_utf8(usage.stdout).unwrap();
+    let kib: u64 = usage.split_whitespace().next().unwrap().parse().unwrap();
+    assert!(kib << 10 <= 20_000_000, "{usage}");
 }

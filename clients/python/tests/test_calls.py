@@ -113,6 +113,7 @@ def test_silent_address_is_left_after_three_timeouts() -> None:
 
 def test_outage_ends_after_five_attempts() -> None:
     network = Network("eu")
+    network.run(LOOKUP, None)
     with pytest.raises(atoll.Unavailable, match="6570"):
         network.run(LOOKUP, *[NO_CONNECTION] * 5, timeout=60)
     assert network.now < 1.5
@@ -126,7 +127,7 @@ def test_request_id_is_a_uuid_of_version_7() -> None:
 
 
 def test_starting_gateway_is_called_until_the_timeout() -> None:
-    starting = [CallFailure(14, "the node is starting", "NOT_READY")] * 30
+    starting = [NO_CONNECTION] * 6 + [CallFailure(14, "the node is starting", "NOT_READY")] * 24
     assert Network("a").run(LOOKUP, *starting, None, timeout=10).count("a") == 31
     with pytest.raises(atoll.Unavailable, match="is starting"):
-        Network("a").run(LOOKUP, *starting, None, timeout=1)
+        Network("a").run(LOOKUP, *starting, None, timeout=1.2)

@@ -126,11 +126,12 @@ def test_missing_element_is_refused(client: atoll.Client, feature: str, column: 
         store(client, feature, column)
 
 
-def test_masked_keys_and_event_times_are_refused(client: atoll.Client) -> None:
+def test_masked_keys_and_event_times_are_no_values(client: atoll.Client) -> None:
     with pytest.raises(atoll.InvalidArgument, match="no value in row 1"):
         client.write("all", {"id": mask_last([1, 2]), "count": [1, 2]})
-    with pytest.raises(atoll.InvalidArgument, match="no value in row 1"):
-        client.lookup(features=["all:count"], rows={"id": mask_last([1, 2])})
+    client.write("all", {"id": 2, "count": 2})
+    result = client.lookup(features=["all:count"], rows={"id": mask_last([2, 2])})
+    assert result.to_dict() == {"all:count": [2, None]}
     for times in (mask_last(TIMES[[0, 0]]), list(TIMES)):
         with pytest.raises(atoll.InvalidArgument, match="no event time in row 1"):
             client.write("all", {"id": [1, 2], "count": [1, 2], "event_time": times})

@@ -256,10 +256,10 @@ def test_other_columns_of_the_candidates_are_ignored(
     )
     lookup = partial(client.lookup, features=["sales:price"], timeout=5)
     assert lookup(rows=candidates)["sales:price"].tolist() == [2.5, 1.5]
-    with pytest.raises(atoll.InvalidArgument, match=r"rows\['code'\] has no value in row 1"):
-        lookup(rows={"rank": [1, 2], "code": ["a", None]})
-    with pytest.raises(atoll.InvalidArgument, match=r"rows\['code'\] has no value in row 1"):
-        lookup(shared={"code": "a"}, rows={"rank": [1, 2], "code": ["a", None]})
+    with pytest.raises(atoll.InvalidArgument, match=r"rows\['code'\] has type string, but row 1"):
+        lookup(rows={"rank": [1, 2], "code": ["a", 1]})
+    with pytest.raises(atoll.InvalidArgument, match=r"rows\['code'\] has type string, but row 1"):
+        lookup(shared={"code": "a"}, rows={"rank": [1, 2], "code": ["a", 1]})
 
 
 def test_matrix_response_needs_numbers(client: atoll.Client) -> None:

@@ -36,7 +36,7 @@ MISTAKES: dict[str, tuple[type[atoll.Error], str, Action]] = {
     ),
     "unknown view": (atoll.NotFound, "profile", lambda c: c.write("profil", {"user_id": 1})),
     "no service": (atoll.InvalidArgument, r"features=\[", lambda c: c.lookup(shared=USER)),
-    "no keys": (atoll.InvalidArgument, "rows=", lambda c: c.lookup("ranking_v1")),
+    "no keys": (atoll.InvalidArgument, "shared or rows", lambda c: c.lookup("ranking_v1")),
     "key missing": (atoll.InvalidArgument, "user_id", lambda c: c.lookup("ranking_v1", rows=ROWS)),
     "features as text": (
         atoll.InvalidArgument,
@@ -96,7 +96,7 @@ MISTAKES: dict[str, tuple[type[atoll.Error], str, Action]] = {
     "missing key value": (
         atoll.InvalidArgument,
         "row 1",
-        lambda c: c.lookup("ranking_v1", rows={"code": ["a", None]}),
+        lambda c: c.lookup("ranking_v1", shared=USER, rows=[{"code": "a"}, {}]),
     ),
     "wrong duration": (
         atoll.InvalidArgument,

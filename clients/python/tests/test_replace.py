@@ -47,6 +47,22 @@ def look_up(client: atoll.Client) -> list[Any]:
     return client.lookup("ranking", rows=CODES, timeout=30).to_dict()["item_sales:units"]
 
 
+def now() -> str:
+    """Known times have milliseconds, so a moment must not share one with a change."""
+    time.sleep(0.002)
+    moment = datetime.now(timezone.utc)
+    time.sleep(0.002)
+    return moment.isoformat()
+
+
+def run_atoll(client: atoll.Client, *arguments: object) -> str:
+    """Returns the exit status and the output of a command in the client's project."""
+    project = [] if arguments[0] in ("backup", "registry") else ["--project", client._core.project]
+    command = [find_binary(), "--gateway", client._config.addresses[0], *map(str, arguments), *project]
+    result = subprocess.run(command, capture_output=True, text=True)
+    return f"{result.returncode} {result.stdout}{result.stderr}"
+
+
 def test_training_sets_see_each_switch_at_its_time(shop: atoll.Client) -> None:
     times, served = [], []
 
@@ -118,9 +134,123 @@ def test_erased_key_does_not_return_with_an_undo(shop: atoll.Client, address: st
     assert look_up(shop) == [None, 2, None]
 
 
+def test_restore_returns_to_any_time_and_lets_older_events_win_again(shop: atoll.Client) -> None:
+    moments = {now(): [1, 2, None]}
+    shop.backfill("item_sales", new_rows(c=7), event_time=MONDAY, known_after="1s")
+    # Of equal event times the later write wins, and an older event loses.
+    shop.write("item_sales", new_rows(a=3), event_time=MONDAY)
+    shop.write("item_sales", new_rows(a=0), event_time=MONDAY - timedelta(days=1))
+    shop.delete("item_sales", {"code": "b"})
+    moments[now()] = [3, None, None]
+    shop.replace("item_sales", new_rows(b=4, c=5), event_time=MONDAY)
+    moments[now()] = [None, 4, 5]
+    shop.write("item_sales", new_rows(a=-1, b=-1, c=-1))
+
+    for moment, expected in reversed(moments.items()):
+        assert run_atoll(shop, "view", "restore", "item_sales", "--as-of", moment).startswith("0 ")
+        assert look_up(shop) == expected
+    shop.write("item_sales", new_rows(a=6), event_time=MONDAY + timedelta(days=1))
+    examples = CODES | {"event_time": [datetime.fromisoformat(now())] * 3}
+    assert shop.training_set(examples, "ranking").to_arrow()[2].to_pylist() == look_up(shop) == [6, 2, None]
+
+    for moment, error in {
+        "2020-01-01T00:00:00Z": "it begins at",
+        "2025-01-01T00:00:00Z": "backfills do not count",
+        "2100-01-01T00:00:00Z": "not come yet",
+    }.items():
+        assert re.match(f"1 .*{error}", run_atoll(shop, "view", "restore", "item_sales", "--as-of", moment))
+    assert shop.write("item_sales", new_rows(c=8)).accepted == 1
+    assert look_up(shop) == [6, 2, 8]
+
+
+def test_restores_keep_values_of_all_types_with_their_event_times(atoll_address: str, tmp_path: Path) -> None:
+    values: dict[str, Any] = {
+        "bool": True,
+        "int32": -1,
+        "float32": 0.1,
+        "float64": -0.1,
+        "string": "é",
+        "bytes": b"\0",
+    }
+    values |= {
+        "timestamp": MONDAY,
+        "list<string>": ["", "x"],
+        "list<bool>": [False],
+        "list<timestamp>": [MONDAY],
+    }
+    values |= {f"vector<{element}, 2>": [1, -2] for element in ("float16", "float32", "int8")}
+    features = [{"name": f"f{number}", "type": kind} for number, kind in enumerate(values)]
+    keys = [{"name": "id", "type": "int32"}, {"name": "day", "type": "timestamp"}]
+    view = {"name": "wide", "entity": "thing", "features": features}
+    rows = {"id": [1, 2], "day": [MONDAY] * 2}
+
+    def read() -> tuple[Any, ...]:
+        result = client.lookup(features=["wide:*"], rows=rows, event_times=True, timeout=30)
+        return result.to_dict(), result.statuses.tolist(), result.event_times.tolist()
+
+    with atoll.Client(atoll_address, project="wide") as client:
+        client.apply({"entities": [{"name": "thing", "keys": keys}], "views": [view]})
+        row = {f"f{number}": value for number, value in enumerate(values.values())}
+        client.write("wide", [{"id": it, "day": MONDAY} | row for it in (1, 2)], event_time=MONDAY)
+        client.write("wide", {"id": 2, "day": MONDAY, "f0": None, "f1": 5})
+        moment = now()
+        assert run_atoll(client, "backup", "--to", tmp_path / "backup").startswith("0 ")
+        features[1]["type"] = "int64"
+        features.append({"name": "later", "type": "int64"})
+        client.apply({"views": [view]})
+        expected = read()
+        for source in ["--as-of", moment], ["--from", tmp_path / "backup"]:
+            client.write("wide", {"id": 1, "day": MONDAY, "f1": 2**40, "later": 1})
+            assert run_atoll(client, "view", "restore", "wide", *source).startswith("0 ")
+            assert read() == expected
+
+        client.apply({"views": [view | {"name": "other"}]})
+        refusal = run_atoll(client, "view", "restore", "other", "--from", tmp_path / "backup")
+        assert "the backup has no view wide/other@1" in refusal
+
+
+@pytest.mark.parametrize("order_by", ["event_time", "write_time"])
+def test_erased_key_returns_with_no_restore_backfill_or_training_set(
+    atoll_address: str, tmp_path: Path, order_by: str
+) -> None:
+    with atoll.Client(atoll_address, project=f"by_{order_by}") as shop:
+        define(shop, order_by=order_by)
+        shop.write("item_sales", new_rows(a=1, b=2))
+        moment = now()
+        assert run_atoll(shop, "backup", "--to", tmp_path / "backup").startswith("0 ")
+        assert run_atoll(shop, "erase", "--entity", "item", "code=a").startswith("0 ")
+        shop.replace("item_sales", new_rows(b=3))
+        for source in ["--as-of", moment], ["--from", tmp_path / "backup"]:
+            assert run_atoll(shop, "view", "restore", "item_sales", *source).startswith("0 ")
+            assert look_up(shop) == [None, 2, None]
+        if order_by == "event_time":
+            shop.backfill("item_sales", new_rows(a=9), event_time=MONDAY, known_after="1s")
+        examples = CODES | {"event_time": [datetime.fromisoformat(moment)] * 3}
+        assert shop.training_set(examples, "ranking").to_arrow()[2].to_pylist() == [None, 2, None]
+
+
+def test_rollback_brings_the_rows_of_a_removed_view_back_until_they_are_purged(atoll_address: str) -> None:
+    with atoll.Client(atoll_address, project="removed") as shop:
+        define(shop)
+        shop.replace("item_sales", new_rows(a=1, b=2))
+        definitions = shop.definitions()
+        rollback = ["registry", "rollback", definitions.revision, "--yes"]
+        without_view = {"entities": definitions.content["entities"]}
+
+        shop.apply(without_view, prune=True, break_readers=True)
+        assert run_atoll(shop, "erase", "--entity", "item", "code=a").startswith("0 ")
+        assert run_atoll(shop, *rollback).startswith("0 ")
+        assert look_up(shop) == [None, 2, None]
+
+        shop.apply(without_view, prune=True, break_readers=True)
+        assert run_atoll(shop, "view", "purge", "item_sales").startswith("0 ")
+        assert run_atoll(shop, *rollback).startswith("0 ")
+        assert look_up(shop) == [None, None, None]
+
+
 def test_commands_of_the_guide_work(atoll_address: str, tmp_path: Path) -> None:
     page = (REPOSITORY / "docs" / "how-to" / "refresh-a-view.md").read_text()
-    replace, undo = re.findall(r"```sh\n(.*?)```", page, re.DOTALL)
+    replace, undo, restore = re.findall(r"```sh\n(.*?)```", page, re.DOTALL)
     (tmp_path / "atoll").symlink_to(find_binary())
     variables = os.environ | {"PATH": f"{tmp_path}:{os.environ['PATH']}", "ATOLL_GATEWAY": atoll_address}
 
@@ -141,3 +271,7 @@ def test_commands_of_the_guide_work(atoll_address: str, tmp_path: Path) -> None:
         assert run(undo, new_rows(a=1)).startswith("0 ")
         assert look_up(client) == [1, 2, 3]
         assert re.match("1 .*nothing to undo", run(undo, new_rows(a=1)))
+        evening = now()
+        client.write("item_sales", new_rows(a=-1))
+        assert run(re.sub(r"2026\S+", evening, restore), new_rows(a=1)).startswith("0 ")
+        assert look_up(client) == [1, 2, 3]

@@ -15,6 +15,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pyspark
 import pytest
+import test_requests
 from deltalake import DeltaTable
 from pyspark.sql import SparkSession
 from test_training_set import JANUARY, define, write_randomly
@@ -85,6 +86,17 @@ def test_training_set_equals_that_of_duckdb(spark: SparkSession, address: str) -
         for column, kind, message in [("at", "timestamp_ntz", "time zone"), ("user_id", "double", "cast")]:
             with pytest.raises(atoll.InvalidArgument, match=message):
                 client.training_set(frame.withColumn(column, frame[column].cast(kind)), "ranking", time="at")
+
+
+def test_request_features_and_functions_equal_those_of_duckdb(spark: SparkSession, address: str) -> None:
+    with atoll.Client(address, project="spark_requests") as client:
+        test_requests.define(client)
+        examples = test_requests.new_examples(item=["a", "b", "c"], score=[0.1, float("nan"), None])
+        local, remote = (
+            client.training_set(it, "model", time="at").with_features(twice=lambda r: 2 * r["request:score"])
+            for it in (examples, spark.createDataFrame(examples))
+        )
+        assert remote.to_spark().toArrow().to_pylist() == local.to_arrow().to_pylist()
 
 
 def test_frames_and_streams_are_written(spark: SparkSession, address: str, tmp_path: Path) -> None:

@@ -172,6 +172,18 @@ impl GatewayClient {
         Ok(PageStream { stream: response.await?, gateway: self.preferred_address().to_string() })
     }
 
+    /// Begins to write the rows that a view had at a time to a replacement.
+    pub async fn restore_view_from_history(
+        &self,
+        request: v1::RestoreViewFromHistoryRequest,
+        deadline: Duration,
+    ) -> Result<PageStream<v1::RestoreViewProgress>, ClientError> {
+        let response = self.call(request, deadline, |channel, request| async move {
+            admin(channel).restore_view_from_history(request).await
+        });
+        Ok(PageStream { stream: response.await?, gateway: self.preferred_address().to_string() })
+    }
+
     /// Begins to read one part of a backup.
     pub async fn backup_part(
         &self,

@@ -38,8 +38,8 @@ pub struct ClientView {
     pub name: String,
     #[serde(default = "first_version")]
     pub version: u16,
-    /// The entity that its rows describe.
-    pub entity: String,
+    /// The entity that its rows describe. Without one, it has one row.
+    pub entity: Option<String>,
     /// Decides which of two writes wins.
     #[serde(default)]
     pub order_by: OrderBy,
@@ -102,7 +102,10 @@ pub async fn load_view_schema(
 ) -> Result<ViewSchema, LoadDefinitionError> {
     let (view, created_revision): (ClientView, u64) =
         load_definition(gateways, project, "view", view).await?;
-    let keys = load_entity_keys(gateways, project, &view.entity).await?;
+    let keys = match &view.entity {
+        Some(entity) => load_entity_keys(gateways, project, entity).await?,
+        None => Vec::new(),
+    };
     Ok(ViewSchema { project: project.to_owned(), created_revision, view, keys })
 }
 
@@ -135,12 +138,12 @@ impl ViewRead {
     }
 }
 
-/// Loads the views that a service reads.
+/// Loads the views that a service reads, and its request features, which a lookup sends as it sends join keys.
 pub async fn load_service_views(
     gateways: &GatewayClient,
     project: &str,
     name: &str,
-) -> Result<BTreeSet<ViewRead>, LoadDefinitionError> {
+) -> Result<(BTreeSet<ViewRead>, Vec<ClientJoinKey>), LoadDefinitionError> {
     #[derive(Deserialize)]
     #[serde(untagged)]
     enum Reference {
@@ -156,6 +159,8 @@ pub async fn load_service_views(
         features: Vec<Reference>,
         /// Present if `features` would select other versions or columns by now.
         columns: Option<Vec<Reference>>,
+        #[serde(default)]
+        request: Vec<ClientJoinKey>,
     }
     let (service, _): (Service, u64) = load_definition(gateways, project, "service", name).await?;
     let views =
@@ -163,7 +168,7 @@ pub async fn load_service_views(
             Reference::Plain(features) => ViewRead::new(&features, BTreeMap::new()),
             Reference::Role { features, keys } => ViewRead::new(&features, keys),
         });
-    Ok(views.collect())
+    Ok((views.collect(), service.request))
 }
 
 /// Says how many rows are stored but too old to be served; `None` if there are none.

@@ -22,8 +22,7 @@ impl KeyColumnBuilder {
         Self { ty, column, joined: BytesMut::new() }
     }
 
-    /// Adds the key of a row. A value of another type, or of a type that keys cannot have, is
-    /// refused and adds nothing.
+    /// Adds the key, or the request feature, of a row. A value of another type is refused and adds nothing.
     pub fn push(&mut self, value: &TypedValue) -> Result<(), TypeMismatchError> {
         match (self.ty, value) {
             (ScalarType::Bool, TypedValue::Bool(value)) => self.column.ints.push(i64::from(*value)),
@@ -34,6 +33,10 @@ impl KeyColumnBuilder {
             | (ScalarType::Timestamp, TypedValue::Timestamp(value)) => {
                 self.column.ints.push(*value);
             }
+            (ScalarType::Float32, TypedValue::Float32(value)) => {
+                self.column.floats.push(f64::from(*value));
+            }
+            (ScalarType::Float64, TypedValue::Float64(value)) => self.column.floats.push(*value),
             (ScalarType::String, TypedValue::String(value)) => self.push_joined(value.as_bytes()),
             (ScalarType::Bytes, TypedValue::Bytes(value)) => self.push_joined(value),
             (ty, value) => {
@@ -62,6 +65,9 @@ impl KeyColumnBuilder {
 pub fn column_texts(column: &v1::KeyColumn) -> Vec<String> {
     if !column.ints.is_empty() {
         return column.ints.iter().map(ToString::to_string).collect();
+    }
+    if !column.floats.is_empty() {
+        return column.floats.iter().map(ToString::to_string).collect();
     }
     if !column.strings.is_empty() {
         return column.strings.clone();
@@ -101,8 +107,9 @@ mod tests {
     }
 
     #[test]
-    fn float_keys_are_refused() {
+    fn request_features_can_be_floats() {
         let mut column = KeyColumnBuilder::new("f", ScalarType::Float64);
-        assert!(column.push(&TypedValue::Float64(1.0)).is_err());
+        column.push(&TypedValue::Float64(0.5)).unwrap();
+        assert_eq!(column_texts(&column.finish()), ["0.5"]);
     }
 }

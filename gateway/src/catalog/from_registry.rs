@@ -3,18 +3,23 @@
 
 use super::{
     GatewayCatalog, GatewayEntity, GatewayFeature, GatewayJoinKey, GatewayProject,
-    GatewayServiceColumn, GatewayView, ViewGenerations,
+    GatewayServiceColumn, GatewayView, REQUEST_VIEW, ViewGenerations,
 };
 use crate::error::ApiError;
 use proto::{
-    id::{EntityId, FeatureId, ViewId},
+    id::{EntityId, FeatureId, SchemaVersion, ViewId},
+    name::Name,
     reason::ErrorReason,
+    schema::{Column, RowSchema},
+    shard::EntityDistribution,
+    types::FeatureType,
 };
 use registry::{
     catalog::{CatalogProject, CatalogView},
+    definition::RequestFeature,
     duration::HumanDuration,
     reference::Role,
-    state::ServiceColumn,
+    state::{ALL_REGIONS, ServiceColumn},
 };
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -29,8 +34,10 @@ impl GatewayCatalog {
         })?;
         let registry = catalog.registry();
         let entities: BTreeMap<EntityId, Arc<GatewayEntity>> = registry
-            .entities
+            .removed_views
             .values()
+            .map(|removed| &removed.entity)
+            .chain(registry.entities.values())
             .map(|source_entity| (source_entity.id, Arc::new(new_entity(source_entity))))
             .collect();
         let views: BTreeMap<ViewId, Arc<GatewayView>> = catalog
@@ -89,9 +96,11 @@ fn new_view(
         default: source_view.default_of(id).map(|bytes| bytes.to_vec()),
         has_default_for_null: feature.default_for_null,
         is_deprecated: feature.deprecated,
+        categories: feature.categories.clone(),
     });
     GatewayView {
         id: view.id,
+        definition: source_view.definition.id,
         generations: ViewGenerations::default(),
         role: None,
         name: view.name.clone(),
@@ -129,6 +138,46 @@ fn new_role(
         generations: list_generations(view, catalog, entities),
         ..new_view(view, entities)
     }
+}
+
+/// The columns of request features, which belong to a view of their own.
+fn new_request_columns(features: &[RequestFeature]) -> impl Iterator<Item = GatewayServiceColumn> {
+    let name = Name::new(RequestFeature::PREFIX).expect("it is a valid name");
+    let columns = features.iter().map(|it| Column::new(FeatureType::Scalar(it.ty)));
+    let new_feature = |feature: &RequestFeature| GatewayFeature {
+        name: feature.name.clone(),
+        default: None,
+        has_default_for_null: false,
+        is_deprecated: false,
+        categories: feature.categories().to_vec(),
+    };
+    let view = Arc::new(GatewayView {
+        id: REQUEST_VIEW,
+        definition: REQUEST_VIEW,
+        generations: ViewGenerations::default(),
+        role: None,
+        name: name.clone(),
+        version: 1,
+        entity: Arc::new(GatewayEntity {
+            id: EntityId(0),
+            name,
+            keys: Vec::new(),
+            shard_by: Vec::new(),
+            distribution: EntityDistribution::EveryNode,
+        }),
+        ttl: None,
+        residency: ALL_REGIONS,
+        schema: Arc::new(RowSchema::new(REQUEST_VIEW, SchemaVersion(1), columns.collect())),
+        features: features.iter().map(new_feature).collect(),
+        feature_ids_by_name: BTreeMap::new(),
+        feature_ids_by_former_name: BTreeMap::new(),
+    });
+    features.iter().zip(0..).map(move |(feature, id)| GatewayServiceColumn {
+        view: Arc::clone(&view),
+        feature: FeatureId(id),
+        label: format!("{}:{}", view.name, feature.name).into(),
+        ty: FeatureType::Scalar(feature.ty),
+    })
 }
 
 fn list_generations(
@@ -180,8 +229,12 @@ fn new_project(
             label: Arc::clone(&column.name),
             ty: column.ty,
         });
-        columns.collect()
+        columns.chain(new_request_columns(&service.request)).collect()
     };
+    let removed_views = catalog.views().filter(|it| {
+        it.view.project == source_project.id
+            && catalog.registry().removed_views.contains_key(&it.definition.id)
+    });
     GatewayProject {
         id: source_project.id,
         name: source_project.name.clone(),
@@ -196,6 +249,7 @@ fn new_project(
             .iter()
             .map(|(name, versions)| (name.clone(), collect_versions(versions)))
             .collect(),
+        removed_views: removed_views.map(|it| Arc::new(new_view(it, entities))).collect(),
         logged_services: source_project
             .services
             .iter()

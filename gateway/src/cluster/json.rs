@@ -27,10 +27,24 @@ pub struct ClusterStatusJson {
     safety: String,
     /// Where the history is, or why there is none.
     history: String,
+    /// The views that have a `freshness`.
+    freshness: Vec<ViewFreshnessJson>,
     /// The replicas that are being copied.
     moves: Vec<ReplicaMoveJson>,
     /// Problems that need attention, the most urgent first.
     warnings: Vec<String>,
+}
+
+/// Whether a view has new enough events.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct ViewFreshnessJson {
+    project: String,
+    view: String,
+    /// "fresh", "late", "empty", or "unknown" if some shard did not answer.
+    state: String,
+    /// The age of its newest event time.
+    age_seconds: Option<f64>,
+    freshness_seconds: f64,
 }
 
 /// A node of the region.
@@ -97,6 +111,10 @@ pub struct MetadataGroupJson {
 impl ClusterStatusJson {
     /// Converts a response of the gRPC API.
     pub fn from_response(status: &v1::StatusResponse) -> Self {
+        let convert =
+            |v1::ViewFreshness { project, view, state, age_seconds, freshness_seconds }| {
+                ViewFreshnessJson { project, view, state, age_seconds, freshness_seconds }
+            };
         Self {
             cluster_name: status.cluster_name.clone(),
             cluster_id: status.cluster_id.clone(),
@@ -110,6 +128,7 @@ impl ClusterStatusJson {
             groups: status.groups.iter().map(MetadataGroupJson::from_status).collect(),
             safety: status.safety.clone(),
             history: status.history.clone(),
+            freshness: status.freshness.iter().cloned().map(convert).collect(),
             moves: status.moves.iter().map(ReplicaMoveJson::from_move).collect(),
             warnings: status.warnings.clone(),
         }

@@ -13,7 +13,10 @@ use crate::{
     access::{Caller, Permission},
     admission::PendingRequest,
     error::{ApiError, guard},
-    lookup::{FeatureSelection, check_feature_count, plan::check_row_count},
+    lookup::{
+        FeatureSelection, SelectedView, check_feature_count,
+        plan::{as_request_feature_error, check_row_count},
+    },
 };
 use axum::{
     http::header,
@@ -48,11 +51,11 @@ pub struct LookupBody<'a> {
     /// Features as "view:feature", "view@version:feature" or "view:*".
     #[schemars(with = "Option<Vec<String>>")]
     features: Option<ShortList<String, FEATURES_PER_LOOKUP>>,
-    /// Join keys with one value for all rows, such as the user.
+    /// Join keys and request features with one value for all rows, such as the user. A null key finds no row.
     #[serde(borrow, default)]
     #[schemars(with = "BTreeMap<String, Json>")]
     shared: JsonObject<&'a RawValue>,
-    /// Join keys with a list of values, one per row, such as the candidates. All lists have the
+    /// The same with a list of values, one per row, such as the candidates. All lists have the
     /// same length.
     #[serde(borrow, default)]
     #[schemars(with = "BTreeMap<String, Vec<Json>>")]
@@ -167,13 +170,21 @@ fn parse_lookup(
     }
     let selection = gateway.select(&body.project, Some(&select))?;
     let types = key_types(&selection);
-    let shared = body.shared.0.iter().map(|(name, value)| {
-        new_key_column(name, &[*value], &types, "shared").map_err(ApiError::from)
-    });
+    let new_column = |name: &str, values: &[&RawValue], location| {
+        new_key_column(name, values, &types, location).map_err(|error| {
+            let mut features = selection.views.iter().flat_map(SelectedView::request_features);
+            if features.any(|(other, _)| other == name) {
+                as_request_feature_error(error)
+            } else {
+                error.into()
+            }
+        })
+    };
+    let shared = body.shared.0.iter().map(|(name, value)| new_column(name, &[*value], "shared"));
     let rows = body.rows.0.iter().map(|(name, values)| {
         let values = parse_row_keys(name, values)?;
         pending.add_bytes(values.len() * size_of::<Bytes>())?;
-        new_key_column(name, &values, &types, "rows").map_err(ApiError::from)
+        new_column(name, &values, "rows")
     });
     let max_staleness = parse_optional_duration("max_staleness", body.max_staleness.as_deref())?;
     let request = packed::LookupRequest {
@@ -215,6 +226,7 @@ fn key_types(selection: &FeatureSelection) -> BTreeMap<&str, ScalarType> {
         .iter()
         .flat_map(|group| &group.entity.keys)
         .map(|key| (key.name.as_str(), key.ty))
+        .chain(selection.views.iter().flat_map(SelectedView::request_features))
         .collect()
 }
 
@@ -307,8 +319,14 @@ pub(super) fn new_typed_key_column<'a>(
     location: &str,
 ) -> Result<packed::KeyColumn, RequestError> {
     let mut column = packed::KeyColumn { name: name.to_owned(), ..Default::default() };
-    let mut keys = KeyValueBuffer::default();
+    let (mut keys, mut nulls) = (KeyValueBuffer::default(), Vec::new());
     for (row, value) in values.enumerate() {
+        let is_null = value.as_ref().is_ok_and(|value| value.is_null());
+        nulls.push(u8::from(is_null));
+        if is_null {
+            keys.push_placeholder(ty);
+            continue;
+        }
         let value = value.and_then(|value| parse_key_value(&value, ty));
         let value = value.map_err(|error| {
             let field = if location == "rows" {
@@ -325,6 +343,9 @@ pub(super) fn new_typed_key_column<'a>(
         keys.push(&value);
     }
     keys.write_to(&mut column);
+    if nulls.contains(&1) {
+        column.nulls = nulls.into();
+    }
     Ok(column)
 }
 
@@ -341,13 +362,13 @@ pub(super) fn parse_key_value(json: &Json, ty: ScalarType) -> Result<TypedValue,
 #[derive(Debug, Default)]
 pub(super) struct KeyValueBuffer {
     ints: Vec<u8>,
+    floats: Vec<u8>,
     texts: Vec<Bytes>,
     blobs: Vec<Bytes>,
 }
 
 impl KeyValueBuffer {
-    /// Adds a value. Other types cannot occur, because the registry rejects entities that have
-    /// them.
+    /// Adds a value. Other types cannot occur, because the registry rejects them.
     pub fn push(&mut self, value: &TypedValue) {
         match value {
             TypedValue::Bool(flag) => self.ints.extend(i64::from(*flag).to_le_bytes()),
@@ -355,23 +376,27 @@ impl KeyValueBuffer {
             TypedValue::Int64(number) | TypedValue::Timestamp(number) => {
                 self.ints.extend(number.to_le_bytes());
             }
+            TypedValue::Float32(number) => self.floats.extend(f64::from(*number).to_le_bytes()),
+            TypedValue::Float64(number) => self.floats.extend(number.to_le_bytes()),
             TypedValue::String(text) => self.texts.push(Bytes::copy_from_slice(text.as_bytes())),
             TypedValue::Bytes(bytes) => self.blobs.push(Bytes::copy_from_slice(bytes)),
             _ => {}
         }
     }
 
-    /// Adds a placeholder in a row that was rejected.
+    /// Adds a placeholder in a row that was rejected, or is null.
     pub fn push_placeholder(&mut self, ty: ScalarType) {
         match ty {
             ScalarType::String => self.texts.push(Bytes::new()),
             ScalarType::Bytes => self.blobs.push(Bytes::new()),
+            ScalarType::Float32 | ScalarType::Float64 => self.floats.extend([0; 8]),
             _ => self.ints.extend([0; 8]),
         }
     }
 
     pub fn write_to(self, column: &mut packed::KeyColumn) {
         column.ints = if self.ints.is_empty() { Vec::new() } else { vec![self.ints.into()] };
+        column.floats = if self.floats.is_empty() { Vec::new() } else { vec![self.floats.into()] };
         column.strings = self.texts;
         column.blobs = self.blobs;
     }

@@ -263,7 +263,12 @@ fn parse_deletion(
     };
     let mut keys = KeyColumnsBuilder::new(&entity);
     let mut rejected = Vec::new();
-    check_row_total(count_elements(body.keys, "keys")?)?;
+    let row_count = count_elements(body.keys, "keys")?;
+    check_row_total(row_count)?;
+    if entity.keys.is_empty() && row_count != 1 {
+        let message = "the view has no entity; give keys: [{}] for its one row";
+        return Err(ApiError::for_field(ErrorReason::InvalidRequest, "keys", message));
+    }
     for_each_row(body.keys, "keys", |row, object| {
         let pushed = match object {
             RowJson::Object(object) => {

@@ -25,18 +25,27 @@ pub struct LoggedLookup {
     /// The time to which the TTLs were applied.
     pub time: EventTime,
     pub selection: Arc<FeatureSelection>,
-    /// For each group of the selection: its keys, and whether all rows share the one key.
-    pub keys: Vec<(KeyBatch, bool)>,
+    /// For each group of the selection, except that of the request features.
+    pub keys: Vec<LoggedKeys>,
+    /// For each group, whether all rows of the response share its one row.
+    pub is_shared: Vec<bool>,
     /// The values as they were served, with their defaults. A matrix has rounded them afterwards.
     pub node_rows: Vec<NodeRows>,
     /// Has the statuses and the staleness.
     pub response: EncodedResponse,
 }
 
+/// The keys that are not null, and the row of the response that each fills.
+#[derive(Debug)]
+pub struct LoggedKeys {
+    pub keys: KeyBatch,
+    pub rows: Vec<u32>,
+}
+
 impl LoggedLookup {
     fn estimate_bytes(&self) -> usize {
         let views = self.node_rows.iter().flat_map(|rows| &rows.groups).flat_map(|it| &it.views);
-        let keys = self.keys.iter().map(|(keys, _)| keys.total_bytes() + 8 * keys.len());
+        let keys = self.keys.iter().map(|it| it.keys.total_bytes() + 12 * it.keys.len());
         let rows = views.map(|it| size_of::<StagedRows>() + it.estimate_encoded_bytes());
         size_of::<Self>() + self.response.message_bytes() + keys.chain(rows).sum::<usize>()
     }

@@ -4,11 +4,13 @@
 //!
 //! The join keys of a view may come from the request's `shared` keys, which have one value for all
 //! rows (for example the user), and from its rows, by name. If all of them are shared, the entity
-//! is read once for the whole request.
+//! is read once for the whole request. Rows with a null key are not read, and request features are not read at all:
+//! the plan has these rows itself.
 
 use super::{
-    fetch::{EntityRead, KeyBatch},
-    select::{EntityGroup, FeatureSelection, SelectedColumn},
+    fetch::{EntityRead, EntityRows, KeyBatch, NodeRows, ValidatedRows},
+    select::{CategoryCodes, EntityGroup, FeatureSelection, SelectedColumn, SelectedView},
+    staging::{StagedColumn, StagedRows},
 };
 use crate::{
     catalog::GatewayEntity,
@@ -19,7 +21,7 @@ use proto::{
     id::ShardId,
     key::EntityKey,
     limits::{MESSAGE_BYTES, ROWS_PER_LOOKUP, TOKEN_BYTES, VALUES_PER_LOOKUP},
-    reason::ErrorReason,
+    reason::{ErrorReason, RequestError},
     shard::Sharding,
     types::{ElementType, FeatureType, ScalarType},
 };
@@ -33,6 +35,16 @@ enum KeySource {
     Shared,
     /// For each row.
     Rows,
+}
+
+impl KeySource {
+    /// Where a column has the value of a row.
+    const fn index_of(self, row: usize) -> usize {
+        match self {
+            Self::Shared => 0,
+            Self::Rows => row,
+        }
+    }
 }
 
 /// The join keys of a request by name. Their lengths are checked.
@@ -147,14 +159,64 @@ pub fn check_row_count(row_count: usize) -> Result<(), ApiError> {
 pub struct LookupPlan {
     /// The shards to read, in the order in which the keys first need them.
     pub shards: Vec<ShardId>,
-    /// The keys and views to read, by entity group of the selection.
+    /// The keys and views to read, by entity group of the selection. Request features, which come last, have none.
     pub groups: Vec<EntityRead>,
+    /// The groups with null keys, each with the rows of the response that have a key, and those that have none.
+    null_keys: BTreeMap<usize, NullKeys>,
+    /// The values of the request features.
+    request_rows: Option<StagedRows>,
     /// For each entity group, whether it is read once for all rows.
     pub is_shared: Vec<bool>,
     /// The number of rows in the response.
     pub row_count: usize,
     /// The layout of the matrix, if the request asks for one.
     pub matrix: Option<MatrixLayout>,
+}
+
+#[derive(Debug, Default)]
+struct NullKeys {
+    rows_with_key: Vec<u32>,
+    null_rows: Vec<u32>,
+}
+
+impl LookupPlan {
+    /// The row of the response that each key of a group fills; `None` if key *n* fills row *n*.
+    pub(super) fn rows_of_keys(&self, group: usize) -> Option<&[u32]> {
+        self.null_keys.get(&group).map(|it| &it.rows_with_key[..])
+    }
+
+    /// Numbers the fetched rows as the response does, and adds those that were not read, as if a node had returned them.
+    pub(super) fn complete_rows(&mut self, selection: &FeatureSelection, rows: &mut ValidatedRows) {
+        if self.null_keys.is_empty() && self.request_rows.is_none() {
+            return;
+        }
+        let no_rows = |group: &EntityGroup| {
+            let views = group.views.iter().map(|view| {
+                StagedRows::with_capacity(Arc::clone(&selection.views[*view].layout), 0)
+            });
+            EntityRows { keys: Vec::new(), views: views.collect() }
+        };
+        let mut own = NodeRows { groups: selection.groups.iter().map(no_rows).collect() };
+        for (group, NullKeys { rows_with_key, null_rows }) in &self.null_keys {
+            let fetched = rows.node_rows.iter_mut().flat_map(|it| &mut it.groups[*group].keys);
+            fetched
+                .chain(&mut rows.missing_keys[*group])
+                .for_each(|key| *key = rows_with_key[*key as usize]);
+            let absent = &mut own.groups[*group];
+            absent.keys.clone_from(null_rows);
+            absent
+                .views
+                .iter_mut()
+                .for_each(|view| null_rows.iter().for_each(|_| view.push_absent()));
+        }
+        if let Some((values, group)) = self.request_rows.take().zip(own.groups.last_mut()) {
+            rows.node_rows.iter_mut().for_each(|it| it.groups.push(group.clone()));
+            rows.missing_keys.push(Vec::new());
+            *group =
+                EntityRows { keys: (0..).take(values.row_count()).collect(), views: vec![values] };
+        }
+        rows.node_rows.push(own);
+    }
 }
 
 /// Plans the reads of `selection` for the join keys of the request.
@@ -179,8 +241,14 @@ pub fn plan(
     let mut groups = Vec::with_capacity(selection.groups.len());
     let mut response_bytes = 0;
     let mut is_shared = Vec::with_capacity(selection.groups.len());
-    for group in &selection.groups {
-        let keys = EntityKeys::find(&group.entity, request_keys)?;
+    let (mut null_keys, mut request_rows) = (BTreeMap::new(), None);
+    for (index, group) in selection.groups.iter().enumerate() {
+        let first_view = &selection.views[group.views[0]];
+        let keys = if first_view.view.is_request() {
+            EntityKeys::find_request_features(first_view, request_keys)?
+        } else {
+            EntityKeys::find(&group.entity, request_keys)?
+        };
         let row_count = if keys.is_shared { 1 } else { request_keys.row_count };
         is_shared.push(keys.is_shared);
         let row_bytes = group.views.iter().map(|view| selection.views[*view].layout.row_bytes());
@@ -188,9 +256,15 @@ pub fn plan(
         if response_bytes > MESSAGE_BYTES {
             return Err(response_too_large_error());
         }
+        if first_view.view.is_request() {
+            request_rows = Some(keys.stage_values(first_view, row_count)?);
+            continue;
+        }
         let locator = ShardLocator { project: selection.project, entity: &group.entity, sharding };
         let mut entity_read = new_entity_read(selection, group, row_count);
-        for row in 0..row_count {
+        let nulls = keys.find_nulls(row_count);
+        for key_number in 0..nulls.as_ref().map_or(row_count, |it| it.rows_with_key.len()) {
+            let row = nulls.as_ref().map_or(key_number, |it| it.rows_with_key[key_number] as usize);
             let shard = locator.replace_and_locate(&mut key, |key_index, key| {
                 keys.append_to_key(key_index, row, key)
             })?;
@@ -199,15 +273,19 @@ pub fn plan(
             entity_read.shard_indexes.push(shards.index_of(shard));
         }
         groups.push(entity_read);
+        null_keys.extend(nulls.map(|nulls| (index, nulls)));
     }
     if let Some(column) = request.rows.first()
         && !is_shared.contains(&false)
+        && selection.groups.iter().any(|group| !group.entity.keys.is_empty())
     {
         return Err(unused_rows_error(&column.name));
     }
     Ok(LookupPlan {
         shards: shards.shards,
         groups,
+        null_keys,
+        request_rows,
         is_shared,
         row_count: request_keys.row_count,
         matrix,
@@ -223,7 +301,7 @@ pub(crate) fn response_too_large_error() -> ApiError {
     ApiError::new(ErrorReason::TooLarge, message)
 }
 
-/// The values of an entity's join keys in the request, in the entity's order.
+/// The values of an entity's join keys, or of the request features, in their order.
 struct EntityKeys<'a> {
     join_keys: Vec<(KeyValues<'a>, KeySource)>,
     is_shared: bool,
@@ -236,10 +314,60 @@ impl<'a> EntityKeys<'a> {
             let Some((column, source)) = keys.get(join_key.name.as_str()) else {
                 return Err(missing_key_error(entity, join_key.name.as_str(), keys));
             };
-            join_keys.push((keys::parse_values(column, join_key.ty)?, source));
+            join_keys.push((keys::parse_nullable_values(column, join_key.ty)?, source));
         }
+        Ok(Self::new(join_keys))
+    }
+
+    fn find_request_features(
+        selected: &SelectedView,
+        keys: &RequestKeys<'a>,
+    ) -> Result<Self, ApiError> {
+        let find = |(name, ty): (&str, ScalarType)| {
+            let (column, source) = keys.get(name).ok_or_else(|| {
+                let message = format!("the service needs the request feature {name} in shared or rows; give null if it is not known");
+                ApiError::for_field(ErrorReason::MissingKey, name, message)
+            })?;
+            Ok((keys::parse_nullable_values(column, ty).map_err(as_request_feature_error)?, source))
+        };
+        selected.request_features().map(find).collect::<Result<_, _>>().map(Self::new)
+    }
+
+    fn new(join_keys: Vec<(KeyValues<'a>, KeySource)>) -> Self {
         let is_shared = join_keys.iter().all(|(_, source)| *source == KeySource::Shared);
-        Ok(Self { join_keys, is_shared })
+        Self { join_keys, is_shared }
+    }
+
+    fn find_nulls(&self, row_count: usize) -> Option<NullKeys> {
+        self.join_keys.iter().any(|(values, _)| values.has_nulls()).then(|| {
+            let is_null = |row: &u32| {
+                self.join_keys
+                    .iter()
+                    .any(|(values, source)| values.is_null(source.index_of(*row as usize)))
+            };
+            let (null_rows, rows_with_key) = (0..).take(row_count).partition(is_null);
+            NullKeys { rows_with_key, null_rows }
+        })
+    }
+
+    fn stage_values(
+        &self,
+        selected: &SelectedView,
+        row_count: usize,
+    ) -> Result<StagedRows, ApiError> {
+        let mut staged = StagedRows::with_capacity(Arc::clone(&selected.layout), row_count);
+        let mut row_values = Vec::with_capacity(self.join_keys.len());
+        for row in 0..row_count {
+            row_values.clear();
+            for (values, source) in &self.join_keys {
+                row_values
+                    .push(values.value(source.index_of(row)).map_err(as_request_feature_error)?);
+            }
+            staged
+                .push_values(&row_values)
+                .map_err(|error| ApiError::internal(error.to_string()))?;
+        }
+        Ok(staged)
     }
 
     fn append_to_key(
@@ -249,10 +377,7 @@ impl<'a> EntityKeys<'a> {
         key: &mut EntityKey,
     ) -> Result<(), ApiError> {
         let (values, source) = &self.join_keys[key_index];
-        let row = match source {
-            KeySource::Shared => 0,
-            KeySource::Rows => row,
-        };
+        let row = source.index_of(row);
         values.append_to_key(row, key).map_err(|mut error| {
             if *source == KeySource::Rows {
                 error.message = format!("row {row}: {}", error.message);
@@ -260,6 +385,15 @@ impl<'a> EntityKeys<'a> {
             error.into()
         })
     }
+}
+
+/// Request features are read as join keys are.
+pub(crate) fn as_request_feature_error(error: RequestError) -> ApiError {
+    let message = match error.message.strip_prefix("join key ") {
+        Some(rest) => format!("request feature {rest}"),
+        None => format!("request feature {}: {}", error.field, error.message),
+    };
+    RequestError { message, ..error }.into()
 }
 
 /// Each row would get the values of the shared keys, as if they were its own.
@@ -349,14 +483,14 @@ pub(super) struct MatrixColumn {
     /// Index into [`FeatureSelection::views`].
     pub(super) view: usize,
     /// The offset of the value in a staged row.
-    pub(super) staged_offset: usize,
+    pub(super) staged: StagedColumn,
     pub(super) format: NumberFormat,
     /// The indexes of the column's numbers in each row of the matrix.
     pub(super) element_range: Range<usize>,
 }
 
 /// How the numbers of a feature are stored.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 pub(super) enum NumberFormat {
     Bool,
     Int8,
@@ -367,6 +501,10 @@ pub(super) enum NumberFormat {
     Float64,
     /// Stored as float64, but the feature service was defined when the feature was float32.
     Float64AsFloat32,
+    /// Microseconds, which become seconds.
+    Timestamp,
+    /// A string, which becomes its index.
+    Category(Arc<CategoryCodes>),
 }
 
 impl MatrixColumn {
@@ -382,8 +520,9 @@ impl MatrixColumn {
                     ScalarType::Float32 => NumberFormat::Float32,
                     ScalarType::Float64 if column.ty != staged.ty => NumberFormat::Float64AsFloat32,
                     ScalarType::Float64 => NumberFormat::Float64,
-                    // As float32, a timestamp would be accurate to only about two minutes.
-                    ScalarType::Timestamp | ScalarType::String | ScalarType::Bytes => return None,
+                    ScalarType::Timestamp => NumberFormat::Timestamp,
+                    ScalarType::String => NumberFormat::Category(column.category_codes.clone()?),
+                    ScalarType::Bytes => return None,
                 };
                 (format, 1)
             }
@@ -399,7 +538,7 @@ impl MatrixColumn {
         };
         Some(Self {
             view: column.view,
-            staged_offset: staged.offset,
+            staged: *staged,
             format,
             element_range: start..start + length,
         })
@@ -457,7 +596,7 @@ fn not_numeric_error(selection: &FeatureSelection) -> ApiError {
         .map(|column| format!("{} ({})", column.label, column.ty))
         .collect();
     let message = format!(
-        "a matrix has only numbers, and these features are not numeric: {}; leave them out, or request a response \
+        "a matrix has only numbers, and these features are not numeric: {}; leave them out, give strings `categories`, or request a response \
          with columns, which can have all types",
         names.join(", ")
     );

@@ -14,13 +14,17 @@ use crate::{
 use parking_lot::Mutex;
 use prost::Message as _;
 use proto::{
-    id::{ProjectId, ResidencyId, Revision},
+    hourly_count::HourlyCount,
+    id::{ProjectId, ResidencyId, Revision, ViewId},
     limits::FEATURES_PER_LOOKUP,
     reason::ErrorReason,
     types::{ElementType, FeatureType, ScalarType},
 };
 use registry::percentage::Percentage;
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    sync::Arc,
+};
 use wire::packed::{self, lookup_request::Select};
 
 /// The features that a lookup reads, resolved under one revision.
@@ -39,6 +43,37 @@ pub struct FeatureSelection {
     pub log: Percentage,
     /// The latest [`crate::catalog::ViewGenerations::complete_at_millis`] of the views.
     pub complete_at_millis: Option<u64>,
+    /// Count the lookups of its views, each view once.
+    pub(super) lookup_counts: Vec<Arc<HourlyCount>>,
+}
+
+/// The index of each category of a feature.
+pub(super) type CategoryCodes = BTreeMap<Vec<u8>, i64>;
+
+/// The recent lookups of each view, by the id of its definition.
+#[derive(Debug, Default)]
+pub struct LookupCounts(Mutex<BTreeMap<ViewId, Arc<HourlyCount>>>);
+
+impl LookupCounts {
+    pub fn last_hour(&self, view: ViewId, now_millis: u64) -> u64 {
+        self.0.lock().get(&view).map_or(0, |count| count.sum(now_millis))
+    }
+
+    fn find_or_create(
+        &self,
+        catalog: &GatewayCatalog,
+        selection: &FeatureSelection,
+    ) -> Vec<Arc<HourlyCount>> {
+        let mut counts = self.0.lock();
+        // The catalog has a watermark for each generation, so this is rare.
+        if counts.len() > 2 * catalog.expiry_watermarks.len() {
+            let views = catalog.projects.values().flat_map(|it| it.views.values().flatten());
+            let existing = BTreeSet::from_iter(views.map(|view| view.definition));
+            counts.retain(|view, _| existing.contains(view));
+        }
+        let views = BTreeSet::from_iter(selection.views.iter().map(|it| it.view.definition));
+        views.into_iter().map(|view| Arc::clone(counts.entry(view).or_default())).collect()
+    }
 }
 
 /// A view and the columns to read from it.
@@ -89,9 +124,24 @@ pub struct SelectedColumn {
     pub label: Arc<str>,
     /// How the column is encoded in the response.
     pub(super) encoding: ColumnEncoding,
+    pub(super) category_codes: Option<Arc<CategoryCodes>>,
 }
 
 impl SelectedView {
+    /// The names and types of its features, if they are request features.
+    pub fn request_features(&self) -> impl Iterator<Item = (&str, ScalarType)> {
+        let features = self
+            .view
+            .features
+            .iter()
+            .zip(self.view.schema.columns())
+            .take_while(|_| self.view.is_request());
+        features.filter_map(|(feature, column)| match column.ty {
+            FeatureType::Scalar(ty) => Some((feature.name.as_str(), ty)),
+            FeatureType::List(_) | FeatureType::Vector(..) => None,
+        })
+    }
+
     /// Returns the feature of the layout's column with this index.
     pub fn feature(&self, index: usize) -> &GatewayFeature {
         &self.view.features[usize::from(self.layout.columns()[index].feature.0)]
@@ -119,6 +169,7 @@ impl FeatureSelection {
             groups: vec![],
             columns: vec![],
             log: Percentage::default(),
+            lookup_counts: vec![],
             complete_at_millis: columns
                 .iter()
                 .filter_map(|it| it.view.generations.complete_at_millis)
@@ -176,7 +227,9 @@ impl FeatureSelection {
         let index = self.views[view].layout.column_index(column.feature);
         let column_index = index.expect("a view's layout has all its columns");
         let staged = self.views[view].layout.columns()[column_index];
-        let encoding = ColumnEncoding::new(&column.label, column.ty, staged.ty);
+        let categories = &column.view.features[usize::from(column.feature.0)].categories;
+        let encoding = ColumnEncoding::new(&column.label, column.ty, staged.ty, categories);
+        let codes = categories.iter().map(|it| it.as_bytes().to_vec()).zip(0..);
         if matches!(encoding.values, ValueEncoding::Copied(_)) {
             self.views[view].copied_columns.push(CopiedColumn {
                 index: self.columns.len(),
@@ -190,6 +243,7 @@ impl FeatureSelection {
             ty: column.ty,
             label: Arc::clone(&column.label),
             encoding,
+            category_codes: (!categories.is_empty()).then(|| Arc::new(codes.collect())),
         });
     }
 }
@@ -200,11 +254,16 @@ impl FeatureSelection {
 pub struct SelectionCache {
     generations: Mutex<[HashMap<String, Arc<FeatureSelection>>; 2]>,
     generation_capacity: usize,
+    pub(super) lookup_counts: Arc<LookupCounts>,
 }
 
 impl Default for SelectionCache {
     fn default() -> Self {
-        Self { generations: Mutex::default(), generation_capacity: 512 }
+        Self {
+            generations: Mutex::default(),
+            generation_capacity: 512,
+            lookup_counts: Arc::default(),
+        }
     }
 }
 
@@ -227,7 +286,7 @@ impl SelectionCache {
             return Ok(cached);
         }
         let gateway_project = catalog.project(project)?;
-        let selection = Arc::new(match select {
+        let mut selection = match select {
             Select::Service(name) => FeatureSelection {
                 log: gateway_project
                     .logged_services
@@ -241,7 +300,9 @@ impl SelectionCache {
                 gateway_project,
                 &gateway_project.features(&features.names)?,
             )?,
-        });
+        };
+        selection.lookup_counts = self.lookup_counts.find_or_create(catalog, &selection);
+        let selection = Arc::new(selection);
         self.put(key, Arc::clone(&selection));
         Ok(selection)
     }
@@ -308,6 +369,8 @@ pub struct ColumnEncoding {
     head: Vec<u8>,
     /// The size of the encoded name in `head`.
     name_bytes: usize,
+    /// The encoded field `categories`.
+    pub(super) categories: Vec<u8>,
     pub values: ValueEncoding,
 }
 
@@ -326,7 +389,12 @@ pub enum ValueEncoding {
 
 impl ColumnEncoding {
     /// Determines the encoding of a column with type `ty`, whose staged values have `staged_type`.
-    pub fn new(name: &str, ty: FeatureType, staged_type: FeatureType) -> Self {
+    pub fn new(
+        name: &str,
+        ty: FeatureType,
+        staged_type: FeatureType,
+        categories: &[String],
+    ) -> Self {
         let named = packed::Column { feature: name.to_owned(), ..Default::default() };
         let mut head = named.encode_to_vec();
         let name_bytes = head.len();
@@ -356,7 +424,9 @@ impl ColumnEncoding {
                 ValueEncoding::Copied(RAW_FIELD)
             }
         };
-        Self { head, name_bytes, values }
+        let categories = categories.iter().map(|it| it.clone().into()).collect();
+        let categories = packed::Column { categories, ..Default::default() }.encode_to_vec();
+        Self { head, name_bytes, categories, values }
     }
 
     /// Returns the encoded fields before `statuses`, with or without the column's name.

@@ -18,6 +18,7 @@ use proto::{
     schema::{Combine, RowSchema},
     time::EventTime,
     types::FeatureType,
+    value::{TypeMismatchError, TypedValue},
 };
 use smallvec::SmallVec;
 use std::{ops::Range, sync::Arc};
@@ -373,6 +374,25 @@ impl StagedRows {
         assert_eq!(row.len(), self.layout.row_bytes(), "a row has the bytes of its layout");
         self.fixed_bytes.extend_from_slice(row);
         self.times.push(time);
+    }
+
+    /// Adds a row without an event time, which has a value or a null for each column.
+    pub(super) fn push_values(&mut self, values: &[TypedValue]) -> Result<(), TypeMismatchError> {
+        let (layout, row) = (Arc::clone(&self.layout), self.push_empty_row());
+        let is_null = |value: &TypedValue| matches!(value, TypedValue::Null);
+        for (column, value) in
+            layout.columns().iter().zip(values).filter(|(_, value)| !is_null(value))
+        {
+            self.write_value(row * layout.row_bytes(), column, &value.encode(column.ty)?);
+        }
+        if values.iter().any(is_null) {
+            let cell = |value| if is_null(value) { StagedCell::Null } else { StagedCell::Value }(EventTime::default());
+            self.exceptional_rows.push((
+                to_row_number(row),
+                ExceptionalRow::Cells(values.iter().map(cell).collect()),
+            ));
+        }
+        Ok(())
     }
 
     /// Adds a row from a record that was stored with `schema`. If the record is malformed, nothing

@@ -4,7 +4,7 @@
 use super::{
     CompletedWrite, WriteExecutor, count_rows_of_writes,
     merge::encode_rejection,
-    rows::{ParsedRows, RoutedRow, RowParser},
+    rows::{ParsedRows, RoutedRow, RowParser, count_written_rows},
 };
 use crate::{catalog::GatewayCatalog, cluster::ClusterBackend, error::ApiError};
 use proto::{
@@ -48,10 +48,12 @@ impl WriteExecutor {
             let message = "a backfill has the rows of one view; send a request for each view";
             return Err(ApiError::for_field(ErrorReason::InvalidRequest, "writes", message));
         };
-        let row_count = count_rows_of_writes(std::iter::once(&view_rows.keys[..]))?[0];
+        let project = catalog.project(&request.project)?;
+        let row_count =
+            count_rows_of_writes(std::iter::once(count_written_rows(project, view_rows)))?[0];
         let mut view_rows = view_rows.clone();
         let known_times = take_known_times(&mut view_rows, backfill, row_count)?;
-        let parser = RowParser { catalog, project: catalog.project(&request.project)? };
+        let parser = RowParser { catalog, project };
         let mut parsed = ParsedRows::default();
         catch_async_decoder_panic(parser.parse_writes(0, &view_rows, &mut parsed)).await??;
 

@@ -57,10 +57,7 @@ pub fn parse(
     view: &GatewayView,
     row_count: usize,
 ) -> Result<FeatureValues, RequestError> {
-    let name = feature_name(&column.feature, view)?;
-    let feature = view
-        .feature(name)
-        .map_err(|failure| RequestError::for_field(failure.reason, name, failure.message))?;
+    let (name, feature) = find_feature(column, view)?;
     let stored_type = view.type_of(feature);
     let sent_type = find_sent_type(column, stored_type, name)?;
     if !column.cells.is_empty() && column.cells.len() != row_count {
@@ -86,6 +83,24 @@ pub fn parse(
         cells: column.cells.clone(),
         data,
     })
+}
+
+/// Counts the rows of a column.
+pub fn count_rows(column: &packed::Column, view: &GatewayView) -> Result<usize, RequestError> {
+    let (name, feature) = find_feature(column, view)?;
+    let data = parse_data(column, find_sent_type(column, view.type_of(feature), name)?, name)?;
+    Ok(data.row_count().max(column.cells.len()))
+}
+
+fn find_feature<'a>(
+    column: &'a packed::Column,
+    view: &GatewayView,
+) -> Result<(&'a str, FeatureId), RequestError> {
+    let name = feature_name(&column.feature, view)?;
+    let feature = view
+        .feature(name)
+        .map_err(|failure| RequestError::for_field(failure.reason, name, failure.message))?;
+    Ok((name, feature))
 }
 
 /// Accepts `feature`, or `view:feature` with the name of this view.

@@ -15,6 +15,7 @@ use proto::{
     cell_list::CellListBuilder,
     id::{ResidencyId, ShardId},
     limits::ROW_BYTES,
+    name::KNOWN_TIME,
     reason::{ErrorReason, RequestError},
     request::RowRejection,
     schema::RowSchema,
@@ -64,8 +65,8 @@ pub struct RowParser<'a> {
 
 /// What a write does to the rows of one view.
 enum RowChanges {
-    /// Sets features, in the order of their ids.
-    Set(Vec<FeatureValues>),
+    /// Sets features, in the order of their ids, in this number of rows.
+    Set(Vec<FeatureValues>, usize),
     /// Deletes the rows.
     Delete,
     /// Deletes the rows regardless of their event times.
@@ -89,7 +90,7 @@ impl RowParser<'_> {
         out: &mut ParsedRows,
     ) -> Result<(), ApiError> {
         let view = self.project.view_to_write(&rows.view)?;
-        let count = count_rows(&rows.keys)?;
+        let count = count_written_rows(self.project, rows)?;
         let mut columns = rows
             .features
             .iter()
@@ -98,7 +99,7 @@ impl RowParser<'_> {
         columns.sort_unstable_by_key(|column| column.feature);
         check_no_duplicates(&columns, view)?;
         let times = self.parse_event_times(&concat_pieces(&rows.event_times_us), count)?;
-        let changes = RowChanges::Set(columns);
+        let changes = RowChanges::Set(columns, count);
         self.parse_rows(write, view, &rows.keys, &times, &changes, out).await
     }
 
@@ -161,7 +162,10 @@ impl RowParser<'_> {
         changes: &RowChanges,
         out: &mut ParsedRows,
     ) -> Result<(), ApiError> {
-        let count = count_rows(columns)?;
+        let count = match changes {
+            RowChanges::Set(_, count) => *count,
+            RowChanges::Delete | RowChanges::Erase => count_deleted_rows(view, columns)?,
+        };
         let keys = parse_join_keys(view, columns)?;
         let locator = ShardLocator {
             project: self.project.id,
@@ -208,6 +212,30 @@ impl RowParser<'_> {
         }
         Ok(())
     }
+}
+
+/// Counts the rows of a write: by its join keys, or for a view without an entity by its first other column.
+pub fn count_written_rows(
+    project: &GatewayProject,
+    rows: &packed::ViewRows,
+) -> Result<usize, ApiError> {
+    if !rows.keys.is_empty() {
+        return count_rows(&rows.keys);
+    }
+    let view = project.view(&rows.view)?;
+    parse_join_keys(view, &rows.keys)?;
+    match rows.features.iter().find(|column| column.feature != KNOWN_TIME) {
+        Some(column) => Ok(column::count_rows(column, view)?),
+        None => Ok(concat_pieces(&rows.event_times_us).len() / 8),
+    }
+}
+
+/// A view without an entity has one row, which needs no key.
+pub fn count_deleted_rows(
+    view: &GatewayView,
+    keys: &[packed::KeyColumn],
+) -> Result<usize, ApiError> {
+    if keys.is_empty() && view.entity.keys.is_empty() { Ok(1) } else { count_rows(keys) }
 }
 
 /// Counts the rows of one view by its key columns.
@@ -326,7 +354,7 @@ impl RowEventTimes {
 impl RowChanges {
     fn column_count(&self) -> usize {
         match self {
-            Self::Set(columns) => columns.len(),
+            Self::Set(columns, _) => columns.len(),
             Self::Delete | Self::Erase => 0,
         }
     }
@@ -334,7 +362,7 @@ impl RowChanges {
     /// Returns the change of a row. `cells` is where its cells are collected.
     fn for_row(&self, row: usize, cells: &mut CellListBuilder) -> Result<RowChange, RequestError> {
         let columns = match self {
-            Self::Set(columns) => columns,
+            Self::Set(columns, _) => columns,
             Self::Delete => return Ok(RowChange::Delete),
             Self::Erase => return Ok(RowChange::Erase),
         };

@@ -348,11 +348,6 @@ async fn errors_for_invalid_keys_name_the_field() {
             ErrorReason::InvalidRequest,
             "rows.customer_id must be a list",
         ),
-        (
-            r#"{"customer_id": [1, null], "item": ["a", "b"]}"#,
-            ErrorReason::WrongType,
-            "a key cannot be null",
-        ),
         (r#"{"item": ["a"], "item": ["b"]}"#, ErrorReason::InvalidRequest, "occurs twice"),
         (
             r#"{"customer_id": [1, "x"], "item": ["a", "b"]}"#,

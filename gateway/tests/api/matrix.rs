@@ -145,7 +145,7 @@ async fn matrix_with_other_types_is_refused_with_their_names() {
         client.lookup(request).await,
         Code::InvalidArgument,
         ErrorReason::WrongType,
-        "activity:segment (string), popularity:seen (timestamp); leave them out",
+        "numeric: activity:segment (string); leave them out",
     );
     let request = v1::LookupRequest { matrix: 3, ..lookup_items(&features) };
     check_refused(

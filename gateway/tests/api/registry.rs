@@ -85,6 +85,7 @@ fn apply_yaml(registry: &mut Registry, text: &str) {
             prune: false,
             expect_revision: None,
             breaking_changes: Default::default(),
+            keeps_removed_rows: true,
         },
     );
 }

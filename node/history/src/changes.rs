@@ -44,12 +44,6 @@ pub(crate) enum ChangeSource {
     Backfill,
 }
 
-/// Whether a stored deletion is an erasure. Only those are dated further ahead than any write may be.
-pub(crate) fn is_dated_as_erasure(deletion: CellVersion, catalog: &Catalog) -> bool {
-    deletion.event_time
-        == deletion.write_time.event_time().plus(catalog.max_future() + catalog.max_offset())
-}
-
 /// Encodes changes of one generation as one file. They keep the order of the log, in which their three times take the least space.
 pub(crate) fn encode(
     changes: &[Change],
@@ -162,7 +156,7 @@ impl<'a> RowBuilder<'a> {
         };
         if let Some(version) = record.deletion() {
             // Each region erases its own files, whichever region accepted the erasure.
-            let is_erasure = record.is_erasure() || is_dated_as_erasure(version, self.catalog);
+            let is_erasure = record.is_erasure() || self.catalog.is_dated_as_erasure(version);
             if is_erasure || is_wanted(&version) {
                 let kind = if is_erasure { RowKind::Erasure } else { RowKind::Deletion };
                 self.push_head(

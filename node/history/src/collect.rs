@@ -3,7 +3,7 @@
 
 use crate::{
     batch::PendingRows,
-    changes::{Change, ChangeSource, is_dated_as_erasure},
+    changes::{Change, ChangeSource},
 };
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
@@ -149,7 +149,7 @@ impl Collector {
     }
 
     fn erasure_of(&self, record: &RecordView<'_>) -> Option<CellVersion> {
-        record.deletion().filter(|deletion| is_dated_as_erasure(*deletion, &self.catalog))
+        record.deletion().filter(|deletion| self.catalog.is_dated_as_erasure(*deletion))
     }
 
     fn add_delay(&self, header: &EntryHeader, rows: &mut PendingRows) {

@@ -227,17 +227,18 @@ pub(crate) fn encode_rows(
 pub(crate) fn read_batches(
     bytes: Bytes,
     schema: &SchemaRef,
-) -> anyhow::Result<impl Iterator<Item = anyhow::Result<RecordBatch>>> {
+) -> anyhow::Result<impl Iterator<Item = anyhow::Result<RecordBatch>> + use<>> {
     let builder = ParquetRecordBatchReaderBuilder::try_new(bytes)?;
     let groups = builder.metadata().row_groups().iter();
     let row_bytes = groups.map(|group| group.total_byte_size() / group.num_rows().max(1)).max();
     // A null takes no space in the file, but it does in memory.
     let row_bytes = usize::try_from(row_bytes.unwrap_or(0))?.max(8 * schema.fields().len());
     let batches = builder.with_batch_size((CHUNK_BYTES / row_bytes).max(1)).build()?;
-    Ok(batches.map(|batch| {
+    let schema = Arc::clone(schema);
+    Ok(batches.map(move |batch| {
         let batch = batch?;
         let columns = schema.fields().iter().map(|field| read_column(&batch, field));
-        Ok(RecordBatch::try_new(Arc::clone(schema), columns.collect::<anyhow::Result<_>>()?)?)
+        Ok(RecordBatch::try_new(Arc::clone(&schema), columns.collect::<anyhow::Result<_>>()?)?)
     }))
 }
 

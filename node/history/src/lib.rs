@@ -6,6 +6,7 @@
 //! lookups       on each gateway: writes its logged lookups as further batches
 //! publisher     on the group's leader: commits the accepted batches to their tables, each once
 //! maintenance   on the group's leader: erases keys, folds old changes, compacts, and deletes files
+//! restore       on request: reads the rows that a view had at a time
 //! ```
 //!
 //! `docs/explanation/history.md` says why no change is lost or repeated.
@@ -20,11 +21,13 @@ pub mod delta;
 mod lookups;
 mod maintenance;
 mod publisher;
+mod restore;
 mod retention;
 pub mod table;
 
 pub use backfill::{BackfillError, BackfillKeys};
 pub use data_file::read_rows;
+pub use restore::{PastRows, RestoreError};
 
 use anyhow::{Context as _, anyhow};
 use gateway::lookup::log::LookupLog;

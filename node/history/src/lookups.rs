@@ -12,17 +12,19 @@ use anyhow::Context as _;
 use gateway::lookup::{
     assemble::{ValueStatus, has_value},
     log::LoggedLookup,
-    staging::StagedRows,
+    staging::{StagedColumn, StagedRows},
 };
 use proto::{
+    conversion::value_json,
     id::ViewId,
     name::Name,
     types::{ElementType, FeatureType, ScalarType},
-    value::widen,
+    value::{TypedValue, widen},
 };
 use raft::placement::Placement;
 use registry::{Catalog, catalog::CatalogView};
 use std::{
+    borrow::Cow,
     collections::{BTreeMap, btree_map::Entry},
     sync::{Arc, atomic::Ordering},
 };
@@ -74,6 +76,16 @@ pub(crate) fn encode(
     for (lookup, number) in lookups.iter().zip(0..) {
         let response = lookup.response.decode();
         let id = name.random.wrapping_add(number);
+        let part = |index| ViewLookup {
+            lookup,
+            response: &response,
+            index,
+            id,
+            region: name.region.0.into(),
+        };
+        let request = lookup.selection.views.iter().position(|it| it.view.is_request());
+        let request =
+            request.map(|index| part(index).render_request()).transpose()?.unwrap_or_default();
         for (index, selected) in lookup.selection.views.iter().enumerate() {
             let is_archived = |it: &&Arc<CatalogView>| {
                 it.view.history().is_some() && it.regions.contains(&name.region)
@@ -85,13 +97,7 @@ pub(crate) fn encode(
                 Entry::Occupied(entry) => entry.into_mut(),
                 Entry::Vacant(entry) => entry.insert(TableWriter::new(view, catalog)?),
             };
-            table.add(&ViewLookup {
-                lookup,
-                response: &response,
-                index,
-                id,
-                region: name.region.0.into(),
-            })?;
+            table.add(&part(index), &request)?;
         }
     }
     let mut files = Vec::new();
@@ -113,10 +119,46 @@ struct ViewLookup<'a> {
 }
 
 impl ViewLookup<'_> {
-    /// For each key, where its values are. An unavailable row may have no place.
-    fn locate_rows(&self, key_count: usize) -> Vec<Option<(&StagedRows, usize)>> {
+    fn is_shared(&self) -> bool {
+        self.lookup.is_shared[self.lookup.selection.views[self.index].group]
+    }
+
+    /// The features that the lookup read, each with its statuses unless all are present.
+    fn columns(&self) -> impl Iterator<Item = (&StagedColumn, Option<&[u8]>)> {
+        let columns = self.lookup.selection.columns.iter().zip(&self.response.columns);
+        columns.filter(|(column, _)| column.view == self.index).map(|(column, served)| {
+            let statuses =
+                served.statuses.checked_sub(1).map(|it| &*self.response.statuses[it as usize]);
+            (&self.lookup.selection.views[self.index].layout.columns()[column.column], statuses)
+        })
+    }
+
+    /// For the view of the request features: a JSON object for each row, or one for all.
+    fn render_request(&self) -> anyhow::Result<Vec<String>> {
+        let (view, mut objects) = (&self.lookup.selection.views[self.index].view, Vec::new());
+        for (row, place) in self.locate_rows().into_iter().enumerate() {
+            let mut object = serde_json::Map::new();
+            for (staged, statuses) in self.columns() {
+                let bytes = place
+                    .filter(|_| statuses.is_none_or(|it| has_value(it[row])))
+                    .and_then(|(rows, at)| rows.value(at, staged));
+                let value = bytes
+                    .map_or(Ok(TypedValue::Null), |bytes| TypedValue::decode(staged.ty, bytes))?;
+                object.insert(
+                    view.features[usize::from(staged.feature.0)].name.to_string(),
+                    value_json::render(&value),
+                );
+            }
+            objects.push(serde_json::to_string(&object)?);
+        }
+        Ok(objects)
+    }
+
+    /// For each row of the response, where its values are. An unavailable row may have no place.
+    fn locate_rows(&self) -> Vec<Option<(&StagedRows, usize)>> {
         let selected = &self.lookup.selection.views[self.index];
-        let mut places = vec![None; key_count];
+        let mut places =
+            vec![None; if self.is_shared() { 1 } else { self.response.row_count as usize }];
         for rows in self.lookup.node_rows.iter().map(|it| &it.groups[selected.group]) {
             for (place, key) in rows.keys.iter().enumerate() {
                 places[*key as usize] = Some((&rows.views[selected.index_in_group], place));
@@ -138,8 +180,8 @@ struct TableWriter {
     definition: TableDefinition,
     file: DataFileWriter,
     keys: KeyColumns,
-    /// From `_lookup_time` to `_ttl_us`.
-    own: [ColumnBuilder; 9],
+    /// From `_lookup_time` to `_request`.
+    own: [ColumnBuilder; 10],
     statuses: ColumnBuilder,
     features: Vec<ColumnBuilder>,
     /// The approximate size of the rows in the builders, and that of a row's fixed part.
@@ -156,7 +198,7 @@ impl TableWriter {
             file: DataFileWriter::new(&definition)?,
             definition,
             keys: KeyColumns::new(view),
-            own: [Timestamp, Int64, Int32, String, String, Int32, Int64, Int64, Int64]
+            own: [Timestamp, Int64, Int32, String, String, Int32, Int64, Int64, Int64, String]
                 .map(|ty| ColumnBuilder::new(FeatureType::Scalar(ty))),
             statuses: ColumnBuilder::new(FeatureType::Vector(ElementType::Int8, 1)),
             features: schema.columns().iter().map(|it| ColumnBuilder::new(it.ty)).collect(),
@@ -165,27 +207,43 @@ impl TableWriter {
         })
     }
 
-    fn add(&mut self, part: &ViewLookup<'_>) -> anyhow::Result<()> {
+    fn add(&mut self, part: &ViewLookup<'_>, request: &[String]) -> anyhow::Result<()> {
         let ViewLookup { lookup, response, .. } = part;
         let selected = &lookup.selection.views[part.index];
-        // For each feature that the lookup read: its staged column, and its statuses unless all are present.
         let mut sources = vec![None; self.features.len()];
-        let columns = lookup.selection.columns.iter().zip(&response.columns);
-        for (column, served) in columns.filter(|(column, _)| column.view == part.index) {
-            let staged = &selected.layout.columns()[column.column];
-            let statuses = served.statuses.checked_sub(1).map(|it| &response.statuses[it as usize]);
+        for (staged, statuses) in part.columns() {
             let source = sources.get_mut(usize::from(staged.feature.0));
             *source.context("this node does not have the newest definitions yet")? =
                 Some((staged, statuses));
         }
-        let (keys, is_shared) = &lookup.keys[selected.group];
+        let (logged, is_shared, places) =
+            (&lookup.keys[selected.group], part.is_shared(), part.locate_rows());
+        let is_request_shared = lookup.is_shared.last() == Some(&true);
+        let request_of = |row: usize| match request.first() {
+            Some(_) if !is_request_shared && is_shared => {
+                Some(Cow::Owned(format!("[{}]", request.join(","))))
+            }
+            Some(_) if !is_request_shared => Some(Cow::Borrowed(request[row].as_str())),
+            only => only.map(Cow::from),
+        };
         let (staleness, ttl) =
             (part.staleness_micros(), selected.view.ttl.map(|it| it.as_micros() as u64));
         let mut row_statuses = vec![0; sources.len()];
-        for (row, place) in part.locate_rows(keys.len()).into_iter().enumerate() {
-            self.keys.push(keys.get(row))?;
-            let [times, ids, rows, services, roles, regions, revisions, stalenesses, ttls] =
-                &mut self.own;
+        for (key, row) in logged.rows.iter().map(|row| *row as usize).enumerate() {
+            let (place, request) = (places[row], request_of(row));
+            self.keys.push(logged.keys.get(key))?;
+            let [
+                times,
+                ids,
+                rows,
+                services,
+                roles,
+                regions,
+                revisions,
+                stalenesses,
+                ttls,
+                requests,
+            ] = &mut self.own;
             times.push(&lookup.time.micros().to_le_bytes())?;
             ids.push(&part.id.to_le_bytes())?;
             rows.push_optional((!is_shared).then_some((row as u32).to_le_bytes()))?;
@@ -195,6 +253,7 @@ impl TableWriter {
             revisions.push(&response.revision.to_le_bytes())?;
             stalenesses.push_optional(staleness.map(u64::to_le_bytes))?;
             ttls.push_optional(ttl.map(u64::to_le_bytes))?;
+            requests.push_optional(request.as_deref())?;
             for ((column, source), status) in
                 self.features.iter_mut().zip(&sources).zip(&mut row_statuses)
             {
@@ -215,7 +274,7 @@ impl TableWriter {
                 }
             }
             self.statuses.push(&row_statuses)?;
-            self.bytes += self.row_bytes;
+            self.bytes += self.row_bytes + request.map_or(0, |it| it.len());
             if self.bytes >= CHUNK_BYTES {
                 self.flush()?;
             }

@@ -4,7 +4,7 @@
 //! A region touches only the files that it or a removed region wrote. Each step replaces files in one commit, so it can stop at
 //! any moment, and two leaders can run it at once.
 
-mod rows;
+pub(crate) mod rows;
 #[cfg(test)]
 mod tests;
 

@@ -41,6 +41,11 @@ struct Publisher<'a> {
     created_at: Instant,
 }
 
+/// The transaction in the table of gaps whose version is the millisecond through which a region is archived.
+pub(crate) fn complete_through_id(region: impl std::fmt::Display) -> String {
+    format!("atoll/region-{region}/complete-through")
+}
+
 pub(crate) async fn run(history: Arc<History>) -> anyhow::Result<()> {
     let mut placements = history.regional.watch();
     let mut publisher: Option<Publisher<'_>> = None;
@@ -146,7 +151,7 @@ impl<'a> Publisher<'a> {
         let history = self.history;
         let margin = 2 * catalog.max_offset().as_millis() as u64;
         let version = placement.archive.published_through_millis.saturating_sub(margin);
-        let app_id = format!("atoll/region-{}/complete-through", history.region);
+        let app_id = complete_through_id(history.region);
         let table = self.tables.get_mut(&TableId::Gaps).expect("each publication opens it");
         let recorded = table.snapshot.transactions.get(&app_id).copied().unwrap_or(0);
         if version < recorded + history.config.batch_interval().as_millis() as u64 / 2 {

@@ -103,6 +103,7 @@ impl TableDefinition {
             ("_revision", DataType::Int64),
             ("_staleness_us", DataType::Int64),
             ("_ttl_us", DataType::Int64),
+            ("_request", DataType::Utf8),
             ("_statuses", list_type(DataType::Int8)),
         ];
         let path = view_path(view, catalog).replacen("views/", "lookups/", 1);

@@ -422,6 +422,36 @@ impl AdminCallHandler<v1::UndoReplacementRequest> for AdminHandler {
     }
 }
 
+impl AdminCallHandler<v1::PurgeViewRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::PurgeViewRequest,
+    ) -> Result<v1::ReplacementResponse> {
+        Ok(v1::ReplacementResponse { revision: self.purge_view(context, &request).await?.0 })
+    }
+}
+
+impl AdminStreamHandler<v1::RestoreViewFromHistoryRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::RestoreViewFromHistoryRequest,
+    ) -> Result<Responses<v1::RestoreViewProgress>> {
+        self.restore_view_from_history(context, &request)
+    }
+}
+
+impl AdminCallHandler<v1::RestoreViewRowsRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::RestoreViewRowsRequest,
+    ) -> Result<v1::RestoreRowsResponse> {
+        Ok(v1::RestoreRowsResponse { rows: self.restore_view_rows(context, request).await? })
+    }
+}
+
 impl AdminCallHandler<v1::ViewStatsRequest> for AdminHandler {
     async fn handle(
         &self,

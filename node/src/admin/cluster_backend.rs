@@ -53,7 +53,8 @@ impl ClusterBackend for AdminHandler {
             )
         })?;
         let alive = self.present_members(&placement);
-        let (unvalidated, blocked_streams) = tokio::join!(
+        let (freshness, unvalidated, blocked_streams) = tokio::join!(
+            self.check_freshness(),
             self.find_unvalidated_replicas(&placement, &alive),
             self.describe_blocked_streams(&placement, &alive)
         );
@@ -79,6 +80,7 @@ impl ClusterBackend for AdminHandler {
             ]
             .concat(),
             history: self.describe_history(),
+            freshness,
             shards: counts.shards,
             shards_without_primary: counts.without_primary,
             shards_under_replicated: counts.under_replicated,

@@ -15,6 +15,7 @@ use history::{
     BackfillError, BackfillKeys, WORKER_PREFIX,
     table::{column_name, view_path},
 };
+use net::object_location::ObjectLocation;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use proto::{
     conversion::value_json,
@@ -25,7 +26,7 @@ use proto::{
 use registry::{Catalog, catalog::CatalogView, generation::Switch, region::Region};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Weak, time::Duration};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 use wire::v1;
 
 /// How long one call waits for a flush. Callers repeat it, and can show why it takes long.
@@ -37,8 +38,12 @@ const MAX_CONTACTS: usize = 3;
 /// An older error of a worker does not explain why the archive is behind now. An object store's client
 /// retries for three minutes.
 const ERROR_AGE_SECONDS: f64 = 300.0;
+/// How long a restore waits for the history.
+const COMPLETE_WAIT: Duration = Duration::from_mins(1);
+const FLUSH_PAUSE: Duration = Duration::from_millis(200);
 const BACKFILL_TIMEOUT: Duration = Duration::from_secs(15);
-const NO_OBJECT_STORE: &str = "the region has no object store; see `object_store` in cluster.toml";
+pub(super) const NO_OBJECT_STORE: &str =
+    "the region has no object store; see `object_store` in cluster.toml";
 
 /// Asks for the state of the callee's region, after a flush through this time if there is one.
 #[derive(Serialize, Deserialize)]
@@ -168,6 +173,62 @@ impl Node {
             .filter(|(age, _)| *age < ERROR_AGE_SECONDS)
             .min_by(|one, other| one.0.total_cmp(&other.0))
             .map(|(_, worker)| format!("node {}: {}", worker.node, worker.last_error))
+    }
+
+    /// Waits until the regions of a view have archived all writes so far. Returns the folders that have their tables.
+    pub(super) async fn complete_history_of(
+        &self,
+        view: &CatalogView,
+        own: &ObjectLocation,
+    ) -> Result<Vec<ObjectLocation>, ApiError> {
+        let (catalog, started, mut roots) =
+            (self.global.catalog(), Instant::now(), vec![own.clone()]);
+        let through_millis =
+            self.clock().now().wall_millis() + catalog.max_offset().as_millis() as u64;
+        sleep(catalog.max_offset()).await;
+        let request = ReportArchive { flush_through_millis: Some(through_millis) };
+        for region in list_archiving_regions(view, &catalog) {
+            let unusable = |problem: &str| {
+                let message = format!(
+                    "the history of region {} is not complete: {problem}",
+                    region.settings.name
+                );
+                ApiError::new(ErrorReason::NotReady, message)
+            };
+            let report = loop {
+                let report = self.fetch_archive_report(region, &request).await;
+                let is_late = region.state.is_required_for_operations()
+                    && report.complete_through_millis < through_millis;
+                if !is_late || report.url.is_empty() {
+                    break report;
+                }
+                if started.elapsed() > COMPLETE_WAIT {
+                    return Err(unusable(if report.problem.is_empty() {
+                        "it is still being written; try again"
+                    } else {
+                        &report.problem
+                    }));
+                }
+                sleep(FLUSH_PAUSE).await;
+            };
+            let objects = region.settings.objects.as_ref();
+            let store = objects.and_then(|it| {
+                ObjectLocation::open_with_endpoint(&it.url, it.endpoint.as_deref()).ok()
+            });
+            match store.map(|it| it.join(&format!("history/{}", self.cluster))) {
+                _ if roots.iter().any(|it| it.url() == report.url) => {}
+                // Without the tables of a removed region, the others have a gap.
+                Some(root) if !region.state.holds_data() => {
+                    roots.extend(root.join("gaps").list().await.is_ok().then_some(root));
+                }
+                Some(root) => roots.push(root),
+                None if region.state.holds_data() => {
+                    return Err(unusable("it has no object store that this region can read"));
+                }
+                None => {}
+            }
+        }
+        Ok(roots)
     }
 
     async fn fetch_archive_report(
@@ -334,6 +395,17 @@ impl AdminHandler {
         let (catalog, mut response) =
             (self.node.global.catalog(), v1::DescribeTrainingSetResponse::default());
         for column in &columns {
+            if column.view.is_request() {
+                let feature = &column.view.features[usize::from(column.feature.0)];
+                response.request.push(v1::TrainingColumn {
+                    name: column.label.to_string(),
+                    table_column: feature.name.to_string(),
+                    r#type: column.ty.to_string(),
+                    categories: feature.categories.clone(),
+                    ..Default::default()
+                });
+                continue;
+            }
             let removed = || {
                 ApiError::new(ErrorReason::RevisionChanged, "a view was just removed; try again")
             };
@@ -376,15 +448,16 @@ fn list_tables(
     })
 }
 
+/// A decommissioned region no longer holds the view, but its tables have what it accepted.
+fn list_archiving_regions<'a>(view: &CatalogView, catalog: &'a Catalog) -> Vec<&'a Region> {
+    let residency = catalog.registry().residencies.get(&view.view.residency);
+    let regions = catalog.registry().regions.values().map(|it| &**it);
+    regions.filter(|it| residency.is_none_or(|set| set.contains(&it.id))).collect()
+}
+
 fn describe_view(view: &CatalogView, read: &GatewayView, catalog: &Catalog) -> v1::TrainingView {
     let keys = view.entity.keys.iter().zip(&read.entity.keys);
-    // A decommissioned region no longer holds the view, but its tables have what it accepted.
-    let residency = catalog.registry().residencies.get(&view.view.residency);
-    let regions = catalog
-        .registry()
-        .regions
-        .values()
-        .filter(|it| residency.is_none_or(|set| set.contains(&it.id)));
+    let regions = list_archiving_regions(view, catalog);
     let switches = catalog
         .registry()
         .generations
@@ -408,7 +481,7 @@ fn describe_view(view: &CatalogView, read: &GatewayView, catalog: &Catalog) -> v
             })
             .collect(),
         ttl_us: view.view.settings.ttl.span().map(|ttl| ttl.millis() * 1_000),
-        regions: regions.map(|region| region.settings.name.to_string()).collect(),
+        regions: regions.iter().map(|region| region.settings.name.to_string()).collect(),
         residency: view.view.residency.0.into(),
         role: read.role.as_ref().map(ToString::to_string).unwrap_or_default(),
         switches: switches.map(describe_switch).collect(),
@@ -430,5 +503,6 @@ fn describe_column(column: &GatewayServiceColumn, view: &CatalogView) -> v1::Tra
             .filter(|it| !it.is_null())
             .map(|it| it.to_string()),
         default_for_null: feature.default_for_null,
+        categories: feature.categories.clone(),
     }
 }

@@ -143,6 +143,7 @@ impl RegistryBackend for RegistryHandler {
             prune: request.prune,
             expect_revision: request.expect_revision.map(Revision),
             breaking_changes: breaking_changes(request.break_readers),
+            keeps_removed_rows: true,
         };
         self.change(caller, key, command, &request.files).await
     }

@@ -17,8 +17,9 @@ use registry::{
     catalog::CatalogView,
     generation::{GenerationChange, Replacement, ended_replacement_error},
 };
+use replication::injected_bug::InjectedBug;
 use serde::{Deserialize, Serialize};
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
 use wire::v1;
 
@@ -132,6 +133,11 @@ impl AdminHandler {
         // That also fails early if it has ended.
         self.change_generation(context, &target, None, GenerationChange::Renew { generation })
             .await?;
+        if self.node.components.injected_bug.has(InjectedBug::SwitchBeforeArrival) {
+            let change = GenerationChange::Complete { generation, complete_at_millis: 0 };
+            let revision = self.change_generation(context, &target, None, change).await?.0;
+            return Ok(v1::CompleteReplacementResponse { revision, ..Default::default() });
+        }
         self.wait_until_all_regions_are_complete(&target.current).await?;
         let max_offset = self.node.global.catalog().max_offset();
         let complete_at_millis =
@@ -172,6 +178,51 @@ impl AdminHandler {
         self.check_has_one_meaning(&request.project, &request.view)?;
         let key = idempotency_key(&request.request_id, request)?;
         self.change_generation(context, &target, key, GenerationChange::Undo).await
+    }
+
+    /// Drops what `undo` and a rollback would bring back: of the view, and of removed views with its name.
+    pub(super) async fn purge_view(
+        &self,
+        context: &AdminContext,
+        request: &v1::PurgeViewRequest,
+    ) -> Result<Revision, ApiError> {
+        let v1::PurgeViewRequest { project, view: name } = request;
+        context.caller.require_in_project(Permission::Define, project)?;
+        context.note.write(format!("view {project}/{name}"));
+        let gateway_catalog = self.catalog_feed.current();
+        let project = gateway_catalog.project(project)?;
+        let removed = project.removed_views.iter().filter(|it| {
+            it.name.as_str() == name || format!("{}@{}", it.name, it.version) == *name
+        });
+        let mut views = BTreeSet::from_iter(removed.map(|it| it.definition));
+        match project.view(name) {
+            Ok(view) => drop(views.insert(view.definition)),
+            Err(error) if views.is_empty() => return Err(error),
+            Err(_) => {}
+        }
+        let mut revision = Revision(0);
+        for view in views {
+            let request =
+                RegistryRequest::ChangeGeneration { view, change: GenerationChange::Purge };
+            revision = self.node.global.change(&context.caller, None, request).await?;
+        }
+        self.catalog_feed.wait_for_revision(revision).await;
+        Ok(revision)
+    }
+
+    /// The generation that a replacement in progress writes.
+    pub(super) fn find_replacement_rows(
+        &self,
+        context: &AdminContext,
+        project: &str,
+        target: &str,
+    ) -> Result<Arc<CatalogView>, ApiError> {
+        let target = self.find_target(context, project, target)?;
+        let (generation, catalog) = (target.require_generation()?, self.node.global.catalog());
+        let is_in_progress =
+            self.find_replacement(&target).is_some_and(|it| it.generation == generation);
+        let view = catalog.view(generation).filter(|_| is_in_progress).cloned();
+        view.ok_or_else(|| ended_replacement_error(&target.current.view.label()).into())
     }
 
     fn find_target(

@@ -10,6 +10,7 @@ use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use proto::{
     id::{NodeId, ShardId, ViewId},
     reason::ErrorReason,
+    record::RecordView,
     time::EventTime,
 };
 use registry::state::Feature;
@@ -57,6 +58,35 @@ impl Call for SampleRows {
     const CLASS: TrafficClass = TrafficClass::Bulk;
     type Response = Vec<u8>;
     type Encoding = Postcard;
+}
+
+/// Asks how a view was used on the callee, by the id of its definition.
+#[derive(Serialize, Deserialize)]
+pub struct CountActivity(ViewId);
+
+#[derive(Default, Serialize, Deserialize)]
+pub struct ViewActivity {
+    last_write_millis: Option<u64>,
+    writes_last_hour: BTreeMap<ShardId, u64>,
+    lookups_last_hour: u64,
+}
+
+impl Call for CountActivity {
+    const NUMBER: u8 = 56;
+    const CLASS: TrafficClass = TrafficClass::Metadata;
+    type Response = ViewActivity;
+    type Encoding = Postcard;
+}
+
+#[async_trait]
+impl Handler<CountActivity> for AdminPeerHandler {
+    async fn call(
+        &self,
+        _: NodeId,
+        request: CountActivity,
+    ) -> Result<ViewActivity, PeerHandlerError> {
+        Ok(self.admin()?.count_local_activity(request.0))
+    }
 }
 
 #[async_trait]
@@ -123,6 +153,7 @@ impl AdminHandler {
             format!("{{{}}}", Vec::from_iter(fields).join(","))
         };
 
+        let activity = self.count_activity(stored.definition.id).await;
         let counts = || shards.values().map(|(_, count)| count);
         let newest = counts().filter_map(|count| count.newest_event_micros).max();
         let is_fresh =
@@ -134,6 +165,12 @@ impl AdminHandler {
             bytes: counts().map(|count| count.bytes).sum(),
             newest_event_time_us: newest.map(u64::cast_signed),
             is_fresh: stored.view.settings.freshness.span().map(|limit| is_fresh(limit.millis())),
+            last_write_us: activity
+                .last_write_millis
+                .or_else(|| find_last_write_millis(&records))
+                .map(|it| it.cast_signed() * 1_000),
+            writes_last_hour: activity.writes_last_hour.values().sum(),
+            lookups_last_hour: activity.lookups_last_hour,
             sampled_rows: columns[0].len() as u32,
             features: features.map(|(feature, values)| describe(feature, values)).collect(),
             sample: (0..columns[0].len())
@@ -181,6 +218,55 @@ impl AdminHandler {
             }
             None => Ok(shards),
         }
+    }
+
+    /// Of each shard, the replica counts that has run longest, and so has seen most.
+    async fn count_activity(&self, view: ViewId) -> ViewActivity {
+        let ask = async |node| {
+            if node == self.node.region.node_id() {
+                return self.count_local_activity(view);
+            }
+            self.node
+                .mesh
+                .call(node, &CountActivity(view), RESPONSE_TIMEOUT)
+                .await
+                .unwrap_or_default()
+        };
+        let (nodes, mut total) =
+            (self.alive_members(&self.node.regional.latest()), ViewActivity::default());
+        for activity in join_all(nodes.into_iter().map(ask)).await {
+            total.last_write_millis = total.last_write_millis.max(activity.last_write_millis);
+            total.lookups_last_hour += activity.lookups_last_hour;
+            for (shard, writes) in activity.writes_last_hour {
+                let most = total.writes_last_hour.entry(shard).or_default();
+                *most = writes.max(*most);
+            }
+        }
+        total
+    }
+
+    fn count_local_activity(&self, view: ViewId) -> ViewActivity {
+        let (catalog, now_millis) =
+            (self.node.global.catalog(), self.node.clock().now().wall_millis());
+        let mut activity = ViewActivity {
+            lookups_last_hour: self.lookup_counts.last_hour(view, now_millis),
+            ..ViewActivity::default()
+        };
+        let current = catalog.registry().current_generation(view);
+        for generation in catalog.views().filter(|it| it.definition.id == view).map(|it| it.view.id)
+        {
+            for (shard, _) in self.node.reader.replica_statuses().iter() {
+                let Some((last, writes)) =
+                    self.node.store.recent_writes(shard, generation, now_millis)
+                else {
+                    continue;
+                };
+                *activity.writes_last_hour.entry(shard).or_default() += writes;
+                activity.last_write_millis =
+                    activity.last_write_millis.max((generation == current).then(|| last.millis()));
+            }
+        }
+        activity
     }
 
     fn count_local_rows(&self, view: ViewId) -> Vec<(ShardId, ShardCount)> {
@@ -242,6 +328,15 @@ impl AdminHandler {
         };
         self.node.components.blocking.run(read).await
     }
+}
+
+fn find_last_write_millis(mut records: &[u8]) -> Option<u64> {
+    let next = || {
+        let record = RecordView::parse(records).ok()?;
+        records = &records[record.bytes().len()..];
+        Some(record.version().write_time.millis())
+    };
+    std::iter::from_fn(next).max()
 }
 
 fn describe(feature: &Feature, values: &[Json]) -> v1::FeatureStats {

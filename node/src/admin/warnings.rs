@@ -208,7 +208,7 @@ impl WarningInputs<'_> {
             let names = self.node_names(affected.map(|(node, _)| *node));
             if !names.is_empty() {
                 output.push(format!(
-                    "the index of {names} {state} of all projects are refused with NEARLY_FULL; remove views, add nodes, or raise node.memory or store.index_memory"
+                    "the index of {names} {state} of all projects are refused with NEARLY_FULL; remove and purge views, add nodes, or raise node.memory or store.index_memory"
                 ));
             }
         }

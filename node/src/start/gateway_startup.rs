@@ -5,6 +5,7 @@ use crate::{
     admin::{
         AdminHandler, AdminPeerHandler,
         debug_bundle::DebugBundle,
+        freshness::FindNewestEventTimes,
         history::{ArchiveReporter, ErasureFinder},
         lag_collector::LagCollector,
         registry_handler::RegistryHandler,
@@ -12,7 +13,7 @@ use crate::{
         replica_positions::PositionCollector,
         row_explainer::RowExplainer,
         tokens::TokenHandler,
-        view_stats::{CountRows, SampleRows},
+        view_stats::{CountActivity, CountRows, SampleRows},
     },
     config::{FeastCompat, NodeConfig, NodeRole},
     controllers::region_operations::RegionOperationDriver,
@@ -82,6 +83,7 @@ pub(super) fn start(
     let hedges = HedgeMetrics::default();
     let gateway = Arc::new(Gateway::new(GatewayDependencies {
         lookup_log: node.history.as_ref().map(|history| Arc::clone(&history.lookup_log)),
+        lookup_counts: Arc::clone(&admin.lookup_counts),
         region: node.region.name(),
         catalogs: admin.catalog_feed.subscribe(),
         metrics: new_metrics(&admin, &hedges),
@@ -152,6 +154,7 @@ fn start_admin(
         node: Arc::clone(node),
         liveness,
         audit_log,
+        lookup_counts: Arc::default(),
         tokens: TokenHandler::new(node.cluster, global, guard_revision),
         catalog_feed: CatalogFeed::start(global, shard_events.clone(), workers)?,
         debug_bundle: DebugBundle::new(&node.memory.fill_in(&node.settings), &components.clock),
@@ -219,6 +222,8 @@ fn start_admin(
     peers.register(Arc::clone(&admin.source_operator));
     let admin = Arc::new(admin);
     peers.register::<ReportStaleness>(AdminPeerHandler(Arc::downgrade(&admin)));
+    peers.register::<CountActivity>(AdminPeerHandler(Arc::downgrade(&admin)));
+    peers.register::<FindNewestEventTimes>(AdminPeerHandler(Arc::downgrade(&admin)));
     peers.register::<CountRows>(AdminPeerHandler(Arc::downgrade(&admin)));
     peers.register::<SampleRows>(AdminPeerHandler(Arc::downgrade(&admin)));
     Ok((guard, admin))

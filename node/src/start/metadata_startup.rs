@@ -192,6 +192,7 @@ impl MetadataStartup<'_> {
             is_only_voter_confirmed_by_node: !self.is_single(),
             is_disk_trusted: (self.components.injected_bug)
                 .has(InjectedBug::RestartedVoterIsTrusted),
+            first_segment_bytes: self.components.first_segment_bytes,
             ..RaftGroupConfig::default()
         };
         let network = Arc::new(MeshRaftNetwork(Arc::clone(self.mesh)));

@@ -31,6 +31,8 @@ fn key_columns() -> impl Strategy<Value = Vec<v1::KeyColumn>> {
         (".{0,5}", vec(any::<i64>(), 0..4), vec(".{0,4}", 0..4), blobs(), vec(any::<u32>(), 0..4));
     vec(
         column.prop_map(|(name, ints, strings, blobs, ends)| v1::KeyColumn {
+            floats: ints.iter().map(|it| *it as f64).collect(),
+            nulls: name.clone().into(),
             name,
             ints,
             strings,
@@ -63,6 +65,7 @@ fn columns() -> impl Strategy<Value = Vec<v1::Column>> {
             let (strings, blobs, ends, flag, r#type, number) = rest;
             let raw = Bytes::from(blobs.concat());
             v1::Column {
+                categories: strings.clone(),
                 feature,
                 shared: flag,
                 r#type,
@@ -203,8 +206,8 @@ fn descriptors_differ_only_in_fields_with_a_packed_form() {
             }
         }
     }
-    let packed_fields = "KeyColumn.ints KeyColumn.strings Column.f64 Column.f32 Column.i64 Column.i32 \
-                  Column.bools Column.strings Times.micros ViewRows.event_times_us \
+    let packed_fields = "KeyColumn.ints KeyColumn.strings KeyColumn.floats Column.f64 Column.f32 Column.i64 \
+                  Column.i32 Column.bools Column.strings Column.categories Times.micros ViewRows.event_times_us \
                   ScanPage.event_times_us";
     assert_eq!(
         changed_fields,

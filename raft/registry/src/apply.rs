@@ -100,12 +100,21 @@ impl Registry {
             )]);
         }
         let descriptions = match request {
-            RegistryRequest::Apply { definitions, prune, expect_revision, breaking_changes } => {
+            RegistryRequest::Apply {
+                definitions,
+                prune,
+                expect_revision,
+                breaking_changes,
+                keeps_removed_rows,
+            } => {
                 self.check_not_restoring().map_err(|error| vec![error])?;
                 self.check_revision(expect_revision)?;
                 let omitted_objects =
                     if prune { OmittedObjects::Remove } else { OmittedObjects::Keep };
-                let (plan, next) = self.draft(&definitions, omitted_objects);
+                let (plan, mut next) = self.draft(&definitions, omitted_objects);
+                if keeps_removed_rows {
+                    next.keep_removed_views(self, at_millis);
+                }
                 return self.apply_plan(plan, next, breaking_changes);
             }
             RegistryRequest::Rollback { target_revision, expect_revision, breaking_changes } => {

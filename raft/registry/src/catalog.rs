@@ -4,6 +4,7 @@
 //! The catalog of a new revision shares all unchanged objects with the previous one.
 
 use super::{
+    definition::RequestFeature,
     percentage::Percentage,
     quota::Quota,
     region::ClusterSettings,
@@ -16,6 +17,7 @@ use proto::{
     reason::{ErrorReason, RequestError},
     schema::{RowSchema, SchemaProvider},
     types::FeatureType,
+    version::CellVersion,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -70,6 +72,8 @@ pub struct CatalogService {
     pub name: Name,
     /// The columns of a response, in order.
     pub columns: Vec<CatalogColumn>,
+    /// The columns that follow them.
+    pub request: Vec<RequestFeature>,
     /// The share of its lookups that the history keeps.
     pub log: Percentage,
 }
@@ -90,14 +94,20 @@ impl Catalog {
     /// earlier revision.
     pub fn from_registry(registry: &Registry, previous: &Self) -> Self {
         let (mut views, mut owners) = (BTreeMap::new(), BTreeMap::new());
-        for (id, view) in &registry.views {
+        let removed = registry.removed_views.iter().map(|(id, it)| (id, &it.view, &it.entity));
+        for (id, view, entity) in registry
+            .views
+            .iter()
+            .map(|(id, it)| (id, it, &registry.entities[&it.entity]))
+            .chain(removed)
+        {
             let regions = registry.residency_regions(view.residency);
             let generations = registry.generations.get(id);
             for generation in generations.map_or(vec![*id], |it| it.stored().collect()) {
                 let present = previous.views.get(&generation);
                 let unchanged = present
                     .filter(|old| Arc::ptr_eq(&old.definition, view) && old.regions == regions);
-                let build = || Arc::new(catalog_view(registry, view, generation, regions.clone()));
+                let build = || Arc::new(catalog_view(view, entity, generation, regions.clone()));
                 views.insert(generation, unchanged.cloned().unwrap_or_else(build));
             }
             owners.extend(
@@ -143,6 +153,12 @@ impl Catalog {
         self.cluster_settings().map_or(proto::limits::MAX_FUTURE, |settings| {
             Duration::from_millis(settings.max_future_millis)
         })
+    }
+
+    /// Whether a stored deletion is an erasure. Only those are dated further ahead than any write may be.
+    pub fn is_dated_as_erasure(&self, deletion: CellVersion) -> bool {
+        deletion.event_time
+            == deletion.write_time.event_time().plus(self.max_future() + self.max_offset())
     }
 
     pub fn projects(&self) -> impl Iterator<Item = &Arc<CatalogProject>> {
@@ -208,7 +224,7 @@ impl Catalog {
         self.registry.views.keys().filter_map(|id| self.current_view(*id))
     }
 
-    /// All stored generations of all views.
+    /// All stored generations of all views, also of those that were [removed](super::removed_view) within a day.
     pub fn views(&self) -> impl Iterator<Item = &Arc<CatalogView>> {
         self.views.values()
     }
@@ -261,8 +277,8 @@ impl CatalogView {
 }
 
 fn catalog_view(
-    registry: &Registry,
     definition: &Arc<View>,
+    entity: &Arc<Entity>,
     id: ViewId,
     regions: BTreeSet<RegionId>,
 ) -> CatalogView {
@@ -277,7 +293,7 @@ fn catalog_view(
     };
     let names = view.features.iter().enumerate();
     CatalogView {
-        entity: registry.entities[&view.entity].clone(),
+        entity: Arc::clone(entity),
         regions,
         schemas: view.row_schemas().collect(),
         defaults: view.features.iter().map(default).collect(),
@@ -296,7 +312,11 @@ fn catalog_project(registry: &Registry, id: ProjectId, name: &Name) -> CatalogPr
         views: BTreeMap::new(),
         services: BTreeMap::new(),
     };
-    for entity in registry.entities.values().filter(|entity| entity.project == id) {
+    for entity in registry
+        .entities
+        .values()
+        .filter(|entity| entity.project == id && entity.declared_name().is_some())
+    {
         project.entities.insert(entity.name.clone(), entity.id);
     }
     for view in registry.views.values().filter(|view| view.project == id) {
@@ -317,6 +337,7 @@ fn catalog_service(registry: &Registry, service: &Service) -> CatalogService {
     });
     CatalogService {
         log: service.log,
+        request: service.request.clone(),
         id: service.id,
         name: service.name.clone(),
         columns: columns.collect(),

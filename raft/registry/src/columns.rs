@@ -164,7 +164,11 @@ impl Registry {
 
     /// The present type of the feature that a service's column is read from.
     pub(super) fn type_of_column(&self, column: &ServiceColumn) -> FeatureType {
-        self.views[&column.view].features[usize::from(column.feature.0)].ty()
+        self.feature_of(column).ty()
+    }
+
+    pub(super) fn feature_of(&self, column: &ServiceColumn) -> &Feature {
+        &self.views[&column.view].features[usize::from(column.feature.0)]
     }
 
     /// The types of a service's columns whose features were widened since, by the names of the columns.
@@ -194,7 +198,7 @@ impl Registry {
     }
 
     fn feature_name(&self, column: &ServiceColumn) -> &Name {
-        let feature = &self.views[&column.view].features[usize::from(column.feature.0)];
+        let feature = self.feature_of(column);
         feature.names.get(column.name).unwrap_or(&feature.name)
     }
 }

@@ -63,7 +63,7 @@ pub enum RegistryRequest {
     },
     /// Applies definition files. The plan is made again, for the present revision.
     Apply {
-        /// Since version 8, services can have roles.
+        /// Since version 8, services can have roles; since version 9, request features.
         definitions: Vec<DefinitionFile>,
         /// Whether objects that the files omit are removed.
         prune: bool,
@@ -72,6 +72,9 @@ pub enum RegistryRequest {
         /// Whether requests that work now may fail afterwards. Since version 2.
         #[serde(default)]
         breaking_changes: BreakingChanges,
+        /// Whether removed views keep their rows for a rollback. Only commands before version 9 lack it.
+        #[serde(default)]
+        keeps_removed_rows: bool,
     },
     /// Restores the definitions of an earlier revision, as a new revision.
     Rollback {
@@ -228,5 +231,5 @@ pub enum RegistryOutcome {
 }
 
 impl state_machine::VersionedCommand for RegistryCommand {
-    const VERSION: u8 = 8;
+    const VERSION: u8 = 9;
 }

@@ -79,8 +79,13 @@ impl Registry {
         &self,
         to: Revision,
     ) -> Result<(RegistryPlan, Self), RequestError> {
-        let definitions = self.export_at(to).ok_or_else(|| self.revision_not_retained(to))?;
-        Ok(self.draft(&definitions, OmittedObjects::Deprecate))
+        let past = self.at_revision(to).ok_or_else(|| self.revision_not_retained(to))?;
+        let mut present = self.clone();
+        let reinstated = present.reinstate_views(&past);
+        let (mut plan, next) =
+            present.draft(&past.export_differences(self), OmittedObjects::Deprecate);
+        plan.changes.splice(..0, reinstated);
+        Ok((plan, next))
     }
 
     /// The error for a revision that the history does not have.
@@ -109,7 +114,9 @@ impl Registry {
             return Err(breaking_errors);
         }
         next.record_revisions(self, Revision(self.revision.0 + 1));
-        next.generations.retain(|view, _| next.views.contains_key(view));
+        next.generations.retain(|view, _| {
+            next.views.contains_key(view) || next.removed_views.contains_key(view)
+        });
         *self = next;
         let descriptions = plan.changes.iter().map(ToString::to_string).collect();
         Ok((descriptions, Some(plan)))

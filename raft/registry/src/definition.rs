@@ -101,9 +101,10 @@ pub struct ViewDefinition {
     #[serde(default = "first_version")]
     #[schemars(schema_with = "schema::version")]
     pub version: u16,
-    /// The entity that the rows describe.
-    #[schemars(schema_with = "schema::name")]
-    pub entity: Name,
+    /// The entity that the rows describe. Without one, the view has one row for everybody.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "schema::optional_name")]
+    pub entity: Option<Name>,
     /// Values older than this are not served; `none` by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl: Option<DurationLimit>,
@@ -138,7 +139,7 @@ pub struct ViewDefinition {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::tags")]
     pub tags: Option<Vec<String>>,
-    /// The age that served values should not exceed. `atoll view stats` checks it; `none` by default.
+    /// The age that served values should not exceed. `atoll status` and an alert check it; `none` by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub freshness: Option<DurationLimit>,
     /// The source that feeds the view, and the fields that it takes; none by default.
@@ -176,6 +177,11 @@ pub struct FeatureDefinition {
     /// Whether the default replaces a null too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub default_for_null: Option<bool>,
+    /// The expected values of a string. In a matrix, each is its index here, and any other is NaN. More can be
+    /// added at the end.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "schema::categories")]
+    pub categories: Option<Vec<String>>,
     /// How values that several regions wrote are combined; `latest` by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::combine")]
@@ -199,6 +205,10 @@ pub struct ServiceDefinition {
     /// and with other join keys, write `{ features: "view:*", as: seller, keys: { customer_id: seller_id } }`.
     #[schemars(schema_with = "schema::references")]
     pub features: Vec<FeatureReference>,
+    /// Values that the caller gives with each lookup, such as the hour. Their columns are `request:NAME`, and follow
+    /// the others.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub request: Vec<RequestFeature>,
     /// The columns that `features` selected when the service was created, each as
     /// `view@version:feature`. Omit it in files that you write by hand; `atoll registry export`
     /// adds it if `features` would select other columns by now.
@@ -228,6 +238,32 @@ pub struct ServiceDefinition {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::tags")]
     pub tags: Option<Vec<String>>,
+}
+
+/// A feature whose value comes with the lookup, and from the examples of a training set.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RequestFeature {
+    /// Its name in lookups and examples.
+    #[schemars(schema_with = "schema::name")]
+    pub name: Name,
+    /// The type, such as `int64` or `string`. Lists and vectors are not possible.
+    #[serde(rename = "type")]
+    #[schemars(schema_with = "schema::scalar_type")]
+    pub ty: ScalarType,
+    /// The expected values of a string, as for the feature of a view.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "schema::categories")]
+    pub categories: Option<Vec<String>>,
+}
+
+impl RequestFeature {
+    /// What precedes the colon in the names of their columns.
+    pub const PREFIX: &str = "request";
+
+    pub fn categories(&self) -> &[String] {
+        self.categories.as_deref().unwrap_or_default()
+    }
 }
 
 /// How regions that do not hold a view answer lookups of it.

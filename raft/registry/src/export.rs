@@ -13,17 +13,16 @@ use super::{
     source::{Source, SourceDefinition, SourceOptions},
     state::{ALL_REGIONS, Entity, Feature, Registry, Service, View, ViewOptions},
 };
-use proto::{
-    id::{ProjectId, Revision},
-    name::Name,
-    schema::Combine,
-};
+use proto::{id::ProjectId, name::Name, schema::Combine};
 
 impl Registry {
     /// Exports the definitions of one project, with the objects in the order of their ids.
     pub fn export(&self, project: ProjectId) -> Option<DefinitionFile> {
         let name = self.projects.get(&project)?.clone();
-        let entities = self.entities.values().filter(|entity| entity.project == project);
+        let entities = self
+            .entities
+            .values()
+            .filter(|entity| entity.project == project && entity.declared_name().is_some());
         let sources = self.sources.values().filter(|source| source.project == project);
         let views = self.views.values().filter(|view| view.project == project);
         let services = self.services.values().filter(|service| service.project == project);
@@ -36,20 +35,17 @@ impl Registry {
         })
     }
 
-    /// Exports the projects that changed after a revision, as they were then; `None` if the history
-    /// does not have that revision. Services include the columns that they had.
-    pub(super) fn export_at(&self, revision: Revision) -> Option<Vec<DefinitionFile>> {
-        let past_registry = self.at_revision(revision)?;
-        let mut files = Vec::new();
-        for project in past_registry.differing_projects(self) {
-            let mut file = past_registry.export(project)?;
+    /// Exports the projects that differ in a later registry. Services include the columns that they have.
+    pub(super) fn export_differences(&self, later: &Self) -> Vec<DefinitionFile> {
+        let export = |project| {
+            let mut file = self.export(project)?;
             for service in &mut file.services {
-                let stored = past_registry.service(project, service.name.as_str())?;
-                service.columns = Some(past_registry.column_references(&stored.columns));
+                let stored = self.service(project, service.name.as_str())?;
+                service.columns = Some(self.column_references(&stored.columns));
             }
-            files.push(file);
-        }
-        Some(files)
+            Some(file)
+        };
+        self.differing_projects(later).into_iter().filter_map(export).collect()
     }
 
     fn source_definition(&self, source: &Source) -> SourceDefinition {
@@ -86,7 +82,7 @@ impl Registry {
         ViewDefinition {
             name: view.name.clone(),
             version: view.version,
-            entity: self.entities[&view.entity].name.clone(),
+            entity: self.entities[&view.entity].declared_name().cloned(),
             ttl: unless_default(&options.ttl, &defaults.ttl),
             purge_after: unless_default(&options.purge_after, &defaults.purge_after),
             history: unless_default(&options.history, &defaults.history),
@@ -108,6 +104,7 @@ impl Registry {
         ServiceDefinition {
             name: service.name.clone(),
             features: service.references.clone(),
+            request: service.request.clone(),
             columns: (!self.is_expansion_current(service))
                 .then(|| self.column_references(&service.columns)),
             types: self.narrower_column_types(service),
@@ -168,6 +165,7 @@ fn feature_definition(feature: &Feature) -> FeatureDefinition {
         ty: feature.ty(),
         default: feature.default.clone(),
         default_for_null: feature.default_for_null.then_some(true),
+        categories: unless_default(&feature.categories, &Vec::new()),
         combine: unless_default(&feature.combine, &Combine::Latest),
         deprecated: feature.deprecated.then_some(true),
         description: unless_default(&feature.description, &String::new()),

@@ -11,10 +11,10 @@ use proto::{
     schema::Combine,
 };
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
-/// How long a replacement can be undone.
-const UNDO_MILLIS: u64 = 86_400_000;
+/// How long a replacement, or the removal of a view, can be undone.
+pub(super) const UNDO_MILLIS: u64 = 86_400_000;
 /// How long other generations stay after they were served, for gateways that learn of a switch late.
 const GRACE_MILLIS: u64 = 600_000;
 /// More than five years of nightly replacements. Each takes about 100 bytes.
@@ -90,6 +90,8 @@ pub enum GenerationChange {
     Undo,
     /// Drops what has expired.
     Expire,
+    /// Drops the retired generations, or a removed view. Since version 9.
+    Purge,
 }
 
 impl Switch {
@@ -166,16 +168,18 @@ impl Registry {
     pub fn views_with_expired_generations(&self, now_millis: u64) -> Vec<ViewId> {
         let expired = self.generations.iter().filter(|(view, generations)| {
             let mut remaining = Generations::clone(generations);
-            remaining.expire(&self.views[view], now_millis);
+            self.views.get(view).inspect(|view| remaining.expire(view, now_millis));
             remaining != ***generations
         });
-        expired.map(|(view, _)| *view).collect()
+        let removed = self.removed_views.iter().filter(|(_, it)| it.drop_at_millis <= now_millis);
+        expired.map(|(view, _)| *view).chain(removed.map(|(view, _)| *view)).collect()
     }
 
     /// The registry for a backup whose rows were read since this time. Each view has only the generation of that
     /// time, because later ones may have been read in part.
     pub fn with_generations_at(&self, millis: u64) -> Result<Self, RequestError> {
-        let mut registry = self.clone();
+        let mut registry = Self { removed_views: BTreeMap::new(), ..self.clone() };
+        registry.generations.retain(|view, _| self.views.contains_key(view));
         for (view, generations) in &mut registry.generations {
             let served = generations.served_at(millis);
             let is_known = generations.switches().any(|it| it.at_millis <= millis);
@@ -199,6 +203,12 @@ impl Registry {
         now_millis: u64,
     ) -> Result<Vec<String>, RequestError> {
         self.check_not_restoring()?;
+        if let Some(removed) = self.removed_views.get(&id)
+            && (change == GenerationChange::Purge
+                || change == GenerationChange::Expire && removed.drop_at_millis <= now_millis)
+        {
+            return Ok(Vec::from_iter(self.drop_removed_view(id)));
+        }
         let removed = || RequestError::new(ErrorReason::UnknownView, "the view was removed");
         let view = Arc::clone(self.views.get(&id).ok_or_else(removed)?);
         let before =
@@ -267,6 +277,10 @@ impl Registry {
             GenerationChange::Expire => {
                 generations.expire(&view, now_millis);
                 "drop earlier or abandoned generations of"
+            }
+            GenerationChange::Purge => {
+                generations.retired.clear();
+                "drop earlier generations of"
             }
         };
         if generations == before {

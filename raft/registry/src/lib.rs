@@ -23,6 +23,7 @@ pub mod object;
 pub mod plan;
 pub mod quota;
 pub mod region;
+pub mod removed_view;
 pub mod restore;
 pub mod source;
 pub mod state;

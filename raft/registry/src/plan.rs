@@ -71,6 +71,22 @@ pub enum DefinitionAction {
     Remove,
 }
 
+impl RegistryChange {
+    /// A change of a complete object, which breaks no readers.
+    pub(super) const fn new(project: Name, action: DefinitionAction, object: String) -> Self {
+        Self {
+            project,
+            action,
+            object,
+            field: String::new(),
+            from: None,
+            to: None,
+            breaks_readers: false,
+            read_by: Vec::new(),
+        }
+    }
+}
+
 impl RegistryPlan {
     /// Whether the plan can be applied.
     pub fn is_possible(&self) -> bool {

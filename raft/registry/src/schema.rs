@@ -9,6 +9,8 @@ use serde_json::json;
 
 pub(super) const MAX_LABEL_BYTES: usize = 256;
 pub(super) const MAX_FORMER_NAMES: usize = 16;
+/// Each response with columns lists them.
+pub(super) const MAX_CATEGORIES: usize = 1_024;
 pub(super) const MAX_TAGS: usize = 32;
 /// The limit of Kafka for the name of a topic.
 pub(super) const TOPIC_BYTES: usize = 249;
@@ -33,6 +35,17 @@ fn or_null(schema: &Schema) -> Schema {
 
 pub(super) fn key_type(_: &mut SchemaGenerator) -> Schema {
     json_schema!({ "enum": ["bool", "int32", "int64", "string", "bytes", "timestamp"] })
+}
+
+pub(super) fn scalar_type(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({ "enum": Vec::from_iter(SCALARS.split('|')) })
+}
+
+pub(super) fn categories(_: &mut SchemaGenerator) -> Schema {
+    let category = json_schema!({ "type": "string", "maxLength": MAX_LABEL_BYTES });
+    let mut categories = list(&category, 1, MAX_CATEGORIES);
+    categories.insert("uniqueItems".into(), json!(true));
+    or_null(&categories)
 }
 
 pub(super) fn shard_by(generator: &mut SchemaGenerator) -> Schema {

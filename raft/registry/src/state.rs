@@ -7,7 +7,7 @@
 
 use super::{
     access::AccessControl,
-    definition::RemoteReads,
+    definition::{RemoteReads, RequestFeature},
     duration::{DurationLimit, HumanDuration},
     generation::Generations,
     literal::Literal,
@@ -17,6 +17,7 @@ use super::{
     quota::Quota,
     reference::{FeatureReference, Role},
     region::{ClusterSettings, Region, RegionState},
+    removed_view::RemovedView,
     restore::RestoreProgress,
     source::{Source, ViewSource, is_default},
 };
@@ -42,6 +43,9 @@ use std::{
 
 /// The residency of views with `regions: all`.
 pub const ALL_REGIONS: ResidencyId = ResidencyId(0);
+
+/// The entity without join keys, which a project gets with its first view that names none. Files never show it.
+pub const NO_ENTITY: &str = "no_entity";
 
 /// An expiry watermark is raised only when it is behind by this fraction (1/16) of the retention
 /// time, since each change of the registry costs work on every node.
@@ -78,6 +82,9 @@ pub struct Registry {
     pub sources: BTreeMap<SourceId, Arc<Source>>,
     /// Every version of every view.
     pub views: BTreeMap<ViewId, Arc<View>>,
+    /// The views whose rows stay for a rollback.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub removed_views: BTreeMap<ViewId, Arc<RemovedView>>,
     /// Only for the views that were replaced, or are being replaced.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub generations: BTreeMap<ViewId, Arc<Generations>>,
@@ -196,7 +203,7 @@ pub struct ViewOptions {
     pub owner: String,
     pub description: String,
     pub tags: Vec<String>,
-    /// The age that served values should not exceed. It is only recorded.
+    /// The age that the newest event time should not exceed.
     pub freshness: DurationLimit,
     /// The source that feeds the view.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -261,6 +268,9 @@ pub struct Feature {
     /// Whether the default is served for a null too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub default_for_null: bool,
+    /// The expected values of a string, each of which is its index in a matrix.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub categories: Vec<String>,
     /// Asks readers to stop using the feature.
     pub deprecated: bool,
     /// Whether it is deprecated only because a prune or a rollback omitted it. A file that lists it ends that.
@@ -282,6 +292,9 @@ pub struct Service {
     pub columns: Vec<ServiceColumn>,
     /// The type of each column in responses. It stays the same if its feature is widened.
     pub types: Vec<FeatureType>,
+    /// The columns that follow, whose values the caller gives.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub request: Vec<RequestFeature>,
     /// The share of its lookups that the history keeps.
     #[serde(default, skip_serializing_if = "is_default")]
     pub log: Percentage,
@@ -347,6 +360,13 @@ pub enum PreviousObject {
     Source(Arc<Source>),
     View(Arc<View>),
     Service(Arc<Service>),
+}
+
+impl Entity {
+    /// Its name in files; `None` for [`NO_ENTITY`].
+    pub fn declared_name(&self) -> Option<&Name> {
+        (!self.keys.is_empty()).then_some(&self.name)
+    }
 }
 
 impl Feature {

@@ -104,6 +104,13 @@ impl StateMachine for Registry {
         );
         collect_changes("view", |id: &ViewId| id.0.into(), &self.views, &next.views, &mut changes);
         collect_changes(
+            "removed_view",
+            |id: &ViewId| id.0.into(),
+            &self.removed_views,
+            &next.removed_views,
+            &mut changes,
+        );
+        collect_changes(
             "generations",
             |id: &ViewId| id.0.into(),
             &self.generations,
@@ -138,6 +145,7 @@ impl StateMachine for Registry {
             entities: decode_family(entries, "entity", |id| convert_id(id).map(EntityId))?,
             sources: decode_family(entries, "source", |id| convert_id(id).map(SourceId))?,
             views: decode_family(entries, "view", |id| convert_id(id).map(ViewId))?,
+            removed_views: decode_family(entries, "removed_view", |id| convert_id(id).map(ViewId))?,
             generations: decode_family(entries, "generations", |id| convert_id(id).map(ViewId))?,
             services: decode_family(entries, "service", |id| convert_id(id).map(ServiceId))?,
             access: AccessControl {

@@ -46,6 +46,7 @@ pub fn catalog_with(regions: &[&str], definitions: &str) -> Catalog {
             prune: false,
             expect_revision: None,
             breaking_changes: Default::default(),
+            keeps_removed_rows: true,
         },
     ];
     for request in requests.into_iter().chain(activate) {

@@ -115,6 +115,7 @@ fn apply_with(
         prune,
         expect_revision,
         breaking_changes: BreakingChanges::Allowed,
+        keeps_removed_rows: true,
     })) {
         RegistryOutcome::Done { plan, .. } => {
             let applied = plan.unwrap();

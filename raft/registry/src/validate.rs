@@ -9,8 +9,9 @@ use super::{
     },
     literal::Literal,
     reference::FeatureReference,
-    schema::{MAX_FORMER_NAMES, MAX_LABEL_BYTES, MAX_TAGS, TOPIC_BYTES},
+    schema::{MAX_CATEGORIES, MAX_FORMER_NAMES, MAX_LABEL_BYTES, MAX_TAGS, TOPIC_BYTES},
     source::SourceDefinition,
+    state::NO_ENTITY,
 };
 use proto::{
     limits::{FEATURES_PER_LOOKUP, FEATURES_PER_VIEW, KEYS_PER_ENTITY, REGIONS, ROW_BYTES},
@@ -30,9 +31,6 @@ const SCHEMA_BYTES: usize = 256 << 10;
 const DEFAULT_BYTES: usize = 64 << 10;
 /// The bytes that a row needs besides the fixed parts of its columns: header, key, versions.
 const ROW_OVERHEAD_BYTES: usize = 4 << 10;
-
-/// What to do instead of a view without an entity.
-pub(super) const GLOBAL_FEATURES_ADVICE: &str = "for features that are the same for everybody, define an entity with one key, and always use the same value of it";
 
 /// One step of the path to an error in a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -181,10 +179,13 @@ impl DefinitionValidator {
     }
 
     fn validate_entity(&mut self, entity: &EntityDefinition) {
+        if entity.name.as_str() == NO_ENTITY {
+            self.add_error_at("name", format!("the name {NO_ENTITY} is reserved; choose another"));
+        }
         if entity.keys.is_empty() || entity.keys.len() > KEYS_PER_ENTITY {
             self.add_error_at(
                 "keys",
-                format!("an entity has 1 to {KEYS_PER_ENTITY} join keys; {GLOBAL_FEATURES_ADVICE}"),
+                format!("an entity has 1 to {KEYS_PER_ENTITY} join keys; for features that are the same for everybody, leave out the `entity` of their view"),
             );
         }
         self.check_unique("keys", "join key", entity.keys.iter().map(|key| key.name.to_string()));
@@ -319,6 +320,7 @@ impl DefinitionValidator {
             );
         }
         self.validate_description(&feature.description);
+        self.validate_categories(feature.categories.as_deref(), feature.ty);
         if feature.renamed_from.len() > MAX_FORMER_NAMES {
             self.add_error_at(
                 "renamed_from",
@@ -346,7 +348,39 @@ impl DefinitionValidator {
         }
     }
 
+    fn validate_categories(&mut self, categories: Option<&[String]>, ty: FeatureType) {
+        let Some(categories) = categories else {
+            return;
+        };
+        if ty != FeatureType::Scalar(ScalarType::String) {
+            self.add_error_at(
+                "categories",
+                format!("only a string has categories, and this is {ty}"),
+            );
+        }
+        if !(1..=MAX_CATEGORIES).contains(&categories.len())
+            || categories.iter().any(|it| it.len() > MAX_LABEL_BYTES)
+        {
+            let message = format!(
+                "there are 1 to {MAX_CATEGORIES} categories of at most {MAX_LABEL_BYTES} bytes; store a number for more"
+            );
+            self.add_error_at("categories", message);
+        }
+        self.check_unique("categories", "category", categories.iter().cloned());
+    }
+
     fn validate_service(&mut self, service: &ServiceDefinition) {
+        self.validate_list("request", &service.request, FEATURES_PER_VIEW, |validator, feature| {
+            validator.validate_categories(
+                feature.categories.as_deref(),
+                FeatureType::Scalar(feature.ty),
+            );
+        });
+        self.check_unique(
+            "request",
+            "request feature",
+            service.request.iter().map(|it| it.name.to_string()),
+        );
         if service.features.is_empty() {
             self.add_error_at("features", "a service reads at least one feature");
         }

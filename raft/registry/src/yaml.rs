@@ -5,7 +5,7 @@
 
 use super::{
     definition::{DefinitionFile, ViewDefinition},
-    validate::{self, FieldPath, GLOBAL_FEATURES_ADVICE, PathSegment},
+    validate::{self, FieldPath, PathSegment},
 };
 use proto::{
     name::Name,
@@ -196,9 +196,6 @@ fn describe_error(error: &Error) -> String {
         Error::SerdeUnknownVariant { variant, expected, .. } => {
             let hint = suggestion::suggest_names(variant, expected.iter().copied(), "values here");
             return format!("{variant:?} is not allowed here; {hint}");
-        }
-        Error::SerdeMissingField { field, .. } if *field == "entity" => {
-            return format!("field entity is missing here; add it; {GLOBAL_FEATURES_ADVICE}");
         }
         Error::SerdeMissingField { field, .. } => {
             return format!("field {field} is missing here; add it, or correct its indentation");

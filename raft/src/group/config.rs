@@ -33,6 +33,8 @@ pub struct RaftGroupConfig {
     pub snapshot_piece_bytes: u64,
     /// The size of a log segment in bytes. It limits the size of a command.
     pub segment_bytes: u64,
+    /// See [`store::segment::SegmentLogConfig::first_segment_bytes`].
+    pub first_segment_bytes: u64,
     /// Whether a member that restarts as the only voter waits for
     /// [`RaftGroup::resume_as_only_voter`](super::RaftGroup::resume_as_only_voter) before it leads.
     pub is_only_voter_confirmed_by_node: bool,
@@ -80,6 +82,7 @@ impl Default for RaftGroupConfig {
             retained_entries: 500,
             snapshot_piece_bytes: 1 << 20,
             segment_bytes: 16 << 20,
+            first_segment_bytes: 0,
             is_only_voter_confirmed_by_node: false,
             is_disk_trusted: false,
         }

@@ -91,7 +91,7 @@ impl<S: StateMachine> RaftGroup<S> {
     ) -> Result<Self, RaftGroupError> {
         let RaftGroupStorage { disk, directory, applied, blocking } = storage;
         let (log, machine) = {
-            let segment_bytes = settings.segment_bytes;
+            let RaftGroupConfig { segment_bytes, first_segment_bytes, .. } = settings;
             let open = move || -> Result<_, RaftGroupError> {
                 disk.create_dir(&directory)?;
                 let durable_snapshot = DurableSnapshotIndex::default();
@@ -99,6 +99,7 @@ impl<S: StateMachine> RaftGroup<S> {
                 let log_settings = SegmentLogConfig {
                     segment_bytes,
                     small_segment_bytes: SMALL_SEGMENT_BYTES.min(segment_bytes),
+                    first_segment_bytes,
                     spare_count: 1,
                     ..SegmentLogConfig::new(log_files)
                 };

@@ -36,6 +36,8 @@ pub struct MultiRegionCoverage {
     pub replays: usize,
     /// The number of reads that had to find a key of the topic.
     pub live_reads: usize,
+    /// The number of confirmed replacements of a view.
+    pub switches: usize,
 }
 
 impl MultiRegionCoverage {
@@ -61,6 +63,7 @@ impl MultiRegionCoverage {
             link_state_changes: lines.iter().filter(is_state_change).count(),
             replays: changelog.replays,
             live_reads: changelog.live_reads,
+            switches: 0,
         }
     }
 
@@ -77,7 +80,7 @@ impl MultiRegionCoverage {
     }
 
     /// The counts with their names.
-    const fn counts(&self) -> [(usize, &'static str); 9] {
+    const fn counts(&self) -> [(usize, &'static str); 10] {
         [
             (self.acknowledged_rows, "rows"),
             (self.honoured_tokens, "tokens honoured"),
@@ -88,6 +91,7 @@ impl MultiRegionCoverage {
             (self.link_state_changes, "link state changes"),
             (self.replays, "replays"),
             (self.live_reads, "live reads"),
+            (self.switches, "switches"),
         ]
     }
 
@@ -111,6 +115,7 @@ impl MultiRegionCoverage {
             link_state_changes,
             replays,
             live_reads,
+            switches,
         ] = counts[..]
         else {
             return None;
@@ -125,6 +130,7 @@ impl MultiRegionCoverage {
             link_state_changes,
             replays,
             live_reads,
+            switches,
         })
     }
 }
@@ -154,6 +160,7 @@ impl AddAssign for MultiRegionCoverage {
         self.link_state_changes += other.link_state_changes;
         self.replays += other.replays;
         self.live_reads += other.live_reads;
+        self.switches += other.switches;
     }
 }
 
@@ -180,6 +187,7 @@ mod tests {
             link_state_changes: 0,
             replays: 7,
             live_reads: 8,
+            switches: 9,
         };
         assert_eq!(
             MultiRegionCoverage::parse(&format!("seed 7, trace ab: {coverage}")),

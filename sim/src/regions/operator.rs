@@ -5,7 +5,7 @@
 use super::{
     FORMATION_TIME, HOST_COUNT, REGION_SIZES,
     changelog::{self, Changelog},
-    gateway_address, hosts_in_region, residency,
+    gateway_address, hosts_in_region, replacement, residency,
 };
 use crate::{
     conflicts::{ConflictWorkload, DEFINITIONS, PROJECT, REGIONS},
@@ -58,7 +58,12 @@ impl MultiRegionOperator {
     pub async fn run(self) -> Result<(), BoxError> {
         let start = Instant::now();
         let form_regions = async {
-            for definitions in [DEFINITIONS, residency::DEFINITIONS, changelog::DEFINITIONS] {
+            for definitions in [
+                DEFINITIONS,
+                replacement::DEFINITIONS,
+                residency::DEFINITIONS,
+                changelog::DEFINITIONS,
+            ] {
                 shared_history::apply_definitions(&gateway_address(Host(0)), definitions.into())
                     .await?;
             }

@@ -41,6 +41,7 @@ pub fn build_components(
         blocking: BlockingExecutor::Inline,
         max_open_files: u64::MAX,
         max_memory_bytes: 16 << 30,
+        first_segment_bytes: 0,
         injected_bug: BugInjection::NONE,
     }
 }

@@ -16,9 +16,13 @@ use std::process::Child;
 const SEEDS: u64 = 8;
 /// The number of processes that run the seeds.
 const PROCESSES: u64 = 2;
-/// Bugs in the links between regions and in sources, each with the number of seeds within which it is detected.
-const INJECTED_BUGS: [(&str, u64); 3] =
-    [("deletion_not_delayed", 16), ("close_before_commit", 16), ("staleness_from_wall_clock", 16)];
+/// Bugs in the links between regions, in sources and in replacements, each with the number of seeds within which it is detected.
+const INJECTED_BUGS: [(&str, u64); 4] = [
+    ("switch_before_arrival", 16),
+    ("deletion_not_delayed", 16),
+    ("close_before_commit", 16),
+    ("staleness_from_wall_clock", 16),
+];
 
 #[test]
 fn equal_seeds_have_equal_traces() {

@@ -84,6 +84,10 @@ impl RowIndex {
         &self.usage
     }
 
+    pub(crate) fn usage_mut(&mut self) -> &mut ViewUsageTable {
+        &mut self.usage
+    }
+
     /// The memory that the index uses, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.entry_bytes + self.directory.len() * 4 + self.tables.len() * size_of::<Table>()

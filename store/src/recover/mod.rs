@@ -178,6 +178,7 @@ impl Store {
 
 fn new_store(settings: StoreConfig, log: &SegmentLogWriter) -> Store {
     Store {
+        write_activity: Default::default(),
         tail: Mutex::new(TailCache::new(settings.tail_bytes)),
         cache: RowCache::new(settings.row_cache_bytes),
         settings,

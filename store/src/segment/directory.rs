@@ -8,7 +8,7 @@ use std::{
     fmt, io,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -20,6 +20,8 @@ pub struct SegmentDirectory {
     next_id: AtomicU64,
     new_file_owner: AtomicU64,
     spares: Mutex<Vec<String>>,
+    /// Whether the log is past its [first segments](SegmentLogConfig::first_segment_bytes).
+    has_grown: AtomicBool,
 }
 
 impl fmt::Debug for SegmentDirectory {
@@ -37,6 +39,10 @@ impl SegmentDirectory {
     ) -> Self {
         Self {
             manifest: Manifest::new(Arc::clone(&disk), &settings.directory),
+            has_grown: AtomicBool::new(
+                !spares.is_empty()
+                    || !(1..settings.segment_bytes).contains(&settings.first_segment_bytes),
+            ),
             disk,
             settings,
             next_id: AtomicU64::new(next_id),
@@ -95,12 +101,21 @@ impl SegmentDirectory {
     /// Creates one spare file unless there are enough. It writes a segment full of zeros, so call
     /// it on a thread that may block. Returns whether it created a file.
     pub fn prepare_spare(&self) -> io::Result<bool> {
-        if self.spares.lock().len() >= self.settings.spare_count {
+        if !self.has_grown.load(Ordering::Relaxed)
+            || self.spares.lock().len() >= self.settings.spare_count
+        {
             return Ok(false);
         }
         let path = self.create_file(self.settings.segment_bytes)?;
         self.spares.lock().push(path);
         Ok(true)
+    }
+
+    /// Records that a segment is filled up to this offset.
+    pub(super) fn note_segment_end(&self, end: u64) {
+        if end > self.settings.first_segment_bytes / 2 {
+            self.has_grown.store(true, Ordering::Relaxed);
+        }
     }
 
     /// The number of spare files.
@@ -115,6 +130,12 @@ impl SegmentDirectory {
         if let Some(spare) = self.spares.lock().pop() {
             return Ok((spare, size));
         }
+        self.note_segment_end(min_bytes);
+        let size = if self.has_grown.load(Ordering::Relaxed) {
+            size
+        } else {
+            self.settings.first_segment_bytes
+        };
         match self.create_file(size) {
             Err(error) if is_resource_exhausted(&error) && min_bytes <= small_size => {
                 Ok((self.create_file(small_size)?, small_size))

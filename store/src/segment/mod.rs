@@ -78,6 +78,9 @@ pub struct SegmentLogConfig {
     /// The size of a segment for which there is not enough disk space otherwise. With 0, every
     /// segment has its full size.
     pub small_segment_bytes: u64,
+    /// The size of segments until one of them is half full. So long, there are no spare files, and so no reserve for a
+    /// full disk. With 0, the log begins with its full size.
+    pub first_segment_bytes: u64,
     /// The number of spare files to prepare for new segments.
     pub spare_count: usize,
     /// Whether group headers contain a checksum of the payload. Set it if the payloads have none of
@@ -102,6 +105,7 @@ impl SegmentLogConfig {
             directory: directory.into(),
             segment_bytes: 64 << 20,
             small_segment_bytes: 0,
+            first_segment_bytes: 0,
             spare_count: 2,
             payload_crc: false,
             disposal: SegmentDisposal::Reused,

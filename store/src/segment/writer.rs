@@ -142,6 +142,7 @@ impl SegmentLogWriter {
         if bytes + FILE_HEADER_BYTES > segment_bytes {
             return Err(GroupAppendError::TooLarge { bytes, segment_bytes });
         }
+        self.directory.note_segment_end(self.end + bytes);
         if self.would_start_segment(prefix.len(), payload_bytes) {
             self.start_segment_for(bytes)?;
         }
@@ -180,6 +181,20 @@ impl SegmentLogWriter {
     }
 
     /// Starts a new segment that has space for a group of this size.
+    /// Starts a new segment that holds groups of these sizes, each given as that of its prefix and of its payload.
+    pub fn start_segment_for_groups(
+        &mut self,
+        groups: impl Iterator<Item = (usize, usize)>,
+    ) -> Result<(), GroupAppendError> {
+        let bytes: u64 =
+            groups.map(|(prefix, payload)| group::encoded_bytes(prefix, payload)).sum();
+        let segment_bytes = self.directory.settings.segment_bytes;
+        if bytes + FILE_HEADER_BYTES > segment_bytes {
+            return Err(GroupAppendError::TooLarge { bytes, segment_bytes });
+        }
+        self.start_segment_for(bytes)
+    }
+
     fn start_segment_for(&mut self, group_bytes: u64) -> Result<(), GroupAppendError> {
         if self.has_failed() {
             return Err(GroupAppendError::EarlierWriteFailed);

@@ -148,8 +148,7 @@ impl StoreWriter {
         let prefix = LogGroupPrefix { commits, hashes }.encode();
         let payload_bytes = parts.iter().map(|part| part.len()).sum();
         if self.log.would_start_segment(prefix.len(), payload_bytes) {
-            self.log.start_segment()?;
-            self.append_segment_head()?;
+            self.start_segment_with_head(Some((prefix.len(), payload_bytes)))?;
         }
         let location = self.log.append(&prefix, parts, entries)?;
         self.unlogged_commits.clear();
@@ -161,12 +160,21 @@ impl StoreWriter {
         Ok((tracked, location))
     }
 
-    pub(super) fn append_segment_head(&mut self) -> Result<(), segment::GroupAppendError> {
-        let head = self.segment_head();
-        for range in split_into_groups(head.iter().map(Bytes::len)) {
+    /// `next` has the sizes of the prefix and the payload of the group that follows. If that did not fit too, it would
+    /// begin a segment without a head, and a restart would not find the states of the shards.
+    pub(super) fn start_segment_with_head(
+        &mut self,
+        next: Option<(usize, usize)>,
+    ) -> Result<(), segment::GroupAppendError> {
+        let (head, prefix) = (self.segment_head(), LogGroupPrefix::default().encode());
+        let ranges = split_into_groups(head.iter().map(Bytes::len));
+        let sizes = ranges
+            .iter()
+            .map(|range| (prefix.len(), head[range.clone()].iter().map(Bytes::len).sum()));
+        self.log.start_segment_for_groups(sizes.chain(next))?;
+        for range in ranges {
             let parts: Vec<&[u8]> = head[range].iter().map(AsRef::as_ref).collect();
-            let location =
-                self.log.append(&LogGroupPrefix::default().encode(), &parts, parts.len() as u32)?;
+            let location = self.log.append(&prefix, &parts, parts.len() as u32)?;
             self.current_segment().lifecycle.lock().last_group = location.number;
         }
         let head = self.log.last_group();

@@ -91,6 +91,12 @@ fn apply_entries(store: &Store, shard: &Shard, entries: &[UncommittedEntry]) {
 /// Adds a committed entry to the bookkeeping of its segment, and offers its rows to the cache.
 fn record_committed(store: &Store, entry: &UncommittedEntry, rows: &[CommittedRow<'_>]) {
     store.advance_largest_hlc(entry.header.hlc);
+    for run in rows.chunk_by(|one, other| one.view == other.view) {
+        let mut activities = store.write_activity.lock();
+        let activity = activities.entry((run[0].view, entry.header.shard)).or_default();
+        activity.last = activity.last.max(entry.header.hlc);
+        activity.rows.add(run.len() as u64, entry.header.hlc.millis());
+    }
     store.cache.prefetch_buckets(rows.iter().map(|row| row.row.hash));
     for (committed_row, row) in rows.iter().zip(&entry.rows) {
         let id = RecordId::new(row.hash, entry.segment.segment.id, committed_row.row.location);
@@ -124,6 +130,7 @@ pub(crate) fn committed_rows<'a>(
                 key_check: key_check(record.key()),
             },
             key: record.key(),
+            view: record.view(),
         }
     };
     entry.rows.iter().map(row).collect()

@@ -147,8 +147,7 @@ impl StoreWriter {
     }
 
     fn start_segment(&mut self) -> Result<(), segment::GroupAppendError> {
-        self.log.start_segment()?;
-        self.append_segment_head()?;
+        self.start_segment_with_head(None)?;
         let (last, progress) = (self.log.last_group(), &self.store.progress);
         progress.appended_group.store(last, Ordering::Release);
         progress.last_commit_group.store(last, Ordering::Release);
@@ -192,9 +191,7 @@ impl StoreWriter {
         watermark: EventTime,
     ) -> Result<(), segment::GroupAppendError> {
         // Log the watermark first: a restart must not load rows that were purged because of it.
-        let mut watermarks = self.store.views.read().expiry_watermarks();
-        watermarks.retain(|(other, _)| *other != view);
-        watermarks.push((view, watermark.max(self.store.expiry_watermark(view))));
+        let watermarks = vec![(view, watermark.max(self.store.expiry_watermark(view)))];
         self.append_internal(&[StateRecord::ExpiryWatermarks(watermarks).to_entry()])?;
         self.store.views.write().raise_expiry_watermark(view, watermark);
         Ok(())

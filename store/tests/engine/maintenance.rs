@@ -5,7 +5,7 @@ use crate::common::*;
 use proto::{
     entry::EntryView,
     hlc::Hlc,
-    id::Position,
+    id::{Position, ShardId, ViewId},
     reason::{ErrorReason, RequestError},
     time::EventTime,
 };
@@ -233,6 +233,77 @@ fn index_warns_before_it_is_full_and_frees_the_memory_of_removed_rows() {
     assert!(store.index_bytes() < 1_000, "{}", store.index_bytes());
     assert_eq!(store.index_space(), IndexSpace::Enough);
     store.check_write(SHARD, &new_key).unwrap();
+}
+
+#[test]
+fn rows_are_counted_and_kept_after_more_dropped_views_than_the_index_has_numbers() {
+    let disk = FaultDisk::new(1);
+    let (store, mut writer, _) = open(&disk);
+    write(&mut writer, SHARD, &[put(1, 10)]);
+    let mut last = VIEW;
+    for night in 1..=60 {
+        store.set_wall_time(night * 86_400_000);
+        let views = Vec::from_iter((0..50).map(|number| ViewId(50 * night as u32 + number)));
+        write(
+            &mut writer,
+            SHARD,
+            &Vec::from_iter(
+                views.iter().map(|view| TestRow { view: *view, ..put(1, night as i64) }),
+            ),
+        );
+        for view in views {
+            assert_eq!(
+                store.view_contents(SHARD, view).map(|it| it.usage.rows),
+                Some(1),
+                "view {view}"
+            );
+            if last != VIEW {
+                writer.raise_expiry_watermark(last, EventTime::MAX).unwrap();
+            }
+            last = view;
+        }
+        run_maintenance(&store, &mut writer);
+        sweep_round(&store);
+    }
+    let check = |store: &Store| {
+        sweep_round(store);
+        assert_eq!(
+            [VIEW, last].map(|view| read_all(store, SHARD, view, &[1])),
+            [[found(10)], [found(60)]]
+        );
+        assert_eq!(store.row_count(SHARD), 2);
+        assert_eq!(store.view_contents(SHARD, last).map(|it| it.usage.rows), Some(1));
+    };
+    check(&store);
+    drop((store, writer));
+    check(&open(&disk).0);
+}
+
+#[test]
+fn group_that_does_not_fit_beside_the_head_gets_a_larger_segment_or_is_refused() {
+    let rows = Vec::from_iter((0..20).map(|key| TestRow { padding: 5_000, ..put(key, 1) }));
+    let settings =
+        StoreConfig { segment_bytes: 1 << 20, first_segment_bytes: 64 << 10, ..settings() };
+    let disk = FaultDisk::new(1);
+    let open = || Store::open(Arc::new(disk.clone()), settings.clone()).unwrap();
+    let (store, mut writer, _) = open();
+    writer.raise_expiry_watermark(OTHER_VIEW, EventTime::MAX).unwrap();
+    write(&mut writer, ShardId(5), &[put(1, 10)]);
+    write(&mut writer, SHARD, &rows);
+    run_maintenance(&store, &mut writer);
+    drop((store, writer));
+    let (store, mut writer, _) = open();
+    assert_eq!((read(&store, ShardId(5), 1), read(&store, SHARD, 19)), (found(10), found(1)));
+    assert_eq!(store.expiry_watermark(OTHER_VIEW), EventTime::MAX);
+
+    (100..3_000)
+        .for_each(|view| writer.raise_expiry_watermark(ViewId(view), EventTime::MAX).unwrap());
+    let rows = Vec::from_iter((0..200).map(|key| TestRow { padding: 5_050, ..put(key, 2) }));
+    let built = entry(SHARD, 1, Position(2), &rows);
+    assert!((1_015_000..1_040_000).contains(&built.bytes.len()), "{}", built.bytes.len());
+    assert!(
+        writer.append(&[store::NewEntry { bytes: built.bytes, hashes: &built.hashes }]).is_err()
+    );
 }
 
 /// A store with a tombstone of event time 1 at position 21. The deleted row is in an older segment.

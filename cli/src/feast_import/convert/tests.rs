@@ -165,16 +165,19 @@ fn notes_list_everything_that_was_not_imported() {
         "feature view \"Clicks\": feature \"map\" was not imported: its type, map, is not supported",
         "join key \"User-Id\" has the name \"user_id\" in Atoll; Feast's clients can use both",
         "feature view \"Clicks\" has the name \"clicks\" in Atoll; Feast's clients can use both",
-        "feature view \"global\" was not imported: it has no entity, but every row needs a key",
+        "feature view \"global\": push to \"global\" instead of its push source \"clicks\"",
         "feature service \"model\" was not imported: it reads \"map\" of \"Clicks\", which was not imported",
     ];
     assert_eq!(imported.notes, expected);
     assert!(imported.definitions.services.is_empty());
+    let global = &imported.definitions.views[1];
+    assert_eq!((&global["name"], global.get("entity")), (&json!("global"), None));
 }
 
 #[test]
 fn views_with_one_name_in_atoll_are_both_left_out() {
     let mut registry = unsupported_objects();
+    registry.feature_views.truncate(1);
     let mut twin = registry.feature_views[0].clone();
     twin.spec.as_mut().unwrap().name = "clicks".into();
     registry.feature_views.push(twin);
@@ -192,14 +195,13 @@ const NOTES: &[&str] = &[
     "feature \"Count\" has the name \"count\" in Atoll; Feast's clients can use both",
     "feature \"event_time\" has the name \"event_time_\" in Atoll; Feast's clients can use both",
     "feature service \"model\" was not imported: it reads \"profile\" of \"Clicks\", which was not imported",
-    "feature service \"nothing\" was not imported: it reads \"everywhere\", which was not imported",
+    "feature service \"nothing\" was not imported: it reads \"only_maps\", which was not imported",
     "feature view \"Clicks\" has the name \"clicks\" in Atoll; Feast's clients can use both",
     "feature view \"Clicks\": feature \"colours\" was not imported: its type, set, is not supported",
     "feature view \"Clicks\": feature \"profile\" was not imported: its type, map, is not supported",
     "feature view \"Clicks\": feature \"session\" was not imported: its type, uuid, is not supported",
     "feature view \"Clicks\": feature \"settings\" was not imported: its type, json, is not supported",
     "feature view \"Clicks\": push to \"clicks\" instead of its push source \"clicks_push\"",
-    "feature view \"everywhere\" was not imported: it has no entity, but every row needs a key",
     "feature view \"only_maps\" was not imported: none of its features could be imported",
     "feature view \"only_maps\": feature \"m\" was not imported: its type, map, is not supported",
     "feature view \"scores\" was not imported: its join key \"score\" has type double, which keys cannot have",

@@ -167,7 +167,7 @@ def _find_entity(
     def has_keys(name: str) -> bool:
         return {key["name"]: key["type"] for key in entities[name]["keys"]} == keys
 
-    if present is not None and has_keys(present["entity"]):
+    if present is not None and "entity" in present and has_keys(present["entity"]):
         return entities[present["entity"]]
     base = name = to_name("_".join(view.entities))
     number = 2
@@ -272,6 +272,6 @@ def plan_removal(project: Project, views: Iterable[FeatureView], known: dict[str
                 )
         removed.append(present)
     remaining = [view for view in known["views"] if view not in removed]
-    unused = {view["entity"] for view in removed} - {view["entity"] for view in remaining}
+    unused = {view["entity"] for view in removed} - {view.get("entity") for view in remaining}
     entities = [it for it in known["entities"] if it["name"] in unused and ENTITY_TAG in read_tags(it)]
     return Removal(removed, entities)

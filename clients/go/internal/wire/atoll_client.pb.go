@@ -327,8 +327,8 @@ func (Ack) EnumDescriptor() ([]byte, []int) {
 	return file_atoll_client_proto_rawDescGZIP(), []int{4}
 }
 
-// The values of one join key for all rows. Exactly one of these is set: `ints`, `strings`, `blobs`,
-// or `joined` together with `ends`.
+// The values of one join key, or of a request feature, for all rows. Exactly one of these is set:
+// `ints`, `floats`, `strings`, `blobs`, or `joined` together with `ends`.
 type KeyColumn struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -341,7 +341,12 @@ type KeyColumn struct {
 	// one per key.
 	Joined []byte `protobuf:"bytes,5,opt,name=joined,proto3" json:"joined,omitempty"`
 	// The end of each value in `joined`.
-	Ends          []uint32 `protobuf:"varint,6,rep,packed,name=ends,proto3" json:"ends,omitempty"`
+	Ends []uint32 `protobuf:"varint,6,rep,packed,name=ends,proto3" json:"ends,omitempty"`
+	// Only in lookups: empty, or one byte per row, which is 1 if its value is null. Such a row has any
+	// value above; if all rows are null, the values may be left out. A null join key finds no row.
+	Nulls []byte `protobuf:"bytes,7,opt,name=nulls,proto3" json:"nulls,omitempty"`
+	// Only for request features of floats, which take `ints` too. NaN is null. Has a packed form.
+	Floats        [][]byte `protobuf:"bytes,8,rep,name=floats,proto3" json:"floats,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -418,6 +423,20 @@ func (x *KeyColumn) GetEnds() []uint32 {
 	return nil
 }
 
+func (x *KeyColumn) GetNulls() []byte {
+	if x != nil {
+		return x.Nulls
+	}
+	return nil
+}
+
+func (x *KeyColumn) GetFloats() [][]byte {
+	if x != nil {
+		return x.Floats
+	}
+	return nil
+}
+
 // The values of one feature for all rows, dense: a value that is not PRESENT is zero, or empty if
 // the type has no fixed width.
 type Column struct {
@@ -453,7 +472,9 @@ type Column struct {
 	Ends    []uint32 `protobuf:"varint,15,rep,packed,name=ends,proto3" json:"ends,omitempty"`
 	// Only in writes, one byte per row: 0 leaves the feature unchanged, 1 sets its value, 2 sets it
 	// to null. Empty: 1 for all rows.
-	Cells         []byte `protobuf:"bytes,16,opt,name=cells,proto3" json:"cells,omitempty"`
+	Cells []byte `protobuf:"bytes,16,opt,name=cells,proto3" json:"cells,omitempty"`
+	// In responses without a matrix and with names: the declared categories of a string, in order.
+	Categories    []string `protobuf:"bytes,18,rep,name=categories,proto3" json:"categories,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -607,6 +628,13 @@ func (x *Column) GetCells() []byte {
 	return nil
 }
 
+func (x *Column) GetCategories() []string {
+	if x != nil {
+		return x.Categories
+	}
+	return nil
+}
+
 type Features struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// "view:feature", "view@version:feature" or "view:*".
@@ -707,9 +735,9 @@ type LookupRequest struct {
 	//	*LookupRequest_Service
 	//	*LookupRequest_Features
 	Select isLookupRequest_Select `protobuf_oneof:"select"`
-	// One value per join key: the shared entity, such as the user.
+	// One value per join key or request feature: the shared entity, such as the user.
 	Shared []*KeyColumn `protobuf:"bytes,4,rep,name=shared,proto3" json:"shared,omitempty"`
-	// One value per row and join key: the candidates.
+	// One value per row for each join key or request feature: the candidates.
 	Rows []*KeyColumn `protobuf:"bytes,5,rep,name=rows,proto3" json:"rows,omitempty"`
 	// The token of an earlier write or lookup. The response reflects everything that the earlier call
 	// wrote or read.
@@ -893,7 +921,8 @@ type LookupResponse struct {
 	ExcludedRegions []string `protobuf:"bytes,11,rep,name=excluded_regions,json=excludedRegions,proto3" json:"excluded_regions,omitempty"`
 	// Only with LookupRequest.matrix: the values of all rows, row by row, little endian. Shared
 	// features are repeated in each row, and a vector takes one number for each element. A missing
-	// value is NaN, and booleans are 0 and 1. If the request has no `rows`, the matrix has one row.
+	// value is NaN, booleans are 0 and 1, and timestamps are seconds since 1970. A string with
+	// categories is its index among them, or NaN. If the request has no `rows`, the matrix has one row.
 	// `columns` describe the features as always, but have no values.
 	Matrix        []byte `protobuf:"bytes,12,opt,name=matrix,proto3" json:"matrix,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1073,7 +1102,8 @@ func (x *OriginStaleness) GetMicros() uint64 {
 type ViewRows struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// "view" or "view@version".
-	View string       `protobuf:"bytes,1,opt,name=view,proto3" json:"view,omitempty"`
+	View string `protobuf:"bytes,1,opt,name=view,proto3" json:"view,omitempty"`
+	// Empty for a view without an entity.
 	Keys []*KeyColumn `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"`
 	// Features that are not listed keep their values.
 	Features []*Column `protobuf:"bytes,3,rep,name=features,proto3" json:"features,omitempty"`
@@ -2274,14 +2304,16 @@ var File_atoll_client_proto protoreflect.FileDescriptor
 
 const file_atoll_client_proto_rawDesc = "" +
 	"\n" +
-	"\x12atoll_client.proto\x12\x0fatoll.client.v1\"\x8f\x01\n" +
+	"\x12atoll_client.proto\x12\x0fatoll.client.v1\"\xbd\x01\n" +
 	"\tKeyColumn\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04ints\x18\x02 \x03(\fR\x04ints\x12\x18\n" +
 	"\astrings\x18\x03 \x03(\tR\astrings\x12\x14\n" +
 	"\x05blobs\x18\x04 \x03(\fR\x05blobs\x12\x16\n" +
 	"\x06joined\x18\x05 \x01(\fR\x06joined\x12\x12\n" +
-	"\x04ends\x18\x06 \x03(\rR\x04ends\"\x93\x03\n" +
+	"\x04ends\x18\x06 \x03(\rR\x04ends\x12\x14\n" +
+	"\x05nulls\x18\a \x01(\fR\x05nulls\x12\x16\n" +
+	"\x06floats\x18\b \x03(\fR\x06floats\"\xb3\x03\n" +
 	"\x06Column\x12\x18\n" +
 	"\afeature\x18\x01 \x01(\tR\afeature\x12\x16\n" +
 	"\x06shared\x18\x11 \x01(\bR\x06shared\x12)\n" +
@@ -2300,7 +2332,10 @@ const file_atoll_client_proto_rawDesc = "" +
 	"\astrings\x18\r \x03(\tR\astrings\x12\x14\n" +
 	"\x05blobs\x18\x0e \x03(\fR\x05blobs\x12\x12\n" +
 	"\x04ends\x18\x0f \x03(\rR\x04ends\x12\x14\n" +
-	"\x05cells\x18\x10 \x01(\fR\x05cells\" \n" +
+	"\x05cells\x18\x10 \x01(\fR\x05cells\x12\x1e\n" +
+	"\n" +
+	"categories\x18\x12 \x03(\tR\n" +
+	"categories\" \n" +
 	"\bFeatures\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\"\x1f\n" +
 	"\x05Times\x12\x16\n" +

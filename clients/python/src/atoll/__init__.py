@@ -12,6 +12,8 @@ import importlib
 from . import definitions
 from ._async_client import AsyncClient
 from ._client import Client
+from ._display import Description
+from ._feature_table import Features
 from ._load import LoadResult
 from ._lookup_result import LookupResult, Status
 from ._registry import ApplyResult, Change, ClusterStatus, Definitions, Plan
@@ -43,8 +45,10 @@ __all__ = [
     "ClusterStatus",
     "DeadlineExceeded",
     "Definitions",
+    "Description",
     "Error",
     "FeatureStats",
+    "Features",
     "HistoryWarning",
     "IncompleteHistory",
     "InvalidArgument",

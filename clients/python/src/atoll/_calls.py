@@ -28,7 +28,7 @@ FAILED_ADDRESS_SECONDS = 30.0
 TIMEOUTS_BEFORE_FAILOVER = 3
 
 # A gateway itself repeats what fails inside its region. So the client only bridges the loss of a
-# gateway, and does not hide a longer outage.
+# gateway, and does not hide a longer outage. Until its first answer, a gateway counts as starting.
 MAX_ATTEMPTS = 5
 FIRST_BACKOFF_SECONDS = 0.05
 
@@ -124,6 +124,7 @@ class Caller:
     def __init__(self, addresses: list[str], clock: Callable[[], float] = time.monotonic) -> None:
         self._addresses = AddressSelector(addresses, clock)
         self._clock = clock
+        self._has_connected = False
 
     def call(
         self,
@@ -151,11 +152,16 @@ class Caller:
             reply = yield Call(address, method, request, max(remaining, 0.001), is_bulk)
             if not isinstance(reply, CallFailure):
                 self._addresses.report_success(address)
+                self._has_connected = True
                 return reply
             self._report(address, reply)
             tried.add(address)
             # Only the deadline limits the retries at a gateway that is starting, or says when to return.
-            failures += reply.retry_after is None and reply.reason != "NOT_READY"
+            is_starting = reply.reason == "NOT_READY" or (
+                NOT_SENT in reply.message and not self._has_connected
+            )
+            failures += reply.retry_after is None and not is_starting
+            self._has_connected |= reply.reason != "NOT_READY" and NOT_SENT not in reply.message
             is_unknown = is_unknown or (method.is_write and _may_have_arrived(reply))
             following = address if is_unknown or only_first else self._addresses.select(tried)
             pause = self._pause_before_retry(reply, failures, is_other=following not in tried)
@@ -179,7 +185,7 @@ class Caller:
             return max(failure.retry_after, MIN_PAUSE_SECONDS)
         if is_other and (failure.reason in FAILOVER_REASONS or failure.code == UNAVAILABLE):
             return 0.0
-        if failure.reason == "NOT_READY":
+        if failure.reason == "NOT_READY" or (failure.code == UNAVAILABLE and not failures):
             return FIRST_BACKOFF_SECONDS * random.uniform(1, 3)
         if failure.code == UNAVAILABLE:
             return FIRST_BACKOFF_SECONDS * 2 ** (failures - 1) * random.uniform(0.75, 1.25)

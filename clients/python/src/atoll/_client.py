@@ -7,6 +7,7 @@ import os
 import time
 from collections.abc import Mapping, Sequence
 from datetime import date, datetime, timedelta
+from html import escape
 from typing import TYPE_CHECKING, Any
 
 import grpc
@@ -53,7 +54,8 @@ class Client:
         ca_file: The certificate authority of the cluster (`authority.pem`), for TLS. Default: the
             environment variable ATOLL_CA_FILE, or the authorities that gRPC trusts.
 
-    All methods raise subclasses of `atoll.Error`. Timeouts are in seconds and include retries.
+    All methods raise subclasses of `atoll.Error`. Timeouts are in seconds and include retries. A new
+    client waits that long for a gateway that is starting.
     """
 
     def __init__(
@@ -91,10 +93,10 @@ class Client:
         Args:
             service: The name of a feature service. Its columns and their order never change.
             features: Instead of a service: "view:feature", "view@version:feature" or "view:*".
-            shared: The join keys of the entity that all rows share, such as the user.
-            rows: A list or array for each join key, with one value for each row, such as the
-                candidates. A DataFrame works too; columns that are no join keys are ignored. At most
-                10,000 rows.
+            shared: The join keys of the entity that all rows share, such as the user, and request features
+                with one value. A key that is None finds no row.
+            rows: A list or array for each join key or request feature, with one value for each row, such
+                as the candidates. A DataFrame works too; other columns are ignored. At most 10,000 rows.
             max_staleness: How far replication may lag: "5s", "200ms", or seconds. The result reflects
                 every write that was acknowledged longer ago. This does not limit the age of the values;
                 the `ttl` of their view does.
@@ -234,7 +236,7 @@ class Client:
         """Deletes rows of a view.
 
         Args:
-            keys: The join keys: a dict for one row, or a table as in `write`.
+            keys: The join keys: a dict for one row, or a table as in `write`. `{}` without an entity.
             event_time: Values with a later event time remain. Default: now.
         """
         return self._run(self._core.delete(view, keys, event_time, ack, timeout))
@@ -402,8 +404,9 @@ class Client:
         Install the package with the extra `history` or `spark`. TTLs and defaults are those of today.
 
         Args:
-            examples: A table with the join keys, a time, and any other columns, such as labels: a DataFrame
-                of pandas, polars or Spark, an Arrow table, a dict of columns or a list of dicts.
+            examples: A table with the join keys, the request features, a time, and any other columns, such
+                as labels: a DataFrame of pandas, polars or Spark, an Arrow table, a dict of columns or a list
+                of dicts.
             service, features: As in `lookup`.
             time: The column with the time of each example. It needs a time zone. For integers name their
                 unit: "ts:ms" (s, ms, us, ns).
@@ -562,6 +565,16 @@ class Client:
             self._is_closed = True
             for channel in self._channels.take_all():
                 channel.close()
+
+    def __repr__(self) -> str:
+        return f"<Client: project {self._core.project} at {','.join(self._config.addresses)}>"
+
+    def _repr_html_(self) -> str:
+        try:
+            table = self.definitions(timeout=2.0)._repr_html_()
+        except Error as error:
+            table = f"<p>{escape(error.message)}</p>"
+        return f"<p>{escape(repr(self)[1:-1])}</p>{table}"
 
     def __enter__(self) -> Client:
         return self

@@ -19,6 +19,7 @@ from . import _messages as messages
 from ._calls import Caller, Method, Operation, Pause, Result
 from ._features import (
     TIME_TYPES,
+    TYPE_NAMES,
     FeatureType,
     ViewSchema,
     datetime_to_micros,
@@ -28,6 +29,7 @@ from ._features import (
     is_rounded,
     read_times,
     split_time_unit,
+    wrong_type,
 )
 from ._history import warn
 from ._lookup_request import LookupRequest, check_token
@@ -134,15 +136,42 @@ class Core:
         self.project = project
         self._caller = caller
         self._schemas: dict[str, CachedSchema] = {}
+        # For each service, the names of the times in its last lookup that was checked.
+        self._request_times: dict[str | None, set[str]] = {}
 
     def lookup(self, request: LookupRequest, timeout: float) -> Operation[LookupResult]:
         try:
             response = yield from self._caller.call(LOOKUP, request.encoded, timeout)
         except InvalidArgument as error:
-            if error.reason == "MISSING_KEY" and error.argument in request.omitted:
+            is_refused = error.reason == "WRONG_TYPE" and "floats" in error.message
+            if (is_refused or error.reason == "MISSING_KEY") and error.argument in request.omitted:
                 raise request.omitted[error.argument] from None
             raise
+        given = self._request_times.get(request.service)
+        if request.service is not None and given != request.time_keys:
+            self._check_request_times(request, response)
         return LookupResult(response, request)
+
+    def _check_request_times(self, request: LookupRequest, response: bytes) -> None:
+        """A gateway gets times as integers, so it notices neither seconds for a time nor the reverse."""
+        columns = messages.LookupResponse.FromString(response).columns
+        types = {
+            it.feature.removeprefix("request:"): TYPE_NAMES.get(it.type)
+            for it in columns
+            if it.feature.startswith("request:")
+        }
+        times = {name for name, kind in types.items() if kind == "timestamp"}
+        sent = messages.LookupRequest.FromString(request.encoded)
+        for column in [*sent.shared, *sent.rows]:
+            if (
+                column.ints
+                and column.name in types
+                and (column.name in times) != (column.name in request.time_keys)
+            ):
+                found = "a number is given; give a datetime" if column.name in times else "a time is given"
+                raise wrong_type(f"request:{column.name}", types[column.name], found)
+        if times <= request.time_keys:
+            self._request_times[request.service] = request.time_keys
 
     def write(self, view: str, data: object, options: WriteOptions, timeout: float) -> Operation[WriteResult]:
         """Writes all rows, in several requests if there are many."""
@@ -212,6 +241,9 @@ class Core:
         keys = _to_table_data(keys, schema)
         table = read_table(keys, "keys")
         _check_keys(table, schema)
+        if table.columns and not schema.keys:
+            message = f"view {schema.name} has no entity; to delete its one row for everybody, give keys={{}}"
+            raise InvalidArgument(message, argument="keys")
         result = WriteResult(_data=keys)
         for start in range(0, table.row_count, WRITE_ROWS):
             part = table.slice(start, start + WRITE_ROWS)
@@ -332,6 +364,7 @@ class Core:
             nodes={node.name: node.reachable for node in response.nodes},
             warnings=list(response.warnings),
             safety=response.safety,
+            freshness={it.view: it.state for it in response.freshness if it.project == self.project},
         )
 
     def describe_training_set(
@@ -405,10 +438,11 @@ class Core:
         """Returns the present types of a view's keys and features, which the client then remembers."""
         request = messages.GetRequest(project=self.project, object="view", name=view.partition("#")[0])
         found = yield from self._caller.call(GET, request, timeout)
-        entity_name = ViewSchema.entity_of(found.definition)
-        request = messages.GetRequest(project=self.project, object="entity", name=entity_name)
-        entity = yield from self._caller.call(GET, request, timeout)
-        schema = ViewSchema.from_definitions(view, found.definition, entity.definition)
+        entity = None
+        if entity_name := ViewSchema.entity_of(found.definition):
+            request = messages.GetRequest(project=self.project, object="entity", name=entity_name)
+            entity = (yield from self._caller.call(GET, request, timeout)).definition
+        schema = ViewSchema.from_definitions(view, found.definition, entity)
         self._schemas[view] = CachedSchema(schema, time.monotonic() + SCHEMA_SECONDS)
         return schema
 
@@ -482,8 +516,12 @@ def new_request_id() -> bytes:
 
 def _to_table_data(data: object, schema: ViewSchema) -> object:
     """Returns a table. One row can be a plain dict, which becomes a list of one row."""
-    is_row = isinstance(data, Mapping) and any(is_scalar(data[key]) for key in schema.keys if key in data)
-    return [data] if is_row else data
+    if not isinstance(data, Mapping):
+        return data
+    # A view without an entity has only one row, whose lists are values.
+    return (
+        [data] if not schema.keys or any(is_scalar(data[key]) for key in schema.keys if key in data) else data
+    )
 
 
 def _split_event_time(options: WriteOptions) -> tuple[str, str | None]:

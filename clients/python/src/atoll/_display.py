@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from html import escape
+from textwrap import shorten
 from typing import Any
 
 
@@ -29,3 +31,55 @@ def to_text_table(rows: list[dict[str, Any]]) -> str:
     return "\n".join(
         "  ".join(text.ljust(width) for text, width in zip(row, widths)).rstrip() for row in texts
     )
+
+
+@dataclass(frozen=True, repr=False)
+class Description:
+    """A view or a service. It prints as a table, under a line with its owner and description."""
+
+    title: str
+    rows: list[dict[str, Any]]
+
+    def __repr__(self) -> str:
+        return f"{self.title}\n\n{to_text_table(self.rows)}"
+
+    def _repr_html_(self) -> str:
+        return f"<p>{escape(self.title)}</p>{to_html_table(self.rows)}"
+
+
+def _to_title(kind: str, content: dict[str, Any], *settings: str) -> str:
+    given = (f", {name} {content[name]}" for name in (*settings, "owner") if content.get(name))
+    description = content.get("description")
+    return f"{kind} {content['name']}{''.join(given)}{f': {description}' if description else ''}"
+
+
+def describe_view(view: dict[str, Any]) -> Description:
+    rows = [
+        {"feature": it["name"]}
+        | {name: it.get(name) for name in ("type", "default", "description")}
+        | {"categories": shorten(", ".join(it.get("categories", [])), 60) or None}
+        for it in view["features"]
+    ]
+    return Description(_to_title("view", view, "version", "entity", "ttl", "freshness"), rows)
+
+
+def describe_service(service: dict[str, Any], views: list[dict[str, Any]]) -> Description:
+    """`views` give the owners and descriptions of its features."""
+
+    def describe(part: str | dict[str, Any]) -> dict[str, Any]:
+        reference, role = (part, None) if isinstance(part, str) else (part["features"], part["as"])
+        view_name, _, name = reference.partition(":")
+        view = find_version(views, view_name) or {}
+        feature = next((it for it in view.get("features", []) if it["name"] == name), {})
+        description = feature.get("description") or view.get("description")
+        return {"features": reference, "as": role, "owner": view.get("owner"), "description": description}
+
+    request = [f"request:{it['name']}" for it in service.get("request", [])]
+    parts = [*service.get("columns", service["features"]), *request]
+    return Description(_to_title("service", service, "log"), list(map(describe, parts)))
+
+
+def find_version(items: list[dict[str, Any]], name: str) -> dict[str, Any] | None:
+    """Finds "name@version", or the newest version of "name"."""
+    matching = (it for it in items if name in (it["name"], f"{it['name']}@{it.get('version', 1)}"))
+    return max(matching, key=lambda it: it.get("version", 1), default=None)

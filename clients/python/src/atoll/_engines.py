@@ -15,7 +15,6 @@ import numpy as np
 from . import _messages as messages
 from ._features import (
     FeatureType,
-    find_nulls,
     read_times,
     split_time_unit,
     to_fixed_width,
@@ -24,7 +23,7 @@ from ._features import (
 )
 from ._frames import require_package, to_arrow_type
 from ._history import read_statistics
-from ._tables import library_of, read_column
+from ._tables import library_of, read_column, with_nan_as_null
 from ._training_sql import DUCKDB, ROW, SPARK, TIME, Query
 from .errors import Error, InvalidArgument
 
@@ -103,21 +102,24 @@ def _new_defaults(query: Query) -> pyarrow.Table:
 def _list_keys(query: Query, names: Sequence[object], time_column: str) -> dict[str, FeatureType]:
     """Returns the join keys of all views, and checks that the examples have the right columns."""
     keys = {key.name: FeatureType(key.type) for view in query.views for key in view.keys}
-    for name in [*keys, time_column]:
+    request = [column.table_column for column in query.request]
+    for name in [*keys, *request, time_column]:
         if (count := list(names).count(name)) == 1:
             continue
         advice = (
             "it is a join key, so use reset_index() if it is the index"
             if name in keys
+            else "it is a request feature of the service"
+            if name in request
             else "name the column with their times as `time`"
         )
         raise InvalidArgument(
             f"the examples have {count or 'no'} columns named {name!r}; {advice}. Their columns are"
             f" {', '.join(map(str, names)) or 'none'}",
-            reason="MISSING_KEY" if name in keys else None,
-            argument=name if name in keys else "time",
+            reason=None if name == time_column else "MISSING_KEY",
+            argument="time" if name == time_column else name,
         )
-    for name in [ROW, TIME, *(column.name for column in query.columns)]:
+    for name in [ROW, TIME, *(column.name for column in [*query.columns, *query.request])]:
         if name in names:
             raise InvalidArgument(
                 f"the examples have a column {name!r} already; drop it", argument="examples"
@@ -154,7 +156,12 @@ class DuckDbEngine:
             for name, key_type in _list_keys(query, names, time_column).items()
         }
         times = _read_example_times(time_column, examples[time_column], unit)
-        if any(len(key) != len(times) for key in keys.values()):
+        self.example_names = names
+        self._request = {
+            it.name: _read_key(it.table_column, examples[it.table_column], FeatureType(it.type))
+            for it in query.request
+        }
+        if any(len(key) != len(times) for key in [*keys.values(), *self._request.values()]):
             message = "the columns of the examples have different lengths; give one value for each row"
             raise InvalidArgument(message, reason="UNEQUAL_LENGTHS", argument="examples")
         self._asked = pa.table({ROW: np.arange(len(times)), TIME: times} | keys)
@@ -178,7 +185,7 @@ class DuckDbEngine:
         tables = [table for source in sources.values() for table in source.tables]
         row_bytes = _estimate_row_bytes(self._query, sources)
         pass_rows = max(self._memory_bytes // (MEMORY_PER_RESULT_BYTE * row_bytes), 1)
-        starts = range(0, len(self._asked), pass_rows)
+        starts, done = range(0, len(self._asked), pass_rows), 0
         with (
             self._show("reading changes", len(starts) * sum(read_statistics(tables, "num_records"))) as read,
             self._show("joining examples", len(self._asked)) as joined,
@@ -188,7 +195,11 @@ class DuckDbEngine:
                     examples = self._asked.slice(start, pass_rows)
                     for batch in self._run(examples, sources, max(RESULT_BATCH_BYTES // row_bytes, 1), read):
                         joined.update(len(batch))
-                        yield batch.select(range(examples.num_columns, batch.num_columns))
+                        features = batch.select(range(examples.num_columns, batch.num_columns))
+                        for name, values in self._request.items():
+                            features = features.append_column(name, values.slice(done, len(batch)))
+                        done += len(batch)
+                        yield features
             except duckdb.OutOfMemoryException as error:
                 raise Error(
                     f"the training set needs more memory or disk space ({str(error).splitlines()[0]}); raise"
@@ -296,9 +307,12 @@ def _read_key(name: str, data: object, key_type: FeatureType) -> pyarrow.Array:
     import pyarrow as pa
 
     column = read_column(data, name)
-    nulls = find_nulls(column, key_type)
+    nulls = with_nan_as_null(column).nulls
     convert = to_text if key_type.element in ("string", "bytes") else to_fixed_width
-    return pa.array(convert(name, column.values, nulls, key_type), to_arrow_type(key_type), mask=nulls)
+    values: Any = convert(name, column.values, nulls, key_type)
+    if key_type.element.startswith("float"):
+        values = values.astype(np.float64).astype(key_type.element)
+    return pa.array(values, to_arrow_type(key_type), mask=nulls)
 
 
 def _read_example_times(name: str, data: Any, unit: str | None) -> Any:
@@ -306,6 +320,15 @@ def _read_example_times(name: str, data: Any, unit: str | None) -> Any:
     if column.has_times_without_zone:
         raise _without_zone(name, f'name their zone, in pandas with frame["{name}"].dt.tz_localize("UTC")')
     return read_times(name, column, unit, "time")
+
+
+def _cast_request_feature(column: messages.TrainingColumn) -> str:
+    """As in a lookup, NaN is null."""
+    name = f"`{column.table_column}`"
+    if column.type.startswith("float"):
+        name = f"nanvl(CAST({name} AS DOUBLE), NULL)"
+    kind = {"int32": "INT", "int64": "BIGINT", "float32": "FLOAT"}.get(column.type)
+    return f"CAST({name} AS {kind})" if kind else name
 
 
 class SparkEngine:
@@ -320,9 +343,12 @@ class SparkEngine:
         time_column, unit = split_time_unit(time, "time")
         types = dict(examples.dtypes)
         integers = ("tinyint", "smallint", "int", "bigint")
-        for name, key_type in _list_keys(query, examples.columns, time_column).items():
+        self.example_names = examples.columns
+        request = {it.table_column: FeatureType(it.type) for it in query.request}
+        for name, key_type in (_list_keys(query, examples.columns, time_column) | request).items():
             # Spark would compare them nevertheless, after a conversion that can make different keys equal.
             allowed = {"int32": integers, "int64": integers, "bytes": ("binary",), "bool": ("boolean",)}
+            allowed |= dict.fromkeys(["float32", "float64"], (*integers, "float", "double"))
             if types[name] not in allowed.get(key_type.element, (key_type.element,)):
                 raise wrong_type(name, key_type, f"the examples have {types[name]}", "cast the column")
         quoted = f"`{time_column.replace('`', '``')}`"
@@ -350,7 +376,9 @@ class SparkEngine:
             tables["defaults"] = self._session.createDataFrame(_new_defaults(self._query))
         frame = self._session.sql(self._query.to_sql(SPARK), examples=self._asked, **tables)
         # Spark Connect drops the examples once no plan in Python refers to them, and that of a text does not.
-        return frame.unionByName(self._asked.limit(0), allowMissingColumns=True).drop(ROW, TIME)
+        frame = frame.unionByName(self._asked.limit(0), allowMissingColumns=True).drop(ROW, TIME)
+        request = (f"{_cast_request_feature(it)} AS `{it.name}`" for it in self._query.request)
+        return frame.selectExpr("*", *request)
 
     def _read(self, source: Source) -> Any:
         from pyspark.sql.pandas.types import from_arrow_schema

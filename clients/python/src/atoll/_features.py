@@ -6,6 +6,7 @@ import itertools
 import json
 import math
 import re
+from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
@@ -62,18 +63,23 @@ class FeatureType:
     element: str
     is_list: bool = False
     dimension: int = 0
+    categories: tuple[str, ...] = ()
 
     @classmethod
-    def parse(cls, text: str) -> FeatureType:
+    def parse(cls, text: str, categories: Iterable[str] = ()) -> FeatureType:
         """Parses a type of a definition file, such as "vector<float32, 64>"."""
         match = re.fullmatch(r"(list|vector)< *(\w+) *(?:, *(\d+) *)?>", text)
         if match is None:
-            return cls(text)
+            return cls(text, categories=tuple(categories))
         return cls(match[2], match[1] == "list", int(match[3] or 0))
 
     @property
     def is_numeric(self) -> bool:
         return not self.is_list and self.element not in ("string", "bytes", "timestamp")
+
+    @property
+    def fits_matrix(self) -> bool:
+        return self.is_numeric or bool(self.categories) or (self.element == "timestamp" and not self.is_list)
 
     def __str__(self) -> str:
         if self.dimension:
@@ -110,6 +116,17 @@ class FeatureColumn:
         missing = None if self.missing is None else np.repeat(self.missing, row_count)
         return np.repeat(self.values, row_count, axis=0), missing
 
+    def to_numbers(self) -> FeatureColumn:
+        """Returns the column as in a matrix: times as seconds since 1970, and categories as their index."""
+        values, missing = self.values, self.missing
+        if self.type.categories:
+            codes = {name: code for code, name in enumerate(self.type.categories)}
+            values = np.fromiter((codes.get(value, -1) for value in values.tolist()), np.int32, len(values))
+            missing = values < 0 if missing is None else missing | (values < 0)
+        elif values.dtype.kind == "M":
+            values = values.astype("datetime64[us]").astype(np.int64) / 1e6
+        return FeatureColumn(self.name, self.type, values, missing, self.is_shared)
+
 
 @dataclass(frozen=True)
 class ViewSchema:
@@ -131,12 +148,12 @@ class ViewSchema:
     active_names: tuple[tuple[str, ...], ...] = ()
 
     @staticmethod
-    def entity_of(view: str) -> str:
+    def entity_of(view: str) -> str | None:
         """Returns the name of the entity in the definition of a view."""
-        return json.loads(view)["entity"]
+        return json.loads(view).get("entity")
 
     @classmethod
-    def from_definitions(cls, name: str, view: str, entity: str) -> ViewSchema:
+    def from_definitions(cls, name: str, view: str, entity: str | None) -> ViewSchema:
         """Reads the definitions as the registry returns them."""
 
         def types(items: list[dict[str, str]]) -> dict[str, FeatureType]:
@@ -152,7 +169,7 @@ class ViewSchema:
                 active_names.append((item["name"], *former))
         version = json.loads(view).get("version", 1)
         combined = {item["name"] for item in features if item.get("combine") not in (None, "latest")}
-        keys = types(json.loads(entity)["keys"])
+        keys = types(json.loads(entity)["keys"]) if entity else {}
         max_late = json.loads(view).get("max_late")
         return cls(name, keys, types(features), combined, version, max_late, tuple(active_names))
 
@@ -498,9 +515,9 @@ def _concatenate(name: str, rows: list[Any]) -> TableColumn:
 
 
 def encode_key(
-    name: str, column: TableColumn, argument: str, key_type: FeatureType | None = None
+    name: str, column: TableColumn, argument: str, key_type: FeatureType, *, allow_nulls: bool = False
 ) -> messages.KeyColumn:
-    """Encodes the values of one join key. Without a type, the values determine it.
+    """Encodes the values of one join key, or of a request feature.
 
     Raises:
         InvalidArgument: A value is missing or has another type than the others.
@@ -510,8 +527,8 @@ def encode_key(
         raise InvalidArgument(
             f"{argument} has {values.ndim} dimensions; give one value for each row", argument=name
         )
-    is_missing = find_nulls(column, key_type or FeatureType("int64"))
-    for mask in (is_missing, column.absent):
+    nulls = with_nan_as_null(column).nulls
+    for mask in (None if allow_nulls else nulls, column.absent):
         if mask is not None and mask.any():
             row = int(np.argmax(mask))
             raise InvalidArgument(
@@ -519,20 +536,25 @@ def encode_key(
                 reason="MISSING_KEY",
                 argument=name,
             )
-    key_type = key_type or FeatureType(infer_key_type(values))
-    encoded = messages.KeyColumn(name=name)
+    encoded = messages.KeyColumn(name=name, nulls=None if nulls is None else nulls.tobytes())
+    if nulls is not None and nulls.all():
+        return encoded
     if key_type.element == "string":
-        _extend(encoded.strings, to_text(argument, values, None, key_type), argument)
+        _extend(encoded.strings, to_text(argument, values, nulls, key_type), argument)
     elif key_type.element == "bytes":
-        encoded.blobs.extend(to_text(argument, values, None, key_type))
+        encoded.blobs.extend(to_text(argument, values, nulls, key_type))
     elif len(values):
-        numbers = to_fixed_width(argument, values, None, key_type)
-        encoded.ints.append(numbers.astype("<i8", copy=False).tobytes())
+        numbers = to_fixed_width(argument, values, nulls, key_type)
+        field, dtype = (encoded.floats, "<f8") if key_type.element == "float64" else (encoded.ints, "<i8")
+        field.append(numbers.astype(dtype, copy=False).tobytes())
     return encoded
 
 
-def infer_key_type(values: npt.NDArray[Any]) -> str:
+def infer_key_type(column: TableColumn) -> str:
     """Returns the type of a join key whose definition is not known."""
+    values = column.values
+    if values.dtype.kind == "O" and (nulls := with_nan_as_null(column).nulls) is not None:
+        values = values[~nulls]
     if values.dtype.kind == "M":
         return "timestamp"
     if values.dtype.kind == "O" and len(values):

@@ -107,6 +107,11 @@ def new_pandas_frame(
     # "str" from pandas 3 on, and objects before.
     text_type = pd.Series([""]).dtype
     for name, column in columns.items():
+        if column.type.categories:
+            codes, missing = column.to_numbers().expand(row_count)
+            codes = codes if missing is None else np.where(missing, -1, codes)
+            series[name] = pd.Categorical.from_codes(codes, pd.Index(column.type.categories))
+            continue
         values, missing = column.expand(row_count)
         item = _new_pandas_series(values, np.zeros(row_count, np.bool_) if missing is None else missing)
         is_text = column.type.element == "string" and not column.type.is_list
@@ -181,7 +186,8 @@ def refuse_non_numeric(features: list[str]) -> None:
     if features:
         raise InvalidArgument(
             f"a matrix has only numbers, and these features are not numeric: {', '.join(features)};"
-            " name the numeric ones with to_numpy(columns=[…]), or use to_pandas()",
+            " name the numeric ones with to_numpy(columns=[…]), give strings `categories`, or use"
+            " to_pandas()",
             argument="columns",
         )
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from datetime import timedelta
 from functools import lru_cache
 from typing import Any, Literal, NamedTuple
@@ -17,7 +18,7 @@ import numpy as np
 import numpy.typing as npt
 
 from . import _messages as messages
-from ._features import encode_key, infer_key_type
+from ._features import FeatureType, encode_key, infer_key_type
 from ._tables import TableColumn, from_objects, is_scalar, read_table
 from .errors import InvalidArgument, require_type
 
@@ -38,8 +39,8 @@ class LookupRequest(NamedTuple):
 
     Attributes:
         time_keys: The keys that are times, which the encoded request has as integers.
-        omitted: The columns of `rows` that cannot be join keys, each with the error to raise if the
-            lookup needs it.
+        omitted: The columns that cannot be join keys, each with the error to raise if the lookup needs it
+            as one. Of these only floats are sent, because they may be request features.
     """
 
     encoded: bytes
@@ -47,18 +48,26 @@ class LookupRequest(NamedTuple):
     matrix: Matrix | None
     time_keys: set[str]
     omitted: dict[str, InvalidArgument]
+    service: str | None = None
 
     def decode_keys(self) -> dict[str, npt.NDArray[Any]]:
         """Returns the values of each key that was sent, with one value for each row."""
         request = messages.LookupRequest.FromString(self.encoded)
         keys: dict[str, npt.NDArray[Any]] = {}
         for column in [*request.shared, *request.rows]:
+            if column.floats:
+                continue
             if column.strings or column.blobs:
                 values = np.fromiter(column.strings or column.blobs, object)
             else:
                 dtype = "datetime64[us]" if column.name in self.time_keys else "<i8"
                 values = np.frombuffer(b"".join(column.ints), dtype)
-            keys[column.name] = np.resize(values, self.row_count)
+            values = np.resize(values, self.row_count)
+            if column.nulls:
+                nulls = np.resize(np.frombuffer(column.nulls, np.bool_), self.row_count)
+                values = values if values.dtype.kind == "M" else values.astype(object)
+                values[nulls] = None
+            keys[column.name] = values
         return keys
 
 
@@ -100,17 +109,11 @@ def new_lookup_request(
     omitted: dict[str, InvalidArgument] = {}
     if shared:
         for name, value in shared.items():
-            encoded += _encode_shared(name, value, time_keys)
-    elif rows is None:
-        raise InvalidArgument(
-            "give the join keys: shared={key: value} for one entity, rows={key: [values]} for several",
-            reason="MISSING_KEY",
-            argument="rows",
-        )
+            encoded += _encode_shared(name, value, time_keys, omitted)
     # Without rows there is still the shared entity, whose features are one row for a model.
     plain = (b"", 1) if rows is None else _encode_plain_rows(rows)
     keys, row_count = plain or _encode_table(rows, shared or (), time_keys, omitted)
-    return LookupRequest(encoded + keys, row_count, matrix, time_keys, omitted)
+    return LookupRequest(encoded + keys, row_count, matrix, time_keys, omitted, service)
 
 
 def _encode_options(
@@ -163,14 +166,16 @@ def _encode_column_prefix(field: str, name: str, count: int) -> bytes:
     return messages.LookupRequest(**{field: [column]}).SerializeToString()[: -8 * count]  # type: ignore[arg-type]
 
 
-def _encode_shared(name: str, value: object, time_keys: set[str]) -> bytes:
+def _encode_shared(
+    name: str, value: object, time_keys: set[str], omitted: dict[str, InvalidArgument]
+) -> bytes:
     if type(value) is int and type(name) is str and -(2**63) <= value < 2**63:
         return _encode_column_prefix("shared", name, 1) + value.to_bytes(8, "little", signed=True)
     require_type("shared", name, str, "the names of join keys are strings")
     if type(value) is str:
         column = messages.KeyColumn(name=name, strings=[value])
     elif is_scalar(value):
-        column = _encode_key(name, from_objects([value]), f"shared[{name!r}]", time_keys)
+        column = _encode_key(name, from_objects([value]), f"shared[{name!r}]", time_keys, omitted)
     else:
         raise InvalidArgument(
             f"shared[{name!r}] has several values; give one, or use rows={{{name!r}: […]}}",
@@ -207,7 +212,7 @@ def _encode_plain_rows(rows: object) -> tuple[bytes, int] | None:
 def _encode_table(
     rows: object, shared: Collection[str], time_keys: set[str], omitted: dict[str, InvalidArgument]
 ) -> tuple[bytes, int]:
-    """Encodes the columns that can be join keys, and adds the others to `omitted`.
+    """Encodes the columns that can be join keys or request features, and adds the others to `omitted`.
 
     A frame of candidates often has more columns, such as scores. Only the gateway knows which it needs.
     """
@@ -215,7 +220,7 @@ def _encode_table(
     columns: list[messages.KeyColumn] = []
     for name, column in table.columns.items():
         try:
-            columns.append(_encode_key(name, column, f"rows[{name!r}]", time_keys))
+            columns.append(_encode_key(name, column, f"rows[{name!r}]", time_keys, omitted))
         except InvalidArgument as error:
             # The gateway would use the shared value for all rows.
             if name in shared:
@@ -226,12 +231,23 @@ def _encode_table(
     return messages.LookupRequest(rows=columns).SerializeToString(), table.row_count if columns else 1
 
 
-def _encode_key(name: str, column: TableColumn, argument: str, time_keys: set[str]) -> messages.KeyColumn:
-    """Encodes a key, and adds its name to `time_keys` if it has times."""
-    encoded = encode_key(name, column, argument)
-    if infer_key_type(column.values) == "timestamp":
+def _encode_key(
+    name: str, column: TableColumn, argument: str, time_keys: set[str], omitted: dict[str, InvalidArgument]
+) -> messages.KeyColumn:
+    """Encodes a key or a request feature, and adds its name to `time_keys` if it has times."""
+    element = infer_key_type(column)
+    if element == "timestamp":
         time_keys.add(name)
-    return encoded
+    try:
+        return encode_key(name, column, argument, FeatureType(element), allow_nulls=True)
+    except InvalidArgument as error:
+        if element != "int64":
+            raise
+        with suppress(InvalidArgument):
+            floats = encode_key(name, column, argument, FeatureType("float64"), allow_nulls=True)
+            omitted[name] = error
+            return floats
+        raise
 
 
 def check_token(token: object) -> None:

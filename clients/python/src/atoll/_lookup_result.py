@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import timedelta
 from enum import IntEnum
@@ -13,6 +12,7 @@ import numpy as np
 import numpy.typing as npt
 
 from . import _messages as messages
+from ._feature_table import FeatureFunction, Features
 from ._features import EPOCH, PACKED_FIELDS, TYPE_NAMES, TYPE_NUMBERS, FeatureColumn, FeatureType
 from ._frames import (
     ColumnNames,
@@ -25,7 +25,7 @@ from ._frames import (
 )
 from ._lookup_request import LookupRequest
 from ._tables import Mask
-from .errors import Error, InvalidArgument, NotFound, require_type
+from .errors import Error, InvalidArgument, require_type
 
 if TYPE_CHECKING:
     import pandas
@@ -45,7 +45,7 @@ _NUMERIC_FIELDS = {
 _MATRIX_TYPES = {"float32": np.dtype("<f4"), "float64": np.dtype("<f8")}
 
 # The numbers of the types whose values are all exact as float32.
-_FITS_FLOAT32 = {TYPE_NUMBERS[name] for name in ("bool", "int8", "float16", "float32")}
+_FITS_FLOAT32 = {TYPE_NUMBERS[name] for name in ("bool", "int8", "float16", "float32", "string")}
 
 # The first byte of the encoded field `LookupResponse.matrix`.
 _MATRIX_FIELD = b"\x62"
@@ -82,7 +82,7 @@ class _MatrixLayout:
     others: list[tuple[int, FeatureColumn]] = field(default_factory=list)
 
 
-class LookupResult:
+class LookupResult(Features):
     """The features of all rows of a lookup.
 
     Rows are in the order of the request and columns in the order of the feature service, which never
@@ -121,7 +121,7 @@ class LookupResult:
         return self._response.revision
 
     @cached_property
-    def columns(self) -> list[str]:
+    def columns(self) -> list[str]:  # type: ignore[override]
         """The name of each feature, as "view:feature"."""
         return [column.feature for column in self._response.columns]
 
@@ -136,45 +136,11 @@ class LookupResult:
             for item in self._response.staleness
         }
 
-    def __len__(self) -> int:
-        return self.row_count
-
     def __repr__(self) -> str:
         return f"<LookupResult: {self.row_count} rows × {len(self.columns)} features>"
 
-    def __contains__(self, feature: object) -> bool:
-        return feature in self.columns
-
     def __array__(self, dtype: object = None, copy: object = None) -> NoReturn:
         raise InvalidArgument("a LookupResult is not an array; call to_numpy() and pass that matrix")
-
-    def __getitem__(self, feature: str) -> npt.NDArray[Any]:
-        """Returns one feature for all rows, for example `result["item_sales:units_24h"]`.
-
-        The array has the feature's type; vectors have shape (rows, elements). If a value is missing,
-        numbers become float64 with NaN, datetimes have NaT, and other types None. `values` and the
-        frames have types that do not depend on the values, and keep integers above 2^53 exact.
-        """
-        column = self._column(feature)
-        values, missing = column.expand(self.row_count)
-        if missing is None or not missing.any():
-            return values
-        if column.type.is_numeric:
-            values = values.astype(np.float64 if values.dtype.kind != "f" else values.dtype)
-            values[missing] = np.nan
-        elif values.dtype.kind == "M":
-            values = np.where(missing, np.datetime64("NaT", "us"), values)
-        else:
-            values = values.copy()
-            values[missing] = None
-        return values
-
-    def values(self, feature: str) -> npt.NDArray[Any]:
-        """Returns one feature for all rows in its exact type. A missing value is zero or empty.
-
-        `statuses` tells where values are missing.
-        """
-        return self._column(feature).expand(self.row_count)[0]
 
     @cached_property
     def statuses(self) -> npt.NDArray[np.uint8]:
@@ -209,36 +175,25 @@ class LookupResult:
         times[result == 0] = np.datetime64("NaT", "us")
         return times
 
-    def with_features(self, **functions: Callable[[LookupResult], npt.ArrayLike]) -> LookupResult:
+    def with_features(self, **functions: FeatureFunction) -> LookupResult:
         """Returns a result with more columns, which plain functions compute from this one.
 
         Each function receives this result and returns one number for each row:
 
             result.with_features(basket=lambda r: r["activity:spend_30d"] / r["activity:orders_30d"])
 
-        The new columns follow the others and can be used in all conversions.
+        The new columns follow the others and can be used in all conversions. `TrainingSet.with_features`
+        takes the same functions, so each row's number must depend on that row alone.
+
+        Raises:
+            InvalidArgument: A function reads a feature that the lookup's `matrix` has converted or rounded.
         """
         result = LookupResult(self._encoded, self._request)
         result._added = dict(self._added)
         result.columns = list(self.columns)
-        for name, function in functions.items():
-            if not callable(function):
-                raise InvalidArgument(
-                    f"{name} is not a function; give one, such as {name}=lambda result: …", argument=name
-                )
-            values = np.asarray(function(self))
-            if values.shape not in ((), (self.row_count,)) or values.dtype.kind not in "biuf":
-                raise InvalidArgument(
-                    f"the function for {name} returned shape {values.shape} of {values.dtype}; it must"
-                    f" return one number for each of the {self.row_count} rows",
-                    argument=name,
-                )
-            if name in result.columns:
-                raise InvalidArgument(f"the result already has a column {name}", argument=name)
-            floats = np.broadcast_to(values.astype(np.float64), (self.row_count,))
-            missing = np.isnan(floats)
-            result._added[name] = FeatureColumn(name, FeatureType("float64"), floats, missing, False)
-            result.columns.append(name)
+        for column in (_ExactFeatures(self) if self._matrix_type else self)._compute(functions):
+            result._added[column.name] = column
+            result.columns.append(column.name)
         return result
 
     def to_numpy(
@@ -251,7 +206,8 @@ class LookupResult:
         """Returns a row-major matrix with shape (rows, columns), as models expect it.
 
         A vector feature takes as many columns as it has elements; `matrix_columns` names them all.
-        Booleans are 0 and 1.
+        Booleans are 0 and 1, and timestamps are seconds since 1970. A string with `categories` is its index
+        among them, and missing if it is none of them.
 
         float32 has about 7 digits: it rounds a price such as 19.99, and integers above 16,777,216. It is
         safe if the model was trained on float32 or converts its input to it, as XGBoost, CatBoost and
@@ -260,7 +216,7 @@ class LookupResult:
 
         Args:
             dtype: "float64", "float32" or "float16". Default: the `matrix` type of the lookup. Without
-                one, float64 if a column is float64, int32 or int64, and else float32.
+                one, float64 if a column is float64, int32, int64 or a timestamp, and else float32.
             columns: Only these features, in this order. By default all.
             missing: The number for missing values.
 
@@ -330,9 +286,9 @@ class LookupResult:
             packed = None if column is None or column.list else _NUMERIC_FIELDS.get(column.type)
             if column is None or packed is None or column.dimension:
                 other = self._column(name)
-                if not other.type.is_numeric:
+                if not other.type.fits_matrix:
                     not_numeric.append(f"{name} ({other.type})")
-                layout.others.append((layout.width, other))
+                layout.others.append((layout.width, other.to_numbers()))
                 layout.width += other.width
                 continue
             positions, data = layout.scalars.setdefault((column.type, column.shared), ([], []))
@@ -376,7 +332,8 @@ class LookupResult:
         """Returns a DataFrame with one column for each feature.
 
         Integers and booleans have the types "Int64", "Int32" and "boolean", which keep them exact if
-        values are missing. Timestamps are in UTC. Missing floats are NaN.
+        values are missing. Timestamps are in UTC. Missing floats are NaN. A string with `categories` is a
+        categorical with these, in their order; any other value is missing.
 
         Args:
             names: The form of the column names: "view:feature", "view__feature" as in Feast, or
@@ -441,11 +398,7 @@ class LookupResult:
             return self._added[name]
         index = self._positions.get(name)
         if index is None:
-            raise NotFound(
-                f"the result has no feature {name!r}; it has {', '.join(self.columns[:10])}"
-                + (", …" if len(self.columns) > 10 else ""),
-                argument=name,
-            )
+            raise self._unknown_feature(name)
         if index not in self._decoded:
             self._decoded[index] = self._decode(index)
         return self._decoded[index]
@@ -455,7 +408,7 @@ class LookupResult:
         element = TYPE_NAMES.get(column.type)
         if element is None:
             raise Error(f"feature {column.feature} has type {column.type}, which this client does not know")
-        feature_type = FeatureType(element, column.list, column.dimension)
+        feature_type = FeatureType(element, column.list, column.dimension, tuple(column.categories))
         missing = self._missing[column.statuses - 1] if column.statuses else None
         is_shared = column.shared
         matrix = self._matrix
@@ -480,6 +433,36 @@ class LookupResult:
         elif column.list:
             values = _split_lists(values, column.ends)
         return FeatureColumn(column.feature, feature_type, values, missing, is_shared)
+
+
+class _ExactFeatures(Features):
+    """The features of a matrix with their own types, as a function gets them in training."""
+
+    def __init__(self, result: LookupResult) -> None:
+        self._result, self.columns, self.row_count = result, result.columns, result.row_count
+
+    def _column(self, name: str) -> FeatureColumn:
+        column = self._result._column(name)
+        if name in self._result._added:
+            return column
+        number = self._result._response.columns[self._result._positions[name]].type
+        element, values = TYPE_NAMES[number], column.values.copy()
+        if column.missing is not None:
+            values[column.missing] = 0
+        limit = 2 ** (np.finfo(values.dtype).nmant + 1)
+        is_rounded = (
+            (np.abs(values) >= limit).any()
+            if element.startswith("int")
+            else element == "float64" != values.dtype.name
+        )
+        if is_rounded or element in ("string", "timestamp"):
+            raise InvalidArgument(
+                f"a {values.dtype} matrix does not have the exact values of {name}, which the function gets"
+                " in training; look up without `matrix`",
+                argument=name,
+            )
+        kind = FeatureType(element, dimension=column.type.dimension)
+        return FeatureColumn(name, kind, values.astype(element), column.missing, column.is_shared)
 
 
 def _read_leading_matrix(response: bytes) -> memoryview | None:

@@ -97,23 +97,27 @@ VERIFY_RESULT_DIFFERENT: VerifyResult
 VERIFY_RESULT_INCOMPLETE: VerifyResult
 
 class KeyColumn(_message.Message):
-    __slots__ = ("name", "ints", "strings", "blobs", "joined", "ends")
+    __slots__ = ("name", "ints", "strings", "blobs", "joined", "ends", "nulls", "floats")
     NAME_FIELD_NUMBER: _ClassVar[int]
     INTS_FIELD_NUMBER: _ClassVar[int]
     STRINGS_FIELD_NUMBER: _ClassVar[int]
     BLOBS_FIELD_NUMBER: _ClassVar[int]
     JOINED_FIELD_NUMBER: _ClassVar[int]
     ENDS_FIELD_NUMBER: _ClassVar[int]
+    NULLS_FIELD_NUMBER: _ClassVar[int]
+    FLOATS_FIELD_NUMBER: _ClassVar[int]
     name: str
     ints: _containers.RepeatedScalarFieldContainer[bytes]
     strings: _containers.RepeatedScalarFieldContainer[str]
     blobs: _containers.RepeatedScalarFieldContainer[bytes]
     joined: bytes
     ends: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, name: _Optional[str] = ..., ints: _Optional[_Iterable[bytes]] = ..., strings: _Optional[_Iterable[str]] = ..., blobs: _Optional[_Iterable[bytes]] = ..., joined: _Optional[bytes] = ..., ends: _Optional[_Iterable[int]] = ...) -> None: ...
+    nulls: bytes
+    floats: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, name: _Optional[str] = ..., ints: _Optional[_Iterable[bytes]] = ..., strings: _Optional[_Iterable[str]] = ..., blobs: _Optional[_Iterable[bytes]] = ..., joined: _Optional[bytes] = ..., ends: _Optional[_Iterable[int]] = ..., nulls: _Optional[bytes] = ..., floats: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class Column(_message.Message):
-    __slots__ = ("feature", "shared", "type", "list", "dimension", "statuses", "times", "f64", "f32", "i64", "i32", "bools", "raw", "strings", "blobs", "ends", "cells")
+    __slots__ = ("feature", "shared", "type", "list", "dimension", "statuses", "times", "f64", "f32", "i64", "i32", "bools", "raw", "strings", "blobs", "ends", "cells", "categories")
     FEATURE_FIELD_NUMBER: _ClassVar[int]
     SHARED_FIELD_NUMBER: _ClassVar[int]
     TYPE_FIELD_NUMBER: _ClassVar[int]
@@ -131,6 +135,7 @@ class Column(_message.Message):
     BLOBS_FIELD_NUMBER: _ClassVar[int]
     ENDS_FIELD_NUMBER: _ClassVar[int]
     CELLS_FIELD_NUMBER: _ClassVar[int]
+    CATEGORIES_FIELD_NUMBER: _ClassVar[int]
     feature: str
     shared: bool
     type: Type
@@ -148,7 +153,8 @@ class Column(_message.Message):
     blobs: _containers.RepeatedScalarFieldContainer[bytes]
     ends: _containers.RepeatedScalarFieldContainer[int]
     cells: bytes
-    def __init__(self, feature: _Optional[str] = ..., shared: _Optional[bool] = ..., type: _Optional[_Union[Type, str]] = ..., list: _Optional[bool] = ..., dimension: _Optional[int] = ..., statuses: _Optional[int] = ..., times: _Optional[int] = ..., f64: _Optional[_Iterable[bytes]] = ..., f32: _Optional[_Iterable[bytes]] = ..., i64: _Optional[_Iterable[bytes]] = ..., i32: _Optional[_Iterable[bytes]] = ..., bools: _Optional[_Iterable[bytes]] = ..., raw: _Optional[bytes] = ..., strings: _Optional[_Iterable[str]] = ..., blobs: _Optional[_Iterable[bytes]] = ..., ends: _Optional[_Iterable[int]] = ..., cells: _Optional[bytes] = ...) -> None: ...
+    categories: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, feature: _Optional[str] = ..., shared: _Optional[bool] = ..., type: _Optional[_Union[Type, str]] = ..., list: _Optional[bool] = ..., dimension: _Optional[int] = ..., statuses: _Optional[int] = ..., times: _Optional[int] = ..., f64: _Optional[_Iterable[bytes]] = ..., f32: _Optional[_Iterable[bytes]] = ..., i64: _Optional[_Iterable[bytes]] = ..., i32: _Optional[_Iterable[bytes]] = ..., bools: _Optional[_Iterable[bytes]] = ..., raw: _Optional[bytes] = ..., strings: _Optional[_Iterable[str]] = ..., blobs: _Optional[_Iterable[bytes]] = ..., ends: _Optional[_Iterable[int]] = ..., cells: _Optional[bytes] = ..., categories: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Features(_message.Message):
     __slots__ = ("names",)
@@ -674,7 +680,7 @@ class ViewStatsRequest(_message.Message):
     def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., sample_rows: _Optional[int] = ...) -> None: ...
 
 class ViewStatsResponse(_message.Message):
-    __slots__ = ("view", "rows", "bytes", "newest_event_time_us", "is_fresh", "sampled_rows", "features", "sample")
+    __slots__ = ("view", "rows", "bytes", "newest_event_time_us", "is_fresh", "sampled_rows", "features", "sample", "last_write_us", "writes_last_hour", "lookups_last_hour")
     VIEW_FIELD_NUMBER: _ClassVar[int]
     ROWS_FIELD_NUMBER: _ClassVar[int]
     BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -683,6 +689,9 @@ class ViewStatsResponse(_message.Message):
     SAMPLED_ROWS_FIELD_NUMBER: _ClassVar[int]
     FEATURES_FIELD_NUMBER: _ClassVar[int]
     SAMPLE_FIELD_NUMBER: _ClassVar[int]
+    LAST_WRITE_US_FIELD_NUMBER: _ClassVar[int]
+    WRITES_LAST_HOUR_FIELD_NUMBER: _ClassVar[int]
+    LOOKUPS_LAST_HOUR_FIELD_NUMBER: _ClassVar[int]
     view: str
     rows: int
     bytes: int
@@ -691,7 +700,48 @@ class ViewStatsResponse(_message.Message):
     sampled_rows: int
     features: _containers.RepeatedCompositeFieldContainer[FeatureStats]
     sample: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, view: _Optional[str] = ..., rows: _Optional[int] = ..., bytes: _Optional[int] = ..., newest_event_time_us: _Optional[int] = ..., is_fresh: _Optional[bool] = ..., sampled_rows: _Optional[int] = ..., features: _Optional[_Iterable[_Union[FeatureStats, _Mapping]]] = ..., sample: _Optional[_Iterable[str]] = ...) -> None: ...
+    last_write_us: int
+    writes_last_hour: int
+    lookups_last_hour: int
+    def __init__(self, view: _Optional[str] = ..., rows: _Optional[int] = ..., bytes: _Optional[int] = ..., newest_event_time_us: _Optional[int] = ..., is_fresh: _Optional[bool] = ..., sampled_rows: _Optional[int] = ..., features: _Optional[_Iterable[_Union[FeatureStats, _Mapping]]] = ..., sample: _Optional[_Iterable[str]] = ..., last_write_us: _Optional[int] = ..., writes_last_hour: _Optional[int] = ..., lookups_last_hour: _Optional[int] = ...) -> None: ...
+
+class PurgeViewRequest(_message.Message):
+    __slots__ = ("project", "view")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    VIEW_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    view: str
+    def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ...) -> None: ...
+
+class RestoreViewFromHistoryRequest(_message.Message):
+    __slots__ = ("project", "target", "as_of_us")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    TARGET_FIELD_NUMBER: _ClassVar[int]
+    AS_OF_US_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    target: str
+    as_of_us: int
+    def __init__(self, project: _Optional[str] = ..., target: _Optional[str] = ..., as_of_us: _Optional[int] = ...) -> None: ...
+
+class RestoreViewProgress(_message.Message):
+    __slots__ = ("rows", "is_complete")
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    IS_COMPLETE_FIELD_NUMBER: _ClassVar[int]
+    rows: int
+    is_complete: bool
+    def __init__(self, rows: _Optional[int] = ..., is_complete: _Optional[bool] = ...) -> None: ...
+
+class RestoreViewRowsRequest(_message.Message):
+    __slots__ = ("project", "target", "definition", "records")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    TARGET_FIELD_NUMBER: _ClassVar[int]
+    DEFINITION_FIELD_NUMBER: _ClassVar[int]
+    RECORDS_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    target: str
+    definition: str
+    records: bytes
+    def __init__(self, project: _Optional[str] = ..., target: _Optional[str] = ..., definition: _Optional[str] = ..., records: _Optional[bytes] = ...) -> None: ...
 
 class FeatureStats(_message.Message):
     __slots__ = ("name", "type", "null_share", "quantiles")
@@ -778,12 +828,14 @@ class DescribeTrainingSetRequest(_message.Message):
     def __init__(self, project: _Optional[str] = ..., service: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class DescribeTrainingSetResponse(_message.Message):
-    __slots__ = ("views", "columns")
+    __slots__ = ("views", "columns", "request")
     VIEWS_FIELD_NUMBER: _ClassVar[int]
     COLUMNS_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_FIELD_NUMBER: _ClassVar[int]
     views: _containers.RepeatedCompositeFieldContainer[TrainingView]
     columns: _containers.RepeatedCompositeFieldContainer[TrainingColumn]
-    def __init__(self, views: _Optional[_Iterable[_Union[TrainingView, _Mapping]]] = ..., columns: _Optional[_Iterable[_Union[TrainingColumn, _Mapping]]] = ...) -> None: ...
+    request: _containers.RepeatedCompositeFieldContainer[TrainingColumn]
+    def __init__(self, views: _Optional[_Iterable[_Union[TrainingView, _Mapping]]] = ..., columns: _Optional[_Iterable[_Union[TrainingColumn, _Mapping]]] = ..., request: _Optional[_Iterable[_Union[TrainingColumn, _Mapping]]] = ...) -> None: ...
 
 class TrainingView(_message.Message):
     __slots__ = ("name", "id", "path", "keys", "ttl_us", "regions", "residency", "switches", "role")
@@ -898,7 +950,7 @@ class TrainingKey(_message.Message):
     def __init__(self, name: _Optional[str] = ..., type: _Optional[str] = ..., table_column: _Optional[str] = ...) -> None: ...
 
 class TrainingColumn(_message.Message):
-    __slots__ = ("name", "view", "table_column", "type", "stored_type", "combine", "default_json", "default_for_null")
+    __slots__ = ("name", "view", "table_column", "type", "stored_type", "combine", "default_json", "default_for_null", "categories")
     NAME_FIELD_NUMBER: _ClassVar[int]
     VIEW_FIELD_NUMBER: _ClassVar[int]
     TABLE_COLUMN_FIELD_NUMBER: _ClassVar[int]
@@ -907,6 +959,7 @@ class TrainingColumn(_message.Message):
     COMBINE_FIELD_NUMBER: _ClassVar[int]
     DEFAULT_JSON_FIELD_NUMBER: _ClassVar[int]
     DEFAULT_FOR_NULL_FIELD_NUMBER: _ClassVar[int]
+    CATEGORIES_FIELD_NUMBER: _ClassVar[int]
     name: str
     view: int
     table_column: str
@@ -915,7 +968,8 @@ class TrainingColumn(_message.Message):
     combine: str
     default_json: str
     default_for_null: bool
-    def __init__(self, name: _Optional[str] = ..., view: _Optional[int] = ..., table_column: _Optional[str] = ..., type: _Optional[str] = ..., stored_type: _Optional[str] = ..., combine: _Optional[str] = ..., default_json: _Optional[str] = ..., default_for_null: _Optional[bool] = ...) -> None: ...
+    categories: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, name: _Optional[str] = ..., view: _Optional[int] = ..., table_column: _Optional[str] = ..., type: _Optional[str] = ..., stored_type: _Optional[str] = ..., combine: _Optional[str] = ..., default_json: _Optional[str] = ..., default_for_null: _Optional[bool] = ..., categories: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ListWorkersRequest(_message.Message):
     __slots__ = ()
@@ -1194,7 +1248,7 @@ class StatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class StatusResponse(_message.Message):
-    __slots__ = ("cluster_name", "cluster_id", "region", "global_revision", "regional_revision", "nodes", "groups", "warnings", "shards", "shards_without_primary", "shards_under_replicated", "safety", "moves", "history")
+    __slots__ = ("cluster_name", "cluster_id", "region", "global_revision", "regional_revision", "nodes", "groups", "warnings", "shards", "shards_without_primary", "shards_under_replicated", "safety", "moves", "history", "freshness")
     CLUSTER_NAME_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     REGION_FIELD_NUMBER: _ClassVar[int]
@@ -1209,6 +1263,7 @@ class StatusResponse(_message.Message):
     SAFETY_FIELD_NUMBER: _ClassVar[int]
     MOVES_FIELD_NUMBER: _ClassVar[int]
     HISTORY_FIELD_NUMBER: _ClassVar[int]
+    FRESHNESS_FIELD_NUMBER: _ClassVar[int]
     cluster_name: str
     cluster_id: str
     region: str
@@ -1223,7 +1278,22 @@ class StatusResponse(_message.Message):
     safety: str
     moves: _containers.RepeatedCompositeFieldContainer[ReplicaMove]
     history: str
-    def __init__(self, cluster_name: _Optional[str] = ..., cluster_id: _Optional[str] = ..., region: _Optional[str] = ..., global_revision: _Optional[int] = ..., regional_revision: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[NodeStatus, _Mapping]]] = ..., groups: _Optional[_Iterable[_Union[GroupStatus, _Mapping]]] = ..., warnings: _Optional[_Iterable[str]] = ..., shards: _Optional[int] = ..., shards_without_primary: _Optional[int] = ..., shards_under_replicated: _Optional[int] = ..., safety: _Optional[str] = ..., moves: _Optional[_Iterable[_Union[ReplicaMove, _Mapping]]] = ..., history: _Optional[str] = ...) -> None: ...
+    freshness: _containers.RepeatedCompositeFieldContainer[ViewFreshness]
+    def __init__(self, cluster_name: _Optional[str] = ..., cluster_id: _Optional[str] = ..., region: _Optional[str] = ..., global_revision: _Optional[int] = ..., regional_revision: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[NodeStatus, _Mapping]]] = ..., groups: _Optional[_Iterable[_Union[GroupStatus, _Mapping]]] = ..., warnings: _Optional[_Iterable[str]] = ..., shards: _Optional[int] = ..., shards_without_primary: _Optional[int] = ..., shards_under_replicated: _Optional[int] = ..., safety: _Optional[str] = ..., moves: _Optional[_Iterable[_Union[ReplicaMove, _Mapping]]] = ..., history: _Optional[str] = ..., freshness: _Optional[_Iterable[_Union[ViewFreshness, _Mapping]]] = ...) -> None: ...
+
+class ViewFreshness(_message.Message):
+    __slots__ = ("project", "view", "state", "age_seconds", "freshness_seconds")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    VIEW_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    AGE_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    FRESHNESS_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    view: str
+    state: str
+    age_seconds: float
+    freshness_seconds: float
+    def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., state: _Optional[str] = ..., age_seconds: _Optional[float] = ..., freshness_seconds: _Optional[float] = ...) -> None: ...
 
 class ReplicaMove(_message.Message):
     __slots__ = ("shard", "source", "to", "from_drained_node", "stage", "rows_sent", "rows", "bytes_sent", "position", "log_end")

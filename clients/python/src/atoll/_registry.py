@@ -13,9 +13,9 @@ from textwrap import shorten
 from typing import Any
 
 from . import _messages as messages
-from ._display import to_html_table, to_text_table
+from ._display import Description, describe_service, describe_view, find_version, to_html_table, to_text_table
 from .definitions import Project
-from .errors import InvalidArgument, describe, require_type
+from .errors import InvalidArgument, NotFound, describe, require_type
 
 SUFFIXES = {".yaml", ".yml", ".json"}
 # The path of a schema file in the definition of a source.
@@ -109,6 +109,20 @@ class Definitions:
     def _repr_html_(self) -> str:
         return to_html_table(self._list_objects())
 
+    def view(self, name: str) -> Description:
+        """Returns "view" or "view@version" as a table of its features."""
+        return describe_view(self._find("view", name))
+
+    def service(self, name: str) -> Description:
+        """Returns a service as a table of what it reads, with the owner of each part."""
+        return describe_service(self._find("service", name), self.content["views"])
+
+    def _find(self, kind: str, name: str) -> dict[str, Any]:
+        found = find_version(self.content[f"{kind}s"], name)
+        if found is None:
+            raise NotFound(f"project {self.content['project']} has no {kind} {name!r}", argument="name")
+        return found
+
     def _list_objects(self) -> list[dict[str, Any]]:
         def name_of(part: str | dict[str, Any]) -> str:
             if isinstance(part, str):
@@ -139,6 +153,8 @@ class ClusterStatus:
         nodes: Whether each node of the region is reachable, by its name.
         warnings: Problems that need attention.
         safety: How many nodes can fail before acknowledged data is lost.
+        freshness: For each "view@version" of the project with a `freshness`: "fresh", "late", "empty" or
+            "unknown".
     """
 
     cluster: str
@@ -147,6 +163,7 @@ class ClusterStatus:
     nodes: dict[str, bool]
     warnings: list[str]
     safety: str
+    freshness: dict[str, str]
 
 
 def read_definitions(paths: Paths) -> list[messages.DefinitionFile]:

@@ -89,6 +89,7 @@ class _ViewCheck:
         region_ids = sorted(region.id for region in check.status.regions)
         self._query = Query([self._view], self._columns, "available", 0, region_ids)
         self._keys = [f'"{key.name}"' for key in self._view.keys]
+        self._is_same_key = " AND ".join(f"c.{key} = d.{key}" for key in self._keys) or "TRUE"
 
     def run(self) -> tuple[list[FeatureSkew], list[pyarrow.Table]]:
         import duckdb
@@ -137,7 +138,8 @@ class _ViewCheck:
             served.append(f'"{name}" AS _served{number}, {status} AS _status{number}')
         self._database.execute(f"""
             CREATE TABLE logged AS
-            SELECT {", ".join(self._keys)}, epoch_us(_lookup_time) AS _t, _region, _revision, _ttl_us,
+            SELECT {"".join(f"{key}, " for key in self._keys)}
+              epoch_us(_lookup_time) AS _t, _region, _revision, _ttl_us,
               coalesce(epoch_us(_lookup_time) - _staleness_us - {MARGIN_MICROS}, 0) AS _settled,
               {", ".join(served)}
             FROM log
@@ -170,13 +172,13 @@ class _ViewCheck:
         self._database.register("stream", pa.RecordBatchReader.from_batches(changes.schema, batches))
         self._database.execute(f"""
             CREATE OR REPLACE TABLE changes AS
-            FROM stream SEMI JOIN differing USING ({", ".join(self._keys)})""")
+            FROM stream AS c SEMI JOIN differing AS d ON {self._is_same_key}""")
         return [self._explain(number, region.name, gaps) for number in range(len(self._columns))]
 
     def _explain(self, number: int, region: str, gaps: list[Gap]) -> pyarrow.Table:
         column, status, stored = self._columns[number], f"_status{number}", f"_stored{number}"
         served = f"(CASE WHEN {status} = 1 THEN _served{number} END)"
-        changes_of_key = f"FROM changes AS c WHERE {' AND '.join(f'c.{key} = d.{key}' for key in self._keys)}"
+        changes_of_key = f"FROM changes AS c WHERE {self._is_same_key}"
         changed = f'c."{column.table_column}"'
         is_set = f"_deleted OR {changed} IS NOT NULL OR list_contains(_nulls, '{column.table_column}')"
         is_combined = column.combine != "latest"
@@ -194,7 +196,7 @@ class _ViewCheck:
         may_have_expired = f"{served} IS NULL OR {stored} IS NULL OR {is_combined}"
         key = " || ', ' || ".join(f"'{it.name}=' || \"{it.name}\"::VARCHAR" for it in self._view.keys)
         return self._select(f"""
-            SELECT '{column.name}' AS feature, {key} AS key, make_timestamptz(_t) AS time,
+            SELECT '{column.name}' AS feature, {key or "''"} AS key, make_timestamptz(_t) AS time,
               '{region}' AS region, _served{number}::VARCHAR AS served, _trained{number}::VARCHAR AS trained,
               CASE
                 WHEN {status} = 5 THEN 'unavailable'

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -12,6 +12,7 @@ import numpy.typing as npt
 
 from . import _messages as messages
 from ._engines import DuckDbEngine, Source, SparkEngine, is_spark_frame, new_changes_schema, new_delays_schema
+from ._feature_table import FeatureFunction, compute_features
 from ._features import FeatureColumn, FeatureType, format_micros
 from ._frames import (
     ColumnNames,
@@ -52,10 +53,20 @@ class TrainingSet:
         columns: The name of each feature, as "view:feature".
     """
 
-    def __init__(self, engine: DuckDbEngine | SparkEngine, query: Query, sources: dict[str, Source]) -> None:
-        self._engine, self._query, self._sources = engine, query, sources
-        self._types = [FeatureType.parse(column.type) for column in query.columns]
-        self.columns = [column.name for column in query.columns]
+    def __init__(
+        self,
+        engine: DuckDbEngine | SparkEngine,
+        query: Query,
+        sources: dict[str, Source],
+        steps: Sequence[dict[str, FeatureFunction]] = (),
+    ) -> None:
+        self._engine, self._query, self._sources, self._steps = engine, query, sources, list(steps)
+        self._given = {
+            it.name: FeatureType.parse(it.type, it.categories) for it in [*query.columns, *query.request]
+        }
+        computed = [name for functions in steps for name in functions]
+        self._types = [*self._given.values(), *[FeatureType("float64")] * len(computed)]
+        self.columns = [*self._given, *computed]
 
     def __repr__(self) -> str:
         return f"<TrainingSet: {len(self.columns)} features>"
@@ -73,6 +84,16 @@ class TrainingSet:
             for name, kind in zip(self.columns, self._types)
             for index in range(kind.dimension or 1)
         ]
+
+    def with_features(self, **functions: FeatureFunction) -> TrainingSet:
+        """Returns a training set with more columns, as `LookupResult.with_features` does for a lookup.
+
+        Each function gets some rows at a time, as `Features`. With Spark it runs on the executors.
+        """
+        for name in functions:
+            if name in self.columns or name in self._engine.example_names:
+                raise InvalidArgument(f"there already is a column {name}", argument=name)
+        return TrainingSet(self._engine, self._query, self._sources, [*self._steps, functions])
 
     def to_arrow(self) -> pyarrow.Table:
         """Returns an Arrow table with the exact types; missing values are null."""
@@ -119,11 +140,11 @@ class TrainingSet:
                 raise NotFound(f"the training set has no feature {name!r}; see its `columns`", argument=name)
         selected = range(len(self.columns)) if columns is None else [positions[name] for name in columns]
         types = {self.columns[index]: self._types[index] for index in selected}
-        refuse_non_numeric([f"{name} ({kind})" for name, kind in types.items() if not kind.is_numeric])
-        is_wide = any(kind.element in ("int32", "int64", "float64") for kind in types.values())
+        refuse_non_numeric([f"{name} ({kind})" for name, kind in types.items() if not kind.fits_matrix])
+        is_wide = any(kind.element in ("int32", "int64", "float64", "timestamp") for kind in types.values())
         target = parse_matrix_type(dtype if dtype is not None else "float64" if is_wide else "float32")
         features, parts = self._read_columns(), []
-        for column in (features[index] for index in selected):
+        for column in (features[index].to_numbers() for index in selected):
             part = column.values.astype(target).reshape(-1, column.width)
             if column.missing is not None:
                 part[column.missing] = missing
@@ -159,7 +180,22 @@ class TrainingSet:
         """Returns a Spark DataFrame, if the examples are one. Vectors are arrays, and float16 is float."""
         if not isinstance(self._engine, SparkEngine):
             raise InvalidArgument("the examples are not a Spark DataFrame; use to_pandas() or to_parquet()")
-        return self._engine.to_frame(self._sources)
+        frame = self._engine.to_frame(self._sources)
+        if not self._steps:
+            return frame
+        from pyspark.sql.types import DoubleType, StructField, StructType
+
+        given, steps, computed = self._given, self._steps, self.columns[len(self._given) :]
+
+        def add_columns(batches: Iterator[pyarrow.RecordBatch]) -> Iterator[pyarrow.RecordBatch]:
+            import pyarrow as pa
+
+            for batch in batches:
+                added = _compute(given, [batch[name] for name in given], steps)
+                yield pa.RecordBatch.from_arrays(batch.columns + added, batch.schema.names + computed)
+
+        fields = [*frame.schema, *(StructField(name, DoubleType()) for name in computed)]
+        return frame.mapInArrow(add_columns, StructType(fields))
 
     def _local_engine(self) -> DuckDbEngine:
         if not isinstance(self._engine, DuckDbEngine):
@@ -189,9 +225,8 @@ class TrainingSet:
         import pyarrow as pa
 
         for batch in self._local_engine().read_features(self._sources):
-            yield pa.Table.from_arrays(
-                [it.cast(to) for it, to in zip(batch.columns, schema.types)], schema=schema
-            )
+            arrays = batch.columns + _compute(self._given, batch.columns, self._steps)
+            yield pa.Table.from_arrays([it.cast(to) for it, to in zip(arrays, schema.types)], schema=schema)
 
     def _read_features(self) -> pyarrow.Table:
         import pyarrow as pa
@@ -207,6 +242,18 @@ def _beside(left: pyarrow.Table, right: pyarrow.Table) -> pyarrow.Table:
     import pyarrow as pa
 
     return pa.Table.from_arrays(left.columns + right.columns, schema=pa.schema([*left.schema, *right.schema]))
+
+
+def _compute(
+    types: dict[str, FeatureType], arrays: list[pyarrow.Array], steps: list[dict[str, FeatureFunction]]
+) -> list[pyarrow.Array]:
+    import pyarrow as pa
+
+    if not steps:
+        return []
+    exact = (pa.chunked_array([it.cast(to_arrow_type(kind))]) for it, kind in zip(arrays, types.values()))
+    columns = list(map(_to_feature_column, types, types.values(), exact))
+    return [pa.array(it.values, mask=it.missing) for it in compute_features(columns, len(arrays[0]), steps)]
 
 
 def _to_feature_column(name: str, feature: FeatureType, array: pyarrow.ChunkedArray) -> FeatureColumn:
@@ -238,7 +285,14 @@ def new_training_set(
         raise InvalidArgument(f'known is {known!r}; use "available", "served" or "event"', argument="known")
     [own] = [region for region in status.regions if region.name == status.region]
     region_ids = sorted(region.id for region in status.regions)
-    query = Query(list(described.views), list(described.columns), known, own.id, region_ids)
+    query = Query(
+        list(described.views),
+        list(described.columns),
+        known,
+        own.id,
+        region_ids,
+        request=list(described.request),
+    )
     if is_spark_frame(examples):
         engine = SparkEngine(examples, query, time)
     else:

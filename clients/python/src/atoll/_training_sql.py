@@ -13,7 +13,7 @@ The query reads these tables:
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Literal
 
 from . import _messages as messages
@@ -61,6 +61,7 @@ class Query:
         region: The id of the region whose lookups it repeats.
         regions: The ids of all regions, in ascending order.
         has_delays: Whether the writes of other regions take time to arrive.
+        request: The request features. They are columns of the examples, so the engine adds them.
     """
 
     views: list[messages.TrainingView]
@@ -69,6 +70,7 @@ class Query:
     region: int
     regions: list[int]
     has_delays: bool = True
+    request: list[messages.TrainingColumn] = field(default_factory=list)
 
     @property
     def needs_delays(self) -> bool:
@@ -128,6 +130,8 @@ class _ViewQuery:
         is_asked = " AND ".join(
             f"c.{quote(key.table_column)} = a.{alias}" for alias, key in join_keys.items()
         )
+        if not join_keys:
+            keys, asked_keys, is_asked = "_k", "TRUE AS _k", "a._k"
         # After a replacement, a key is like another one: only erasures and its generation's changes count.
         if self._view.switches:
             keys, asked_keys = f"{keys}, _g", f"{asked_keys}, {self._generation_of_example()} AS _g"

@@ -39,6 +39,9 @@ class ViewStats:
     Attributes:
         rows: Rows past their ttl count until they are purged; deleted rows do not.
         bytes: The size of one replica's records.
+        last_write: When a row last changed. If none has since the nodes started: the last in the sample.
+        writes_last_hour, lookups_last_hour: The rows that changed, by writes of any region, and the lookups
+            that this region answered. A node that restarts begins at zero.
         is_fresh: Whether the newest event time is within the `freshness` of the view; None if it has none.
         sampled_rows: The rows that `features` describes: at most 1,000, without those past their ttl.
     """
@@ -50,6 +53,9 @@ class ViewStats:
     is_fresh: bool | None
     sampled_rows: int
     features: dict[str, FeatureStats]
+    last_write: datetime | None
+    writes_last_hour: int
+    lookups_last_hour: int
 
     def __str__(self) -> str:
         return f"{self._summarize()}\n\n{to_text_table(self._list_features())}"
@@ -61,7 +67,9 @@ class ViewStats:
         freshness = {True: ", within its freshness", False: ", NOT within its freshness", None: ""}
         return (
             f"{self.view}: {self.rows:,} rows, {self.bytes:,} bytes, newest event time"
-            f" {self.newest_event_time}{freshness[self.is_fresh]}; of {self.sampled_rows:,} sampled rows:"
+            f" {self.newest_event_time}{freshness[self.is_fresh]}, last write {self.last_write}."
+            f" In the last hour: {self.writes_last_hour:,} rows written, {self.lookups_last_hour:,} lookups."
+            f" Of {self.sampled_rows:,} sampled rows:"
         )
 
     def _list_features(self) -> list[dict[str, Any]]:
@@ -90,4 +98,9 @@ def new_view_stats(response: messages.ViewStatsResponse) -> ViewStats:
         response.is_fresh if response.HasField("is_fresh") else None,
         response.sampled_rows,
         features,
+        EPOCH + timedelta(microseconds=response.last_write_us)
+        if response.HasField("last_write_us")
+        else None,
+        response.writes_last_hour,
+        response.lookups_last_hour,
     )

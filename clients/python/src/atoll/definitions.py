@@ -12,6 +12,7 @@ from dataclasses import dataclass, fields, is_dataclass
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Literal
 
+from ._display import describe_service, describe_view
 from .errors import InvalidArgument
 
 if TYPE_CHECKING:
@@ -67,6 +68,16 @@ class Feature:
     deprecated: bool | None = None
     renamed_from: str | Sequence[str] | None = None
     description: str | None = None
+    categories: Sequence[str] | None = None
+
+
+@dataclass(frozen=True)
+class RequestFeature:
+    """A feature whose value comes with the lookup, and from the examples of a training set."""
+
+    name: str
+    type: Literal["bool", "int32", "int64", "float32", "float64", "string", "bytes", "timestamp"]
+    categories: Sequence[str] | None = None
 
 
 @dataclass(frozen=True)
@@ -116,10 +127,10 @@ class ViewSource:
 
 @dataclass(frozen=True)
 class View(_Described):
-    """Features of one entity that are written together. `from_` is the `from` of a file."""
+    """Features that are written together, of one entity or of none. `from_` is the `from` of a file."""
 
     name: str
-    entity: str | Entity
+    entity: str | Entity | None
     features: Sequence[Feature]
     version: int | None = None
     ttl: Duration | None = None
@@ -131,6 +142,9 @@ class View(_Described):
     regions: Literal["all"] | Sequence[str] | None = None
     remote_reads: Literal["refuse", "fetch", "cache"] | None = None
     from_: ViewSource | _Null | None = None
+
+    def _repr_html_(self) -> str:
+        return describe_view(_to_content(self))._repr_html_()
 
     @classmethod
     def from_frame(cls, name: str, entity: Entity, frame: Any, *, without: Collection[str] = ()) -> View:
@@ -175,6 +189,10 @@ class Service(_Described):
     features: Sequence[str | Role]
     add_columns: bool | None = None
     log: str | None = None
+    request: Sequence[RequestFeature] | None = None
+
+    def _repr_html_(self) -> str:
+        return describe_service(_to_content(self), [])._repr_html_()
 
 
 @dataclass(frozen=True, kw_only=True)

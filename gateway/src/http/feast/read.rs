@@ -19,7 +19,12 @@ use crate::{
     lookup::assemble::ValueStatus,
 };
 use axum::{body::Body, http::StatusCode};
-use proto::{name::Name, reason::ErrorReason, types::ScalarType};
+use prost::Message as _;
+use proto::{
+    name::Name,
+    reason::ErrorReason,
+    types::{FeatureType, ScalarType},
+};
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::{
@@ -51,6 +56,17 @@ struct FeastColumn {
     event_timestamps: Vec<String>,
 }
 
+impl FeastColumn {
+    /// Repeats the one row of a view without an entity.
+    fn repeat(self, count: usize) -> Self {
+        Self {
+            values: self.values.into_iter().cycle().take(count).collect(),
+            statuses: self.statuses.repeat(count),
+            event_timestamps: self.event_timestamps.into_iter().cycle().take(count).collect(),
+        }
+    }
+}
+
 /// One feature that the request selects.
 struct RequestedFeature {
     view: Arc<GatewayView>,
@@ -59,7 +75,7 @@ struct RequestedFeature {
     /// the names of their own registry.
     view_name: String,
     feature_name: String,
-    /// Set in a service with roles, which no list of features can replace.
+    /// Set in a service with roles or request features, which no list of features can replace.
     service: Option<Name>,
 }
 
@@ -101,14 +117,15 @@ fn service_features(
         let message = format!("Feature service {name} does not exist in project {}", project.name);
         FeastError::feast(StatusCode::NOT_FOUND, "FeatureServiceNotFoundException", message)
     })?;
-    let has_roles = columns.iter().any(|column| column.view.role.is_some());
+    let is_whole =
+        columns.iter().any(|column| column.view.role.is_some() || column.view.is_request());
     let column = |column: &crate::catalog::GatewayServiceColumn| {
         let feature = &column.view.features[usize::from(column.feature.0)].name;
         RequestedFeature {
             view: Arc::clone(&column.view),
             feature: feature.clone(),
             view_name: column.view.role.as_ref().unwrap_or(&column.view.name).to_string(),
-            service: has_roles.then(|| service.clone()),
+            service: is_whole.then(|| service.clone()),
             feature_name: column.label.rsplit(':').next().unwrap_or_default().to_owned(),
         }
     };
@@ -205,6 +222,7 @@ struct RequestedKey {
     /// The name in the response.
     name: String,
     values: Vec<Value>,
+    is_request_feature: bool,
 }
 
 impl RequestedEntities {
@@ -216,20 +234,27 @@ impl RequestedEntities {
         entities: Vec<(String, Vec<Value>)>,
         compat: FeastCompatibility,
     ) -> Result<Self, FeastError> {
-        let row_count = entities.first().map_or(0, |(_, values)| values.len());
+        let needs_keys = features.iter().any(|feature| !feature.view.entity.keys.is_empty());
+        let row_count =
+            entities.first().map_or(usize::from(!needs_keys), |(_, values)| values.len());
         if entities.iter().any(|(_, values)| values.len() != row_count) {
             return Err(FeastError::caller("All entity rows must have the same columns."));
         }
         let mut columns = BTreeMap::new();
         for (name, values) in entities {
-            let Some(key) = find_key(project, features, &name) else {
+            let request_feature = find_request_feature(features, &name);
+            let Some(key) = request_feature.as_ref().or_else(|| find_key(project, features, &name))
+            else {
                 continue;
             };
-            let converted =
-                values.iter().map(|given| convert_key(key.name.as_str(), given, key.ty, compat));
+            let converted = values.iter().map(|given| match given {
+                Value::Null if request_feature.is_some() => Ok(Value::Null),
+                _ => convert_key(key.name.as_str(), given, key.ty, compat),
+            });
             let is_name_of_key = Name::from_foreign(&name) == key.name;
             let requested_key = RequestedKey {
                 ty: key.ty,
+                is_request_feature: request_feature.is_some(),
                 values: converted.collect::<Result<_, _>>()?,
                 name: if is_name_of_key { name } else { key.name.to_string() },
             };
@@ -290,6 +315,16 @@ fn find_key<'a>(
     keys.find(|key| key.name == name).or_else(key_of_entity)
 }
 
+/// Feast's clients give request data among the entities.
+fn find_request_feature(features: &[RequestedFeature], given_name: &str) -> Option<GatewayJoinKey> {
+    let name = Name::from_foreign(given_name);
+    let view = &features.iter().find(|it| it.view.is_request())?.view;
+    match view.schema.columns()[view.features.iter().position(|it| it.name == name)?].ty {
+        FeatureType::Scalar(ty) => Some(GatewayJoinKey { name, ty }),
+        FeatureType::List(_) | FeatureType::Vector(..) => None,
+    }
+}
+
 fn convert_key(
     name: &str,
     given: &Value,
@@ -342,8 +377,16 @@ async fn look_up(
     let response = gateway.lookup(&call.caller, &request, None).await?;
     let response = response.decode();
     // Each number becomes a JSON value of 32 bytes before it becomes text.
-    let _memory = gateway.count_conversion(estimate_converted_bytes(&response, 16, 10))?;
-    response.columns.iter().map(|column| convert_column(column, &response, call.compat)).collect()
+    let shared = response.columns.iter().filter(|column| column.shared);
+    let repeated_bytes =
+        shared.map(|column| (10 * column.encoded_len() + 80) * keys.row_count).sum::<usize>();
+    let _memory =
+        gateway.count_conversion(estimate_converted_bytes(&response, 16, 10) + repeated_bytes)?;
+    let convert = |column: &packed::Column| {
+        let converted = convert_column(column, &response, call.compat)?;
+        Ok(if column.shared { converted.repeat(keys.row_count) } else { converted })
+    };
+    response.columns.iter().map(convert).collect()
 }
 
 fn convert_column(
@@ -351,7 +394,7 @@ fn convert_column(
     response: &packed::LookupResponse,
     compat: FeastCompatibility,
 ) -> Result<FeastColumn, FeastError> {
-    let row_count = response.row_count as usize;
+    let row_count = if column.shared { 1 } else { response.row_count as usize };
     let array_index = |index: u32| (index as usize).checked_sub(1);
     let bytes = array_index(column.statuses).map(|index| &*response.statuses[index]);
     let statuses = match bytes {
@@ -423,7 +466,12 @@ fn build_response(
         statuses: vec![status; row_count],
         event_timestamps: vec![NO_EVENT_TIME.to_owned(); row_count],
     };
-    for key in keys.columns.into_values() {
+    // A request feature is among the features already.
+    for key in keys
+        .columns
+        .into_values()
+        .filter(|key| !key.is_request_feature || !names.contains(&key.name))
+    {
         response.metadata.feature_names.push(key.name);
         response.results.push(constant_column("PRESENT", key.values));
     }

@@ -206,6 +206,9 @@ impl<'a> ColumnEncoder<'a> {
                 let length = cells.iter().map(|cell| cell.len() + 2).sum();
                 self.put_column(out, indexes, length, |out| {
                     cells.iter().for_each(|cell| put_bytes(field, cell, out));
+                    if self.include_name {
+                        out.extend_from_slice(&self.column.encoding.categories);
+                    }
                 });
             }
             ValueEncoding::Lists(scalar) => {

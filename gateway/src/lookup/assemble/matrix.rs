@@ -105,7 +105,7 @@ fn fill_matrix<'a, N: MatrixNumber>(
 impl ColumnSource<'_> {
     fn fill<N: MatrixNumber>(&self, matrix: &mut [N::Bytes], row_length: usize) {
         let numbers = &mut matrix[self.column.element_range.start..];
-        match self.column.format {
+        match &self.column.format {
             NumberFormat::Bool => {
                 self.convert(numbers, row_length, |[byte]| N::from_integer(byte.into()));
             }
@@ -129,6 +129,20 @@ impl ColumnSource<'_> {
             NumberFormat::Float64AsFloat32 => self.convert(numbers, row_length, |bytes| {
                 N::from_float((f64::from_le_bytes(bytes) as f32).into())
             }),
+            NumberFormat::Timestamp => self.convert(numbers, row_length, |bytes| {
+                N::from_float(i64::from_le_bytes(bytes) as f64 / 1e6)
+            }),
+            NumberFormat::Category(codes) => {
+                for (rows, staging) in &self.view.rows_by_node {
+                    for (staged_row, row) in rows.iter().enumerate() {
+                        let code = staging
+                            .value(staged_row, &self.column.staged)
+                            .and_then(|text| codes.get(text));
+                        numbers[*row as usize * row_length] =
+                            code.map_or(N::MISSING, |code| N::from_integer(*code));
+                    }
+                }
+            }
         }
         for (row, status) in self.statuses.iter().enumerate() {
             if !has_value(*status) {
@@ -149,7 +163,7 @@ impl ColumnSource<'_> {
         for (rows, staging) in &self.view.rows_by_node {
             let staged_rows = staging.fixed_bytes().chunks_exact(staging.layout().row_bytes());
             for (bytes, row) in staged_rows.zip(*rows) {
-                let (values, _) = bytes[self.column.staged_offset..].as_chunks::<WIDTH>();
+                let (values, _) = bytes[self.column.staged.offset..].as_chunks::<WIDTH>();
                 let targets = &mut numbers[*row as usize * row_length..][..length];
                 for (target, value) in targets.iter_mut().zip(values) {
                     *target = convert(*value);

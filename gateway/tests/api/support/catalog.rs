@@ -72,6 +72,7 @@ pub fn view(
     let features: Vec<GatewayFeature> = definitions
         .iter()
         .map(|feature| GatewayFeature {
+            categories: Vec::new(),
             name: name(feature.name),
             default: feature.default.as_ref().map(|value| value.encode(feature.ty).unwrap()),
             has_default_for_null: false,
@@ -79,6 +80,7 @@ pub fn view(
         })
         .collect();
     GatewayView {
+        definition: ViewId(id),
         id: ViewId(id),
         generations: Default::default(),
         role: None,
@@ -104,6 +106,7 @@ pub fn catalog(
     services: &[(&str, &[&str])],
 ) -> GatewayCatalog {
     let mut project = GatewayProject {
+        removed_views: Vec::new(),
         id: ProjectId(1),
         name: name("shop"),
         quota: Quota::default(),

@@ -278,6 +278,7 @@ impl GatewayHarness {
         let (readiness, readiness_receiver) = watch::channel(Readiness::Ready);
         let gateway = Arc::new(Gateway::new(GatewayDependencies {
             lookup_log: None,
+            lookup_counts: Arc::default(),
             region: "eu".into(),
             catalogs: catalogs.subscribe(),
             replicas: Arc::clone(&rows) as Arc<dyn gateway::lookup::fetch::ReplicaReader>,

@@ -56,7 +56,7 @@ fn append_key(column: &dyn Array, row: usize, key: &mut Vec<u8>) {
 }
 
 /// The newest erasure of each erased key.
-pub(super) struct Erasures {
+pub(crate) struct Erasures {
     key_count: usize,
     versions: BTreeMap<u128, Version>,
 }
@@ -98,15 +98,29 @@ struct FoldedRow {
     version: Version,
     known_micros: i64,
     value_region: Option<i32>,
-    is_erasure: bool,
+    /// An erasure always is.
+    is_needed: bool,
     features: FeatureSet,
     file: usize,
     row: usize,
 }
 
+/// A row that decides the values of some features.
+pub(crate) struct Winner {
+    pub file: usize,
+    pub row: usize,
+    features: FeatureSet,
+}
+
+impl Winner {
+    pub fn decides(&self, feature: usize) -> bool {
+        self.features[feature / 64] & 1 << (feature % 64) != 0
+    }
+}
+
 /// Finds the rows of some files that still decide a value: the winner of each cell, and the last deletion.
 /// If the rows of all keys do not fit in memory, it takes several passes over the files.
-pub(super) struct Fold {
+pub(crate) struct Fold {
     key_count: usize,
     /// The index of each feature, by the name of its column. Features are the last columns.
     features: BTreeMap<String, usize>,
@@ -168,7 +182,7 @@ impl Fold {
                     version,
                     known_micros: known_times[row],
                     value_region: value_regions.is_valid(row).then(|| value_regions.value(row)),
-                    is_erasure: erased.value(row),
+                    is_needed: erased.value(row),
                     features: self.find_set_features(batch, row),
                     file,
                     row: first_row + row,
@@ -192,29 +206,48 @@ impl Fold {
     }
 
     pub fn end_pass(mut self) -> Self {
+        for row in self.decide_rows().iter().filter(|row| !row.is_needed) {
+            self.remaining[row.file].set_bit(row.row, false);
+            self.last_replacement_micros = self.last_replacement_micros.max(Some(row.known_micros));
+        }
+        self
+    }
+
+    /// Ends a pass, and returns its rows that decide a value, in the order of the files.
+    pub fn take_winners(&mut self) -> Vec<Winner> {
+        let rows =
+            self.decide_rows().into_iter().filter(|row| row.features.iter().any(|bits| *bits != 0));
+        let mut winners = Vec::from_iter(rows.map(|it| Winner {
+            file: it.file,
+            row: it.row,
+            features: it.features,
+        }));
+        winners.sort_unstable_by_key(|it| (it.file, it.row));
+        winners
+    }
+
+    /// Leaves each row of the pass the features that it decides, and gives it the last known time of its key.
+    fn decide_rows(&mut self) -> Vec<FoldedRow> {
         let mut rows = mem::take(&mut self.rows);
         rows.sort_unstable_by_key(|row| (row.group, Reverse(row.version), row.known_micros));
-        for group in rows.chunk_by(|one, other| one.group == other.group) {
+        for group in rows.chunk_by_mut(|one, other| one.group == other.group) {
             let (mut decided, mut is_deleted) = (BTreeMap::<Option<i32>, FeatureSet>::new(), false);
-            let last_known_micros = group.iter().map(|row| row.known_micros).max();
+            let last_known_micros = group.iter().map(|row| row.known_micros).max().unwrap_or(0);
             for row in group {
                 let decided = decided
                     .entry(row.value_region)
                     .or_insert_with(|| smallvec![0; row.features.len()]);
-                let mut is_winner = row.version.3;
-                for (decided, set) in decided.iter_mut().zip(&row.features) {
-                    is_winner |= set & !*decided != 0;
-                    *decided |= set;
+                row.is_needed |= row.version.3 && !is_deleted;
+                for (decided, set) in decided.iter_mut().zip(&mut row.features) {
+                    *set &= if is_deleted { 0 } else { !*decided };
+                    *decided |= *set;
+                    row.is_needed |= *set != 0;
                 }
-                if (is_deleted || !is_winner) && !row.is_erasure {
-                    self.remaining[row.file].set_bit(row.row, false);
-                    self.last_replacement_micros =
-                        self.last_replacement_micros.max(last_known_micros);
-                }
+                row.known_micros = last_known_micros;
                 is_deleted |= row.version.3;
             }
         }
-        self
+        rows
     }
 
     /// From this known time on, the remaining rows give the same values as all rows. `None` if all remain.

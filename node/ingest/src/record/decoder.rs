@@ -224,7 +224,8 @@ impl RecordDecoder {
         if follows_event {
             return Err(SkipReason::AfterDeletion.into());
         }
-        if self.tombstones == TombstoneHandling::Ignore {
+        // No Kafka key stands for the one row of a view without an entity.
+        if self.tombstones == TombstoneHandling::Ignore || self.mapping.keys.is_empty() {
             return Err(SkipReason::Tombstone.into());
         }
         let check = self.key_check();

@@ -89,6 +89,18 @@ fn join_key_can_be_the_key_of_the_record() {
 }
 
 #[test]
+fn view_without_an_entity_takes_each_record_and_no_tombstone() {
+    let (recording, settings) = (Recording::parse(""), SourceSettings::default());
+    let mut global = view("unused", &[("country", "string")]);
+    global.keys.clear();
+    let mut topic = RecordedTopic::new(&recording, &settings, global, &ViewMapping::default());
+    let written = topic.explain(&record(Some(b"1"), Some(br#"{"country": "France"}"#))).result;
+    assert_eq!(written["write"]["country"], "France", "{written}");
+    let skipped = topic.explain(&record(Some(b"1"), None)).result;
+    assert_eq!(skipped, json!({ "skip": SkipReason::Tombstone.to_string() }));
+}
+
+#[test]
 fn tombstone_deletes_the_row_of_its_key() {
     let deletion = json!({ "customer_id": 17850, "event_time": "2026-11-20T10:00:00Z" });
     let value = br#"{"user": {"id": 17850}, "ts": 1795168800000, "country": "France"}"#;

@@ -2,6 +2,7 @@
 //! versions, so they reach all replicas and all regions.
 
 mod row_routing;
+pub mod view_rows;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -119,7 +120,8 @@ impl RestoreWriter {
             let (project_rows, others) =
                 remaining.into_iter().partition(|(row_project, _)| *row_project == project);
             remaining = others;
-            self.write_project(project, project_rows).await?;
+            self.write_project(project, project_rows.into_iter().map(|(_, row)| row).collect())
+                .await?;
         }
         Ok(count)
     }
@@ -127,7 +129,7 @@ impl RestoreWriter {
     async fn write_project(
         &self,
         project: ProjectId,
-        rows: Vec<(ProjectId, RoutedRow)>,
+        rows: Vec<RoutedRow>,
     ) -> Result<(), ApiError> {
         let now = self.clock.now();
         let batch = WriteBatch {
@@ -140,7 +142,7 @@ impl RestoreWriter {
             deadline: Deadline(now.monotonic_micros() + WRITE_TIMEOUT.as_micros() as u64),
             trace: None,
             reader: None,
-            parts: group(rows.into_iter().map(|(_, row)| row).collect()),
+            parts: group(rows),
         };
         let outcome = self.writer.write(Arc::new(batch)).await;
         outcome.parts.into_iter().try_for_each(check_outcome)
@@ -161,7 +163,7 @@ fn check_outcome(part: WritePartOutcome) -> Result<(), ApiError> {
             Err(ApiError { retry_after, ..error.into() })
         }
         WritePartOutcome::Unknown => {
-            let message = "rows of the backup were not durable in time; send them again";
+            let message = "restored rows were not durable in time; send them again";
             Err(ApiError::new(ErrorReason::Deadline, message))
         }
     }

@@ -214,10 +214,8 @@ fn admit_row(
         (OrderBy::EventTime, RowChange::Erase) => {
             WriteOrder::AfterWriteTime(context.catalog.max_future() + context.catalog.max_offset())
         }
-        (
-            OrderBy::EventTime,
-            RowChange::Set(_) | RowChange::Replace(_) | RowChange::Delete | RowChange::Restore(_),
-        ) => WriteOrder::EventTime,
+        (OrderBy::EventTime, RowChange::Set(_) | RowChange::Replace(_) | RowChange::Delete)
+        | (_, RowChange::Restore(_)) => WriteOrder::EventTime,
         (OrderBy::WriteTime, _) => WriteOrder::WriteTime,
     };
     let mut version = new_version(row, order, context);
@@ -242,7 +240,18 @@ fn admit_row(
     let (mut records, mut effect) = match encode_new_row(row, view, version, current_rows)? {
         Some(record) => (smallvec![record], SERVED),
         None => {
-            let sent = to_row(row, view, version, context.value_region)?;
+            let mut sent = to_row(row, view, version, context.value_region)?;
+            if matches!(row.change, RowChange::Restore(_))
+                && sent.newest_write_time() == UNKNOWN_WRITE_TIME
+            {
+                sent = remove_erased_cells(
+                    row,
+                    view,
+                    sent.map_regions(|_| context.region),
+                    context.catalog,
+                    current_rows,
+                )?;
+            }
             let current = read_merged_row(row, view, &sent, current_rows)?;
             let is_purged = is_dated_by_offset && version.event_time < view.view.expiry_watermark;
             match order_by_offset(row, order, version, sent, current.as_ref()) {
@@ -267,6 +276,33 @@ fn admit_row(
         effect = RowEffect::Expired;
     }
     Ok(AdmittedRow { row: PreparedRow { records, order }, effect, max_write_time })
+}
+
+/// The restore of a view must not bring back a key that was erased in another generation.
+fn remove_erased_cells(
+    row: &WriteRow,
+    view: &CatalogView,
+    mut sent: Row,
+    catalog: &Catalog,
+    current_rows: &impl CurrentRows,
+) -> Result<Row, RequestError> {
+    let generations = catalog.registry().generations.get(&view.definition.id);
+    for generation in generations.into_iter().flat_map(|it| it.stored()) {
+        let key = IndexedRowKey {
+            view: generation,
+            hash: row.hash.with_view(generation),
+            key: row.key.as_bytes(),
+        };
+        if matches!(current_rows.known_state(key), KnownRowState::Other)
+            && let Some(record) = current_rows.read(key)?
+            && let Ok(record) = RecordView::parse(&record)
+            && let Some(deletion) = record.deletion()
+            && (record.is_erasure() || catalog.is_dated_as_erasure(deletion))
+        {
+            sent.drop_expired(deletion.event_time);
+        }
+    }
+    Ok(sent)
 }
 
 /// Reads the row that `sent` is merged with, if there is one and it matters.

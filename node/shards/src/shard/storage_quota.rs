@@ -16,7 +16,7 @@ use store::{StorageUsage, Store};
 /// The stored rows and bytes of projects.
 pub type ProjectUsageMap = BTreeMap<ProjectId, StorageUsage>;
 
-/// Measures what each project stores in these shards. Rows of removed views do not count.
+/// Measures what each project stores in these shards. Removed views count until their rows are dropped.
 pub fn measure_projects(
     store: &Store,
     catalog: &Catalog,
@@ -105,7 +105,7 @@ impl StorageLimit {
             Self::Bytes(limit) => (limit, "bytes", "its writes are refused, except deletions"),
         };
         format!(
-            "project {project} has reached its quota of {limit} stored {unit}: {effect}; remove views, shorten their ttl and purge_after, or raise the quota with `atoll quota set`"
+            "project {project} has reached its quota of {limit} stored {unit}: {effect}; remove and purge views, shorten their ttl and purge_after, or raise the quota with `atoll quota set`"
         )
     }
 }

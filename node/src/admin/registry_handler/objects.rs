@@ -6,7 +6,7 @@ use proto::{
 };
 use registry::{
     Registry,
-    definition::{EntityDefinition, ServiceDefinition, ViewDefinition},
+    definition::{EntityDefinition, RequestFeature, ServiceDefinition, ViewDefinition},
     object::ObjectRevisions,
     reference::FeatureReference,
     source::SourceDefinition,
@@ -109,7 +109,11 @@ impl ProjectContext<'_> {
             since: view.revisions,
             read_by: self.registry.readers(view.id),
         };
-        let mut summary = format!("{} features of {}", view.features.len(), definition.entity);
+        let mut summary = format!(
+            "{} features of {}",
+            view.features.len(),
+            definition.entity.as_ref().map_or("no entity", Name::as_str)
+        );
         if let count @ 1.. = view.features.iter().filter(|it| it.deprecated).count() {
             summary += &format!(", {count} deprecated");
         }
@@ -126,11 +130,13 @@ impl ProjectContext<'_> {
             since: service.revisions,
             read_by: Vec::new(),
         };
-        let summary = format!("{} columns", service.columns.len());
+        let summary = format!("{} columns", service.columns.len() + service.request.len());
         let summary = with_owner(summary, &service.info.owner);
         let columns = self.registry.column_references(&service.columns);
+        let request =
+            service.request.iter().map(|it| format!("{}:{}", RequestFeature::PREFIX, it.name));
         Some(v1::RegistryObject {
-            columns: columns.iter().map(FeatureReference::without_role).collect(),
+            columns: columns.iter().map(FeatureReference::without_role).chain(request).collect(),
             ..description.into_object(definition, summary)
         })
     }

@@ -100,16 +100,11 @@ impl PlanDraft {
         action: DefinitionAction,
         object: String,
     ) -> &mut RegistryChange {
-        self.plan.changes.push(RegistryChange {
-            project: self.registry.projects[&project].clone(),
+        self.plan.changes.push(RegistryChange::new(
+            self.registry.projects[&project].clone(),
             action,
             object,
-            field: String::new(),
-            from: None,
-            to: None,
-            breaks_readers: false,
-            read_by: Vec::new(),
-        });
+        ));
         self.plan.changes.last_mut().expect("a change was just pushed")
     }
 

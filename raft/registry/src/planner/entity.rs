@@ -4,7 +4,7 @@ use super::{
     super::{
         definition::{DefinitionFile, EntityDefinition},
         plan::DefinitionAction,
-        state::{Entity, JoinKey},
+        state::{Entity, JoinKey, NO_ENTITY},
     },
     draft::{ObjectInfoInput, PlanDraft, new_object_info},
 };
@@ -12,6 +12,7 @@ use proto::{
     id::{EntityId, ProjectId},
     name::Name,
     reason::ErrorReason,
+    shard::EntityDistribution,
 };
 use std::sync::Arc;
 
@@ -28,6 +29,27 @@ impl PlanDraft {
                 Some(present) => self.compare_entity(&present, definition, &object),
             }
         }
+    }
+
+    /// Every lookup of its views reads the same row, so that is on every node.
+    pub(super) fn find_or_create_no_entity(&mut self, project: ProjectId) -> Arc<Entity> {
+        if let Some(entity) = self.registry.entity(project, NO_ENTITY) {
+            return Arc::clone(entity);
+        }
+        let id = self.registry.next_ids.entity;
+        self.registry.next_ids.entity = EntityId(id.0 + 1);
+        let entity = Arc::new(Entity {
+            id,
+            project,
+            name: Name::new(NO_ENTITY).expect("it is a valid name"),
+            keys: Vec::new(),
+            shard_by: Vec::new(),
+            distribution: EntityDistribution::EveryNode,
+            info: Default::default(),
+            revisions: Default::default(),
+        });
+        self.registry.entities.insert(id, Arc::clone(&entity));
+        entity
     }
 
     fn create_entity(&mut self, project: ProjectId, definition: &EntityDefinition, object: String) {
@@ -113,8 +135,8 @@ fn describe_keys(entity: &Entity) -> String {
         .map(|index| entity.keys[usize::from(*index)].name.as_str())
         .collect();
     let copies = match entity.distribution {
-        proto::shard::EntityDistribution::Sharded => format!("sharded by {}", shard_by.join(", ")),
-        proto::shard::EntityDistribution::EveryNode => "on every node".to_owned(),
+        EntityDistribution::Sharded => format!("sharded by {}", shard_by.join(", ")),
+        EntityDistribution::EveryNode => "on every node".to_owned(),
     };
     format!("{}; {copies}", keys.join(", "))
 }

@@ -5,7 +5,7 @@ use super::{
     super::{
         definition::{FeatureDefinition, ViewDefinition},
         literal::Literal,
-        plan::{DefinitionAction, OmittedObjects},
+        plan::{DefinitionAction, OmittedObjects, shorten_list},
         schema::MAX_FORMER_NAMES,
         state::{Feature, View, feature_id},
         validate,
@@ -243,6 +243,7 @@ impl PlanDraft {
             feature.types.push((next_schema, definition.ty));
         }
         self.alter_default(view.project, &mut feature, definition, &label);
+        self.alter_categories(view, &mut feature, definition, object);
         let description = self.resolve_setting(
             definition.description.as_ref(),
             &feature.description,
@@ -290,6 +291,37 @@ impl PlanDraft {
             self.resolve_setting(definition.default_for_null.as_ref(), &present, false);
         let (from, to) = (present.to_string(), feature.default_for_null.to_string());
         self.add_setting_change(project, label, "default_for_null", from, to);
+    }
+
+    /// Models know a category by its index, so categories are only added, and at the end. A rollback keeps them.
+    fn alter_categories(
+        &mut self,
+        view: &View,
+        feature: &mut Feature,
+        definition: &FeatureDefinition,
+        object: &str,
+    ) {
+        let Some(categories) = definition.categories.as_ref().filter(|it| {
+            **it != feature.categories && self.omitted_objects != OmittedObjects::Deprecate
+        }) else {
+            return;
+        };
+        let Some(added) = categories.strip_prefix(&feature.categories[..]) else {
+            let reason = format!(
+                "models know the categories of {} by their positions, so new ones can only be added at the end",
+                feature.name
+            );
+            return self.require_new_version(view, object, reason);
+        };
+        let read_by = self.readers_of(view, feature);
+        let change = self.add_change(
+            view.project,
+            DefinitionAction::Alter,
+            feature_label(object, &feature.name),
+        );
+        (change.field, change.to, change.read_by) =
+            ("new categories".to_owned(), Some(shorten_list(&added.join(", "))), read_by);
+        feature.categories.clone_from(categories);
     }
 
     /// The services that read a feature before the plan.
@@ -360,6 +392,7 @@ pub(super) fn new_feature(definition: &FeatureDefinition, schema: SchemaVersion)
         combine: definition.combine.unwrap_or_default(),
         default: definition.default.clone().filter(|default| *default != Literal::Null),
         default_for_null: definition.default_for_null.unwrap_or_default(),
+        categories: definition.categories.clone().unwrap_or_default(),
         deprecated: definition.deprecated.unwrap_or_default(),
         is_omitted: false,
         description: definition.description.clone().unwrap_or_default(),

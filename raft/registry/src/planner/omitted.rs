@@ -119,7 +119,7 @@ impl PlanDraft {
             .registry
             .entities
             .values()
-            .filter(|entity| entity.project == project)
+            .filter(|entity| entity.project == project && entity.declared_name().is_some())
             .cloned()
             .collect();
         for entity in entities {

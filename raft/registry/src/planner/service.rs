@@ -7,7 +7,7 @@
 
 use super::{
     super::{
-        definition::{DefinitionFile, ServiceDefinition},
+        definition::{DefinitionFile, RequestFeature, ServiceDefinition},
         plan::{DefinitionAction, OmittedObjects, shorten_list},
         reference::FeatureReference,
         state::{Service, ServiceColumn},
@@ -72,12 +72,55 @@ impl PlanDraft {
             present.log.to_string(),
             log.to_string(),
         );
-        if (&info, log) == (&present.info, present.log) {
+        let request = self.merge_request_features(present, definition, object);
+        if (&info, log, &request) == (&present.info, present.log, &present.request) {
             return Arc::clone(present);
         }
-        let service = Arc::new(Service { info, log, ..Service::clone(present) });
+        let service = Arc::new(Service { info, log, request, ..Service::clone(present) });
         self.registry.services.insert(present.id, Arc::clone(&service));
         service
+    }
+
+    /// Request features are columns too, so they never change, except that they can get more categories.
+    fn merge_request_features(
+        &mut self,
+        present: &Service,
+        definition: &ServiceDefinition,
+        object: &str,
+    ) -> Vec<RequestFeature> {
+        let (old, new) = (&present.request, &definition.request);
+        let continues = |(old, new): (&RequestFeature, &RequestFeature)| {
+            (&old.name, old.ty) == (&new.name, new.ty)
+                && new.categories().starts_with(old.categories())
+        };
+        let describe = |features: &[RequestFeature]| {
+            let describe = |it: &RequestFeature| match it.categories().len() {
+                0 => format!("{} {}", it.name, it.ty.as_str()),
+                count => format!("{} with {count} categories", it.name),
+            };
+            Vec::from_iter(features.iter().map(describe)).join(", ")
+        };
+        if old.len() == new.len() && old.iter().zip(new).all(continues) {
+            self.add_setting_change(
+                present.project,
+                object,
+                "request",
+                describe(old),
+                describe(new),
+            );
+            return new.clone();
+        }
+        // A rollback keeps the categories that were added since.
+        let is_earlier = old.len() == new.len() && new.iter().zip(old).all(continues);
+        if !is_earlier || self.omitted_objects != OmittedObjects::Deprecate {
+            let message = format!(
+                "the request features of {object} are [{}] and never change, so that a model gets what it was trained \
+                 on; only categories can be added at the end. Define a service with another name",
+                describe(old)
+            );
+            self.refuse(ErrorReason::IncompatibleChange, object, message);
+        }
+        old.clone()
     }
 
     fn create_service(
@@ -101,7 +144,9 @@ impl PlanDraft {
                 column.view.version.filter(|_| version_counts[&column.view.name] > 1);
             column.to_string()
         });
-        let names = Vec::from_iter(names).join(", ");
+        let request =
+            definition.request.iter().map(|it| format!("{}:{}", RequestFeature::PREFIX, it.name));
+        let names = Vec::from_iter(names.chain(request)).join(", ");
         self.add_change(project, DefinitionAction::Create, object).to = Some(names);
         let references = definition.features.clone();
         let service = Service {
@@ -111,6 +156,7 @@ impl PlanDraft {
             references,
             columns,
             types,
+            request: definition.request.clone(),
             log: definition.log.unwrap_or_default(),
             info: new_object_info(object_info_input(definition)),
             revisions: Default::default(),
@@ -235,11 +281,19 @@ impl PlanDraft {
             if old_rows != new_rows {
                 difference.retyped.push(format!("{name} from {old_rows} to {new_rows}"));
             }
+            let [old_categories, new_categories] =
+                [column, new].map(|it| &self.registry.feature_of(it).categories);
+            let is_rollback = self.omitted_objects == OmittedObjects::Deprecate
+                && old_categories.starts_with(new_categories);
+            if !new_categories.starts_with(old_categories) && !is_rollback {
+                difference.retyped.push(format!("the categories of {name}"));
+            }
             columns.push(new.clone());
         }
         let is_new = |name: &str| requested_by_name.contains_key(name);
         let added = names.iter().zip(requested).filter(|(name, _)| is_new(name.as_str()));
-        if can_add {
+        // New columns would move the request features.
+        if can_add && present.request.is_empty() {
             columns.extend(added.map(|(_, column)| column.clone()));
         } else {
             difference.added = added.map(|(name, _)| name.clone()).collect();
@@ -298,14 +352,44 @@ impl PlanDraft {
                 columns.push(column);
             }
         }
-        if columns.len() > FEATURES_PER_LOOKUP {
+        self.check_request_names(&definition.request, &columns)
+            .map_err(|error| RequestError { field: object.to_owned(), ..error })?;
+        if columns.len() + definition.request.len() > FEATURES_PER_LOOKUP {
             let message = format!(
                 "{object} has {} columns and a lookup returns at most {FEATURES_PER_LOOKUP}; split it",
-                columns.len()
+                columns.len() + definition.request.len()
             );
             return Err(RequestError::for_field(ErrorReason::InvalidDefinition, object, message));
         }
         Ok(columns)
+    }
+
+    /// A request feature may be a join key too, if it has its type.
+    fn check_request_names(
+        &self,
+        request: &[RequestFeature],
+        columns: &[ServiceColumn],
+    ) -> Result<(), RequestError> {
+        let refuse = |message| Err(RequestError::new(ErrorReason::InvalidDefinition, message));
+        for column in columns.iter().take_while(|_| !request.is_empty()) {
+            let name = self.registry.column_name(column);
+            if name.split(':').next() == Some(RequestFeature::PREFIX) {
+                return refuse(format!(
+                    "{name} would look like a request feature; read its view under another name, with `as`"
+                ));
+            }
+            for key in &self.registry.entities[&self.registry.views[&column.view].entity].keys {
+                let key_name =
+                    column.role.as_ref().map_or(&key.name, |role| role.key_name(&key.name));
+                if request.iter().any(|it| it.name == *key_name && it.ty != key.ty) {
+                    return refuse(format!(
+                        "{key_name} is a join key of type {}; give the request feature that type, or another name",
+                        key.ty.as_str()
+                    ));
+                }
+            }
+        }
+        Ok(())
     }
 
     fn column_names(&self, columns: &[ServiceColumn]) -> Vec<String> {

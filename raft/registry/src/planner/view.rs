@@ -35,9 +35,7 @@ impl PlanDraft {
             if !self.register_object(project, &object) {
                 continue;
             }
-            let Some(entity) = self.registry.entity(project, definition.entity.as_str()).cloned()
-            else {
-                self.refuse_entity(project, &definition.entity, &object);
+            let Some(entity) = self.resolve_entity(project, definition, &object) else {
                 continue;
             };
             let mut names = definition
@@ -96,14 +94,26 @@ impl PlanDraft {
         }
     }
 
-    fn refuse_entity(&mut self, project: ProjectId, entity: &Name, object: &str) {
-        let entities = self.registry.entities.values();
-        let names =
-            entities.filter(|other| other.project == project).map(|other| other.name.as_str());
+    /// Refuses the view if its entity does not exist.
+    fn resolve_entity(
+        &mut self,
+        project: ProjectId,
+        definition: &ViewDefinition,
+        object: &str,
+    ) -> Option<Arc<Entity>> {
+        let Some(entity) = &definition.entity else {
+            return Some(self.find_or_create_no_entity(project));
+        };
+        if let Some(found) = self.registry.entity(project, entity.as_str()) {
+            return Some(Arc::clone(found));
+        }
+        let entities = self.registry.entities.values().filter(|other| other.project == project);
+        let names = entities.filter_map(|other| other.declared_name()).map(Name::as_str);
         let hint = suggestion::suggest_names(entity.as_str(), names, "entities");
         let message =
             format!("{object} names entity {entity}, which does not exist; define it ({hint})");
         self.refuse(ErrorReason::UnknownEntity, object, message);
+        None
     }
 
     fn create_view(
@@ -140,15 +150,21 @@ impl PlanDraft {
             settings,
             revisions: Default::default(),
         };
-        // A view that is restored gets a new id: its rows were removed with the old one.
+        // A rollback has brought back the views that still had their rows.
+        let mut removed = self.registry.removed_views.values();
+        let has_kept_rows =
+            removed.any(|it| (it.view.project, it.view.label()) == (view.project, view.label()));
         let rows_note = match self.omitted_objects {
             OmittedObjects::Deprecate => "; without the rows that it had",
+            _ if has_kept_rows => {
+                "; EMPTY and without a history: to get those of the removed view back, use `atoll registry rollback` instead"
+            }
             OmittedObjects::Keep | OmittedObjects::Remove => "",
         };
         let summary = format!(
             "{} features of {}, ttl {}{rows_note}",
             view.features.len(),
-            entity.name,
+            describe_entity(entity),
             view.settings.ttl
         );
         self.add_change(entity.project, DefinitionAction::Create, object).to = Some(summary);
@@ -203,11 +219,14 @@ impl PlanDraft {
         object: &str,
     ) {
         if present.entity != entity.id {
-            let from = self.registry.entities[&present.entity].name.clone();
+            let (from, to) = (
+                describe_entity(&self.registry.entities[&present.entity]),
+                describe_entity(entity),
+            );
             self.require_new_version(
                 present,
                 object,
-                format!("its entity is {from} and the file asks for {}", entity.name),
+                format!("its entity is {from} and the file asks for {to}"),
             );
         }
         let order_by = self.resolve_fixed_setting(
@@ -369,6 +388,11 @@ impl PlanDraft {
         self.registry.residencies.insert(id, set);
         Ok(Some(id))
     }
+}
+
+/// A plan shows that a view lacks its `entity`, which may be a mistake.
+fn describe_entity(entity: &Entity) -> &str {
+    entity.declared_name().map_or("no entity (one row for everybody)", Name::as_str)
 }
 
 /// The version that each name of a view means.

@@ -129,7 +129,11 @@ fn errors_name_the_column_and_suggest_a_correction() {
         (11, 13),
         "did you mean every_node?",
     );
-    check(SHOP.replace("    entity: customer\n", ""), (17, 5), "field entity is missing");
+    check(
+        SHOP.replace("name: orders, type: int32", "name: orders"),
+        (19, 37),
+        "field type is missing",
+    );
     check(
         SHOP.replace("name: views,", "name: orders,"),
         (20, 9),

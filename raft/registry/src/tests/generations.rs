@@ -106,7 +106,7 @@ fn rows_are_kept_for_a_day_and_switches_as_long_as_the_history() {
 }
 
 #[test]
-fn new_feature_reaches_all_generations_and_a_removal_drops_them() {
+fn new_feature_reaches_all_generations_and_they_stay_for_a_day_after_a_removal() {
     let registry = &mut new_registry();
     replace(registry, DAY);
     apply(
@@ -118,6 +118,12 @@ fn new_feature_reaches_all_generations_and_a_removal_drops_them() {
     let catalog = Catalog::from_registry(registry, &Catalog::default());
     assert_eq!(Vec::from_iter(catalog.views().map(|it| it.view.features.len())), [2, 2]);
     apply_with(registry, DEFINITIONS.split_once("views").unwrap().0, true).unwrap();
+    assert_eq!(Registry::from_entries(&registry.entries()).unwrap(), *registry);
+    let drop_at_millis = registry.removed_views[&VIEW].drop_at_millis;
+    assert_eq!(registry.views_with_expired_generations(drop_at_millis - 1), []);
+    assert_eq!(Catalog::from_registry(registry, &catalog).views().count(), 2);
+    assert_eq!(registry.views_with_expired_generations(drop_at_millis), [VIEW]);
+    change(registry, drop_at_millis, GenerationChange::Expire).unwrap();
     let catalog = Catalog::from_registry(registry, &catalog);
     assert!(
         catalog.was_removed(ViewId(1))

@@ -45,6 +45,7 @@ fn apply_request(yaml: &str, prune: bool, breaking: BreakingChanges) -> Registry
         prune,
         expect_revision: None,
         breaking_changes: breaking,
+        keeps_removed_rows: true,
     }
 }
 
@@ -150,6 +151,7 @@ fn refusal_of_an_outdated_plan_lists_later_changes() {
         prune: false,
         expect_revision: Some(Revision(2)),
         breaking_changes: BreakingChanges::Allowed,
+        keeps_removed_rows: true,
     };
     let refusals = expect_refusal(&mut registry, request);
     assert_eq!(refusals[0].reason, ErrorReason::RevisionChanged);
@@ -238,20 +240,20 @@ fn rollback_removes_no_rows() {
 }
 
 #[test]
-fn rollback_restores_removed_views_without_their_rows() {
+fn rollback_restores_removed_views_with_their_rows() {
     let mut registry = shop_registry();
     let wider = SHOP.replace("services:", "      - { name: spend, type: float64 }\nservices:");
     apply(&mut registry, &wider).unwrap();
     apply_with(&mut registry, "project: shop\n", true).unwrap();
     let changes = roll_back(&mut registry, 3);
     let view = changes.iter().find(|change| change.starts_with("create view")).unwrap();
-    assert!(view.contains("without the rows that it had"), "{view}");
+    assert!(view.contains("with the rows that it had"), "{view}");
     let service = changes.last().unwrap();
     assert_eq!(
         service, "create service model_v1 (activity:orders, activity:views, activity:embedding)",
         "the service has the columns that the star selected then"
     );
-    assert_eq!(registry.views.keys().next(), Some(&ViewId(2)));
+    assert_eq!(registry.views.keys().next(), Some(&ViewId(1)));
     assert_eq!(registry.services.values().next().unwrap().references[0].to_string(), "activity:*");
 }
 

@@ -29,6 +29,7 @@ fn apply_request(yaml: &str, expect_revision: u64) -> RegistryRequest {
         prune: false,
         expect_revision: Some(Revision(expect_revision)),
         breaking_changes: BreakingChanges::Allowed,
+        keeps_removed_rows: true,
     }
 }
 

@@ -19,6 +19,7 @@ fn sample_requests() -> Vec<RegistryRequest> {
         prune,
         expect_revision: None,
         breaking_changes: BreakingChanges::Allowed,
+        keeps_removed_rows: true,
     };
     vec![
         apply(SHOP, false),
@@ -94,6 +95,7 @@ fn history_keeps_the_newest_revisions() {
             prune: false,
             expect_revision: None,
             breaking_changes: BreakingChanges::Allowed,
+            keeps_removed_rows: true,
         }));
         apply_changes(&mut entries, &before, &registry);
     }

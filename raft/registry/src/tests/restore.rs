@@ -116,6 +116,7 @@ fn restore_accepts_only_its_backup_and_ends_with_the_last_part() {
             prune: false,
             expect_revision: None,
             breaking_changes: BreakingChanges::Allowed,
+            keeps_removed_rows: true,
         })))
     };
     assert!(apply_now(&mut registry).unwrap_err().contains("0 of 3 parts"));

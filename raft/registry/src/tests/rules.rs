@@ -13,6 +13,7 @@ use crate::{
     quota::Quota,
     region::RegionState,
 };
+use proto::state_machine::StateMachine as _;
 use proto::{
     id::{FeatureId, NodeId, RegionId, Revision, SchemaVersion, ViewId},
     name::Name,
@@ -251,9 +252,10 @@ fn omitted_objects_stay_without_prune() {
     assert_eq!(plan.unlisted, ["view activity@1 (read by model_v1)"]);
     let changes = apply_with(&mut registry, only_project, true).unwrap();
     assert_eq!(changes.len(), 5, "{changes:?}");
-    apply(&mut registry, SHOP).unwrap();
+    let changes = apply(&mut registry, SHOP).unwrap();
+    assert!(changes.concat().contains("use `atoll registry rollback` instead"), "{changes:?}");
     let catalog = Catalog::from_registry(&registry, &Catalog::default());
-    assert_eq!([1, 2, 3].map(|id| catalog.was_removed(ViewId(id))), [true, false, false]);
+    assert_eq!(Vec::from_iter(catalog.current_views().map(|it| it.view.id)), [ViewId(2)]);
     assert_eq!(registry.views.keys().next(), Some(&ViewId(2)), "ids are never reused");
 }
 
@@ -284,6 +286,7 @@ fn plan_for_an_earlier_revision_is_refused() {
         prune: false,
         expect_revision: Some(Revision(1)),
         breaking_changes: BreakingChanges::Allowed,
+        keeps_removed_rows: true,
     };
     let RegistryOutcome::Refused { refusals, .. } = registry.apply(command(request)) else {
         panic!("the command succeeded")
@@ -316,6 +319,7 @@ fn plan_stays_valid_while_only_other_things_change() {
         prune: false,
         expect_revision: Some(planned.base_revision),
         breaking_changes: BreakingChanges::Allowed,
+        keeps_removed_rows: true,
     };
     let outcome = registry.apply(command(apply_planned.clone()));
     assert!(matches!(outcome, RegistryOutcome::Done { changed: true, .. }), "{outcome:?}");
@@ -501,6 +505,7 @@ fn definitions_are_refused_before_the_cluster_is_created() {
         prune: false,
         expect_revision: None,
         breaking_changes: BreakingChanges::Allowed,
+        keeps_removed_rows: true,
     };
     assert!(matches!(registry.apply(command(request)), RegistryOutcome::Refused { .. }));
     let mut registry = empty_registry();
@@ -508,4 +513,37 @@ fn definitions_are_refused_before_the_cluster_is_created() {
         matches!(registry.apply(super::cluster_creation()), RegistryOutcome::Refused { .. }),
         "a cluster is created only once"
     );
+}
+
+#[test]
+fn categories_are_only_appended_and_request_features_never_change() {
+    let define = |categories: &str, request: &str| {
+        format!(
+            "project: p\nviews: [{{ name: v, features: [{{ name: tier, type: string, categories: [{categories}] }}] }}]\n\
+             services: [{{ name: s, features: ['v:*'], request: [{request}] }}]"
+        )
+    };
+    let (registry, device) =
+        (&mut empty_registry(), "{ name: device, type: string, categories: [a] }");
+    let created = apply(registry, &define("x, y", device)).unwrap();
+    assert!(created.iter().any(|change| change.contains("no entity")), "{created:?}");
+    for (categories, request) in
+        [("y, x", device), ("x", device), ("x, y", ""), ("x, y", &device.replace("[a]", "[b, a]"))]
+    {
+        check_refused(
+            registry,
+            &define(categories, request),
+            ErrorReason::IncompatibleChange,
+            &["at the end"],
+        );
+    }
+    let (earlier, more) = (registry.revision, define("x, y, z", &device.replace("[a]", "[a, b]")));
+    assert_eq!(apply(registry, &more).unwrap().len(), 2);
+    assert!(matches!(rollback(registry, earlier.0), RegistryOutcome::Done { .. }));
+    assert_eq!(
+        apply_with(registry, &more, true).unwrap(),
+        [""; 0],
+        "a rollback keeps the categories"
+    );
+    assert_eq!(Registry::from_entries(&registry.entries()).unwrap(), *registry);
 }

@@ -108,6 +108,7 @@ impl RaftTestCluster {
             blocking: BlockingExecutor::Inline,
         };
         let settings = RaftGroupConfig {
+            first_segment_bytes: 0,
             timing: RaftTiming {
                 heartbeat: Duration::from_millis(50),
                 lease: Duration::from_millis(200),

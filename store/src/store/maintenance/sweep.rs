@@ -3,10 +3,14 @@
 
 use super::MaintenanceError;
 use crate::{
-    config::ROWS_PER_LOCK, index::IndexCursor, index_entry::IndexEntry, shard::Shard, store::Store,
+    config::ROWS_PER_LOCK, index::IndexCursor, index_entry::IndexEntry, shard::Shard,
+    state::ShardHealth, store::Store,
 };
 use proto::{hlc::Hlc, id::ShardId};
 use std::sync::{Arc, atomic::Ordering};
+
+/// How long the number of a dropped view stays unused at least.
+const RETIRED_NUMBER_MILLIS: u64 = 60_000;
 
 /// The result of a sweep step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -40,6 +44,9 @@ impl Store {
                 let counter = &self.progress.tombstone_count;
                 counter.store(maintenance.sweep.tombstones, Ordering::Relaxed);
                 maintenance.sweep = SweepProgress::default();
+                if maintenance.compaction.is_none() {
+                    self.release_view_numbers();
+                }
                 outcome.is_round_complete = true;
                 break;
             };
@@ -58,6 +65,42 @@ impl Store {
             };
         }
         Ok(outcome)
+    }
+
+    /// Frees the numbers of dropped views, once no row has them: in no index, no snapshot that is being installed, and no
+    /// hint that is still to be written. The caller knows that no compaction has rows.
+    fn release_view_numbers(&self) {
+        // The log thread sets this time, so it is not about to commit a row with a number from before.
+        let now_millis = self.wall_millis();
+        let dropped = self.views.write().retire_dropped_views(now_millis);
+        if !dropped.is_empty() {
+            self.write_activity.lock().retain(|(view, _), _| !dropped.contains(view));
+        }
+        let mut unused = self
+            .views
+            .read()
+            .numbers_retired_before(now_millis.saturating_sub(RETIRED_NUMBER_MILLIS));
+        // Commits wait while the rows of a hint are visited, so that is only done when numbers become scarce.
+        if unused.is_empty() || self.views.read().has_spare_numbers() {
+            return;
+        }
+        let shards = self.all_shards();
+        for shard in &shards {
+            let rows = shard.rows.read();
+            unused.retain(|number| {
+                rows.state.health != ShardHealth::Installing
+                    && rows.index.usage().get(*number).usage.rows == 0
+            });
+        }
+        for tracked in self.segments.all() {
+            for row in &tracked.lifecycle.lock().unwritten_hint.rows {
+                unused.remove(&row.view_and_event_time.view());
+            }
+        }
+        for number in unused {
+            shards.iter().for_each(|shard| shard.rows.write().index.usage_mut().clear(number));
+            self.views.write().release(number);
+        }
     }
 
     /// The number of tombstones that the last complete sweep found.

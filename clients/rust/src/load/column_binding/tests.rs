@@ -17,7 +17,7 @@ fn view_schema() -> ViewSchema {
         view: ClientView {
             name: "activity".to_owned(),
             version: 1,
-            entity: "customer".to_owned(),
+            entity: Some("customer".to_owned()),
             order_by: OrderBy::EventTime,
             features: vec![feature("orders", "int64"), feature("lda_00", "float64")],
         },

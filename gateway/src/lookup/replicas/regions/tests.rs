@@ -64,6 +64,7 @@ fn catalog(regions: &[&str], transitions: &[(u16, &[RegionState])]) -> Catalog {
         prune: false,
         expect_revision: None,
         breaking_changes: Default::default(),
+        keeps_removed_rows: true,
     };
     let mut requests = vec![founding(regions), apply];
     for (region, states) in transitions {

@@ -83,6 +83,7 @@ pub(crate) fn catalog_with_regions(regions: &[&str], definitions: &str) -> Arc<C
         prune: false,
         expect_revision: None,
         breaking_changes: Default::default(),
+        keeps_removed_rows: true,
     };
     let mut registry = Registry::default();
     for request in [founding(regions), apply] {

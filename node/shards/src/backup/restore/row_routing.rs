@@ -55,28 +55,27 @@ pub(super) fn route_rows(
             continue;
         }
         let bytes = records.slice_ref(record.bytes());
-        let mut row = route_row(&bytes, &record, view, sharding, progress)?;
+        let mut row =
+            route_row(with_local_regions(&bytes, &record, view, progress)?, view, sharding)?;
         row.row.row = rows.own_region.len() as u32;
         rows.own_region.push((view.view.project, row));
     }
     Ok(rows)
 }
 
-fn route_row(
-    bytes: &Bytes,
-    record: &RecordView<'_>,
+pub(super) fn route_row(
+    bytes: Bytes,
     view: &CatalogView,
     sharding: &Sharding,
-    progress: &RestoreProgress,
 ) -> Result<RoutedRow, DecodeError> {
+    let record = RecordView::parse(&bytes)?;
     let malformed = |error| DecodeError { format: "record of a backup", fault: error };
     let key = EntityKey::from_canonical(record.key());
     let shard = shard_of(view, &key, sharding);
-    let local_record = with_local_regions(bytes, record, view, progress)?;
     Ok(RoutedRow {
         shard: shard.ok_or(malformed("its key does not match the entity's key types"))?,
         residency: view.view.residency,
-        entry_bytes: local_record.len(),
+        entry_bytes: bytes.len(),
         row: WriteRow {
             position: None,
             write: 0,
@@ -86,7 +85,7 @@ fn route_row(
             hash: key.hash(view.view.project, view.view.entity),
             key,
             event_time: Some(record.version().event_time),
-            change: RowChange::Restore(local_record),
+            change: RowChange::Restore(bytes),
         },
     })
 }
@@ -188,6 +187,7 @@ views:
             prune: false,
             expect_revision: None,
             breaking_changes: Default::default(),
+            keeps_removed_rows: true,
         };
         change(&mut backed_up, apply);
         let mut registry = initialized_registry(&["us", "eu"], 64);

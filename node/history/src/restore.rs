@@ -1,0 +1,364 @@
+//! Reads the rows that a view had at a time: of the changes that were accepted until then, the winner of each cell.
+//! Backfills were never served, and erased keys stay erased.
+
+use crate::{
+    History,
+    data_file::{FileTag, read_batches, read_rows, times},
+    delta::{AddFile, DeltaTable},
+    maintenance::rows::{Erasures, Fold, Winner},
+    publisher::complete_through_id,
+    run_in_background,
+    table::{BACKFILL, TableDefinition},
+};
+use anyhow::{Context as _, ensure};
+use arrow_array::{
+    Array, ArrowPrimitiveType, BooleanArray, RecordBatch,
+    cast::AsArray as _,
+    types::{
+        Float16Type, Float32Type, Float64Type, Int8Type, Int32Type, Int64Type,
+        TimestampMicrosecondType,
+    },
+};
+use arrow_buffer::BooleanBuffer;
+use arrow_select::filter::filter_record_batch;
+use bytes::Bytes;
+use net::object_location::ObjectLocation;
+use proto::{
+    conversion::value_text::format_micros,
+    hlc::Hlc,
+    id::{FeatureId, RegionId, ViewId},
+    key::EntityKey,
+    name::{EVENT_TIME, KNOWN_TIME},
+    row::{Cell, CellValue, Row},
+    time::EventTime,
+    types::{ElementType, FeatureType, ScalarType},
+    value::TypedValue,
+    version::CellVersion,
+};
+use raft::group::BlockingExecutor;
+use registry::{Catalog, catalog::CatalogView};
+use std::{collections::VecDeque, sync::Arc};
+
+/// The most rows, and cells, that one call returns.
+const MAX_ROWS: usize = 8_192;
+const MAX_CELLS: usize = 1 << 18;
+
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    #[error("the history of view {view} does not show its rows at {}: {reason}; choose another time, or restore a backup", format_micros(*.at_micros))]
+    NotInHistory { view: String, at_micros: i64, reason: String },
+    #[error("the history could not be read: {0:#}")]
+    Failed(#[from] anyhow::Error),
+}
+
+type Batches = Box<dyn Iterator<Item = anyhow::Result<RecordBatch>> + Send>;
+
+/// Returns the rows piece by piece. Each cell comes once, but the cells of a key may come apart.
+pub struct PastRows {
+    view: Arc<CatalogView>,
+    table: TableDefinition,
+    blocking: BlockingExecutor,
+    at_micros: i64,
+    erasures: Arc<Erasures>,
+    files: Vec<(ObjectLocation, AddFile)>,
+    fold: Option<Fold>,
+    /// Those of the present pass that were not returned yet.
+    winners: VecDeque<Winner>,
+    cursor: Option<Cursor>,
+}
+
+/// The batch of a file that has the next winner.
+struct Cursor {
+    file: usize,
+    first_row: usize,
+    batch: RecordBatch,
+    rest: Batches,
+}
+
+impl PastRows {
+    /// Opens the tables in `roots`, which must be complete through the present. Rows get the newest schema of `view`.
+    pub async fn open(
+        history: &History,
+        roots: &[ObjectLocation],
+        view: Arc<CatalogView>,
+        catalog: &Catalog,
+        at_micros: i64,
+    ) -> Result<Self, RestoreError> {
+        let (id, at_millis, label) =
+            (view.definition.id, at_micros.cast_unsigned() / 1_000, view.view.label());
+        let refuse =
+            |reason: String| RestoreError::NotInHistory { view: label.clone(), at_micros, reason };
+        let switches = catalog.registry().generations.get(&id);
+        let switch = switches.map(|all| all.switches().rfind(|it| it.at_millis <= at_millis));
+        let generation = switch.map_or(Some(id), |switch| Some(switch?.generation));
+        let generation = generation
+            .ok_or_else(|| refuse("they were replaced, and are older than its `history`".into()))?;
+
+        let (table, mut files) = (TableDefinition::for_view(&view, catalog), Vec::new());
+        for root in roots {
+            let DeltaTable { folder, snapshot } = DeltaTable::open(root.join(&table.path)).await?;
+            files.extend(snapshot.files.into_values().map(|file| (folder.clone(), file)));
+        }
+        // A gap is published before the change of files that it describes.
+        if let Some(reason) = find_gap(roots, id, at_micros).await? {
+            return Err(refuse(reason));
+        }
+        let (blocking, mut erasures) = (history.blocking, Erasures::new(table.key_count));
+        for file in files.iter().filter(|(_, file)| FileTag::ErasedAt.get(file).is_some()) {
+            let batches = read_batches(download(file, &table).await?, &table.schema)?;
+            erasures = scan(blocking, Box::new(batches), erasures, Erasures::add).await?;
+        }
+        let first_known = files.iter().filter_map(|(_, file)| first_known_micros(file)).min();
+        files.retain(|(_, file)| {
+            FileTag::Generation.get(file).unwrap_or(id.0.into()) == u64::from(generation.0)
+                && first_known_micros(file) <= Some(at_micros)
+        });
+        let row_counts = Vec::from_iter(
+            files.iter().map(|(_, file)| FileTag::Rows.get(file).unwrap_or(0) as usize),
+        );
+        let fold = Some(Fold::new(&table, &row_counts, history.config.batch_bytes));
+        let mut rows = Self {
+            view,
+            table,
+            blocking,
+            at_micros,
+            erasures: Arc::new(erasures),
+            files,
+            fold,
+            winners: VecDeque::new(),
+            cursor: None,
+        };
+        // A replacement may have had no rows.
+        if generation == id && !rows.has_change().await? {
+            return Err(refuse(match first_known.filter(|first| *first > at_micros) {
+                Some(first) => format!("it begins at {}", format_micros(first)),
+                None => "it has no write until then, and backfills do not count".into(),
+            }));
+        }
+        Ok(rows)
+    }
+
+    async fn has_change(&mut self) -> anyhow::Result<bool> {
+        for file in 0..self.files.len() {
+            let find = |has_row: &mut bool, batch: &RecordBatch| *has_row |= batch.num_rows() > 0;
+            if scan(self.blocking, self.read(file).await?, false, find).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns `None` at the end. The versions of the cells have only event times.
+    pub async fn next(&mut self) -> anyhow::Result<Option<Vec<(EntityKey, Row)>>> {
+        let (file, row) = loop {
+            if let Some(winner) = self.winners.front() {
+                break (winner.file, winner.row);
+            }
+            if !self.find_next_winners().await? {
+                return Ok(None);
+            }
+        };
+        let mut cursor = match self.cursor.take().filter(|it| it.file == file) {
+            Some(cursor) => cursor,
+            None => {
+                let batch = RecordBatch::new_empty(Arc::clone(&self.table.schema));
+                Cursor { file, first_row: 0, batch, rest: self.read(file).await? }
+            }
+        };
+        let advance = move || {
+            while cursor.first_row + cursor.batch.num_rows() <= row {
+                cursor.first_row += cursor.batch.num_rows();
+                cursor.batch = cursor.rest.next().context("a file has changed")??;
+            }
+            Ok(cursor)
+        };
+        let cursor = self.cursor.insert(run_in_background(self.blocking, advance).await?);
+        let (batch, first_row, view) =
+            (cursor.batch.clone(), cursor.first_row, Arc::clone(&self.view));
+        let max_rows = MAX_ROWS.min(MAX_CELLS / view.view.features.len().max(1));
+        let in_batch = self
+            .winners
+            .iter()
+            .take_while(|it| it.file == file && it.row < first_row + batch.num_rows());
+        let count = in_batch.take(max_rows).count();
+        let winners = Vec::from_iter(self.winners.drain(..count));
+        let convert = move || {
+            winners.iter().map(|it| to_row(&batch, it.row - first_row, it, &view)).collect()
+        };
+        run_in_background(self.blocking, convert).await.map(Some)
+    }
+
+    /// Makes the next pass over the files. Returns false after the last one.
+    async fn find_next_winners(&mut self) -> anyhow::Result<bool> {
+        let Some(mut fold) =
+            self.fold.take().and_then(|mut fold| fold.begin_pass().then_some(fold))
+        else {
+            return Ok(false);
+        };
+        self.cursor = None;
+        for file in 0..self.files.len() {
+            fold.begin_file(file);
+            fold = scan(self.blocking, self.read(file).await?, fold, Fold::add).await?;
+        }
+        let (winners, fold) =
+            run_in_background(self.blocking, move || Ok((fold.take_winners(), fold))).await?;
+        (self.winners, self.fold) = (winners.into(), Some(fold));
+        Ok(true)
+    }
+
+    /// The rows of a file that count.
+    async fn read(&mut self, file: usize) -> anyhow::Result<Batches> {
+        let batches =
+            read_batches(download(&self.files[file], &self.table).await?, &self.table.schema)?;
+        let (erasures, at_micros) = (Arc::clone(&self.erasures), self.at_micros);
+        Ok(Box::new(batches.map(move |batch| {
+            let batch = batch?;
+            let known = times(&batch, KNOWN_TIME).expect("the table of a view has it");
+            let is_known = BooleanBuffer::from_iter(known.iter().map(|time| *time <= at_micros));
+            let was_served = &is_known & &!batch[BACKFILL].as_boolean().values();
+            let counts = BooleanArray::from(&was_served & erasures.find_remaining(&batch).values());
+            Ok(filter_record_batch(&batch, &counts)?)
+        })))
+    }
+}
+
+async fn scan<S: Send + 'static>(
+    blocking: BlockingExecutor,
+    batches: Batches,
+    mut state: S,
+    visit: fn(&mut S, &RecordBatch),
+) -> anyhow::Result<S> {
+    let scan = move || {
+        for batch in batches {
+            visit(&mut state, &batch?);
+        }
+        Ok(state)
+    };
+    run_in_background(blocking, scan).await
+}
+
+async fn download(
+    (folder, file): &(ObjectLocation, AddFile),
+    table: &TableDefinition,
+) -> anyhow::Result<Bytes> {
+    ensure!(
+        FileTag::SchemaVersion.get(file) <= Some(table.schema_version.into()),
+        "the view has just changed; try again"
+    );
+    let location = folder.join(&file.path);
+    location.get().await?.with_context(|| {
+        format!("{} is missing; if it was just compacted, try again", location.url())
+    })
+}
+
+fn first_known_micros(file: &AddFile) -> Option<i64> {
+    let stats: serde_json::Value = serde_json::from_str(&file.stats).ok()?;
+    Some(stats["minValues"][KNOWN_TIME].as_str()?.parse::<jiff::Timestamp>().ok()?.as_microsecond())
+}
+
+/// Describes a gap of the view that contains the time.
+async fn find_gap(
+    roots: &[ObjectLocation],
+    view: ViewId,
+    at_micros: i64,
+) -> anyhow::Result<Option<String>> {
+    let (definition, mut tables) = (TableDefinition::gaps(), Vec::new());
+    for root in roots {
+        tables.push(DeltaTable::open(root.join(&definition.path)).await?);
+    }
+    let end_of_tables = |origin: &serde_json::Value| {
+        let millis =
+            tables.iter().find_map(|it| it.snapshot.transactions.get(&complete_through_id(origin)));
+        millis.map_or(0, |millis| millis.cast_signed() * 1_000)
+    };
+    for table in &tables {
+        for file in table.snapshot.files.values() {
+            for gap in
+                read_rows(download(&(table.folder.clone(), file.clone()), &definition).await?)?
+            {
+                let start =
+                    gap["start_time"].as_i64().unwrap_or_else(|| end_of_tables(&gap["origin"]));
+                let end = gap["end_time"].as_i64().unwrap_or(i64::MAX);
+                if gap["view_id"] == view.0 && (start..=end).contains(&at_micros) {
+                    let reason = gap["reason"].as_str().unwrap_or_default();
+                    return Ok(Some(format!(
+                        "it lacks changes until {}, because {reason}",
+                        format_micros(end)
+                    )));
+                }
+            }
+        }
+    }
+    Ok(None)
+}
+
+fn to_row(
+    batch: &RecordBatch,
+    index: usize,
+    winner: &Winner,
+    view: &CatalogView,
+) -> anyhow::Result<(EntityKey, Row)> {
+    let (mut key, mut row, columns) =
+        (EntityKey::new(), Row::default(), view.newest_schema().columns());
+    for (join_key, values) in view.entity.keys.iter().zip(batch.columns()) {
+        key.push(join_key.ty, &read_scalar(values, index, join_key.ty))?;
+    }
+    let event_micros = times(batch, EVENT_TIME).expect("the table of a view has it")[index];
+    let event_time = EventTime::saturating(event_micros.cast_unsigned());
+    let version = CellVersion { event_time, write_time: Hlc::ZERO, origin: RegionId(0) };
+    let features = columns.iter().zip(&batch.columns()[batch.num_columns() - columns.len()..]);
+    for (id, (column, values)) in
+        (0..).zip(features).filter(|(id, _)| winner.decides(usize::from(*id)))
+    {
+        let content = if values.is_null(index) {
+            CellValue::Null
+        } else {
+            CellValue::Value(read_value(values, index, column.ty).encode(column.ty)?.into())
+        };
+        row.set(FeatureId(id), Cell::new(version, content, column.combine, version.origin));
+    }
+    Ok((key, row))
+}
+
+fn read_value(values: &dyn Array, index: usize, ty: FeatureType) -> TypedValue {
+    let items = || values.as_list::<i32>().value(index);
+    let floats = || items().as_primitive::<Float32Type>().values().to_vec();
+    match ty {
+        FeatureType::Scalar(scalar) => read_scalar(values, index, scalar),
+        FeatureType::List(scalar) => {
+            let items = items();
+            TypedValue::List(
+                (0..items.len()).map(|item| read_scalar(&items, item, scalar)).collect(),
+            )
+        }
+        FeatureType::Vector(ElementType::Float32, _) => TypedValue::Float32Vector(floats()),
+        FeatureType::Vector(ElementType::Float16, _) => TypedValue::Float16Vector(
+            floats()
+                .into_iter()
+                .map(<Float16Type as ArrowPrimitiveType>::Native::from_f32)
+                .collect(),
+        ),
+        FeatureType::Vector(ElementType::Int8, _) => {
+            TypedValue::Int8Vector(items().as_primitive::<Int8Type>().values().to_vec())
+        }
+    }
+}
+
+fn read_scalar(values: &dyn Array, index: usize, ty: ScalarType) -> TypedValue {
+    match ty {
+        ScalarType::Bool => TypedValue::Bool(values.as_boolean().value(index)),
+        ScalarType::Int32 => TypedValue::Int32(values.as_primitive::<Int32Type>().value(index)),
+        ScalarType::Int64 => TypedValue::Int64(values.as_primitive::<Int64Type>().value(index)),
+        ScalarType::Float32 => {
+            TypedValue::Float32(values.as_primitive::<Float32Type>().value(index))
+        }
+        ScalarType::Float64 => {
+            TypedValue::Float64(values.as_primitive::<Float64Type>().value(index))
+        }
+        ScalarType::String => TypedValue::String(values.as_string::<i32>().value(index).to_owned()),
+        ScalarType::Bytes => TypedValue::Bytes(values.as_binary::<i32>().value(index).to_vec()),
+        ScalarType::Timestamp => {
+            TypedValue::Timestamp(values.as_primitive::<TimestampMicrosecondType>().value(index))
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! Writes earlier rows of one view to a replacement, while the cluster runs.
+//!
+//! The cells keep their event times, and get new write times. With old ones, a region that has not received them yet
+//! would seem to have deleted them.
+
+use super::{RestoreWriter, row_routing::route_row};
+use gateway::error::ApiError;
+use proto::{
+    codec::DecodeError,
+    id::{FeatureId, Position, SchemaVersion},
+    key::EntityKey,
+    reason::ErrorReason,
+    record::{RecordKind, RecordView, UNKNOWN_WRITE_TIME, encode, seal},
+    row::{Cell, Row},
+    schema::RowSchema,
+    value::widen,
+};
+use registry::{
+    catalog::CatalogView,
+    generation::ended_replacement_error,
+    state::{Feature, JoinKey, View},
+};
+use serde::{Deserialize, Serialize};
+
+/// A view as a backup has it.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct BackedUpView {
+    pub view: View,
+    pub keys: Vec<JoinKey>,
+}
+
+impl BackedUpView {
+    /// Converts concatenated records to the newest schema of `target`. Features are matched by their names.
+    pub fn convert(
+        &self,
+        mut records: &[u8],
+        target: &CatalogView,
+    ) -> Result<Vec<(EntityKey, Row)>, ApiError> {
+        let features = self.match_features(target)?;
+        let (schemas, schema) = (Vec::from_iter(self.view.row_schemas()), target.newest_schema());
+        // The features of the backup in their order, with the types of the target.
+        let columns = features.iter().map(|id| schema.columns()[usize::from(id.0)]);
+        let widened = RowSchema::new(self.view.id, SchemaVersion(u16::MAX), columns.collect());
+        let (mut rows, malformed) =
+            (Vec::new(), |error: DecodeError| refuse(target, &error.to_string()));
+        while !records.is_empty() {
+            let record = RecordView::parse(records).map_err(malformed)?;
+            record.verify().map_err(malformed)?;
+            records = &records[record.bytes().len()..];
+            let stored = schemas.iter().find(|it| it.version() == record.schema_version());
+            let stored =
+                stored.ok_or_else(|| refuse(target, "a row has a schema that the backup lacks"))?;
+            let (cells, mut row) = (
+                record.to_row(stored).map_err(malformed)?.widened(stored, &widened).cells,
+                Row::default(),
+            );
+            for (cell, id) in
+                cells.into_iter().zip(&features).filter_map(|(cell, id)| Some((cell?, *id)))
+            {
+                if matches!(&cell, Cell::Regional(values) if values.len() > 1) {
+                    return Err(refuse(
+                        target,
+                        "its features with `combine` have values of several regions",
+                    ));
+                }
+                row.set(id, cell);
+            }
+            rows.push((EntityKey::from_canonical(record.key()), row));
+        }
+        Ok(rows)
+    }
+
+    /// For each feature of the backup, that of `target`.
+    fn match_features(&self, target: &CatalogView) -> Result<Vec<FeatureId>, ApiError> {
+        if self.keys != target.entity.keys {
+            return Err(refuse(target, "it has other join keys"));
+        }
+        let find = |feature: &Feature| {
+            let fits = |present: &Feature| {
+                let is_as_wide = feature.ty() == present.ty()
+                    || widen(feature.ty(), present.ty(), &[0; 4]).is_some();
+                is_as_wide && feature.combine == present.combine
+            };
+            let present = (0..)
+                .map(FeatureId)
+                .zip(&target.view.features)
+                .find(|(_, it)| it.has_name(&feature.name));
+            let problem = || {
+                format!(
+                    "it has the feature {} of type {}, and the view has none like it",
+                    feature.name,
+                    feature.ty()
+                )
+            };
+            present
+                .filter(|(_, it)| fits(it))
+                .map(|(id, _)| id)
+                .ok_or_else(|| refuse(target, &problem()))
+        };
+        self.view.features.iter().map(find).collect()
+    }
+}
+
+fn refuse(target: &CatalogView, problem: &str) -> ApiError {
+    let message = format!(
+        "the backup does not fit view {}: {problem}; restore it into a new cluster, and export the view there",
+        target.view.label()
+    );
+    ApiError::new(ErrorReason::IncompatibleChange, message)
+}
+
+impl RestoreWriter {
+    /// Writes the cells of rows that have the newest schema of `view`, and returns the number of rows with any. Repeating
+    /// it changes no value.
+    pub async fn write_to_replacement(
+        &self,
+        view: &CatalogView,
+        rows: &[(EntityKey, Row)],
+    ) -> Result<u64, ApiError> {
+        let catalog = self.global.catalog();
+        let generations = catalog.registry().generations.get(&view.definition.id);
+        let in_progress = generations.and_then(|it| Some(it.replacement?.generation));
+        let settings = catalog.cluster_settings().filter(|_| in_progress == Some(view.view.id));
+        let sharding =
+            settings.ok_or_else(|| ended_replacement_error(&view.view.label()))?.sharding;
+        let invalid = |message: String| ApiError::new(ErrorReason::InvalidRequest, message);
+        let mut routed = Vec::with_capacity(rows.len());
+        for (key, row) in rows.iter().filter(|(_, row)| row.has_cells()) {
+            let row = row.clone().cells_written_at(UNKNOWN_WRITE_TIME);
+            let record =
+                encode(&row, RecordKind::ImageAndDelta, key.as_bytes(), view.newest_schema());
+            let mut record = record.map_err(|error| invalid(error.to_string()))?;
+            seal(&mut record.bytes, Position(0));
+            let mut row = route_row(record.bytes.into(), view, &sharding)
+                .map_err(|error| invalid(error.to_string()))?;
+            row.row.row = routed.len() as u32;
+            routed.push(row);
+        }
+        let count = routed.len() as u64;
+        self.write_project(view.view.project, routed).await.map(|()| count)
+    }
+}

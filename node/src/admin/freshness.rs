@@ -1,0 +1,119 @@
+//! Compares the newest event time of each view with its `freshness`.
+
+use super::{AdminHandler, AdminPeerHandler};
+use async_trait::async_trait;
+use futures::future::join_all;
+use gateway::lookup::replicas::node_fetch::LocalReplicas as _;
+use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
+use proto::id::{NodeId, ShardId, ViewId};
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+use wire::v1;
+
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Serialize, Deserialize)]
+pub struct FindNewestEventTimes;
+
+/// What a node has of the views with a `freshness`.
+#[derive(Default, Serialize, Deserialize)]
+pub struct NewestEventTimes {
+    /// The shards that it can read.
+    shards: BTreeSet<ShardId>,
+    /// By generation, in microseconds since 1970.
+    times: BTreeMap<ViewId, u64>,
+}
+
+impl Call for FindNewestEventTimes {
+    const NUMBER: u8 = 57;
+    const CLASS: TrafficClass = TrafficClass::Metadata;
+    type Response = NewestEventTimes;
+    type Encoding = Postcard;
+}
+
+#[async_trait]
+impl Handler<FindNewestEventTimes> for AdminPeerHandler {
+    async fn call(
+        &self,
+        _: NodeId,
+        _: FindNewestEventTimes,
+    ) -> Result<NewestEventTimes, PeerHandlerError> {
+        Ok(self.admin()?.find_newest_event_times())
+    }
+}
+
+impl AdminHandler {
+    /// By the shards of all nodes of the region.
+    pub(super) async fn check_freshness(&self) -> Vec<v1::ViewFreshness> {
+        let local = self.find_newest_event_times();
+        if self.describe_freshness(&[]).is_empty() {
+            return Vec::new();
+        }
+        let others = self
+            .live_nodes_with_store()
+            .into_iter()
+            .filter(|node| *node != self.node.region.node_id());
+        let responses = join_all(
+            others.map(|node| self.node.mesh.call(node, &FindNewestEventTimes, RESPONSE_TIMEOUT)),
+        )
+        .await;
+        self.describe_freshness(&Vec::from_iter(responses.into_iter().flatten().chain([local])))
+    }
+
+    /// By the shards of this node alone.
+    pub fn check_local_freshness(&self) -> Vec<v1::ViewFreshness> {
+        self.describe_freshness(&[self.find_newest_event_times()])
+    }
+
+    fn find_newest_event_times(&self) -> NewestEventTimes {
+        let (statuses, catalog) = (self.node.reader.replica_statuses(), self.node.global.catalog());
+        let shards = BTreeSet::from_iter(
+            statuses.iter().filter(|(_, it)| it.is_readable).map(|(shard, _)| shard),
+        );
+        let newest = |view: ViewId| {
+            let contents =
+                shards.iter().filter_map(|shard| self.node.store.view_contents(*shard, view));
+            Some((view, contents.filter_map(|it| it.newest_event_time).max()?.micros()))
+        };
+        let views =
+            catalog.current_views().filter(|it| it.view.settings.freshness.span().is_some());
+        NewestEventTimes { times: views.filter_map(|it| newest(it.view.id)).collect(), shards }
+    }
+
+    fn describe_freshness(&self, nodes: &[NewestEventTimes]) -> Vec<v1::ViewFreshness> {
+        let (catalog, now_micros) =
+            (self.node.global.catalog(), self.node.clock().now().wall_micros);
+        let is_complete = self
+            .node
+            .regional
+            .latest()
+            .shards
+            .keys()
+            .all(|shard| nodes.iter().any(|it| it.shards.contains(shard)));
+        let held = catalog.current_views().filter(|it| it.regions.contains(&self.node.region.id()));
+        held.filter_map(|held| {
+            let view = &held.view;
+            let freshness_seconds = view.settings.freshness.span()?.duration().as_secs_f64();
+            let newest = nodes.iter().filter_map(|it| it.times.get(&view.id)).max();
+            let age_seconds = newest.map(|micros| now_micros.saturating_sub(*micros) as f64 / 1e6);
+            let state = match age_seconds {
+                Some(age) if age <= freshness_seconds => "fresh",
+                _ if !is_complete => "unknown",
+                Some(_) => "late",
+                None => "empty",
+            };
+            let project = catalog.registry().projects[&view.project].to_string();
+            Some(v1::ViewFreshness {
+                project,
+                view: view.label(),
+                state: state.into(),
+                age_seconds,
+                freshness_seconds,
+            })
+        })
+        .collect()
+    }
+}

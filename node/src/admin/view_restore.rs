@@ -1,0 +1,128 @@
+//! Fills a replacement with the rows that a view had at a time, or in a backup. The caller begins and completes it.
+
+use super::{AdminHandler, history::NO_OBJECT_STORE};
+use crate::node::Node;
+use futures::{FutureExt as _, StreamExt as _, stream};
+use gateway::{
+    admin::{AdminContext, Responses},
+    error::ApiError,
+};
+use history::{PastRows, RestoreError};
+use proto::{conversion::value_text::format_micros, reason::ErrorReason};
+use registry::catalog::CatalogView;
+use shards::backup::restore::{RestoreWriter, view_rows::BackedUpView};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+use tokio::time::{Instant, sleep, timeout};
+use wire::v1;
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// How long rows are sent again. Primaries may be replaced meanwhile.
+const RETRY_TIMEOUT: Duration = Duration::from_mins(1);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+impl AdminHandler {
+    pub(super) async fn restore_view_rows(
+        &self,
+        context: &AdminContext,
+        request: v1::RestoreViewRowsRequest,
+    ) -> Result<u64, ApiError> {
+        let view = self.find_replacement_rows(context, &request.project, &request.target)?;
+        let backed_up: BackedUpView =
+            serde_json::from_str(&request.definition).map_err(|error| {
+                ApiError::for_field(ErrorReason::InvalidRequest, "definition", error.to_string())
+            })?;
+        let target = Arc::clone(&view);
+        let rows = self
+            .node
+            .components
+            .blocking
+            .run(move || backed_up.convert(&request.records, &target))
+            .await?;
+        self.restore_writer.write_to_replacement(&view, &rows).await
+    }
+
+    pub(super) fn restore_view_from_history(
+        &self,
+        context: &AdminContext,
+        request: &v1::RestoreViewFromHistoryRequest,
+    ) -> Result<Responses<v1::RestoreViewProgress>, ApiError> {
+        let view = self.find_replacement_rows(context, &request.project, &request.target)?;
+        let now_micros = self.node.clock().now().wall_micros;
+        if request.as_of_us > now_micros {
+            let message = format!(
+                "that time has not come yet: it is {}; check its zone",
+                format_micros(now_micros.cast_signed())
+            );
+            return Err(ApiError::for_field(ErrorReason::InvalidRequest, "as_of_us", message));
+        }
+        let (node, writer, rows) =
+            (Arc::clone(&self.node), self.restore_writer.clone(), Arc::new(AtomicU64::new(0)));
+        let work =
+            copy_past_rows(node, writer, view, request.as_of_us.cast_signed(), Arc::clone(&rows))
+                .boxed();
+        // The work ends if the caller goes away.
+        let responses = stream::unfold(Some((work, rows)), async |state| {
+            let (mut work, rows) = state?;
+            let result = timeout(PROGRESS_INTERVAL, &mut work).await;
+            let progress = v1::RestoreViewProgress {
+                rows: rows.load(Ordering::Relaxed),
+                is_complete: result.is_ok(),
+            };
+            Some(match result {
+                Ok(result) => (result.map(|()| progress), None),
+                Err(_) => (Ok(progress), Some((work, rows))),
+            })
+        });
+        Ok(responses.boxed())
+    }
+}
+
+async fn copy_past_rows(
+    node: Arc<Node>,
+    writer: RestoreWriter,
+    view: Arc<CatalogView>,
+    at_micros: i64,
+    written: Arc<AtomicU64>,
+) -> Result<(), ApiError> {
+    let without_history = |reason: &str| {
+        let message = format!(
+            "view {} has no history, so only a backup can restore it: {reason}",
+            view.view.label()
+        );
+        ApiError::new(ErrorReason::InvalidRequest, message)
+    };
+    view.view.history().ok_or_else(|| without_history("it has `history: none`"))?;
+    let history = node.history.as_ref().ok_or_else(|| without_history(NO_OBJECT_STORE))?;
+    let own = history.root.as_ref().map_err(|problem| without_history(problem))?;
+    let (roots, catalog) = (node.complete_history_of(&view, own).await?, node.global.catalog());
+    let mut past = PastRows::open(history, &roots, Arc::clone(&view), &catalog, at_micros)
+        .await
+        .map_err(to_api_error)?;
+    while let Some(rows) = past.next().await.map_err(|error| to_api_error(error.into()))? {
+        let started = Instant::now();
+        let count = loop {
+            match writer.write_to_replacement(&view, &rows).await {
+                Err(error) if error.reason.is_temporary() && started.elapsed() < RETRY_TIMEOUT => {
+                    sleep(RETRY_PAUSE).await;
+                }
+                result => break result?,
+            }
+        };
+        written.fetch_add(count, Ordering::Relaxed);
+    }
+    Ok(())
+}
+
+fn to_api_error(error: RestoreError) -> ApiError {
+    let reason = match error {
+        RestoreError::NotInHistory { .. } => ErrorReason::InvalidRequest,
+        RestoreError::Failed(_) => ErrorReason::NotReady,
+    };
+    ApiError::new(reason, error.to_string())
+}

@@ -1,0 +1,40 @@
+//! Metrics of the views with a `freshness`.
+
+use crate::admin::AdminHandler;
+use prometheus_client::{
+    collector::Collector,
+    encoding::{DescriptorEncoder, EncodeMetric},
+    metrics::{MetricType, gauge::ConstGauge},
+};
+use std::{fmt, sync::Arc};
+use wire::v1::ViewFreshness;
+
+pub struct FreshnessMetrics(pub Arc<AdminHandler>);
+
+impl fmt::Debug for FreshnessMetrics {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("FreshnessMetrics")
+    }
+}
+
+impl Collector for FreshnessMetrics {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let views = self.0.check_local_freshness();
+        let mut encode = |name, help, value: fn(&ViewFreshness) -> Option<f64>| {
+            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+            for (view, value) in views.iter().filter_map(|view| Some((view, value(view)?))) {
+                let labels = [("project", view.project.as_str()), ("view", view.view.as_str())];
+                ConstGauge::new(value).encode(family.encode_family(&labels)?)?;
+            }
+            Ok(())
+        };
+        encode(
+            "atoll_view_freshness_seconds",
+            "The `freshness` of each view that has one",
+            |it| Some(it.freshness_seconds),
+        )?;
+        let help =
+            "The age of the newest event time that this node has of a view with a `freshness`";
+        encode("atoll_view_event_age_seconds", help, |it| it.age_seconds)
+    }
+}
