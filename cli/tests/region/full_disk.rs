@@ -153,7 +153,12 @@ fn replacement_without_space_for_both_copies_fails_and_changes_nothing() {
         load.stderr
     );
     node.check_reads(ROWS_PER_WRITE);
-    wait_for("the space of the new rows", || node.write_batch(ROWS_PER_WRITE).then_some(()));
+    node.0
+        .atoll(&["view", "cancel", "state", "--project=lab"])
+        .expect_failure(1, &["is not being replaced"]);
+    // Their segments stay for ten more minutes, for repeated requests.
+    let live_bytes = || node.0.fetch_metric::<u64>("atoll_store_bytes{kind=\"live\"}");
+    wait_for("the new rows to be dropped", || live_bytes().filter(|bytes| *bytes < MIB));
 }
 
 /// Writes a file that takes all free space.

@@ -96,7 +96,8 @@ def test_request_features_and_functions_equal_those_of_duckdb(spark: SparkSessio
             client.training_set(it, "model", time="at").with_features(twice=lambda r: 2 * r["request:score"])
             for it in (examples, spark.createDataFrame(examples))
         )
-        assert remote.to_spark().toArrow().to_pylist() == local.to_arrow().to_pylist()
+        features = remote.to_spark().toArrow().select(remote.columns)
+        assert features.to_pylist() == local.to_arrow().select(local.columns).to_pylist()
 
 
 def test_frames_and_streams_are_written(spark: SparkSession, address: str, tmp_path: Path) -> None:
