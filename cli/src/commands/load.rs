@@ -183,12 +183,7 @@ async fn replace(
         let load =
             load_all(context, LoadArguments { target, restart: true, ..arguments.clone() }, files)
                 .await
-                .with_context(|| {
-                    format!(
-                        "view {} was not replaced, and a new run begins at the first row",
-                        arguments.view
-                    )
-                })?;
+                .with_context(|| format!("view {} was not replaced", arguments.view))?;
         load.remove_progress()?;
         let LoadSummary { interrupted, counts, absent_features, .. } = &load.summary;
         let problem = match absent_features.join(", ") {

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from datetime import datetime, timedelta, timezone
@@ -119,6 +120,7 @@ def test_wrong_request_features_are_named(site: atoll.Client) -> None:
     ):
         with pytest.raises(atoll.InvalidArgument, match="hour"):
             site.lookup("model", shared=shared, rows=ROWS)
+    site.lookup("model", shared=SHARED, rows={"item": ["a"], "score": np.array(["NaT"], "datetime64[us]")})
     with pytest.raises(atoll.InvalidArgument, match="request:score has type float32, but a time"):
         site.lookup("model", shared=SHARED | {"score": JOINED}, rows={"item": ["a"]})
     site.apply(
@@ -186,6 +188,10 @@ def test_other_clients_send_request_features_too(site: atoll.Client, address: st
     project = site._core.project
     answer = post("/v1/lookup", {"project": project, "service": "model", "shared": SHARED, "rows": ROWS})
     assert answer["features"][-1]["values"] == ROWS["score"]
+    with pytest.raises(urllib.error.HTTPError) as refusal:
+        post("/v1/delete", {"project": project, "view": "market", "keys": [{"user": 1}]})
+    with refusal.value:
+        assert b"the view has no entity" in refusal.value.read()
     entities = {name: [value] * 2 for name, value in SHARED.items()} | {
         "item": ["a", "b"],
         "score": [1.5, None],

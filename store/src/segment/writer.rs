@@ -174,12 +174,6 @@ impl SegmentLogWriter {
         Ok(WriteGroupLocation { segment, offset, payload_offset, number })
     }
 
-    /// Starts a new segment, regardless of the space in the current one. The new file is a spare,
-    /// so writing to it needs no further disk space.
-    pub fn start_segment(&mut self) -> Result<(), GroupAppendError> {
-        self.start_segment_for(0)
-    }
-
     /// Starts a new segment that has space for a group of this size.
     /// Starts a new segment that holds groups of these sizes, each given as that of its prefix and of its payload.
     pub fn start_segment_for_groups(

@@ -170,7 +170,7 @@ class Core:
             ):
                 found = "a number is given; give a datetime" if column.name in times else "a time is given"
                 raise wrong_type(f"request:{column.name}", types[column.name], found)
-        if times <= request.time_keys:
+        if times == request.time_keys & types.keys():
             self._request_times[request.service] = request.time_keys
 
     def write(self, view: str, data: object, options: WriteOptions, timeout: float) -> Operation[WriteResult]:

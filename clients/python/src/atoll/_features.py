@@ -334,7 +334,7 @@ def _to_float(name: str, number: Any, feature: FeatureType) -> float:
 def _to_integer(number: Any) -> int | None:
     """Returns the int64 that a number is, or None if it is no such integer for certain."""
     if isinstance(number, (float, np.floating)):
-        if not abs(number) < _exact_limit(np.asarray(number).dtype):
+        if not abs(number) < exact_limit(np.asarray(number).dtype):
             return None
     elif isinstance(number, Decimal) and not number.is_finite():
         return None
@@ -342,7 +342,7 @@ def _to_integer(number: Any) -> int | None:
     return integer if integer == number and -(2**63) <= integer < 2**63 else None
 
 
-def _exact_limit(dtype: np.dtype[Any]) -> int:
+def exact_limit(dtype: np.dtype[Any]) -> int:
     """Returns the size from which a float may have been another integer before."""
     return 2 ** (np.finfo(dtype).nmant + 1)
 
@@ -376,7 +376,7 @@ def _check_integers(name: str, values: npt.NDArray[Any], feature: FeatureType) -
         # The limits of the integers may not fit into narrower floats.
         floats = values.astype(np.promote_types(values.dtype, np.float64), copy=False)
         is_wrong = (floats < low) | (floats > high) | (floats != np.trunc(floats))
-        is_wrong |= np.abs(floats) >= _exact_limit(values.dtype)
+        is_wrong |= np.abs(floats) >= exact_limit(values.dtype)
     else:
         is_wrong = (values < low) | (values > high)
     if is_wrong.any():

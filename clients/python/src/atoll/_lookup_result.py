@@ -13,7 +13,7 @@ import numpy.typing as npt
 
 from . import _messages as messages
 from ._feature_table import FeatureFunction, Features
-from ._features import EPOCH, PACKED_FIELDS, TYPE_NAMES, TYPE_NUMBERS, FeatureColumn, FeatureType
+from ._features import EPOCH, PACKED_FIELDS, TYPE_NAMES, TYPE_NUMBERS, FeatureColumn, FeatureType, exact_limit
 from ._frames import (
     ColumnNames,
     new_arrow_table,
@@ -449,12 +449,10 @@ class _ExactFeatures(Features):
         element, values = TYPE_NAMES[number], column.values.copy()
         if column.missing is not None:
             values[column.missing] = 0
-        limit = 2 ** (np.finfo(values.dtype).nmant + 1)
-        is_rounded = (
-            (np.abs(values) >= limit).any()
-            if element.startswith("int")
-            else element == "float64" != values.dtype.name
-        )
+        if element.startswith("int"):
+            is_rounded = (np.abs(values) >= exact_limit(values.dtype)).any()
+        else:
+            is_rounded = element == "float64" and values.dtype == np.float32
         if is_rounded or element in ("string", "timestamp"):
             raise InvalidArgument(
                 f"a {values.dtype} matrix does not have the exact values of {name}, which the function gets"

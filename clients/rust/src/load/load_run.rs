@@ -122,12 +122,12 @@ pub enum LoadError {
     Rejects { path: PathBuf, cause: io::Error },
     /// The cluster refused a whole batch, or did not answer in time.
     #[error(
-        "the cluster did not acknowledge rows {first} to {last}: {cause}; run the same command again to continue from there"
+        "the cluster did not acknowledge rows {first} to {last}: {cause}; run the same command again, which continues from there unless it has --replace"
     )]
     NotAcknowledged { first: u64, last: u64, cause: ClientError },
     /// Some rows of a batch have no final answer.
     #[error(
-        "the cluster did not acknowledge {rows} of the rows {first} to {last} in time; run the same command again to continue from there"
+        "the cluster did not acknowledge {rows} of the rows {first} to {last} in time; run the same command again, which continues from there unless it has --replace"
     )]
     Unfinished {
         /// The number of these rows.

@@ -262,7 +262,12 @@ async fn second_run_continues_after_a_refused_batch() {
         message.starts_with("the cluster did not acknowledge rows 7 to 9: refused for WRONG_TYPE"),
         "{message}"
     );
-    assert!(message.ends_with("run the same command again to continue from there"), "{message}");
+    assert!(
+        message.ends_with(
+            "run the same command again, which continues from there unless it has --replace"
+        ),
+        "{message}"
+    );
     assert_eq!(test.gateway.count(), 6);
     let first_run_ids = test.gateway.state.lock().unwrap().request_ids.clone();
 

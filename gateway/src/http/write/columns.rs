@@ -77,8 +77,11 @@ impl<'a> KeyColumnsBuilder<'a> {
             None => Ok(()),
             Some((name, _)) => {
                 let hint = suggestion::suggest_names(name, names(), "join keys of the entity");
-                let message =
-                    format!("entity {} has no join key {name:?}; {hint}", self.entity.name);
+                let message = if self.entity.keys.is_empty() {
+                    "the view has no entity; give keys: [{}] for its one row".to_owned()
+                } else {
+                    format!("entity {} has no join key {name:?}; {hint}", self.entity.name)
+                };
                 Err(RequestError::for_field(ErrorReason::InvalidRequest, name.clone(), message))
             }
         }
