@@ -44,6 +44,9 @@ enum BenchmarkName {
     /// A Kafka topic that feeds a view, compared with a Java consumer that writes to Redis: CPU time
     /// per record, throughput, and the time until a record can be read (takes minutes)
     Ingest,
+    /// The pages of the console with 25,000 features and 1,024 shards, and lookups beside ten open
+    /// consoles (takes minutes)
+    Console,
     /// `store`, `lookup` and `overload`
     All,
 }
@@ -141,6 +144,9 @@ fn main() -> anyhow::Result<()> {
                 }),
             },
         )?);
+    }
+    if arguments.benchmark == BenchmarkName::Console {
+        result_rows.extend(lookup::console::measure(window * 4)?);
     }
     if arguments.benchmark == BenchmarkName::Load {
         result_rows.extend(load::measure(arguments.rows, baseline)?);

@@ -53,7 +53,12 @@ impl ServerProcess {
 
     /// Starts three nodes that store rows, and then a gateway that stores none.
     pub fn region() -> Result<Vec<Self>> {
+        Self::region_with_shards(ClusterBuilder::default().shards)
+    }
+
+    pub fn region_with_shards(shards: u16) -> Result<Vec<Self>> {
         Self::start_cluster(&ClusterBuilder {
+            shards,
             nodes: &[VOTING_NODE, VOTING_NODE, VOTING_NODE, VOTING_GATEWAY],
             settings: "store = { segment_bytes = '8MiB', row_cache = '32MiB' }",
             ..Default::default()
@@ -82,6 +87,10 @@ impl ServerProcess {
         server.spawn(command)?;
         wait_until("the null server to listen", DEADLINE, || Ok(TcpStream::connect(address)?))?;
         Ok(Self(server))
+    }
+
+    pub const fn process(&self) -> &NodeProcess {
+        &self.0
     }
 
     pub fn id(&self) -> u32 {

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Checks the Python client: formatting, types, and tests against a real server. Needs Python 3.10 or later with
 # venv, and a package index. ATOLL_BINARY names the server; default: atoll on the PATH. ATOLL_DEV_DIR overrides the
-# folder of the virtual environment, target/dev. ATOLL_PACKAGE names another package in clients/ that uses the client.
+# folder of the virtual environment, target/dev. ATOLL_PACKAGE is the path from clients/ to another package that uses it.
 #
 #   check.sh [lint | test [ARGUMENT...]]     default: both
 set -euo pipefail
@@ -11,7 +11,7 @@ package="${ATOLL_PACKAGE:-python}"
 here="$(dirname "$client")/$package"
 folder="${ATOLL_DEV_DIR:-$here/../../target/dev}"
 mkdir -p "$folder"
-venv="$(cd "$folder" && pwd)/client-$package"
+venv="$(cd "$folder" && pwd)/client-$(basename "$package")"
 
 # A change of the dependencies makes a new environment.
 wanted="$(git hash-object "$here/pyproject.toml" "$client/pyproject.toml")"

@@ -26,7 +26,7 @@ use proto::{
     reason::{CallerAction, ErrorReason},
 };
 use registry::{
-    Registry,
+    REVISION_CHANGED_PREFIX, Registry,
     access::{AccessRole, AccessToken, RoleGrant, TokenPurpose, TokenSecret},
 };
 use std::{
@@ -287,6 +287,8 @@ pub enum Permission {
     Read,
     /// Write and delete rows.
     Write,
+    /// Propose changes of definitions.
+    Propose,
     /// Change definitions.
     Define,
     /// Manage tokens; with a grant for the whole cluster, operate it.
@@ -300,7 +302,8 @@ impl Permission {
             AccessRole::Admin => true,
             AccessRole::Reader => matches!(self, Self::See | Self::Read),
             AccessRole::Writer => matches!(self, Self::See | Self::Write),
-            AccessRole::Registrar => matches!(self, Self::See | Self::Define),
+            AccessRole::Proposer => matches!(self, Self::See | Self::Propose),
+            AccessRole::Registrar => matches!(self, Self::See | Self::Propose | Self::Define),
         }
     }
 
@@ -310,6 +313,7 @@ impl Permission {
             Self::See => "any role",
             Self::Read => "the role reader",
             Self::Write => "the role writer",
+            Self::Propose => "the role proposer",
             Self::Define => "the role registrar",
             Self::Administer => "the role admin",
         }
@@ -467,6 +471,17 @@ impl Caller {
     /// Returns whether the caller may know that the project exists.
     pub fn can_see(&self, project: &str) -> bool {
         self.require_in_project(Permission::See, project).is_ok()
+    }
+
+    /// Removes from an error the changes that it quotes, unless the caller may see those of all projects.
+    pub fn redact(&self, failure: ApiError) -> ApiError {
+        let quotes_changes = failure.reason == ErrorReason::RevisionChanged
+            && failure.message.starts_with(REVISION_CHANGED_PREFIX);
+        if quotes_changes && self.require_in_cluster(Permission::See).is_err() {
+            let message = "definitions have changed since the expected revision; plan again";
+            return ApiError::new(failure.reason, message);
+        }
+        failure
     }
 
     fn require(

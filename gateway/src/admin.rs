@@ -15,13 +15,30 @@ use futures::{
 };
 use prost::Message as _;
 use proto::{limits::MESSAGE_BYTES, reason::ErrorReason};
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use wire::admin::{AdminCall, AdminMethod};
 
 /// Who calls, and where the handler describes the call for the audit log.
 pub struct AdminContext {
     pub caller: Caller,
     pub note: AuditNote,
+    /// How long a report may wait for another node, if the caller limits that.
+    peer_timeout: Option<Duration>,
+}
+
+impl AdminContext {
+    pub const fn new(caller: Caller, note: AuditNote) -> Self {
+        Self { caller, note, peer_timeout: None }
+    }
+
+    pub(crate) fn with_peer_timeout(self, timeout: Duration) -> Self {
+        Self { peer_timeout: Some(timeout), ..self }
+    }
+
+    /// How long to wait for another node before a report goes without it.
+    pub fn peer_timeout(&self, longest: Duration) -> Duration {
+        self.peer_timeout.map_or(longest, |timeout| timeout.min(longest))
+    }
 }
 
 /// Answers the administrative call `C`.
@@ -91,7 +108,8 @@ impl AdminCalls {
     ) -> Result<Responses<Bytes>, ApiError> {
         let unhandled = || ApiError::internal(format!("the call {} has no handler", method.name));
         let (guard, caller) = (guard.clone(), context.caller.clone());
-        let responses = self.0.get(method.name).ok_or_else(unhandled)?(context, request).await?;
+        let responses = self.0.get(method.name).ok_or_else(unhandled)?(context, request).await;
+        let responses = responses.map_err(|failure| caller.redact(failure))?;
         if !method.is_streaming {
             return Ok(responses);
         }

@@ -72,6 +72,6 @@ pub const DEFINITION_READ_ERRORS: &[ErrorReason] =
 pub const CLUSTER_ERRORS: &[ErrorReason] = reasons!(Deadline);
 /// What any administrative call may return.
 pub const ADMIN_ERRORS: &[ErrorReason] = body_reasons!(
-    UnknownProject UnknownView UnknownFeature UnknownService UnknownEntity UnknownNode WrongType MissingKey InvalidDefinition RevisionChanged
-    IncompatibleChange NotHeldHere StillNeeded CannotRecover BeingReplaced NoPrimary NoGlobalQuorum RequestIdReused
+    UnknownProject UnknownView UnknownFeature UnknownService UnknownEntity UnknownNode UnknownProposal WrongType MissingKey InvalidDefinition RevisionChanged
+    IncompatibleChange NotHeldHere StillNeeded CannotRecover BeingReplaced ManagedByFiles NoPrimary NoGlobalQuorum RequestIdReused
 );

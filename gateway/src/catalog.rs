@@ -45,6 +45,8 @@ pub struct GatewayCatalog {
     /// Set while the cluster is being restored from a backup: the message with which lookups and
     /// writes are refused.
     pub restore_message: Option<String>,
+    /// Whether callers need tokens, which may hide projects from them.
+    pub is_secure: bool,
 }
 
 /// One project.
@@ -230,8 +232,14 @@ impl GatewayCatalog {
     /// Finds a project by name.
     pub fn project(&self, name: &str) -> Result<&GatewayProject, ApiError> {
         self.projects.get(name).ok_or_else(|| {
-            let hint =
-                suggestion::suggest_names(name, self.projects.keys().map(Name::as_str), "projects");
+            let hint = match self.is_secure {
+                true => "`atoll registry list` shows those of this token".into(),
+                false => suggestion::suggest_names(
+                    name,
+                    self.projects.keys().map(Name::as_str),
+                    "projects",
+                ),
+            };
             let message = format!("there is no project {name:?}; {hint}");
             ApiError::for_field(ErrorReason::UnknownProject, "project", message)
         })

@@ -13,6 +13,9 @@ use wire::v1;
 /// Answers calls about the cluster.
 #[async_trait]
 pub trait ClusterBackend: Send + Sync {
+    /// Names the cluster and this region.
+    fn identity(&self) -> Result<v1::ClusterIdentity, ApiError>;
+
     /// Reports on regions, nodes and Raft groups, and which data could still be lost.
     async fn status(&self, request: v1::StatusRequest) -> Result<v1::StatusResponse, ApiError>;
     /// Returns the shard map of the region.

@@ -19,14 +19,15 @@ mod read_body;
 mod feast;
 
 mod arrow;
-mod lookup;
+pub(crate) mod lookup;
 mod lookup_format;
-mod lookup_response;
+pub(crate) mod lookup_response;
 mod registry;
 mod text;
 pub(crate) mod values;
 mod write;
 
+pub use access_control::check_origin;
 pub use endpoints::document;
 pub use server::serve;
 

@@ -26,6 +26,7 @@ mod erase;
 mod metrics;
 pub mod registry;
 mod service;
+pub mod traffic;
 
 pub use service::{
     ClientTraffic, FeastCompatibility, FeastConfig, Gateway, GatewayConfig, GatewayDependencies,
@@ -36,4 +37,5 @@ mod body_time_limit;
 pub mod call_log;
 pub mod grpc;
 pub mod http;
+pub mod local_client;
 pub mod trace;

@@ -12,6 +12,7 @@ pub mod staging;
 
 pub use select::{
     EntityGroup, FeatureSelection, LookupCounts, SelectedColumn, SelectedView, SelectionCache,
+    ServedValues,
 };
 pub(crate) use select::{check_feature_count, type_number};
 
@@ -199,6 +200,7 @@ impl LookupExecutor {
         };
         let mut columns = assemble::assemble(catalog, &selection, &plan, &mut rows, now, options)?;
         let value_counts = std::mem::take(&mut columns.value_counts);
+        selection.count_served_values(&value_counts, after_fetch.wall_millis());
         // Read this last: a replica or gateway whose process was suspended cannot detect it.
         let assemble_ended = self.clock.now().monotonic_micros();
         let context = ResponseContext {

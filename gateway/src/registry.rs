@@ -39,7 +39,11 @@ pub trait RegistryBackend: Send + Sync {
         request: v1::ListRequest,
     ) -> Result<v1::ListResponse, ApiError>;
     /// Lists the changes of the registry, newest first.
-    async fn history(&self, request: v1::HistoryRequest) -> Result<v1::HistoryResponse, ApiError>;
+    async fn history(
+        &self,
+        caller: &Caller,
+        request: v1::HistoryRequest,
+    ) -> Result<v1::HistoryResponse, ApiError>;
     /// Creates a new revision with the definitions of an earlier one.
     async fn rollback(
         &self,
@@ -60,7 +64,7 @@ pub trait RegistryBackend: Send + Sync {
 }
 
 /// Describes an apply in the audit log by the names of its files.
-pub(crate) fn file_names(files: &[v1::DefinitionFile]) -> String {
+pub fn file_names(files: &[v1::DefinitionFile]) -> String {
     let names: Vec<&str> = files.iter().map(|file| file.name.as_str()).collect();
     format!("{} definition files: {}", files.len(), names.join(", "))
 }

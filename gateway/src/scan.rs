@@ -29,6 +29,7 @@ use proto::{
     value::TypedValue,
 };
 use serde_json::Value as Json;
+use std::ops::Range;
 use std::sync::Arc;
 use wire::packed;
 
@@ -88,7 +89,7 @@ impl ShardScan {
             ApiError::for_field(ErrorReason::InvalidRequest, "part", message)
         })?;
         Ok(Self {
-            selection: select_all_features(catalog, project, view)?,
+            selection: select_features(catalog, project, view, 0..view.features.len())?,
             records: scanner.scan(view.id, *shard).await?,
             scanner,
             since: EventTime::saturating(request.since_us.unwrap_or_default()),
@@ -147,17 +148,18 @@ impl ShardScan {
 }
 
 /// Returns what lookups without defaults would make of these records, in the JSON of the HTTP API: a column for each
-/// join key, and then one for each feature.
+/// join key, and then one for each of these features.
 pub fn to_json_columns(
     records: &[u8],
     catalog: &GatewayCatalog,
     project: &GatewayProject,
     view: &Arc<GatewayView>,
+    features: Range<usize>,
     schemas: &dyn SchemaProvider,
     now: EventTime,
 ) -> Result<Vec<Vec<Json>>, ApiError> {
     let (selection, limits) = (
-        select_all_features(catalog, project, view)?,
+        select_features(catalog, project, view, features)?,
         EventTimeLimits::for_view(catalog, view, now),
     );
     let (keys, page) = read_rows(records, &selection, schemas, limits, EventTime::default())?;
@@ -223,15 +225,17 @@ fn read_rows(
 }
 
 /// Selects all features of the view, including deprecated ones: an export must be complete.
-fn select_all_features(
+fn select_features(
     catalog: &GatewayCatalog,
     project: &GatewayProject,
     view: &Arc<GatewayView>,
+    indexes: Range<usize>,
 ) -> Result<FeatureSelection, ApiError> {
     let columns: Vec<GatewayServiceColumn> = view
         .features
         .iter()
         .zip(0..)
+        .filter(|(_, index)| indexes.contains(&usize::from(*index)))
         .map(|(feature, index)| GatewayServiceColumn {
             view: Arc::clone(view),
             feature: FeatureId(index),

@@ -23,6 +23,7 @@ use crate::{
     registry::RegistryBackend,
     scan::{ShardScan, ViewScanner},
     trace::TraceContext,
+    traffic::TrafficLog,
     write::{CompletedWrite, WriteExecutor, writer::ShardWriter},
 };
 use futures::{
@@ -143,6 +144,8 @@ pub struct GatewayDependencies {
     pub lookup_log: Option<Arc<LookupLog>>,
     /// Takes the number of lookups of each view.
     pub lookup_counts: Arc<LookupCounts>,
+    /// Takes the rates and latencies of all lookups and writes.
+    pub traffic: Arc<TrafficLog>,
     /// The name of the gateway's region.
     pub region: String,
     /// The newest committed definitions that this process knows.
@@ -188,6 +191,7 @@ pub struct Gateway {
     slow_writes: SlowLog,
     readiness: watch::Receiver<Readiness>,
     metrics: GatewayMetrics,
+    traffic: Arc<TrafficLog>,
     all_metrics: prometheus_client::registry::Registry,
     settings: GatewayConfig,
 }
@@ -243,6 +247,7 @@ impl Gateway {
             slow_writes,
             readiness,
             metrics,
+            traffic: dependencies.traffic,
             all_metrics,
             settings,
         }
@@ -354,7 +359,7 @@ impl Gateway {
         };
         let calls = self.guard.calls();
         calls.record_call(ApiMethod::Lookup, caller, &completed_lookup);
-        let elapsed = self.elapsed_since(started_micros);
+        let (elapsed, now_millis) = self.elapsed_since(started_micros);
         let CompletedLookup { response, value_counts, selection, profile, ages } = completed_lookup
             .inspect_err(|failure| {
                 self.slow_lookups.record_lookup(request, caller.trace(), elapsed, Err(failure));
@@ -366,6 +371,7 @@ impl Gateway {
             Some(Select::Features(_)) | None => "",
         };
         self.metrics.record_lookup(&request.project, service, elapsed);
+        self.traffic.record_lookup(now_millis, elapsed);
         let totals = self.metrics.record_values(
             &request.project,
             &selection,
@@ -540,16 +546,21 @@ impl Gateway {
         started_micros: u64,
         result: Result<CompletedWrite, ApiError>,
     ) -> Result<packed::WriteResponse, ApiError> {
-        let elapsed = self.elapsed_since(started_micros);
+        let (elapsed, now_millis) = self.elapsed_since(started_micros);
         self.slow_writes.record_write(project, trace, elapsed, result.as_ref());
         let CompletedWrite { response, .. } = result?;
         self.metrics.record_write(&response, elapsed);
+        self.traffic.record_write(now_millis, elapsed, response.accepted);
         Ok(response)
     }
 
-    fn elapsed_since(&self, started_micros: u64) -> Duration {
-        let now_micros = self.clock.now().monotonic_micros();
-        Duration::from_micros(now_micros.saturating_sub(started_micros))
+    /// The time since the start of a call, and the present time in milliseconds since 1970.
+    fn elapsed_since(&self, started_micros: u64) -> (Duration, u64) {
+        let now = self.clock.now();
+        (
+            Duration::from_micros(now.monotonic_micros().saturating_sub(started_micros)),
+            now.wall_millis(),
+        )
     }
 
     /// The caller's deadline, minus a reserve of at most 5 ms in which the response travels back. The

@@ -4,6 +4,7 @@ mod backups;
 mod calls;
 mod cluster_backend;
 pub mod debug_bundle;
+mod failure_impact;
 mod failure_tolerance;
 pub mod freshness;
 pub mod history;
@@ -14,6 +15,7 @@ mod node_operations;
 mod nodes;
 mod recover;
 mod recover_group;
+pub mod region_health;
 mod region_operations;
 mod regions;
 pub mod registry_handler;
@@ -26,6 +28,7 @@ mod shard_status;
 #[cfg(test)]
 pub(crate) mod test_fixtures;
 pub mod tokens;
+pub mod traffic;
 mod view_restore;
 pub mod view_stats;
 mod warnings;
@@ -38,7 +41,7 @@ use crate::{
     membership::gossip::{liveness::Liveness, usage::check_storage_quotas},
     node::Node,
 };
-use gateway::{access::AuditLog, cluster::lag_json, lookup::LookupCounts};
+use gateway::{access::AuditLog, cluster::lag_json, lookup::LookupCounts, traffic::TrafficLog};
 use ingest::SourceOperator;
 #[cfg(test)]
 pub(crate) use lag::OutboxBacklog;
@@ -46,6 +49,7 @@ pub(crate) use lag::{NodeLagReport, ReportedLinkState};
 use lag_collector::LagCollector;
 use proto::id::{NodeId, ShardId};
 use raft::{group::RaftGroupStatus, placement::Placement};
+use registry_handler::RegistryHandler;
 use replica_positions::{PositionCollector, PositionReport};
 use shard_counts::ShardCounts;
 use shards::{
@@ -55,10 +59,14 @@ use shards::{
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
 use tokens::TokenHandler;
 use warnings::{GroupHealth, WarningInputs};
 use wire::v1;
+
+/// How long a report waits for a node. A person waits for it, so a node that takes longer is shown as such.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Handles the administrative calls and the gateway's queries about the cluster.
 pub struct AdminHandler {
@@ -81,6 +89,10 @@ pub struct AdminHandler {
     /// The catalog that this node's gateway serves requests with.
     pub catalog_feed: Arc<CatalogFeed>,
     pub lookup_counts: Arc<LookupCounts>,
+    pub traffic: Arc<TrafficLog>,
+    /// In milliseconds since 1970.
+    pub started_at_millis: u64,
+    pub registry: Arc<RegistryHandler>,
     /// Records administrators' calls to this node.
     pub audit_log: Arc<AuditLog>,
     /// Shows and operates the sources of the region.
@@ -125,7 +137,16 @@ impl AdminHandler {
 
     /// Asks nodes for the lag of their shards.
     async fn collect_lag(&self, nodes: Vec<NodeId>, placement: &Placement) -> v1::LagResponse {
-        let (reports, collection_time) = self.lag_collector.collect(nodes).await;
+        self.collect_lag_within(nodes, placement, REPORT_TIMEOUT).await
+    }
+
+    async fn collect_lag_within(
+        &self,
+        nodes: Vec<NodeId>,
+        placement: &Placement,
+        timeout: Duration,
+    ) -> v1::LagResponse {
+        let (reports, collection_time) = self.lag_collector.collect(nodes, timeout).await;
         let catalog = self.node.global.catalog();
         let inputs = lag::LagInputs {
             registry: catalog.registry(),

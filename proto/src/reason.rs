@@ -108,6 +108,8 @@ reasons! {
     UnknownEntity = 5, "UNKNOWN_ENTITY", NotFound, 404, Correct;
     /// No node of that id or name in the region, or several of that name.
     UnknownNode = 6, "UNKNOWN_NODE", NotFound, 404, Correct;
+    /// No proposal of that number in a project that the caller may see.
+    UnknownProposal = 7, "UNKNOWN_PROPOSAL", NotFound, 404, Correct;
     /// A value does not have its feature's or key's type.
     WrongType = 10, "WRONG_TYPE", InvalidArgument, 400, Correct;
     /// A join key is not given.
@@ -155,6 +157,8 @@ reasons! {
     CannotRecover = 38, "CANNOT_RECOVER", FailedPrecondition, 412, Correct;
     /// A job is replacing all rows of the view.
     BeingReplaced = 39, "BEING_REPLACED", FailedPrecondition, 412, Correct;
+    /// The project is changed only by applying its definition files.
+    ManagedByFiles = 43, "MANAGED_BY_FILES", FailedPrecondition, 412, Correct;
     /// The store is nearly full. It refuses writes and still answers lookups.
     NearlyFull = 40, "NEARLY_FULL", ResourceExhausted, 429, Retry;
     /// Too much work is queued.

@@ -52,8 +52,8 @@ pub fn run(root: &Path) -> Result<()> {
             })
         }),
     }
-    for (client, tool) in CLIENTS {
-        let name = format!("clients/{client}");
+    let clients = CLIENTS.map(|(client, tool)| (format!("clients/{client}"), tool));
+    for (name, tool) in clients.into_iter().chain([("console".to_owned(), steps::PYTHON)]) {
         match find_missing(&[tool]) {
             Some(remedy) => steps.skip(&name, remedy),
             None => steps.run(&name, || {

@@ -88,6 +88,10 @@ pub const GO: Tool = Tool { probe: &["go", "version"], remedy: "install Go" };
 pub const NPM: Tool = Tool { probe: &["npm", "--version"], remedy: "install Node.js with npm" };
 pub const MICROMAMBA: Tool =
     Tool { probe: &["micromamba", "--version"], remedy: "install micromamba" };
+pub const CHROMIUM: Tool = Tool {
+    probe: &["sh", "-c", "command -v \"${ATOLL_BROWSER:-chromium}\""],
+    remedy: "install Chromium, or name it in ATOLL_BROWSER",
+};
 pub const PYTHON: Tool = Tool {
     probe: &["python3", "-c", "import ensurepip, sys, venv; sys.exit(sys.version_info < (3, 10))"],
     remedy: "install Python 3.10 or later with venv",

@@ -1,7 +1,10 @@
-//! `test`: fetches what the tests need, and runs those of the server and of the clients.
+//! `test`: fetches what the tests need, and runs those of the server, the clients and the console.
 
 use crate::{
-    steps::{self, CLIENTS, GO, JAVA, MAVEN, MICROMAMBA, NPM, Steps, Tool, find_missing, program},
+    steps::{
+        self, CHROMIUM, CLIENTS, GO, JAVA, MAVEN, MICROMAMBA, NPM, PYTHON, Steps, Tool,
+        find_missing, program,
+    },
     test_run::{self, TestScope},
 };
 use anyhow::{Result, ensure};
@@ -50,6 +53,14 @@ pub fn run(root: &Path, scope: TestScope) -> Result<()> {
             Some(remedy) => steps.skip(&name, remedy),
             None => steps.run(&name, || steps::run(tests.env("ATOLL_BINARY", &build.atoll))),
         }
+    }
+    let mut browser_tests = program(root, "console/check.sh", &["test"]);
+    browser_tests
+        .args((scope == TestScope::Full).then_some("--full"))
+        .env("ATOLL_BINARY", &build.atoll);
+    match find_missing(&[PYTHON, NPM, CHROMIUM]) {
+        Some(remedy) => steps.skip("console", remedy),
+        None => steps.run("console", || steps::run(&mut browser_tests)),
     }
     steps.finish()
 }

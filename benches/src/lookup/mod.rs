@@ -12,6 +12,7 @@ mod grpc_connection;
 mod http_load;
 mod write_load;
 
+pub mod console;
 pub mod null_server;
 pub mod overload;
 pub mod redis;

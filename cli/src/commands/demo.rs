@@ -88,6 +88,7 @@ pub async fn run(arguments: DemoArguments) -> anyhow::Result<()> {
     for outage in &options.outages {
         outage.check(&layout).map_err(|error| UsageError(error.to_string()))?;
     }
+    println!("Console: {}", layout.console_url());
     crate::output::print_paragraph(&format!("Atoll demo: {}, in this process.", layout.describe()));
     let regions = layout.regions();
     let history_task =

@@ -23,6 +23,7 @@ use super::{
     load::LoadArguments,
     node::NodeArguments,
     plan::PlanArguments,
+    proposal::ProposalArguments,
     quota::QuotaArguments,
     recover::RecoverArguments,
     region::RegionArguments,
@@ -100,7 +101,9 @@ pub enum Command {
     Plan(PlanArguments),
     /// Show what definition files change, ask for confirmation, and apply them
     Apply(ApplyArguments),
-    /// List, show, export and roll back definitions
+    /// Propose changes of definitions, and approve or reject those of others
+    Proposal(ProposalArguments),
+    /// List, search, show, export and roll back definitions
     Registry(RegistryArguments),
     /// List, drain and remove the nodes of a region
     Node(NodeArguments),
@@ -161,6 +164,7 @@ pub async fn run(cli: Cli) -> anyhow::Result<()> {
         }
         Command::Plan(arguments) => super::plan::run(&context()?, arguments).await,
         Command::Apply(arguments) => super::apply::run(&context()?, arguments).await,
+        Command::Proposal(arguments) => super::proposal::run(&context()?, arguments).await,
         Command::Registry(arguments) => super::registry::run(&context()?, arguments).await,
         Command::Node(arguments) => super::node::run(&context()?, arguments).await,
         Command::Region(arguments) => super::region::run(&context()?, arguments).await,
@@ -194,6 +198,7 @@ impl Command {
             | Self::Import(_)
             | Self::Inspect(_)
             | Self::Size(_) => return None,
+            Self::Proposal(arguments) => return arguments.access.token.as_deref(),
             Self::Registry(arguments) => return arguments.access.token.as_deref(),
             Self::Node(arguments) => return arguments.access.token.as_deref(),
             Self::Region(arguments) => return arguments.access.token.as_deref(),

@@ -44,6 +44,7 @@ pub async fn run(context: &CommandContext, arguments: ExplainArguments) -> anyho
         project: arguments.project,
         view: arguments.view,
         keys: keys.collect::<Result<_, _>>()?,
+        ..Default::default()
     };
     let response = context.gateways.explain(request, COMMAND_DEADLINE).await?;
     context.output.print_result(|| format_explanation(&response), || to_json(&response))?;
@@ -83,12 +84,12 @@ fn format_explanation(response: &ExplainResponse) -> String {
         );
     }
     for (replica, nodes) in groups {
-        parts.push(format!("{}: {}", nodes.join(", "), format_replica(replica, response)));
+        parts.push(format!("{}: {}", nodes.join(", "), format_replica(replica)));
     }
     parts.join("\n\n")
 }
 
-fn format_replica(replica: &ExplainedReplica, response: &ExplainResponse) -> String {
+fn format_replica(replica: &ExplainedReplica) -> String {
     if !replica.error.is_empty() {
         return replica.error.clone();
     }
@@ -104,7 +105,7 @@ fn format_replica(replica: &ExplainedReplica, response: &ExplainResponse) -> Str
         return deletion.unwrap_or_else(|| "no such row".into());
     }
     let header = ["feature", "value", "event time", "write time", "region", "status"];
-    let rows = replica.cells.iter().map(|cell| format_row(cell, response));
+    let rows = replica.cells.iter().map(format_row);
     let table = format_table(header, rows);
     match deletion {
         Some(deletion) => format!("{deletion}\n{table}"),
@@ -117,7 +118,7 @@ fn format_write_time(version: &ExplainedVersion) -> String {
     format_micros(millis.saturating_mul(1_000))
 }
 
-fn format_row(cell: &ExplainedCell, response: &ExplainResponse) -> [String; 6] {
+fn format_row(cell: &ExplainedCell) -> [String; 6] {
     let version = cell.version.clone().unwrap_or_default();
     let feature = match cell.value_region.as_str() {
         "" => cell.feature.clone(),
@@ -129,25 +130,8 @@ fn format_row(cell: &ExplainedCell, response: &ExplainResponse) -> [String; 6] {
         format_micros(version.event_time_us),
         format_write_time(&version),
         version.origin.clone(),
-        value_status(cell, &version, response).into(),
+        cell.status.clone(),
     ]
-}
-
-fn value_status(
-    cell: &ExplainedCell,
-    version: &ExplainedVersion,
-    response: &ExplainResponse,
-) -> &'static str {
-    let event_time = version.event_time_us;
-    if event_time < response.retained_from_us {
-        "NOT_FOUND"
-    } else if response.served_from_us.is_some_and(|from| event_time < from) {
-        "OUTSIDE_MAX_AGE"
-    } else if cell.value == "null" {
-        "NULL_VALUE"
-    } else {
-        "PRESENT"
-    }
 }
 
 fn to_json(response: &ExplainResponse) -> Json {
@@ -164,7 +148,7 @@ fn to_json(response: &ExplainResponse) -> Json {
             "feature": cell.feature,
             "value_region": Some(&cell.value_region).filter(|region| !region.is_empty()),
             "value": serde_json::from_str::<Json>(&cell.value).unwrap_or_default(),
-            "status": value_status(cell, &cell_version, response),
+            "status": cell.status,
             "version": version(&cell_version),
         })
     };
@@ -188,13 +172,14 @@ fn to_json(response: &ExplainResponse) -> Json {
 mod tests {
     use super::*;
 
-    fn replica(node: &str, value: &str, event_time_us: i64) -> ExplainedReplica {
+    fn replica(node: &str, value: &str, event_time_us: i64, status: &str) -> ExplainedReplica {
         ExplainedReplica {
             region: node[..2].into(),
             node: node.into(),
             cells: vec![ExplainedCell {
                 feature: "orders".into(),
                 value: value.into(),
+                status: status.into(),
                 version: Some(ExplainedVersion {
                     event_time_us,
                     write_time_ms: 1_795_000_000_000,
@@ -213,14 +198,17 @@ mod tests {
             view: "activity@1".into(),
             shard: 7,
             served_from_us: Some(noon),
-            replicas: vec![replica("eu-1", "5", noon), replica("us-1", "5", noon)],
+            replicas: vec![
+                replica("eu-1", "5", noon, "PRESENT"),
+                replica("us-1", "5", noon, "PRESENT"),
+            ],
             ..Default::default()
         };
         let text = format_explanation(&response);
         assert!(text.contains("eu-1, us-1:") && text.contains("PRESENT"), "{text}");
         assert!(!text.contains("differ"), "{text}");
 
-        response.replicas.push(replica("ap-1", "null", noon - 1));
+        response.replicas.push(replica("ap-1", "null", noon - 1, "OUTSIDE_MAX_AGE"));
         response.replicas.push(ExplainedReplica {
             node: "ap-2".into(),
             error: "it does not answer".into(),

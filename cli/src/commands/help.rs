@@ -65,13 +65,25 @@ const GROUPS: [CommandGroup; 4] = [
             ("plan", &["atoll plan definitions.yaml"]),
             ("apply", &["atoll apply definitions.yaml"]),
             (
+                "proposal",
+                &[
+                    "atoll proposal create definitions.yaml --reason churn-model",
+                    "atoll proposal list",
+                    "atoll proposal show 57",
+                    "atoll proposal approve 57",
+                    "atoll proposal reject 57 --comment duplicate",
+                ],
+            ),
+            (
                 "registry",
                 &[
                     "atoll registry list --project shop",
+                    "atoll registry search orders",
                     "atoll registry show customer_activity",
                     "atoll registry history",
                     "atoll registry rollback 41",
                     "atoll registry export > definitions.yaml",
+                    "atoll registry manage shop --files git.example.com/ml/features",
                 ],
             ),
             ("import", &["atoll import feast feature_store.yaml > definitions.yaml"]),

@@ -23,6 +23,7 @@ mod definition_files;
 pub mod history;
 mod import;
 pub mod plan;
+pub mod proposal;
 pub mod registry;
 pub mod registry_export;
 pub mod view;

@@ -1,4 +1,4 @@
-//! `atoll registry`: lists, shows, exports and rolls back definitions.
+//! `atoll registry`: lists, searches, shows, exports and rolls back definitions.
 
 use super::{
     apply::confirm,
@@ -16,7 +16,10 @@ use client::{
     value_text,
 };
 use gateway::registry::json;
-use wire::v1::{GetRequest, HistoryRequest, ListRequest, RegistryObject, RollbackRequest};
+use wire::v1::{
+    GetRequest, HistoryRequest, ListRequest, ManageProjectRequest, RegistryObject, RollbackRequest,
+    SearchRequest, SearchResponse,
+};
 
 /// How many changes of one revision the table of the history shows.
 const CHANGES_SHOWN: usize = 20;
@@ -43,6 +46,18 @@ pub enum RegistrySubcommand {
         #[arg(long, value_enum)]
         object: Option<ObjectKind>,
     },
+    /// Find objects and features by their names, descriptions, tags and owners
+    Search {
+        /// Words that must all occur
+        #[arg(required = true, value_name = "WORD")]
+        words: Vec<String>,
+        /// Search only this project
+        #[arg(long)]
+        project: Option<String>,
+        /// Maximum number of results
+        #[arg(long, default_value_t = 50)]
+        limit: u32,
+    },
     /// Show the definition of one object
     Show {
         /// Name of the object; for a view, also VIEW@VERSION
@@ -56,6 +71,9 @@ pub enum RegistrySubcommand {
     },
     /// Show the history of changes, newest first
     History {
+        /// Show only the changes of this project's definitions
+        #[arg(long)]
+        project: Option<String>,
         /// Maximum number of changes
         #[arg(long, default_value_t = 20)]
         limit: u32,
@@ -82,6 +100,17 @@ pub enum RegistrySubcommand {
         /// Export the definitions as of this revision
         #[arg(long)]
         revision: Option<u64>,
+    },
+    /// Mark a project as managed by files, so that neither the console nor proposals change it
+    Manage {
+        /// Name of the project
+        project: String,
+        /// Where its files are, such as the URL of a repository
+        #[arg(long, value_name = "LOCATION", required_unless_present = "no_files", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        files: Option<String>,
+        /// Remove the mark
+        #[arg(long, conflicts_with = "files")]
+        no_files: bool,
     },
 }
 
@@ -119,7 +148,38 @@ pub async fn run(context: &CommandContext, arguments: RegistryArguments) -> anyh
         RegistrySubcommand::Show { name, project, object } => {
             show_object(context, name, project, object).await
         }
-        RegistrySubcommand::History { limit } => history(context, limit).await,
+        RegistrySubcommand::Search { words, project, limit } => {
+            let project = project.unwrap_or_default();
+            search(
+                context,
+                SearchRequest { query: words.join(" "), project, limit, ..Default::default() },
+            )
+            .await
+        }
+        RegistrySubcommand::History { project, limit } => {
+            history(
+                context,
+                HistoryRequest {
+                    project: project.unwrap_or_default(),
+                    limit,
+                    ..Default::default()
+                },
+            )
+            .await
+        }
+        RegistrySubcommand::Manage { project, files, .. } => {
+            let text = match &files {
+                Some(files) => format!("project {project} is managed by the files in {files}"),
+                None => format!("project {project} is not managed by files"),
+            };
+            let request = ManageProjectRequest {
+                project,
+                files: files.unwrap_or_default(),
+                ..Default::default()
+            };
+            let response = context.gateways.manage_project(request, CHANGE_DEADLINE).await?;
+            Ok(context.output.print_response(&response, |_| text)?)
+        }
         RegistrySubcommand::Rollback { revision, yes, break_readers, expect_revision } => {
             let request =
                 RollbackRequest { revision, expect_revision, break_readers, ..Default::default() };
@@ -227,8 +287,27 @@ fn format_object(object: &RegistryObject) -> String {
     format!("{heading}\n{}", definition.trim_end())
 }
 
-async fn history(context: &CommandContext, limit: u32) -> anyhow::Result<()> {
-    let response = context.gateways.history(HistoryRequest { limit }, COMMAND_DEADLINE).await?;
+async fn search(context: &CommandContext, request: SearchRequest) -> anyhow::Result<()> {
+    let SearchResponse { hits, total, .. } =
+        context.gateways.search(request, COMMAND_DEADLINE).await?;
+    let rows = hits.iter().map(|it| {
+        [&it.object, &it.project, &it.name, &it.summary, &it.owner, &it.description]
+            .map(String::clone)
+    });
+    let table =
+        || format_table(["object", "project", "name", "summary", "owner", "description"], rows);
+    context.output.print_records(table, hits.iter().map(wire::admin::to_json))?;
+    if total as usize > hits.len() {
+        context.output.print_note(&format!(
+            "these are {} of {total} results; add words, or raise --limit",
+            hits.len()
+        ));
+    }
+    Ok(())
+}
+
+async fn history(context: &CommandContext, request: HistoryRequest) -> anyhow::Result<()> {
+    let response = context.gateways.history(request, COMMAND_DEADLINE).await?;
     // Each change has a line, and the first one of an entry says who made them.
     let rows = response.entries.iter().flat_map(|entry| {
         let mut head = [

@@ -90,7 +90,10 @@ pub async fn run(mut arguments: ServeArguments) -> anyhow::Result<()> {
             json!({ "grpc": grpc, "http": http, "grpc_port": grpc.port(), "http_port": http.port() })
         );
     } else {
-        println!("atoll: gRPC at {grpc}, HTTP at {http}, data in {}", data_dir.display());
+        println!(
+            "atoll: gRPC at {grpc}, HTTP and the console at {http}, data in {}",
+            data_dir.display()
+        );
     }
     let error = tokio::select! {
         error = node.wait_for_failure() => Some(error),

@@ -62,6 +62,8 @@ pub enum RoleArgument {
     Reader,
     /// Write and delete rows
     Writer,
+    /// Propose changes of definitions, which a registrar approves
+    Proposer,
     /// Change definitions
     Registrar,
     /// Everything, including the management of tokens
@@ -75,6 +77,7 @@ impl RoleArgument {
         match self {
             Self::Reader => "reader",
             Self::Writer => "writer",
+            Self::Proposer => "proposer",
             Self::Registrar => "registrar",
             Self::Admin => "admin",
             Self::Join => "join",

@@ -71,12 +71,13 @@ impl ViewArguments {
 pub async fn run(context: &CommandContext, arguments: ViewArguments) -> anyhow::Result<()> {
     let (response, text) = match arguments.command {
         ViewCommand::Stats(NamedView { view, project, .. }) => {
-            let request = ViewStatsRequest { project, view, sample_rows: 0 };
+            let request = ViewStatsRequest { project, view, ..Default::default() };
             let stats = context.gateways.view_stats(request, COMMAND_DEADLINE).await?;
             return Ok(context.output.print_response(&stats, format_stats)?);
         }
         ViewCommand::Sample { named: NamedView { view, project, .. }, rows } => {
-            let request = ViewStatsRequest { project, view, sample_rows: rows };
+            let request =
+                ViewStatsRequest { project, view, sample_rows: rows, ..Default::default() };
             let lines = context.gateways.view_stats(request, COMMAND_DEADLINE).await?.sample;
             let records: Vec<_> =
                 lines.iter().map(|line| serde_json::from_str(line)).collect::<Result<_, _>>()?;

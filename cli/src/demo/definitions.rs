@@ -41,6 +41,12 @@ pub fn files() -> Vec<v1::DefinitionFile> {
         .collect()
 }
 
+/// A change that the demo proposes, and does not apply.
+pub fn proposal() -> v1::DefinitionFile {
+    let text = include_str!("../../../examples/proposal/returns.yaml");
+    v1::DefinitionFile { name: "examples/proposal/returns.yaml".into(), text: text.into() }
+}
+
 /// Returns a view with the join keys of its entity.
 pub fn view_schema(view: &str) -> anyhow::Result<ViewSchema> {
     let files = parse_files()?;

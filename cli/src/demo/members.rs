@@ -163,6 +163,11 @@ impl ClusterLayout {
         self.port + PORTS_PER_MEMBER * region.index()
     }
 
+    /// The address of the first region's console.
+    pub fn console_url(&self) -> String {
+        format!("http://127.0.0.1:{}/console/", self.port + 1)
+    }
+
     /// The region of each port on which members listen for each other.
     pub fn ports(&self) -> BTreeMap<u16, DemoRegion> {
         let ports_of_member = |member: DemoMember| {

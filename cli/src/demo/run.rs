@@ -64,6 +64,7 @@ pub async fn run<Stopped: Future<Output = ()>>(
 ) -> anyhow::Result<()> {
     let region_clients = RegionClient::connect_all(cluster)?;
     apply_definitions(&region_clients).await?;
+    add_console_examples(&region_clients[0].gateways).await?;
     let views = ShopViews::new()?;
     let lookup_keys = Arc::new(load_history(&region_clients, &initial, &views).await?);
     print_example_lookup(&region_clients[0], &lookup_keys).await?;
@@ -129,6 +130,24 @@ async fn apply_definitions(region_clients: &[RegionClient]) -> anyhow::Result<()
         response.changes.len(),
         response.revision
     );
+    Ok(())
+}
+
+/// Adds what the console would otherwise have nothing of: a quota, and a proposal to review.
+async fn add_console_examples(gateways: &GatewayClient) -> anyhow::Result<()> {
+    let quota =
+        v1::Quota { project: PROJECT.into(), stored_rows: Some(1_000_000), ..Default::default() };
+    let request = v1::SetQuotaRequest { quota: Some(quota), ..Default::default() };
+    gateways.set_quota(request, CHANGE_DEADLINE).await.context("set a quota")?;
+    let files = vec![definitions::proposal()];
+    let request = v1::PlanRequest { files: files.clone(), ..Default::default() };
+    // Somebody may have approved it in an earlier demo with the same data directory.
+    if !gateways.plan(request, COMMAND_DEADLINE).await?.changes.is_empty() {
+        let reason =
+            "Return rates for the next ranking model, and an alert if sales stop arriving".into();
+        let request = v1::CreateProposalRequest { files, reason, ..Default::default() };
+        gateways.create_proposal(request, CHANGE_DEADLINE).await.context("make a proposal")?;
+    }
     Ok(())
 }
 
@@ -265,6 +284,7 @@ fn find_examples(
         article: lookup_keys.articles.first().map_or("", String::as_str),
     };
     let example = ScreenExample {
+        console_url: layout.console_url(),
         program: examples.command_for_port(gateways[0].1),
         customer: examples.customer,
         item: examples.items[0].to_owned(),

@@ -30,6 +30,7 @@ pub const NORMAL_ACTIVITY: &str =
 pub struct ScreenExample {
     /// The start of a command that calls the first region.
     pub program: String,
+    pub console_url: String,
     pub customer: i64,
     pub item: String,
 }
@@ -110,9 +111,9 @@ impl ScreenExample {
 
     /// Formats commands that work while the demo runs.
     pub fn format_commands(&self) -> String {
-        let Self { program, customer, item } = self;
+        let Self { program, console_url, customer, item } = self;
         format!(
-            "Try it in another terminal:\n  {program} status\n  {program} get --project {PROJECT} \\\n    \
+            "Open {console_url}, or try in another terminal:\n  {program} status\n  {program} get --project {PROJECT} \\\n    \
              --service {ITEM_SERVICE} \\\n    --shared customer_id={customer} --rows stock_code={item}"
         )
     }
@@ -193,6 +194,7 @@ mod tests {
             RegionSecond { region, counts, status: None }
         });
         let example = ScreenExample {
+            console_url: "http://127.0.0.1:6571/console/".into(),
             program: "target/release/atoll --gateway 127.0.0.1:7000".to_owned(),
             customer: 17_850,
             item: "85123A".to_owned(),

@@ -82,12 +82,27 @@ fn grpc_body(path: &str, project: &str) -> (ProjectScope, Vec<u8>) {
         | "PurgeView"
         | "RestoreViewFromHistory"
         | "ViewStats"
+        | "ServiceStats"
+        | "ListReplacements"
+        | "Search"
+        | "ListProposals"
+        | "GetProposal"
+        | "ApproveProposal"
+        | "RejectProposal"
+        | "ManageProject"
         | "DescribeTrainingSet" => {
             v1::LookupRequest { project: project_name(), ..Default::default() }.encode_to_vec()
         }
         "Erase" => erase_request(project).encode_to_vec(),
         "Plan" | "Apply" => {
             v1::ApplyRequest { files: definitions(project), ..Default::default() }.encode_to_vec()
+        }
+        "CreateProposal" => {
+            v1::CreateProposalRequest { files: definitions(project), ..Default::default() }
+                .encode_to_vec()
+        }
+        "History" => {
+            v1::HistoryRequest { project: project_name(), ..Default::default() }.encode_to_vec()
         }
         "Get" => {
             v1::GetRequest { project: project_name(), name: "state".into(), ..Default::default() }
@@ -107,7 +122,9 @@ fn grpc_body(path: &str, project: &str) -> (ProjectScope, Vec<u8>) {
             v1::RollbackRequest { revision: 1, ..Default::default() }.encode_to_vec()
         }
         "Watch"
-        | "History"
+        | "Traffic"
+        | "RegionHealth"
+        | "FailureImpact"
         | "Recover"
         | "DrainNode"
         | "RemoveNode"
@@ -221,16 +238,18 @@ struct CallerTokens {
     forged: String,
 }
 
-const ROLES: [(&str, &[Permission]); 4] = [
+const ROLES: [(&str, &[Permission]); 5] = [
     ("reader", &[Permission::See, Permission::Read]),
     ("writer", &[Permission::See, Permission::Write]),
-    ("registrar", &[Permission::See, Permission::Define]),
+    ("proposer", &[Permission::See, Permission::Propose]),
+    ("registrar", &[Permission::See, Permission::Propose, Permission::Define]),
     (
         "admin",
         &[
             Permission::See,
             Permission::Read,
             Permission::Write,
+            Permission::Propose,
             Permission::Define,
             Permission::Administer,
         ],

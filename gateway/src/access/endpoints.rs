@@ -5,7 +5,7 @@
 use super::{Caller, Permission};
 use crate::{admission::EndpointLoad, api_method::ApiMethod, error::ApiError};
 use AccessRequirement::{InCluster, InProject, Open, Token};
-use Permission::{Administer, Define, Read, See, Write};
+use Permission::{Administer, Define, Propose, Read, See, Write};
 use std::fmt;
 
 /// The access that an endpoint requires of its caller.
@@ -126,7 +126,8 @@ const ENDPOINTS: &[Endpoint] = &[
     // Without a project name, it lists the projects that the caller may see.
     grpc_endpoint("/atoll.v1.RegistryService/List", InProject(See)),
     grpc_endpoint("/atoll.v1.RegistryService/Watch", Token),
-    grpc_endpoint("/atoll.v1.RegistryService/History", InCluster(See)),
+    // Without a project name, it needs the permission in the whole cluster.
+    grpc_endpoint("/atoll.v1.RegistryService/History", InProject(See)),
     audited_grpc_endpoint("/atoll.v1.RegistryService/Rollback", InCluster(Define)),
     grpc_endpoint("/atoll.v1.RegistryService/PlanRollback", InCluster(See)),
     grpc_endpoint("/atoll.v1.RegistryService/GetCluster", Token),
@@ -173,6 +174,19 @@ const ENDPOINTS: &[Endpoint] = &[
     // As in a restore of the cluster, the caller chooses the versions of the rows.
     grpc_endpoint("/atoll.v1.AdminService/RestoreViewRows", InCluster(Administer)),
     grpc_endpoint("/atoll.v1.AdminService/ViewStats", InProject(Read)),
+    grpc_endpoint("/atoll.v1.AdminService/ServiceStats", InProject(See)),
+    grpc_endpoint("/atoll.v1.AdminService/ListReplacements", InProject(See)),
+    grpc_endpoint("/atoll.v1.AdminService/Search", InProject(See)),
+    audited_grpc_endpoint("/atoll.v1.AdminService/CreateProposal", InProject(Propose)),
+    grpc_endpoint("/atoll.v1.AdminService/ListProposals", InProject(See)),
+    grpc_endpoint("/atoll.v1.AdminService/GetProposal", InProject(See)),
+    audited_grpc_endpoint("/atoll.v1.AdminService/ApproveProposal", InProject(Define)),
+    // A proposer may reject only its own.
+    audited_grpc_endpoint("/atoll.v1.AdminService/RejectProposal", InProject(Propose)),
+    audited_grpc_endpoint("/atoll.v1.AdminService/ManageProject", InProject(Administer)),
+    grpc_endpoint("/atoll.v1.AdminService/Traffic", InCluster(See)),
+    grpc_endpoint("/atoll.v1.AdminService/RegionHealth", InCluster(See)),
+    grpc_endpoint("/atoll.v1.AdminService/FailureImpact", InCluster(See)),
     grpc_endpoint("/grpc.health.v1.Health/Check", Open),
     grpc_endpoint("/grpc.health.v1.Health/Watch", Open),
     grpc_endpoint("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Open),

@@ -30,21 +30,23 @@ fn token(grants: &[(AccessRole, Option<&str>)]) -> Arc<AccessToken> {
     })
 }
 
-const PERMISSIONS: [Permission; 5] = [
+const PERMISSIONS: [Permission; 6] = [
     Permission::See,
     Permission::Read,
     Permission::Write,
     Permission::Define,
     Permission::Administer,
+    Permission::Propose,
 ];
 
 #[test]
 fn role_grants_its_permissions_only_in_its_project() {
     let table = [
-        (AccessRole::Reader, [true, true, false, false, false]),
-        (AccessRole::Writer, [true, false, true, false, false]),
-        (AccessRole::Registrar, [true, false, false, true, false]),
-        (AccessRole::Admin, [true; 5]),
+        (AccessRole::Reader, [true, true, false, false, false, false]),
+        (AccessRole::Writer, [true, false, true, false, false, false]),
+        (AccessRole::Proposer, [true, false, false, false, false, true]),
+        (AccessRole::Registrar, [true, false, false, true, false, true]),
+        (AccessRole::Admin, [true; 6]),
     ];
     for (role, expected) in table {
         let project_caller = caller(&[(role, Some("shop"))]);
@@ -129,7 +131,7 @@ async fn backup_sends_no_page_after_its_token_is_revoked() {
     let mut calls = AdminCalls::default();
     calls.register_stream(&Arc::new(EndlessBackup));
 
-    let context = AdminContext { caller: Caller::from_token(token), note: AuditNote::empty() };
+    let context = AdminContext::new(Caller::from_token(token), AuditNote::empty());
     let call = calls.call(&guard, BackUpPartRequest::METHOD, context, bytes::Bytes::new());
     let mut pages = call.await.unwrap();
     assert!(pages.next().await.unwrap().is_ok());

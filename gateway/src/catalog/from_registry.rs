@@ -69,6 +69,7 @@ impl GatewayCatalog {
             regions: regions.collect(),
             projects: projects.collect::<Result<_, ApiError>>()?,
             restore_message: registry.restore_progress.as_ref().map(|progress| progress.describe()),
+            is_secure: registry.access.authority.is_some(),
         })
     }
 }

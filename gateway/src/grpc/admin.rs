@@ -48,10 +48,10 @@ impl tower::Service<http::Request<Body>> for AdminService {
             let handler = tower::service_fn(|request: Request<Bytes>| {
                 let gateway = Arc::clone(&gateway);
                 async move {
-                    let context = AdminContext {
-                        caller: Caller::from_request(&request),
-                        note: AuditNote::from_request(&request),
-                    };
+                    let context = AdminContext::new(
+                        Caller::from_request(&request),
+                        AuditNote::from_request(&request),
+                    );
                     let responses = gateway
                         .admin()
                         .call(gateway.guard(), method, context, request.into_inner())

@@ -11,8 +11,7 @@ use tonic::{Request, Response, Status, async_trait};
 use wire::v1::{
     ApplyRequest, ApplyResponse, ClusterIdentity, GetClusterRequest, GetRequest, HistoryRequest,
     HistoryResponse, ListRequest, ListResponse, PlanRequest, PlanResponse, RegistryObject,
-    RevisionNotice, RollbackRequest, StatusRequest, WatchRequest,
-    registry_service_server::RegistryService,
+    RevisionNotice, RollbackRequest, WatchRequest, registry_service_server::RegistryService,
 };
 
 /// Converts between gRPC and the gateway.
@@ -75,7 +74,8 @@ impl RegistryService for GrpcRegistryHandler {
         &self,
         request: Request<HistoryRequest>,
     ) -> Result<Response<HistoryResponse>, Status> {
-        let response = self.gateway.registry().history(request.into_inner()).await;
+        let caller = Caller::from_request(&request);
+        let response = self.gateway.registry().history(&caller, request.into_inner()).await;
         response.map(Response::new).map_err(to_status)
     }
 
@@ -103,12 +103,6 @@ impl RegistryService for GrpcRegistryHandler {
         &self,
         _: Request<GetClusterRequest>,
     ) -> Result<Response<ClusterIdentity>, Status> {
-        let status = self.gateway.cluster().status(StatusRequest {}).await;
-        let status = status.map_err(to_status)?;
-        Ok(Response::new(ClusterIdentity {
-            name: status.cluster_name,
-            id: status.cluster_id,
-            region: status.region,
-        }))
+        self.gateway.cluster().identity().map(Response::new).map_err(to_status)
     }
 }

@@ -6,10 +6,11 @@ use crate::{
     Gateway,
     access::{AuditLogging, AuditNote, AuditOutcome, Caller, Endpoint, RejectedCall},
     admission::RequestClass,
+    error::ApiError,
 };
 use axum::{
     extract::{FromRequestParts, Request, State},
-    http::{StatusCode, request::Parts},
+    http::{HeaderMap, Method, StatusCode, request::Parts},
     middleware::{Next, from_fn_with_state},
     response::{IntoResponse, Response},
     routing::MethodRouter,
@@ -40,7 +41,13 @@ async fn authorize(
 ) -> Response {
     let RouteAccess { gateway, endpoint } = route_access;
     let guard = gateway.guard();
-    let caller = match guard.authorize(request.headers(), &endpoint) {
+    let authorized = guard.authorize(request.headers(), &endpoint).and_then(|caller| {
+        match check_origin(request.method(), request.headers()) {
+            Ok(()) => Ok(caller),
+            Err(failure) => Err(RejectedCall { caller, failure: Box::new(failure) }),
+        }
+    });
+    let caller = match authorized {
         Ok(caller) => caller,
         Err(RejectedCall { caller, failure }) => {
             if endpoint.audit_logging == AuditLogging::Record {
@@ -59,6 +66,25 @@ async fn authorize(
     let response = next.run(request).await;
     entry.finish(response.extensions().get().cloned().unwrap_or(AuditOutcome::Done));
     response
+}
+
+/// Refuses a request other than `GET` that a browser sends for a page of another origin. Any page could otherwise
+/// change a cluster that the browser can reach without a token.
+pub fn check_origin(method: &Method, headers: &HeaderMap) -> Result<(), ApiError> {
+    let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
+    let is_from_other_site = match (text("sec-fetch-site"), text("origin")) {
+        (Some(site), _) => site != "same-origin",
+        // Browsers leave the first header out for HTTP without TLS.
+        (None, Some(origin)) => {
+            origin.split_once("://").is_none_or(|(_, host)| Some(host) != text("host"))
+        }
+        (None, None) => false,
+    };
+    if is_from_other_site && !method.is_safe() {
+        let message = "a page of another site may not make this call; behind a proxy, let it pass on the header Host";
+        return Err(ApiError::new(ErrorReason::Forbidden, message));
+    }
+    Ok(())
 }
 
 /// Runs a call when admission control admits it.

@@ -18,7 +18,7 @@ use axum::{
     Json,
     body::Body,
     extract::State,
-    http::{HeaderMap, header},
+    http::header,
     response::{IntoResponse as _, Response},
     routing::post,
 };
@@ -40,8 +40,8 @@ pub(super) fn operations() -> impl Iterator<Item = HttpOperation> {
         let response = json_body_with_schema(reference(&descriptor.output()), &[]);
         HttpOperation {
             endpoint: Endpoint { path: method.http_path, ..*grpc },
-            handler: post(move |State(gateway), caller, note, headers, body| {
-                handle(method, gateway, AdminContext { caller, note }, headers, body)
+            handler: post(move |State(gateway), caller, note, body| {
+                handle(method, gateway, AdminContext::new(caller, note), body)
             }),
             description: OperationDescription {
                 id: method.name,
@@ -63,16 +63,8 @@ async fn handle(
     method: &'static AdminMethod,
     gateway: Arc<Gateway>,
     context: AdminContext,
-    headers: HeaderMap,
     TextBody(body, _pending): TextBody,
 ) -> Result<Response, HttpError> {
-    if is_from_other_site(&headers) {
-        return Err(ApiError::new(
-            ErrorReason::Forbidden,
-            "a page of another site may not make administrative calls",
-        )
-        .into());
-    }
     let max_bytes = max_request_bytes(method);
     if body.len() > max_bytes {
         let message = format!("a request of {} has at most {max_bytes} bytes", method.name);
@@ -97,20 +89,6 @@ async fn handle(
         return Ok(([(header::CONTENT_TYPE, JSON_LINES)], lines).into_response());
     }
     Ok(Json(responses.try_next().await?.expect("a unary call has one response")).into_response())
-}
-
-/// Whether a browser sends the request for a page of another origin. Without access control, any page could otherwise
-/// change a cluster that the browser can reach.
-fn is_from_other_site(headers: &HeaderMap) -> bool {
-    let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
-    match (text("sec-fetch-site"), text("origin")) {
-        (Some(site), _) => site != "same-origin",
-        // Browsers leave the first header out for HTTP without TLS.
-        (None, Some(origin)) => {
-            origin.split_once("://").is_none_or(|(_, host)| Some(host) != text("host"))
-        }
-        (None, None) => false,
-    }
 }
 
 /// The JSON schemas of all messages of the calls, by their full names.

@@ -360,7 +360,7 @@ pub(super) fn parse_key_value(json: &Json, ty: ScalarType) -> Result<TypedValue,
 
 /// Collects the values of one join key for a protobuf column.
 #[derive(Debug, Default)]
-pub(super) struct KeyValueBuffer {
+pub struct KeyValueBuffer {
     ints: Vec<u8>,
     floats: Vec<u8>,
     texts: Vec<Bytes>,

@@ -88,15 +88,15 @@ pub async fn apply(
         expect_revision: body.expect_revision,
         break_readers: body.break_readers,
         request_id: parse_request_id(body.request_id.as_deref())?,
+        is_manual: false,
     };
     note.write(registry::file_names(&request.files));
     let apply_response = gateway.registry().apply(&caller, request).await?;
     Ok(Json(registry_json::apply_result(&apply_response)))
 }
 
-pub async fn history(State(gateway): GatewayState) -> JsonResult {
-    let request = v1::HistoryRequest { limit: 0 };
-    let history = gateway.registry().history(request).await?;
+pub async fn history(State(gateway): GatewayState, caller: Caller) -> JsonResult {
+    let history = gateway.registry().history(&caller, v1::HistoryRequest::default()).await?;
     let entries: Vec<Value> = history.entries.iter().map(registry_json::history_entry).collect();
     Ok(Json(json!({ "entries": entries })))
 }

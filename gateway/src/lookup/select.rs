@@ -3,7 +3,7 @@
 //! A selection does not depend on the keys. So one selection serves all requests for the same
 //! feature service or the same features, until the definitions change.
 
-use super::staging::RowLayout;
+use super::{assemble::ValueCounts, staging::RowLayout};
 use crate::{
     catalog::{
         GatewayCatalog, GatewayEntity, GatewayFeature, GatewayProject, GatewayServiceColumn,
@@ -21,6 +21,7 @@ use proto::{
     types::{ElementType, FeatureType, ScalarType},
 };
 use registry::percentage::Percentage;
+use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
@@ -45,18 +46,86 @@ pub struct FeatureSelection {
     pub complete_at_millis: Option<u64>,
     /// Count the lookups of its views, each view once.
     pub(super) lookup_counts: Vec<Arc<HourlyCount>>,
+    /// For a service: count what it serves of each of `views`.
+    served_counts: Vec<Arc<ServedCounts>>,
 }
 
 /// The index of each category of a feature.
 pub(super) type CategoryCodes = BTreeMap<Vec<u8>, i64>;
 
-/// The recent lookups of each view, by the id of its definition.
+/// The recent lookups of views and services.
 #[derive(Debug, Default)]
-pub struct LookupCounts(Mutex<BTreeMap<ViewId, Arc<HourlyCount>>>);
+pub struct LookupCounts {
+    /// By the id of the view's definition.
+    views: Mutex<BTreeMap<ViewId, Arc<HourlyCount>>>,
+    services: Mutex<BTreeMap<(ProjectId, String), ServiceCounts>>,
+}
+
+/// By the label of the view, or the name of its role.
+type ServiceCounts = BTreeMap<String, Arc<ServedCounts>>;
+
+#[derive(Debug, Default)]
+struct ServedCounts {
+    lookups: HourlyCount,
+    values: HourlyCount,
+    defaults: HourlyCount,
+}
+
+/// What a service has served of one view in the last hour.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub struct ServedValues {
+    pub lookups: u64,
+    pub values: u64,
+    pub defaults: u64,
+}
 
 impl LookupCounts {
     pub fn last_hour(&self, view: ViewId, now_millis: u64) -> u64 {
-        self.0.lock().get(&view).map_or(0, |count| count.sum(now_millis))
+        self.views.lock().get(&view).map_or(0, |count| count.sum(now_millis))
+    }
+
+    /// What a service has served, by the label of each view or the name of its role.
+    pub fn served_last_hour(
+        &self,
+        project: ProjectId,
+        service: &str,
+        now_millis: u64,
+    ) -> BTreeMap<String, ServedValues> {
+        let sum = |counts: &ServedCounts| ServedValues {
+            lookups: counts.lookups.sum(now_millis),
+            values: counts.values.sum(now_millis),
+            defaults: counts.defaults.sum(now_millis),
+        };
+        let services = self.services.lock();
+        let views = services.get(&(project, service.to_owned())).into_iter().flatten();
+        views.map(|(view, counts)| (view.clone(), sum(counts))).collect()
+    }
+
+    fn find_or_create_served(
+        &self,
+        project: &GatewayProject,
+        service: &str,
+        selection: &FeatureSelection,
+    ) -> Vec<Arc<ServedCounts>> {
+        let mut services = self.services.lock();
+        let key = (project.id, service.to_owned());
+        if !services.contains_key(&key) {
+            services.retain(|(id, name), _| {
+                *id != project.id || project.services.contains_key(name.as_str())
+            });
+        }
+        let counts = services.entry(key).or_default();
+        let find = |SelectedView { view, .. }: &SelectedView| {
+            if view.is_request() {
+                return Arc::default();
+            }
+            let name = view
+                .role
+                .as_ref()
+                .map_or_else(|| format!("{}@{}", view.name, view.version), ToString::to_string);
+            Arc::clone(counts.entry(name).or_default())
+        };
+        selection.views.iter().map(find).collect()
     }
 
     fn find_or_create(
@@ -64,7 +133,7 @@ impl LookupCounts {
         catalog: &GatewayCatalog,
         selection: &FeatureSelection,
     ) -> Vec<Arc<HourlyCount>> {
-        let mut counts = self.0.lock();
+        let mut counts = self.views.lock();
         // The catalog has a watermark for each generation, so this is rare.
         if counts.len() > 2 * catalog.expiry_watermarks.len() {
             let views = catalog.projects.values().flat_map(|it| it.views.values().flatten());
@@ -170,6 +239,7 @@ impl FeatureSelection {
             columns: vec![],
             log: Percentage::default(),
             lookup_counts: vec![],
+            served_counts: vec![],
             complete_at_millis: columns
                 .iter()
                 .filter_map(|it| it.view.generations.complete_at_millis)
@@ -184,6 +254,16 @@ impl FeatureSelection {
             selection.add_column(column);
         }
         Ok(selection)
+    }
+
+    pub(super) fn count_served_values(&self, values: &ValueCounts, now_millis: u64) {
+        for (index, counts) in self.served_counts.iter().enumerate() {
+            counts.lookups.add(1, now_millis);
+            counts.values.add(values.values_by_view[index], now_millis);
+            if let defaults @ 1.. = values.defaults_by_view[index] {
+                counts.defaults.add(defaults, now_millis);
+            }
+        }
     }
 
     fn add_view(&mut self, view: &Arc<GatewayView>, columns: &[GatewayServiceColumn]) {
@@ -302,6 +382,10 @@ impl SelectionCache {
             )?,
         };
         selection.lookup_counts = self.lookup_counts.find_or_create(catalog, &selection);
+        if let Select::Service(name) = select {
+            selection.served_counts =
+                self.lookup_counts.find_or_create_served(gateway_project, name, &selection);
+        }
         let selection = Arc::new(selection);
         self.put(key, Arc::clone(&selection));
         Ok(selection)

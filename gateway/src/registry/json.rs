@@ -115,7 +115,7 @@ mod tests {
             unlisted: vec!["view kept@1".into()],
             errors: vec![refused_change],
             breaks_readers: true,
-            mappings: Vec::new(),
+            ..Default::default()
         });
         let expected = json!({
             "base_revision": 41,

@@ -18,7 +18,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 /// The version of the wire format between nodes. Both ends send theirs, and they must be equal.
 /// It also covers the messages that have no version of their own, such as those of Raft.
-pub const WIRE_VERSION: u16 = 6;
+pub const WIRE_VERSION: u16 = 7;
 const HEADER_BYTES: usize = 12;
 /// The largest frame: a complete client message and its envelope.
 pub(super) const MAX_FRAME_BYTES: usize = MESSAGE_BYTES + (1 << 20);

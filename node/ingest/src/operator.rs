@@ -5,7 +5,7 @@ use super::{
     assignment::plan_source,
     batch::RecordResult,
     connector::SourceConnector,
-    progress::{PartitionProblem, SourceProgressTable, SourceReport},
+    progress::{PartitionProblem, REPORTED_REFUSALS, SourceProgressTable, SourceReport},
     sample::read_sample,
 };
 use crate::{record::RecordExplanation, topic::TopicRecord};
@@ -271,13 +271,17 @@ impl SourceOperator {
         for (node, report) in of_source.clone() {
             add_report(&mut status, &node, report);
         }
-        let refusals =
-            of_source.filter_map(|(node, report)| Some((node, report.last_refusal.as_ref()?)));
-        if let Some((node, last)) = refusals.max_by_key(|(_, last)| last.refused_at_millis) {
-            let mut refusal = describe_problem(&node, &last.record);
-            refusal.message = redact(refusal.message);
-            status.last_refusal = Some(refusal);
+        let refusals = of_source
+            .flat_map(|(node, report)| report.refusals.iter().map(move |it| (node.clone(), it)));
+        let mut refusals = Vec::from_iter(refusals);
+        refusals.sort_by_key(|(_, refusal)| refusal.refused_at_millis);
+        for (node, refusal) in refusals.into_iter().rev().take(REPORTED_REFUSALS) {
+            let refusal = describe_problem(&node, &refusal.record);
+            status
+                .recent_refusals
+                .push(v1::SourceProblem { message: redact(refusal.message), ..refusal });
         }
+        status.last_refusal = status.recent_refusals.first().cloned();
         if is_remote {
             status.lag_records = None;
         }

@@ -20,6 +20,9 @@ use std::{
 /// A transaction that is open for this long is reported. It is the default timeout of Kafka's producers.
 const LONG_TRANSACTION_MILLIS: u64 = 60_000;
 
+/// How many of the last refused records of a source are reported.
+pub const REPORTED_REFUSALS: usize = 10;
+
 /// The sources that this node reads. Clones share their state.
 #[derive(Debug, Clone, Default)]
 pub struct SourceProgressTable(Arc<Mutex<BTreeMap<SourceId, Arc<SourceProgress>>>>);
@@ -73,7 +76,8 @@ pub struct SourceProgress {
     error: Mutex<Option<SourceError>>,
     /// The last records that Kafka lost before they were read. Shown until the node restarts.
     gap: Mutex<Option<PartitionProblem>>,
-    last_refusal: Mutex<Option<LastRefusal>>,
+    /// The newest comes last.
+    refusals: Mutex<Vec<RefusedRecord>>,
     observations: Mutex<SourceObservations>,
 }
 
@@ -92,9 +96,9 @@ struct SourceObservations {
     whole_rows: BTreeSet<ViewId>,
 }
 
-/// The last record that a node sent to the dead-letter topic.
+/// A record that a node sent to the dead-letter topic.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LastRefusal {
+pub struct RefusedRecord {
     pub refused_at_millis: u64,
     pub record: PartitionProblem,
 }
@@ -174,7 +178,8 @@ pub struct SourceReport {
     pub error: Option<String>,
     pub warnings: Vec<String>,
     pub problems: Vec<PartitionProblem>,
-    pub last_refusal: Option<LastRefusal>,
+    /// The newest comes last.
+    pub refusals: Vec<RefusedRecord>,
 }
 
 impl SourceProgress {
@@ -315,9 +320,13 @@ impl SourceProgress {
         *self.gap.lock() = Some(gap);
     }
 
-    /// Records the last record that went to the dead-letter topic.
-    pub fn report_refusal(&self, refusal: LastRefusal) {
-        *self.last_refusal.lock() = Some(refusal);
+    /// Records a record that went to the dead-letter topic.
+    pub fn report_refusal(&self, refusal: RefusedRecord) {
+        let mut refusals = self.refusals.lock();
+        if refusals.len() == REPORTED_REFUSALS {
+            refusals.remove(0);
+        }
+        refusals.push(refusal);
     }
 
     /// Records that no reader follows the partitions. The next end that is seen may include records
@@ -447,7 +456,7 @@ impl SourceProgress {
                 .filter_map(|(number, progress)| progress.find_problem(*number, now_millis))
                 .chain(self.gap.lock().clone())
                 .collect(),
-            last_refusal: self.last_refusal.lock().clone(),
+            refusals: self.refusals.lock().clone(),
         }
     }
 }

@@ -12,7 +12,7 @@ use super::{
     },
     decoder::{DecodedBatch, MissingSchemaError, MissingSchemas, SourceDecoder},
     delayed_deletions::{DelayedDeletions, DeletionExchange},
-    progress::{LastRefusal, PartitionProblem, SourceProgress},
+    progress::{PartitionProblem, REPORTED_REFUSALS, RefusedRecord, SourceProgress},
 };
 use crate::topic::{
     DeadLetter, PartitionStream, SourceTopic, SourceTopicError, TopicPass, TopicRecord,
@@ -21,6 +21,7 @@ use bytes::Bytes;
 use gateway::{
     admission::{AdmissionController, AdmissionPermit, RequestClass},
     deadline::Deadline,
+    traffic::TrafficLog,
     write::writer::{AckLevel, ShardWriter, WriteBatch, WritePart},
 };
 use proto::{
@@ -59,6 +60,8 @@ const SCHEMA_ATTEMPTS: usize = 5;
 pub struct ReaderEnvironment {
     pub writer: Arc<dyn ShardWriter>,
     pub admission: Arc<AdmissionController>,
+    /// Counts the written rows.
+    pub traffic: Arc<TrafficLog>,
     pub catalogs: watch::Receiver<Arc<Catalog>>,
     pub clock: Arc<dyn Clock>,
     /// Creates request ids.
@@ -385,6 +388,7 @@ impl PartitionReader {
         let permits = self.environment.in_flight_kib.acquire_many(kib).await;
         let _permits = permits.expect("the semaphore is never closed");
         let changes = std::mem::take(&mut batch.decoded.changes);
+        let row_count = changes.len() as u64;
         let mut next = (!changes.is_empty()).then(|| PendingWrite::new(changes));
         while let Some(mut pending) = next {
             let mut id = self.new_request_id();
@@ -418,6 +422,7 @@ impl PartitionReader {
             batch.unserved += pending.unserved;
             next = pending.superseded_rows_to_resend();
         }
+        self.environment.traffic.record_rows(self.environment.clock.now().wall_millis(), row_count);
         Ok(())
     }
 
@@ -492,13 +497,13 @@ impl PartitionReader {
                 }
             }
         }
-        if let Some(last) = letters.last() {
-            self.progress.report_refusal(LastRefusal {
+        for letter in &letters[letters.len().saturating_sub(REPORTED_REFUSALS)..] {
+            self.progress.report_refusal(RefusedRecord {
                 refused_at_millis: self.environment.clock.now().wall_millis(),
                 record: PartitionProblem {
                     partition: self.partition,
-                    offset: last.record.offset,
-                    message: last.error.message.clone(),
+                    offset: letter.record.offset,
+                    message: letter.error.message.clone(),
                 },
             });
         }

@@ -108,6 +108,7 @@ fn start_node(
     let clock: Arc<dyn Clock> = Arc::new(PausedClock(tokio::time::Instant::now()));
     let environment = ReaderEnvironment {
         injected_bug: Default::default(),
+        traffic: Arc::default(),
         writer: Arc::new(SimulatedWriter { region: Arc::clone(region), node }),
         admission: AdmissionController::new(Arc::clone(&clock), RejectionMetrics::default()),
         catalogs: catalogs.clone(),
@@ -286,7 +287,7 @@ async fn partition_waits_until_its_dead_letter_is_sent() {
     let report = progress.report(0);
     let problem = &report.problems[0];
     assert_eq!((problem.offset, &*problem.message), (1, "the topic is not writable"));
-    assert_eq!(report.last_refusal, None);
+    assert_eq!(report.refusals, []);
 
     quiet.topics.set_dead_letter_error("activity", None);
     sleep(LAST_MESSAGES).await;
@@ -297,7 +298,7 @@ async fn partition_waits_until_its_dead_letter_is_sent() {
     assert_eq!((letter.record.offset, &*letter.error.message), (1, message));
     let report = progress.report(0);
     assert_eq!(report.problems, []);
-    let refused = report.last_refusal.unwrap().record;
+    let refused = &report.refusals.last().unwrap().record;
     assert_eq!((refused.offset, &*refused.message), (1, message));
 }
 

@@ -1,12 +1,15 @@
 //! The handler of each call of `proto/atoll/v1/admin.proto`.
 
-use super::{AdminHandler, dry_run_suffix, node_name, registry_handler};
+use super::{
+    AdminHandler, dry_run_suffix, failure_impact::ImpactInputs, node_name, registry_handler,
+};
 use crate::endpoints::audit_log;
 use gateway::{
     access::Permission,
     admin::{AdminCallHandler, AdminCalls, AdminContext, AdminStreamHandler, Responses},
     cluster::ClusterBackend,
     error::ApiError,
+    registry::file_names,
 };
 use proto::id::Revision;
 use shards::shard::storage_quota::sum_projects;
@@ -90,7 +93,7 @@ impl AdminCallHandler<v1::ExplainRequest> for AdminHandler {
         context: &AdminContext,
         request: v1::ExplainRequest,
     ) -> Result<v1::ExplainResponse> {
-        self.explain_row(&context.caller, request).await
+        self.explain_row(context, request).await
     }
 }
 
@@ -340,7 +343,7 @@ impl AdminCallHandler<v1::HistoryStatusRequest> for AdminHandler {
         context: &AdminContext,
         request: v1::HistoryStatusRequest,
     ) -> Result<v1::HistoryStatusResponse> {
-        self.report_history(&context.caller, &request.project, None).await
+        self.report_history(context, &request.project, None).await
     }
 }
 
@@ -355,7 +358,7 @@ impl AdminCallHandler<v1::FlushHistoryRequest> for AdminHandler {
         }
         let through_micros =
             request.through_us.map_or(u64::MAX, |micros| micros.try_into().unwrap_or(0));
-        self.report_history(&context.caller, &request.project, Some(through_micros)).await
+        self.report_history(context, &request.project, Some(through_micros)).await
     }
 }
 
@@ -460,5 +463,139 @@ impl AdminCallHandler<v1::ViewStatsRequest> for AdminHandler {
     ) -> Result<v1::ViewStatsResponse> {
         context.caller.require_in_project(Permission::Read, &request.project)?;
         self.view_stats(&request).await
+    }
+}
+
+impl AdminCallHandler<v1::ServiceStatsRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::ServiceStatsRequest,
+    ) -> Result<v1::ServiceStatsResponse> {
+        context.caller.require_in_project(Permission::See, &request.project)?;
+        self.service_stats(request).await
+    }
+}
+
+impl AdminCallHandler<v1::ListReplacementsRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::ListReplacementsRequest,
+    ) -> Result<v1::ListReplacementsResponse> {
+        self.list_replacements(&context.caller, &request.project).await
+    }
+}
+
+impl AdminCallHandler<v1::SearchRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::SearchRequest,
+    ) -> Result<v1::SearchResponse> {
+        self.registry.search(&context.caller, &request)
+    }
+}
+
+impl AdminCallHandler<v1::CreateProposalRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::CreateProposalRequest,
+    ) -> Result<v1::Proposal> {
+        context.note.write(file_names(&request.files));
+        self.registry.create_proposal(&context.caller, request).await
+    }
+}
+
+impl AdminCallHandler<v1::ListProposalsRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::ListProposalsRequest,
+    ) -> Result<v1::ListProposalsResponse> {
+        self.registry.list_proposals(&context.caller, &request.project)
+    }
+}
+
+impl AdminCallHandler<v1::GetProposalRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::GetProposalRequest,
+    ) -> Result<v1::Proposal> {
+        self.registry.get_proposal(&context.caller, &request)
+    }
+}
+
+impl AdminCallHandler<v1::ApproveProposalRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::ApproveProposalRequest,
+    ) -> Result<v1::Proposal> {
+        context.note.write(format!("proposal {}", request.id));
+        self.registry.approve_proposal(&context.caller, request).await
+    }
+}
+
+impl AdminCallHandler<v1::RejectProposalRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::RejectProposalRequest,
+    ) -> Result<v1::Proposal> {
+        context.note.write(format!("proposal {}", request.id));
+        self.registry.reject_proposal(&context.caller, request).await
+    }
+}
+
+impl AdminCallHandler<v1::ManageProjectRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::ManageProjectRequest,
+    ) -> Result<v1::ManageProjectResponse> {
+        context.note.write(format!("project {}, files {:?}", request.project, request.files));
+        self.registry.manage_project(&context.caller, request).await
+    }
+}
+
+impl AdminCallHandler<v1::TrafficRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        _: &AdminContext,
+        request: v1::TrafficRequest,
+    ) -> Result<v1::TrafficResponse> {
+        self.report_traffic(request).await
+    }
+}
+
+impl AdminCallHandler<v1::RegionHealthRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        _: &AdminContext,
+        _: v1::RegionHealthRequest,
+    ) -> Result<v1::RegionHealthResponse> {
+        Ok(self.region_health().await)
+    }
+}
+
+impl AdminCallHandler<v1::FailureImpactRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        _: &AdminContext,
+        _: v1::FailureImpactRequest,
+    ) -> Result<v1::FailureImpactResponse> {
+        let (catalog, placement) = (self.node.global.catalog(), self.node.region.placement());
+        let global_voters = self.node.global.group().voters().into_iter();
+        let inputs = ImpactInputs {
+            registry: catalog.registry(),
+            placement: &placement,
+            alive: &self.present_members(&placement),
+            regional_voters: &self.node.regional.voters().into_keys().collect(),
+            global_voters: &global_voters.map(|(node, address)| (node, address.location)).collect(),
+        };
+        Ok(v1::FailureImpactResponse { impacts: inputs.describe_all() })
     }
 }

@@ -43,28 +43,44 @@ impl AdminHandler {
 
 #[tonic::async_trait]
 impl ClusterBackend for AdminHandler {
-    async fn status(&self, _: v1::StatusRequest) -> Result<v1::StatusResponse, ApiError> {
+    fn identity(&self) -> Result<v1::ClusterIdentity, ApiError> {
         let catalog = self.node.global.catalog();
-        let placement = self.node.region.placement();
-        let record = catalog.cluster_settings().ok_or_else(|| {
+        let cluster = catalog.cluster_settings().ok_or_else(|| {
             ApiError::new(
                 ErrorReason::NotReady,
                 "there is no cluster yet; create it with atoll init",
             )
         })?;
+        let placement = self.node.region.placement();
+        let member = placement.nodes.get(&self.node.region.node_id());
+        let addresses = member.map(|it| it.addresses.clone()).unwrap_or_default();
+        Ok(v1::ClusterIdentity {
+            name: cluster.name.clone(),
+            id: cluster.id.to_string(),
+            region: self.node.region.name(),
+            grpc_address: addresses.grpc,
+            http_address: addresses.http,
+        })
+    }
+
+    async fn status(&self, _: v1::StatusRequest) -> Result<v1::StatusResponse, ApiError> {
+        let catalog = self.node.global.catalog();
+        let placement = self.node.region.placement();
+        let identity = self.identity()?;
         let alive = self.present_members(&placement);
-        let (freshness, unvalidated, blocked_streams) = tokio::join!(
+        let (freshness, unvalidated, blocked_streams, moves) = tokio::join!(
             self.check_freshness(),
             self.find_unvalidated_replicas(&placement, &alive),
-            self.describe_blocked_streams(&placement, &alive)
+            self.describe_blocked_streams(&placement, &alive),
+            self.replica_moves(&placement)
         );
         let counts = ShardCounts::without_replicas(&placement, &alive, &unvalidated);
         Ok(v1::StatusResponse {
             safety: failure_tolerance::describe_failure_tolerance(&placement, &alive),
-            moves: self.replica_moves(&placement).await,
-            cluster_name: record.name.clone(),
-            cluster_id: record.id.to_string(),
-            region: self.node.region.name(),
+            moves,
+            cluster_name: identity.name,
+            cluster_id: identity.id,
+            region: identity.region,
             global_revision: catalog.revision().0,
             regional_revision: placement.revision.0,
             nodes: self.nodes(&placement),
@@ -100,6 +116,7 @@ impl ClusterBackend for AdminHandler {
         Ok(v1::ShardsResponse {
             revision: placement.revision.0,
             shards: selected.map(status).collect(),
+            copies: placement.policy.map_or(0, |policy| policy.copies.into()),
         })
     }
 

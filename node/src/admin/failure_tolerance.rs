@@ -40,7 +40,7 @@ pub fn describe_failure_tolerance(placement: &Placement, alive: &BTreeSet<NodeId
 }
 
 /// The reachable nodes with an in-sync replica of a shard. Each has all of its acknowledged data.
-fn reachable_in_sync_nodes(
+pub(super) fn reachable_in_sync_nodes(
     placement: &Placement,
     config: &ShardConfig,
     alive: &BTreeSet<NodeId>,

@@ -1,19 +1,14 @@
 //! Compares the newest event time of each view with its `freshness`.
 
-use super::{AdminHandler, AdminPeerHandler};
+use super::{AdminHandler, AdminPeerHandler, REPORT_TIMEOUT};
 use async_trait::async_trait;
 use futures::future::join_all;
 use gateway::lookup::replicas::node_fetch::LocalReplicas as _;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use proto::id::{NodeId, ShardId, ViewId};
 use serde::{Deserialize, Serialize};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::collections::{BTreeMap, BTreeSet};
 use wire::v1;
-
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Serialize, Deserialize)]
 pub struct FindNewestEventTimes;
@@ -57,7 +52,7 @@ impl AdminHandler {
             .into_iter()
             .filter(|node| *node != self.node.region.node_id());
         let responses = join_all(
-            others.map(|node| self.node.mesh.call(node, &FindNewestEventTimes, RESPONSE_TIMEOUT)),
+            others.map(|node| self.node.mesh.call(node, &FindNewestEventTimes, REPORT_TIMEOUT)),
         )
         .await;
         self.describe_freshness(&Vec::from_iter(responses.into_iter().flatten().chain([local])))

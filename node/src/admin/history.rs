@@ -6,7 +6,8 @@ use anyhow::Context as _;
 use async_trait::async_trait;
 use futures::future::join_all;
 use gateway::{
-    access::{Caller, Permission},
+    access::Permission,
+    admin::AdminContext,
     catalog::{GatewayServiceColumn, GatewayView},
     error::ApiError,
     write::backfill::BackfillBatch,
@@ -33,8 +34,6 @@ use wire::v1;
 const FLUSH_WAIT: Duration = Duration::from_secs(5);
 /// How much longer another region may take. It asks its own nodes for their errors.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The number of nodes of another region that are asked, one after the other.
-const MAX_CONTACTS: usize = 3;
 /// An older error of a worker does not explain why the archive is behind now. An object store's client
 /// retries for three minutes.
 const ERROR_AGE_SECONDS: f64 = 300.0;
@@ -196,7 +195,7 @@ impl Node {
                 ApiError::new(ErrorReason::NotReady, message)
             };
             let report = loop {
-                let report = self.fetch_archive_report(region, &request).await;
+                let report = self.fetch_archive_report(region, &request, RESPONSE_TIMEOUT).await;
                 let is_late = region.state.is_required_for_operations()
                     && report.complete_through_millis < through_millis;
                 if !is_late || report.url.is_empty() {
@@ -235,6 +234,7 @@ impl Node {
         &self,
         region: &Region,
         request: &ReportArchive,
+        timeout: Duration,
     ) -> ArchiveReport {
         if region.id == self.region.id() {
             return self.report_archive(request).await;
@@ -252,15 +252,11 @@ impl Node {
                 "the region is lost or decommissioned, so its last writes may not be archived",
             );
         }
-        let wait =
-            RESPONSE_TIMEOUT + request.flush_through_millis.map_or(Duration::ZERO, |_| FLUSH_WAIT);
-        let members = self.region_directory.members_of(region.id);
-        for node in members.iter().flat_map(|it| it.members.keys()).take(MAX_CONTACTS) {
-            if let Ok(report) = self.mesh.call(*node, request, wait).await {
-                return report;
-            }
-        }
-        unreachable("no node of the region answers; see `atoll region list`")
+        let wait = timeout + request.flush_through_millis.map_or(Duration::ZERO, |_| FLUSH_WAIT);
+        let report = self.call_region(region.id, request, wait).await;
+        report.unwrap_or_else(|| {
+            unreachable("no node of the region answers; see `atoll region list`")
+        })
     }
 }
 
@@ -268,10 +264,11 @@ impl AdminHandler {
     /// Reports on all regions. With a time, they are flushed through it first.
     pub(super) async fn report_history(
         &self,
-        caller: &Caller,
+        context: &AdminContext,
         project: &str,
         flush_through_micros: Option<u64>,
     ) -> Result<v1::HistoryStatusResponse, ApiError> {
+        let (caller, timeout) = (&context.caller, context.peer_timeout(RESPONSE_TIMEOUT));
         let (catalog, now) =
             (self.node.global.catalog(), self.node.components.clock.now().wall_micros);
         if !project.is_empty() {
@@ -282,17 +279,25 @@ impl AdminHandler {
             flush_through_micros.map(|micros| micros.min(now).div_ceil(1_000));
         let request = ReportArchive { flush_through_millis };
         let regions = &catalog.registry().regions;
-        let reports =
-            join_all(regions.values().map(|it| self.node.fetch_archive_report(it, &request))).await;
+        let reports = join_all(
+            regions.values().map(|it| self.node.fetch_archive_report(it, &request, timeout)),
+        );
+        let placement = self.node.regional.latest();
+        let find_senders = async {
+            let mut senders = Vec::new();
+            if regions.len() > 1 {
+                senders = self.collect_lag(nodes_with_store(&placement), &placement).await.origins;
+                senders.retain(|it| it.origin != self.node.region.name());
+            }
+            senders
+        };
+        // After a flush, more has arrived than before it.
+        let (reports, senders) = match flush_through_millis {
+            Some(_) => (reports.await, find_senders.await),
+            None => tokio::join!(reports, find_senders),
+        };
         let reports: BTreeMap<RegionId, ArchiveReport> =
             regions.keys().copied().zip(reports).collect();
-
-        let placement = self.node.regional.latest();
-        let mut senders = Vec::new();
-        if regions.len() > 1 {
-            senders = self.collect_lag(nodes_with_store(&placement), &placement).await.origins;
-            senders.retain(|it| it.origin != self.node.region.name());
-        }
         let arrived_through = |name: &str| {
             let sender = senders.iter().find(|it| it.origin == name);
             Some(now.saturating_sub(sender.map_or(Some(0), |it| it.staleness_us)?).cast_signed())
@@ -504,5 +509,6 @@ fn describe_column(column: &GatewayServiceColumn, view: &CatalogView) -> v1::Tra
             .map(|it| it.to_string()),
         default_for_null: feature.default_for_null,
         categories: feature.categories.clone(),
+        feature: feature.name.to_string(),
     }
 }

@@ -16,10 +16,6 @@ use shards::{region_link::stream_status::StreamStatusCache, shard::ShardStatusTa
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::sync::watch;
 
-/// The timeout for one node. A person waits for the result, so a node that takes longer is shown as
-/// unknown.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// Requests the lag reports of other nodes, and builds that of this node.
 #[derive(Clone)]
 pub struct LagCollector {
@@ -49,23 +45,20 @@ impl LagCollector {
     pub(super) async fn collect(
         &self,
         nodes: Vec<NodeId>,
+        timeout: Duration,
     ) -> (BTreeMap<NodeId, NodeLagReport>, Duration) {
         let started_at = self.now_micros();
         let requests = nodes.into_iter().map(|node| async move {
             let report = if node == self.mesh.local_node().node {
                 Some(self.local_report())
             } else {
-                self.request_report(node).await
+                self.mesh.call(node, &ReportLag, timeout).await.ok()
             };
             Some((node, report?))
         });
         let reports = join_all(requests).await.into_iter().flatten().collect();
         let collection_time = self.now_micros().saturating_sub(started_at);
         (reports, Duration::from_micros(collection_time))
-    }
-
-    async fn request_report(&self, node: NodeId) -> Option<NodeLagReport> {
-        self.mesh.call(node, &ReportLag, RESPONSE_TIMEOUT).await.ok()
     }
 
     /// Builds this node's report.

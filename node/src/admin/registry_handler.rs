@@ -2,6 +2,7 @@
 //! proposed to the global group.
 
 mod objects;
+mod proposals;
 mod responses;
 
 use crate::endpoints::catalog_feed::CatalogFeed;
@@ -17,7 +18,7 @@ use metadata::registry_client::{RegistryClient, idempotency_key};
 use proto::{
     id::{ProjectId, Revision},
     name::Name,
-    reason::ErrorReason,
+    reason::{ErrorReason, RequestError},
     state_machine::IdempotencyKey,
     suggestion,
 };
@@ -26,7 +27,7 @@ use registry::{
     quota::Quota,
 };
 use shards::shard::storage_quota::ProjectUsageMap;
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 use wire::v1;
 
 /// The limit on history entries in one response.
@@ -73,15 +74,41 @@ impl RegistryHandler {
         self.global.catalog()
     }
 
+    fn check_not_managed_by_files<'a>(
+        &self,
+        mut projects: impl Iterator<Item = &'a Name>,
+    ) -> Result<(), RequestError> {
+        let catalog = self.catalog();
+        projects.try_for_each(|name| catalog.registry().check_not_managed_by_files(name.as_str()))
+    }
+
+    pub(super) fn search(
+        &self,
+        caller: &Caller,
+        request: &v1::SearchRequest,
+    ) -> Result<v1::SearchResponse, ApiError> {
+        let catalog = self.catalog();
+        let registry = catalog.registry();
+        let projects = if request.project.is_empty() {
+            let visible =
+                registry.projects.iter().filter(|(_, name)| caller.can_see(name.as_str()));
+            visible.map(|(id, _)| *id).collect()
+        } else {
+            caller.require_in_project(Permission::See, &request.project)?;
+            BTreeSet::from([project_id(registry, caller, &request.project)?])
+        };
+        objects::search(registry, &projects, request)
+    }
+
     /// Proposes a change that definition files describe. An error names the line in `files`.
     async fn change(
         &self,
-        caller: &Caller,
+        author: &str,
         key: Option<IdempotencyKey>,
         request: RegistryRequest,
         files: &[v1::DefinitionFile],
     ) -> Result<v1::ApplyResponse, ApiError> {
-        match self.global.propose(&caller.author(), key, request).await? {
+        match self.global.propose(author, key, request).await? {
             RegistryOutcome::Done { revision, changed, plan } => {
                 // The caller can use the change with its next call.
                 self.catalog_feed.wait_for_revision(revision).await;
@@ -112,7 +139,8 @@ impl RegistryBackend for RegistryHandler {
         let definitions = responses::parse_files(&request.files, &request.project)?;
         require_in_projects(caller, Permission::See, &definitions)?;
         let catalog = self.catalog();
-        check_expected_revision(&catalog, request.expect_revision)?;
+        check_expected_revision(&catalog, request.expect_revision)
+            .map_err(|it| caller.redact(it))?;
         let omitted = omitted_objects(request.prune);
         // Warnings quote records. Only a caller who could apply the source and read its rows sees them.
         let reads_records = |project: &str| {
@@ -120,7 +148,7 @@ impl RegistryBackend for RegistryHandler {
             is_allowed(Permission::Define) && is_allowed(Permission::Read)
         };
         let (plan, mappings) = self.plan_definitions(&definitions, omitted, reads_records).await;
-        let mut response = responses::plan_response(plan, &request.files);
+        let mut response = responses::plan_response(plan, &request.files, catalog.registry());
         response.mappings = mappings;
         Ok(response)
     }
@@ -132,6 +160,9 @@ impl RegistryBackend for RegistryHandler {
     ) -> Result<v1::ApplyResponse, ApiError> {
         let definitions = responses::parse_files(&request.files, &request.project)?;
         require_in_projects(caller, Permission::Define, &definitions)?;
+        if request.is_manual {
+            self.check_not_managed_by_files(definitions.iter().map(|file| &file.project))?;
+        }
         let omitted = omitted_objects(request.prune);
         let (plan, _) = self.plan_definitions(&definitions, omitted, |_| false).await;
         if !plan.is_possible() {
@@ -145,7 +176,9 @@ impl RegistryBackend for RegistryHandler {
             breaking_changes: breaking_changes(request.break_readers),
             keeps_removed_rows: true,
         };
-        self.change(caller, key, command, &request.files).await
+        self.change(&caller.author(), key, command, &request.files)
+            .await
+            .map_err(|it| caller.redact(it))
     }
 
     async fn get(
@@ -164,15 +197,17 @@ impl RegistryBackend for RegistryHandler {
             let project = objects::projects(registry)
                 .into_iter()
                 .find(|project| project.name == request.name);
-            return project.ok_or_else(|| unknown_project(registry, &request.name));
+            return project.ok_or_else(|| unknown_project(registry, caller, &request.name));
         }
-        let project = project_id(registry, &request.project)?;
-        let objects = objects::objects(registry, project, &request.object);
+        let project = project_id(registry, caller, &request.project)?;
+        let objects = objects::list(registry, project, &request.object);
         let view_label = registry.view(project, &request.name, None).map(|view| view.label());
-        let object = objects.iter().rfind(|object| {
-            object.name == request.name || Some(&object.name) == view_label.as_ref()
-        });
-        object.cloned().ok_or_else(|| unknown_object(&request, &objects))
+        let names = Vec::from_iter(objects.iter().map(|object| object.label()));
+        let index = names
+            .iter()
+            .rposition(|name| *name == request.name || Some(name) == view_label.as_ref());
+        let index = index.ok_or_else(|| unknown_object(&request, &names))?;
+        Ok(objects::describe(registry, objects[index]))
     }
 
     async fn newest(&self) -> Result<Revision, ApiError> {
@@ -204,27 +239,41 @@ impl RegistryBackend for RegistryHandler {
             visible
         } else {
             caller.require_in_project(Permission::See, &request.project)?;
-            let project = project_id(&registry, &request.project)?;
-            objects::objects(&registry, project, &request.object)
+            let project = project_id(&registry, caller, &request.project)?;
+            let objects = objects::list(&registry, project, &request.object);
+            objects.into_iter().map(|object| objects::describe(&registry, object)).collect()
         };
         Ok(v1::ListResponse { revision: registry.definitions_revision.0, objects })
     }
 
-    async fn history(&self, request: v1::HistoryRequest) -> Result<v1::HistoryResponse, ApiError> {
+    async fn history(
+        &self,
+        caller: &Caller,
+        request: v1::HistoryRequest,
+    ) -> Result<v1::HistoryResponse, ApiError> {
+        let catalog = self.catalog();
+        if request.project.is_empty() {
+            caller.require_in_cluster(Permission::See)?;
+            if !request.object.is_empty() {
+                return Err(ApiError::for_field(
+                    ErrorReason::InvalidRequest,
+                    "project",
+                    "name the project of the object",
+                ));
+            }
+        } else {
+            caller.require_in_project(Permission::See, &request.project)?;
+            project_id(catalog.registry(), caller, &request.project)?;
+        }
         let limit = match request.limit as usize {
             0 => MAX_HISTORY_ENTRIES,
             limit => limit.min(MAX_HISTORY_ENTRIES),
         };
-        let catalog = self.catalog();
+        let before = Revision(request.before_revision.unwrap_or(u64::MAX));
         let entries =
-            catalog.registry().history.iter().rev().take(limit).map(|entry| v1::HistoryEntry {
-                revision: entry.revision.0,
-                applied_at_us: i64::try_from(entry.at_millis.saturating_mul(1_000))
-                    .unwrap_or(i64::MAX),
-                author: entry.author.clone(),
-                changes: entry.changes.clone(),
-            });
-        Ok(v1::HistoryResponse { entries: entries.collect() })
+            catalog.registry().history.iter().rev().filter(|entry| entry.revision < before);
+        let entries = entries.filter_map(|entry| responses::history_entry(entry, &request));
+        Ok(v1::HistoryResponse { entries: entries.take(limit).collect() })
     }
 
     async fn rollback(
@@ -234,13 +283,17 @@ impl RegistryBackend for RegistryHandler {
     ) -> Result<v1::ApplyResponse, ApiError> {
         // A rollback may change any project.
         caller.require_in_cluster(Permission::Define)?;
+        if request.is_manual {
+            let plan = self.catalog().registry().plan_rollback(Revision(request.revision))?;
+            self.check_not_managed_by_files(plan.changes.iter().map(|change| &change.project))?;
+        }
         let key = idempotency_key(&request.request_id, &request)?;
         let command = RegistryRequest::Rollback {
             target_revision: Revision(request.revision),
             expect_revision: request.expect_revision.map(Revision),
             breaking_changes: breaking_changes(request.break_readers),
         };
-        self.change(caller, key, command, &[]).await
+        self.change(&caller.author(), key, command, &[]).await
     }
 
     async fn plan_rollback(
@@ -249,8 +302,12 @@ impl RegistryBackend for RegistryHandler {
     ) -> Result<v1::PlanResponse, ApiError> {
         let catalog = self.catalog();
         check_expected_revision(&catalog, request.expect_revision)?;
-        let plan = catalog.registry().plan_rollback(Revision(request.revision))?;
-        Ok(responses::plan_response(plan, &[]))
+        let mut plan = catalog.registry().plan_rollback(Revision(request.revision))?;
+        if request.is_manual {
+            let projects = plan.changes.iter().map(|change| &change.project);
+            plan.refusals.extend(self.check_not_managed_by_files(projects).err());
+        }
+        Ok(responses::plan_response(plan, &[], catalog.registry()))
     }
 
     fn watch(&self, request: v1::WatchRequest) -> BoxStream<'static, v1::RevisionNotice> {
@@ -293,25 +350,29 @@ fn check_expected_revision(catalog: &Catalog, revision: Option<u64>) -> Result<(
     expected.map_err(|refusals| responses::refusals_to_error(refusals, &[]))
 }
 
-fn project_id(registry: &registry::Registry, name: &str) -> Result<ProjectId, ApiError> {
-    registry.project(name).ok_or_else(|| unknown_project(registry, name))
+fn project_id(
+    registry: &registry::Registry,
+    caller: &Caller,
+    name: &str,
+) -> Result<ProjectId, ApiError> {
+    registry.project(name).ok_or_else(|| unknown_project(registry, caller, name))
 }
 
-fn unknown_project(registry: &registry::Registry, name: &str) -> ApiError {
-    let names = registry.projects.values().map(Name::as_str);
+fn unknown_project(registry: &registry::Registry, caller: &Caller, name: &str) -> ApiError {
+    let names = registry.projects.values().map(Name::as_str).filter(|it| caller.can_see(it));
     let hint = suggestion::suggest_names(name, names, "projects");
     let message = format!("there is no project {name:?}; {hint}");
     ApiError::for_field(ErrorReason::UnknownProject, "project", message)
 }
 
-fn unknown_object(request: &v1::GetRequest, objects: &[v1::RegistryObject]) -> ApiError {
+fn unknown_object(request: &v1::GetRequest, names: &[String]) -> ApiError {
     let (reason, kind, kind_plural) = match request.object.as_str() {
         "entity" => (ErrorReason::UnknownEntity, "entity", "entities"),
         "service" => (ErrorReason::UnknownService, "feature service", "feature services"),
         "view" => (ErrorReason::UnknownView, "view", "views"),
         _ => (ErrorReason::UnknownView, "entity, view or feature service", "objects"),
     };
-    let names = objects.iter().map(|object| object.name.as_str());
+    let names = names.iter().map(String::as_str);
     let message = format!(
         "project {} has no {kind} {:?}; {}",
         request.project,

@@ -1,10 +1,14 @@
 //! Replaces the rows of a view, and undoes that. The registry decides each step; this file checks what it cannot know:
 //! whether all regions have the new rows, and how many there are.
 
-use super::{AdminHandler, AdminPeerHandler};
+use super::{AdminHandler, AdminPeerHandler, REPORT_TIMEOUT};
 use async_trait::async_trait;
 use futures::future::join_all;
-use gateway::{access::Permission, admin::AdminContext, error::ApiError};
+use gateway::{
+    access::{Caller, Permission},
+    admin::AdminContext,
+    error::ApiError,
+};
 use metadata::registry_client::idempotency_key;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use proto::{
@@ -30,6 +34,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of nodes of another region that are asked, one after the other.
 const MAX_CONTACTS: usize = 3;
+/// Each count is a call to all nodes.
+const MAX_COUNTED_REPLACEMENTS: usize = 20;
 /// More than the staleness of a healthy secondary. Without that pause before a switch, only primaries could answer.
 const SECONDARY_PAUSE: Duration = Duration::from_millis(500);
 
@@ -126,8 +132,10 @@ impl AdminHandler {
         let target = self.find_target(context, &request.project, &request.target)?;
         let (generation, current) = (target.require_generation()?, target.current.view.id);
         if generation == current {
-            let (revision, rows) =
-                (self.node.global.catalog().revision().0, self.count_rows(generation).await);
+            let (revision, rows) = (
+                self.node.global.catalog().revision().0,
+                self.count_rows(generation, RESPONSE_TIMEOUT).await,
+            );
             return Ok(v1::CompleteReplacementResponse { revision, rows, previous_rows: None });
         }
         // That also fails early if it has ended.
@@ -143,8 +151,10 @@ impl AdminHandler {
         let complete_at_millis =
             self.node.clock().now().wall_millis() + max_offset.as_millis() as u64;
 
-        let (rows, previous_rows) =
-            (self.count_rows(generation).await, self.count_rows(current).await);
+        let (rows, previous_rows) = (
+            self.count_rows(generation, RESPONSE_TIMEOUT).await,
+            self.count_rows(current, RESPONSE_TIMEOUT).await,
+        );
         if !request.allow_smaller {
             check_size(&target.current, rows, previous_rows)?;
         }
@@ -329,8 +339,59 @@ impl AdminHandler {
         micros?.into_iter().max().map(Duration::from_micros)
     }
 
-    async fn count_rows(&self, generation: ViewId) -> Option<u64> {
-        Some(self.count_shards(generation).await.ok()?.values().map(|(_, count)| count.rows).sum())
+    pub(super) async fn list_replacements(
+        &self,
+        caller: &Caller,
+        project: &str,
+    ) -> Result<v1::ListReplacementsResponse, ApiError> {
+        if !project.is_empty() {
+            caller.require_in_project(Permission::See, project)?;
+        }
+        let catalog = self.node.global.catalog();
+        let registry = catalog.registry();
+        let (mut writing, mut complete) = (Vec::new(), Vec::new());
+        for (id, generations) in &registry.generations {
+            let Some(view) = registry.views.get(id) else { continue };
+            let name = registry.projects[&view.project].as_str();
+            if !caller.can_see(name) || !project.is_empty() && project != name {
+                continue;
+            }
+            let new_status = |state: &str, until_millis: u64| v1::ReplacementStatus {
+                project: name.to_owned(),
+                view: view.label(),
+                state: state.to_owned(),
+                until_us: until_millis.cast_signed() * 1_000,
+                ..Default::default()
+            };
+            let previous = generations.retired.iter().filter(|it| it.is_previous);
+            complete.extend(previous.map(|it| new_status("complete", it.drop_at_millis)));
+            let Some(replacement) = generations.replacement else { continue };
+            let mut status = new_status("writing", replacement.expires_at_millis);
+            let is_counted = writing.len() < MAX_COUNTED_REPLACEMENTS;
+            writing.push(async move {
+                if is_counted {
+                    (status.rows, status.current_rows) = tokio::join!(
+                        self.count_rows(replacement.generation, REPORT_TIMEOUT),
+                        self.count_rows(generations.current.generation, REPORT_TIMEOUT)
+                    );
+                }
+                status
+            });
+        }
+        Ok(v1::ListReplacementsResponse {
+            replacements: [join_all(writing).await, complete].concat(),
+        })
+    }
+
+    async fn count_rows(&self, generation: ViewId, timeout: Duration) -> Option<u64> {
+        Some(
+            self.count_shards(generation, timeout)
+                .await
+                .ok()?
+                .values()
+                .map(|(_, count)| count.rows)
+                .sum(),
+        )
     }
 }
 

@@ -1,6 +1,7 @@
 //! Collects the log positions of the replicas on the region's nodes, and the progress of the
 //! snapshots that each node sends.
 
+use super::REPORT_TIMEOUT;
 use async_trait::async_trait;
 use futures::future::join_all;
 use peer::{Call, Handler, Mesh, PeerHandlerError, Postcard, TrafficClass};
@@ -10,15 +11,11 @@ use shards::{
     shard::LogThreadEvent,
     snapshot_transfer::{SnapshotProgress, SnapshotProgressMap},
 };
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc};
 use tokio::{
     sync::{mpsc, oneshot},
     time::timeout,
 };
-
-/// The timeout for one node. A person waits for the result, so a node that takes longer is shown
-/// without positions.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The log positions of one replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,13 +81,13 @@ impl PositionCollector {
     }
 
     async fn request_report(&self, node: NodeId) -> Option<PositionReport> {
-        self.mesh.call(node, &ReportPositions, RESPONSE_TIMEOUT).await.ok()
+        self.mesh.call(node, &ReportPositions, REPORT_TIMEOUT).await.ok()
     }
 
     async fn local_report(&self) -> Option<PositionReport> {
         let (reply, response) = oneshot::channel();
         self.shards.send(LogThreadEvent::Report(reply)).await.ok()?;
-        let report = timeout(RESPONSE_TIMEOUT, response).await.ok()?.ok()?;
+        let report = timeout(REPORT_TIMEOUT, response).await.ok()?.ok()?;
         let replicas = report.shards.into_iter().map(|report| {
             let position = ReplicaPosition {
                 epoch: if report.is_damaged { Epoch(0) } else { report.end.epoch },

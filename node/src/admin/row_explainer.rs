@@ -8,7 +8,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::join_all;
 use gateway::{
-    access::{Caller, Permission},
+    access::Permission,
+    admin::AdminContext,
     error::ApiError,
     lookup::replicas::node_fetch::LocalReplicas as _,
     write::rows::{ParsedRows, RoutedRow, RowParser},
@@ -61,8 +62,14 @@ pub struct RowExplainer(pub ConsistencyChecker);
 
 impl RowExplainer {
     /// Reads a row from all replicas and explains its values. `now_micros` decides which have
-    /// expired.
-    pub async fn explain(&self, row: RoutedRow, now_micros: u64) -> v1::ExplainResponse {
+    /// expired. With a `region`, only its replicas are read.
+    pub async fn explain(
+        &self,
+        row: RoutedRow,
+        now_micros: u64,
+        region: &str,
+        timeout: Duration,
+    ) -> v1::ExplainResponse {
         let RoutedRow { shard, row, .. } = row;
         let request = ReplicaRowRequest {
             shard,
@@ -70,8 +77,10 @@ impl RowExplainer {
             hash: row.hash.with_view(row.view),
             key: Bytes::copy_from_slice(row.key.as_bytes()),
         };
-        let responses_by_replica = self.0.list_replicas(shard).into_iter().map(|replica| async {
-            let response = self.fetch_row(replica.node, &request).await;
+        let mut replicas = self.0.list_replicas(shard);
+        replicas.retain(|replica| region.is_empty() || replica.region == region);
+        let responses_by_replica = replicas.into_iter().map(|replica| async {
+            let response = self.fetch_row(replica.node, &request, timeout).await;
             (replica, response)
         });
         let responses: Vec<(ReplicaNode, ReplicaRowResponse)> =
@@ -81,13 +90,18 @@ impl RowExplainer {
         ExplainReport { request, responses }.into_response(&context)
     }
 
-    async fn fetch_row(&self, node: NodeId, request: &ReplicaRowRequest) -> ReplicaRowResponse {
+    async fn fetch_row(
+        &self,
+        node: NodeId,
+        request: &ReplicaRowRequest,
+        timeout: Duration,
+    ) -> ReplicaRowResponse {
         if node == self.0.region.node_id() {
             return self.read_local_row(request.clone()).await;
         }
         self.0
             .mesh
-            .call(node, request, REQUEST_TIMEOUT)
+            .call(node, request, timeout)
             .await
             .unwrap_or_else(|error| ReplicaRowResponse::Unreadable(error.to_string()))
     }
@@ -146,13 +160,19 @@ impl Handler<ReplicaRowRequest> for RowExplainer {
 impl AdminHandler {
     pub(super) async fn explain_row(
         &self,
-        caller: &Caller,
+        context: &AdminContext,
         request: v1::ExplainRequest,
     ) -> Result<v1::ExplainResponse, ApiError> {
-        caller.require_in_project(Permission::Read, &request.project)?;
+        context.caller.require_in_project(Permission::Read, &request.project)?;
+        if !request.region.is_empty() {
+            self.catalog_feed.current().region(&request.region, "region")?;
+        }
         let now_micros = self.node.components.clock.now().wall_micros;
         let row = self.find_row(&request).await?;
-        Ok(self.row_explainer.explain(row, now_micros).await)
+        Ok(self
+            .row_explainer
+            .explain(row, now_micros, &request.region, context.peer_timeout(REQUEST_TIMEOUT))
+            .await)
     }
 
     /// Parses the keys of the request with the parser for deletions, which name rows in the same

@@ -1,6 +1,8 @@
 //! Counts the rows of a view in this region, and describes its features from a sample. Neither reads all rows.
 
-use super::{AdminHandler, AdminPeerHandler};
+mod histogram;
+
+use super::{AdminHandler, AdminPeerHandler, REPORT_TIMEOUT};
 use async_trait::async_trait;
 use futures::future::{join_all, try_join_all};
 use gateway::{
@@ -22,7 +24,12 @@ use wire::v1;
 const SAMPLE_ROWS: usize = 1_000;
 /// Views with very large rows get a smaller sample.
 const SAMPLE_BYTES: usize = 4 << 20;
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A view with many rows and shards is sampled in some of them: hashes have spread its rows already. Most of
+/// the rows there may be past their ttl.
+const MIN_SAMPLED_SHARDS: usize = 32;
+const MIN_ROWS_IN_SAMPLED_SHARDS: u64 = 10 * SAMPLE_ROWS as u64;
+/// A node may have to read its part of the sample from disk.
+const SAMPLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Asks what the callee has of a generation, in each shard that it can read and count.
 #[derive(Serialize, Deserialize)]
@@ -42,15 +49,20 @@ impl Call for CountRows {
     type Encoding = Postcard;
 }
 
-/// Asks for some records of a shard, concatenated.
+/// Asks for some records of some shards, concatenated.
 #[derive(Serialize, Deserialize)]
 pub struct SampleRows {
     view: ViewId,
+    shards: Vec<ShardSample>,
+    /// Expired rows would take the place of others.
+    since_micros: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+struct ShardSample {
     shard: ShardId,
     max_rows: usize,
     max_bytes: usize,
-    /// Expired rows would take the place of others.
-    since_micros: u64,
 }
 
 impl Call for SampleRows {
@@ -134,17 +146,43 @@ impl AdminHandler {
             return Err(ApiError::new(ErrorReason::NotHeldHere, message));
         }
 
-        let shards = self.count_shards(view.id).await?;
+        let first_feature = request.feature_offset as usize;
+        let described = match request.feature_limit as usize {
+            0 => first_feature..view.features.len(),
+            limit => first_feature..view.features.len().min(first_feature + limit),
+        };
+        if described.is_empty() {
+            let message = format!("the view has only {} features", view.features.len());
+            return Err(ApiError::for_field(
+                ErrorReason::InvalidRequest,
+                "feature_offset",
+                message,
+            ));
+        }
+        let (shards, activity) = tokio::join!(
+            self.count_shards(view.id, REPORT_TIMEOUT),
+            self.count_activity(stored.definition.id)
+        );
+        let shards = shards?;
         let now = EventTime::saturating(self.node.clock().now().wall_micros);
         let ttl_micros =
             stored.view.settings.ttl.span().map_or(u64::MAX, |ttl| ttl.millis() * 1_000);
         let records =
             self.sample_rows(view.id, now.micros().saturating_sub(ttl_micros), &shards).await?;
-        let mut columns =
-            to_json_columns(&records, &gateway_catalog, project, view, &*catalog, now)?;
+        let mut columns = to_json_columns(
+            &records,
+            &gateway_catalog,
+            project,
+            view,
+            described.clone(),
+            &*catalog,
+            now,
+        )?;
         columns.iter_mut().for_each(|column| column.truncate(SAMPLE_ROWS));
         let keys = view.entity.keys.iter().map(|key| &key.name);
-        let names = Vec::from_iter(keys.chain(view.features.iter().map(|feature| &feature.name)));
+        let names = Vec::from_iter(
+            keys.chain(view.features[described.clone()].iter().map(|feature| &feature.name)),
+        );
         let to_object = |row: usize| {
             let fields = names
                 .iter()
@@ -153,12 +191,12 @@ impl AdminHandler {
             format!("{{{}}}", Vec::from_iter(fields).join(","))
         };
 
-        let activity = self.count_activity(stored.definition.id).await;
         let counts = || shards.values().map(|(_, count)| count);
         let newest = counts().filter_map(|count| count.newest_event_micros).max();
         let is_fresh =
             |limit: u64| newest.is_some_and(|it| now.micros().saturating_sub(it) / 1_000 <= limit);
-        let features = stored.view.features.iter().zip(&columns[view.entity.keys.len()..]);
+        let features =
+            stored.view.features[described].iter().zip(&columns[view.entity.keys.len()..]);
         Ok(v1::ViewStatsResponse {
             view: stored.view.label(),
             rows: counts().map(|count| count.rows).sum(),
@@ -184,19 +222,13 @@ impl AdminHandler {
     pub(super) async fn count_shards(
         &self,
         view: ViewId,
+        timeout: Duration,
     ) -> Result<BTreeMap<ShardId, (NodeId, ShardCount)>, ApiError> {
         let ask = async |node| {
             if node == self.node.region.node_id() {
                 return (node, self.count_local_rows(view));
             }
-            (
-                node,
-                self.node
-                    .mesh
-                    .call(node, &CountRows(view), RESPONSE_TIMEOUT)
-                    .await
-                    .unwrap_or_default(),
-            )
+            (node, self.node.mesh.call(node, &CountRows(view), timeout).await.unwrap_or_default())
         };
         let responses = join_all(self.live_nodes_with_store().into_iter().map(ask)).await;
         let (placement, mut shards) = (self.node.regional.latest(), BTreeMap::new());
@@ -222,19 +254,10 @@ impl AdminHandler {
 
     /// Of each shard, the replica counts that has run longest, and so has seen most.
     async fn count_activity(&self, view: ViewId) -> ViewActivity {
-        let ask = async |node| {
-            if node == self.node.region.node_id() {
-                return self.count_local_activity(view);
-            }
-            self.node
-                .mesh
-                .call(node, &CountActivity(view), RESPONSE_TIMEOUT)
-                .await
-                .unwrap_or_default()
-        };
-        let (nodes, mut total) =
-            (self.alive_members(&self.node.regional.latest()), ViewActivity::default());
-        for activity in join_all(nodes.into_iter().map(ask)).await {
+        let reports =
+            self.ask_live_nodes(&CountActivity(view), || self.count_local_activity(view)).await;
+        let mut total = ViewActivity::default();
+        for activity in reports.into_values() {
             total.last_write_millis = total.last_write_millis.max(activity.last_write_millis);
             total.lookups_last_hour += activity.lookups_last_hour;
             for (shard, writes) in activity.writes_last_hour {
@@ -287,25 +310,33 @@ impl AdminHandler {
         since_micros: u64,
         shards: &BTreeMap<ShardId, (NodeId, ShardCount)>,
     ) -> Result<Vec<u8>, ApiError> {
-        let total: u64 = shards.values().map(|(_, count)| count.rows).sum();
-        let ask = async |shard: ShardId, node: NodeId, rows: u64| {
-            let share_of = |limit: usize| (limit as u64 * rows).div_ceil(total) as usize;
-            let request = SampleRows {
-                view,
-                shard,
-                max_rows: share_of(SAMPLE_ROWS),
-                max_bytes: share_of(SAMPLE_BYTES),
-                since_micros,
-            };
+        let (mut sampled, mut total) = (Vec::new(), 0);
+        for (shard, (node, count)) in shards.iter().filter(|(_, (_, count))| count.rows > 0) {
+            if sampled.len() >= MIN_SAMPLED_SHARDS && total >= MIN_ROWS_IN_SAMPLED_SHARDS {
+                break;
+            }
+            sampled.push((*node, *shard, count.rows));
+            total += count.rows;
+        }
+        let mut by_node = BTreeMap::<NodeId, Vec<ShardSample>>::new();
+        // Rounding the running sum gives exactly the sample's size, however many shards there are.
+        let (mut rows_so_far, mut taken) = (0, 0);
+        for (node, shard, rows) in sampled {
+            rows_so_far += rows;
+            let max_rows = (SAMPLE_ROWS as u64 * rows_so_far / total) as usize - taken;
+            taken += max_rows;
+            if max_rows > 0 {
+                let max_bytes = SAMPLE_BYTES / SAMPLE_ROWS * max_rows;
+                by_node.entry(node).or_default().push(ShardSample { shard, max_rows, max_bytes });
+            }
+        }
+        let requests = by_node.into_iter().map(|(node, shards)| async move {
+            let request = SampleRows { view, shards, since_micros };
             if node == self.node.region.node_id() {
                 return self.sample_local_rows(request).await;
             }
-            Ok(self.node.mesh.call(node, &request, RESPONSE_TIMEOUT).await?)
-        };
-        let mut requests = Vec::new();
-        for (shard, (node, count)) in shards.iter().filter(|(_, (_, count))| count.rows > 0) {
-            requests.push(ask(*shard, *node, count.rows));
-        }
+            Ok(self.node.mesh.call(node, &request, SAMPLE_TIMEOUT).await?)
+        });
         let failed = |error| {
             ApiError::new(
                 ErrorReason::NotReady,
@@ -318,13 +349,17 @@ impl AdminHandler {
     async fn sample_local_rows(&self, request: SampleRows) -> anyhow::Result<Vec<u8>> {
         let store = Arc::clone(&self.node.store);
         let read = move || {
-            let mut scan = store.sample_view(
-                request.shard,
-                request.view,
-                request.max_rows,
-                EventTime::saturating(request.since_micros),
-            )?;
-            Ok(scan.next_records(request.max_bytes)?.unwrap_or_default().to_vec())
+            let (since, mut records) = (EventTime::saturating(request.since_micros), Vec::new());
+            let mut allowed_bytes = 0;
+            for ShardSample { shard, max_rows, max_bytes } in request.shards {
+                // A scan returns at least one record, so large rows use up the share of the next shards.
+                allowed_bytes += max_bytes;
+                if let Some(max_bytes @ 1..) = allowed_bytes.checked_sub(records.len()) {
+                    let mut scan = store.sample_view(shard, request.view, max_rows, since)?;
+                    records.extend_from_slice(&scan.next_records(max_bytes)?.unwrap_or_default());
+                }
+            }
+            Ok(records)
         };
         self.node.components.blocking.run(read).await
     }
@@ -350,5 +385,6 @@ fn describe(feature: &Feature, values: &[Json]) -> v1::FeatureStats {
         r#type: feature.ty().to_string(),
         null_share: (!values.is_empty()).then(|| nulls as f64 / values.len() as f64),
         quantiles: (0..=4).filter_map(quantile).collect(),
+        histogram: histogram::count_values(feature.ty(), values),
     }
 }

@@ -1,5 +1,6 @@
 //! Collects the state of the workers of all nodes in the region.
 
+use super::REPORT_TIMEOUT;
 use crate::node::Node;
 use async_trait::async_trait;
 use futures::future::join_all;
@@ -7,10 +8,7 @@ use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use proto::id::NodeId;
 use runtime::workers::{WorkerState, WorkerStatus, WorkerTable};
 use serde::{Deserialize, Serialize};
-use std::time::Duration;
 use wire::v1;
-
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Asks for the state of the callee's workers.
 #[derive(Serialize, Deserialize)]
@@ -61,7 +59,7 @@ impl Node {
         if node == self.region.node_id() {
             return Some(self.workers.statuses());
         }
-        self.mesh.call(node, &ReportWorkers, RESPONSE_TIMEOUT).await.ok()
+        self.mesh.call(node, &ReportWorkers, REPORT_TIMEOUT).await.ok()
     }
 }
 

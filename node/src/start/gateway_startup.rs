@@ -8,11 +8,13 @@ use crate::{
         freshness::FindNewestEventTimes,
         history::{ArchiveReporter, ErasureFinder},
         lag_collector::LagCollector,
+        region_health::ReportRegion,
         registry_handler::RegistryHandler,
         replacements::ReportStaleness,
         replica_positions::PositionCollector,
         row_explainer::RowExplainer,
         tokens::TokenHandler,
+        traffic::{CountServedValues, ReportTraffic},
         view_stats::{CountActivity, CountRows, SampleRows},
     },
     config::{FeastCompat, NodeConfig, NodeRole},
@@ -57,6 +59,7 @@ use shards::{
 };
 use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
+use web_console::Scheme;
 
 /// Serves clients until the node stops. Returns whether the node is ready for them.
 pub(super) fn start(
@@ -84,6 +87,7 @@ pub(super) fn start(
     let gateway = Arc::new(Gateway::new(GatewayDependencies {
         lookup_log: node.history.as_ref().map(|history| Arc::clone(&history.lookup_log)),
         lookup_counts: Arc::clone(&admin.lookup_counts),
+        traffic: Arc::clone(&admin.traffic),
         region: node.region.name(),
         catalogs: admin.catalog_feed.subscribe(),
         metrics: new_metrics(&admin, &hedges),
@@ -96,11 +100,7 @@ pub(super) fn start(
             Arc::clone(&node.mesh),
             node.components.blocking,
         )),
-        registry: Arc::new(RegistryHandler::new(
-            Arc::clone(&node.global),
-            Arc::clone(&admin.catalog_feed),
-            admin.source_operator.connector.clone(),
-        )),
+        registry: admin.registry.clone(),
         cluster: admin.clone(),
         admin: admin.calls(),
         clock: node.clock(),
@@ -111,7 +111,7 @@ pub(super) fn start(
         settings: gateway_settings(&node.settings),
     }));
     admin.debug_bundle.set_gateway(&gateway);
-    start_sources(node, &gateway, &admin.source_operator, workers);
+    start_sources(node, &gateway, &admin, workers);
 
     let ClientListeners { grpc, http, max_connections, .. } = listeners;
     let (services, admission) =
@@ -120,9 +120,11 @@ pub(super) fn start(
         "grpc-server",
         grpc.serve_grpc(services, guard, admission, max_connections, workers.wait_for_stop()),
     );
+    let scheme = if node.settings.tls.is_some() { Scheme::Https } else { Scheme::Http };
+    let router = gateway::http::router(&gateway).merge(web_console::router(&gateway, scheme));
     workers.spawn_server(
         "http-server",
-        http.serve_http(gateway::http::router(&gateway), max_connections, workers.wait_for_stop()),
+        http.serve_http(router, max_connections, workers.wait_for_stop()),
     );
     Ok(readiness)
 }
@@ -150,13 +152,28 @@ fn start_admin(
     );
     checker.clone().start_scrubber(Arc::clone(global), workers);
 
+    let catalog_feed = CatalogFeed::start(global, shard_events.clone(), workers)?;
+    let connector = SourceConnector {
+        region: region.id(),
+        settings: Arc::new(node.settings.clone()),
+        topics: Arc::clone(&components.topics),
+        catalogs: global.catalogs(),
+        clock: node.clock(),
+    };
     let admin = AdminHandler {
         node: Arc::clone(node),
         liveness,
         audit_log,
         lookup_counts: Arc::default(),
+        traffic: Arc::default(),
+        started_at_millis: node.clock().now().wall_millis(),
+        registry: Arc::new(RegistryHandler::new(
+            Arc::clone(global),
+            Arc::clone(&catalog_feed),
+            connector.clone(),
+        )),
         tokens: TokenHandler::new(node.cluster, global, guard_revision),
-        catalog_feed: CatalogFeed::start(global, shard_events.clone(), workers)?,
+        catalog_feed,
         debug_bundle: DebugBundle::new(&node.memory.fill_in(&node.settings), &components.clock),
         region_operation_driver: RegionOperationDriver::start(
             global,
@@ -201,13 +218,7 @@ fn start_admin(
             global: Arc::clone(global),
             regional: node.regional.clone(),
             region: region.clone(),
-            connector: SourceConnector {
-                region: region.id(),
-                settings: Arc::new(node.settings.clone()),
-                topics: Arc::clone(&components.topics),
-                catalogs: global.catalogs(),
-                clock: node.clock(),
-            },
+            connector,
             table: SourceProgressTable::default(),
             mesh: Arc::clone(mesh),
         }),
@@ -226,6 +237,9 @@ fn start_admin(
     peers.register::<FindNewestEventTimes>(AdminPeerHandler(Arc::downgrade(&admin)));
     peers.register::<CountRows>(AdminPeerHandler(Arc::downgrade(&admin)));
     peers.register::<SampleRows>(AdminPeerHandler(Arc::downgrade(&admin)));
+    peers.register::<ReportRegion>(AdminPeerHandler(Arc::downgrade(&admin)));
+    peers.register::<ReportTraffic>(AdminPeerHandler(Arc::downgrade(&admin)));
+    peers.register::<CountServedValues>(AdminPeerHandler(Arc::downgrade(&admin)));
     Ok((guard, admin))
 }
 
@@ -336,10 +350,12 @@ fn gateway_settings(settings: &NodeConfig) -> GatewayConfig {
 
 /// Starts to read the sources of the region. Their rows are written like those of clients, but
 /// never in another region, which could not tell a reader that was replaced.
-fn start_sources(node: &Node, gateway: &Gateway, operator: &SourceOperator, workers: &Workers) {
+fn start_sources(node: &Node, gateway: &Gateway, admin: &AdminHandler, workers: &Workers) {
+    let operator = &admin.source_operator;
     let environment = ReaderEnvironment {
         writer: Arc::new(new_regional_write_router(node)),
         admission: Arc::clone(gateway.admission()),
+        traffic: Arc::clone(&admin.traffic),
         catalogs: node.global.catalogs(),
         clock: node.clock(),
         entropy: Arc::clone(&node.components.entropy),

@@ -104,6 +104,8 @@ pub enum AccessRole {
     Reader,
     /// Allows writes and deletions.
     Writer,
+    /// Allows proposals to change definitions, which a registrar approves.
+    Proposer,
     /// Allows changes of definitions.
     Registrar,
     /// Allows all of these and the management of tokens. In the scope of the cluster, it also
@@ -112,12 +114,14 @@ pub enum AccessRole {
 }
 
 impl AccessRole {
-    pub const ALL: [Self; 4] = [Self::Reader, Self::Writer, Self::Registrar, Self::Admin];
+    pub const ALL: [Self; 5] =
+        [Self::Reader, Self::Writer, Self::Proposer, Self::Registrar, Self::Admin];
 
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Reader => "reader",
             Self::Writer => "writer",
+            Self::Proposer => "proposer",
             Self::Registrar => "registrar",
             Self::Admin => "admin",
         }
@@ -132,7 +136,7 @@ impl fmt::Display for AccessRole {
 
 /// The error for a text that names no role.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a role; choose reader, writer, registrar or admin")]
+#[error("{0:?} is not a role; choose reader, writer, proposer, registrar or admin")]
 pub struct UnknownRoleError(String);
 
 impl FromStr for AccessRole {

@@ -11,7 +11,7 @@ use super::{
 };
 use proto::{
     conversion::value_text::format_micros,
-    id::{NodeId, RegionId, Revision, ViewId},
+    id::{NodeId, ProjectId, RegionId, Revision, ViewId},
     limits::REGIONS,
     name::Name,
     reason::{ErrorReason, RequestError},
@@ -123,6 +123,13 @@ impl Registry {
                 let (plan, next) =
                     self.draft_rollback(target_revision).map_err(|error| vec![error])?;
                 return self.apply_plan(plan, next, breaking_changes);
+            }
+            RegistryRequest::ReviewProposal { id, decision, reviewer, comment } => {
+                return self.review_proposal(id, decision, reviewer, comment, at_millis);
+            }
+            RegistryRequest::CreateProposal { change } => self.create_proposal(change, at_millis),
+            RegistryRequest::ManageProject { project, files } => {
+                self.manage_project(&project, files)
             }
             RegistryRequest::CreateCluster { settings: cluster, regions, security } => {
                 self.create_cluster(cluster, regions).map(|mut descriptions| {
@@ -305,15 +312,18 @@ impl Registry {
         )])
     }
 
-    fn set_quota(&mut self, project: &Name, quota: Quota) -> Result<Vec<String>, RequestError> {
-        quota.check()?;
-        let known = self.projects.iter().find(|(_, name)| *name == project);
-        let Some((id, _)) = known else {
+    pub(super) fn known_project(&self, project: &Name) -> Result<ProjectId, RequestError> {
+        self.project(project.as_str()).ok_or_else(|| {
             let message =
                 format!("there is no project {project}; `atoll registry list` shows all projects");
-            return Err(RequestError::for_field(ErrorReason::UnknownProject, "project", message));
-        };
-        let (id, before) = (*id, self.quota(*id));
+            RequestError::for_field(ErrorReason::UnknownProject, "project", message)
+        })
+    }
+
+    fn set_quota(&mut self, project: &Name, quota: Quota) -> Result<Vec<String>, RequestError> {
+        quota.check()?;
+        let id = self.known_project(project)?;
+        let before = self.quota(id);
         if before == quota {
             return Ok(Vec::new());
         }

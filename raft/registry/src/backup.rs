@@ -25,11 +25,12 @@ use std::{
 
 impl Registry {
     /// Encodes the registry for a backup: one entry per line, its key before its JSON. The backup
-    /// contains neither the history nor the tokens, because they are valid in one cluster only.
+    /// contains no history, proposals or tokens, because they are valid in one cluster only.
     pub fn to_backup(&self) -> String {
         let registry = Self {
             access: AccessControl::default(),
             history: VecDeque::new(),
+            proposals: BTreeMap::new(),
             restore_progress: None,
             ..self.clone()
         };
@@ -227,6 +228,7 @@ impl Registry {
         self.generations = backup_registry.generations;
         self.services = backup_registry.services;
         self.quotas = backup_registry.quotas;
+        self.project_files = backup_registry.project_files;
         // Objects name the revisions that created them, so the numbering continues.
         self.revision = self.revision.max(backup_registry.revision);
         self.history.clear();

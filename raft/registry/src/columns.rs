@@ -2,6 +2,7 @@
 //! that read them.
 
 use super::{
+    plan::{DefinitionAction, RegistryChange},
     reference::{FeatureReference, Role, ViewReference},
     state::{Feature, Registry, Service, ServiceColumn, View, feature_id},
 };
@@ -142,6 +143,27 @@ impl Registry {
             }
         }
         columns == service.columns
+    }
+
+    /// The services that a plan changes, and those that read a view or a feature that it changes.
+    pub fn affected_services(&self, changes: &[RegistryChange]) -> Vec<&Arc<Service>> {
+        let changed = changes.iter().filter(|it| it.action != DefinitionAction::Create);
+        let changed = BTreeSet::from_iter(
+            changed.filter_map(|it| Some((self.project(it.project.as_str())?, it.object.as_str()))),
+        );
+        let projects = BTreeSet::from_iter(changed.iter().map(|(project, _)| *project));
+        let is_affected = |service: &&Arc<Service>| {
+            let is_changed = |object: String| changed.contains(&(service.project, object.as_str()));
+            is_changed(format!("service {}", service.name))
+                || service.columns.chunk_by(|one, next| one.view == next.view).any(|columns| {
+                    let view = self.views[&columns[0].view].label();
+                    let mut names = columns.iter().map(|it| &self.feature_of(it).name);
+                    is_changed(format!("view {view}"))
+                        || names.any(|name| is_changed(format!("feature {view}:{name}")))
+                })
+        };
+        let services = self.services.values().filter(|it| projects.contains(&it.project));
+        services.filter(is_affected).collect()
     }
 
     /// The services that read a view, by name.

@@ -8,6 +8,7 @@ use super::{
     definition::DefinitionFile,
     generation::GenerationChange,
     plan::RegistryPlan,
+    proposal::{Person, ProposedChange, ReviewDecision},
     quota::Quota,
     region::{ClusterSettings, RegionConfig, RegionState},
     restore::RestoreSource,
@@ -114,7 +115,7 @@ pub enum RegistryRequest {
         /// The new settings; the name must stay the same.
         settings: RegionConfig,
     },
-    /// Adds a token.
+    /// Adds a token. Since version 10, it can have the role proposer.
     CreateToken {
         /// The token without its secret.
         token: AccessToken,
@@ -162,6 +163,12 @@ pub enum RegistryRequest {
     },
     /// Takes a step in the replacement of a view's rows. Since version 8.
     ChangeGeneration { view: ViewId, change: GenerationChange },
+    /// Stores a proposal, unless an equal one is open. Since version 10.
+    CreateProposal { change: ProposedChange },
+    /// Approves or rejects a proposal. Since version 10.
+    ReviewProposal { id: Revision, decision: ReviewDecision, reviewer: Person, comment: String },
+    /// Says where the files of a project are, or that it is not managed by files. Since version 10.
+    ManageProject { project: Name, files: Option<String> },
 }
 
 impl RegistryRequest {
@@ -176,7 +183,10 @@ impl RegistryRequest {
             Self::ChangeGeneration { change, .. } => {
                 !matches!(change, GenerationChange::Renew { .. })
             }
-            Self::AddRegion { .. }
+            Self::ReviewProposal { decision, .. } => *decision != ReviewDecision::Reject,
+            Self::CreateProposal { .. }
+            | Self::ManageProject { .. }
+            | Self::AddRegion { .. }
             | Self::SetRegionState { .. }
             | Self::CreateRegionalGroup { .. }
             | Self::RaiseExpiryWatermarks { .. }
@@ -231,5 +241,5 @@ pub enum RegistryOutcome {
 }
 
 impl state_machine::VersionedCommand for RegistryCommand {
-    const VERSION: u8 = 9;
+    const VERSION: u8 = 10;
 }

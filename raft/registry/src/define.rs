@@ -16,6 +16,8 @@ use proto::{
 };
 use std::{collections::BTreeMap, sync::Arc};
 
+/// Begins the message of the refusal that quotes the changes of all projects.
+pub const REVISION_CHANGED_PREFIX: &str = "the registry is at revision";
 /// The number of revisions that a refusal describes, since it is one line.
 const QUOTED_REVISIONS: usize = 3;
 /// The number of changes that a refusal quotes for each revision.
@@ -33,7 +35,7 @@ impl Registry {
             return Ok(());
         };
         let message = format!(
-            "the registry is at revision {} and {expected} was expected{}; plan again",
+            "{REVISION_CHANGED_PREFIX} {} and {expected} was expected{}; plan again",
             self.definitions_revision,
             self.describe_changes_since(expected)
         );

@@ -28,7 +28,7 @@ impl Registry {
         let services = self.services.values().filter(|service| service.project == project);
         Some(DefinitionFile {
             project: name,
-            entities: entities.map(|entity| entity_definition(entity)).collect(),
+            entities: entities.map(|entity| entity.definition()).collect(),
             sources: sources.map(|source| self.source_definition(source)).collect(),
             views: views.map(|view| self.view_definition(view)).collect(),
             services: services.map(|service| self.service_definition(service)).collect(),
@@ -48,7 +48,7 @@ impl Registry {
         self.differing_projects(later).into_iter().filter_map(export).collect()
     }
 
-    fn source_definition(&self, source: &Source) -> SourceDefinition {
+    pub fn source_definition(&self, source: &Source) -> SourceDefinition {
         let defaults = SourceOptions::default();
         let SourceOptions {
             topic,
@@ -76,7 +76,7 @@ impl Registry {
         }
     }
 
-    fn view_definition(&self, view: &View) -> ViewDefinition {
+    pub fn view_definition(&self, view: &View) -> ViewDefinition {
         let defaults = ViewOptions::default();
         let options = &view.settings;
         ViewDefinition {
@@ -99,7 +99,7 @@ impl Registry {
         }
     }
 
-    fn service_definition(&self, service: &Service) -> ServiceDefinition {
+    pub fn service_definition(&self, service: &Service) -> ServiceDefinition {
         let (owner, description, tags) = object_info_definition(&service.info);
         ServiceDefinition {
             name: service.name.clone(),
@@ -138,23 +138,25 @@ fn object_info_definition(
     )
 }
 
-fn entity_definition(entity: &Entity) -> EntityDefinition {
-    let is_key_order =
-        entity.shard_by.iter().map(|index| usize::from(*index)).eq(0..entity.keys.len());
-    let (owner, description, tags) = object_info_definition(&entity.info);
-    let key_name = |index: &u8| entity.keys[usize::from(*index)].name.clone();
-    EntityDefinition {
-        name: entity.name.clone(),
-        keys: entity
-            .keys
-            .iter()
-            .map(|key| KeyDefinition { name: key.name.clone(), ty: key.ty })
-            .collect(),
-        shard_by: (!is_key_order).then(|| entity.shard_by.iter().map(key_name).collect()),
-        copies: entity.distribution,
-        owner,
-        description,
-        tags,
+impl Entity {
+    pub fn definition(&self) -> EntityDefinition {
+        let is_key_order =
+            self.shard_by.iter().map(|index| usize::from(*index)).eq(0..self.keys.len());
+        let (owner, description, tags) = object_info_definition(&self.info);
+        let key_name = |index: &u8| self.keys[usize::from(*index)].name.clone();
+        EntityDefinition {
+            name: self.name.clone(),
+            keys: self
+                .keys
+                .iter()
+                .map(|key| KeyDefinition { name: key.name.clone(), ty: key.ty })
+                .collect(),
+            shard_by: (!is_key_order).then(|| self.shard_by.iter().map(key_name).collect()),
+            copies: self.distribution,
+            owner,
+            description,
+            tags,
+        }
     }
 }
 

@@ -21,10 +21,12 @@ pub mod generation;
 pub mod history;
 pub mod object;
 pub mod plan;
+pub mod proposal;
 pub mod quota;
 pub mod region;
 pub mod removed_view;
 pub mod restore;
+pub mod search;
 pub mod source;
 pub mod state;
 
@@ -47,6 +49,7 @@ pub use catalog::Catalog;
 pub use command::{
     BreakingChanges, RegionTransition, RegistryCommand, RegistryOutcome, RegistryRequest,
 };
+pub use define::REVISION_CHANGED_PREFIX;
 pub use definition::DefinitionFile;
 pub use plan::{OmittedObjects, RegistryChange, RegistryPlan};
 pub use state::Registry;

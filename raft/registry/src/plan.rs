@@ -72,6 +72,12 @@ pub enum DefinitionAction {
 }
 
 impl RegistryChange {
+    /// Whether it changes this object, or a feature of it.
+    pub fn belongs_to(&self, object: &str) -> bool {
+        let view = self.object.strip_prefix("feature ").and_then(|it| it.split(':').next());
+        self.object == object || view.is_some() && view == object.strip_prefix("view ")
+    }
+
     /// A change of a complete object, which breaks no readers.
     pub(super) const fn new(project: Name, action: DefinitionAction, object: String) -> Self {
         Self {

@@ -14,6 +14,7 @@ use super::{
     object::{ObjectInfo, ObjectRevisions},
     percentage::Percentage,
     plan::RegistryPlan,
+    proposal::Proposal,
     quota::Quota,
     reference::{FeatureReference, Role},
     region::{ClusterSettings, Region, RegionState},
@@ -93,6 +94,12 @@ pub struct Registry {
     /// Request limits; a project without an entry has none.
     #[serde(default)]
     pub quotas: BTreeMap<ProjectId, Arc<Quota>>,
+    /// The projects that are managed by files, with where those are.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub project_files: BTreeMap<ProjectId, String>,
+    /// The open proposals and the last closed ones, by the revision that created them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub proposals: BTreeMap<Revision, Arc<Proposal>>,
     /// The restore from a backup that is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore_progress: Option<Arc<RestoreProgress>>,

@@ -124,6 +124,20 @@ impl StateMachine for Registry {
             &next.services,
             &mut changes,
         );
+        collect_changes(
+            "project_files",
+            |id: &ProjectId| id.0.into(),
+            &self.project_files,
+            &next.project_files,
+            &mut changes,
+        );
+        collect_changes(
+            "proposal",
+            |id: &Revision| id.0,
+            &self.proposals,
+            &next.proposals,
+            &mut changes,
+        );
         self.collect_access_changes(next, &mut changes);
         self.collect_history_changes(next, &mut changes);
         changes
@@ -155,6 +169,10 @@ impl StateMachine for Registry {
             },
             restore_progress: head.restore_progress,
             quotas: decode_family(entries, "quota", |id| convert_id(id).map(ProjectId))?,
+            project_files: decode_family(entries, "project_files", |id| {
+                convert_id(id).map(ProjectId)
+            })?,
+            proposals: decode_family(entries, "proposal", |id| Some(Revision(id)))?,
             history: decode_family::<u64, Arc<HistoryEntry>>(entries, "history", Some)?
                 .into_values()
                 .collect(),

@@ -6,6 +6,7 @@ mod definitions;
 mod export;
 mod generations;
 mod history;
+mod proposals;
 mod quota;
 mod renames;
 mod repeated_requests;

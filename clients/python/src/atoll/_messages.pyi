@@ -457,20 +457,32 @@ class PlanRequest(_message.Message):
     def __init__(self, files: _Optional[_Iterable[_Union[DefinitionFile, _Mapping]]] = ..., prune: _Optional[bool] = ..., expect_revision: _Optional[int] = ..., project: _Optional[str] = ...) -> None: ...
 
 class PlanResponse(_message.Message):
-    __slots__ = ("base_revision", "changes", "unlisted", "errors", "breaks_readers", "mappings")
+    __slots__ = ("base_revision", "changes", "unlisted", "errors", "breaks_readers", "mappings", "affected_services")
     BASE_REVISION_FIELD_NUMBER: _ClassVar[int]
     CHANGES_FIELD_NUMBER: _ClassVar[int]
     UNLISTED_FIELD_NUMBER: _ClassVar[int]
     ERRORS_FIELD_NUMBER: _ClassVar[int]
     BREAKS_READERS_FIELD_NUMBER: _ClassVar[int]
     MAPPINGS_FIELD_NUMBER: _ClassVar[int]
+    AFFECTED_SERVICES_FIELD_NUMBER: _ClassVar[int]
     base_revision: int
     changes: _containers.RepeatedCompositeFieldContainer[Change]
     unlisted: _containers.RepeatedScalarFieldContainer[str]
     errors: _containers.RepeatedCompositeFieldContainer[PlanError]
     breaks_readers: bool
     mappings: _containers.RepeatedCompositeFieldContainer[SourceMapping]
-    def __init__(self, base_revision: _Optional[int] = ..., changes: _Optional[_Iterable[_Union[Change, _Mapping]]] = ..., unlisted: _Optional[_Iterable[str]] = ..., errors: _Optional[_Iterable[_Union[PlanError, _Mapping]]] = ..., breaks_readers: _Optional[bool] = ..., mappings: _Optional[_Iterable[_Union[SourceMapping, _Mapping]]] = ...) -> None: ...
+    affected_services: _containers.RepeatedCompositeFieldContainer[AffectedService]
+    def __init__(self, base_revision: _Optional[int] = ..., changes: _Optional[_Iterable[_Union[Change, _Mapping]]] = ..., unlisted: _Optional[_Iterable[str]] = ..., errors: _Optional[_Iterable[_Union[PlanError, _Mapping]]] = ..., breaks_readers: _Optional[bool] = ..., mappings: _Optional[_Iterable[_Union[SourceMapping, _Mapping]]] = ..., affected_services: _Optional[_Iterable[_Union[AffectedService, _Mapping]]] = ...) -> None: ...
+
+class AffectedService(_message.Message):
+    __slots__ = ("project", "name", "owner")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    name: str
+    owner: str
+    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., owner: _Optional[str] = ...) -> None: ...
 
 class SourceMapping(_message.Message):
     __slots__ = ("project", "source", "view", "format", "fields", "warnings")
@@ -534,20 +546,22 @@ class PlanError(_message.Message):
     def __init__(self, reason: _Optional[str] = ..., field: _Optional[str] = ..., message: _Optional[str] = ...) -> None: ...
 
 class ApplyRequest(_message.Message):
-    __slots__ = ("files", "prune", "expect_revision", "break_readers", "request_id", "project")
+    __slots__ = ("files", "prune", "expect_revision", "break_readers", "request_id", "project", "is_manual")
     FILES_FIELD_NUMBER: _ClassVar[int]
     PRUNE_FIELD_NUMBER: _ClassVar[int]
     EXPECT_REVISION_FIELD_NUMBER: _ClassVar[int]
     BREAK_READERS_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     PROJECT_FIELD_NUMBER: _ClassVar[int]
+    IS_MANUAL_FIELD_NUMBER: _ClassVar[int]
     files: _containers.RepeatedCompositeFieldContainer[DefinitionFile]
     prune: bool
     expect_revision: int
     break_readers: bool
     request_id: bytes
     project: str
-    def __init__(self, files: _Optional[_Iterable[_Union[DefinitionFile, _Mapping]]] = ..., prune: _Optional[bool] = ..., expect_revision: _Optional[int] = ..., break_readers: _Optional[bool] = ..., request_id: _Optional[bytes] = ..., project: _Optional[str] = ...) -> None: ...
+    is_manual: bool
+    def __init__(self, files: _Optional[_Iterable[_Union[DefinitionFile, _Mapping]]] = ..., prune: _Optional[bool] = ..., expect_revision: _Optional[int] = ..., break_readers: _Optional[bool] = ..., request_id: _Optional[bytes] = ..., project: _Optional[str] = ..., is_manual: _Optional[bool] = ...) -> None: ...
 
 class ApplyResponse(_message.Message):
     __slots__ = ("revision", "changes")
@@ -568,7 +582,7 @@ class GetRequest(_message.Message):
     def __init__(self, project: _Optional[str] = ..., object: _Optional[str] = ..., name: _Optional[str] = ...) -> None: ...
 
 class RegistryObject(_message.Message):
-    __slots__ = ("object", "project", "name", "revision", "definition", "summary", "changed_revision", "read_by", "columns")
+    __slots__ = ("object", "project", "name", "revision", "definition", "summary", "changed_revision", "read_by", "columns", "views")
     OBJECT_FIELD_NUMBER: _ClassVar[int]
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
@@ -578,6 +592,7 @@ class RegistryObject(_message.Message):
     CHANGED_REVISION_FIELD_NUMBER: _ClassVar[int]
     READ_BY_FIELD_NUMBER: _ClassVar[int]
     COLUMNS_FIELD_NUMBER: _ClassVar[int]
+    VIEWS_FIELD_NUMBER: _ClassVar[int]
     object: str
     project: str
     name: str
@@ -587,7 +602,8 @@ class RegistryObject(_message.Message):
     changed_revision: int
     read_by: _containers.RepeatedScalarFieldContainer[str]
     columns: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, object: _Optional[str] = ..., project: _Optional[str] = ..., name: _Optional[str] = ..., revision: _Optional[int] = ..., definition: _Optional[str] = ..., summary: _Optional[str] = ..., changed_revision: _Optional[int] = ..., read_by: _Optional[_Iterable[str]] = ..., columns: _Optional[_Iterable[str]] = ...) -> None: ...
+    views: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, object: _Optional[str] = ..., project: _Optional[str] = ..., name: _Optional[str] = ..., revision: _Optional[int] = ..., definition: _Optional[str] = ..., summary: _Optional[str] = ..., changed_revision: _Optional[int] = ..., read_by: _Optional[_Iterable[str]] = ..., columns: _Optional[_Iterable[str]] = ..., views: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ListRequest(_message.Message):
     __slots__ = ("project", "object", "at_revision")
@@ -620,22 +636,38 @@ class RevisionNotice(_message.Message):
     def __init__(self, revision: _Optional[int] = ...) -> None: ...
 
 class HistoryRequest(_message.Message):
-    __slots__ = ("limit",)
+    __slots__ = ("limit", "project", "object", "before_revision", "change_offset", "change_limit", "diff")
     LIMIT_FIELD_NUMBER: _ClassVar[int]
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    OBJECT_FIELD_NUMBER: _ClassVar[int]
+    BEFORE_REVISION_FIELD_NUMBER: _ClassVar[int]
+    CHANGE_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    CHANGE_LIMIT_FIELD_NUMBER: _ClassVar[int]
+    DIFF_FIELD_NUMBER: _ClassVar[int]
     limit: int
-    def __init__(self, limit: _Optional[int] = ...) -> None: ...
+    project: str
+    object: str
+    before_revision: int
+    change_offset: int
+    change_limit: int
+    diff: bool
+    def __init__(self, limit: _Optional[int] = ..., project: _Optional[str] = ..., object: _Optional[str] = ..., before_revision: _Optional[int] = ..., change_offset: _Optional[int] = ..., change_limit: _Optional[int] = ..., diff: _Optional[bool] = ...) -> None: ...
 
 class HistoryEntry(_message.Message):
-    __slots__ = ("revision", "applied_at_us", "author", "changes")
+    __slots__ = ("revision", "applied_at_us", "author", "changes", "change_count", "diff")
     REVISION_FIELD_NUMBER: _ClassVar[int]
     APPLIED_AT_US_FIELD_NUMBER: _ClassVar[int]
     AUTHOR_FIELD_NUMBER: _ClassVar[int]
     CHANGES_FIELD_NUMBER: _ClassVar[int]
+    CHANGE_COUNT_FIELD_NUMBER: _ClassVar[int]
+    DIFF_FIELD_NUMBER: _ClassVar[int]
     revision: int
     applied_at_us: int
     author: str
     changes: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, revision: _Optional[int] = ..., applied_at_us: _Optional[int] = ..., author: _Optional[str] = ..., changes: _Optional[_Iterable[str]] = ...) -> None: ...
+    change_count: int
+    diff: _containers.RepeatedCompositeFieldContainer[Change]
+    def __init__(self, revision: _Optional[int] = ..., applied_at_us: _Optional[int] = ..., author: _Optional[str] = ..., changes: _Optional[_Iterable[str]] = ..., change_count: _Optional[int] = ..., diff: _Optional[_Iterable[_Union[Change, _Mapping]]] = ...) -> None: ...
 
 class HistoryResponse(_message.Message):
     __slots__ = ("entries",)
@@ -644,40 +676,366 @@ class HistoryResponse(_message.Message):
     def __init__(self, entries: _Optional[_Iterable[_Union[HistoryEntry, _Mapping]]] = ...) -> None: ...
 
 class RollbackRequest(_message.Message):
-    __slots__ = ("revision", "expect_revision", "break_readers", "request_id")
+    __slots__ = ("revision", "expect_revision", "break_readers", "request_id", "is_manual")
     REVISION_FIELD_NUMBER: _ClassVar[int]
     EXPECT_REVISION_FIELD_NUMBER: _ClassVar[int]
     BREAK_READERS_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    IS_MANUAL_FIELD_NUMBER: _ClassVar[int]
     revision: int
     expect_revision: int
     break_readers: bool
     request_id: bytes
-    def __init__(self, revision: _Optional[int] = ..., expect_revision: _Optional[int] = ..., break_readers: _Optional[bool] = ..., request_id: _Optional[bytes] = ...) -> None: ...
+    is_manual: bool
+    def __init__(self, revision: _Optional[int] = ..., expect_revision: _Optional[int] = ..., break_readers: _Optional[bool] = ..., request_id: _Optional[bytes] = ..., is_manual: _Optional[bool] = ...) -> None: ...
 
 class GetClusterRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
 class ClusterIdentity(_message.Message):
-    __slots__ = ("name", "id", "region")
+    __slots__ = ("name", "id", "region", "grpc_address", "http_address")
     NAME_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     REGION_FIELD_NUMBER: _ClassVar[int]
+    GRPC_ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    HTTP_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     name: str
     id: str
     region: str
-    def __init__(self, name: _Optional[str] = ..., id: _Optional[str] = ..., region: _Optional[str] = ...) -> None: ...
+    grpc_address: str
+    http_address: str
+    def __init__(self, name: _Optional[str] = ..., id: _Optional[str] = ..., region: _Optional[str] = ..., grpc_address: _Optional[str] = ..., http_address: _Optional[str] = ...) -> None: ...
+
+class ServiceStatsRequest(_message.Message):
+    __slots__ = ("project", "service")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    SERVICE_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    service: str
+    def __init__(self, project: _Optional[str] = ..., service: _Optional[str] = ...) -> None: ...
+
+class ServiceStatsResponse(_message.Message):
+    __slots__ = ("lookups", "views")
+    LOOKUPS_FIELD_NUMBER: _ClassVar[int]
+    VIEWS_FIELD_NUMBER: _ClassVar[int]
+    lookups: int
+    views: _containers.RepeatedCompositeFieldContainer[ServedView]
+    def __init__(self, lookups: _Optional[int] = ..., views: _Optional[_Iterable[_Union[ServedView, _Mapping]]] = ...) -> None: ...
+
+class ServedView(_message.Message):
+    __slots__ = ("name", "values", "defaults")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    VALUES_FIELD_NUMBER: _ClassVar[int]
+    DEFAULTS_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    values: int
+    defaults: int
+    def __init__(self, name: _Optional[str] = ..., values: _Optional[int] = ..., defaults: _Optional[int] = ...) -> None: ...
+
+class ListReplacementsRequest(_message.Message):
+    __slots__ = ("project",)
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    def __init__(self, project: _Optional[str] = ...) -> None: ...
+
+class ListReplacementsResponse(_message.Message):
+    __slots__ = ("replacements",)
+    REPLACEMENTS_FIELD_NUMBER: _ClassVar[int]
+    replacements: _containers.RepeatedCompositeFieldContainer[ReplacementStatus]
+    def __init__(self, replacements: _Optional[_Iterable[_Union[ReplacementStatus, _Mapping]]] = ...) -> None: ...
+
+class ReplacementStatus(_message.Message):
+    __slots__ = ("project", "view", "state", "until_us", "rows", "current_rows")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    VIEW_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    UNTIL_US_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    CURRENT_ROWS_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    view: str
+    state: str
+    until_us: int
+    rows: int
+    current_rows: int
+    def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., state: _Optional[str] = ..., until_us: _Optional[int] = ..., rows: _Optional[int] = ..., current_rows: _Optional[int] = ...) -> None: ...
+
+class SearchRequest(_message.Message):
+    __slots__ = ("project", "query", "object", "offset", "limit")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    QUERY_FIELD_NUMBER: _ClassVar[int]
+    OBJECT_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    query: str
+    object: str
+    offset: int
+    limit: int
+    def __init__(self, project: _Optional[str] = ..., query: _Optional[str] = ..., object: _Optional[str] = ..., offset: _Optional[int] = ..., limit: _Optional[int] = ...) -> None: ...
+
+class SearchResponse(_message.Message):
+    __slots__ = ("hits", "total", "counts")
+    HITS_FIELD_NUMBER: _ClassVar[int]
+    TOTAL_FIELD_NUMBER: _ClassVar[int]
+    COUNTS_FIELD_NUMBER: _ClassVar[int]
+    hits: _containers.RepeatedCompositeFieldContainer[SearchHit]
+    total: int
+    counts: _containers.RepeatedCompositeFieldContainer[SearchCount]
+    def __init__(self, hits: _Optional[_Iterable[_Union[SearchHit, _Mapping]]] = ..., total: _Optional[int] = ..., counts: _Optional[_Iterable[_Union[SearchCount, _Mapping]]] = ...) -> None: ...
+
+class SearchHit(_message.Message):
+    __slots__ = ("object", "project", "name", "description", "owner", "tags", "summary")
+    OBJECT_FIELD_NUMBER: _ClassVar[int]
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    DESCRIPTION_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
+    TAGS_FIELD_NUMBER: _ClassVar[int]
+    SUMMARY_FIELD_NUMBER: _ClassVar[int]
+    object: str
+    project: str
+    name: str
+    description: str
+    owner: str
+    tags: _containers.RepeatedScalarFieldContainer[str]
+    summary: str
+    def __init__(self, object: _Optional[str] = ..., project: _Optional[str] = ..., name: _Optional[str] = ..., description: _Optional[str] = ..., owner: _Optional[str] = ..., tags: _Optional[_Iterable[str]] = ..., summary: _Optional[str] = ...) -> None: ...
+
+class SearchCount(_message.Message):
+    __slots__ = ("object", "hits")
+    OBJECT_FIELD_NUMBER: _ClassVar[int]
+    HITS_FIELD_NUMBER: _ClassVar[int]
+    object: str
+    hits: int
+    def __init__(self, object: _Optional[str] = ..., hits: _Optional[int] = ...) -> None: ...
+
+class CreateProposalRequest(_message.Message):
+    __slots__ = ("project", "files", "prune", "expect_revision", "reason", "request_id")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    FILES_FIELD_NUMBER: _ClassVar[int]
+    PRUNE_FIELD_NUMBER: _ClassVar[int]
+    EXPECT_REVISION_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    files: _containers.RepeatedCompositeFieldContainer[DefinitionFile]
+    prune: bool
+    expect_revision: int
+    reason: str
+    request_id: bytes
+    def __init__(self, project: _Optional[str] = ..., files: _Optional[_Iterable[_Union[DefinitionFile, _Mapping]]] = ..., prune: _Optional[bool] = ..., expect_revision: _Optional[int] = ..., reason: _Optional[str] = ..., request_id: _Optional[bytes] = ...) -> None: ...
+
+class Proposal(_message.Message):
+    __slots__ = ("id", "project", "reason", "author", "created_at_us", "state", "summary", "change_count", "reviewer", "reviewed_at_us", "review_revision", "comment", "files", "prune", "plan", "obstacle", "can_reject")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    AUTHOR_FIELD_NUMBER: _ClassVar[int]
+    CREATED_AT_US_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    SUMMARY_FIELD_NUMBER: _ClassVar[int]
+    CHANGE_COUNT_FIELD_NUMBER: _ClassVar[int]
+    REVIEWER_FIELD_NUMBER: _ClassVar[int]
+    REVIEWED_AT_US_FIELD_NUMBER: _ClassVar[int]
+    REVIEW_REVISION_FIELD_NUMBER: _ClassVar[int]
+    COMMENT_FIELD_NUMBER: _ClassVar[int]
+    FILES_FIELD_NUMBER: _ClassVar[int]
+    PRUNE_FIELD_NUMBER: _ClassVar[int]
+    PLAN_FIELD_NUMBER: _ClassVar[int]
+    OBSTACLE_FIELD_NUMBER: _ClassVar[int]
+    CAN_REJECT_FIELD_NUMBER: _ClassVar[int]
+    id: int
+    project: str
+    reason: str
+    author: str
+    created_at_us: int
+    state: str
+    summary: str
+    change_count: int
+    reviewer: str
+    reviewed_at_us: int
+    review_revision: int
+    comment: str
+    files: _containers.RepeatedCompositeFieldContainer[DefinitionFile]
+    prune: bool
+    plan: PlanResponse
+    obstacle: str
+    can_reject: bool
+    def __init__(self, id: _Optional[int] = ..., project: _Optional[str] = ..., reason: _Optional[str] = ..., author: _Optional[str] = ..., created_at_us: _Optional[int] = ..., state: _Optional[str] = ..., summary: _Optional[str] = ..., change_count: _Optional[int] = ..., reviewer: _Optional[str] = ..., reviewed_at_us: _Optional[int] = ..., review_revision: _Optional[int] = ..., comment: _Optional[str] = ..., files: _Optional[_Iterable[_Union[DefinitionFile, _Mapping]]] = ..., prune: _Optional[bool] = ..., plan: _Optional[_Union[PlanResponse, _Mapping]] = ..., obstacle: _Optional[str] = ..., can_reject: _Optional[bool] = ...) -> None: ...
+
+class ListProposalsRequest(_message.Message):
+    __slots__ = ("project",)
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    def __init__(self, project: _Optional[str] = ...) -> None: ...
+
+class ListProposalsResponse(_message.Message):
+    __slots__ = ("proposals",)
+    PROPOSALS_FIELD_NUMBER: _ClassVar[int]
+    proposals: _containers.RepeatedCompositeFieldContainer[Proposal]
+    def __init__(self, proposals: _Optional[_Iterable[_Union[Proposal, _Mapping]]] = ...) -> None: ...
+
+class GetProposalRequest(_message.Message):
+    __slots__ = ("project", "id")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    id: int
+    def __init__(self, project: _Optional[str] = ..., id: _Optional[int] = ...) -> None: ...
+
+class ApproveProposalRequest(_message.Message):
+    __slots__ = ("project", "id", "comment", "break_readers", "request_id")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    COMMENT_FIELD_NUMBER: _ClassVar[int]
+    BREAK_READERS_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    id: int
+    comment: str
+    break_readers: bool
+    request_id: bytes
+    def __init__(self, project: _Optional[str] = ..., id: _Optional[int] = ..., comment: _Optional[str] = ..., break_readers: _Optional[bool] = ..., request_id: _Optional[bytes] = ...) -> None: ...
+
+class RejectProposalRequest(_message.Message):
+    __slots__ = ("project", "id", "comment", "request_id")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    COMMENT_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    id: int
+    comment: str
+    request_id: bytes
+    def __init__(self, project: _Optional[str] = ..., id: _Optional[int] = ..., comment: _Optional[str] = ..., request_id: _Optional[bytes] = ...) -> None: ...
+
+class ManageProjectRequest(_message.Message):
+    __slots__ = ("project", "files", "request_id")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    FILES_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    files: str
+    request_id: bytes
+    def __init__(self, project: _Optional[str] = ..., files: _Optional[str] = ..., request_id: _Optional[bytes] = ...) -> None: ...
+
+class ManageProjectResponse(_message.Message):
+    __slots__ = ("revision",)
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    revision: int
+    def __init__(self, revision: _Optional[int] = ...) -> None: ...
+
+class TrafficRequest(_message.Message):
+    __slots__ = ("seconds",)
+    SECONDS_FIELD_NUMBER: _ClassVar[int]
+    seconds: int
+    def __init__(self, seconds: _Optional[int] = ...) -> None: ...
+
+class TrafficResponse(_message.Message):
+    __slots__ = ("step_seconds", "steps", "unreachable_nodes")
+    STEP_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    STEPS_FIELD_NUMBER: _ClassVar[int]
+    UNREACHABLE_NODES_FIELD_NUMBER: _ClassVar[int]
+    step_seconds: int
+    steps: _containers.RepeatedCompositeFieldContainer[TrafficStep]
+    unreachable_nodes: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, step_seconds: _Optional[int] = ..., steps: _Optional[_Iterable[_Union[TrafficStep, _Mapping]]] = ..., unreachable_nodes: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class TrafficStep(_message.Message):
+    __slots__ = ("at_seconds", "lookups", "writes", "rows_per_second")
+    AT_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    LOOKUPS_FIELD_NUMBER: _ClassVar[int]
+    WRITES_FIELD_NUMBER: _ClassVar[int]
+    ROWS_PER_SECOND_FIELD_NUMBER: _ClassVar[int]
+    at_seconds: int
+    lookups: TrafficSummary
+    writes: TrafficSummary
+    rows_per_second: float
+    def __init__(self, at_seconds: _Optional[int] = ..., lookups: _Optional[_Union[TrafficSummary, _Mapping]] = ..., writes: _Optional[_Union[TrafficSummary, _Mapping]] = ..., rows_per_second: _Optional[float] = ...) -> None: ...
+
+class TrafficSummary(_message.Message):
+    __slots__ = ("per_second", "p50_seconds", "p99_seconds")
+    PER_SECOND_FIELD_NUMBER: _ClassVar[int]
+    P50_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    P99_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    per_second: float
+    p50_seconds: float
+    p99_seconds: float
+    def __init__(self, per_second: _Optional[float] = ..., p50_seconds: _Optional[float] = ..., p99_seconds: _Optional[float] = ...) -> None: ...
+
+class RegionHealthRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class RegionHealthResponse(_message.Message):
+    __slots__ = ("region", "regions")
+    REGION_FIELD_NUMBER: _ClassVar[int]
+    REGIONS_FIELD_NUMBER: _ClassVar[int]
+    region: str
+    regions: _containers.RepeatedCompositeFieldContainer[RegionReport]
+    def __init__(self, region: _Optional[str] = ..., regions: _Optional[_Iterable[_Union[RegionReport, _Mapping]]] = ...) -> None: ...
+
+class RegionReport(_message.Message):
+    __slots__ = ("name", "state", "has_answered", "nodes", "behind")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    HAS_ANSWERED_FIELD_NUMBER: _ClassVar[int]
+    NODES_FIELD_NUMBER: _ClassVar[int]
+    BEHIND_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    state: str
+    has_answered: bool
+    nodes: _containers.RepeatedCompositeFieldContainer[RegionNode]
+    behind: _containers.RepeatedCompositeFieldContainer[NodeStaleness]
+    def __init__(self, name: _Optional[str] = ..., state: _Optional[str] = ..., has_answered: _Optional[bool] = ..., nodes: _Optional[_Iterable[_Union[RegionNode, _Mapping]]] = ..., behind: _Optional[_Iterable[_Union[NodeStaleness, _Mapping]]] = ...) -> None: ...
+
+class RegionNode(_message.Message):
+    __slots__ = ("name", "state", "http_address")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    HTTP_ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    state: str
+    http_address: str
+    def __init__(self, name: _Optional[str] = ..., state: _Optional[str] = ..., http_address: _Optional[str] = ...) -> None: ...
+
+class FailureImpactRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class FailureImpactResponse(_message.Message):
+    __slots__ = ("impacts",)
+    IMPACTS_FIELD_NUMBER: _ClassVar[int]
+    impacts: _containers.RepeatedCompositeFieldContainer[FailureImpact]
+    def __init__(self, impacts: _Optional[_Iterable[_Union[FailureImpact, _Mapping]]] = ...) -> None: ...
+
+class FailureImpact(_message.Message):
+    __slots__ = ("scope", "name", "severity", "consequences")
+    SCOPE_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    SEVERITY_FIELD_NUMBER: _ClassVar[int]
+    CONSEQUENCES_FIELD_NUMBER: _ClassVar[int]
+    scope: str
+    name: str
+    severity: str
+    consequences: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, scope: _Optional[str] = ..., name: _Optional[str] = ..., severity: _Optional[str] = ..., consequences: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ViewStatsRequest(_message.Message):
-    __slots__ = ("project", "view", "sample_rows")
+    __slots__ = ("project", "view", "sample_rows", "feature_offset", "feature_limit")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     VIEW_FIELD_NUMBER: _ClassVar[int]
     SAMPLE_ROWS_FIELD_NUMBER: _ClassVar[int]
+    FEATURE_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    FEATURE_LIMIT_FIELD_NUMBER: _ClassVar[int]
     project: str
     view: str
     sample_rows: int
-    def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., sample_rows: _Optional[int] = ...) -> None: ...
+    feature_offset: int
+    feature_limit: int
+    def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., sample_rows: _Optional[int] = ..., feature_offset: _Optional[int] = ..., feature_limit: _Optional[int] = ...) -> None: ...
 
 class ViewStatsResponse(_message.Message):
     __slots__ = ("view", "rows", "bytes", "newest_event_time_us", "is_fresh", "sampled_rows", "features", "sample", "last_write_us", "writes_last_hour", "lookups_last_hour")
@@ -744,16 +1102,29 @@ class RestoreViewRowsRequest(_message.Message):
     def __init__(self, project: _Optional[str] = ..., target: _Optional[str] = ..., definition: _Optional[str] = ..., records: _Optional[bytes] = ...) -> None: ...
 
 class FeatureStats(_message.Message):
-    __slots__ = ("name", "type", "null_share", "quantiles")
+    __slots__ = ("name", "type", "null_share", "quantiles", "histogram")
     NAME_FIELD_NUMBER: _ClassVar[int]
     TYPE_FIELD_NUMBER: _ClassVar[int]
     NULL_SHARE_FIELD_NUMBER: _ClassVar[int]
     QUANTILES_FIELD_NUMBER: _ClassVar[int]
+    HISTOGRAM_FIELD_NUMBER: _ClassVar[int]
     name: str
     type: str
     null_share: float
     quantiles: _containers.RepeatedScalarFieldContainer[bytes]
-    def __init__(self, name: _Optional[str] = ..., type: _Optional[str] = ..., null_share: _Optional[float] = ..., quantiles: _Optional[_Iterable[bytes]] = ...) -> None: ...
+    histogram: _containers.RepeatedCompositeFieldContainer[HistogramBin]
+    def __init__(self, name: _Optional[str] = ..., type: _Optional[str] = ..., null_share: _Optional[float] = ..., quantiles: _Optional[_Iterable[bytes]] = ..., histogram: _Optional[_Iterable[_Union[HistogramBin, _Mapping]]] = ...) -> None: ...
+
+class HistogramBin(_message.Message):
+    __slots__ = ("rows", "to", "value")
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    FROM_FIELD_NUMBER: _ClassVar[int]
+    TO_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    rows: int
+    to: float
+    value: str
+    def __init__(self, rows: _Optional[int] = ..., to: _Optional[float] = ..., value: _Optional[str] = ..., **kwargs) -> None: ...
 
 class HistoryStatusRequest(_message.Message):
     __slots__ = ("project",)
@@ -950,7 +1321,7 @@ class TrainingKey(_message.Message):
     def __init__(self, name: _Optional[str] = ..., type: _Optional[str] = ..., table_column: _Optional[str] = ...) -> None: ...
 
 class TrainingColumn(_message.Message):
-    __slots__ = ("name", "view", "table_column", "type", "stored_type", "combine", "default_json", "default_for_null", "categories")
+    __slots__ = ("name", "view", "table_column", "type", "stored_type", "combine", "default_json", "default_for_null", "categories", "feature")
     NAME_FIELD_NUMBER: _ClassVar[int]
     VIEW_FIELD_NUMBER: _ClassVar[int]
     TABLE_COLUMN_FIELD_NUMBER: _ClassVar[int]
@@ -960,6 +1331,7 @@ class TrainingColumn(_message.Message):
     DEFAULT_JSON_FIELD_NUMBER: _ClassVar[int]
     DEFAULT_FOR_NULL_FIELD_NUMBER: _ClassVar[int]
     CATEGORIES_FIELD_NUMBER: _ClassVar[int]
+    FEATURE_FIELD_NUMBER: _ClassVar[int]
     name: str
     view: int
     table_column: str
@@ -969,7 +1341,8 @@ class TrainingColumn(_message.Message):
     default_json: str
     default_for_null: bool
     categories: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, name: _Optional[str] = ..., view: _Optional[int] = ..., table_column: _Optional[str] = ..., type: _Optional[str] = ..., stored_type: _Optional[str] = ..., combine: _Optional[str] = ..., default_json: _Optional[str] = ..., default_for_null: _Optional[bool] = ..., categories: _Optional[_Iterable[str]] = ...) -> None: ...
+    feature: str
+    def __init__(self, name: _Optional[str] = ..., view: _Optional[int] = ..., table_column: _Optional[str] = ..., type: _Optional[str] = ..., stored_type: _Optional[str] = ..., combine: _Optional[str] = ..., default_json: _Optional[str] = ..., default_for_null: _Optional[bool] = ..., categories: _Optional[_Iterable[str]] = ..., feature: _Optional[str] = ...) -> None: ...
 
 class ListWorkersRequest(_message.Message):
     __slots__ = ()
@@ -1016,7 +1389,7 @@ class ListSourcesResponse(_message.Message):
     def __init__(self, region: _Optional[str] = ..., sources: _Optional[_Iterable[_Union[SourceStatus, _Mapping]]] = ...) -> None: ...
 
 class SourceStatus(_message.Message):
-    __slots__ = ("project", "name", "topic", "region", "state", "reason", "views", "partitions", "lag_records", "lag_seconds", "records_per_second", "written", "deleted", "skipped", "refused", "problems", "last_refusal", "superseded", "expired", "newest_event_age_seconds")
+    __slots__ = ("project", "name", "topic", "region", "state", "reason", "views", "partitions", "lag_records", "lag_seconds", "records_per_second", "written", "deleted", "skipped", "refused", "problems", "last_refusal", "superseded", "expired", "newest_event_age_seconds", "recent_refusals")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
@@ -1037,6 +1410,7 @@ class SourceStatus(_message.Message):
     SUPERSEDED_FIELD_NUMBER: _ClassVar[int]
     EXPIRED_FIELD_NUMBER: _ClassVar[int]
     NEWEST_EVENT_AGE_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    RECENT_REFUSALS_FIELD_NUMBER: _ClassVar[int]
     project: str
     name: str
     topic: str
@@ -1057,7 +1431,8 @@ class SourceStatus(_message.Message):
     superseded: int
     expired: int
     newest_event_age_seconds: float
-    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., topic: _Optional[str] = ..., region: _Optional[str] = ..., state: _Optional[str] = ..., reason: _Optional[str] = ..., views: _Optional[_Iterable[str]] = ..., partitions: _Optional[int] = ..., lag_records: _Optional[int] = ..., lag_seconds: _Optional[float] = ..., records_per_second: _Optional[float] = ..., written: _Optional[int] = ..., deleted: _Optional[int] = ..., skipped: _Optional[int] = ..., refused: _Optional[int] = ..., problems: _Optional[_Iterable[_Union[SourceProblem, _Mapping]]] = ..., last_refusal: _Optional[_Union[SourceProblem, _Mapping]] = ..., superseded: _Optional[int] = ..., expired: _Optional[int] = ..., newest_event_age_seconds: _Optional[float] = ...) -> None: ...
+    recent_refusals: _containers.RepeatedCompositeFieldContainer[SourceProblem]
+    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., topic: _Optional[str] = ..., region: _Optional[str] = ..., state: _Optional[str] = ..., reason: _Optional[str] = ..., views: _Optional[_Iterable[str]] = ..., partitions: _Optional[int] = ..., lag_records: _Optional[int] = ..., lag_seconds: _Optional[float] = ..., records_per_second: _Optional[float] = ..., written: _Optional[int] = ..., deleted: _Optional[int] = ..., skipped: _Optional[int] = ..., refused: _Optional[int] = ..., problems: _Optional[_Iterable[_Union[SourceProblem, _Mapping]]] = ..., last_refusal: _Optional[_Union[SourceProblem, _Mapping]] = ..., superseded: _Optional[int] = ..., expired: _Optional[int] = ..., newest_event_age_seconds: _Optional[float] = ..., recent_refusals: _Optional[_Iterable[_Union[SourceProblem, _Mapping]]] = ...) -> None: ...
 
 class SourceProblem(_message.Message):
     __slots__ = ("node", "partition", "offset", "message")
@@ -1378,12 +1753,14 @@ class ShardsRequest(_message.Message):
     def __init__(self, shards: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ShardsResponse(_message.Message):
-    __slots__ = ("revision", "shards")
+    __slots__ = ("revision", "shards", "copies")
     REVISION_FIELD_NUMBER: _ClassVar[int]
     SHARDS_FIELD_NUMBER: _ClassVar[int]
+    COPIES_FIELD_NUMBER: _ClassVar[int]
     revision: int
     shards: _containers.RepeatedCompositeFieldContainer[ShardStatus]
-    def __init__(self, revision: _Optional[int] = ..., shards: _Optional[_Iterable[_Union[ShardStatus, _Mapping]]] = ...) -> None: ...
+    copies: int
+    def __init__(self, revision: _Optional[int] = ..., shards: _Optional[_Iterable[_Union[ShardStatus, _Mapping]]] = ..., copies: _Optional[int] = ...) -> None: ...
 
 class ShardStatus(_message.Message):
     __slots__ = ("shard", "incarnation", "epoch", "primary", "replicas", "committed")
@@ -1414,14 +1791,16 @@ class ReplicaStatus(_message.Message):
     def __init__(self, node: _Optional[str] = ..., role: _Optional[str] = ..., in_sync: _Optional[bool] = ..., position: _Optional[int] = ...) -> None: ...
 
 class ExplainRequest(_message.Message):
-    __slots__ = ("project", "view", "keys")
+    __slots__ = ("project", "view", "keys", "region")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     VIEW_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
+    REGION_FIELD_NUMBER: _ClassVar[int]
     project: str
     view: str
     keys: _containers.RepeatedCompositeFieldContainer[KeyColumn]
-    def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., keys: _Optional[_Iterable[_Union[KeyColumn, _Mapping]]] = ...) -> None: ...
+    region: str
+    def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., keys: _Optional[_Iterable[_Union[KeyColumn, _Mapping]]] = ..., region: _Optional[str] = ...) -> None: ...
 
 class ExplainResponse(_message.Message):
     __slots__ = ("view", "shard", "served_from_us", "retained_from_us", "replicas")
@@ -1452,16 +1831,18 @@ class ExplainedReplica(_message.Message):
     def __init__(self, region: _Optional[str] = ..., node: _Optional[str] = ..., error: _Optional[str] = ..., cells: _Optional[_Iterable[_Union[ExplainedCell, _Mapping]]] = ..., deletion: _Optional[_Union[ExplainedVersion, _Mapping]] = ...) -> None: ...
 
 class ExplainedCell(_message.Message):
-    __slots__ = ("feature", "value_region", "value", "version")
+    __slots__ = ("feature", "value_region", "value", "version", "status")
     FEATURE_FIELD_NUMBER: _ClassVar[int]
     VALUE_REGION_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
+    STATUS_FIELD_NUMBER: _ClassVar[int]
     feature: str
     value_region: str
     value: str
     version: ExplainedVersion
-    def __init__(self, feature: _Optional[str] = ..., value_region: _Optional[str] = ..., value: _Optional[str] = ..., version: _Optional[_Union[ExplainedVersion, _Mapping]] = ...) -> None: ...
+    status: str
+    def __init__(self, feature: _Optional[str] = ..., value_region: _Optional[str] = ..., value: _Optional[str] = ..., version: _Optional[_Union[ExplainedVersion, _Mapping]] = ..., status: _Optional[str] = ...) -> None: ...
 
 class ExplainedVersion(_message.Message):
     __slots__ = ("event_time_us", "write_time_ms", "origin")

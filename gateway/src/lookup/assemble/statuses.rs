@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use proto::time::EventTime;
+use smallvec::{SmallVec, smallvec};
 use wire::packed;
 
 /// The status of a value. The number is the one in the protobuf schema.
@@ -160,6 +161,7 @@ pub struct ValueCounts {
     pub total: StatusCounts,
     /// The number of defaults in each view of the selection.
     pub defaults_by_view: Vec<u64>,
+    pub values_by_view: SmallVec<[u64; 8]>,
 }
 
 impl ValueCounts {
@@ -172,9 +174,13 @@ impl ValueCounts {
     ) -> Self {
         let array_counts: Vec<StatusCounts> =
             arrays.iter().map(|statuses| StatusCounts::from_statuses(statuses)).collect();
-        let mut counts =
-            Self { total: StatusCounts::default(), defaults_by_view: vec![0; view_count] };
+        let mut counts = Self {
+            total: StatusCounts::default(),
+            defaults_by_view: vec![0; view_count],
+            values_by_view: smallvec![0; view_count],
+        };
         for (view, row_count, statuses) in columns {
+            counts.values_by_view[view] += row_count;
             match (statuses as usize).checked_sub(1) {
                 None => counts.total.by_status[0] += row_count,
                 Some(index) => {

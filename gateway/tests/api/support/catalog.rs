@@ -132,6 +132,7 @@ pub fn catalog(
         regions: [("eu", 1), ("us", 2)].map(|(region, id)| (name(region), RegionId(id))).into(),
         projects: [(name("shop"), project)].into(),
         restore_message: None,
+        is_secure: false,
     }
 }
 

@@ -136,7 +136,11 @@ impl RegistryBackend for EchoRegistry {
         Ok(v1::ListResponse { revision: 1, objects: Vec::new() })
     }
 
-    async fn history(&self, _: v1::HistoryRequest) -> Result<v1::HistoryResponse, ApiError> {
+    async fn history(
+        &self,
+        _: &Caller,
+        _: v1::HistoryRequest,
+    ) -> Result<v1::HistoryResponse, ApiError> {
         Ok(v1::HistoryResponse { entries: Vec::new() })
     }
 
@@ -168,6 +172,14 @@ struct SingleNodeCluster;
 
 #[tonic::async_trait]
 impl ClusterBackend for SingleNodeCluster {
+    fn identity(&self) -> Result<v1::ClusterIdentity, ApiError> {
+        Ok(v1::ClusterIdentity {
+            name: "shop-prod".into(),
+            region: "eu".into(),
+            ..Default::default()
+        })
+    }
+
     async fn status(&self, _: v1::StatusRequest) -> Result<v1::StatusResponse, ApiError> {
         let node = v1::NodeStatus {
             name: "eu-1".into(),
@@ -202,7 +214,7 @@ impl ClusterBackend for SingleNodeCluster {
             committed: Some(7),
             ..Default::default()
         };
-        Ok(v1::ShardsResponse { revision: 3, shards: vec![shard] })
+        Ok(v1::ShardsResponse { revision: 3, shards: vec![shard], copies: 1 })
     }
 
     async fn lag(&self, _: v1::LagRequest) -> Result<v1::LagResponse, ApiError> {
@@ -279,6 +291,7 @@ impl GatewayHarness {
         let gateway = Arc::new(Gateway::new(GatewayDependencies {
             lookup_log: None,
             lookup_counts: Arc::default(),
+            traffic: Arc::default(),
             region: "eu".into(),
             catalogs: catalogs.subscribe(),
             replicas: Arc::clone(&rows) as Arc<dyn gateway::lookup::fetch::ReplicaReader>,

@@ -1,176 +1,182 @@
-//! Converts the registry's objects for listings, with their definitions as in definition files.
+//! Converts the registry's objects for listings and searches, with their definitions as in definition files.
 
-use proto::{
-    id::{ProjectId, Revision},
-    name::Name,
-};
+use gateway::error::ApiError;
+use proto::{id::ProjectId, name::Name, reason::ErrorReason};
 use registry::{
     Registry,
-    definition::{EntityDefinition, RequestFeature, ServiceDefinition, ViewDefinition},
-    object::ObjectRevisions,
+    definition::RequestFeature,
     reference::FeatureReference,
-    source::SourceDefinition,
+    search::{RegistryItem, split_query},
 };
 use serde::Serialize;
-use serde_json::Value as Json;
+use std::collections::BTreeSet;
 use wire::v1;
+
+/// Each word is compared with all texts of the registry.
+const MAX_WORDS: usize = 8;
+const DEFAULT_HITS: u32 = 50;
+const MAX_HITS: u32 = 1_000;
 
 /// Lists all projects.
 pub fn projects(registry: &Registry) -> Vec<v1::RegistryObject> {
     let to_object = |(id, name): (&ProjectId, &Name)| {
         let views = registry.views.values().filter(|view| view.project == *id);
-        let since = views.clone().map(|view| view.revisions);
-        let since = ObjectRevisions {
-            created: since.clone().map(|since| since.created).min().unwrap_or_default(),
-            changed: since.map(|since| since.changed).max().unwrap_or_default(),
-        };
-        let definition = serde_json::json!({ "name": name });
-        let summary = format!("{} view versions", views.count());
-        ObjectDescription {
-            object: "project",
-            project: name.as_str(),
-            name: name.to_string(),
-            since,
-            read_by: Vec::new(),
+        let revisions = views.clone().map(|view| view.revisions);
+        let mut definition = serde_json::json!({ "name": name });
+        let mut summary = format!("{} view versions", views.count());
+        if let Some(files) = registry.project_files.get(id) {
+            definition["files"] = files.as_str().into();
+            summary += &format!("; managed by the files in {files}");
         }
-        .into_object(&definition, summary)
+        v1::RegistryObject {
+            object: "project".into(),
+            project: name.to_string(),
+            name: name.to_string(),
+            revision: revisions.clone().map(|it| it.created.0).min().unwrap_or(0),
+            changed_revision: revisions.map(|it| it.changed.0).max().unwrap_or(0),
+            definition: definition.to_string(),
+            summary,
+            ..Default::default()
+        }
     };
     registry.projects.iter().map(to_object).collect()
 }
 
 /// Lists a project's entities, sources, views and services; of every kind if `kind` is empty. Older view
 /// versions come first.
-pub fn objects(registry: &Registry, project: ProjectId, kind: &str) -> Vec<v1::RegistryObject> {
-    let Some(file) = registry.export(project) else {
-        return Vec::new();
+pub fn list<'a>(registry: &'a Registry, project: ProjectId, kind: &str) -> Vec<RegistryItem<'a>> {
+    let entities = registry.entities.values().filter(|it| it.declared_name().is_some());
+    (entities.map(|it| RegistryItem::Entity(it)))
+        .chain(registry.sources.values().map(|it| RegistryItem::Source(it)))
+        .chain(registry.views.values().map(|it| RegistryItem::View(it)))
+        .chain(registry.services.values().map(|it| RegistryItem::Service(it)))
+        .filter(|it| it.project() == project && (kind.is_empty() || kind == it.kind()))
+        .collect()
+}
+
+/// Describes an object with its definition. That of a feature is its view's.
+pub fn describe(registry: &Registry, object: RegistryItem<'_>) -> v1::RegistryObject {
+    let mut described = v1::RegistryObject {
+        object: object.kind().into(),
+        project: registry.projects[&object.project()].to_string(),
+        name: object.label(),
+        summary: match (summarize(registry, object), object.info().owner.as_str()) {
+            (summary, "") => summary,
+            (summary, owner) => format!("{summary}; owner {owner}"),
+        },
+        ..Default::default()
     };
-    let context = ProjectContext { registry, id: project, name: &file.project };
-    let mut objects = Vec::new();
-    if ["", "entity"].contains(&kind) {
-        let entities = file.entities.iter();
-        objects.extend(entities.filter_map(|entity| context.entity(entity)));
+    let (definition, revisions) = match object {
+        RegistryItem::Entity(entity) => {
+            let views = registry.views.values().filter(|view| view.entity == entity.id);
+            described.views = views.map(|view| view.label()).collect();
+            (to_json(&entity.definition()), entity.revisions)
+        }
+        RegistryItem::Source(source) => {
+            (to_json(&registry.source_definition(source)), source.revisions)
+        }
+        RegistryItem::View(view) | RegistryItem::Feature(view, _) => {
+            described.read_by = registry.readers(view.id);
+            (to_json(&registry.view_definition(view)), view.revisions)
+        }
+        RegistryItem::Service(service) => {
+            let columns = registry.column_references(&service.columns);
+            let request =
+                service.request.iter().map(|it| format!("{}:{}", RequestFeature::PREFIX, it.name));
+            described.columns =
+                columns.iter().map(FeatureReference::without_role).chain(request).collect();
+            (to_json(&registry.service_definition(service)), service.revisions)
+        }
+    };
+    v1::RegistryObject {
+        definition,
+        revision: revisions.created.0,
+        changed_revision: revisions.changed.0,
+        ..described
     }
-    if ["", "source"].contains(&kind) {
-        let sources = file.sources.iter();
-        objects.extend(sources.filter_map(|source| context.source(source)));
-    }
-    if ["", "view"].contains(&kind) {
-        let views = file.views.iter();
-        objects.extend(views.filter_map(|view| context.view(view)));
-    }
-    if ["", "service"].contains(&kind) {
-        let services = file.services.iter();
-        objects.extend(services.filter_map(|service| context.service(service)));
-    }
-    objects
 }
 
-struct ProjectContext<'a> {
-    registry: &'a Registry,
-    id: ProjectId,
-    name: &'a Name,
-}
-
-impl ProjectContext<'_> {
-    fn entity(&self, definition: &EntityDefinition) -> Option<v1::RegistryObject> {
-        let entity = self.registry.entity(self.id, definition.name.as_str())?;
-        let keys: Vec<String> =
-            definition.keys.iter().map(|key| format!("{} {}", key.name, key.ty.as_str())).collect();
-        let description = ObjectDescription {
-            object: "entity",
-            project: self.name.as_str(),
-            name: definition.name.to_string(),
-            since: entity.revisions,
-            read_by: Vec::new(),
-        };
-        let summary = with_owner(format!("keys {}", keys.join(", ")), &entity.info.owner);
-        Some(description.into_object(definition, summary))
+pub fn search(
+    registry: &Registry,
+    projects: &BTreeSet<ProjectId>,
+    request: &v1::SearchRequest,
+) -> Result<v1::SearchResponse, ApiError> {
+    let invalid = |field, message: String| {
+        Err(ApiError::for_field(ErrorReason::InvalidRequest, field, message))
+    };
+    let (words, kind) = (split_query(&request.query), request.object.as_str());
+    if words.len() > MAX_WORDS {
+        return invalid("query", format!("a search has at most {MAX_WORDS} words; leave some out"));
     }
-
-    fn source(&self, definition: &SourceDefinition) -> Option<v1::RegistryObject> {
-        let source = self.registry.source(self.id, definition.name.as_str())?;
-        let description = ObjectDescription {
-            object: "source",
-            project: self.name.as_str(),
-            name: definition.name.to_string(),
-            since: source.revisions,
-            read_by: Vec::new(),
-        };
-        Some(description.into_object(definition, format!("topic {}", definition.topic)))
-    }
-
-    fn view(&self, definition: &ViewDefinition) -> Option<v1::RegistryObject> {
-        let (name, version) = (definition.name.as_str(), definition.version);
-        let view = self.registry.view(self.id, name, Some(version))?;
-        let description = ObjectDescription {
-            object: "view",
-            project: self.name.as_str(),
-            name: view.label(),
-            since: view.revisions,
-            read_by: self.registry.readers(view.id),
-        };
-        let mut summary = format!(
-            "{} features of {}",
-            view.features.len(),
-            definition.entity.as_ref().map_or("no entity", Name::as_str)
+    if !kind.is_empty() && !RegistryItem::KINDS.contains(&kind) {
+        return invalid(
+            "object",
+            format!(
+                "{kind:?} is no kind of object; choose one of {}",
+                RegistryItem::KINDS.join(", ")
+            ),
         );
-        if let count @ 1.. = view.features.iter().filter(|it| it.deprecated).count() {
-            summary += &format!(", {count} deprecated");
+    }
+    let limit = match request.limit {
+        0 => DEFAULT_HITS,
+        limit @ ..=MAX_HITS => limit,
+        _ => {
+            return invalid(
+                "limit",
+                format!("a search returns at most {MAX_HITS} hits; get more with offset"),
+            );
         }
-        let summary = with_owner(summary, &view.settings.owner);
-        Some(description.into_object(definition, summary))
-    }
-
-    fn service(&self, definition: &ServiceDefinition) -> Option<v1::RegistryObject> {
-        let service = self.registry.service(self.id, definition.name.as_str())?;
-        let description = ObjectDescription {
-            object: "service",
-            project: self.name.as_str(),
-            name: definition.name.to_string(),
-            since: service.revisions,
-            read_by: Vec::new(),
-        };
-        let summary = format!("{} columns", service.columns.len() + service.request.len());
-        let summary = with_owner(summary, &service.info.owner);
-        let columns = self.registry.column_references(&service.columns);
-        let request =
-            service.request.iter().map(|it| format!("{}:{}", RequestFeature::PREFIX, it.name));
-        Some(v1::RegistryObject {
-            columns: columns.iter().map(FeatureReference::without_role).chain(request).collect(),
-            ..description.into_object(definition, summary)
-        })
-    }
-}
-
-fn with_owner(summary: String, owner: &str) -> String {
-    if owner.is_empty() { summary } else { format!("{summary}; owner {owner}") }
-}
-
-/// An object without its definition.
-struct ObjectDescription<'a> {
-    object: &'static str,
-    project: &'a str,
-    name: String,
-    since: ObjectRevisions,
-    read_by: Vec<String>,
-}
-
-impl ObjectDescription<'_> {
-    fn into_object(self, definition: &impl Serialize, summary: String) -> v1::RegistryObject {
-        let ObjectRevisions { created: Revision(revision), changed: Revision(changed_revision) } =
-            self.since;
-        let definition: Json =
-            serde_json::to_value(definition).expect("definitions are plain data");
-        v1::RegistryObject {
-            object: self.object.to_owned(),
-            project: self.project.to_owned(),
-            name: self.name,
-            revision,
-            changed_revision,
-            definition: definition.to_string(),
-            summary,
-            read_by: self.read_by,
-            columns: Vec::new(),
+    };
+    let mut hits = registry.search(&words, |project| projects.contains(&project));
+    let counts = RegistryItem::KINDS.map(|kind| v1::SearchCount {
+        object: kind.into(),
+        hits: hits.iter().filter(|hit| hit.kind() == kind).count() as u32,
+    });
+    hits.retain(|hit| match kind {
+        "" => !words.is_empty() || !matches!(hit, RegistryItem::Feature(..)),
+        kind => hit.kind() == kind,
+    });
+    let page = hits.iter().skip(request.offset as usize).take(limit as usize).map(|hit| {
+        let info = hit.info();
+        v1::SearchHit {
+            object: hit.kind().into(),
+            project: registry.projects[&hit.project()].to_string(),
+            name: hit.label(),
+            description: info.description,
+            owner: info.owner,
+            tags: info.tags,
+            summary: summarize(registry, *hit),
         }
+    });
+    Ok(v1::SearchResponse { hits: page.collect(), total: hits.len() as u32, counts: counts.into() })
+}
+
+fn summarize(registry: &Registry, object: RegistryItem<'_>) -> String {
+    match object {
+        RegistryItem::Entity(entity) => {
+            let keys = entity.keys.iter().map(|key| format!("{} {}", key.name, key.ty.as_str()));
+            format!("keys {}", Vec::from_iter(keys).join(", "))
+        }
+        RegistryItem::Source(source) => format!("topic {}", source.settings.topic),
+        RegistryItem::View(view) => {
+            let entity =
+                registry.entities[&view.entity].declared_name().map_or("no entity", Name::as_str);
+            let summary = format!("{} features of {entity}", view.features.len());
+            match view.features.iter().filter(|it| it.deprecated).count() {
+                0 => summary,
+                count => format!("{summary}, {count} deprecated"),
+            }
+        }
+        RegistryItem::Service(service) => {
+            format!("{} columns", service.columns.len() + service.request.len())
+        }
+        RegistryItem::Feature(_, feature) if feature.deprecated => {
+            format!("{}, deprecated", feature.ty())
+        }
+        RegistryItem::Feature(_, feature) => feature.ty().to_string(),
     }
+}
+
+fn to_json(definition: &impl Serialize) -> String {
+    serde_json::to_value(definition).expect("definitions are plain data").to_string()
 }

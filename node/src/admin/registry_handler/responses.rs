@@ -7,9 +7,10 @@ use proto::{
     reason::{ErrorReason, RequestError},
 };
 use registry::{
-    DefinitionFile, RegistryChange, RegistryPlan, locate_object, parse_yaml_for,
+    DefinitionFile, Registry, RegistryChange, RegistryPlan, locate_object, parse_yaml_for,
     plan::DefinitionAction,
     source::{is_schema_file, is_schema_path, schema_file_name},
+    state::HistoryEntry,
 };
 use wire::v1;
 
@@ -50,7 +51,11 @@ pub fn parse_files(
 }
 
 /// Converts a plan. Its errors name the line in `files`.
-pub fn plan_response(plan: RegistryPlan, files: &[v1::DefinitionFile]) -> v1::PlanResponse {
+pub fn plan_response(
+    plan: RegistryPlan,
+    files: &[v1::DefinitionFile],
+    registry: &Registry,
+) -> v1::PlanResponse {
     let breaks_readers = plan.breaks_readers();
     let refused_change = |error: RequestError| {
         let error = with_location(error, files);
@@ -60,7 +65,14 @@ pub fn plan_response(plan: RegistryPlan, files: &[v1::DefinitionFile]) -> v1::Pl
             message: error.message,
         }
     };
+    let affected =
+        registry.affected_services(&plan.changes).into_iter().map(|service| v1::AffectedService {
+            project: registry.projects[&service.project].to_string(),
+            name: service.name.to_string(),
+            owner: service.info.owner.clone(),
+        });
     v1::PlanResponse {
+        affected_services: affected.collect(),
         base_revision: plan.base_revision.0,
         changes: plan.changes.iter().map(change_response).collect(),
         unlisted: plan.unlisted,
@@ -68,6 +80,40 @@ pub fn plan_response(plan: RegistryPlan, files: &[v1::DefinitionFile]) -> v1::Pl
         breaks_readers,
         mappings: Vec::new(),
     }
+}
+
+/// Converts the changes of an entry that the request asks for. `None` if it has none of the project or the object.
+pub fn history_entry(
+    entry: &HistoryEntry,
+    request: &v1::HistoryRequest,
+) -> Option<v1::HistoryEntry> {
+    let is_selected = |change: &&RegistryChange| {
+        request.project.is_empty()
+            || change.project.as_str() == request.project
+                && (request.object.is_empty() || change.belongs_to(&request.object))
+    };
+    let selected =
+        Vec::from_iter(entry.plan.iter().flat_map(|plan| &plan.changes).filter(is_selected));
+    let offset = request.change_offset as usize;
+    let limit = if request.change_limit == 0 { usize::MAX } else { request.change_limit as usize };
+    let page = || selected.iter().skip(offset).take(limit);
+    let (change_count, changes) = if request.project.is_empty() {
+        (entry.changes.len(), entry.changes.iter().skip(offset).take(limit).cloned().collect())
+    } else {
+        (selected.len(), page().map(ToString::to_string).collect())
+    };
+    (change_count > 0).then(|| v1::HistoryEntry {
+        revision: entry.revision.0,
+        applied_at_us: to_micros(entry.at_millis),
+        author: entry.author.clone(),
+        changes,
+        change_count: change_count as u32,
+        diff: page().take_while(|_| request.diff).map(|change| change_response(change)).collect(),
+    })
+}
+
+pub fn to_micros(millis: u64) -> i64 {
+    i64::try_from(millis.saturating_mul(1_000)).unwrap_or(i64::MAX)
 }
 
 /// Combines several refusals into one error. The first one decides the reason; the message has all

@@ -110,6 +110,7 @@ fn explain_cells(
                 value_region: region,
                 value: render_value(content, feature.ty()),
                 version: Some(encode_version(version, context)),
+                status: find_status(version, content, view, context).as_str_name().into(),
             });
         };
         match cell {
@@ -127,6 +128,24 @@ fn explain_cells(
         }
     }
     cells
+}
+
+fn find_status(
+    version: CellVersion,
+    content: &CellValue,
+    view: &CatalogView,
+    context: &ExplainContext<'_>,
+) -> v1::ValueStatus {
+    let served_from = oldest_served_event_time(view, context.now_micros);
+    if version.event_time < view.view.expiry_watermark {
+        v1::ValueStatus::NotFound
+    } else if served_from.is_some_and(|from| version.event_time.micros().cast_signed() < from) {
+        v1::ValueStatus::OutsideMaxAge
+    } else if *content == CellValue::Null {
+        v1::ValueStatus::NullValue
+    } else {
+        v1::ValueStatus::Present
+    }
 }
 
 fn render_value(content: &CellValue, ty: FeatureType) -> String {

@@ -1,0 +1,205 @@
+//! `atoll proposal`: proposes changes of definitions, and reviews those of others.
+
+use super::{
+    apply::confirm,
+    arguments::SubcommandAccessArguments,
+    context::CommandContext,
+    definition_files,
+    exit_status::PartialFailureError,
+    plan::{self, PlanFlags},
+};
+use crate::output::format_table;
+use anyhow::ensure;
+use clap::{Args, Subcommand};
+use client::{
+    calls::{CHANGE_DEADLINE, COMMAND_DEADLINE},
+    value_text::format_micros,
+};
+use proto::name::Name;
+use std::path::PathBuf;
+use wire::{admin::to_json, v1};
+
+/// The arguments of `atoll proposal`.
+#[derive(Debug, Args)]
+pub struct ProposalArguments {
+    #[command(subcommand)]
+    pub command: ProposalCommand,
+    #[command(flatten)]
+    pub access: SubcommandAccessArguments,
+}
+
+/// Operations on proposals.
+#[derive(Debug, Subcommand)]
+pub enum ProposalCommand {
+    /// Show what definition files change, and store that until somebody else approves it
+    Create {
+        /// Definition files of one project, or folders with such files
+        #[arg(required = true, value_name = "FILE")]
+        files: Vec<PathBuf>,
+        /// The project of files that name none; files that name another one are refused
+        #[arg(long)]
+        project: Option<Name>,
+        /// Why the change is needed
+        #[arg(long, default_value = "", hide_default_value = true)]
+        reason: String,
+        /// Remove objects that the files of their project neither contain nor need
+        #[arg(long)]
+        prune: bool,
+    },
+    /// List the open proposals, newest first
+    List {
+        /// List only those of this project
+        #[arg(long)]
+        project: Option<String>,
+        /// List the last approved and rejected ones too
+        #[arg(long)]
+        all: bool,
+    },
+    /// Show the changes and the files of a proposal
+    Show {
+        /// Number of the proposal
+        id: u64,
+    },
+    /// Show the changes of a proposal, ask for confirmation, and apply them
+    Approve {
+        /// Number of the proposal
+        id: u64,
+        /// A note for its author
+        #[arg(long, default_value = "", hide_default_value = true)]
+        comment: String,
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
+        /// Apply the changes even if they break readers
+        #[arg(long)]
+        break_readers: bool,
+    },
+    /// Close a proposal without a change; its author may do so too
+    Reject {
+        /// Number of the proposal
+        id: u64,
+        /// A note for its author
+        #[arg(long, default_value = "", hide_default_value = true)]
+        comment: String,
+    },
+}
+
+/// Runs the sub-command.
+pub async fn run(context: &CommandContext, arguments: ProposalArguments) -> anyhow::Result<()> {
+    let (gateways, output) = (&context.gateways, context.output);
+    let get = |id| {
+        gateways.get_proposal(v1::GetProposalRequest { id, ..Default::default() }, COMMAND_DEADLINE)
+    };
+    let proposal = match arguments.command {
+        ProposalCommand::Create { files, project, reason, prune } => {
+            let files = definition_files::read(&files, project.as_ref())?;
+            let project = project.as_ref().map(Name::to_string).unwrap_or_default();
+            create(
+                context,
+                v1::CreateProposalRequest { files, project, reason, prune, ..Default::default() },
+            )
+            .await?
+        }
+        ProposalCommand::List { project, all } => {
+            let request = v1::ListProposalsRequest { project: project.unwrap_or_default() };
+            let mut proposals = gateways.list_proposals(request, COMMAND_DEADLINE).await?.proposals;
+            proposals.retain(|proposal| all || proposal.state == "open");
+            return Ok(
+                output.print_records(|| format_list(&proposals), proposals.iter().map(to_json))?
+            );
+        }
+        ProposalCommand::Show { id } => {
+            return Ok(output.print_response(&get(id).await?, |proposal| {
+                let files = proposal
+                    .files
+                    .iter()
+                    .map(|it| format!("\n\n# {}\n{}", it.name, it.text.trim_end()));
+                format_proposal(proposal) + &String::from_iter(files)
+            })?);
+        }
+        ProposalCommand::Approve { id, comment, yes, break_readers } => {
+            let proposal = get(id).await?;
+            ensure!(proposal.obstacle.is_empty(), "nothing was changed: {}", proposal.obstacle);
+            output.print_note(&format_proposal(&proposal));
+            if proposal.state == "open" {
+                plan::check_breaking(&proposal.plan.unwrap_or_default(), break_readers)?;
+                if !yes {
+                    confirm(&format!("approve proposal {id}, and apply its changes?"))?;
+                }
+            }
+            let request =
+                v1::ApproveProposalRequest { id, comment, break_readers, ..Default::default() };
+            gateways.approve_proposal(request, CHANGE_DEADLINE).await?
+        }
+        ProposalCommand::Reject { id, comment } => {
+            let request = v1::RejectProposalRequest { id, comment, ..Default::default() };
+            gateways.reject_proposal(request, CHANGE_DEADLINE).await?
+        }
+    };
+    Ok(output.print_response(&proposal, |it| match it.state.as_str() {
+        "open" => format!(
+            "proposal {0} is open; a registrar applies it with `atoll proposal approve {0}`",
+            it.id
+        ),
+        state => format!("{state} proposal {}: revision {}", it.id, it.review_revision),
+    })?)
+}
+
+/// Shows the plan, and proposes exactly that.
+async fn create(
+    context: &CommandContext,
+    request: v1::CreateProposalRequest,
+) -> anyhow::Result<v1::Proposal> {
+    let (files, project, prune) = (request.files.clone(), request.project.clone(), request.prune);
+    let planned = context
+        .gateways
+        .plan(v1::PlanRequest { files, project, prune, expect_revision: None }, COMMAND_DEADLINE)
+        .await?;
+    let text = plan::format_plan(&planned, PlanFlags { prune, break_readers: true });
+    if !planned.errors.is_empty() {
+        anstream::eprintln!("{text}");
+        return Err(PartialFailureError.into());
+    }
+    context.output.print_note(&text);
+    let request =
+        v1::CreateProposalRequest { expect_revision: Some(planned.base_revision), ..request };
+    Ok(context.gateways.create_proposal(request, CHANGE_DEADLINE).await?)
+}
+
+fn format_list(proposals: &[v1::Proposal]) -> String {
+    let rows = proposals.iter().map(|it| {
+        let reason = if it.reason.is_empty() { &it.summary } else { &it.reason };
+        [
+            it.id.to_string(),
+            it.project.clone(),
+            it.state.clone(),
+            it.author.clone(),
+            format_micros(it.created_at_us),
+            it.change_count.to_string(),
+            reason.clone(),
+        ]
+    });
+    format_table(
+        ["proposal", "project", "state", "author", "created at", "changes", "reason"],
+        rows,
+    )
+}
+
+fn format_proposal(proposal: &v1::Proposal) -> String {
+    let v1::Proposal { id, project, author, state, reviewer, .. } = proposal;
+    let with_text =
+        |line: String, text: &str| if text.is_empty() { line } else { format!("{line}: {text}") };
+    let mut lines = vec![with_text(
+        format!("proposal {id} in project {project}, by {author}"),
+        &proposal.reason,
+    )];
+    if !reviewer.is_empty() {
+        lines.push(with_text(format!("{state} by {reviewer}"), &proposal.comment));
+    }
+    if !proposal.obstacle.is_empty() {
+        lines.push(format!("you cannot approve it: {}", proposal.obstacle));
+    }
+    let flags = PlanFlags { prune: proposal.prune, break_readers: true };
+    lines.extend(proposal.plan.iter().map(|plan| plan::format_plan(plan, flags)));
+    lines.join("\n")
+}

@@ -1,0 +1,13 @@
+//! The pages. Each has a template of the same name, and `crate::router` has its address.
+
+pub mod catalog;
+pub mod editor;
+pub mod explain;
+pub mod lookup;
+pub mod operations;
+pub mod overview;
+pub mod proposals;
+pub mod revisions;
+pub mod service;
+pub mod streams;
+pub mod view;

@@ -1,0 +1,238 @@
+//! The editor of definitions: shows the plan of a text, and applies or proposes exactly that.
+
+use crate::{
+    format::{Number as _, Text as _},
+    page::{Page, PageResult, to_url},
+    request::PageRequest,
+};
+use askama::Template;
+use gateway::{access::Permission, error::ApiError};
+use proto::reason::ErrorReason;
+use registry::DefinitionFile;
+use serde::Deserialize;
+use std::{collections::BTreeSet, sync::Arc};
+use wire::v1;
+use xxhash_rust::xxh3::xxh3_128;
+
+/// Names the text in errors and in the audit log.
+const FILE_NAME: &str = "console.yaml";
+
+#[derive(Template)]
+#[template(path = "editor.html")]
+struct EditorPage<'a> {
+    request: &'a PageRequest,
+    text: String,
+    /// Where the files of the project are, if it is managed by them.
+    files: Option<String>,
+    plan: Option<v1::PlanResponse>,
+    /// Identifies the text that `plan` is about.
+    digest: String,
+    can_apply: bool,
+    can_propose: bool,
+    error: Option<ApiError>,
+}
+
+#[derive(Deserialize)]
+struct ProjectDefinition {
+    files: Option<String>,
+}
+
+/// Begins with the definition of an object, with the files of a proposal, or with an example of a new object.
+pub async fn open(request: Arc<PageRequest>) -> PageResult {
+    let (mut project, kind) = (request.get("project").to_owned(), request.get("kind"));
+    let text = if let Some(id) = request.number("proposal")? {
+        let proposal =
+            request.client.call(v1::GetProposalRequest { id, ..Default::default() }).await?;
+        project = proposal.project;
+        let texts = proposal.files.iter().filter(|it| !registry::source::is_schema_file(&it.name));
+        let with_project = |text: &str| {
+            if registry::parse_yaml(FILE_NAME, text).is_ok() {
+                text.to_owned()
+            } else {
+                format!("project: {project}\n{text}")
+            }
+        };
+        Vec::from_iter(texts.map(|file| with_project(&file.text))).join("\n---\n")
+    } else if request.get("name").is_empty() {
+        if project.is_empty() {
+            let mut projects = request.list_projects().await?;
+            projects.sort_by_key(|it| !request.can(Permission::Propose, it));
+            project = projects.into_iter().next().unwrap_or_else(|| "my_project".into());
+        }
+        write_example(&request, &project, kind).await
+    } else {
+        let get = v1::GetRequest {
+            project: project.clone(),
+            object: kind.into(),
+            name: request.get("name").into(),
+        };
+        to_yaml(&request.client.get(get).await?)?
+    };
+    let page = EditorPage {
+        files: find_files(&request, [project.as_str()]).await,
+        ..EditorPage::new(&request, text)
+    };
+    Ok(Page::new("Editor", &page))
+}
+
+pub async fn submit(request: Arc<PageRequest>) -> PageResult {
+    // Browsers send line breaks as CRLF.
+    let mut page = EditorPage::new(&request, request.get("text").replace("\r\n", "\n"));
+    let files = vec![v1::DefinitionFile { name: FILE_NAME.into(), text: page.text.clone() }];
+    match request.get("action") {
+        "download" => return Ok(Page::Download(page.text)),
+        "apply" | "propose" if request.get("digest") != page.digest => {
+            let message = "you have edited the text since its plan was shown, so nothing was changed; check the new plan";
+            page.error = Some(ApiError::new(ErrorReason::RevisionChanged, message));
+        }
+        action @ ("apply" | "propose") => {
+            let result = if action == "apply" {
+                apply(&request, files.clone()).await
+            } else {
+                propose(&request, files.clone()).await
+            };
+            match result {
+                Ok(url) => return Ok(Page::Redirect(url)),
+                Err(error) => page.error = Some(error),
+            }
+        }
+        _ => {}
+    }
+    match request.client.plan(v1::PlanRequest { files, ..Default::default() }).await {
+        Ok(plan) => {
+            let projects = BTreeSet::from_iter(plan.changes.iter().map(|it| it.project.as_str()));
+            page.files = find_files(&request, projects.iter().copied()).await;
+            let is_offered = |permission| {
+                page.files.is_none()
+                    && plan.errors.is_empty()
+                    && !projects.is_empty()
+                    && projects.iter().all(|it| request.can(permission, it))
+            };
+            (page.can_apply, page.can_propose) =
+                (is_offered(Permission::Define), is_offered(Permission::Propose));
+            page.plan = Some(plan);
+        }
+        Err(error) => page.error = Some(error),
+    }
+    Ok(Page::form("Editor", &page, page.error.as_ref()))
+}
+
+/// The definition of an object as a file of its own.
+pub fn to_yaml(object: &v1::RegistryObject) -> Result<String, ApiError> {
+    let list = if object.object == "entity" {
+        "entities".to_owned()
+    } else {
+        format!("{}s", object.object)
+    };
+    let json = format!(r#"{{"project": "{}", "{list}": [{}]}}"#, object.project, object.definition);
+    let failed = |error: &dyn std::fmt::Display| {
+        ApiError::internal(format!("{} cannot be shown as YAML: {error}", object.name))
+    };
+    // The parsed file has its fields in the order in which people write them.
+    let file: DefinitionFile = serde_json::from_str(&json).map_err(|error| failed(&error))?;
+    serde_saphyr::to_string(&file).map_err(|error| failed(&error))
+}
+
+impl<'a> EditorPage<'a> {
+    fn new(request: &'a PageRequest, text: String) -> Self {
+        let digest = format!("{:x}", xxh3_128(text.as_bytes()));
+        Self {
+            request,
+            text,
+            digest,
+            files: None,
+            plan: None,
+            can_apply: false,
+            can_propose: false,
+            error: None,
+        }
+    }
+
+    fn example_url(&self, kind: &str) -> String {
+        to_url("/console/edit", [("project", self.request.get("project")), ("kind", kind)])
+    }
+}
+
+/// Returns the address of the new revision.
+async fn apply(request: &PageRequest, files: Vec<v1::DefinitionFile>) -> Result<String, ApiError> {
+    let apply = v1::ApplyRequest {
+        files,
+        expect_revision: request.number("revision")?,
+        break_readers: !request.get("break_readers").is_empty(),
+        is_manual: true,
+        ..Default::default()
+    };
+    let applied = request.client.apply(apply).await?;
+    let project = applied.changes.first().filter(|_| !request.can_in_cluster(Permission::See));
+    let project = project.map_or("", |change| change.project.as_str());
+    Ok(to_url(
+        &format!("/console/revisions/{}", applied.revision),
+        [("project", project), ("applied", "1")],
+    ))
+}
+
+/// Returns the address of the proposal.
+async fn propose(
+    request: &PageRequest,
+    files: Vec<v1::DefinitionFile>,
+) -> Result<String, ApiError> {
+    let reason = request.get("reason").trim().into();
+    let proposal = v1::CreateProposalRequest {
+        files,
+        reason,
+        expect_revision: request.number("revision")?,
+        ..Default::default()
+    };
+    Ok(format!("/console/proposals/{}", request.client.call(proposal).await?.id))
+}
+
+async fn find_files(
+    request: &PageRequest,
+    projects: impl IntoIterator<Item = &str>,
+) -> Option<String> {
+    for project in Vec::from_iter(projects) {
+        if let Ok((_, ProjectDefinition { files: Some(files) })) =
+            request.get_object(project, "project", project).await
+        {
+            return Some(files);
+        }
+    }
+    None
+}
+
+/// An example that is valid as it is, because it refers to objects that exist, or brings them along.
+async fn write_example(request: &PageRequest, project: &str, kind: &str) -> String {
+    let find_first = async |kind: &str| {
+        let search = v1::SearchRequest {
+            project: project.into(),
+            object: kind.into(),
+            limit: 1,
+            ..Default::default()
+        };
+        request.client.call(search).await.ok()?.hits.pop().map(|hit| hit.name)
+    };
+    let new_entity = "entities:\n  - name: my_entity\n    description: What a row is about\n    keys:\n      - { name: my_id, type: int64 }\n";
+    let new_view = |entity: &str| {
+        format!(
+            "views:\n  - name: my_view\n    entity: {entity}\n    owner: my-team\n    description: What these features say\n    \
+             ttl: 30d  # older values are not served\n    features:\n      - {{ name: my_count, type: int64, default: 0 }}\n      \
+             - {{ name: my_label, type: string }}\n"
+        )
+    };
+    let new_service = |view: &str| {
+        format!(
+            "services:\n  - name: my_model_v1\n    owner: my-team\n    features:  # the columns of the model, in order\n      - \"{view}:*\"\n"
+        )
+    };
+    let view = match find_first("entity").await {
+        Some(entity) => new_view(&entity),
+        None => format!("{new_entity}{}", new_view("my_entity")),
+    };
+    let objects = match (kind, find_first("view").await) {
+        ("entity", _) => new_entity.to_owned(),
+        ("service", Some(existing)) => new_service(&existing),
+        ("service", None) => view + &new_service("my_view"),
+        _ => view,
+    };
+    format!("project: {project}\n{objects}")
+}

@@ -1,0 +1,142 @@
+//! Explains a row: the value and the version of each feature on the replicas of each region.
+
+use super::lookup::{LookupInput, to_public_column};
+use crate::{
+    format::{Now, Text as _, Time as _, format_value},
+    page::{Page, PageResult, Pager, to_url},
+    request::{PageRequest, Parameters},
+};
+use askama::Template;
+use gateway::error::ApiError;
+use proto::reason::ErrorReason;
+use registry::definition::{EntityDefinition, ViewDefinition};
+use std::sync::Arc;
+use wire::v1;
+
+#[derive(Template)]
+#[template(path = "explain.html")]
+struct ExplainPage<'a> {
+    project: &'a str,
+    response: &'a v1::ExplainResponse,
+    /// Such as `customer_id=17850`.
+    keys: Vec<String>,
+    lookup_url: String,
+    groups: &'a [ReplicaGroup<'a>],
+    rows: Vec<FeatureRow<'a>>,
+    do_replicas_differ: bool,
+    combines_regions: bool,
+    pager: Pager,
+    now: Now,
+}
+
+/// The replicas of one region that have the same row.
+struct ReplicaGroup<'a> {
+    replica: &'a v1::ExplainedReplica,
+    nodes: Vec<&'a str>,
+}
+
+struct FeatureRow<'a> {
+    name: &'a str,
+    /// For each group. A feature that combines regions has a cell for each of them.
+    cells: Vec<Vec<&'a v1::ExplainedCell>>,
+    is_different: bool,
+}
+
+pub async fn show(request: Arc<PageRequest>) -> PageResult {
+    let project = request.get("project");
+    let (object, view): (_, ViewDefinition) =
+        request.get_object(project, "view", request.get("view")).await?;
+    let keys = match &view.entity {
+        Some(name) => {
+            request.get_object::<EntityDefinition>(project, "entity", name.as_str()).await?.1.keys
+        }
+        None => Vec::new(),
+    };
+    let keys = Vec::from_iter(keys.iter().map(|key| LookupInput {
+        name: key.name.to_string(),
+        ty: key.ty,
+        is_key: true,
+    }));
+    let to_column = |key: &LookupInput| match key.text(&request) {
+        "" => Err(ApiError::new(
+            ErrorReason::MissingKey,
+            format!("the address lacks key.{}; start with a lookup", key.name),
+        )),
+        _ => key.to_column(&request).map(|it| to_public_column(&it)),
+    };
+    let explain = v1::ExplainRequest {
+        project: project.into(),
+        view: object.name,
+        keys: keys.iter().map(to_column).collect::<Result<_, _>>()?,
+        region: String::new(),
+    };
+    let response = request.client.call(explain).await?;
+    let groups = group_replicas(&response.replicas);
+    let pager = match view.features.iter().position(|it| it.name.as_str() == request.get("feature"))
+    {
+        Some(index) => Pager::around(&request, index, view.features.len()),
+        None => Pager::new(&request, view.features.len())?,
+    };
+    let readable =
+        Vec::from_iter(groups.iter().map(|it| it.replica).filter(|it| it.error.is_empty()));
+    let rows = pager.select(&view.features).iter().map(|feature| {
+        let name = feature.name.as_str();
+        FeatureRow {
+            name,
+            cells: groups.iter().map(|group| find_cells(group.replica, name)).collect(),
+            is_different: readable
+                .windows(2)
+                .any(|pair| find_cells(pair[0], name) != find_cells(pair[1], name)),
+        }
+    });
+    let query = Parameters::from_query(&request.uri);
+    let page = ExplainPage {
+        project,
+        response: &response,
+        keys: keys.iter().map(|key| format!("{}={}", key.name, key.text(&request))).collect(),
+        lookup_url: to_url(
+            "/console/lookup",
+            query.iter().filter(|(name, _)| !["feature", "page"].contains(name)),
+        ),
+        groups: &groups,
+        rows: rows.collect(),
+        do_replicas_differ: readable.windows(2).any(|pair| !have_same_row(pair[0], pair[1])),
+        combines_regions: view.features.iter().any(|it| it.combine.is_some()),
+        pager,
+        now: request.now(),
+    };
+    Ok(Page::new(format!("Explain {}", response.view), &page))
+}
+
+fn group_replicas(replicas: &[v1::ExplainedReplica]) -> Vec<ReplicaGroup<'_>> {
+    let mut groups: Vec<ReplicaGroup<'_>> = Vec::new();
+    for replica in replicas {
+        let is_alike = |other: &v1::ExplainedReplica| {
+            other.region == replica.region
+                && other.error.is_empty() == replica.error.is_empty()
+                && have_same_row(other, replica)
+        };
+        match groups.iter_mut().find(|group| is_alike(group.replica)) {
+            Some(group) => group.nodes.push(&replica.node),
+            None => groups.push(ReplicaGroup { replica, nodes: vec![&replica.node] }),
+        }
+    }
+    groups.iter_mut().for_each(|group| group.nodes.sort_unstable());
+    groups
+}
+
+fn have_same_row(one: &v1::ExplainedReplica, other: &v1::ExplainedReplica) -> bool {
+    one.cells == other.cells && one.deletion == other.deletion
+}
+
+fn find_cells<'a>(replica: &'a v1::ExplainedReplica, feature: &str) -> Vec<&'a v1::ExplainedCell> {
+    replica.cells.iter().filter(|cell| cell.feature == feature).collect()
+}
+
+fn format_cell(cell: &v1::ExplainedCell) -> String {
+    format_value(&cell.value, 80)
+}
+
+fn write_time_micros(version: &v1::ExplainedVersion) -> i64 {
+    version.write_time_ms.cast_signed().saturating_mul(1_000)
+}

@@ -1,0 +1,332 @@
+//! Looks up one row of a service or a view, and shows each value with its status, age and origin.
+
+use crate::{
+    format::{Now, Number as _, Text as _, Time as _, format_value},
+    page::{Page, PageResult, Pager, to_url},
+    request::PageRequest,
+};
+use askama::Template;
+use futures::future::join_all;
+use gateway::{error::ApiError, local_client::new_key_column};
+use prost::Message as _;
+use proto::{
+    conversion::{table_text::parse_argument, value_text::parse_micros},
+    duration,
+    reason::ErrorReason,
+    types::{FeatureType, ScalarType},
+    value::TypedValue,
+};
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+use wire::{
+    packed::{self, lookup_request::Select},
+    v1,
+};
+
+/// How many services, and how many views, the first step offers.
+const CHOICES: u32 = 24;
+const VALUE_CHARACTERS: usize = 300;
+
+#[derive(Template)]
+#[template(path = "lookup_choice.html")]
+struct ChoicePage<'a> {
+    query: &'a str,
+    /// Each with its heading.
+    groups: [(&'static str, v1::SearchResponse); 2],
+}
+
+#[derive(Template)]
+#[template(path = "lookup.html")]
+struct LookupPage<'a> {
+    request: &'a PageRequest,
+    project: &'a str,
+    /// "service" or "view".
+    kind: &'static str,
+    name: &'a str,
+    inputs: &'a [LookupInput],
+    result: Option<Result<LookupResult, ApiError>>,
+    now: Now,
+}
+
+/// A join key or a request feature.
+pub struct LookupInput {
+    pub name: String,
+    pub ty: ScalarType,
+    pub is_key: bool,
+}
+
+struct LookupResult {
+    region: String,
+    /// In seconds, by the region that accepted the writes.
+    staleness: Vec<(String, Option<f64>)>,
+    values: Vec<ValueRow>,
+    pager: Pager,
+}
+
+struct ValueRow {
+    name: String,
+    ty: String,
+    /// `None` if there is neither a value nor a default.
+    value: Option<String>,
+    status: String,
+    is_default: bool,
+    event_time_micros: Option<i64>,
+    origin: String,
+    explain_url: Option<String>,
+}
+
+/// What the page shows of the response of `POST /v1/lookup`.
+#[derive(Deserialize)]
+struct LookupJson<'a> {
+    #[serde(borrow)]
+    features: Vec<FeatureJson<'a>>,
+    region: String,
+    staleness: StalenessJson,
+}
+
+#[derive(Deserialize)]
+struct FeatureJson<'a> {
+    name: String,
+    #[serde(rename = "type")]
+    ty: String,
+    #[serde(borrow)]
+    values: [&'a RawValue; 1],
+    statuses: [String; 1],
+    #[serde(default)]
+    defaulted: Vec<usize>,
+    #[serde(default)]
+    event_times: [Option<String>; 1],
+}
+
+#[derive(Deserialize)]
+struct StalenessJson {
+    origins: BTreeMap<String, Option<String>>,
+}
+
+pub async fn show(request: Arc<PageRequest>) -> PageResult {
+    let project = request.get("project");
+    let mut description =
+        v1::DescribeTrainingSetRequest { project: project.into(), ..Default::default() };
+    let (kind, name, select) = match (request.get("service"), request.get("view")) {
+        ("", "") => return offer_choices(&request).await,
+        ("", view) => {
+            description.features = vec![format!("{view}:*")];
+            (
+                "view",
+                view,
+                Select::Features(packed::Features { names: description.features.clone() }),
+            )
+        }
+        (service, _) => {
+            description.service = service.into();
+            ("service", service, Select::Service(service.into()))
+        }
+    };
+    let described = request.client.call(description).await?;
+    let inputs = list_inputs(&described);
+    let is_submitted =
+        inputs.is_empty() || request.parameters.iter().any(|(name, _)| name.starts_with("key."));
+    let result = if is_submitted {
+        Some(look_up(&request, select, &described, &inputs).await)
+    } else {
+        None
+    };
+    let page = LookupPage {
+        request: &request,
+        project,
+        kind,
+        name,
+        inputs: &inputs,
+        result,
+        now: request.now(),
+    };
+    let error = page.result.as_ref().and_then(|it| it.as_ref().err());
+    Ok(Page::form(format!("Look up {name}"), &page, error))
+}
+
+/// What a lookup of these columns sends: each join key once, and then the request features.
+pub fn list_inputs(described: &v1::DescribeTrainingSetResponse) -> Vec<LookupInput> {
+    let keys = described
+        .views
+        .iter()
+        .flat_map(|view| &view.keys)
+        .map(|key| (&key.name, &key.r#type, true));
+    let request =
+        described.request.iter().map(|column| (&column.table_column, &column.r#type, false));
+    let mut names = BTreeSet::new();
+    let inputs = keys.chain(request).filter(|(name, ..)| names.insert(*name));
+    let inputs = inputs.filter_map(|(name, ty, is_key)| match ty.parse() {
+        Ok(FeatureType::Scalar(ty)) => Some(LookupInput { name: name.clone(), ty, is_key }),
+        _ => None,
+    });
+    inputs.collect()
+}
+
+impl LookupInput {
+    /// The text of its field in the form.
+    pub fn text<'a>(&self, request: &'a PageRequest) -> &'a str {
+        request.get(&format!("key.{}", self.name))
+    }
+
+    /// Parses the text as `atoll get` does. An empty one is null.
+    pub fn to_column(&self, request: &PageRequest) -> Result<packed::KeyColumn, ApiError> {
+        let value = match self.text(request) {
+            "" => TypedValue::Null,
+            text => parse_argument(self.ty, text).map_err(|error| {
+                ApiError::for_field(
+                    ErrorReason::WrongType,
+                    &self.name,
+                    format!("{} is {}: {error}", self.name, self.ty.as_str()),
+                )
+            })?,
+        };
+        Ok(new_key_column(&self.name, self.ty, &value))
+    }
+}
+
+/// Both kinds of columns have the same encoding.
+pub fn to_public_column(column: &packed::KeyColumn) -> v1::KeyColumn {
+    v1::KeyColumn::decode(&*column.encode_to_vec()).expect("a parsed value is valid")
+}
+
+async fn offer_choices(request: &PageRequest) -> PageResult {
+    let query = request.get("q");
+    let search = |kind: &str| {
+        request.client.call(v1::SearchRequest {
+            query: query.into(),
+            object: kind.into(),
+            limit: CHOICES,
+            ..Default::default()
+        })
+    };
+    let groups = [("Services", search("service").await?), ("Views", search("view").await?)];
+    Ok(Page::new("Lookup", &ChoicePage { query, groups }))
+}
+
+async fn look_up(
+    request: &PageRequest,
+    select: Select,
+    described: &v1::DescribeTrainingSetResponse,
+    inputs: &[LookupInput],
+) -> Result<LookupResult, ApiError> {
+    let lookup = packed::LookupRequest {
+        project: request.get("project").into(),
+        select: Some(select),
+        shared: inputs.iter().map(|it| it.to_column(request)).collect::<Result<_, _>>()?,
+        event_times: true,
+        ..Default::default()
+    };
+    let json = request.client.lookup(&lookup).await?;
+    let response: LookupJson<'_> = serde_json::from_slice(&json)
+        .map_err(|error| ApiError::internal(format!("the response cannot be read: {error}")))?;
+    let pager = Pager::new(request, response.features.len())?;
+    let (features, columns) =
+        (pager.select(&response.features), || described.columns.iter().skip(pager.rows.start));
+
+    // A lookup does not say which region wrote a value. The replicas that it has read do.
+    let with_values =
+        features.iter().zip(columns()).filter(|(feature, _)| feature.event_times[0].is_some());
+    let views = BTreeSet::from_iter(with_values.map(|(_, column)| column.view));
+    let mut calls = Vec::new();
+    for index in views {
+        let call = request.client.call(new_explain_request(
+            &lookup,
+            &described.views[index as usize],
+            &response.region,
+        ));
+        calls.push(async move { (index, call.await.unwrap_or_default()) });
+    }
+    let explanations = BTreeMap::from_iter(join_all(calls).await);
+
+    let values = features.iter().zip(columns().map(Some).chain(std::iter::repeat(None))).map(
+        |(feature, column)| {
+            let event_time_micros =
+                feature.event_times[0].as_ref().and_then(|it| parse_micros(it).ok());
+            let is_default = !feature.defaulted.is_empty();
+            let origin = column
+                .and_then(|it| find_origin(explanations.get(&it.view)?, it, event_time_micros?));
+            ValueRow {
+                name: feature.name.clone(),
+                ty: feature.ty.clone(),
+                value: (is_default || feature.statuses[0] == "PRESENT")
+                    .then(|| format_value(feature.values[0].get(), VALUE_CHARACTERS)),
+                status: feature.statuses[0].clone(),
+                is_default,
+                event_time_micros,
+                origin: origin.unwrap_or_default(),
+                explain_url: column
+                    .and_then(|it| explain_url(request, &described.views[it.view as usize], it)),
+            }
+        },
+    );
+    let to_seconds = |text: Option<String>| Some(duration::parse(&text?)?.as_secs_f64());
+    Ok(LookupResult {
+        values: values.collect(),
+        region: response.region,
+        staleness: response
+            .staleness
+            .origins
+            .into_iter()
+            .map(|(origin, age)| (origin, to_seconds(age)))
+            .collect(),
+        pager,
+    })
+}
+
+fn new_explain_request(
+    lookup: &packed::LookupRequest,
+    view: &v1::TrainingView,
+    region: &str,
+) -> v1::ExplainRequest {
+    let keys = view.keys.iter().filter_map(|key| {
+        let column = lookup.shared.iter().find(|it| it.name == key.name)?;
+        Some(v1::KeyColumn { name: key.table_column.clone(), ..to_public_column(column) })
+    });
+    v1::ExplainRequest {
+        project: lookup.project.clone(),
+        view: view.name.clone(),
+        keys: keys.collect(),
+        region: view.regions.iter().find(|it| *it == region).cloned().unwrap_or_default(),
+    }
+}
+
+/// The regions whose writes make up a value. `None` if it has changed since the lookup.
+fn find_origin(
+    explanation: &v1::ExplainResponse,
+    column: &v1::TrainingColumn,
+    event_time_micros: i64,
+) -> Option<String> {
+    explanation.replicas.iter().find_map(|replica| {
+        let cells = replica.cells.iter().filter(|cell| cell.feature == column.feature);
+        let versions = cells
+            .filter(|cell| cell.value_region.is_empty() || cell.status == "PRESENT")
+            .filter_map(|cell| cell.version.as_ref());
+        let origins = BTreeSet::from_iter(versions.clone().map(|it| it.origin.as_str()));
+        { versions }
+            .any(|it| it.event_time_us == event_time_micros)
+            .then(|| Vec::from_iter(origins).join(", "))
+    })
+}
+
+/// `None` if a key is null, and so names no row.
+fn explain_url(
+    request: &PageRequest,
+    view: &v1::TrainingView,
+    column: &v1::TrainingColumn,
+) -> Option<String> {
+    let keys = view.keys.iter().map(|key| {
+        (format!("key.{}", key.table_column), request.get(&format!("key.{}", key.name)))
+    });
+    let keys = Vec::from_iter(keys);
+    let row =
+        [("project", request.get("project")), ("view", &view.name), ("feature", &column.feature)];
+    let url = to_url(
+        "/console/explain",
+        row.into_iter().chain(keys.iter().map(|(name, text)| (name.as_str(), *text))),
+    );
+    keys.iter().all(|(_, text)| !text.is_empty()).then(|| format!("{url}#f-{}", column.feature))
+}

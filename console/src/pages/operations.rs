@@ -1,0 +1,220 @@
+//! The pages for operators: nodes, shards, workers, quotas and the audit log.
+
+use crate::{
+    format::{Now, Number as _, Text as _, Time as _},
+    page::{Page, PageResult, Pager},
+    request::PageRequest,
+};
+use askama::Template;
+use std::{collections::BTreeMap, fmt::Write as _, sync::Arc};
+use wire::v1;
+
+const LISTED_MOVES: usize = 20;
+/// The shards in one map. More would be narrower than a pixel.
+const MAPPED_SHARDS: usize = 2_048;
+/// All entries that a node keeps in memory.
+const AUDIT_ENTRIES: u32 = 1_000;
+
+#[derive(Template)]
+#[template(path = "nodes.html")]
+struct NodesPage<'a> {
+    status: &'a v1::StatusResponse,
+    nodes: &'a [&'a v1::NodeStatus],
+    /// Those that still send heartbeats are not marked in `nodes`.
+    silent_nodes: &'a [String],
+    zones: BTreeMap<&'a str, Zone>,
+    drains: Vec<Drain<'a>>,
+    moves: &'a [v1::ReplicaMove],
+    impacts: Vec<&'a v1::FailureImpact>,
+    pager: Pager,
+}
+
+#[derive(Default)]
+struct Zone {
+    nodes: u32,
+    reachable: u32,
+    replicas: u32,
+}
+
+struct Drain<'a> {
+    node: &'a v1::NodeStatus,
+    /// The replicas that it still has, and an even share of all.
+    remaining: u32,
+    share: u32,
+}
+
+#[derive(Template)]
+#[template(path = "shards.html")]
+struct ShardsPage<'a> {
+    status: &'a v1::StatusResponse,
+    mapped: &'a [v1::ShardStatus],
+    strips: Vec<NodeStrip<'a>>,
+    /// The marks of the shards that need attention.
+    problem_path: String,
+    problem_count: usize,
+    shows_problems: bool,
+    shards: &'a [&'a v1::ShardStatus],
+    pager: Pager,
+}
+
+/// The replicas of one node as SVG paths, with one unit for each shard.
+struct NodeStrip<'a> {
+    node: &'a v1::NodeStatus,
+    /// By the role of the replicas.
+    paths: BTreeMap<&'a str, String>,
+}
+
+#[derive(Template)]
+#[template(path = "workers.html")]
+struct WorkersPage<'a> {
+    workers: &'a [&'a v1::WorkerStatus],
+    unreachable_nodes: &'a [String],
+    pager: Pager,
+}
+
+#[derive(Template)]
+#[template(path = "quotas.html")]
+struct QuotasPage<'a> {
+    quotas: Vec<(&'a v1::Quota, v1::StoredData)>,
+    pager: Pager,
+}
+
+#[derive(Template)]
+#[template(path = "audit.html")]
+struct AuditPage<'a> {
+    node: &'a str,
+    entries: &'a [v1::AuditLogEntry],
+    pager: Pager,
+    now: Now,
+}
+
+pub async fn show_nodes(request: Arc<PageRequest>) -> PageResult {
+    let (client, shared) = (&request.client, &request.console.shared_calls);
+    let (status, impacts, workers) = tokio::try_join!(
+        shared.status.get(client),
+        shared.impacts.get(client),
+        shared.workers.get(client)
+    )?;
+    let count_replicas = |node: &v1::NodeStatus| node.primaries + node.secondaries;
+    let mut zones = BTreeMap::<&str, Zone>::new();
+    for node in &status.nodes {
+        let zone = zones.entry(&node.zone).or_default();
+        zone.nodes += 1;
+        zone.reachable += u32::from(node.reachable);
+        zone.replicas += count_replicas(node);
+    }
+    let with_rows =
+        status.nodes.iter().filter(|it| it.roles.iter().any(|role| role == "node")).count().max(1);
+    let share = status.nodes.iter().map(count_replicas).sum::<u32>() / with_rows as u32;
+    let drains =
+        status.nodes.iter().filter(|it| ["draining", "drained"].contains(&it.state.as_str()));
+    let drains = drains.map(|node| Drain {
+        node,
+        remaining: count_replicas(node),
+        share: share.max(count_replicas(node)).max(1),
+    });
+    let mut nodes = Vec::from_iter(&status.nodes);
+    nodes.sort_by_key(|node| node.state == "serving");
+    let pager = Pager::new(&request, nodes.len())?;
+    let nodes = pager.select(&nodes);
+    let is_listed = |impact: &&v1::FailureImpact| {
+        impact.scope != "node" || nodes.iter().any(|it| it.name == impact.name)
+    };
+    let page = NodesPage {
+        status: &status,
+        nodes,
+        silent_nodes: &workers.unreachable_nodes,
+        zones,
+        drains: drains.collect(),
+        moves: &status.moves[..status.moves.len().min(LISTED_MOVES)],
+        impacts: impacts.impacts.iter().filter(is_listed).collect(),
+        pager,
+    };
+    Ok(Page::live("Nodes", &page))
+}
+
+pub async fn show_shards(request: Arc<PageRequest>) -> PageResult {
+    let (client, shared) = (&request.client, &request.console.shared_calls);
+    let (status, map) = tokio::try_join!(shared.status.get(client), shared.shards.get(client))?;
+    let has_problem = |shard: &v1::ShardStatus| {
+        let answering = shard.replicas.iter().filter(|it| it.in_sync && it.position.is_some());
+        shard.committed.is_none() || answering.count() < map.copies as usize
+    };
+    let shows_problems = !request.get("problems").is_empty();
+    let listed = Vec::from_iter(map.shards.iter().filter(|it| !shows_problems || has_problem(it)));
+    let pager = Pager::new(&request, listed.len())?;
+    let shards = pager.select(&listed);
+    let mut maps = map.shards.chunks(MAPPED_SHARDS);
+    let mapped = maps
+        .rfind(|it| it[0].shard <= shards.first().map_or(0, |first| first.shard))
+        .unwrap_or_default();
+
+    let mut paths = BTreeMap::<&str, BTreeMap<&str, String>>::new();
+    let mut problem_path = String::new();
+    for (index, shard) in mapped.iter().enumerate() {
+        for replica in &shard.replicas {
+            let _ = write!(
+                paths.entry(&replica.node).or_default().entry(&replica.role).or_default(),
+                "M{index} 1h1"
+            );
+        }
+        if has_problem(shard) {
+            let _ = write!(problem_path, "M{index} 1h1");
+        }
+    }
+    let strips = status
+        .nodes
+        .iter()
+        .filter_map(|node| Some(NodeStrip { node, paths: paths.remove(node.name.as_str())? }));
+    let page = ShardsPage {
+        status: &status,
+        mapped,
+        strips: strips.collect(),
+        problem_path,
+        problem_count: map.shards.iter().filter(|it| has_problem(it)).count(),
+        shows_problems,
+        shards,
+        pager,
+    };
+    Ok(Page::live("Shards", &page))
+}
+
+pub async fn show_workers(request: Arc<PageRequest>) -> PageResult {
+    let response = request.console.shared_calls.workers.get(&request.client).await?;
+    let mut workers = Vec::from_iter(&response.workers);
+    workers.sort_by_key(|it| (it.state != "failed", it.state != "backoff", it.errors == 0));
+    let pager = Pager::new(&request, workers.len())?;
+    Ok(Page::live(
+        "Workers",
+        &WorkersPage {
+            workers: pager.select(&workers),
+            unreachable_nodes: &response.unreachable_nodes,
+            pager,
+        },
+    ))
+}
+
+pub async fn show_quotas(request: Arc<PageRequest>) -> PageResult {
+    let v1::ListQuotasResponse { quotas, stored } =
+        request.client.call(v1::ListQuotasRequest {}).await?;
+    let pager = Pager::new(&request, quotas.len())?;
+    let find_stored = |quota: &v1::Quota| {
+        stored.iter().find(|it| it.project == quota.project).cloned().unwrap_or_default()
+    };
+    let quotas = pager.select(&quotas).iter().map(|quota| (quota, find_stored(quota))).collect();
+    Ok(Page::live("Quotas", &QuotasPage { quotas, pager }))
+}
+
+pub async fn show_audit_log(request: Arc<PageRequest>) -> PageResult {
+    let log = request.client.call(v1::AuditLogRequest { limit: AUDIT_ENTRIES }).await?;
+    let pager = Pager::new(&request, log.entries.len())?;
+    Ok(Page::new(
+        "Audit log",
+        &AuditPage {
+            node: &log.node,
+            entries: pager.select(&log.entries),
+            pager,
+            now: request.now(),
+        },
+    ))
+}

@@ -1,0 +1,204 @@
+//! The overview: what needs attention, the regions, and the traffic of this one.
+
+mod diagram;
+
+use crate::{
+    format::{Number as _, Text as _},
+    page::{Page, PageResult, object_url},
+    request::PageRequest,
+};
+use askama::Template;
+use diagram::RegionDiagram;
+use gateway::access::Permission;
+use std::{fmt::Write as _, sync::Arc};
+use wire::v1;
+
+/// The spans of the plots: their names in the address, and their seconds.
+const SPANS: [(&str, u32); 3] = [("10m", 600), ("1h", 3_600), ("6h", 21_600)];
+/// A region that is further behind another one needs attention. A healthy one is behind by about a second.
+const LATE_MICROS: u64 = 5_000_000;
+const MAX_NOTICES: usize = 12;
+
+#[derive(Template)]
+#[template(path = "overview.html")]
+struct OverviewPage<'a> {
+    status: &'a v1::StatusResponse,
+    notices: &'a [Notice],
+    hidden_notices: usize,
+    regions: &'a v1::RegionHealthResponse,
+    diagram: RegionDiagram<'a>,
+    traffic: &'a v1::TrafficResponse,
+    /// The last step.
+    lookups: v1::TrafficSummary,
+    writes: v1::TrafficSummary,
+    rows_per_second: f64,
+    /// The data of the plots, as `assets/plots.js` reads it.
+    steps: String,
+    span: &'a str,
+}
+
+/// Something that needs attention, and the page that says more.
+struct Notice {
+    tone: &'static str,
+    text: String,
+    link: &'static str,
+    url: String,
+}
+
+pub async fn show(request: Arc<PageRequest>) -> PageResult {
+    if !request.can_in_cluster(Permission::See) {
+        return Ok(Page::Redirect("/console/catalog".into()));
+    }
+    let (client, shared) = (&request.client, &request.console.shared_calls);
+    let span_index = SPANS.iter().position(|(name, _)| *name == request.get("span")).unwrap_or(0);
+    let (span, span_seconds) = SPANS[span_index];
+    let (status, regions, traffic, workers, sources, proposals) = tokio::try_join!(
+        shared.status.get(client),
+        shared.regions.get(client),
+        shared.traffic[span_index].get_with(client, v1::TrafficRequest { seconds: span_seconds }),
+        shared.workers.get(client),
+        shared.sources.get(client),
+        client.call(v1::ListProposalsRequest::default()),
+    )?;
+    let mut notices = Vec::from_iter(find_late_regions(&regions));
+    notices.extend(list_warnings(&status, &workers));
+    notices.extend(find_late_data(&status, &sources));
+    notices.sort_by_key(|notice| notice.tone != "bad");
+    if let open @ 1.. = proposals.proposals.iter().filter(|it| it.state == "open").count() {
+        let text = format!("{} waiting for a review", open.counted("proposal"));
+        notices.push(Notice {
+            tone: "info",
+            text,
+            link: "Review",
+            url: "/console/proposals".into(),
+        });
+    }
+    let last = traffic.steps.last().copied().unwrap_or_default();
+    let page = OverviewPage {
+        status: &status,
+        notices: &notices[..notices.len().min(MAX_NOTICES)],
+        hidden_notices: notices.len().saturating_sub(MAX_NOTICES),
+        regions: &regions,
+        diagram: RegionDiagram::new(&regions),
+        traffic: &traffic,
+        lookups: last.lookups.unwrap_or_default(),
+        writes: last.writes.unwrap_or_default(),
+        rows_per_second: last.rows_per_second,
+        steps: format_steps(&traffic.steps),
+        span,
+    };
+    Ok(Page::live("Overview", &page))
+}
+
+fn find_late_regions(health: &v1::RegionHealthResponse) -> impl Iterator<Item = Notice> {
+    health.regions.iter().filter(|it| !["lost", "evacuated"].contains(&it.state.as_str())).filter_map(|region| {
+        let name = &region.name;
+        let late = region.behind.iter().filter(|it| lag_tone(it) != "good").map(|it| match it.staleness_us {
+            Some(micros) => format!("{} behind {}", micros.micros_as_duration(), it.origin),
+            None => format!("behind {} by an unknown time", it.origin),
+        });
+        let late = Vec::from_iter(late);
+        let (tone, text) = match (region.has_answered, late.is_empty()) {
+            (false, _) => ("bad", format!("region {name} does not answer {}: check its nodes and the network; if it is down for long, see `atoll region evacuate`", health.region)),
+            (true, false) => ("warn", format!("region {name} is {}: `atoll lag` there shows why", late.join(", and "))),
+            (true, true) => return None,
+        };
+        Some(Notice { tone, text, link: "Impact", url: "/console/operations#impact".into() })
+    })
+}
+
+fn list_warnings(status: &v1::StatusResponse, workers: &v1::ListWorkersResponse) -> Vec<Notice> {
+    // The most severe warning comes first.
+    let is_severe = status.shards_without_primary > 0;
+    let warnings = status.warnings.iter().enumerate().map(|(index, text)| Notice {
+        tone: if index == 0 && is_severe { "bad" } else { "warn" },
+        text: text.clone(),
+        link: "Nodes",
+        url: "/console/operations".into(),
+    });
+    let is_reachable =
+        |name: &&String| status.nodes.iter().any(|it| it.name == **name && it.reachable);
+    let silent = workers.unreachable_nodes.iter().filter(is_reachable).map(|node| Notice {
+        tone: "warn",
+        text: format!("{node} did not answer within a second"),
+        link: "Nodes",
+        url: "/console/operations".into(),
+    });
+    let failed = workers.workers.iter().filter(|it| it.state == "failed").map(|it| Notice {
+        tone: "bad",
+        text: format!("the worker {} of {} has failed; restart the node", it.name, it.node),
+        link: "Workers",
+        url: "/console/operations/workers".into(),
+    });
+    warnings.chain(silent).chain(failed).collect()
+}
+
+fn find_late_data(status: &v1::StatusResponse, sources: &v1::ListSourcesResponse) -> Vec<Notice> {
+    let sources = sources.sources.iter().filter_map(|source| {
+        let (name, project) = (&source.name, &source.project);
+        let (tone, text) = match source.state.as_str() {
+            "stopped" => ("bad", format!("source {name} has stopped at records that it cannot use; repair them, then run `atoll ingest resume {name} --project {project}`")),
+            "paused" => ("warn", format!("source {name} is paused; `atoll ingest resume {name} --project {project}` continues it")),
+            _ if source.problems.is_empty() => return None,
+            _ => ("warn", format!("source {name} reports {}", source.problems.len().counted("problem"))),
+        };
+        Some(Notice { tone, text, link: "Source", url: object_url(project, "source", name) })
+    });
+    let views = status.freshness.iter().filter(|it| it.state == "late").map(|it| Notice {
+        tone: "warn",
+        text: format!(
+            "view {} is late: its newest event is {} old, and should be at most {}; check the job that writes it",
+            it.view,
+            it.age_seconds().as_duration(),
+            it.freshness_seconds.as_duration()
+        ),
+        link: "View",
+        url: object_url(&it.project, "view", &it.view),
+    });
+    sources.chain(views).collect()
+}
+
+fn lag_tone(lag: &v1::NodeStaleness) -> &'static str {
+    match lag.staleness_us {
+        Some(..LATE_MICROS) => "good",
+        Some(_) => "warn",
+        None => "neutral",
+    }
+}
+
+fn format_lag(lag: &v1::NodeStaleness) -> String {
+    lag.staleness_us.map_or_else(|| "unknown".into(), |micros| micros.micros_as_duration())
+}
+
+fn count_nodes(region: &v1::RegionReport) -> String {
+    let running = region.nodes.iter().filter(|it| it.state != "unreachable").count();
+    match region.nodes.len() {
+        all if !region.has_answered => format!("? of {all}"),
+        all => format!("{running} of {all}"),
+    }
+}
+
+/// A gateway of a region that is most likely to answer.
+fn find_gateway(region: &v1::RegionReport) -> Option<&str> {
+    let gateways = region.nodes.iter().filter(|it| !it.http_address.is_empty());
+    gateways.min_by_key(|it| it.state != "serving").map(|it| it.http_address.as_str())
+}
+
+/// A JSON list for each step: its time, then lookups, p50 and p99 in microseconds, the same of writes, and rows.
+fn format_steps(steps: &[v1::TrafficStep]) -> String {
+    let mut json = String::from("[");
+    for (index, step) in steps.iter().enumerate() {
+        let _ = write!(json, "{}[{}", if index == 0 { "" } else { "," }, step.at_seconds);
+        for calls in [step.lookups.unwrap_or_default(), step.writes.unwrap_or_default()] {
+            let _ = write!(json, ",{}", (calls.per_second * 100.0).round() / 100.0);
+            for seconds in [calls.p50_seconds, calls.p99_seconds] {
+                let _ = match seconds {
+                    Some(seconds) => write!(json, ",{}", (seconds * 1e6) as u64),
+                    None => write!(json, ",null"),
+                };
+            }
+        }
+        let _ = write!(json, ",{}]", (step.rows_per_second * 100.0).round() / 100.0);
+    }
+    json + "]"
+}

@@ -1,0 +1,249 @@
+//! The page of a service: its columns, the defaults that it serves, and code that calls it.
+
+use super::{
+    lookup::{LookupInput, list_inputs},
+    revisions::list_changes_of,
+};
+use crate::{
+    Scheme,
+    format::{Now, Number as _, Text as _, Time as _, format_value},
+    page::{Page, PageResult, Pager, object_url},
+    request::PageRequest,
+};
+use askama::Template;
+use proto::types::ScalarType;
+use registry::definition::ServiceDefinition;
+use std::sync::Arc;
+use wire::v1;
+
+/// A service can read hundreds of views. Those with most defaults are listed.
+const LISTED_VIEWS: usize = 20;
+
+#[derive(Template)]
+#[template(path = "service.html")]
+struct ServicePage<'a> {
+    object: &'a v1::RegistryObject,
+    service: ServiceDefinition,
+    inputs: &'a [LookupInput],
+    lookups: u64,
+    default_share: Option<f64>,
+    views: Vec<ViewRow<'a>>,
+    view_count: usize,
+    columns: Vec<ColumnRow<'a>>,
+    pager: Pager,
+    /// The name of each language, and its code.
+    samples: [(&'static str, String); 3],
+    changes: Vec<v1::HistoryEntry>,
+    now: Now,
+}
+
+struct ViewRow<'a> {
+    view: &'a v1::TrainingView,
+    values: u64,
+    default_share: Option<f64>,
+}
+
+struct ColumnRow<'a> {
+    number: usize,
+    column: &'a v1::TrainingColumn,
+    /// The address of its feature; `None` for a request feature.
+    url: Option<String>,
+    default: Option<String>,
+}
+
+/// What a lookup of the service sends.
+struct CodeSample<'a> {
+    project: &'a str,
+    service: &'a str,
+    cluster: v1::ClusterIdentity,
+    is_tls: bool,
+    has_token: bool,
+    shared: Vec<&'a LookupInput>,
+    rows: Vec<&'a LookupInput>,
+}
+
+pub async fn show(request: Arc<PageRequest>) -> PageResult {
+    let (project, name) = (request.get("project"), request.get("name"));
+    let (object, service) = request.get_object(project, "service", name).await?;
+    let (described, stats) = tokio::try_join!(
+        request.client.call(v1::DescribeTrainingSetRequest {
+            project: project.into(),
+            service: name.into(),
+            features: Vec::new()
+        }),
+        request
+            .client
+            .call(v1::ServiceStatsRequest { project: project.into(), service: name.into() }),
+    )?;
+    let share = |defaults: u64, values: u64| (values > 0).then(|| defaults as f64 / values as f64);
+    let mut views = Vec::from_iter(described.views.iter().map(|view| {
+        let name = if view.role.is_empty() { &view.name } else { &view.role };
+        let served = stats.views.iter().find(|it| it.name == *name).cloned().unwrap_or_default();
+        ViewRow {
+            view,
+            values: served.values,
+            default_share: share(served.defaults, served.values),
+        }
+    }));
+    views.sort_by(|one, other| {
+        other.default_share.unwrap_or(0.0).total_cmp(&one.default_share.unwrap_or(0.0))
+    });
+    views.truncate(LISTED_VIEWS);
+    let pager = Pager::new(&request, described.columns.len() + described.request.len())?;
+    let columns = described.columns.iter().chain(&described.request).enumerate();
+    let columns =
+        columns.skip(pager.rows.start).take(pager.rows.len()).map(|(index, column)| ColumnRow {
+            number: index,
+            column,
+            url: object
+                .columns
+                .get(index)
+                .filter(|_| index < described.columns.len())
+                .map(|it| object_url(project, "feature", it)),
+            default: column.default_json.as_ref().map(|json| format_value(json, 40)),
+        });
+    let inputs = list_inputs(&described);
+    // As in most models, the first view is about the user, and those with other keys are about the candidates.
+    let is_of_first_view = |input: &LookupInput| {
+        described
+            .views
+            .first()
+            .is_some_and(|view| view.keys.iter().any(|key| key.name == input.name))
+    };
+    let has_candidates = inputs.iter().any(|it| it.is_key && !is_of_first_view(it));
+    let (shared, rows) =
+        inputs.iter().partition(|it| !it.is_key || has_candidates && is_of_first_view(it));
+    let sample = CodeSample {
+        project,
+        service: name,
+        cluster: request.client.identity()?,
+        is_tls: request.console.scheme == Scheme::Https,
+        has_token: request.client.caller().token().is_some(),
+        shared,
+        rows,
+    };
+    let page = ServicePage {
+        object: &object,
+        service,
+        inputs: &inputs,
+        lookups: stats.lookups,
+        default_share: share(
+            stats.views.iter().map(|it| it.defaults).sum(),
+            stats.views.iter().map(|it| it.values).sum(),
+        ),
+        views,
+        view_count: described.views.len(),
+        columns: columns.collect(),
+        samples: [
+            ("Python", sample.in_python()),
+            ("Go", sample.in_go()),
+            ("curl", sample.for_curl()),
+        ],
+        changes: list_changes_of(&request, &object).await?,
+        pager,
+        now: request.now(),
+    };
+    Ok(Page::new(name, &page))
+}
+
+impl CodeSample<'_> {
+    fn in_python(&self) -> String {
+        let Self { project, service, .. } = self;
+        let example = |ty| match ty {
+            ScalarType::Bool => "True",
+            ScalarType::Bytes => "b\"a\"",
+            ScalarType::Timestamp => "datetime.now(timezone.utc)",
+            _ => json_example(ty),
+        };
+        let mut code = String::new();
+        if self.shared.iter().chain(&self.rows).any(|it| it.ty == ScalarType::Timestamp) {
+            code += "from datetime import datetime, timezone\n\n";
+        }
+        let address =
+            format!("{}{}", if self.is_tls { "https://" } else { "" }, self.cluster.grpc_address);
+        let comment = if self.has_token { "  # reads ATOLL_TOKEN" } else { "" };
+        code += &format!(
+            "import atoll\n\nclient = atoll.Client(\"{address}\", project=\"{project}\"){comment}\n"
+        );
+        code += &format!("features = client.lookup(\n    \"{service}\",\n");
+        code += &format_inputs("    shared={", &self.shared, "},\n", |ty| example(ty).into());
+        code += &format_inputs("    rows={", &self.rows, "},\n", |ty| format!("[{}]", example(ty)));
+        code + ")\nprint(features.to_dict())"
+    }
+
+    fn in_go(&self) -> String {
+        let Self { project, service, .. } = self;
+        let example = |ty| match ty {
+            ScalarType::Bytes => "[]byte(\"a\")",
+            ScalarType::Timestamp => "time.Now()",
+            _ => json_example(ty),
+        };
+        let type_name = |ty: ScalarType| match ty {
+            ScalarType::Bytes => "[]byte",
+            ScalarType::Timestamp => "time.Time",
+            _ => ty.as_str(),
+        };
+        let mut code = format!(
+            "client, err := atoll.NewClient(\"{}\", \"{project}\"",
+            self.cluster.grpc_address
+        );
+        if self.has_token {
+            code += ",\n\tatoll.WithToken(os.Getenv(\"ATOLL_TOKEN\"))";
+        }
+        if self.is_tls {
+            code += ",\n\tatoll.WithTLS(&tls.Config{})";
+        }
+        code += ")\nif err != nil {\n\treturn err\n}\ndefer client.Close()\n";
+        code += &format!(
+            "result, err := client.Lookup(ctx, atoll.LookupRequest{{\n\tService: \"{service}\",\n"
+        );
+        code +=
+            &format_inputs("\tShared:  atoll.Row{", &self.shared, "},\n", |ty| example(ty).into());
+        code += &format_inputs("\tRows:    atoll.Columns{", &self.rows, "},\n", |ty| {
+            format!("[]{}{{{}}}", type_name(ty), example(ty))
+        });
+        code + "})"
+    }
+
+    fn for_curl(&self) -> String {
+        let Self { project, service, .. } = self;
+        let mut code = format!(
+            "curl {}://{}/v1/lookup",
+            if self.is_tls { "https" } else { "http" },
+            self.cluster.http_address
+        );
+        if self.has_token {
+            code += " -H \"authorization: Bearer $ATOLL_TOKEN\"";
+        }
+        code += &format!(" -d '{{\n  \"project\": \"{project}\",\n  \"service\": \"{service}\"");
+        code +=
+            &format_inputs(",\n  \"shared\": {", &self.shared, "}", |ty| json_example(ty).into());
+        code += &format_inputs(",\n  \"rows\": {", &self.rows, "}", |ty| {
+            format!("[{}]", json_example(ty))
+        });
+        code + "\n}'"
+    }
+}
+
+const fn json_example(ty: ScalarType) -> &'static str {
+    match ty {
+        ScalarType::Bool => "true",
+        ScalarType::Int32 | ScalarType::Int64 => "1",
+        ScalarType::Float32 | ScalarType::Float64 => "0.5",
+        ScalarType::String => "\"a\"",
+        ScalarType::Bytes => "\"YQ==\"",
+        ScalarType::Timestamp => "\"2026-01-01T00:00:00Z\"",
+    }
+}
+
+/// A map from names to examples, which all three languages write alike. Empty without inputs.
+fn format_inputs(
+    start: &str,
+    inputs: &[&LookupInput],
+    end: &str,
+    example: impl Fn(ScalarType) -> String,
+) -> String {
+    let pairs =
+        Vec::from_iter(inputs.iter().map(|it| format!("\"{}\": {}", it.name, example(it.ty))));
+    if pairs.is_empty() { String::new() } else { format!("{start}{}{end}", pairs.join(", ")) }
+}

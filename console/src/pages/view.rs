@@ -1,0 +1,223 @@
+//! The page of a view: its rows, its features with their values, where they come from, and who reads them.
+
+use super::revisions::list_changes_of;
+use crate::{
+    format::{Now, Number as _, Text as _, Time as _, format_value},
+    page::{Page, PageResult, Pager, object_url, to_url},
+    request::PageRequest,
+};
+use askama::Template;
+use gateway::error::ApiError;
+use proto::types::{FeatureType, ScalarType};
+use registry::{
+    definition::{
+        EntityDefinition, FeatureDefinition, KeyDefinition, ViewDefinition, ViewResidency,
+    },
+    source::SourceDefinition,
+};
+use serde_json::value::RawValue;
+use std::{collections::BTreeMap, sync::Arc};
+use wire::v1;
+
+const SAMPLE_ROWS: u32 = 6;
+const SAMPLE_CHARACTERS: usize = 32;
+/// The services in the lineage diagram; the others are listed below it.
+const DRAWN_SERVICES: usize = 6;
+/// The size of a histogram, as `templates/view.html` has it.
+const HISTOGRAM_WIDTH: usize = 170;
+const HISTOGRAM_HEIGHT: u32 = 28;
+
+#[derive(Template)]
+#[template(path = "view.html")]
+struct ViewPage<'a> {
+    object: &'a v1::RegistryObject,
+    view: &'a ViewDefinition,
+    regions: String,
+    keys: &'a [KeyDefinition],
+    source: Option<SourceDefinition>,
+    drawn_services: &'a [String],
+    other_services: &'a [String],
+    stats: &'a Result<v1::ViewStatsResponse, ApiError>,
+    features: Vec<FeatureRow<'a>>,
+    sample: Vec<SampleRow>,
+    pager: Pager,
+    changes: Vec<v1::HistoryEntry>,
+    now: Now,
+}
+
+struct FeatureRow<'a> {
+    feature: &'a FeatureDefinition,
+    null_share: Option<f64>,
+    histogram: Option<Histogram>,
+}
+
+struct Histogram {
+    bars: Vec<Bar>,
+    /// Below its left and its right end.
+    captions: [String; 2],
+}
+
+struct Bar {
+    x: usize,
+    width: usize,
+    height: u32,
+    title: String,
+    /// Whether it has outliers or rare values, and so does not follow the scale of the others.
+    is_rest: bool,
+}
+
+struct SampleRow {
+    /// Looks up the row.
+    url: String,
+    values: Vec<String>,
+}
+
+pub async fn show(request: Arc<PageRequest>) -> PageResult {
+    let project = request.get("project");
+    let (object, view): (_, ViewDefinition) =
+        request.get_object(project, "view", request.get("name")).await?;
+    let keys = match &view.entity {
+        Some(name) => {
+            request.get_object::<EntityDefinition>(project, "entity", name.as_str()).await?.1.keys
+        }
+        None => Vec::new(),
+    };
+    let source = match &view.source {
+        Some(from) => Some(request.get_object(project, "source", from.source.as_str()).await?.1),
+        None => None,
+    };
+    let pager = match view.features.iter().position(|it| it.name.as_str() == request.get("feature"))
+    {
+        Some(index) => Pager::around(&request, index, view.features.len()),
+        None => Pager::new(&request, view.features.len())?,
+    };
+    let stats = v1::ViewStatsRequest {
+        project: project.into(),
+        view: object.name.clone(),
+        sample_rows: SAMPLE_ROWS,
+        feature_offset: pager.rows.start as u32,
+        feature_limit: pager.rows.len() as u32,
+    };
+    let stats = request.client.call(stats).await;
+    let features = pager.select(&view.features);
+    let describe = |(index, feature): (usize, _)| {
+        let stats = stats.as_ref().ok().and_then(|it| it.features.get(index));
+        FeatureRow {
+            feature,
+            null_share: stats.and_then(|it| it.null_share),
+            histogram: stats.and_then(|it| Histogram::new(feature, it)),
+        }
+    };
+    let sample = stats
+        .iter()
+        .flat_map(|it| &it.sample)
+        .filter_map(|row| SampleRow::new(row, &object, &keys, features));
+    let (drawn_services, other_services) =
+        object.read_by.split_at(object.read_by.len().min(DRAWN_SERVICES));
+    let page = ViewPage {
+        object: &object,
+        view: &view,
+        regions: match &view.regions {
+            Some(ViewResidency::Only(names)) => {
+                Vec::from_iter(names.iter().map(ToString::to_string)).join(", ")
+            }
+            Some(ViewResidency::All) | None => "all".into(),
+        },
+        keys: &keys,
+        source,
+        drawn_services,
+        other_services,
+        features: features.iter().enumerate().map(describe).collect(),
+        sample: sample.collect(),
+        stats: &stats,
+        changes: list_changes_of(&request, &object).await?,
+        pager,
+        now: request.now(),
+    };
+    Ok(Page::new(&object.name, &page))
+}
+
+impl Histogram {
+    fn new(feature: &FeatureDefinition, stats: &v1::FeatureStats) -> Option<Self> {
+        let bins = &stats.histogram;
+        let (first, last) = (bins.first()?, bins.last()?);
+        let format_bound = |bound: f64| match feature.ty {
+            FeatureType::Scalar(ScalarType::Timestamp) => {
+                ((bound * 1e6) as i64).in_utc().chars().take(10).collect()
+            }
+            FeatureType::List(_) => bound.counted("item"),
+            FeatureType::Scalar(_) | FeatureType::Vector(..) => bound.grouped(),
+        };
+        let describe = |bin: &v1::HistogramBin| match (bin.from, bin.to, &bin.value) {
+            (Some(from), Some(to), _) if from == to => format_bound(from),
+            (Some(from), Some(to), _) => format!("{} to {}", format_bound(from), format_bound(to)),
+            (_, _, Some(value)) => format!("\"{}\"", value.shortened(40)),
+            _ => "other values".into(),
+        };
+        let (most, total) = (
+            bins.iter().map(|it| it.rows).max()?.max(1),
+            bins.iter().map(|it| it.rows).sum::<u32>(),
+        );
+        let width = |bin: &v1::HistogramBin| bin.to() - bin.from();
+        let is_rest = |bin: &v1::HistogramBin| {
+            bin.from.is_none() && bin.value.is_none()
+                || width(bin) > 1.5 * width(&bins[bins.len() / 2])
+        };
+        let step = HISTOGRAM_WIDTH as f64 / bins.len() as f64;
+        let bars =
+            bins.iter().enumerate().filter(|(_, bin)| bin.rows > 0).map(|(index, bin)| Bar {
+                x: (step * index as f64) as usize,
+                width: step as usize - 1,
+                height: (bin.rows * HISTOGRAM_HEIGHT).div_ceil(most),
+                title: format!("{}: {}", describe(bin), bin.rows.counted("row")),
+                is_rest: is_rest(bin),
+            });
+        let captions = match &first.value {
+            Some(value) => {
+                [value.shortened(16), (f64::from(first.rows) / f64::from(total)).as_percent()]
+            }
+            None => [
+                if is_rest(first) {
+                    format!("< {}", format_bound(first.to()))
+                } else {
+                    format_bound(first.from())
+                },
+                if is_rest(last) {
+                    format!("≥ {}", format_bound(last.from()))
+                } else {
+                    format_bound(last.to())
+                },
+            ],
+        };
+        Some(Self { bars: bars.collect(), captions })
+    }
+}
+
+impl SampleRow {
+    fn new(
+        json: &str,
+        view: &v1::RegistryObject,
+        keys: &[KeyDefinition],
+        features: &[FeatureDefinition],
+    ) -> Option<Self> {
+        let row: BTreeMap<&str, &RawValue> = serde_json::from_str(json).ok()?;
+        let names = keys.iter().map(|it| &it.name).chain(features.iter().map(|it| &it.name));
+        let values =
+            names.map(|name| Some(format_value(row.get(name.as_str())?.get(), SAMPLE_CHARACTERS)));
+        let to_parameter = |key: &KeyDefinition| {
+            let json = row.get(key.name.as_str())?.get();
+            Some((
+                format!("key.{}", key.name),
+                serde_json::from_str(json).unwrap_or_else(|_| json.to_owned()),
+            ))
+        };
+        let parameters: Vec<(String, String)> =
+            keys.iter().map(to_parameter).collect::<Option<_>>()?;
+        let parameters = parameters.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        let url = to_url(
+            "/console/lookup",
+            [("project", &*view.project), ("view", &view.name)].into_iter().chain(parameters),
+        );
+        Some(Self { url, values: values.collect::<Option<_>>()? })
+    }
+}
