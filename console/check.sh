@@ -3,7 +3,7 @@
 # Chromium. ATOLL_BINARY names the server, and ATOLL_BROWSER the browser; default: atoll and chromium on the PATH.
 #
 #   check.sh [lint | test [ARGUMENT...]]     default: both. `test --full` adds the long tests, which need Go and Kafka.
-#                                            `test --screenshots FOLDER` saves each page in both themes and widths.
+#                                            `test --screenshots=FOLDER` saves each page in both themes and widths.
 set -euo pipefail
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 

@@ -1,4 +1,4 @@
-// What scripts add to pages that work without them: copy buttons, and control over live updates.
+// What scripts add to pages that work without them: copy buttons, help with forms, and control over live updates.
 "use strict";
 
 const connection = document.getElementById("connection");
@@ -37,6 +37,20 @@ document.addEventListener("htmx:after:request", ({ detail: { ctx } }) => {
   connection.textContent = "";
   document.body.classList.remove("outdated");
 });
+
+// The second click of a double click would send a change again, and show its refusal.
+document.addEventListener("click", (event) => {
+  if (event.detail > 1 && event.target.closest("form[method=post] button")) event.preventDefault();
+});
+
+// The editor has no line numbers, so it selects the line of an error.
+const editor = document.getElementById("text");
+const errorLine = document.querySelector("[role=alert]")?.textContent.match(/console\.yaml:(\d+)/)?.[1];
+if (editor && errorLine) {
+  const lengthOf = (lines) => editor.value.split("\n", lines).join("\n").length;
+  editor.setSelectionRange(lengthOf(errorLine - 1), lengthOf(errorLine));
+  editor.focus({ preventScroll: true });
+}
 
 for (const button of document.querySelectorAll("button.copy")) {
   button.hidden = false;

@@ -142,7 +142,7 @@ def test_editor_finds_no_change_in_what_it_opens_and_its_examples_are_valid(
 @pytest.mark.long
 def test_region_that_is_cut_off_falls_behind_and_catches_up(tmp_path: Path, open_console: OpenConsole):
     with start_demo(tmp_path, "--regions", "3", "--nodes", "1", "--cut", "eu:20s") as demo:
-        page = open_console(demo)
+        page = open_console(demo, "?notices=all")
         attention, regions = page.locator("#attention"), page.locator("#regions")
         expect(attention).to_contain_text(re.compile(r"region eu is 1\d\ss behind us"))
         expect(attention).to_contain_text("region ap does not answer eu")

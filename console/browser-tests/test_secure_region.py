@@ -171,7 +171,7 @@ def test_texts_of_users_are_never_markup(region: Region, open_console: OpenConso
     page.get_by_label("Sample rows").get_by_role("link").click()
     expect(page.get_by_label("user_id")).to_have_value(MARKUP)
     check(1)
-    page.get_by_role("link", name="Explain marks_activity:note").click()
+    page.get_by_role("link", name="Explain marks_activity@1:note").click()
     check(2)
     show_plan(
         page,
@@ -217,6 +217,7 @@ def test_lookup_shows_why_a_value_is_missing(region: Region, open_console: OpenC
     look_up("a", r"7\s+OUTSIDE_MAX_AGE\s+default", "OUTSIDE_MAX_AGE")
     page.goto("projects/status/services/status_model")
     expect(page.locator(".figures")).to_contain_text(re.compile(r"Lookups\s*4 .*Defaults\s*37.5\s%", re.S))
+    expect(page.locator("[data-label=Missing]")).to_contain_text(re.compile(r"87.5\s%"))
 
 
 def test_second_user_approves_a_proposal_and_a_rollback_undoes_it(region: Region, open_console: OpenConsole):
@@ -290,6 +291,42 @@ def test_refused_change_keeps_the_text_and_changes_nothing(region: Region, open_
     assert page.request.post(page.url, form={}).status == 412
 
 
+def test_reviewer_sees_all_files_and_what_a_stale_proposal_would_undo(
+    region: Region, open_console: OpenConsole
+):
+    region.apply(define("stale"))
+    text = "---\n" + define("stale", owner="ranking").replace("project: stale", "#" * 100_000)
+    (region.folder / "change.yaml").write_text(text)
+    proposal = region.run_json("proposal", "create", "change.yaml", "--project", "stale")[0]["id"]
+    page = open_console(region, f"proposals/{proposal}", region.create_token("bob", "registrar", "stale"))
+    expect(page.get_by_role("button", name="Approve")).to_have_count(0)
+    page.get_by_role("link", name="Show the files").click()
+    expect(page.locator("#files")).to_contain_text("stale_model")
+    expect(page.get_by_role("button", name="Approve")).to_be_visible()
+
+    region.apply(define("stale", ttl="4h"))
+    page.reload()
+    page.get_by_role("link", name="Open in the editor").click()
+    click(page, "Show the plan")
+    expect(page.locator("#plan .warn")).to_contain_text(re.compile("undo newer ones.*ttl 4h → 30d$"))
+
+
+def test_editor_survives_an_ended_login_and_a_double_click(region: Region, open_console: OpenConsole):
+    region.apply(define("typed"))
+    page = open_console(region, "edit", region.admin_token)
+    page.get_by_label("Definitions").fill(define("typed", ttl="1h").replace("name: note", "name: remark"))
+    cookies = page.context.cookies()
+    page.context.clear_cookies()
+    click(page, "Show the plan")
+    expect(page.get_by_role("alert")).to_contain_text("Your login has ended")
+    page.context.add_cookies(cookies)
+    page.reload()
+    expect(page.locator("#plan")).to_contain_text("leaves out feature typed_activity@1:note")
+    page.get_by_role("button", name="Apply").dblclick()
+    expect(page.locator("main")).to_contain_text("The changes are applied")
+    assert read_ttl(region, "typed") == "1h"
+
+
 def test_commands_of_the_guide_work(region: Region):
     region.apply(define("shop"))
     (region.folder / "change.yaml").write_text(define("shop", ttl="60d"))
@@ -318,13 +355,16 @@ views:
   - { name: items, entity: item, features: [{ name: b, type: int64 }] }
 services: [{ name: model, features: ["users:*", "items:*"], request: [{ name: price, type: float32 }] }]""")
     page = open_console(
-        region, "projects/code/services/model", region.admin_token, permissions=["clipboard-read"]
+        region,
+        "projects/code/services/model",
+        region.admin_token,
+        permissions=["clipboard-read", "clipboard-write"],
     )
     if language != "Python":
         page.get_by_text(language, exact=True).click()
+    page.evaluate("navigator.clipboard.writeText('')")
     click(page, f"Copy {language}")
-    expect(page.get_by_text("Copied")).to_be_visible()
-    code = page.evaluate("navigator.clipboard.readText()")
+    code = wait_for("the copy", lambda: page.evaluate("navigator.clipboard.readText()"))
     command = {"Python": [sys.executable, "-c", code], "curl": ["bash", "-c", code]}.get(language)
     if command is None:
         (tmp_path / "main.go").write_text(
@@ -399,7 +439,7 @@ def check_operations(region: Region, page: Page) -> None:
     wait_for("three healthy nodes", region.is_healthy)
 
     page.goto("operations")
-    region.run("node", "drain", "eu-2", "--yes")
+    region.run("node", "drain", "eu-2")
     expect(page.locator("#drains")).to_contain_text(re.compile("eu-2 is (drained|draining: 0 replicas left)"))
 
 

@@ -11,7 +11,7 @@ use crate::{
 use askama::Template;
 use axum::{
     extract::{Request, State},
-    http::{HeaderMap, HeaderValue, StatusCode, header, request::Parts},
+    http::{HeaderMap, HeaderValue, Method, StatusCode, header, request::Parts},
     response::{AppendHeaders, Html, IntoResponse as _, Redirect, Response},
 };
 use gateway::{access::Permission, error::ApiError, http::check_origin, local_client::LocalClient};
@@ -27,7 +27,8 @@ const MAX_FORM_BYTES: usize = 8 << 10;
 #[template(path = "login.html")]
 struct LoginPage<'a> {
     assets: String,
-    next: &'a str,
+    /// Where the form leads. Without it, the page says how to send another form again.
+    next: Option<&'a str>,
     error: Option<ApiError>,
 }
 
@@ -44,6 +45,11 @@ pub fn ask_to_log_in(request: &Parts) -> Response {
     if request.headers.contains_key("hx-request") {
         return (StatusCode::UNAUTHORIZED, [("hx-refresh", "true")]).into_response();
     }
+    // After a redirect, the browser would no longer have what the user has typed.
+    if request.method == Method::POST {
+        let page = LoginPage { assets: assets::folder(), next: None, error: None };
+        return (StatusCode::UNAUTHORIZED, Html(page::render(&page))).into_response();
+    }
     let next = request.uri.path_and_query().map_or("", |it| it.as_str());
     Redirect::to(&to_url("/console/login", [("next", next)])).into_response()
 }
@@ -56,8 +62,15 @@ pub async fn show(State(console): State<Arc<Console>>, request: Request) -> Resp
     };
     let mut response = render(next, find_token(headers).map(|_| failure));
     // A link on another site arrives without the cookie. The reload is a request of this site, and has it.
-    if headers.get("sec-fetch-site").is_some_and(|site| site == "cross-site") {
-        response.headers_mut().insert(header::REFRESH, HeaderValue::from_static("0"));
+    // Without TLS, browsers do not say where a request comes from.
+    if headers.get("sec-fetch-site").is_none_or(|site| site == "cross-site")
+        && parameters.get("reloaded").is_empty()
+    {
+        let refresh =
+            format!("0; url={}", to_url("/console/login", [("next", next), ("reloaded", "1")]));
+        response
+            .headers_mut()
+            .insert(header::REFRESH, HeaderValue::try_from(refresh).expect("it is encoded"));
     }
     response
 }
@@ -119,5 +132,6 @@ fn check_target(next: &str) -> &str {
 }
 
 fn render(next: &str, error: Option<ApiError>) -> Response {
-    Html(page::render(&LoginPage { assets: assets::folder(), next, error })).into_response()
+    Html(page::render(&LoginPage { assets: assets::folder(), next: Some(next), error }))
+        .into_response()
 }

@@ -232,13 +232,10 @@ impl GatewayCatalog {
     /// Finds a project by name.
     pub fn project(&self, name: &str) -> Result<&GatewayProject, ApiError> {
         self.projects.get(name).ok_or_else(|| {
-            let hint = match self.is_secure {
-                true => "`atoll registry list` shows those of this token".into(),
-                false => suggestion::suggest_names(
-                    name,
-                    self.projects.keys().map(Name::as_str),
-                    "projects",
-                ),
+            let hint = if self.is_secure {
+                "`atoll registry list` shows those of this token".into()
+            } else {
+                suggestion::suggest_names(name, self.projects.keys().map(Name::as_str), "projects")
             };
             let message = format!("there is no project {name:?}; {hint}");
             ApiError::for_field(ErrorReason::UnknownProject, "project", message)

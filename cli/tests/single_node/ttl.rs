@@ -57,8 +57,9 @@ fn expired_rows_are_outside_max_age_and_become_present_with_a_longer_ttl() {
         assert_eq!(read_cells(node, 3), [expired.clone(), present(json!("new"))]);
     };
     check_with_short_ttl(&node);
-    let request = json!({ "project": "lab", "view": "state", "keys": { "id": "3" } });
-    let cells = &node.post_ok("/v1/admin/Explain", &request)["replicas"][0]["cells"];
+    let explanation =
+        node.run_json(&["explain", "--project", "lab", "--view", "state", "id=3"]).unwrap();
+    let cells = &explanation[0]["replicas"][0]["cells"];
     assert_eq!([&cells[0]["status"], &cells[1]["status"]], ["OUTSIDE_MAX_AGE", "PRESENT"]);
     node.kill_and_restart();
     check_with_short_ttl(&node);

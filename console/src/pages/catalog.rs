@@ -48,6 +48,15 @@ pub async fn search(request: Arc<PageRequest>) -> PageResult {
         limit: PAGE_ROWS,
     };
     let found = request.client.call(search.clone()).await?;
+    let url_of_kind = |kind| {
+        to_url(
+            "/console/catalog",
+            [("q", &*search.query), ("project", &search.project), ("kind", kind)],
+        )
+    };
+    if found.hits.is_empty() && search.offset > 0 {
+        return Ok(Page::Redirect(url_of_kind(&search.object)));
+    }
     let kinds = [
         ("", "All"),
         ("view", "Views"),
@@ -59,10 +68,7 @@ pub async fn search(request: Arc<PageRequest>) -> PageResult {
     let tabs = kinds.map(|(kind, label)| KindTab {
         label,
         hits: found.counts.iter().find(|count| count.object == kind).map(|count| count.hits),
-        url: to_url(
-            "/console/catalog",
-            [("q", &*search.query), ("project", &search.project), ("kind", kind)],
-        ),
+        url: url_of_kind(kind),
         is_current: kind == search.object,
     });
     let page = CatalogPage {

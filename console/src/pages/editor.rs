@@ -7,10 +7,10 @@ use crate::{
 };
 use askama::Template;
 use gateway::{access::Permission, error::ApiError};
-use proto::reason::ErrorReason;
+use proto::{name::Name, reason::ErrorReason};
 use registry::DefinitionFile;
 use serde::Deserialize;
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, fmt::Display, sync::Arc};
 use wire::v1;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -25,6 +25,7 @@ struct EditorPage<'a> {
     /// Where the files of the project are, if it is managed by them.
     files: Option<String>,
     plan: Option<v1::PlanResponse>,
+    unproposed: Vec<String>,
     /// Identifies the text that `plan` is about.
     digest: String,
     can_apply: bool,
@@ -43,16 +44,8 @@ pub async fn open(request: Arc<PageRequest>) -> PageResult {
     let text = if let Some(id) = request.number("proposal")? {
         let proposal =
             request.client.call(v1::GetProposalRequest { id, ..Default::default() }).await?;
-        project = proposal.project;
-        let texts = proposal.files.iter().filter(|it| !registry::source::is_schema_file(&it.name));
-        let with_project = |text: &str| {
-            if registry::parse_yaml(FILE_NAME, text).is_ok() {
-                text.to_owned()
-            } else {
-                format!("project: {project}\n{text}")
-            }
-        };
-        Vec::from_iter(texts.map(|file| with_project(&file.text))).join("\n---\n")
+        project.clone_from(&proposal.project);
+        join_files(&proposal)?
     } else if request.get("name").is_empty() {
         if project.is_empty() {
             let mut projects = request.list_projects().await?;
@@ -60,6 +53,9 @@ pub async fn open(request: Arc<PageRequest>) -> PageResult {
             project = projects.into_iter().next().unwrap_or_else(|| "my_project".into());
         }
         write_example(&request, &project, kind).await
+    } else if !["entity", "view", "service", "source"].contains(&kind) {
+        let message = "kind in this address must be entity, view, service or source";
+        return Err(ApiError::for_field(ErrorReason::InvalidRequest, "kind", message));
     } else {
         let get = v1::GetRequest {
             project: project.clone(),
@@ -110,6 +106,7 @@ pub async fn submit(request: Arc<PageRequest>) -> PageResult {
             };
             (page.can_apply, page.can_propose) =
                 (is_offered(Permission::Define), is_offered(Permission::Propose));
+            page.unproposed = find_unproposed(&request, &plan).await.unwrap_or_default();
             page.plan = Some(plan);
         }
         Err(error) => page.error = Some(error),
@@ -125,12 +122,49 @@ pub fn to_yaml(object: &v1::RegistryObject) -> Result<String, ApiError> {
         format!("{}s", object.object)
     };
     let json = format!(r#"{{"project": "{}", "{list}": [{}]}}"#, object.project, object.definition);
-    let failed = |error: &dyn std::fmt::Display| {
-        ApiError::internal(format!("{} cannot be shown as YAML: {error}", object.name))
-    };
     // The parsed file has its fields in the order in which people write them.
-    let file: DefinitionFile = serde_json::from_str(&json).map_err(|error| failed(&error))?;
-    serde_saphyr::to_string(&file).map_err(|error| failed(&error))
+    let file: DefinitionFile = serde_json::from_str(&json).map_err(to_yaml_error)?;
+    serde_saphyr::to_string(&file).map_err(to_yaml_error)
+}
+
+/// The editor has one text, and removes nothing.
+pub fn can_edit(proposal: &v1::Proposal) -> bool {
+    !proposal.prune && !proposal.files.iter().any(|it| registry::source::is_schema_file(&it.name))
+}
+
+/// The files of a proposal as one text. They keep their comments unless they leave out their project.
+fn join_files(proposal: &v1::Proposal) -> Result<String, ApiError> {
+    if !can_edit(proposal) {
+        let message = "this proposal removes objects or has schema files; make a new one with `atoll proposal create`";
+        return Err(ApiError::new(ErrorReason::InvalidRequest, message));
+    }
+    let (project, mut documents) = (Name::new(&proposal.project).ok(), Vec::new());
+    for v1::DefinitionFile { name, text } in &proposal.files {
+        if registry::parse_yaml(name, text).is_ok() {
+            documents.push(text.trim_start_matches("---\n").to_owned());
+            continue;
+        }
+        for file in registry::parse_yaml_for(name, text, project.as_ref()).map_err(to_yaml_error)? {
+            documents.push(serde_saphyr::to_string(&file).map_err(to_yaml_error)?);
+        }
+    }
+    Ok(documents.join("\n---\n"))
+}
+
+fn to_yaml_error(error: impl Display) -> ApiError {
+    ApiError::internal(format!("the definition cannot be shown as YAML: {error}"))
+}
+
+/// The changes of a plan that the proposal did not have, if the text began as one. Unless the user has made them,
+/// they undo what others have changed since.
+async fn find_unproposed(request: &PageRequest, plan: &v1::PlanResponse) -> Option<Vec<String>> {
+    let get =
+        v1::GetProposalRequest { id: request.number("proposal").ok()??, ..Default::default() };
+    let proposed = request.client.call(get).await.ok()?.plan?.changes;
+    let proposed = BTreeSet::from_iter(proposed.iter().map(|it| (&it.object, &it.field, &it.from)));
+    let others =
+        plan.changes.iter().filter(|it| !proposed.contains(&(&it.object, &it.field, &it.from)));
+    Some(others.map(|it| it.summary.clone()).collect())
 }
 
 impl<'a> EditorPage<'a> {
@@ -142,6 +176,7 @@ impl<'a> EditorPage<'a> {
             digest,
             files: None,
             plan: None,
+            unproposed: Vec::new(),
             can_apply: false,
             can_propose: false,
             error: None,

@@ -17,7 +17,9 @@ use wire::v1;
 const SPANS: [(&str, u32); 3] = [("10m", 600), ("1h", 3_600), ("6h", 21_600)];
 /// A region that is further behind another one needs attention. A healthy one is behind by about a second.
 const LATE_MICROS: u64 = 5_000_000;
-const MAX_NOTICES: usize = 12;
+/// More of them would push the regions off the screen, so the others are shown on request.
+const FIRST_NOTICES: usize = 4;
+const MAX_NOTICES: usize = 200;
 
 #[derive(Template)]
 #[template(path = "overview.html")]
@@ -74,10 +76,11 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
         });
     }
     let last = traffic.steps.last().copied().unwrap_or_default();
+    let shown = if request.get("notices") == "all" { MAX_NOTICES } else { FIRST_NOTICES };
     let page = OverviewPage {
         status: &status,
-        notices: &notices[..notices.len().min(MAX_NOTICES)],
-        hidden_notices: notices.len().saturating_sub(MAX_NOTICES),
+        notices: &notices[..notices.len().min(shown)],
+        hidden_notices: notices.len().saturating_sub(shown),
         regions: &regions,
         diagram: RegionDiagram::new(&regions),
         traffic: &traffic,

@@ -11,6 +11,9 @@ use proto::reason::ErrorReason;
 use std::sync::Arc;
 use wire::v1;
 
+/// Files beyond this size are shown only on request.
+const SHOWN_FILE_BYTES: usize = 60_000;
+
 #[derive(Template)]
 #[template(path = "proposals.html")]
 struct ProposalsPage<'a> {
@@ -25,6 +28,7 @@ struct ProposalPage<'a> {
     proposal: &'a v1::Proposal,
     plan: &'a v1::PlanResponse,
     pager: Pager,
+    shows_files: bool,
     comment: &'a str,
     error: Option<ApiError>,
     now: Now,
@@ -84,10 +88,14 @@ async fn render(request: &PageRequest, error: Option<ApiError>) -> PageResult {
         request.client.call(v1::GetProposalRequest { id, ..Default::default() }).await?;
     let plan = proposal.plan.take().unwrap_or_default();
     let pager = Pager::new(request, plan.changes.len())?;
+    // Each file also has its markup.
+    let file_bytes: usize =
+        proposal.files.iter().map(|it| it.name.len() + it.text.len() + 300).sum();
     let page = ProposalPage {
         proposal: &proposal,
         plan: &plan,
         pager,
+        shows_files: file_bytes <= SHOWN_FILE_BYTES || request.get("files") == "all",
         comment: request.get("comment"),
         error,
         now: request.now(),

@@ -16,7 +16,7 @@ use registry::definition::ServiceDefinition;
 use std::sync::Arc;
 use wire::v1;
 
-/// A service can read hundreds of views. Those with most defaults are listed.
+/// A service can read hundreds of views. Those with most missing values are listed.
 const LISTED_VIEWS: usize = 20;
 
 #[derive(Template)]
@@ -40,6 +40,7 @@ struct ServicePage<'a> {
 struct ViewRow<'a> {
     view: &'a v1::TrainingView,
     values: u64,
+    missing_share: Option<f64>,
     default_share: Option<f64>,
 }
 
@@ -75,18 +76,19 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
             .client
             .call(v1::ServiceStatsRequest { project: project.into(), service: name.into() }),
     )?;
-    let share = |defaults: u64, values: u64| (values > 0).then(|| defaults as f64 / values as f64);
+    let share = |part: u64, values: u64| (values > 0).then(|| part as f64 / values as f64);
     let mut views = Vec::from_iter(described.views.iter().map(|view| {
         let name = if view.role.is_empty() { &view.name } else { &view.role };
         let served = stats.views.iter().find(|it| it.name == *name).cloned().unwrap_or_default();
         ViewRow {
             view,
             values: served.values,
+            missing_share: share(served.missing, served.values),
             default_share: share(served.defaults, served.values),
         }
     }));
     views.sort_by(|one, other| {
-        other.default_share.unwrap_or(0.0).total_cmp(&one.default_share.unwrap_or(0.0))
+        other.missing_share.unwrap_or(0.0).total_cmp(&one.missing_share.unwrap_or(0.0))
     });
     views.truncate(LISTED_VIEWS);
     let pager = Pager::new(&request, described.columns.len() + described.request.len())?;

@@ -32,6 +32,7 @@ const HISTOGRAM_HEIGHT: u32 = 28;
 struct ViewPage<'a> {
     object: &'a v1::RegistryObject,
     view: &'a ViewDefinition,
+    has_ttl: bool,
     regions: String,
     keys: &'a [KeyDefinition],
     source: Option<SourceDefinition>,
@@ -53,8 +54,9 @@ struct FeatureRow<'a> {
 
 struct Histogram {
     bars: Vec<Bar>,
-    /// Below its left and its right end.
-    captions: [String; 2],
+    /// The two ends of the ranges, or the most frequent value.
+    captions: Vec<String>,
+    non_finite_share: Option<f64>,
 }
 
 struct Bar {
@@ -117,6 +119,7 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
     let page = ViewPage {
         object: &object,
         view: &view,
+        has_ttl: view.ttl.is_some_and(|ttl| ttl.span().is_some()),
         regions: match &view.regions {
             Some(ViewResidency::Only(names)) => {
                 Vec::from_iter(names.iter().map(ToString::to_string)).join(", ")
@@ -140,14 +143,9 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
 impl Histogram {
     fn new(feature: &FeatureDefinition, stats: &v1::FeatureStats) -> Option<Self> {
         let bins = &stats.histogram;
-        let (first, last) = (bins.first()?, bins.last()?);
-        let format_bound = |bound: f64| match feature.ty {
-            FeatureType::Scalar(ScalarType::Timestamp) => {
-                ((bound * 1e6) as i64).in_utc().chars().take(10).collect()
-            }
-            FeatureType::List(_) => bound.counted("item"),
-            FeatureType::Scalar(_) | FeatureType::Vector(..) => bound.grouped(),
-        };
+        let first = bins.first()?;
+        let ranges = &bins[..bins.partition_point(|it| it.from.is_some())];
+        let format_bound = choose_format(feature.ty, ranges);
         let describe = |bin: &v1::HistogramBin| match (bin.from, bin.to, &bin.value) {
             (Some(from), Some(to), _) if from == to => format_bound(from),
             (Some(from), Some(to), _) => format!("{} to {}", format_bound(from), format_bound(to)),
@@ -159,9 +157,9 @@ impl Histogram {
             bins.iter().map(|it| it.rows).sum::<u32>(),
         );
         let width = |bin: &v1::HistogramBin| bin.to() - bin.from();
-        let is_rest = |bin: &v1::HistogramBin| {
-            bin.from.is_none() && bin.value.is_none()
-                || width(bin) > 1.5 * width(&bins[bins.len() / 2])
+        let is_rest = |bin: &v1::HistogramBin| match ranges.get(ranges.len() / 2) {
+            Some(middle) => bin.from.is_none() || width(bin) > 1.5 * width(middle),
+            None => bin.value.is_none(),
         };
         let step = HISTOGRAM_WIDTH as f64 / bins.len() as f64;
         let bars =
@@ -172,11 +170,14 @@ impl Histogram {
                 title: format!("{}: {}", describe(bin), bin.rows.counted("row")),
                 is_rest: is_rest(bin),
             });
-        let captions = match &first.value {
-            Some(value) => {
-                [value.shortened(16), (f64::from(first.rows) / f64::from(total)).as_percent()]
-            }
-            None => [
+        let share = |rows: u32| f64::from(rows) / f64::from(total);
+        let captions = match ranges.last() {
+            None => vec![format!(
+                "\"{}\" is {}",
+                first.value().shortened(14),
+                share(first.rows).as_percent()
+            )],
+            Some(last) => vec![
                 if is_rest(first) {
                     format!("< {}", format_bound(first.to()))
                 } else {
@@ -189,8 +190,30 @@ impl Histogram {
                 },
             ],
         };
-        Some(Self { bars: bars.collect(), captions })
+        let non_finite = bins[ranges.len()..].iter().map(|it| it.rows).sum();
+        let non_finite_share = (!ranges.is_empty() && non_finite > 0).then(|| share(non_finite));
+        Some(Self { bars: bars.collect(), captions, non_finite_share })
     }
+}
+
+/// The shortest format in which the bounds of the ranges differ.
+fn choose_format(ty: FeatureType, ranges: &[v1::HistogramBin]) -> impl Fn(f64) -> String {
+    let format = move |bound: f64, precision: usize| match (ty, precision) {
+        (FeatureType::Scalar(ScalarType::Timestamp), _) => {
+            let characters = [10, 16, 19].get(precision).unwrap_or(&26);
+            ((bound * 1e6) as i64).in_utc().chars().take(*characters).collect()
+        }
+        (FeatureType::List(_), _) => bound.counted("item"),
+        (_, 0) => bound.grouped(),
+        _ => format!("{bound:.precision$}"),
+    };
+    let are_distinct = |precision: &usize| {
+        ranges.iter().all(|it| {
+            it.from == it.to || format(it.from(), *precision) != format(it.to(), *precision)
+        })
+    };
+    let precision = (0..12).find(are_distinct).unwrap_or(0);
+    move |bound| format(bound, precision)
 }
 
 impl SampleRow {
@@ -219,5 +242,22 @@ impl SampleRow {
             [("project", &*view.project), ("view", &view.name)].into_iter().chain(parameters),
         );
         Some(Self { url, values: values.collect::<Option<_>>()? })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bounds_of_narrow_ranges_differ() {
+        let format = |ty, from: f64, to: f64| {
+            let range = [v1::HistogramBin { from: Some(from), to: Some(to), ..Default::default() }];
+            choose_format(FeatureType::Scalar(ty), &range)(to)
+        };
+        assert_eq!(format(ScalarType::Float64, 0.0, 1234.56), "1,235");
+        assert_eq!(format(ScalarType::Float64, 52.5, 52.5013), "52.501");
+        assert_eq!(format(ScalarType::Timestamp, 0.0, 86_400.0), "1970-01-02");
+        assert_eq!(format(ScalarType::Timestamp, 0.0, 600.0), "1970-01-01 00:10");
     }
 }

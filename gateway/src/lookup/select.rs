@@ -68,6 +68,7 @@ type ServiceCounts = BTreeMap<String, Arc<ServedCounts>>;
 struct ServedCounts {
     lookups: HourlyCount,
     values: HourlyCount,
+    missing: HourlyCount,
     defaults: HourlyCount,
 }
 
@@ -76,6 +77,7 @@ struct ServedCounts {
 pub struct ServedValues {
     pub lookups: u64,
     pub values: u64,
+    pub missing: u64,
     pub defaults: u64,
 }
 
@@ -94,6 +96,7 @@ impl LookupCounts {
         let sum = |counts: &ServedCounts| ServedValues {
             lookups: counts.lookups.sum(now_millis),
             values: counts.values.sum(now_millis),
+            missing: counts.missing.sum(now_millis),
             defaults: counts.defaults.sum(now_millis),
         };
         let services = self.services.lock();
@@ -260,8 +263,9 @@ impl FeatureSelection {
         for (index, counts) in self.served_counts.iter().enumerate() {
             counts.lookups.add(1, now_millis);
             counts.values.add(values.values_by_view[index], now_millis);
-            if let defaults @ 1.. = values.defaults_by_view[index] {
-                counts.defaults.add(defaults, now_millis);
+            if let missing @ 1.. = values.missing_by_view[index] {
+                counts.missing.add(missing, now_millis);
+                counts.defaults.add(values.defaults_by_view[index], now_millis);
             }
         }
     }

@@ -135,11 +135,13 @@ impl AdminHandler {
             let total = views.entry(view).or_default();
             total.lookups += served.lookups;
             total.values += served.values;
+            total.missing += served.missing;
             total.defaults += served.defaults;
         }
         let describe = |(name, it): (String, ServedValues)| v1::ServedView {
             name,
             values: it.values,
+            missing: it.missing,
             defaults: it.defaults,
         };
         Ok(v1::ServiceStatsResponse {

@@ -73,10 +73,17 @@ impl InputSource for &Literal {
     }
 }
 
+impl Literal {
+    /// The complete value. `Display` shows only its beginning.
+    pub fn to_json(&self) -> String {
+        serde_json::to_string(self).expect("a literal is plain data")
+    }
+}
+
 impl fmt::Display for Literal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const SHOWN_CHARS: usize = 60;
-        let text = serde_json::to_string(self).map_err(|_| fmt::Error)?;
+        let text = self.to_json();
         match text.char_indices().nth(SHOWN_CHARS) {
             Some((end, _)) => write!(f, "{}…", &text[..end]),
             None => f.write_str(&text),

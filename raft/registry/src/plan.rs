@@ -122,7 +122,10 @@ impl fmt::Display for RegistryChange {
             if self.object.starts_with("service ") { shorten_list(text) } else { text.clone() }
         };
         match (self.from.as_ref().map(shorten), self.to.as_ref().map(shorten)) {
-            (Some(from), Some(to)) => write!(f, " {from} → {to}")?,
+            (Some(from), Some(to)) => {
+                let [from, to] = shorten_around_difference(&from, &to, 300);
+                write!(f, " {from} → {to}")?;
+            }
             (None, Some(to)) => write!(f, " ({to})")?,
             (Some(from), None) => write!(f, " (was {from})")?,
             (None, None) => {}
@@ -134,6 +137,20 @@ impl fmt::Display for RegistryChange {
             (true, false) => Ok(()),
         }
     }
+}
+
+/// Shortens two texts to the same range of `characters`, which has their first difference.
+pub fn shorten_around_difference(from: &str, to: &str, characters: usize) -> [String; 2] {
+    let texts = [from, to];
+    let equal = from.chars().zip(to.chars()).take_while(|(one, other)| one == other).count();
+    let is_long = texts.iter().any(|text| text.chars().nth(characters).is_some());
+    let start = if is_long { equal.saturating_sub(characters / 4) } else { 0 };
+    texts.map(|text| {
+        let mut rest = text.chars().skip(start);
+        let shown = String::from_iter(rest.by_ref().take(characters));
+        let mark = |is_cut: bool| if is_cut { "…" } else { "" };
+        format!("{}{shown}{}", mark(start > 0), mark(rest.next().is_some()))
+    })
 }
 
 /// Shortens a long list with commas to its first items and the number of the others.

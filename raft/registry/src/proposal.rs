@@ -28,7 +28,7 @@ const MAX_OPEN_PER_PROJECT: usize = 20;
 const MAX_CLOSED: usize = 100;
 const MAX_CLOSED_BYTES: u64 = 4 << 20;
 /// The limit of a reason, a comment, and the location of a project's files.
-const MAX_TEXT_BYTES: usize = 1_000;
+const MAX_TEXT_CHARACTERS: usize = 1_000;
 
 /// A proposed change of one project.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -274,9 +274,11 @@ pub fn unknown_proposal_error(id: Revision) -> RequestError {
 }
 
 fn check_length(field: &str, text: &str) -> Result<(), RequestError> {
-    if text.len() <= MAX_TEXT_BYTES {
+    let characters = text.chars().count();
+    if characters <= MAX_TEXT_CHARACTERS {
         return Ok(());
     }
-    let message = format!("{field} has {} bytes; shorten it to {MAX_TEXT_BYTES}", text.len());
+    let message =
+        format!("{field} has {characters} characters; shorten it to {MAX_TEXT_CHARACTERS}");
     Err(RequestError::for_field(ErrorReason::TooLarge, field, message))
 }

@@ -724,14 +724,16 @@ class ServiceStatsResponse(_message.Message):
     def __init__(self, lookups: _Optional[int] = ..., views: _Optional[_Iterable[_Union[ServedView, _Mapping]]] = ...) -> None: ...
 
 class ServedView(_message.Message):
-    __slots__ = ("name", "values", "defaults")
+    __slots__ = ("name", "values", "defaults", "missing")
     NAME_FIELD_NUMBER: _ClassVar[int]
     VALUES_FIELD_NUMBER: _ClassVar[int]
     DEFAULTS_FIELD_NUMBER: _ClassVar[int]
+    MISSING_FIELD_NUMBER: _ClassVar[int]
     name: str
     values: int
     defaults: int
-    def __init__(self, name: _Optional[str] = ..., values: _Optional[int] = ..., defaults: _Optional[int] = ...) -> None: ...
+    missing: int
+    def __init__(self, name: _Optional[str] = ..., values: _Optional[int] = ..., defaults: _Optional[int] = ..., missing: _Optional[int] = ...) -> None: ...
 
 class ListReplacementsRequest(_message.Message):
     __slots__ = ("project",)

@@ -162,6 +162,8 @@ pub struct ValueCounts {
     /// The number of defaults in each view of the selection.
     pub defaults_by_view: Vec<u64>,
     pub values_by_view: SmallVec<[u64; 8]>,
+    /// The values with another status than `PRESENT`.
+    pub missing_by_view: SmallVec<[u64; 8]>,
 }
 
 impl ValueCounts {
@@ -178,6 +180,7 @@ impl ValueCounts {
             total: StatusCounts::default(),
             defaults_by_view: vec![0; view_count],
             values_by_view: smallvec![0; view_count],
+            missing_by_view: smallvec![0; view_count],
         };
         for (view, row_count, statuses) in columns {
             counts.values_by_view[view] += row_count;
@@ -186,6 +189,8 @@ impl ValueCounts {
                 Some(index) => {
                     counts.total.add(&array_counts[index]);
                     counts.defaults_by_view[view] += array_counts[index].defaulted;
+                    counts.missing_by_view[view] +=
+                        array_counts[index].by_status[1..].iter().sum::<u64>();
                 }
             }
         }

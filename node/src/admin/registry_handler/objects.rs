@@ -161,7 +161,10 @@ fn summarize(registry: &Registry, object: RegistryItem<'_>) -> String {
         RegistryItem::View(view) => {
             let entity =
                 registry.entities[&view.entity].declared_name().map_or("no entity", Name::as_str);
-            let summary = format!("{} features of {entity}", view.features.len());
+            let summary = match view.features.len() {
+                1 => format!("1 feature of {entity}"),
+                count => format!("{count} features of {entity}"),
+            };
             match view.features.iter().filter(|it| it.deprecated).count() {
                 0 => summary,
                 count => format!("{summary}, {count} deprecated"),

@@ -21,7 +21,12 @@ pub fn count_values(ty: FeatureType, values: &[Json]) -> Vec<HistogramBin> {
         FeatureType::Scalar(ScalarType::Timestamp) => count_in_ranges(
             values.filter_map(|it| Some(parse_micros(it.as_str()?).ok()? as f64 / 1e6)),
         ),
-        FeatureType::Scalar(_) => count_in_ranges(values.filter_map(Json::as_f64)),
+        FeatureType::Scalar(_) => {
+            let mut bins = count_in_ranges(values.clone().filter_map(Json::as_f64));
+            // JSON has strings for NaN and the infinities.
+            bins.extend(count_by_value(values.filter(|it| it.is_string())));
+            bins
+        }
         FeatureType::List(_) => {
             count_in_ranges(values.filter_map(|it| Some(it.as_array()?.len() as f64)))
         }
@@ -132,6 +137,16 @@ mod tests {
             );
             assert!(bins.len() <= RANGES + 2, "{bins:?}");
         }
+    }
+
+    #[test]
+    fn nan_has_a_bin_after_the_ranges() {
+        let values = [json!("NaN"), json!(1.5), json!("NaN")];
+        let bins = count_values(FeatureType::Scalar(ScalarType::Float64), &values);
+        assert_eq!(
+            (bins.len(), bins[0].from, bins[1].value(), bins[1].rows),
+            (2, Some(1.5), "NaN", 2)
+        );
     }
 
     #[test]

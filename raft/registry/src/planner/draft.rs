@@ -109,6 +109,9 @@ impl PlanDraft {
     }
 
     /// Adds a change of one setting, if its value changes.
+    ///
+    /// Different values must have different texts: a plan without changes is not applied, and an approval covers
+    /// only what its plan lists.
     pub(super) fn add_setting_change(
         &mut self,
         project: ProjectId,
@@ -179,13 +182,21 @@ impl PlanDraft {
         let fields = [
             ("owner", present.owner.clone(), info.owner.clone()),
             ("description", present.description.clone(), info.description.clone()),
-            ("tags", present.tags.join(", "), info.tags.join(", ")),
+            ("tags", describe_tags(&present.tags), describe_tags(&info.tags)),
         ];
         for (field, from, to) in fields {
             self.add_setting_change(project, object, field, from, to);
         }
         info
     }
+}
+
+/// Quotes a tag that could be taken for several, or for none.
+pub(super) fn describe_tags(tags: &[String]) -> String {
+    let describe = |tag: &String| {
+        if tag.is_empty() || tag.contains([',', '"']) { format!("{tag:?}") } else { tag.clone() }
+    };
+    Vec::from_iter(tags.iter().map(describe)).join(", ")
 }
 
 /// The owner, description and tags in a definition file.

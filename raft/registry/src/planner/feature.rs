@@ -281,8 +281,8 @@ impl PlanDraft {
                 project,
                 label,
                 "default",
-                present.to_string(),
-                default.to_string(),
+                present.to_json(),
+                default.to_json(),
             );
             feature.default = (default != Literal::Null).then_some(default);
         }

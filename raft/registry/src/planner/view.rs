@@ -11,7 +11,7 @@ use super::{
         plan::{DefinitionAction, OmittedObjects},
         state::{ALL_REGIONS, Entity, Registry, View, ViewOptions},
     },
-    draft::PlanDraft,
+    draft::{PlanDraft, describe_tags},
     feature::new_feature,
     source::describe_view_source,
 };
@@ -329,14 +329,19 @@ impl PlanDraft {
     ) {
         let remote_reads =
             |settings: &ViewOptions| format!("{:?}", settings.remote_reads).to_lowercase();
+        let history_note = match (from.history.span(), to.history.span()) {
+            (Some(_), None) => "; this DELETES the view's history",
+            (Some(before), Some(after)) if after < before => "; this DELETES the older history",
+            _ => "",
+        };
         let fields = [
             ("ttl", from.ttl.to_string(), to.ttl.to_string()),
             ("purge_after", from.purge_after.to_string(), to.purge_after.to_string()),
-            ("history", from.history.to_string(), to.history.to_string()),
+            ("history", from.history.to_string(), format!("{}{history_note}", to.history)),
             ("remote_reads", remote_reads(from), remote_reads(to)),
             ("owner", from.owner.clone(), to.owner.clone()),
             ("description", from.description.clone(), to.description.clone()),
-            ("tags", from.tags.join(", "), to.tags.join(", ")),
+            ("tags", describe_tags(&from.tags), describe_tags(&to.tags)),
             ("freshness", from.freshness.to_string(), to.freshness.to_string()),
             (
                 "from",

@@ -218,3 +218,43 @@ views:
     assert_eq!(search("core total"), ["orders_today@1:total"]);
     assert!(registry.search(&[], |_| false).is_empty());
 }
+
+/// A difference that a plan does not list would be applied along with the next change, and undone by a stale approval.
+#[test]
+fn plan_lists_a_difference_at_the_end_of_a_long_value_and_says_what_it_deletes() {
+    let (text, zeros) = ("d".repeat(1_000), "0.0, ".repeat(99));
+    let cases = [
+        ("", format!("type: string, default: {text}VALUE"), "old", "new", "dold\" → …"),
+        (
+            "",
+            format!("type: 'vector<float32, 100>', default: [{zeros}VALUE]"),
+            "1.5",
+            "2.5",
+            ",2.5]",
+        ),
+        ("", format!("type: int32, description: {text}VALUE"), "old", "new", "dnew"),
+        ("tags: VALUE,", "type: int32".into(), "['a, b']", "[a, b]", "tags \"a, b\" → a, b"),
+        (
+            "history: VALUE,",
+            "type: int32".into(),
+            "9d",
+            "none",
+            "none; this DELETES the view's history",
+        ),
+        ("history: VALUE,", "type: int32".into(), "9d", "8d", "8d; this DELETES the older history"),
+    ];
+    for (settings, feature, old, new, expected) in cases {
+        let file = format!(
+            "project: shop\nviews: [{{ name: long, entity: customer, {settings} features: [{{ name: a, {feature} }}] }}]"
+        );
+        let mut registry = shop_registry();
+        apply(&mut registry, &file.replace("VALUE", old)).unwrap();
+        let files = parse_yaml("x.yaml", &file.replace("VALUE", new)).unwrap();
+        let changes = registry.plan(&files, OmittedObjects::Keep).changes;
+        let changes = Vec::from_iter(changes.iter().map(ToString::to_string));
+        assert!(
+            matches!(&changes[..], [it] if it.contains(expected) && it.len() < 700),
+            "{changes:?}"
+        );
+    }
+}
