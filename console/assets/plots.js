@@ -33,7 +33,7 @@
     const options = {
       width: element.clientWidth,
       height: 132,
-      padding: [8, 16, 0, 0],
+      padding: [8, 28, 0, 0],
       cursor: { y: false, drag: { x: false }, sync: { key: "traffic" } },
       scales: { y: { range: (_, min, max) => [0, max > 0 ? max * 1.1 : format === formatMicros ? 1e3 : 1] } },
       series: [{ label: "time", value: (_, at) => (at == null ? "–" : formatTime(at, { second: "2-digit" })) }, ...series],

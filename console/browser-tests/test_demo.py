@@ -1,5 +1,6 @@
 """Each page of the demo, which needs no login."""
 
+import html
 import re
 from pathlib import Path
 from typing import Literal
@@ -70,11 +71,16 @@ def test_each_page_has_content_and_is_accessible(
                 page.screenshot(path=f"{folder}/{name}-{theme}-{width}.png", full_page=True)
 
 
-def test_each_page_works_without_scripts(demo: Cluster, open_console: OpenConsole):
+def test_each_page_and_each_kind_of_link_works_without_scripts(demo: Cluster, open_console: OpenConsole):
     page = open_console(demo, java_script_enabled=False)
+    links = {}
     for _, path, text in list_pages(demo):
         page.goto(path)
         assert text in (page.locator("main").text_content() or ""), path
+        for link in map(html.unescape, re.findall(r'href="(/[^"#]*)', page.content())):
+            links[re.sub("=[^&]*", "", link)] = link
+    assert len(links) > len(PAGES)
+    assert [link for link in links.values() if not page.request.get(link).ok] == []
     page.goto("catalog")
     page.get_by_role("searchbox").fill("supply@ revenue_7d")
     page.keyboard.press("Enter")

@@ -213,6 +213,26 @@ impl Store {
         }
     }
 
+    /// The largest [`ViewContents::newest_event_time`] of each view in some shards, if there is one. It visits each
+    /// shard once, however many views there are.
+    pub fn newest_event_times(
+        &self,
+        shards: impl IntoIterator<Item = ShardId>,
+        views: impl IntoIterator<Item = ViewId>,
+    ) -> BTreeMap<ViewId, EventTime> {
+        let find_index = |view| {
+            let number =
+                self.views.read().find_number(view).filter(|it| *it != ViewNumber::SHARED)?;
+            Some((view, usize::from(number.0)))
+        };
+        let indexes = Vec::from_iter(views.into_iter().filter_map(find_index));
+        let mut times = vec![None; indexes.iter().map(|(_, index)| index + 1).max().unwrap_or(0)];
+        for shard in shards.into_iter().filter_map(|shard| self.shard(shard)) {
+            shard.rows.read().index.usage().raise_event_times(&mut times);
+        }
+        indexes.into_iter().filter_map(|(view, index)| Some((view, times[index]?))).collect()
+    }
+
     /// When a row of a view last changed in a shard, and how many changed in the last hour. `None` if none has since the
     /// store was opened.
     pub fn recent_writes(

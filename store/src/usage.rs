@@ -75,6 +75,13 @@ impl ViewUsageTable {
         self.0.get(usize::from(view.0)).copied().unwrap_or_default()
     }
 
+    /// Raises each of `times`, whose indexes are the numbers of views, to the newest event time in this table.
+    pub(crate) fn raise_event_times(&self, times: &mut [Option<EventTime>]) {
+        for (time, contents) in times.iter_mut().zip(&self.0) {
+            *time = contents.newest_event_time.max(*time);
+        }
+    }
+
     /// The views that have rows.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (ViewNumber, StorageUsage)> {
         let numbered = (0..).map(ViewNumber).zip(self.0.iter().map(|contents| contents.usage));

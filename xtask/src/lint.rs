@@ -20,12 +20,21 @@ pub fn run(root: &Path) -> Result<()> {
     rustdoc.args(workspace_arguments()).env("RUSTDOCFLAGS", "--deny warnings");
     for (name, mut command) in [
         ("typos", program(root, LINTER, &["typos"])),
+        // The tests of the console follow the links of its templates.
         (
             "links",
             program(
                 root,
                 LINTER,
-                &["lychee", "--offline", "--include-fragments", "--no-progress", "."],
+                &[
+                    "lychee",
+                    "--offline",
+                    "--include-fragments",
+                    "--no-progress",
+                    "--exclude-path",
+                    "console/templates",
+                    ".",
+                ],
             ),
         ),
         ("workflows", program(root, LINTER, &["actionlint"])),

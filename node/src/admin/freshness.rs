@@ -68,14 +68,14 @@ impl AdminHandler {
         let shards = BTreeSet::from_iter(
             statuses.iter().filter(|(_, it)| it.is_readable).map(|(shard, _)| shard),
         );
-        let newest = |view: ViewId| {
-            let contents =
-                shards.iter().filter_map(|shard| self.node.store.view_contents(*shard, view));
-            Some((view, contents.filter_map(|it| it.newest_event_time).max()?.micros()))
-        };
         let views =
             catalog.current_views().filter(|it| it.view.settings.freshness.span().is_some());
-        NewestEventTimes { times: views.filter_map(|it| newest(it.view.id)).collect(), shards }
+        let times =
+            self.node.store.newest_event_times(shards.iter().copied(), views.map(|it| it.view.id));
+        NewestEventTimes {
+            times: times.into_iter().map(|(view, time)| (view, time.micros())).collect(),
+            shards,
+        }
     }
 
     fn describe_freshness(&self, nodes: &[NewestEventTimes]) -> Vec<v1::ViewFreshness> {

@@ -10,6 +10,7 @@ use gateway::{
 };
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use proto::{
+    codec::bytes_field,
     id::{NodeId, ShardId, ViewId},
     reason::ErrorReason,
     record::RecordView,
@@ -65,10 +66,13 @@ struct ShardSample {
     max_bytes: usize,
 }
 
+#[derive(Serialize, Deserialize)]
+pub struct SampledRecords(#[serde(with = "bytes_field")] Vec<u8>);
+
 impl Call for SampleRows {
     const NUMBER: u8 = 55;
     const CLASS: TrafficClass = TrafficClass::Bulk;
-    type Response = Vec<u8>;
+    type Response = SampledRecords;
     type Encoding = Postcard;
 }
 
@@ -114,10 +118,15 @@ impl Handler<CountRows> for AdminPeerHandler {
 
 #[async_trait]
 impl Handler<SampleRows> for AdminPeerHandler {
-    async fn call(&self, _: NodeId, request: SampleRows) -> Result<Vec<u8>, PeerHandlerError> {
+    async fn call(
+        &self,
+        _: NodeId,
+        request: SampleRows,
+    ) -> Result<SampledRecords, PeerHandlerError> {
         self.admin()?
             .sample_local_rows(request)
             .await
+            .map(SampledRecords)
             .map_err(|error| PeerHandlerError(error.to_string()))
     }
 }
@@ -335,7 +344,7 @@ impl AdminHandler {
             if node == self.node.region.node_id() {
                 return self.sample_local_rows(request).await;
             }
-            Ok(self.node.mesh.call(node, &request, SAMPLE_TIMEOUT).await?)
+            Ok(self.node.mesh.call(node, &request, SAMPLE_TIMEOUT).await?.0)
         });
         let failed = |error| {
             ApiError::new(

@@ -273,6 +273,12 @@ fn rows_are_counted_and_kept_after_more_dropped_views_than_the_index_has_numbers
         );
         assert_eq!(store.row_count(SHARD), 2);
         assert_eq!(store.view_contents(SHARD, last).map(|it| it.usage.rows), Some(1));
+        let newest =
+            |view| (view, store.view_contents(SHARD, view).unwrap().newest_event_time.unwrap());
+        assert_eq!(
+            store.newest_event_times([SHARD], [VIEW, last]),
+            [VIEW, last].map(newest).into()
+        );
     };
     check(&store);
     drop((store, writer));
