@@ -26,7 +26,7 @@ USER 10001
 VOLUME /var/lib/atoll
 # gRPC, HTTP, peers, region links (QUIC), gossip
 EXPOSE 6570 6571 6572 6573/udp 6574/udp
-# On SIGTERM the node first hands over its primaries: use docker stop --time 45.
+# On SIGTERM the node first waits until the region can do without it: use docker stop --time 75.
 STOPSIGNAL SIGTERM
 # The container is healthy when the node accepts requests. A node that has not joined a cluster is unhealthy, and
 # the output of the check says why. The check reads the node's own settings, so it also works with [tls].

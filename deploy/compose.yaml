@@ -14,7 +14,7 @@ x-node: &node
   image: atoll
   restart: on-failure
   # When stopped, a node hands over its primaries, answers pending calls and syncs its disk.
-  stop_grace_period: 45s
+  stop_grace_period: 75s
   read_only: true
   tmpfs: [/tmp]
   cap_drop: [ALL]

@@ -47,6 +47,8 @@ enum BenchmarkName {
     /// The pages of the console with 25,000 features and 1,024 shards, and lookups beside ten open
     /// consoles (takes minutes)
     Console,
+    /// A feed lookup with an OIDC token, compared with one with an access token
+    Tokens,
     /// `store`, `lookup` and `overload`
     All,
 }
@@ -147,6 +149,9 @@ fn main() -> anyhow::Result<()> {
     }
     if arguments.benchmark == BenchmarkName::Console {
         result_rows.extend(lookup::console::measure(window * 4)?);
+    }
+    if arguments.benchmark == BenchmarkName::Tokens {
+        result_rows.extend(report::measure_tokens(window * 3)?);
     }
     if arguments.benchmark == BenchmarkName::Load {
         result_rows.extend(load::measure(arguments.rows, baseline)?);

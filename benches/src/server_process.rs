@@ -51,6 +51,26 @@ impl ServerProcess {
         Ok(Self::start_cluster(&builder)?.remove(0))
     }
 
+    /// Starts a secure single-node cluster that accepts the tokens of [`test_harness::issuer`]. Also returns
+    /// its admin token.
+    pub fn secure_node() -> Result<(Self, String)> {
+        let builder = ClusterBuilder {
+            nodes: &[ALL_ROLES],
+            shards: 64,
+            copies: 1,
+            is_secure: true,
+            ..Default::default()
+        };
+        let mut cluster = builder.build()?;
+        prepare(&mut cluster[0], &env::current_exe()?);
+        test_harness::issuer::trust_issuer(&mut cluster[0]);
+        cluster.start()?;
+        let mut node = cluster.into_nodes().remove(0);
+        node.wait_until_ready(DEADLINE)?;
+        let token = std::fs::read_to_string(node.data_dir.join("secrets/first-admin-token"))?;
+        Ok((Self(node), token.trim().to_owned()))
+    }
+
     /// Starts three nodes that store rows, and then a gateway that stores none.
     pub fn region() -> Result<Vec<Self>> {
         Self::region_with_shards(ClusterBuilder::default().shards)

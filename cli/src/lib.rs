@@ -5,6 +5,7 @@ pub mod commands;
 pub mod demo;
 pub mod feast_import;
 pub mod inspect;
+pub mod logging;
 pub mod output;
 pub mod panic_hook;
 pub mod sizing;

@@ -25,11 +25,19 @@ mod alerts;
 mod bundle;
 #[path = "access/certificates.rs"]
 mod certificates;
+#[path = "access/checked_writer.rs"]
+mod checked_writer;
 #[path = "access/clients.rs"]
 mod clients;
+#[path = "access/oidc.rs"]
+mod oidc;
 #[path = "access/restore.rs"]
 mod restore;
+#[path = "access/rotation.rs"]
+mod rotation;
 #[path = "access/secured_test_nodes.rs"]
 mod secured_test_nodes;
 #[path = "access/starts.rs"]
 mod starts;
+#[path = "access/upgrade.rs"]
+mod upgrade;

@@ -18,6 +18,7 @@ mod region {
     mod read_replicas;
     mod reads;
     mod slow_requests;
+    mod stops;
     mod storage_quota;
     mod writes;
 }

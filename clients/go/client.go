@@ -55,7 +55,7 @@ const serviceConfig = `{"methodConfig": [{
 // Client reads and writes the features of one project. Several goroutines can use it.
 type Client struct {
 	project    string
-	token      string
+	tokens     *tokenSource
 	connection *grpc.ClientConn
 	// hasConnected is set by the first answer. Until then, a gateway that is not there counts as starting.
 	hasConnected atomic.Bool
@@ -67,13 +67,8 @@ type Client struct {
 type Option func(*options)
 
 type options struct {
-	token       string
+	tokens      *tokenSource
 	credentials credentials.TransportCredentials
-}
-
-// WithToken sets the access token, which secure clusters require.
-func WithToken(token string) Option {
-	return func(o *options) { o.token = token }
 }
 
 // WithTLS encrypts the connection. Put the cluster's authority.pem into config.RootCAs.
@@ -100,7 +95,7 @@ func NewClient(address, project string, opts ...Option) (*Client, error) {
 	if err != nil {
 		return nil, fmt.Errorf("atoll: address %q: %w", address, err)
 	}
-	return &Client{project: project, token: o.token, connection: connection}, nil
+	return &Client{project: project, tokens: o.tokens, connection: connection}, nil
 }
 
 // Close closes the connection.
@@ -109,8 +104,12 @@ func (c *Client) Close() error {
 }
 
 func (c *Client) call(ctx context.Context, method string, request, response proto.Message) error {
-	if c.token != "" {
-		ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+c.token)
+	if c.tokens != nil {
+		token, err := c.tokens.get(ctx)
+		if err != nil {
+			return fmt.Errorf("atoll: get a token: %w", err)
+		}
+		ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+token)
 	}
 	_, hasDeadline := ctx.Deadline()
 	for {

@@ -11,6 +11,7 @@ mod page;
 mod pages;
 mod request;
 mod shared_calls;
+mod single_sign_on;
 
 use axum::{
     Router,
@@ -85,6 +86,8 @@ pub fn router(gateway: &Arc<Gateway>, scheme: Scheme) -> Router {
         .route("/console/operations/quotas", show(Operations, operations::show_quotas))
         .route("/console/operations/audit", show(Operations, operations::show_audit_log))
         .route("/console/login", get(login::show).post(login::log_in))
+        .route("/console/login/oidc", get(single_sign_on::start))
+        .route(single_sign_on::CALLBACK_PATH, get(single_sign_on::finish))
         .route("/console/logout", post(login::log_out))
         .route("/console/assets/{version}/{name}", get(assets::serve))
         .route("/console/{*path}", show(Overview, page::show_not_found))

@@ -1,4 +1,4 @@
-//! Logs in with an access token.
+//! Logs in with a token that a person enters, or that `single_sign_on` has obtained.
 //!
 //! The cookie holds the token itself. So any gateway accepts it, and it ends when the token expires or is revoked.
 
@@ -7,6 +7,7 @@ use crate::{
     format::Text as _,
     page::{self, to_url},
     request::Parameters,
+    single_sign_on,
 };
 use askama::Template;
 use axum::{
@@ -20,6 +21,9 @@ use std::sync::Arc;
 
 const COOKIE: &str = "atoll_token";
 const COOKIE_ATTRIBUTES: &str = "Path=/console; HttpOnly; SameSite=Strict";
+/// Browsers drop a larger cookie without a word.
+const MAX_COOKIE_BYTES: usize = 4_096;
+
 /// Anybody can send this form.
 const MAX_FORM_BYTES: usize = 8 << 10;
 
@@ -30,6 +34,8 @@ struct LoginPage<'a> {
     /// Where the form leads. Without it, the page says how to send another form again.
     next: Option<&'a str>,
     error: Option<ApiError>,
+    /// The name of each identity provider, and the address that logs in with it.
+    providers: Vec<(&'a str, String)>,
 }
 
 /// Identifies the caller by the cookie or, without one, by the header `authorization`.
@@ -47,7 +53,8 @@ pub fn ask_to_log_in(request: &Parts) -> Response {
     }
     // After a redirect, the browser would no longer have what the user has typed.
     if request.method == Method::POST {
-        let page = LoginPage { assets: assets::folder(), next: None, error: None };
+        let page =
+            LoginPage { assets: assets::folder(), next: None, error: None, providers: Vec::new() };
         return (StatusCode::UNAUTHORIZED, Html(page::render(&page))).into_response();
     }
     let next = request.uri.path_and_query().map_or("", |it| it.as_str());
@@ -60,7 +67,13 @@ pub async fn show(State(console): State<Arc<Console>>, request: Request) -> Resp
     let Err(failure) = authenticate(&console, headers) else {
         return Redirect::to(next).into_response();
     };
-    let mut response = render(next, find_token(headers).map(|_| failure));
+    // The provider usually still knows the person, and sends a new token without asking.
+    if let Some(url) =
+        find_token(headers).and_then(|token| single_sign_on::find_renewal(&console, token, next))
+    {
+        return ([(header::SET_COOKIE, expired_cookie())], Redirect::to(&url)).into_response();
+    }
+    let mut response = render(&console, next, find_token(headers).map(|_| failure));
     // A link on another site arrives without the cookie. The reload is a request of this site, and has it.
     // Without TLS, browsers do not say where a request comes from.
     if headers.get("sec-fetch-site").is_none_or(|site| site == "cross-site")
@@ -82,31 +95,52 @@ pub async fn log_in(State(console): State<Arc<Console>>, request: Request) -> Re
         return page::respond_without_caller(&failure);
     }
     let (token, next) = (form.get("token").trim(), check_target(form.get("next")));
-    let client = authenticate_token(&console, token).and_then(|client| {
-        client.caller().require_in_any_project(Permission::See).map(|()| client)
-    });
-    let has_token = match client {
-        Ok(client) => client.caller().token().is_some(),
-        Err(failure) => {
-            return (page::status_of(&failure), render(next, Some(failure))).into_response();
-        }
-    };
     // A proxy may have ended the browser's TLS.
     let origin = request.headers.get(header::ORIGIN);
     let is_secure =
         origin.map_or(console.scheme == Scheme::Https, |it| it.as_bytes().starts_with(b"https:"));
-    let cookie =
-        format!("{COOKIE}={token}; {COOKIE_ATTRIBUTES}{}", if is_secure { "; Secure" } else { "" });
-    (AppendHeaders(has_token.then_some((header::SET_COOKIE, cookie))), Redirect::to(next))
-        .into_response()
+    match create_cookie(&console, token, is_secure) {
+        Ok(cookie) => {
+            (AppendHeaders(cookie.map(|it| (header::SET_COOKIE, it))), Redirect::to(next))
+                .into_response()
+        }
+        Err(failure) => refuse(&console, next, failure),
+    }
 }
 
 pub async fn log_out(request: Request) -> Response {
     if let Err(failure) = check_origin(request.method(), request.headers()) {
         return page::respond_without_caller(&failure);
     }
-    let cookie = format!("{COOKIE}=; {COOKIE_ATTRIBUTES}; Max-Age=0");
-    ([(header::SET_COOKIE, cookie)], Redirect::to("/console/login")).into_response()
+    ([(header::SET_COOKIE, expired_cookie())], Redirect::to("/console/login")).into_response()
+}
+
+fn expired_cookie() -> String {
+    format!("{COOKIE}=; {COOKIE_ATTRIBUTES}; Max-Age=0")
+}
+
+/// Checks a token, and returns the cookie that holds it. An open cluster needs none.
+pub fn create_cookie(
+    console: &Console,
+    token: &str,
+    is_secure: bool,
+) -> Result<Option<String>, ApiError> {
+    let client = authenticate_token(console, token)?;
+    client.caller().require_in_any_project(Permission::See)?;
+    if COOKIE.len() + token.len() >= MAX_COOKIE_BYTES {
+        let message = format!(
+            "the token has {} bytes, which is too much for a cookie; let its issuer put fewer groups or roles into it",
+            token.len()
+        );
+        return Err(ApiError::new(ErrorReason::TooLarge, message));
+    }
+    let secure = if is_secure { "; Secure" } else { "" };
+    Ok(client.caller().token().map(|_| format!("{COOKIE}={token}; {COOKIE_ATTRIBUTES}{secure}")))
+}
+
+/// Shows the form again, with the reason why a login has failed.
+pub fn refuse(console: &Console, next: &str, failure: ApiError) -> Response {
+    (page::status_of(&failure), render(console, next, Some(failure))).into_response()
 }
 
 fn authenticate_token(console: &Console, token: &str) -> Result<LocalClient, ApiError> {
@@ -116,22 +150,27 @@ fn authenticate_token(console: &Console, token: &str) -> Result<LocalClient, Api
 }
 
 fn find_token(headers: &HeaderMap) -> Option<&str> {
+    find_cookie(headers, COOKIE)
+}
+
+pub fn find_cookie<'a>(headers: &'a HeaderMap, wanted: &str) -> Option<&'a str> {
     // Other programs on the same host may have set cookies that are not text.
     let cookies = headers
         .get_all(header::COOKIE)
         .iter()
         .flat_map(|it| it.as_bytes().split(|byte| *byte == b';'));
     let mut cookies = cookies.filter_map(|it| str::from_utf8(it).ok()?.trim().split_once('='));
-    cookies.find(|(name, _)| *name == COOKIE).map(|(_, token)| token)
+    cookies.find(|(name, _)| *name == wanted).map(|(_, value)| value)
 }
 
 /// A link to the form must not lead to another site afterwards.
-fn check_target(next: &str) -> &str {
+pub fn check_target(next: &str) -> &str {
     let is_page = next.starts_with("/console/") && next.bytes().all(|byte| byte.is_ascii_graphic());
     if is_page { next } else { "/console/" }
 }
 
-fn render(next: &str, error: Option<ApiError>) -> Response {
-    Html(page::render(&LoginPage { assets: assets::folder(), next: Some(next), error }))
+fn render(console: &Console, next: &str, error: Option<ApiError>) -> Response {
+    let providers = single_sign_on::list_providers(console, next);
+    Html(page::render(&LoginPage { assets: assets::folder(), next: Some(next), error, providers }))
         .into_response()
 }

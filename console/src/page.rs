@@ -177,7 +177,7 @@ pub fn respond(request: &PageRequest, section: Section, result: PageResult) -> R
         section,
         links: NAVIGATION.iter().filter(is_listed).collect(),
         cluster: request.client.identity().ok(),
-        user: caller.token().map(|_| caller.author()),
+        user: caller.display_name(),
         url: request.uri.path_and_query().map_or("", |it| it.as_str()),
     };
     (content.status, Html(render(&layout))).into_response()

@@ -2,7 +2,7 @@
 //! project without permission.
 //!
 //! [`TokenSecret`] turns the text of a token into a hash, [`AccessGuard`] knows the token hashes of
-//! the cluster, and [`Caller`] says what a caller may do. Every endpoint declares the access that it
+//! the cluster and the issuers of OIDC tokens, and [`Caller`] says what a caller may do. Every endpoint declares the access that it
 //! requires: gRPC methods in `endpoints`, HTTP paths where their route is defined. The handler that
 //! parses the request checks the permission for its project, because only the request names it.
 
@@ -19,6 +19,7 @@ use crate::{
     deadline::MonotonicInstant, error::ApiError, trace::TraceContext,
 };
 use axum::http::{HeaderMap, header::AUTHORIZATION};
+use oidc::{Identity, TokenError, Verifier};
 use parking_lot::{Mutex, RwLock};
 use proto::{
     environment::Clock,
@@ -38,6 +39,10 @@ use std::{
 };
 
 const SCHEME: &str = "Bearer ";
+
+/// How long a stream may continue after its OIDC token has expired. Such tokens last minutes, and a scan
+/// or a backup can take longer.
+const STREAM_GRACE_MILLIS: u64 = 3_600_000;
 
 /// The tokens of a cluster at one point in time.
 ///
@@ -80,6 +85,7 @@ impl TokenSnapshot {
 #[derive(Clone)]
 pub struct AccessGuard {
     snapshot: Arc<RwLock<Arc<TokenSnapshot>>>,
+    oidc: Arc<Verifier>,
     clock: Arc<dyn Clock>,
     audit_log: Option<Arc<AuditLog>>,
     calls: CallRecorder,
@@ -102,6 +108,7 @@ impl AccessGuard {
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         Self {
             snapshot: Arc::default(),
+            oidc: Arc::default(),
             calls: CallRecorder::new(Arc::clone(&clock)),
             clock,
             audit_log: None,
@@ -120,6 +127,16 @@ impl AccessGuard {
     pub fn with_audit_log(mut self, audit_log: Arc<AuditLog>) -> Self {
         self.audit_log = Some(audit_log);
         self
+    }
+
+    /// Also accepts the tokens that `verifier` accepts.
+    #[must_use]
+    pub fn with_oidc(self, verifier: Arc<Verifier>) -> Self {
+        Self { oidc: verifier, ..self }
+    }
+
+    pub fn oidc(&self) -> &Verifier {
+        &self.oidc
     }
 
     /// Replaces the snapshot of the tokens.
@@ -146,7 +163,15 @@ impl AccessGuard {
             )),
             TokenSnapshot::Open => Ok(Caller::unrestricted()),
             TokenSnapshot::Tokens { cluster, tokens } => {
-                let secret = parse_token(headers)?;
+                let text = read_bearer_token(headers)?;
+                // The parts of a JSON Web Token are separated by dots, which an access token never has.
+                if text.contains('.') {
+                    let identity =
+                        self.oidc.verify(text, self.wall_millis()).map_err(to_api_error)?;
+                    return Ok(Caller::untraced(CallerKind::Oidc(identity)));
+                }
+                let secret = TokenSecret::parse(text)
+                    .map_err(|error| unauthenticated(&error.to_string()))?;
                 let token_with_id = tokens.get(&secret.id());
                 let token = token_with_id
                     .filter(|token| secret.matches(&token.hash, *cluster))
@@ -196,8 +221,19 @@ impl AccessGuard {
     /// Fails if the caller of a long-running call has lost its access: its token was revoked or has
     /// expired.
     pub fn recheck(&self, caller: &Caller) -> Result<(), ApiError> {
-        let Some(id) = caller.token() else {
-            return Ok(());
+        let id = match &caller.kind {
+            CallerKind::Token(token) => token.id,
+            CallerKind::Oidc(identity)
+                if identity.expires_at_millis.saturating_add(STREAM_GRACE_MILLIS)
+                    <= self.wall_millis() =>
+            {
+                let message = "the token of this stream expired an hour ago; open another stream with a new token";
+                return Err(unauthenticated(message));
+            }
+            CallerKind::Oidc(_)
+            | CallerKind::System
+            | CallerKind::Unrestricted
+            | CallerKind::Unauthenticated => return Ok(()),
         };
         let snapshot = Arc::clone(&self.snapshot.read());
         let token = match &*snapshot {
@@ -258,20 +294,28 @@ impl AccessGuard {
     }
 }
 
-fn parse_token(headers: &HeaderMap) -> Result<TokenSecret, ApiError> {
+fn read_bearer_token(headers: &HeaderMap) -> Result<&str, ApiError> {
     let value = headers.get(AUTHORIZATION).ok_or_else(|| {
         unauthenticated(
-            "this cluster requires a token: send the header \"authorization: Bearer TOKEN\", or use --token or ATOLL_TOKEN",
+            "this cluster requires a token: send the header \"authorization: Bearer TOKEN\", or use --token, ATOLL_TOKEN or `atoll login`",
         )
     })?;
     let text = value.to_str().ok().and_then(|text| {
         let (scheme, rest) = text.split_at_checked(SCHEME.len())?;
         scheme.eq_ignore_ascii_case(SCHEME).then_some(rest.trim())
     });
-    let text = text.ok_or_else(|| {
+    text.ok_or_else(|| {
         unauthenticated("the header \"authorization\" is not of the form \"Bearer TOKEN\"")
-    })?;
-    TokenSecret::parse(text).map_err(|error| unauthenticated(&error.to_string()))
+    })
+}
+
+fn to_api_error(error: TokenError) -> ApiError {
+    let reason = match error {
+        TokenError::KeysUnavailable { .. } => ErrorReason::NotReady,
+        TokenError::NoGrants { .. } => ErrorReason::Forbidden,
+        _ => ErrorReason::Unauthenticated,
+    };
+    ApiError::new(reason, error.to_string())
 }
 
 fn unauthenticated(message: &str) -> ApiError {
@@ -339,6 +383,10 @@ enum CallerKind {
     Unauthenticated,
     /// The caller sent this token.
     Token(Arc<AccessToken>),
+    /// The caller sent a token of an identity provider.
+    Oidc(Arc<Identity>),
+    /// A worker of this node.
+    System,
 }
 
 /// A call that is written to the audit log when this is dropped: also if its caller disconnects, since the change may
@@ -371,6 +419,11 @@ impl Caller {
     /// Creates the caller in a cluster without access control, which may do everything.
     pub fn unrestricted() -> Self {
         Self::untraced(CallerKind::Unrestricted)
+    }
+
+    /// Creates the caller for what the node does by itself, which may do everything.
+    pub fn system() -> Self {
+        Self::untraced(CallerKind::System)
     }
 
     /// Creates a caller without permissions.
@@ -427,11 +480,21 @@ impl Caller {
         extensions.get().cloned().unwrap_or_else(Self::unauthenticated)
     }
 
-    /// Returns the id of the caller's token, if it has one.
+    /// Returns what tells this caller from others, if it has a token: the id of an access token, or one
+    /// that all OIDC tokens of a subject share.
     pub fn token(&self) -> Option<TokenId> {
         match &self.kind {
             CallerKind::Token(token) => Some(token.id),
-            CallerKind::Unrestricted | CallerKind::Unauthenticated => None,
+            CallerKind::Oidc(identity) => Some(identity.id),
+            CallerKind::System | CallerKind::Unrestricted | CallerKind::Unauthenticated => None,
+        }
+    }
+
+    /// Returns the name under which the caller knows itself, if it has a token.
+    pub fn display_name(&self) -> Option<String> {
+        match &self.kind {
+            CallerKind::Oidc(identity) => Some(identity.name.clone()),
+            _ => self.token().map(|_| self.author()),
         }
     }
 
@@ -440,6 +503,9 @@ impl Caller {
         match &self.kind {
             CallerKind::Token(token) if token.name.is_empty() => format!("token {}", token.id),
             CallerKind::Token(token) => format!("{} (token {})", token.name, token.id),
+            CallerKind::Oidc(it) if it.name == it.subject => format!("{} ({})", it.name, it.issuer),
+            CallerKind::Oidc(it) => format!("{} ({} at {})", it.name, it.subject, it.issuer),
+            CallerKind::System => "atoll".into(),
             CallerKind::Unrestricted | CallerKind::Unauthenticated => "anonymous".into(),
         }
     }
@@ -490,18 +556,17 @@ impl Caller {
         is_in_scope: impl Fn(&RoleGrant) -> bool,
         describe_scope: impl Fn() -> String,
     ) -> Result<(), ApiError> {
-        let is_permitted = match &self.kind {
-            CallerKind::Unrestricted => true,
-            CallerKind::Unauthenticated => false,
-            CallerKind::Token(token) => role_grants(token)
-                .iter()
-                .any(|grant| permission.is_granted_to(grant.role) && is_in_scope(grant)),
+        let (grants, remedy) = match &self.kind {
+            CallerKind::System | CallerKind::Unrestricted => return Ok(()),
+            CallerKind::Unauthenticated => (&[][..], "a token that has it"),
+            CallerKind::Token(token) => (role_grants(token), "a token that has it"),
+            CallerKind::Oidc(identity) => (identity.grants.as_slice(), "it"),
         };
-        if is_permitted {
+        if grants.iter().any(|grant| permission.is_granted_to(grant.role) && is_in_scope(grant)) {
             return Ok(());
         }
         let message = format!(
-            "{} does not have {} in {}; ask an administrator for a token that has it",
+            "{} does not have {} in {}; ask an administrator for {remedy}",
             self.author(),
             permission.roles(),
             describe_scope()
@@ -513,7 +578,7 @@ impl Caller {
 fn role_grants(token: &AccessToken) -> &[RoleGrant] {
     match &token.purpose {
         TokenPurpose::Access(grants) => grants,
-        TokenPurpose::Join { .. } => &[],
+        TokenPurpose::Join { .. } | TokenPurpose::JoinMany(_) => &[],
     }
 }
 

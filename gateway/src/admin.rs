@@ -122,10 +122,10 @@ impl AdminCalls {
 /// cluster may send large ones, such as the definitions and rows of a backup.
 pub(crate) fn max_request_bytes(method: &AdminMethod) -> usize {
     let requirement = find_endpoint(method.grpc_path).map(|endpoint| endpoint.requirement);
-    if requirement == Some(AccessRequirement::InCluster(Permission::Administer)) {
-        MESSAGE_BYTES
-    } else {
-        256 << 10
+    match requirement {
+        Some(AccessRequirement::InCluster(Permission::Administer)) => MESSAGE_BYTES,
+        Some(AccessRequirement::Open) => 1 << 10,
+        _ => 256 << 10,
     }
 }
 

@@ -82,6 +82,18 @@ pub fn not_ready_router(readiness: watch::Receiver<Readiness>) -> Router {
     Router::new().route("/healthz", get(alive)).fallback(not_ready)
 }
 
+/// The routes for the probes of an orchestrator, which need neither TLS nor a token.
+pub fn probe_router(readiness: impl Fn() -> Readiness + Clone + Send + Sync + 'static) -> Router {
+    let probe = |check: fn(&Readiness) -> Result<(), ApiError>, text: &'static str| {
+        let readiness = readiness.clone();
+        get(move || std::future::ready(check(&readiness()).map(|()| text).map_err(HttpError::from)))
+    };
+    Router::new()
+        .route("/healthz", get(alive))
+        .route("/readyz", probe(Readiness::check, "ready\n"))
+        .route("/syncz", probe(Readiness::check_in_sync, "in sync\n"))
+}
+
 async fn handle_lookup(
     State(gateway): GatewayState,
     caller: Caller,
@@ -112,6 +124,11 @@ async fn handle_delete(
 async fn ready(State(gateway): GatewayState) -> Result<&'static str, HttpError> {
     gateway.check_ready()?;
     Ok("ready\n")
+}
+
+async fn in_sync(State(gateway): GatewayState) -> Result<&'static str, HttpError> {
+    gateway.readiness().borrow().check_in_sync()?;
+    Ok("in sync\n")
 }
 
 async fn metrics(State(gateway): GatewayState) -> Result<Response, HttpError> {

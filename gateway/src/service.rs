@@ -53,6 +53,8 @@ const SLOW_WRITE: Duration = Duration::from_millis(500);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Readiness {
     Ready,
+    /// The process accepts traffic, but its replicas are not in sync, for this reason.
+    CatchingUp(String),
     /// The process cannot accept traffic, for this reason.
     NotReady(String),
 }
@@ -61,8 +63,18 @@ impl Readiness {
     /// Fails unless the process is ready.
     pub fn check(&self) -> Result<(), ApiError> {
         match self {
+            Self::Ready | Self::CatchingUp(_) => Ok(()),
+            Self::NotReady(_) => self.check_in_sync(),
+        }
+    }
+
+    /// Fails unless the process is ready, and its replicas are in sync.
+    pub fn check_in_sync(&self) -> Result<(), ApiError> {
+        match self {
             Self::Ready => Ok(()),
-            Self::NotReady(reason) => Err(ApiError::new(ErrorReason::NotReady, reason.clone())),
+            Self::CatchingUp(reason) | Self::NotReady(reason) => {
+                Err(ApiError::new(ErrorReason::NotReady, reason.clone()))
+            }
         }
     }
 }

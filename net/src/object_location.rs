@@ -48,6 +48,9 @@ pub enum ObjectStoreError {
     /// The object store returned an error, or its configuration in the environment is invalid.
     #[error("cannot use {url}: {}{}", describe(.cause), settings_hint(.url))]
     Store { url: String, cause: object_store::Error },
+    /// The environment has a key for S3 that would not be used.
+    #[error("{key} is set, and would be ignored; also set AWS_SERVER_SIDE_ENCRYPTION={kind}")]
+    UnusedKey { key: &'static str, kind: &'static str },
     /// A file on this machine could not be read or written.
     #[error("cannot copy {url} to this machine: {cause}")]
     Io { url: String, cause: std::io::Error },
@@ -115,7 +118,10 @@ impl ObjectLocation {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let root = format!("{scheme}://{bucket}");
         let store: Arc<dyn ObjectStore> = match scheme {
-            "s3" => Arc::new(s3(&root, endpoint).build().map_err(store_error)?),
+            "s3" => {
+                check_s3_encryption(|name| std::env::var(name).ok())?;
+                Arc::new(s3(&root, endpoint).build().map_err(store_error)?)
+            }
             "gs" => {
                 let mut builder = GoogleCloudStorageBuilder::from_env().with_url(root);
                 if let Some(endpoint) = endpoint {
@@ -260,6 +266,15 @@ impl ObjectLocation {
         names.sort();
         Ok(names)
     }
+}
+
+/// The library uses a key only if a second variable names its kind, and else stores objects without it.
+fn check_s3_encryption(variable: impl Fn(&str) -> Option<String>) -> Result<(), ObjectStoreError> {
+    let chosen = variable("AWS_SERVER_SIDE_ENCRYPTION").unwrap_or_default();
+    let keys = [("AWS_SSE_KMS_KEY_ID", "aws:kms"), ("AWS_SSE_CUSTOMER_KEY_BASE64", "sse-c")];
+    let unused =
+        keys.into_iter().find(|(key, kind)| variable(key).is_some() && !chosen.starts_with(kind));
+    unused.map_or(Ok(()), |(key, kind)| Err(ObjectStoreError::UnusedKey { key, kind }))
 }
 
 fn s3(root: &str, endpoint: Option<&str>) -> AmazonS3Builder {

@@ -1,5 +1,6 @@
 //! Reports the state of the cluster and carries out operators' commands. `calls` has the handler of each call.
 
+mod authority;
 mod backups;
 mod calls;
 mod cluster_backend;
@@ -29,6 +30,7 @@ mod shard_status;
 pub(crate) mod test_fixtures;
 pub mod tokens;
 pub mod traffic;
+mod upgrade;
 mod view_restore;
 pub mod view_stats;
 mod warnings;
@@ -38,7 +40,10 @@ use crate::{
     admin::{debug_bundle::DebugBundle, row_explainer::RowExplainer},
     controllers::region_operations::RegionOperationDriver,
     endpoints::{catalog_feed::CatalogFeed, readiness::count_unreadable_shards},
-    membership::gossip::{liveness::Liveness, usage::check_storage_quotas},
+    membership::{
+        gossip::{liveness::Liveness, usage::check_storage_quotas},
+        survey::Survey,
+    },
     node::Node,
 };
 use gateway::{access::AuditLog, cluster::lag_json, lookup::LookupCounts, traffic::TrafficLog};
@@ -73,6 +78,7 @@ pub struct AdminHandler {
     pub node: Arc<Node>,
     /// Which nodes are alive, by gossip.
     pub liveness: Liveness,
+    pub survey: Survey,
     /// Drains, evacuates and removes whole regions.
     pub region_operation_driver: RegionOperationDriver,
     /// Compares the replicas of all regions.

@@ -8,9 +8,11 @@
 
 mod cluster;
 mod credentials;
+mod kubernetes;
 mod loader;
 mod memory;
 mod node;
+mod oidc;
 #[cfg(test)]
 mod reference;
 mod region;
@@ -20,14 +22,16 @@ mod units;
 
 pub use cluster::{ClusterConfig, ClusterSection, RegionConfigFile, RegionSection};
 pub use credentials::{BrokerConfigError, CredentialFileError, broker_config};
+pub use kubernetes::{KubernetesSection, StatefulSetSection};
 pub use loader::{ConfigError, load, override_settings, print_with_sources};
 pub use memory::MemoryBudget;
 pub use node::{
     AdvertiseSection, ClusterJoinSection, CredentialsSection, CutOffReadiness, FeastCompat,
-    FeastSection, HistorySection, ListenSection, LogSection, NodeConfig, NodeRole, NodeSection,
-    Password, RemoteReadCacheSection, SchemaRegistrySection, SourceBrokersSection, StoreSection,
-    TlsSection,
+    FeastSection, HistorySection, ListenSection, LogFormat, LogSection, NodeConfig, NodeRole,
+    NodeSection, Password, RemoteReadCacheSection, SchemaRegistrySection, SourceBrokersSection,
+    StoreSection, TlsSection,
 };
+pub use oidc::OidcSection;
 pub use region::{KafkaSection, KafkaSecurity, ObjectStoreSection};
 pub use registry::region::{Durability, LinkTransport};
 pub use units::{ByteSize, ConfigDuration, ItemCount};

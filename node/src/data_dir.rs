@@ -9,7 +9,10 @@
 //!
 //! The id of the store is in `store/`, together with the rows.
 
-use proto::id::{ClusterId, NodeId};
+use proto::{
+    format::{ClusterFormat, FormatError, FormatRange},
+    id::{ClusterId, NodeId},
+};
 use rustix::fs::{FlockOperation, flock};
 use std::{
     fs::{self, File},
@@ -19,8 +22,10 @@ use std::{
     str::FromStr,
 };
 
-/// The directory format that this program writes, and the newest that it reads.
-const FORMAT: u32 = 1;
+/// The file with the newest cluster format that the directory may contain.
+const FORMAT_FILE: &str = "format";
+
+const LOCK_FILE: &str = "LOCK";
 /// The folder of files that only the node's user may read.
 const SECRETS: &str = "secrets";
 /// The file with the node's id that exists once the node was removed from its cluster.
@@ -51,15 +56,9 @@ pub enum DataDirError {
         "data directory {0} is in use by another process; stop that process or choose another --data-dir"
     )]
     InUse(PathBuf),
-    /// A newer release wrote the directory.
-    #[error(
-        "data directory {path} has format {found}, and this program reads up to {FORMAT}; use a newer atoll"
-    )]
-    Newer {
-        path: PathBuf,
-        /// The format of the directory.
-        found: u32,
-    },
+    /// The directory's format is not one of this release.
+    #[error("this program cannot use the data directory {path}, because it {reason}")]
+    Format { path: PathBuf, reason: FormatError },
     /// A file with an id has other content.
     #[error(
         "{path} contains {text:?}, which is not an id; restore the file, or start a new node with an empty directory"
@@ -91,7 +90,7 @@ impl DataDir {
             move |source| DataDirError::Io { operation, path, source }
         };
         fs::create_dir_all(path).map_err(io("create data directory", path))?;
-        let lock_path = path.join("LOCK");
+        let lock_path = path.join(LOCK_FILE);
         let lock = File::options()
             .create(true)
             .truncate(false)
@@ -100,7 +99,9 @@ impl DataDir {
             .map_err(io("open", &lock_path))?;
         flock(&lock, FlockOperation::NonBlockingLockExclusive)
             .map_err(|_| DataDirError::InUse(path.to_owned()))?;
-        check_format(path)?;
+        let format = read_or_write(&path.join(FORMAT_FILE), FormatRange::SUPPORTED.oldest.0)?;
+        let checked = FormatRange::SUPPORTED.check(ClusterFormat(format));
+        checked.map_err(|reason| DataDirError::Format { path: path.to_owned(), reason })?;
         let node = read_or_write(&path.join("node-id"), new_id)?;
         Ok(Self { path: path.to_owned(), node, _lock: lock })
     }
@@ -165,6 +166,40 @@ impl DataDir {
         Ok(read_id(&self.join(REMOVED_FILE))? == Some(self.node))
     }
 
+    /// Records that the directory may contain data of this format, so that older releases refuse it.
+    pub fn raise_format(&self, format: ClusterFormat) -> Result<(), DataDirError> {
+        let path = self.join(FORMAT_FILE);
+        if read_id(&path)?.map(ClusterFormat) >= Some(format) {
+            return Ok(());
+        }
+        write_durably(&path, &format.to_string(), FileVisibility::All)
+            .map_err(|source| DataDirError::Io { operation: "write", path, source })
+    }
+
+    /// Deletes all contents if the node was removed, so that the next start is that of a new node. A
+    /// repeated call completes an interrupted one.
+    pub fn empty_if_removed(self) -> Result<(), DataDirError> {
+        let marker = self.join(REMOVED_FILE);
+        if !marker.exists() {
+            return Ok(());
+        }
+        tracing::info!("this node was removed; it deletes its data, and joins as a new node");
+        let delete_all = || {
+            for entry in fs::read_dir(&self.path)? {
+                let entry = entry?;
+                if entry.file_type()?.is_dir() {
+                    fs::remove_dir_all(entry.path())?;
+                } else if entry.file_name() != LOCK_FILE && entry.file_name() != REMOVED_FILE {
+                    fs::remove_file(entry.path())?;
+                }
+            }
+            File::open(&self.path)?.sync_all()?;
+            fs::remove_file(&marker)
+        };
+        let path = self.path.clone();
+        delete_all().map_err(|source| DataDirError::Io { operation: "empty", path, source })
+    }
+
     /// Binds the node to `cluster` permanently.
     pub fn set_cluster(&self, cluster: ClusterId) -> Result<(), DataDirError> {
         match read_or_write(&self.join("cluster-id"), cluster)? {
@@ -176,21 +211,6 @@ impl DataDir {
             }),
         }
     }
-}
-
-fn check_format(path: &Path) -> Result<(), DataDirError> {
-    let file = path.join("format");
-    let found = match fs::read_to_string(&file) {
-        Ok(text) => text.trim().parse().map_err(|_| DataDirError::Damaged { path: file, text })?,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            return write_durably(&file, &FORMAT.to_string(), FileVisibility::All)
-                .map_err(|source| DataDirError::Io { operation: "write", path: file, source });
-        }
-        Err(source) => {
-            return Err(DataDirError::Io { operation: "read", path: file, source });
-        }
-    };
-    if found > FORMAT { Err(DataDirError::Newer { path: path.to_owned(), found }) } else { Ok(()) }
 }
 
 fn read_id<T: FromStr>(file: &Path) -> Result<Option<T>, DataDirError> {
@@ -264,9 +284,32 @@ mod tests {
             dir.set_cluster(ClusterId(2)).unwrap_err().to_string().contains("belongs to cluster")
         );
         drop(dir);
-        fs::write(folder.path().join("format"), "2").unwrap();
+        fs::write(folder.path().join("format"), "999").unwrap();
         let newer = DataDir::open(folder.path(), NodeId(7)).unwrap_err();
-        assert!(newer.to_string().contains("use a newer atoll"), "{newer}");
+        assert!(newer.to_string().contains("is too old"), "{newer}");
+    }
+
+    #[test]
+    fn format_only_rises() {
+        let folder = tempfile::tempdir().unwrap();
+        let dir = DataDir::open(folder.path(), NodeId(7)).unwrap();
+        let read = || fs::read_to_string(dir.join(FORMAT_FILE)).unwrap();
+        assert_eq!(read(), "1");
+        dir.raise_format(ClusterFormat(2)).unwrap();
+        dir.raise_format(ClusterFormat(1)).unwrap();
+        assert_eq!(read(), "2");
+    }
+
+    #[test]
+    fn only_the_directory_of_a_removed_node_is_emptied() {
+        let folder = tempfile::tempdir().unwrap();
+        let open = |new_id| DataDir::open(folder.path(), NodeId(new_id)).unwrap();
+        fs::create_dir(folder.path().join("store")).unwrap();
+        open(7).empty_if_removed().unwrap();
+        assert!(open(8).node() == NodeId(7) && folder.path().join("store").exists());
+        open(8).record_removal().unwrap();
+        open(8).empty_if_removed().unwrap();
+        assert!(open(9).node() == NodeId(9) && !folder.path().join("store").exists());
     }
 
     #[test]

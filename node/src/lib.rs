@@ -7,6 +7,7 @@ pub mod config;
 mod controllers;
 pub mod data_dir;
 mod endpoints;
+mod kubernetes;
 mod membership;
 mod metrics;
 mod node;

@@ -5,18 +5,24 @@ mod gateway_startup;
 mod history_startup;
 mod membership_startup;
 mod metadata_startup;
+mod probes;
 pub mod running_node;
 mod shard_startup;
 
 use crate::{
     components::Components,
-    config::{ClusterConfig, HistorySection, MemoryBudget, NodeConfig},
+    config::{ClusterConfig, HistorySection, MemoryBudget, NodeConfig, OidcSection},
     controllers::{region_activation, voter_manager::VoterManager},
+    kubernetes::{
+        self,
+        stateful_set::{Founder, StatefulSet},
+    },
     membership::{
         clock_offsets::ClockOffsets,
-        cluster_init,
+        cluster_format, cluster_init, departures,
         gossip::{self, liveness::Liveness, usage},
         node_registration,
+        safe_stop::SafeStop,
     },
     node::Node,
     start::running_node::RunningNode,
@@ -32,15 +38,12 @@ use gateway::{
     routing::{other_regions::OtherRegions, region_view::RegionView},
 };
 use metadata::{
-    MetadataGroups, group::MetadataGroup, raft_groups::LocalRaftGroups,
-    region_directory::RegionDirectory, registry_client::RegistryClient,
+    MetadataGroups, raft_groups::LocalRaftGroups, region_directory::RegionDirectory,
+    registry_client::RegistryClient,
 };
 use metadata_startup::MetadataStartup;
-use peer::{
-    Dispatcher, LocalNode, Mesh,
-    datagrams::Socket,
-    security::{GossipAuthentication, NodeIdentity},
-};
+use peer::{Dispatcher, Mesh, datagrams::Socket, security::GossipAuthentication};
+use probes::Probes;
 use proto::{
     environment::Clock,
     hlc::{Hlc, HybridClock},
@@ -98,7 +101,7 @@ pub fn start_single(
 }
 
 async fn run(
-    settings: NodeConfig,
+    mut settings: NodeConfig,
     cluster_config: Option<&ClusterConfig>,
     mut components: Components,
 ) -> Result<RunningNode, StartError> {
@@ -110,9 +113,12 @@ async fn run(
     // 1. Check the settings, and open the data directory.
     let memory = divide_memory(&settings, &components)?;
     check_settings(&settings)?;
+    let probes = Probes::start(&settings, &components, &workers).await?;
+    let report = |reason: &str| probes.report_waiting(reason);
+    let stateful_set = kubernetes::prepare(&mut settings, &components, report).await?;
     let (directory, shard_files) = open_data_directory(&settings, &components, &memory)?;
     if directory.storage.is_removed()? {
-        return stay_removed(&settings, &components, &*directory.storage).await;
+        return stay_removed(&settings, &components, &*directory.storage, &probes).await;
     }
 
     // 2. Bind the addresses, and wait until the node belongs to a cluster.
@@ -120,8 +126,10 @@ async fn run(
     let peers = Arc::new(Dispatcher::default());
     shard::peer_messages::register(&peers, shard_events.clone());
     peers.register(workers.table());
+    let founding = Founding { cluster_config, stateful_set: stateful_set.as_ref() };
     let JoinedCluster { mesh, groups, client_listeners, gossip_socket } =
-        join_cluster(&settings, cluster_config, &components, &directory, &peers, &workers).await?;
+        join_cluster(&settings, founding, &components, &directory, &peers, &probes, &workers)
+            .await?;
 
     // 3. Create what the parts of the node share.
     let DataDirectory { storage, store, .. } = directory;
@@ -185,21 +193,28 @@ async fn run(
     let node = Arc::new(node);
 
     // 4. Let other nodes join, and register this node in its region.
-    membership_startup::start(&node, &storage, &workers)?;
+    let survey = membership_startup::start(&node, &storage, &workers)?;
     let member = node_registration::own_member(&node.settings, &me, node.store.id());
-    let registration_failure = keep_registered(&member, &me, &node.regional, &workers);
+    let registration_failure = keep_registered(&member, &node, &workers);
 
     // 5. Recover the shards from the store, and start them.
     let shards_end =
         shard_startup::start(&node, shard_files, shard_event_queue, placements, &workers).await?;
 
     // 6. Publish this node's state, observe the other nodes, and act while it leads a metadata group.
-    let liveness = start_gossip(&node, member, gossip_socket, &*storage, &workers).await?;
+    let liveness = start_gossip(&node, member.clone(), gossip_socket, &workers).await?;
     start_leader_tasks(&node, &liveness, &workers);
+    let safe_stop = SafeStop::new(&node);
+    node.peers.register(safe_stop.clone());
 
     // 7. Serve clients and administrators, and read the region's sources.
     let (grpc, http) = (client_listeners.grpc.address(), client_listeners.http.address());
-    let readiness = gateway_startup::start(&node, liveness, client_listeners, &*storage, &workers)?;
+    let (readiness, admin) =
+        gateway_startup::start(&node, liveness, survey, client_listeners, &*storage, &workers)?;
+    probes.follow(readiness.clone());
+    if let Some(set) = &stateful_set {
+        set.start_workers(&admin, &storage, &workers);
+    }
 
     Ok(RunningNode {
         grpc,
@@ -209,7 +224,10 @@ async fn run(
         shards_end,
         registration_failure,
         is_stopping: node.is_stopping.clone(),
-        node: me.node,
+        member,
+        stop_within: node.settings.node.stop_within.0,
+        safe_stop,
+        stateful_set,
         removed_nodes: me.security.removed_nodes().clone(),
         workers,
         groups,
@@ -220,10 +238,10 @@ async fn run(
 /// Keeps the node registered in its region. Returns where the reason appears if it has to stop.
 fn keep_registered(
     me: &RegisteredNode,
-    local_node: &LocalNode,
-    regional: &MetadataGroup<Placement>,
+    node: &Node,
     workers: &Workers,
 ) -> watch::Receiver<Option<String>> {
+    let (local_node, regional) = (node.me(), &node.regional);
     let (failure, receiver) = watch::channel(None);
     workers.spawn_job(
         "registration",
@@ -248,12 +266,14 @@ async fn stay_removed(
     settings: &NodeConfig,
     components: &Components,
     storage: &dyn NodeStorage,
+    probes: &Probes,
 ) -> Result<RunningNode, StartError> {
     storage.record_removal()?;
     let reason = NodeRemovedError(storage.node()).to_string();
     tracing::warn!("{reason}");
     let listeners = bound_listeners::bind(settings, components, storage).await?;
     let servers = PreJoinServers::start(&listeners, components);
+    probes.report_waiting(&reason);
     servers.readiness.send_replace(Readiness::NotReady(reason));
     // Other nodes may still have this one among their seeds, and must not wait for its answer.
     drop(listeners.peer);
@@ -280,6 +300,7 @@ fn check_settings(settings: &NodeConfig) -> Result<(), StartError> {
         let result = brokers.check();
         result.map_err(|error| StartError::Setting(anyhow!("[kafka.{name}]: {error}")))?;
     }
+    OidcSection::to_issuers(&settings.oidc).map_err(StartError::Setting)?;
     let unsecured_address = settings.listen.unsecured_client_address();
     match unsecured_address {
         Some((key, address)) if settings.tls.is_none() && !settings.listen.allow_insecure => {
@@ -361,6 +382,14 @@ fn store_settings(settings: &NodeConfig, memory: &MemoryBudget) -> store::StoreC
     }
 }
 
+/// How an empty node gets a cluster without `atoll init`.
+#[derive(Clone, Copy)]
+struct Founding<'a> {
+    /// The cluster that it initializes at once.
+    cluster_config: Option<&'a ClusterConfig>,
+    stateful_set: Option<&'a StatefulSet>,
+}
+
 /// What a node has once it belongs to a cluster.
 struct JoinedCluster {
     mesh: Arc<Mesh>,
@@ -374,28 +403,37 @@ struct JoinedCluster {
 /// answers health and readiness checks.
 async fn join_cluster(
     settings: &NodeConfig,
-    cluster_config: Option<&ClusterConfig>,
+    Founding { cluster_config, stateful_set }: Founding<'_>,
     components: &Components,
     DataDirectory { storage, disk, store }: &DataDirectory,
     peers: &Arc<Dispatcher>,
+    probes: &Probes,
     workers: &Workers,
 ) -> Result<JoinedCluster, StartError> {
     let listeners = bound_listeners::bind(settings, components, &**storage).await?;
     let pre_join_servers = PreJoinServers::start(&listeners, components);
+    probes.follow(pre_join_servers.readiness.subscribe());
     let max_handshakes = listeners.limits.handshakes;
     let (mut client_listeners, peer_listener, gossip_socket) = listeners.split();
     let raft_groups = LocalRaftGroups::register(peers);
-    let mesh = membership_startup::connect(
-        settings,
-        components,
-        &**storage,
-        peers,
-        &raft_groups,
-        workers,
-    )?;
+    let mesh =
+        membership_startup::connect(settings, components, storage, peers, &raft_groups, workers)?;
     let me = mesh.local_node();
     let (requests, mut init_requests) = mpsc::channel(1);
-    peers.register(cluster_init::InitHandler { requests, me: me.clone() });
+    if let Some(set) = stateful_set
+        && storage.cluster()?.is_none()
+    {
+        let founder = Founder {
+            pod: settings.node.name.clone(),
+            seeds: settings.cluster.seeds.clone(),
+            network: Arc::clone(&components.network),
+            me: me.clone(),
+            requests: requests.clone(),
+        };
+        set.start_founder(founder, workers);
+    }
+    let is_in_kubernetes = settings.kubernetes.is_some();
+    peers.register(cluster_init::InitHandler { requests, is_in_kubernetes, me: me.clone() });
     let (guard, server) = (
         peers.clear_on_drop(),
         peer::serve(peer_listener, me.clone(), peers.clone(), max_handshakes),
@@ -428,7 +466,9 @@ async fn join_cluster(
         groups = startup.start_groups(&raft_groups, &mut init_requests, workers) => groups?,
     };
     drop(init_requests);
+    probes.report_waiting("the node recovers its shards");
     let registry = groups.global.latest();
+    cluster_format::adopt(registry.format, me, &**storage)?;
     cluster_init::check_name(settings, &registry).map_err(StartError::Setting)?;
     cluster_init::check_region(settings, &registry).map_err(StartError::Setting)?;
     cluster_init::check_durability(settings, &registry).map_err(StartError::Setting)?;
@@ -467,11 +507,10 @@ async fn start_gossip(
     node: &Node,
     me: RegisteredNode,
     socket: Box<dyn Socket>,
-    storage: &dyn NodeStorage,
     workers: &Workers,
 ) -> Result<Liveness, StartError> {
     let Node { settings, components, .. } = node;
-    let authentication = load_gossip_authentication(storage)?;
+    let authentication = node.me().security.gossip_authentication();
     let listen = settings.listen.gossip;
     let meter = usage::UsageMeter {
         store: Arc::clone(&node.store),
@@ -518,23 +557,8 @@ async fn start_gossip(
     Ok(liveness)
 }
 
-/// Returns how gossip is authenticated, according to the node's credentials.
-fn load_gossip_authentication(
-    storage: &dyn NodeStorage,
-) -> Result<GossipAuthentication, StartError> {
-    let Some(identity) = NodeIdentity::load(storage)? else {
-        return Ok(GossipAuthentication::Disabled);
-    };
-    let missing_key = || {
-        StartError::Setting(anyhow!(
-            "secrets/identity.json in the data directory has no gossip key; restore the file, or let the node join again with a new join token"
-        ))
-    };
-    GossipAuthentication::from_hex_key(&identity.credentials.gossip).ok_or_else(missing_key)
-}
-
-/// Starts the tasks that act only while this node leads a metadata group. They choose voters, raise
-/// expiry watermarks and activate the region.
+/// Starts the tasks that act only while this node leads a metadata group. They choose voters, forget
+/// nodes, raise expiry watermarks and activate the region.
 fn start_leader_tasks(node: &Arc<Node>, liveness: &Liveness, workers: &Workers) {
     let voter_manager = VoterManager {
         global: node.global.group().clone(),
@@ -545,6 +569,7 @@ fn start_leader_tasks(node: &Arc<Node>, liveness: &Liveness, workers: &Workers) 
         region_directory: node.region_directory.clone(),
     };
     workers.spawn("global-voters", voter_manager, VoterManager::run);
+    workers.spawn("departures", (Arc::clone(node), liveness.clone()), departures::run);
     workers.spawn("expiry", Arc::clone(node), |node| {
         expiry::run(node.global.group().clone(), node.clock())
     });

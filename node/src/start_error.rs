@@ -36,8 +36,11 @@ pub enum StartError {
          the files back; or, to continue without these rows, delete store/manifest-*"
     )]
     MissingSegments(String),
+    /// The cluster uses a format that this release does not read.
+    #[error("this program {0}")]
+    Format(#[from] proto::format::FormatError),
     /// A setting is not valid.
-    #[error("{0}")]
+    #[error("{0:#}")]
     Setting(anyhow::Error),
     /// The gateway cannot load the definitions.
     #[error("could not load the definitions into the gateway: {0}")]

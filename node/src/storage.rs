@@ -2,7 +2,10 @@
 
 use crate::data_dir::{DataDir, DataDirError};
 use peer::security::SecretStore;
-use proto::id::{ClusterId, NodeId, StoreId};
+use proto::{
+    format::ClusterFormat,
+    id::{ClusterId, NodeId, StoreId},
+};
 use raft::group::applied::{AppliedState, SledState};
 use std::{
     io,
@@ -35,6 +38,9 @@ pub trait NodeStorage: SecretStore + Send + Sync {
 
     /// Records permanently that the node belongs to `cluster`.
     fn set_cluster(&self, cluster: ClusterId) -> Result<(), DataDirError>;
+
+    /// Records permanently that the files may have this format.
+    fn raise_format(&self, format: ClusterFormat) -> Result<(), DataDirError>;
 
     /// The files of the store and of the metadata's logs.
     fn disk(&self) -> io::Result<Arc<dyn Disk>>;
@@ -82,6 +88,10 @@ impl NodeStorage for DataDir {
 
     fn set_cluster(&self, cluster: ClusterId) -> Result<(), DataDirError> {
         Self::set_cluster(self, cluster)
+    }
+
+    fn raise_format(&self, format: ClusterFormat) -> Result<(), DataDirError> {
+        Self::raise_format(self, format)
     }
 
     fn disk(&self) -> io::Result<Arc<dyn Disk>> {

@@ -5,6 +5,7 @@
 //! error reasons. The crate is pure: it reads no clock and no source of entropy, does no IO and has
 //! no async runtime. The protobuf schema is a separate crate, `wire`.
 
+pub mod format;
 pub mod id;
 pub mod limits;
 pub mod name;

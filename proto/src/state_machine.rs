@@ -4,7 +4,7 @@
 //! A state entry is a key and the JSON of one object. Snapshots and the applied state on disk both
 //! consist of such entries, so a small change writes little.
 
-use crate::{id::Revision, request::RequestId};
+use crate::{format::ClusterFormat, id::Revision, request::RequestId};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{collections::BTreeMap, fmt::Debug};
 
@@ -42,14 +42,21 @@ pub trait StateMachine: Clone + Default + PartialEq + Debug + Send + Sync + 'sta
 
 /// A command in its stored form: a version byte and JSON.
 pub trait VersionedCommand: Serialize + DeserializeOwned + Debug + Send + Sync + 'static {
-    /// The version that this release writes, and the newest that it reads.
+    /// The newest version that this release reads.
     const VERSION: u8;
+
+    /// The format that the cluster must use before this command may be proposed.
+    fn required_format(&self) -> ClusterFormat;
+
+    /// The version that this command is written with. A command that needs no newer format has a
+    /// version that the previous release reads.
+    fn version(&self) -> u8;
 
     /// Encodes the command in its stored form.
     fn encode(&self) -> String {
         let json =
             serde_json::to_string(self).expect("commands are plain data, which JSON can hold");
-        format!("{}{json}", char::from(Self::VERSION))
+        format!("{}{json}", char::from(self.version()))
     }
 
     /// Decodes a stored command. The node must stop if this fails: if it skipped a command that

@@ -62,7 +62,8 @@ pub fn run(root: &Path) -> Result<()> {
         }),
     }
     let clients = CLIENTS.map(|(client, tool)| (format!("clients/{client}"), tool));
-    for (name, tool) in clients.into_iter().chain([("console".to_owned(), steps::PYTHON)]) {
+    let others = ["console", "deploy/helm"].map(|name| (name.to_owned(), steps::PYTHON));
+    for (name, tool) in clients.into_iter().chain(others) {
         match find_missing(&[tool]) {
             Some(remedy) => steps.skip(&name, remedy),
             None => steps.run(&name, || {

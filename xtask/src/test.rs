@@ -1,4 +1,4 @@
-//! `test`: fetches what the tests need, and runs those of the server, the clients and the console.
+//! `test`: fetches what the tests need, and runs those of the server, the clients, the console and the chart.
 
 use crate::{
     steps::{
@@ -20,8 +20,11 @@ const SERVERS: [Server; 5] = [
     ("an Azure server", &["deploy/dev/object-store.sh", "install", "azure"], &[NPM]),
     ("promtool", &["deploy/observability/check.sh", "install"], &[GO]),
 ];
-const SERVERS_OF_LONG_TESTS: [Server; 1] =
-    [("SeaweedFS", &["deploy/dev/object-store.sh", "install", "seaweedfs"], &[MICROMAMBA])];
+const SERVERS_OF_LONG_TESTS: [Server; 3] = [
+    ("SeaweedFS", &["deploy/dev/object-store.sh", "install", "seaweedfs"], &[MICROMAMBA]),
+    ("Keycloak", &["deploy/dev/keycloak.sh", "install"], &[JAVA, MAVEN]),
+    ("the previous release", &["deploy/dev/previous-release.sh", "install"], &[]),
+];
 
 pub fn run(root: &Path, scope: TestScope) -> Result<()> {
     let mut steps = Steps::default();
@@ -54,13 +57,17 @@ pub fn run(root: &Path, scope: TestScope) -> Result<()> {
             None => steps.run(&name, || steps::run(tests.env("ATOLL_BINARY", &build.atoll))),
         }
     }
-    let mut browser_tests = program(root, "console/check.sh", &["test"]);
-    browser_tests
-        .args((scope == TestScope::Full).then_some("--full"))
-        .env("ATOLL_BINARY", &build.atoll);
-    match find_missing(&[PYTHON, NPM, CHROMIUM]) {
-        Some(remedy) => steps.skip("console", remedy),
-        None => steps.run("console", || steps::run(&mut browser_tests)),
+    let suites: [(&str, &[Tool]); 2] =
+        [("console", &[PYTHON, NPM, CHROMIUM]), ("deploy/helm", &[PYTHON, MICROMAMBA])];
+    for (name, tools) in suites {
+        let mut tests = program(root, &format!("{name}/check.sh"), &["test"]);
+        tests
+            .args((scope == TestScope::Full).then_some("--full"))
+            .env("ATOLL_BINARY", &build.atoll);
+        match find_missing(tools) {
+            Some(remedy) => steps.skip(name, remedy),
+            None => steps.run(name, || steps::run(&mut tests)),
+        }
     }
     steps.finish()
 }

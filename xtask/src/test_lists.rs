@@ -26,7 +26,11 @@ pub const LONG_TESTS: TestList = &[
             "each_node_joins_with_its_own_token",
             "removed_node_deletes_its_secrets",
             "restore::",
+            "rotation_drops_a_silent_gateway",
+            "rotation_locks_out",
+            "rotation_waits_for",
             "secure_region_recovers",
+            "upgrade::",
         ],
     ),
     (
@@ -64,6 +68,7 @@ pub const LONG_TESTS: TestList = &[
             "corrupt_row_is_read",
             "history::seaweedfs",
             "leaders::",
+            "limit_or_second_signal",
             "memory::",
             "primary_refuses_writes_while",
             "read_replicas::",
@@ -75,6 +80,7 @@ pub const LONG_TESTS: TestList = &[
     (
         "cli single_node",
         &[
+            "backup_with_a_customer_key",
             "deleted_rows_and_rows_before_since",
             "exports_and_backups_in_each_object_store",
             "interrupted_backup",

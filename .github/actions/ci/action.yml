@@ -16,8 +16,7 @@ runs:
           ~/.cargo/registry
         key: ci-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml', 'deploy/dev/*.sh', 'clients/*/pyproject.toml') }}
         restore-keys: ci-
-    - if: contains(inputs.arguments, '--full')
-      uses: mamba-org/setup-micromamba@v2
+    - uses: mamba-org/setup-micromamba@v2
     - run: rustup toolchain install
       shell: bash
     # Some tests mount a file system or create network namespaces, which needs root.

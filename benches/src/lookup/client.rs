@@ -77,6 +77,14 @@ impl LoadClient {
         Ok(Self { connections, requests, next_request: Arc::default() })
     }
 
+    /// Sends this token with each request.
+    pub fn with_token(mut self, token: &str) -> anyhow::Result<Self> {
+        for connection in &mut self.connections {
+            connection.authorization = Some(format!("Bearer {token}").parse()?);
+        }
+        Ok(self)
+    }
+
     /// Sends one request.
     pub async fn call_once(&self) -> Result<Bytes, Status> {
         let number = self.next_request.fetch_add(1, Ordering::Relaxed);

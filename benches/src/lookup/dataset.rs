@@ -50,8 +50,12 @@ pub struct Dataset {
 impl Dataset {
     /// Applies the definitions and loads all rows.
     pub async fn load(address: SocketAddr) -> anyhow::Result<Self> {
+        Self::load_with_token(address, None).await
+    }
+
+    pub async fn load_with_token(address: SocketAddr, token: Option<&str>) -> anyhow::Result<Self> {
         let address: GatewayAddress = address.to_string().parse()?;
-        let gateways = Arc::new(GatewayClient::new(std::slice::from_ref(&address), None)?);
+        let gateways = Arc::new(GatewayClient::new(std::slice::from_ref(&address), token)?);
         let mut files = definitions::files();
         // The other files need a topic that only the demo has.
         files.retain(|file| file.name.starts_with("examples/shop/"));

@@ -6,7 +6,7 @@
 use anyhow::Context as _;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use h2::client::{self, SendRequest};
-use http::{HeaderMap, Request};
+use http::{HeaderMap, HeaderValue, Request, header::AUTHORIZATION};
 use std::net::SocketAddr;
 use tokio::{io::BufWriter, net::TcpStream, spawn};
 use tonic::{Code, Status};
@@ -26,6 +26,7 @@ const WRITE_BYTES: usize = 64 << 10;
 pub struct GrpcConnection {
     calls: SendRequest<Bytes>,
     authority: String,
+    pub authorization: Option<HeaderValue>,
 }
 
 impl GrpcConnection {
@@ -44,7 +45,7 @@ impl GrpcConnection {
             .await
             .context("HTTP/2 handshake with the server")?;
         spawn(connection);
-        Ok(Self { calls, authority: address.to_string() })
+        Ok(Self { calls, authority: address.to_string(), authorization: None })
     }
 
     /// Encodes a message with its header.
@@ -59,12 +60,13 @@ impl GrpcConnection {
     /// Sends an encoded message, and returns the message of the response.
     pub async fn call(&self, framed: Bytes) -> Result<Bytes, Status> {
         let mut calls = self.calls.clone().ready().await.map_err(to_status)?;
-        let request = Request::post(format!("http://{}{LOOKUP_PATH}", self.authority))
+        let mut request = Request::post(format!("http://{}{LOOKUP_PATH}", self.authority))
             .header("te", "trailers")
             .header("content-type", "application/grpc")
             .header("grpc-timeout", DEADLINE)
             .body(())
             .map_err(|error| Status::internal(error.to_string()))?;
+        request.headers_mut().extend(self.authorization.clone().map(|it| (AUTHORIZATION, it)));
         let (response, mut body) = calls.send_request(request, false).map_err(to_status)?;
         body.send_data(framed, true).map_err(to_status)?;
         let (head, mut body) = response.await.map_err(to_status)?.into_parts();

@@ -118,6 +118,32 @@ pub fn measure(
     Ok(rows)
 }
 
+/// Compares lookups with an access token and with an OIDC token of the size that Keycloak issues. The
+/// first kind is measured twice, which shows the noise.
+pub fn measure_tokens(duration: Duration) -> anyhow::Result<Vec<ResultRow>> {
+    const ACCESS: &str = "lookup with an access token";
+    let runtime = Runtime::new()?;
+    let (node, access_token) = ServerProcess::secure_node()?;
+    let data = runtime.block_on(Dataset::load_with_token(node.address(), Some(&access_token)))?;
+    let oidc_token =
+        test_harness::issuer::sign_token(&serde_json::json!({ "other": "claim".repeat(170) }));
+    println!("the OIDC token has {} bytes\n", oidc_token.len());
+    let mut comparison =
+        Comparison { runtime: &runtime, workloads: Vec::new(), servers: Vec::new() };
+    for (name, token) in [
+        (ACCESS, &access_token),
+        ("lookup with an OIDC token", &oidc_token),
+        ("the first again", &access_token),
+    ] {
+        let lookups =
+            comparison.connect(&node, data.build_requests(RequestForm::Sdk))?.with_token(token)?;
+        dataset::check_response(&runtime.block_on(lookups.call_once())?)?;
+        let reference = (name != ACCESS).then_some(ACCESS);
+        comparison.add(name, LoadGenerator::Grpc(lookups), vec![node.id()], reference);
+    }
+    comparison.run(duration)
+}
+
 impl Comparison<'_> {
     fn connect(
         &self,

@@ -18,6 +18,7 @@ pub mod reference_page;
 pub mod small_file_system;
 
 pub mod broker;
+pub mod issuer;
 pub mod link_relay;
 pub mod object_store_proxy;
 pub mod object_store_server;

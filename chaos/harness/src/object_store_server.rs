@@ -117,6 +117,33 @@ impl ObjectStoreServer {
         Some(Self { process, kind, folder, port })
     }
 
+    /// Writes an object with `curl`. SeaweedFS has no bucket before that.
+    pub fn write_first_object(&self) {
+        let url = format!("{}/{BUCKET}/first", self.endpoint());
+        wait_for("the object store to accept an object", || {
+            let mut curl = Command::new("curl");
+            curl.args([
+                "--silent",
+                "--fail",
+                "--noproxy",
+                "*",
+                "--request",
+                "PUT",
+                "--data",
+                "1",
+                &url,
+            ]);
+            curl.args([
+                "--aws-sigv4",
+                "aws:amz:us-east-1:s3",
+                "--user",
+                &format!("{ACCOUNT}:{SECRET}"),
+            ]);
+            curl.args(["--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]);
+            curl.status().unwrap().success().then_some(())
+        });
+    }
+
     pub const fn port(&self) -> u16 {
         self.port
     }

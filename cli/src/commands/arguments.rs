@@ -23,6 +23,15 @@ pub struct GlobalArguments {
     )]
     pub gateway: Vec<GatewayAddress>,
 
+    /// File with the token, which is read again when it changes
+    #[arg(
+        long,
+        global = true,
+        env = "ATOLL_TOKEN_FILE",
+        value_name = "FILE",
+        help_heading = CONNECTION
+    )]
+    pub token_file: Option<PathBuf>,
     /// CA certificates that verify gateways with https://, as a PEM file
     #[arg(
         long,

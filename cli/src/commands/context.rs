@@ -1,9 +1,9 @@
 //! The context of a command: the gateways that it calls, and how it prints its result.
 
-use super::arguments::GlobalArguments;
+use super::{arguments::GlobalArguments, exit_status::UsageError, login::saved};
 use crate::output::Output;
 use anyhow::Context as _;
-use client::{gateway_client::GatewayClient, tls::TlsOptions};
+use client::{gateway_client::GatewayClient, tls::TlsOptions, token_source::TokenSource};
 use net::tls::ClientCertificate;
 use std::{path::PathBuf, sync::Arc};
 
@@ -11,17 +11,36 @@ use std::{path::PathBuf, sync::Arc};
 #[derive(Debug)]
 pub struct CommandContext {
     pub gateways: Arc<GatewayClient>,
+    pub token: Option<TokenSource>,
     pub output: Output,
 }
 
 impl CommandContext {
     /// Prepares the connections and the output from the global flags.
     pub fn new(globals: &GlobalArguments, token: Option<&str>) -> anyhow::Result<Self> {
-        let gateways = GatewayClient::with_tls(&globals.gateway, token, &tls_options(globals)?)?;
+        let token = find_token(globals, token)?;
+        let gateways = GatewayClient::with_tls(&globals.gateway, None, &tls_options(globals)?)?;
         Ok(Self {
-            gateways: Arc::new(gateways),
+            gateways: Arc::new(gateways.with_token_source(token.clone())),
+            token,
             output: Output::new(globals.output, globals.quiet),
         })
+    }
+}
+
+/// A token or its file, or else the login for these gateways.
+fn find_token(
+    globals: &GlobalArguments,
+    token: Option<&str>,
+) -> anyhow::Result<Option<TokenSource>> {
+    match (token, &globals.token_file) {
+        (Some(_), Some(_)) => {
+            let message = "give a token (--token or ATOLL_TOKEN) or its file (--token-file or ATOLL_TOKEN_FILE), not both";
+            Err(UsageError(message.into()).into())
+        }
+        (Some(token), None) => Ok(Some(TokenSource::fixed(token)?)),
+        (None, Some(file)) => Ok(Some(TokenSource::file(file.clone()))),
+        (None, None) => saved::find_token_source(&globals.gateway),
     }
 }
 

@@ -54,7 +54,6 @@ type Archive = Builder<GzEncoder<File>>;
 pub async fn run(
     context: &CommandContext,
     globals: &GlobalArguments,
-    token: Option<&str>,
     arguments: DebugArguments,
 ) -> anyhow::Result<()> {
     let DebugCommand::Bundle(BundleArguments { to, .. }) = arguments.command;
@@ -66,7 +65,7 @@ pub async fn run(
     let is_tls = globals.gateway.iter().any(GatewayAddress::is_tls);
     let mut unreachable_nodes = Vec::new();
     for node in &status.nodes {
-        let files = match collect_node_files(node, is_tls, globals, token).await {
+        let files = match collect_node_files(node, is_tls, globals, context).await {
             Ok(files) => files,
             Err(error) => {
                 unreachable_nodes.push(node.name.as_str());
@@ -99,12 +98,12 @@ async fn collect_node_files(
     node: &NodeStatus,
     is_tls: bool,
     globals: &GlobalArguments,
-    token: Option<&str>,
+    context: &CommandContext,
 ) -> anyhow::Result<Vec<(String, String)>> {
     let scheme = if is_tls { "https://" } else { "" };
     let address: GatewayAddress = format!("{scheme}{}", node.grpc_address).parse()?;
-    let client =
-        GatewayClient::with_tls(&[address], token, &super::context::tls_options(globals)?)?;
+    let client = GatewayClient::with_tls(&[address], None, &super::context::tls_options(globals)?)?;
+    let client = client.with_token_source(context.token.clone());
     let response = client.debug_bundle(DebugBundleRequest {}, COMMAND_DEADLINE).await?;
     let mut files: Vec<(String, String)> =
         response.files.into_iter().map(|file| (file.name, file.text)).collect();

@@ -4,6 +4,7 @@ use super::{
     apply::ApplyArguments,
     arguments::{CONNECTION, GlobalArguments},
     audit_log::AuditLogArguments,
+    authority::AuthorityArguments,
     backup::BackupArguments,
     context::CommandContext,
     debug::DebugArguments,
@@ -21,6 +22,7 @@ use super::{
     inspect::InspectArguments,
     lag::LagArguments,
     load::LoadArguments,
+    login::LoginArguments,
     node::NodeArguments,
     plan::PlanArguments,
     proposal::ProposalArguments,
@@ -34,6 +36,7 @@ use super::{
     size::SizeArguments,
     status::StatusArguments,
     token::TokenArguments,
+    upgrade::UpgradeArguments,
     verify::VerifyArguments,
     view::ViewArguments,
     write::WriteArguments,
@@ -75,6 +78,10 @@ pub enum Command {
     Health(HealthArguments),
     /// Create a new cluster, once
     Init(InitArguments),
+    /// Log in with your identity provider; later commands use that login
+    Login(LoginArguments),
+    /// Forget the login for these gateways
+    Logout,
     /// Read features of one or many entities
     Get(GetArguments),
     /// Write rows from JSON lines
@@ -125,6 +132,10 @@ pub enum Command {
     Recover(RecoverArguments),
     /// Access tokens, and tokens with which nodes join
     Token(TokenArguments),
+    /// Show and replace the certificate authority of the cluster
+    Authority(AuthorityArguments),
+    /// Progress of a rolling upgrade, and its last step
+    Upgrade(UpgradeArguments),
     /// Limits of projects: request rates and stored data
     Quota(QuotaArguments),
     /// Audit log of a node: who called what, newest entries first
@@ -149,6 +160,8 @@ pub async fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Serve(arguments) => super::serve::run(arguments).await,
         Command::Health(arguments) => super::health::run(output, &cli.globals, arguments).await,
         Command::Init(arguments) => super::init::run(output, arguments).await,
+        Command::Login(arguments) => super::login::log_in(output, &cli.globals, arguments).await,
+        Command::Logout => super::login::log_out(output, &cli.globals),
         Command::Get(arguments) => super::get::run(&context()?, arguments).await,
         Command::Write(arguments) => super::write::run(&context()?, arguments).await,
         Command::Delete(arguments) => super::delete::run(&context()?, arguments).await,
@@ -176,14 +189,13 @@ pub async fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Explain(arguments) => super::explain::run(&context()?, arguments).await,
         Command::Recover(arguments) => super::recover::run(&context()?, arguments).await,
         Command::Token(arguments) => super::token::run(&context()?, arguments).await,
+        Command::Authority(arguments) => super::authority::run(&context()?, arguments).await,
+        Command::Upgrade(arguments) => super::upgrade::run(&context()?, arguments).await,
         Command::Quota(arguments) => super::quota::run(&context()?, arguments).await,
         Command::AuditLog(arguments) => super::audit_log::run(&context()?, arguments).await,
         Command::Inspect(arguments) => super::inspect::run(output, arguments),
         Command::Size(arguments) => super::size::run(output, &arguments),
-        Command::Debug(arguments) => {
-            let token = token.as_deref();
-            super::debug::run(&context()?, &cli.globals, token, arguments).await
-        }
+        Command::Debug(arguments) => super::debug::run(&context()?, &cli.globals, arguments).await,
     }
 }
 
@@ -195,6 +207,8 @@ impl Command {
             | Self::Serve(_)
             | Self::Health(_)
             | Self::Init(_)
+            | Self::Login(_)
+            | Self::Logout
             | Self::Import(_)
             | Self::Inspect(_)
             | Self::Size(_) => return None,
@@ -221,6 +235,8 @@ impl Command {
             Self::Explain(arguments) => &arguments.access,
             Self::Recover(arguments) => &arguments.access,
             Self::Token(arguments) => return arguments.access.token.as_deref(),
+            Self::Authority(arguments) => return arguments.access.token.as_deref(),
+            Self::Upgrade(arguments) => return arguments.access.token.as_deref(),
             Self::Quota(arguments) => return arguments.access.token.as_deref(),
             Self::AuditLog(arguments) => &arguments.access,
             Self::Debug(arguments) => return arguments.token(),

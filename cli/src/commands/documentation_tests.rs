@@ -75,6 +75,10 @@ fn documented_commands_and_flags_exist() {
                 if words[..start].last().is_some_and(|word| word == "-m") {
                     continue;
                 }
+                // There, `atoll` is the name of a release.
+                if ["helm", "kubectl"].contains(&words[0].as_str()) {
+                    continue;
+                }
                 count += 1;
                 if let Err(error) = Cli::try_parse_from(&words[start..]) {
                     let is_accepted = ACCEPTED_ERRORS.contains(&error.kind());

@@ -31,6 +31,9 @@ pub struct HealthArguments {
     /// Wait until the node is ready, at most this long
     #[arg(long, value_name = "DURATION")]
     pub wait: Option<String>,
+    /// Also require that the node's replicas are in sync, so that the next node can stop
+    #[arg(long)]
+    pub in_sync: bool,
 }
 
 /// Runs the command. It fails with the reason if the node is not ready.
@@ -43,8 +46,9 @@ pub async fn run(
     let wait = wait.map_err(|error| UsageError(format!("--wait: {error}")))?;
     let (settings, _): (NodeConfig, _) = config::load(&arguments.config, std::env::vars())?;
     let client = new_client(globals)?;
+    let probe = if arguments.in_sync { "syncz" } else { "readyz" };
     let end = Instant::now() + wait.unwrap_or_default();
-    while let Err(reason) = check(&client, &settings).await {
+    while let Err(reason) = check(&client, &settings, probe).await {
         if Instant::now() >= end {
             return Err(reason);
         }
@@ -72,9 +76,9 @@ fn new_client(globals: &GlobalArguments) -> anyhow::Result<Client> {
     client.build().context("cannot create an HTTP client")
 }
 
-async fn check(client: &Client, settings: &NodeConfig) -> anyhow::Result<()> {
+async fn check(client: &Client, settings: &NodeConfig, probe: &str) -> anyhow::Result<()> {
     let address = local_address(&settings.listen);
-    let ready = |scheme: &str| client.get(format!("{scheme}://{address}/readyz")).send();
+    let ready = |scheme: &str| client.get(format!("{scheme}://{address}/{probe}")).send();
     let response = match settings.tls {
         None => ready("http").await,
         Some(_) => match ready("https").await {

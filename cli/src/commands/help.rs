@@ -20,6 +20,8 @@ const GROUPS: [CommandGroup; 4] = [
         commands: &[
             ("demo", &["atoll demo", "atoll demo --regions 3 --cut eu:20s"]),
             ("serve", &["atoll serve --single"]),
+            ("login", &["atoll login --gateway https://atoll.example.com:443"]),
+            ("logout", &["atoll logout"]),
             (
                 "get",
                 &[
@@ -112,10 +114,13 @@ const GROUPS: [CommandGroup; 4] = [
                 "token",
                 &[
                     "atoll token create --role reader --project shop --name ranking",
+                    "atoll token create --role join --reusable-in eu",
                     "atoll token list",
                     "atoll token revoke 0123456789abcdef",
                 ],
             ),
+            ("authority", &["atoll authority show", "atoll authority rotate"]),
+            ("upgrade", &["atoll upgrade status", "atoll upgrade finalize"]),
             ("quota", &["atoll quota set shop --lookups-per-second 1000", "atoll quota list"]),
             (
                 "backup",

@@ -26,6 +26,7 @@ async fn load(gateway: &TestGateway, folder: &Path) -> anyhow::Result<()> {
     };
     let context = CommandContext {
         gateways: gateway.connect(),
+        token: None,
         output: Output::new(OutputFormat::Json, true),
     };
     run(&context, arguments).await

@@ -48,8 +48,11 @@ pub mod shards;
 pub mod status;
 
 mod audit_log;
+pub mod authority;
+pub mod login;
 pub mod quota;
 pub mod token;
+pub mod upgrade;
 pub mod verify;
 
 pub mod demo;

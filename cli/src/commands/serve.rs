@@ -1,13 +1,14 @@
 //! `atoll serve`: runs a node in this process until it is stopped.
 
 use super::exit_status::UsageError;
+use crate::logging;
 use anstream::{eprintln, println};
 use anyhow::{Context as _, anyhow};
 use clap::Args;
 use node::{
     NodeFailure, NodeRemovedError, RunningNode, StartError,
     components::{Components, SystemEntropy},
-    config::{self, ConfigError, MemoryBudget, NodeConfig},
+    config::{self, ConfigError, LogFormat, MemoryBudget, NodeConfig},
     single,
 };
 use proto::environment::Entropy as _;
@@ -63,6 +64,8 @@ pub async fn run(mut arguments: ServeArguments) -> anyhow::Result<()> {
         Some(file) => config::load(file, std::env::vars())?,
         None => single_settings(&arguments)?,
     };
+    let log_format = settings.log.format;
+    logging::init(logging::SERVER_FILTER, log_format);
     if arguments.print_config {
         let memory = MemoryBudget::new(&settings, detect_memory_limit());
         print!("{}", config::print_with_sources(&memory.fill_in(&settings), &sources));
@@ -84,7 +87,7 @@ pub async fn run(mut arguments: ServeArguments) -> anyhow::Result<()> {
         started => started?,
     };
     let (grpc, http) = (node.grpc, node.http);
-    if has_free_ports {
+    if has_free_ports || log_format == LogFormat::Json {
         println!(
             "{}",
             json!({ "grpc": grpc, "http": http, "grpc_port": grpc.port(), "http_port": http.port() })
@@ -101,9 +104,14 @@ pub async fn run(mut arguments: ServeArguments) -> anyhow::Result<()> {
         _ = terminate.recv() => None,
     };
     if error.is_none() {
+        // Each further signal skips one step.
+        tokio::select! {
+            () = node.wait_until_dispensable() => {}
+            _ = tokio::signal::ctrl_c() => {}
+            _ = terminate.recv() => {}
+        }
         tokio::select! {
             () = node.hand_over() => {}
-            // A second signal stops the node without waiting for the handover.
             _ = tokio::signal::ctrl_c() => {}
             _ = terminate.recv() => {}
         }

@@ -10,6 +10,8 @@ use node::config::{ByteSize, ItemCount};
 use proto::limits::{KEY_BYTES, REGIONS, ROW_BYTES};
 use serde_json::{Value as Json, json};
 
+const MAX_CHART_COPIES: u8 = 5;
+
 /// The arguments of `atoll size`.
 #[derive(Debug, Args)]
 pub struct SizeArguments {
@@ -64,6 +66,9 @@ pub struct SizeArguments {
     /// Cores of one node, to calculate the number of nodes
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..))]
     pub node_cores: Option<u16>,
+    /// Print values for the Helm chart instead
+    #[arg(long, requires_all = ["copies", "node_memory", "node_disk", "node_cores"])]
+    pub helm_values: bool,
 }
 
 impl SizeArguments {
@@ -102,6 +107,12 @@ impl SizeArguments {
 pub fn run(output: Output, arguments: &SizeArguments) -> anyhow::Result<()> {
     let requirements = estimate_requirements(&arguments.sizing_input()?, &arguments.machine_spec());
     let needs = requirements.map_err(|error| UsageError(error.to_string()))?;
+    if arguments.helm_values {
+        let values = to_helm_values(arguments, &needs)?;
+        let yaml = serde_saphyr::to_string(&values)?;
+        let note = "# The nodes are sized to answer clients themselves, so there are no gateways.";
+        return Ok(output.print_result(|| format!("{note}\n{}", yaml.trim_end()), || values)?);
+    }
     let record = |need: &ResourceRequirement| {
         json!({
             "need": need.name,
@@ -112,6 +123,41 @@ pub fn run(output: Output, arguments: &SizeArguments) -> anyhow::Result<()> {
     };
     output.print_records(|| format_requirements(&needs), needs.iter().map(record))?;
     Ok(())
+}
+
+/// The values of `deploy/helm/atoll` for one region. The estimate has no separate gateways, so it lets the
+/// nodes answer clients.
+fn to_helm_values(
+    arguments: &SizeArguments,
+    needs: &[ResourceRequirement],
+) -> Result<Json, UsageError> {
+    if arguments.copies > MAX_CHART_COPIES {
+        return Err(UsageError(format!("a region has at most {MAX_CHART_COPIES} copies")));
+    }
+    let nodes =
+        needs.iter().find(|need| need.name == "nodes").map_or(0.0, |need| need.amount.number());
+    let to_quantity = |size: Option<ByteSize>| {
+        let mebibytes = size.map_or(0, |size| size.0.div_ceil(1 << 20));
+        if mebibytes.is_multiple_of(1_024) {
+            format!("{}Gi", mebibytes / 1_024)
+        } else {
+            format!("{mebibytes}Mi")
+        }
+    };
+    let memory = to_quantity(arguments.node_memory);
+    Ok(json!({
+        "region": { "copies": arguments.copies, "minInSync": (arguments.copies - 1).clamp(1, 2) },
+        "nodes": {
+            // Raft needs three voters to survive the loss of one.
+            "replicas": (nodes as u64).max(3),
+            "resources": {
+                "requests": { "cpu": arguments.node_cores, "memory": memory },
+                "limits": { "memory": memory },
+            },
+            "storage": { "size": to_quantity(arguments.node_disk) },
+        },
+        "gateways": { "enabled": false },
+    }))
 }
 
 fn format_requirements(needs: &[ResourceRequirement]) -> String {

@@ -12,7 +12,9 @@ use client::{
 use node::config::ConfigDuration;
 use peer::security::random_bits;
 use serde_json::{Value as Json, json};
-use wire::v1::{CreateTokenRequest, Grant, ListTokensRequest, RevokeTokenRequest, TokenInfo};
+use wire::v1::{
+    CreateTokenRequest, Grant, JoinScope, ListTokensRequest, RevokeTokenRequest, TokenInfo,
+};
 
 /// The arguments of `atoll token`.
 #[derive(Debug, Args)]
@@ -41,10 +43,16 @@ pub enum TokenCommand {
         /// Name of the token, for example its purpose
         #[arg(long, default_value = "")]
         name: String,
-        /// Lifetime of the token, for example 90d; by default one day for the role join, and
-        /// unlimited for other roles
+        /// Lifetime of the token, for example 90d; by default one day for a join token that is
+        /// not reusable, and otherwise unlimited
         #[arg(long, value_name = "DURATION")]
         expires: Option<ConfigDuration>,
+        /// With the role join: any number of nodes of this region may use the token
+        #[arg(long, value_name = "REGION")]
+        reusable_in: Option<String>,
+        /// With --reusable-in: only nodes whose one role is gateway
+        #[arg(long, requires = "reusable_in")]
+        gateways_only: bool,
     },
     /// Revoke a token
     Revoke {
@@ -88,13 +96,22 @@ impl RoleArgument {
 /// Runs the sub-command.
 pub async fn run(context: &CommandContext, arguments: TokenArguments) -> anyhow::Result<()> {
     match arguments.command {
-        TokenCommand::Create { role, project, all_projects, name, expires } => {
+        TokenCommand::Create {
+            role,
+            project,
+            all_projects,
+            name,
+            expires,
+            reusable_in,
+            gateways_only,
+        } => {
             let token_projects = projects_of_roles(&role, project, all_projects)?;
             let request = CreateTokenRequest {
                 name,
                 join: role.contains(&RoleArgument::Join),
                 grants: build_grants(&role, &token_projects),
                 valid_for_seconds: expires.map(|span| span.0.as_secs()),
+                reusable_for: reusable_in.map(|region| JoinScope { region, gateways_only }),
                 secret_seed: random_bits().to_vec().into(),
                 ..Default::default()
             };
@@ -163,6 +180,10 @@ async fn list(context: &CommandContext) -> anyhow::Result<()> {
 }
 
 fn describe_grants(info: &TokenInfo) -> String {
+    if let Some(JoinScope { region, gateways_only }) = &info.reusable_for {
+        let nodes = if *gateways_only { "gateways" } else { "nodes" };
+        return format!("join, all {nodes} of region {region}");
+    }
     if info.join {
         return match info.used_by.as_str() {
             "" => "join, once".into(),
@@ -199,6 +220,7 @@ fn to_json(info: &TokenInfo) -> Json {
         "name": info.name,
         "grants": info.grants.iter().map(wire::admin::to_json).collect::<Vec<_>>(),
         "join": info.join,
+        "reusable_for": info.reusable_for.as_ref().map(wire::admin::to_json),
         "used_by": info.used_by,
         "created_at": value_text::format_micros(info.created_at_us),
         "created_by": info.created_by,

@@ -21,6 +21,7 @@ async fn write(gateway: &TestGateway, rows: &str) -> anyhow::Result<()> {
     file.write_all(rows.as_bytes())?;
     let context = CommandContext {
         gateways: gateway.connect(),
+        token: None,
         output: Output::new(OutputFormat::Json, true),
     };
     let arguments = WriteArguments {
@@ -77,6 +78,7 @@ async fn missing_file_is_named_in_the_error() {
     assert!(fs::metadata(&missing).is_err());
     let context = CommandContext {
         gateways: gateway.connect(),
+        token: None,
         output: Output::new(OutputFormat::Table, true),
     };
     let arguments = WriteArguments {

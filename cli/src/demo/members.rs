@@ -5,8 +5,8 @@
 //! gateway.
 
 use node::config::{
-    AdvertiseSection, ClusterConfig, ClusterJoinSection, ListenSection, NodeConfig, NodeRole,
-    NodeSection, RegionSection, StoreSection,
+    ClusterConfig, ClusterJoinSection, ListenSection, NodeConfig, NodeRole, NodeSection,
+    RegionSection, StoreSection,
 };
 use proto::name::Name;
 use std::{collections::BTreeMap, fmt, path::Path, str::FromStr};
@@ -215,36 +215,21 @@ impl ClusterLayout {
             }
         };
         let directory_name = member.to_string().replace('/', "-");
+        let folder = data_dir.join(&directory_name);
+        let node = NodeSection::new(directory_name.clone(), region_name(member.region), folder);
         NodeConfig {
             cluster: ClusterJoinSection {
                 name: CLUSTER.into(),
                 seeds,
                 ..ClusterJoinSection::default()
             },
-            node: NodeSection {
-                name: directory_name.clone(),
-                region: region_name(member.region),
-                zone: directory_name.clone(),
-                roles,
-                data_dir: data_dir.join(directory_name),
-                memory: None,
-                when_cut_off: node::config::CutOffReadiness::default(),
-            },
             listen: ListenSection::with_ports_from(self.first_port(member)),
-            advertise: AdvertiseSection::default(),
-            history: node::config::HistorySection::default(),
-            remote_read_cache: node::config::RemoteReadCacheSection::default(),
-            feast: node::config::FeastSection::default(),
-            log: node::config::LogSection::default(),
-            kafka: BTreeMap::new(),
-            schema_registry: BTreeMap::new(),
-            credentials: BTreeMap::new(),
-            tls: None,
             store: StoreSection {
                 segment_bytes: node::config::ByteSize(SEGMENT_BYTES),
                 row_cache: Some(node::config::ByteSize(ROW_CACHE_BYTES)),
                 ..StoreSection::default()
             },
+            ..NodeConfig::new(NodeSection { zone: directory_name, roles, ..node })
         }
     }
 

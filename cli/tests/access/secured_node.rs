@@ -28,6 +28,11 @@ pub struct SecuredNode {
 
 impl SecuredNode {
     pub async fn start() -> Self {
+        Self::start_with(|_| {}).await
+    }
+
+    /// As [`Self::start`], with a node that the test changes.
+    pub async fn start_with(change: impl FnOnce(&mut NodeProcess)) -> Self {
         let builder = ClusterBuilder {
             regions: &["local"],
             nodes: &[ALL_ROLES],
@@ -37,6 +42,7 @@ impl SecuredNode {
             ..Default::default()
         };
         let mut cluster = builder.build().unwrap();
+        change(&mut cluster[0]);
         cluster.start().unwrap();
         let mut node = cluster.into_nodes().remove(0);
         node.wait_until_ready(DEADLINE).unwrap();

@@ -54,8 +54,18 @@ impl DerefMut for SecuredTestNodes {
 
 impl SecuredTestNodes {
     pub fn new() -> Self {
-        let builder =
-            ClusterBuilder { nodes: &[], shards: 8, is_secure: true, ..Default::default() };
+        Self::with_program(None)
+    }
+
+    /// As [`Self::new`], for nodes that start with another `atoll` binary.
+    pub fn with_program(program: Option<&Path>) -> Self {
+        let builder = ClusterBuilder {
+            nodes: &[],
+            shards: 8,
+            is_secure: true,
+            program,
+            ..Default::default()
+        };
         Self(builder.build().unwrap())
     }
 
@@ -177,7 +187,7 @@ pub fn get_over_tls(port: u16, path: &str, authority: &str) -> Option<(u16, Stri
 }
 
 /// Sends a request over TLS, trusting `authority`.
-fn exchange_over_tls(
+pub fn exchange_over_tls(
     port: u16,
     authority: &str,
     request: &str,

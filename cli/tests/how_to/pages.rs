@@ -4,10 +4,12 @@ use std::fs;
 
 const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs");
 const BLOCK_BEGIN: &str = "```sh";
-/// Pages with tests of their own. The checks of the clients and the console run those that need Python, and
+/// Pages with tests of their own. The checks of the clients, the console and the chart run those that need Python, and
 /// `cli/tests/ingest.rs` runs the one that needs Kafka. The commands of the last page are tests
 /// themselves.
-const PAGES_WITH_OWN_TESTS: [&str; 9] = [
+const PAGES_WITH_OWN_TESTS: [&str; 11] = [
+    "kubernetes.md",
+    "single-sign-on.md",
     "use-the-console.md",
     "real-requests.md",
     "test-a-model-server.md",

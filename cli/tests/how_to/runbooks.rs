@@ -184,6 +184,8 @@ fn manage_tokens(runbook: &mut Runbook) {
 fn operate_cluster(runbook: &mut Runbook) {
     runbook.run_block("README", "export ATOLL_GATEWAY", &[]);
     runbook.run_block("restart-and-upgrade", "systemctl restart", &[]);
+    runbook.run_block("restart-and-upgrade", "atoll upgrade finalize", &[]);
+    runbook.run_block("certificates", "atoll authority rotate", &[]);
     let check = format!("{ROOT}/deploy/observability/check.sh");
     let without_installation = [
         ("deploy/observability/check.sh install", "true"),
@@ -219,8 +221,10 @@ fn replace_nodes(runbook: &mut Runbook) {
         is_lost.then_some(())
     });
     runbook.wait_until_fully_replicated();
-    let old_id = [("6edceb7f640aee07", &*old)];
-    runbook.run_block("add-or-replace-a-node", "scp join-token", &old_id);
+    runbook.run_block("add-or-replace-a-node", "scp join-token", &[]);
+    runbook.machines.wait_for_json(&runbook.gateways, "node list", |nodes| {
+        nodes.iter().all(|node| node["id"] != *old).then_some(())
+    });
     runbook.wait_until_fully_replicated();
 }
 

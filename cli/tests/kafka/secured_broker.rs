@@ -121,7 +121,7 @@ fn records_are_delivered_over_a_broker_with_tls_and_password() {
 }
 
 #[test]
-fn source_is_read_with_its_credentials_and_names_a_wrong_password() {
+fn source_is_read_with_its_credentials_and_follows_their_files() {
     let folder = tempfile::tempdir().unwrap();
     let Some((broker, authority_file)) = start_broker("guarded-source", folder.path()) else {
         return;
@@ -132,8 +132,11 @@ fn source_is_read_with_its_credentials_and_names_a_wrong_password() {
     let mut writer = KafkaWriter::open(&brokers, &topic.name).unwrap();
     let record = r#"{"id": 1, "n": 7}"#.into();
     writer.send(LogPartition(1), RecordTag(7), &record).unwrap();
+    let set_password =
+        |name: &str, password| fs::write(folder.path().join(name), password).unwrap();
     let node = SingleNode::start_with(|mut command| {
         for (name, password) in [("right", PASSWORD), ("wrong", "an0ther")] {
+            set_password(name, password);
             let section = name.to_uppercase();
             let kafka = |key| format!("ATOLL_KAFKA__{section}__{key}");
             let credentials = |key| format!("ATOLL_CREDENTIALS__{section}__{key}");
@@ -143,7 +146,7 @@ fn source_is_read_with_its_credentials_and_names_a_wrong_password() {
                 .env(kafka("MECHANISM"), "SCRAM-SHA-512")
                 .env(kafka("CREDENTIALS"), name)
                 .env(credentials("USERNAME"), "atoll")
-                .env(credentials("PASSWORD"), password)
+                .env(credentials("PASSWORD_FILE"), folder.path().join(name))
                 .env(credentials("CA_FILE"), &authority_file);
         }
         command
@@ -170,4 +173,13 @@ views:
         assert!(status.lines().last().unwrap().contains(part), "{status}");
     }
     assert!(!status.contains("an0ther"), "{status}");
+
+    // A client keeps its password and its connections, so only a new one can notice a wrong password.
+    set_password("right", "an0ther");
+    set_password("wrong", PASSWORD);
+    wait_for("the row with the new password", || (node.row("wrong", 1)["n"][0] == 7).then_some(()));
+    wait_for("the first source to connect anew", || {
+        let status = node.atoll(&["ingest", "status", "right"]).expect_success();
+        status.contains("invalid credentials").then_some(())
+    });
 }

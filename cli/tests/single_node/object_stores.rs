@@ -65,6 +65,34 @@ fn exports_and_backups_in_each_object_store_can_be_read_again() {
 }
 
 #[test]
+fn backup_with_a_customer_key_cannot_be_read_without_it() {
+    let Some(server) = ObjectStoreServer::start(ObjectStoreKind::SeaweedFs) else {
+        return;
+    };
+    server.write_first_object();
+    let node = SingleNode::start();
+    node.apply(&format!("project: lab{DEFINITIONS}"));
+    node.write("state", json!([{ "id": 1, "a": 10 }]));
+    let (backup, key, other_key) =
+        (server.url("backups/1"), "A".repeat(43) + "=", "Q".repeat(43) + "=");
+    let run = |kind: Option<&str>, key: Option<&str>, arguments: &[&str]| {
+        let mut environment = server.environment_with_endpoint();
+        let variables =
+            [("AWS_SERVER_SIDE_ENCRYPTION", kind), ("AWS_SSE_CUSTOMER_KEY_BASE64", key)];
+        environment.extend(
+            variables.iter().filter_map(|(name, value)| Some((name.to_string(), (*value)?.into()))),
+        );
+        run_command(&node, &environment, arguments)
+    };
+    let (create, verify) = (["backup", "--to", &backup], ["backup", "verify", &backup]);
+    run(None, Some(&key), &create).expect_failure(1, &["would be ignored", "=sse-c"]);
+    run(Some("sse-c"), Some(&key), &create).expect_success();
+    run(Some("sse-c"), Some(&key), &verify).expect_success();
+    run(Some("sse-c"), Some(&other_key), &verify).expect_failure(1, &["cannot use", &backup]);
+    run(None, None, &verify).expect_failure(1, &["cannot use", &backup]);
+}
+
+#[test]
 fn server_with_a_certificate_of_an_unknown_authority_is_refused() {
     let Some(server) = ObjectStoreServer::start(ObjectStoreKind::S3OverTls) else {
         return;

@@ -97,7 +97,7 @@ fn data_directory_of_a_newer_version_is_refused_and_unchanged() {
     let newer_version = original.trim().parse::<u32>().unwrap() + 1;
     fs::write(&format_file, newer_version.to_string()).unwrap();
     run_refused_start(&node.data_dir, free_ports())
-        .expect_failure(1, &["format", &newer_version.to_string(), "newer atoll"]);
+        .expect_failure(1, &["is too old", &format!("uses format {newer_version}")]);
     assert_eq!(fs::read_to_string(&format_file).unwrap(), newer_version.to_string());
     fs::write(&format_file, original).unwrap();
     node.restart();

@@ -8,6 +8,7 @@ use super::{
     gateway_address::GatewayAddress,
     gateway_error::{ClientSetupError, GatewayError},
     tls::{self, GatewayTlsConnector, TlsOptions},
+    token_source::TokenSource,
 };
 use proto::reason::{CallerAction, ErrorReason};
 use std::{
@@ -17,7 +18,7 @@ use std::{
 };
 use tonic::{
     Code, Request, Response, Status,
-    metadata::{Ascii, MetadataValue},
+    metadata::MetadataValue,
     transport::{Channel, Endpoint},
 };
 use wire::{BULK_CLASS, CLASS_HEADER};
@@ -36,7 +37,7 @@ const DEADLINE_MARGIN: Duration = Duration::from_millis(200);
 pub struct GatewayClient {
     connections: Vec<GatewayConnection>,
     preferred: AtomicUsize,
-    authorization: Option<MetadataValue<Ascii>>,
+    token: Option<TokenSource>,
     class: Option<&'static str>,
 }
 
@@ -104,19 +105,22 @@ impl GatewayClient {
         if addresses.is_empty() {
             return Err(ClientSetupError::NoGateway);
         }
-        let authorization = token
-            .map(|token| format!("Bearer {token}").parse())
-            .transpose()
-            .map_err(|_| ClientSetupError::Token)?;
+        let token = token.map(TokenSource::fixed).transpose()?;
         Ok(Self {
             connections: addresses
                 .iter()
                 .map(|address| new_connection(address, tls_options))
                 .collect::<Result<_, _>>()?,
             preferred: AtomicUsize::new(0),
-            authorization,
+            token,
             class: None,
         })
+    }
+
+    /// Takes the token of each call from `source`.
+    #[must_use]
+    pub fn with_token_source(self, source: Option<TokenSource>) -> Self {
+        Self { token: source, ..self }
     }
 
     /// Returns a client of the same gateways whose calls have a lower priority than others.
@@ -124,7 +128,7 @@ impl GatewayClient {
         Self {
             connections: self.connections.clone(),
             preferred: AtomicUsize::new(self.preferred.load(Ordering::Relaxed)),
-            authorization: self.authorization.clone(),
+            token: self.token.clone(),
             class: Some(BULK_CLASS),
         }
     }
@@ -155,7 +159,7 @@ impl GatewayClient {
         let mut last_error = None;
         for attempt in 0..self.connections.len() {
             let index = (first + attempt) % self.connections.len();
-            let request = self.build_request(message.clone(), deadline);
+            let request = self.build_request(message.clone(), deadline).await?;
             let response = send(self.connections[index].channel.clone(), request);
             let result = tokio::time::timeout(deadline + DEADLINE_MARGIN, response)
                 .await
@@ -178,17 +182,24 @@ impl GatewayClient {
         Err(last_error.expect("there is at least one gateway"))
     }
 
-    fn build_request<Q>(&self, message: Q, deadline: Duration) -> Request<Q> {
+    async fn build_request<Q>(
+        &self,
+        message: Q,
+        deadline: Duration,
+    ) -> Result<Request<Q>, GatewayError> {
         let mut request = Request::new(message);
         request.set_timeout(deadline);
-        if let Some(authorization) = &self.authorization {
-            request.metadata_mut().insert("authorization", authorization.clone());
+        if let Some(token) = &self.token {
+            let header = token.header().await.map_err(|error| {
+                GatewayError::from_status(&Status::unauthenticated(format!("{error:#}")))
+            })?;
+            request.metadata_mut().insert("authorization", header);
         }
         if let Some(class) = self.class {
             let class = MetadataValue::from_static(class);
             request.metadata_mut().insert(CLASS_HEADER, class);
         }
-        request
+        Ok(request)
     }
 
     async fn client_error(&self, status: &Status, connection: &GatewayConnection) -> ClientError {

@@ -18,6 +18,7 @@ pub mod rows;
 #[cfg(any(test, feature = "test-gateway"))]
 pub mod test_gateway;
 pub mod tls;
+pub mod token_source;
 
 pub use proto::conversion::{InvalidValueError, table_text, value_json, value_text};
 

@@ -147,6 +147,12 @@ const ENDPOINTS: &[Endpoint] = &[
     audited_grpc_endpoint("/atoll.v1.AdminService/CreateToken", InProject(Administer)),
     audited_grpc_endpoint("/atoll.v1.AdminService/RevokeToken", InProject(Administer)),
     grpc_endpoint("/atoll.v1.AdminService/ListTokens", InProject(Administer)),
+    // A person needs it to get a token.
+    grpc_endpoint("/atoll.v1.AdminService/ListIssuers", Open),
+    grpc_endpoint("/atoll.v1.AdminService/DescribeAuthority", InCluster(See)),
+    audited_grpc_endpoint("/atoll.v1.AdminService/RotateAuthority", InCluster(Administer)),
+    grpc_endpoint("/atoll.v1.AdminService/DescribeUpgrade", InCluster(See)),
+    audited_grpc_endpoint("/atoll.v1.AdminService/FinalizeUpgrade", InCluster(Administer)),
     audited_grpc_endpoint("/atoll.v1.AdminService/SetQuota", InCluster(Administer)),
     grpc_endpoint("/atoll.v1.AdminService/ListQuotas", InCluster(See)),
     grpc_endpoint("/atoll.v1.AdminService/AuditLog", InCluster(Administer)),

@@ -31,11 +31,9 @@ impl GrpcHealthHandler {
 const FEATURE_SERVICE: &str = "atoll.v1.FeatureService";
 
 fn new_response(readiness: &Readiness, location: ServiceLocation) -> HealthCheckResponse {
-    let status = match (readiness, location) {
-        (Readiness::Ready, ServiceLocation::Local) => ServingStatus::Serving,
-        (Readiness::Ready, ServiceLocation::Remote) | (Readiness::NotReady(_), _) => {
-            ServingStatus::NotServing
-        }
+    let status = match (readiness.check(), location) {
+        (Ok(()), ServiceLocation::Local) => ServingStatus::Serving,
+        (Ok(()), ServiceLocation::Remote) | (Err(_), _) => ServingStatus::NotServing,
     };
     HealthCheckResponse { status: status.into() }
 }

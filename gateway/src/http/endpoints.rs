@@ -292,6 +292,14 @@ fn process_operations() -> Vec<HttpOperation> {
             ErrorFormat::Atoll(&[ErrorReason::NotReady]),
         ),
         new_process_operation(
+            get("/syncz", Open),
+            axum::routing::get(super::in_sync),
+            "in_sync",
+            "Whether the process is ready and its replicas are in sync and, if not, why",
+            text_body(TEXT),
+            ErrorFormat::Atoll(&[ErrorReason::NotReady]),
+        ),
+        new_process_operation(
             // Metrics contain the names of projects and services, so they are not public.
             get("/metrics", InCluster(See)),
             axum::routing::get(super::metrics),

@@ -66,7 +66,12 @@ fn new_registry() -> Registry {
     let mut registry = Registry::default();
     apply(
         &mut registry,
-        RegistryRequest::CreateCluster { settings: record, regions: vec![region], security: None },
+        RegistryRequest::CreateCluster {
+            settings: record,
+            regions: vec![region],
+            security: None,
+            format: Default::default(),
+        },
     );
     registry
 }

@@ -146,7 +146,7 @@ impl FrameHandler for Dispatcher {
     ) -> Result<Bytes, PeerHandlerError> {
         let unhandled = || {
             PeerHandlerError(format!(
-                "this node is still starting and does not handle the call {method} yet, or runs another release"
+                "this node is still starting, or runs another release (it has no handler for call {method})"
             ))
         };
         self.start(from, method, payload).ok_or_else(unhandled)?.await

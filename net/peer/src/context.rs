@@ -10,12 +10,15 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use net::network::Network;
 use parking_lot::Mutex;
-use proto::id::{ClusterId, NodeId, ProcessRunId};
+use proto::{
+    format::{ClusterFormat, FormatRange},
+    id::{ClusterId, NodeId, ProcessRunId},
+};
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU16, Ordering},
     },
 };
 use tokio::runtime::Handle;
@@ -108,6 +111,8 @@ pub struct LocalNode {
 pub struct ClusterMembership {
     cluster: Arc<OnceLock<ClusterId>>,
     is_initializing: Arc<AtomicBool>,
+    /// 0 while it is unknown.
+    format: Arc<AtomicU16>,
 }
 
 impl ClusterMembership {
@@ -119,6 +124,16 @@ impl ClusterMembership {
     /// The cluster, or `None` before the node has joined one.
     pub fn cluster(&self) -> Option<ClusterId> {
         self.cluster.get().copied()
+    }
+
+    /// The format that all nodes of the cluster can read, once this node has the registry.
+    pub fn format(&self) -> Option<ClusterFormat> {
+        Some(ClusterFormat(self.format.load(Ordering::Relaxed))).filter(|format| format.0 > 0)
+    }
+
+    /// Records the format that the registry names. A lower one than before has no effect.
+    pub fn raise_format(&self, format: ClusterFormat) {
+        self.format.fetch_max(format.0, Ordering::Relaxed);
     }
 
     /// Runs an attempt to initialize a cluster. Until it has ended, probes of other nodes learn of it. So
@@ -149,6 +164,8 @@ impl LocalNode {
             process_run: self.process_run,
             target,
             class,
+            formats: FormatRange::SUPPORTED,
+            used_format: self.cluster.format(),
         }
     }
 }

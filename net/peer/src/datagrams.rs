@@ -6,7 +6,7 @@
 use crate::security::{AuthenticatedUdpSocket, GossipAuthentication};
 use async_trait::async_trait;
 use net::network::{PAUSE_AFTER_ERROR, log_listener_error};
-use std::{io, net::SocketAddr, sync::Arc};
+use std::{io, net::SocketAddr};
 
 pub use chitchat::{
     ChitchatEnvelope as Envelope,
@@ -39,8 +39,8 @@ impl DatagramNetwork for UdpNetwork {
         address: SocketAddr,
         authentication: &GossipAuthentication,
     ) -> io::Result<Box<dyn Socket>> {
-        if let GossipAuthentication::Keyed(key) = authentication {
-            let socket = AuthenticatedUdpSocket::open(address, Arc::clone(key)).await?;
+        if let GossipAuthentication::Keyed(keys) = authentication {
+            let socket = AuthenticatedUdpSocket::open(address, keys.clone()).await?;
             return Ok(Box::new(PersistentSocket(socket)));
         }
         let opened = chitchat::transport::UdpSocket::open(address).await;

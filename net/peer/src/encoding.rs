@@ -5,7 +5,8 @@ use bytes::Bytes;
 use proto::codec::DecodeError;
 use serde::{Serialize, de::DeserializeOwned};
 
-/// `postcard` has no names of fields. So raise this when a message of [`Postcard`] changes.
+/// `postcard` has no names of fields, and nodes of two releases call each other during an upgrade. So a
+/// message that changes becomes a new call, which is sent only in a cluster of a newer format.
 const VERSION: u8 = 4;
 
 /// Why the message of another node cannot be read.
@@ -40,8 +41,8 @@ pub trait Encoding<T> {
 /// A version byte and `postcard`. The choice for a new call, unless a measurement shows that its path is hot.
 pub struct Postcard;
 
-/// `postcard` without the version byte, for what a rolling upgrade needs: Raft messages, clock readings, snapshot
-/// pieces and the frames of links. When such a message changes, raise the version of its connection.
+/// `postcard` without the version byte: for Raft messages, clock readings, snapshot pieces and the
+/// frames of links.
 pub struct UnversionedPostcard;
 
 /// JSON, for messages with stored metadata, whose optional fields `postcard` cannot express.

@@ -3,21 +3,23 @@
 //! ```text
 //! length 4 (of the rest) | kind 1 | method 1 | reserved 2 | call 8 | payload
 //! ```
-//! The first frame in each direction is a hello. A node rejects a caller of another cluster or with
-//! another wire version, and a caller that wants to reach another node. The rejection has the
-//! reason. A caller that was removed from the cluster is told so, and stops.
+//! The first frame in each direction is a hello. A node rejects a caller of another cluster or of a
+//! release that it cannot work with, and a caller that wants to reach another node. The rejection has
+//! the reason. A caller that was removed from the cluster is told so, and stops.
 
+use anyhow::anyhow;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use proto::{
     codec::{ByteReader, DecodeError},
+    format::{ClusterFormat, FormatRange},
     id::{ClusterId, NodeId, ProcessRunId},
     limits::MESSAGE_BYTES,
 };
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// The version of the wire format between nodes. Both ends send theirs, and they must be equal.
-/// It also covers the messages that have no version of their own, such as those of Raft.
+/// The version of frames and hellos. It never changes, so that any two releases can tell each other why
+/// they do not work together. A [`ClusterFormat`] covers the messages.
 pub const WIRE_VERSION: u16 = 7;
 const HEADER_BYTES: usize = 12;
 /// The largest frame: a complete client message and its envelope.
@@ -131,6 +133,10 @@ pub struct Hello {
     /// The node that the caller wants to reach. 0 if it knows only an address.
     pub target: NodeId,
     pub class: TrafficClass,
+    /// The formats that the sender's release reads.
+    pub formats: FormatRange,
+    /// The format of the sender's cluster, if the sender knows it.
+    pub used_format: Option<ClusterFormat>,
 }
 
 impl Hello {
@@ -143,7 +149,22 @@ impl Hello {
         out.put_u64_le(self.process_run.0);
         out.put_u64_le(self.target.0);
         out.put_u8(self.class as u8);
+        out.put_u16_le(self.formats.oldest.0);
+        out.put_u16_le(self.formats.newest.0);
+        out.put_u16_le(self.used_format.map_or(0, |format| format.0));
         out.freeze()
+    }
+
+    /// Fails with the reason for the caller, if the node that sends `own` cannot work with the caller.
+    pub(super) fn check_formats(&self, own: &Self) -> anyhow::Result<()> {
+        // Formats only rise, so the node that knows a lower one has missed a change.
+        let Some(used) = self.used_format.max(own.used_format) else {
+            return Ok(());
+        };
+        self.formats
+            .check(used)
+            .map_err(|error| anyhow!("the release of node {} {error}", self.node))?;
+        own.formats.check(used).map_err(|error| anyhow!("the release of node {} {error}", own.node))
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
@@ -156,14 +177,23 @@ impl Hello {
                 "the other side uses another wire version; run the same release on both nodes",
             ));
         }
-        Ok(Self {
+        let mut hello = Self {
             cluster: ClusterId(u128::from_le_bytes(reader.array()?)),
             node: NodeId(reader.u64()?),
             process_run: ProcessRunId(reader.u64()?),
             target: NodeId(reader.u64()?),
             class: TrafficClass::from_number(reader.u8()?)
                 .ok_or(reader.malformed("the traffic class is unknown"))?,
-        })
+            formats: FormatRange::default(),
+            used_format: None,
+        };
+        // A release that reads only the first format names none. Later ones may append more.
+        if !reader.rest().is_empty() {
+            let (oldest, newest) = (ClusterFormat(reader.u16()?), ClusterFormat(reader.u16()?));
+            hello.formats = FormatRange { oldest, newest };
+            hello.used_format = Some(ClusterFormat(reader.u16()?)).filter(|format| format.0 > 0);
+        }
+        Ok(hello)
     }
 }
 
@@ -171,3 +201,44 @@ impl Hello {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct PeerHandlerError(pub String);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hello(node: u64, oldest: u16, newest: u16, used: Option<u16>) -> Hello {
+        Hello {
+            cluster: ClusterId(1),
+            node: NodeId(node),
+            process_run: ProcessRunId(1),
+            target: NodeId(0),
+            class: TrafficClass::Metadata,
+            formats: FormatRange { oldest: ClusterFormat(oldest), newest: ClusterFormat(newest) },
+            used_format: used.map(ClusterFormat),
+        }
+    }
+
+    #[test]
+    fn hello_is_read_with_fewer_and_with_more_fields() {
+        let sent = hello(1, 2, 3, Some(2));
+        let bytes = sent.encode();
+        assert_eq!(Hello::decode(&[&bytes[..], b"more"].concat()), Ok(sent));
+        assert_eq!(Hello::decode(&bytes[..bytes.len() - 6]), Ok(hello(1, 1, 1, None)));
+    }
+
+    #[test]
+    fn refusal_names_the_node_that_is_too_old_or_too_new() {
+        let check =
+            |caller: Hello, own: Hello| caller.check_formats(&own).map_err(|it| it.to_string());
+        assert_eq!(check(hello(1, 1, 2, None), hello(2, 2, 3, Some(2))), Ok(()));
+        assert_eq!(check(hello(1, 2, 3, Some(3)), hello(2, 2, 3, Some(2))), Ok(()));
+        for (caller, own, node, fault) in [
+            (hello(1, 1, 2, Some(2)), hello(2, 2, 3, Some(3)), 1, "too old"),
+            (hello(1, 2, 3, Some(3)), hello(2, 1, 2, Some(2)), 2, "too old"),
+            (hello(1, 3, 4, None), hello(2, 2, 3, Some(2)), 1, "too new"),
+        ] {
+            let reason = check(caller, own).unwrap_err();
+            assert!(reason.contains(&format!("node {} is {fault}", NodeId(node))), "{reason}");
+        }
+    }
+}

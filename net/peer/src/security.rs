@@ -21,10 +21,10 @@ mod gossip_socket;
 mod tls_listener;
 
 pub use authority_storage::{
-    create_authority, load_authority, load_authority_certificate, save_authority,
+    AUTHORITY_KEY, AuthorityKeys, create_authority, load_authority_certificate,
 };
 pub use certificate_authority::CertificateAuthority;
-pub use gossip_socket::{AuthenticatedUdpSocket, GossipAuthentication};
+pub use gossip_socket::{AuthenticatedUdpSocket, GossipAuthentication, GossipKeys};
 pub use join_token::{JoinToken, JoinTokenError};
 pub use link_tls::LinkTlsConfig;
 pub use net::tls::CredentialsError;

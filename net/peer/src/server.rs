@@ -93,6 +93,8 @@ struct PeerSession {
     node: NodeId,
     peer: ConnectingPeer,
     removed_nodes: RemovedNodeSet,
+    /// Completes when the caller's certificate may no longer be trusted.
+    distrusted: BoxFuture<'static, ()>,
     /// Only for metadata, whose few frames show well enough that the caller runs.
     run: Option<Arc<ConnectedRun>>,
 }
@@ -102,6 +104,7 @@ async fn complete_handshake(
     connection: Box<dyn Connection>,
     local_node: &LocalNode,
 ) -> io::Result<Option<PeerSession>> {
+    let distrusted = local_node.security.wait_until_distrusted();
     let (connection, proof) = match local_node.security.accept(connection).await? {
         AcceptedPeerConnection::Secured(connection, proof) => (connection, proof),
         AcceptedPeerConnection::Plain(connection) => {
@@ -138,6 +141,7 @@ async fn complete_handshake(
         node: hello.node,
         peer,
         removed_nodes,
+        distrusted,
         run,
     }))
 }
@@ -149,6 +153,7 @@ impl PeerSession {
             written = write_queued_frames(self.writer, &mut queue) => written,
             read = handle_frames(&mut self.reader, self.node, self.peer, self.run.as_deref(), &responses, &handler) => read,
             () = self.removed_nodes.wait_for(self.node) => Err(io::Error::other("the node was removed")),
+            () = self.distrusted => Err(io::Error::other("the certificate authority was replaced")),
         }
     }
 }
@@ -209,6 +214,7 @@ fn admit(
         }
     }
     let peer = ConnectingPeer::from_hello(&hello, proof);
+    hello.check_formats(&local_node.hello(hello.node, hello.class))?;
     if matches!(peer, ConnectingPeer::Member) && !proof.proves_node(hello.node) {
         bail!(
             "node {} did not present its certificate; a node joins with a token in cluster.join_token_file",

@@ -67,6 +67,10 @@ views:
 struct NoKafka;
 
 impl KafkaSettings for NoKafka {
+    fn read_credential_files(&self) -> Vec<Option<Vec<u8>>> {
+        Vec::new()
+    }
+
     fn region_brokers(&self, _: &str, _: &KafkaConfig) -> anyhow::Result<BrokerConfig> {
         bail!("no brokers")
     }

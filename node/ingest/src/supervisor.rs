@@ -17,6 +17,7 @@ use super::{
     reader::{PartitionReader, ReaderExit},
 };
 use crate::topic::{SourceTopic, TopicDescription};
+use kafka::settings::CredentialsWatch;
 use proto::id::{SourceId, SourcePartition};
 use raft::placement::{
     Placement, PlacementCommand,
@@ -75,6 +76,7 @@ struct SourceSupervisor {
     progress: Arc<SourceProgress>,
     topic: Arc<dyn SourceTopic>,
     decoder: Arc<SourceDecoder>,
+    credentials: CredentialsWatch,
     /// The topic as last seen; `None` before the first response.
     description: Option<TopicDescription>,
     readers: BTreeMap<SourcePartition, RunningReader>,
@@ -102,8 +104,10 @@ impl SourceSupervisor {
         progress: &Arc<SourceProgress>,
     ) -> anyhow::Result<Self> {
         let connector = &service.connector;
+        let credentials = CredentialsWatch::start(&connector.settings);
         let decoder = connector.open_decoder(&plan);
         Ok(Self {
+            credentials,
             service: Arc::clone(service),
             progress: Arc::clone(progress),
             topic: connector.open_topic(&plan)?,
@@ -115,7 +119,8 @@ impl SourceSupervisor {
         })
     }
 
-    /// Reads until the plan changes or the topic is recreated. Then all readers have ended.
+    /// Reads until the plan or the credentials change, or the topic is recreated. Then all readers have
+    /// ended.
     async fn run(mut self, plans: &mut SourcePlanReceiver) {
         let mut placements = self.service.placements.clone();
         let mut next_check = Instant::now();
@@ -125,7 +130,7 @@ impl SourceSupervisor {
                 _ = placements.changed() => {}
                 () = sleep_until(next_check) => {
                     // A new consumer has no records and no positions of the old topic.
-                    if self.check_topic().await == TopicCheck::Recreated {
+                    if self.credentials.has_changed() || self.check_topic().await == TopicCheck::Recreated {
                         break;
                     }
                     next_check = Instant::now() + TOPIC_CHECK_INTERVAL;

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use peer::{Handler, Mesh, PeerHandlerError};
 use proto::{
     id::{NodeId, Revision},
-    state_machine::StateMachine,
+    state_machine::{StateMachine, VersionedCommand as _},
 };
 use raft::{
     group::{
@@ -161,6 +161,11 @@ impl<S: StateMachine> MetadataGroup<S> {
         command: &S::Command,
         timeout: Duration,
     ) -> Result<AppliedCommand<S::Outcome>, ProposeError> {
+        // A node that cannot read a committed command has to stop.
+        let required = command.required_format();
+        if required > self.0.mesh.local_node().cluster.format().unwrap_or_default() {
+            return Err(ProposeError::NeedsFormat(required));
+        }
         let deadline = Instant::now() + timeout;
         loop {
             let remaining = deadline.saturating_duration_since(Instant::now());

@@ -140,6 +140,9 @@ fn outcome_to_revision(outcome: RegistryOutcome) -> Result<Revision, ApiError> {
 fn api_error(error: ProposeError) -> ApiError {
     match error {
         ProposeError::TooLarge { .. } => ApiError::new(ErrorReason::TooLarge, error.to_string()),
+        ProposeError::NeedsFormat(_) => {
+            ApiError::new(ErrorReason::IncompatibleChange, error.to_string())
+        }
         ProposeError::NoLeader | ProposeError::OutcomeUnknown => {
             ApiError::new(ErrorReason::NoGlobalQuorum, error.to_string())
         }

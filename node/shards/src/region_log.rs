@@ -115,6 +115,11 @@ pub trait RegionLogReader: Send {
     ) -> Result<(), PartitionReadError>;
     /// Returns the events that have arrived, after waiting up to `wait` for the first one.
     fn poll(&mut self, wait: Duration) -> Vec<LogReadEvent>;
+
+    /// Whether the reader should be replaced, because its credentials have changed.
+    fn is_outdated(&self) -> bool {
+        false
+    }
 }
 
 /// The region logs of a cluster, as the log thread uses them. No method blocks.

@@ -145,6 +145,66 @@ impl AdminCallHandler<v1::ListTokensRequest> for AdminHandler {
     }
 }
 
+impl AdminCallHandler<v1::ListIssuersRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        _: &AdminContext,
+        _: v1::ListIssuersRequest,
+    ) -> Result<v1::ListIssuersResponse> {
+        let issuers = self.node.settings.oidc.iter().filter_map(|section| {
+            Some(v1::LoginIssuer {
+                url: section.issuer.clone(),
+                client_id: section.client_id.clone()?,
+                scopes: section.scopes.join(" "),
+                uses_id_token: section.use_id_token,
+            })
+        });
+        Ok(v1::ListIssuersResponse { issuers: issuers.collect() })
+    }
+}
+
+impl AdminCallHandler<v1::DescribeAuthorityRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        _: &AdminContext,
+        _: v1::DescribeAuthorityRequest,
+    ) -> Result<v1::AuthorityStatus> {
+        self.describe_authority().await
+    }
+}
+
+impl AdminCallHandler<v1::RotateAuthorityRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::RotateAuthorityRequest,
+    ) -> Result<v1::AuthorityStatus> {
+        context.note.write("replace the certificate authority");
+        self.rotate_authority(&context.caller, &request).await
+    }
+}
+
+impl AdminCallHandler<v1::DescribeUpgradeRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        _: &AdminContext,
+        _: v1::DescribeUpgradeRequest,
+    ) -> Result<v1::UpgradeStatus> {
+        Ok(self.describe_upgrade().await)
+    }
+}
+
+impl AdminCallHandler<v1::FinalizeUpgradeRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::FinalizeUpgradeRequest,
+    ) -> Result<v1::UpgradeStatus> {
+        context.note.write("use the newest cluster format");
+        self.finalize_upgrade(&context.caller, &request).await
+    }
+}
+
 impl AdminCallHandler<v1::AuditLogRequest> for AdminHandler {
     async fn handle(
         &self,

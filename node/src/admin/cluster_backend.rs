@@ -93,6 +93,8 @@ impl ClusterBackend for AdminHandler {
                 self.warnings(&placement, unvalidated, blocked_streams),
                 self.node.describe_failed_workers(),
                 self.describe_late_history(),
+                self.describe_open_upgrade(),
+                self.describe_open_rotation(),
             ]
             .concat(),
             history: self.describe_history(),

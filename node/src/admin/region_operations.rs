@@ -5,7 +5,7 @@
 use super::{AdminHandler, dry_run_suffix};
 use crate::{
     config::{RegionConfigFile, RegionSection},
-    membership::cluster_init::region_settings,
+    membership::cluster_init::{check_transport, region_settings},
 };
 use gateway::{
     access::{AuditNote, Caller},
@@ -18,7 +18,7 @@ use proto::{
 };
 use registry::{
     Registry, RegistryRequest,
-    region::{Durability, LinkTransport, Region, RegionState},
+    region::{Durability, Region, RegionState},
     regions::{RegionOperation, RegionOperationPlan},
 };
 use std::sync::Arc;
@@ -54,11 +54,10 @@ fn parse_operation(
 
 /// Checks that a region can be added to the cluster, given how the cluster was founded.
 fn check_new_region(registry: &Registry, region: &RegionSection) -> Result<(), ApiError> {
-    let name = &region.name;
+    let (name, settings) = (&region.name, region_settings(region, Durability::Fsync));
     // A person who got no answer may call the command again. With the same settings, that is no
     // other region.
     let is_retry = |known_region: &Arc<Region>| {
-        let settings = region_settings(region, Durability::Fsync);
         known_region.group.is_none() && known_region.settings == settings
     };
     let known_region = registry.region(name.as_str());
@@ -68,14 +67,8 @@ fn check_new_region(registry: &Registry, region: &RegionSection) -> Result<(), A
         );
         return Err(region_error(ErrorReason::InvalidDefinition, message));
     }
-    let record = registry.cluster_settings.as_ref();
-    let transport = record.map(|record| record.transport);
-    if transport == Some(LinkTransport::Kafka) && region.kafka.is_none() {
-        let message =
-            "the cluster's transport is \"kafka\"; add a [region.kafka] with the region's brokers";
-        return Err(region_error(ErrorReason::InvalidDefinition, message));
-    }
-    Ok(())
+    check_transport(registry, &settings)
+        .map_err(|error| region_error(ErrorReason::InvalidDefinition, error.to_string()))
 }
 
 /// The steps that follow when a region is added, for the operator.

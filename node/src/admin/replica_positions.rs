@@ -11,7 +11,10 @@ use shards::{
     shard::LogThreadEvent,
     snapshot_transfer::{SnapshotProgress, SnapshotProgressMap},
 };
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 use tokio::{
     sync::{mpsc, oneshot},
     time::timeout,
@@ -78,6 +81,25 @@ impl PositionCollector {
             Some((node, report?))
         });
         join_all(requests).await.into_iter().flatten().collect()
+    }
+
+    /// Returns the shards of which each node that answers is known to have all acknowledged writes.
+    pub async fn collect_validated(
+        &self,
+        nodes: Vec<NodeId>,
+    ) -> BTreeMap<NodeId, BTreeSet<ShardId>> {
+        let validated = |report: PositionReport| {
+            let replicas = report.replicas.into_iter();
+            replicas
+                .filter(|(_, it)| it.validity == LogValidity::Validated)
+                .map(|(shard, _)| shard)
+                .collect()
+        };
+        self.collect(nodes)
+            .await
+            .into_iter()
+            .map(|(node, report)| (node, validated(report)))
+            .collect()
     }
 
     async fn request_report(&self, node: NodeId) -> Option<PositionReport> {

@@ -16,7 +16,7 @@ use proto::{
 };
 use registry::{
     RegistryRequest,
-    access::{AccessRole, AccessToken, RoleGrant, TokenPurpose, TokenSecret},
+    access::{AccessRole, AccessToken, JoinScope, RoleGrant, TokenPurpose, TokenSecret},
 };
 use std::{sync::Arc, time::Duration};
 use wire::v1;
@@ -24,7 +24,7 @@ use wire::v1;
 /// The maximum lifetime of a token. With a longer one, the expiry time could overflow.
 const MAX_LIFETIME: Duration = Duration::from_hours(24 * 365 * 100);
 
-/// The default lifetime of a join token. It is short because the token is stored in a file until
+/// The default lifetime of a join token for one node. It is short because the token is stored in a file until
 /// its node starts.
 const DEFAULT_JOIN_LIFETIME: Duration = Duration::from_hours(24);
 
@@ -60,10 +60,11 @@ impl TokenHandler {
         note.write(format!("{:?}: {purpose}", request.name));
         check_may_administer(caller, &purpose)?;
         let now = self.global.wall_millis();
-        let valid_for = request
-            .valid_for_seconds
-            .map(Duration::from_secs)
-            .or(request.join.then_some(DEFAULT_JOIN_LIFETIME));
+        let valid_for = request.valid_for_seconds.map(Duration::from_secs).or(matches!(
+            purpose,
+            TokenPurpose::Join { .. }
+        )
+        .then_some(DEFAULT_JOIN_LIFETIME));
         let millis = |span: Duration| span.min(MAX_LIFETIME).as_millis() as u64;
         let secret = TokenSecret::new(choose_token_id(key), read_secret_seed(&seed)?);
         let token = AccessToken {
@@ -195,6 +196,18 @@ fn check_may_administer(caller: &Caller, purpose: &TokenPurpose) -> Result<(), A
 fn read_purpose(request: &v1::CreateTokenRequest) -> Result<TokenPurpose, RequestError> {
     let invalid =
         |message: String| RequestError::for_field(ErrorReason::InvalidRequest, "grants", message);
+    if let Some(scope) = &request.reusable_for {
+        let invalid =
+            |message| RequestError::for_field(ErrorReason::InvalidRequest, "reusable_for", message);
+        if !request.join || !request.grants.is_empty() {
+            return Err(invalid("only a join token is reusable, and it grants no roles".into()));
+        }
+        let region = Name::new(&scope.region).map_err(|error| invalid(error.to_string()))?;
+        return Ok(TokenPurpose::JoinMany(JoinScope {
+            region,
+            is_for_gateways: scope.gateways_only,
+        }));
+    }
     if request.join {
         if request.grants.is_empty() {
             return Ok(TokenPurpose::Join { used_by: None });
@@ -222,6 +235,14 @@ fn describe_token(token: &AccessToken, now_millis: u64) -> v1::TokenInfo {
     let (grants, join, used_by) = match &token.purpose {
         TokenPurpose::Access(grants) => (grants.as_slice(), false, None),
         TokenPurpose::Join { used_by } => ([].as_slice(), true, used_by.as_ref()),
+        TokenPurpose::JoinMany(_) => ([].as_slice(), true, None),
+    };
+    let reusable_for = match &token.purpose {
+        TokenPurpose::JoinMany(scope) => Some(v1::JoinScope {
+            region: scope.region.to_string(),
+            gateways_only: scope.is_for_gateways,
+        }),
+        TokenPurpose::Access(_) | TokenPurpose::Join { .. } => None,
     };
     let grant = |grant: &RoleGrant| v1::Grant {
         role: grant.role.as_str().into(),
@@ -237,5 +258,6 @@ fn describe_token(token: &AccessToken, now_millis: u64) -> v1::TokenInfo {
         created_by: token.created_by.clone(),
         expires_at_us: token.expires_at_millis.map(micros),
         expired: token.is_expired(now_millis),
+        reusable_for,
     }
 }

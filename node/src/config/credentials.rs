@@ -51,22 +51,27 @@ pub struct CredentialFileError {
 impl CredentialsSection {
     /// Checks that the files exist and are valid.
     pub fn check(&self, name: &str) -> Result<(), CredentialFileError> {
+        self.username(name)?;
         self.password(name)?;
         self.authority(name)?;
         Ok(())
+    }
+
+    pub(super) fn username(&self, name: &str) -> Result<Option<String>, CredentialFileError> {
+        match (&self.username, &self.username_file) {
+            (Some(_), Some(path)) => {
+                Err(file_error(name, "username_file", path, "contradicts the key username".into()))
+            }
+            (None, Some(path)) => read_line(name, "username_file", path).map(Some),
+            (username, None) => Ok(username.clone()),
+        }
     }
 
     pub(super) fn password(&self, name: &str) -> Result<Option<String>, CredentialFileError> {
         if let Some(Password(text)) = &self.password {
             return Ok(Some(text.clone()));
         }
-        let Some(path) = &self.password_file else {
-            return Ok(None);
-        };
-        let to_error = |reason: String| file_error(name, "password_file", path, reason);
-        let text = fs::read_to_string(path).map_err(|error| to_error(format_read_error(&error)))?;
-        let text = text.trim_end_matches(['\r', '\n']);
-        if text.is_empty() { Err(to_error("is empty".into())) } else { Ok(Some(text.to_owned())) }
+        self.password_file.as_ref().map(|path| read_line(name, "password_file", path)).transpose()
     }
 
     fn authority(&self, name: &str) -> Result<BrokerAuthority, CredentialFileError> {
@@ -80,6 +85,13 @@ impl CredentialsSection {
         }
         Ok(BrokerAuthority(self.ca_file.clone()))
     }
+}
+
+fn read_line(name: &str, key: &'static str, path: &Path) -> Result<String, CredentialFileError> {
+    let to_error = |reason: String| file_error(name, key, path, reason);
+    let text = fs::read_to_string(path).map_err(|error| to_error(format_read_error(&error)))?;
+    let text = text.trim_end_matches(['\r', '\n']);
+    if text.is_empty() { Err(to_error("is empty".into())) } else { Ok(text.to_owned()) }
 }
 
 fn format_read_error(error: &std::io::Error) -> String {
@@ -166,7 +178,7 @@ impl BrokerConfigInput<'_> {
             name: name.into(),
             key,
         };
-        let username = section.username.clone().ok_or_else(|| missing_key("username"))?;
+        let username = section.username(name)?.ok_or_else(|| missing_key("username"))?;
         let password = section.password(name)?;
         Ok(BrokerCredentials {
             mechanism: self.mechanism()?,

@@ -13,9 +13,10 @@ use toml::{Table, Value};
 /// Environment variables with this prefix override a node's file: `ATOLL_SECTION__KEY`.
 const PREFIX: &str = "ATOLL_";
 /// Environment variables of the client, which share the prefix.
-const CLIENT_VARIABLES: [&str; 5] = [
+const CLIENT_VARIABLES: [&str; 6] = [
     "ATOLL_GATEWAY",
     "ATOLL_TOKEN",
+    "ATOLL_TOKEN_FILE",
     "ATOLL_CA_FILE",
     "ATOLL_CLIENT_CERTIFICATE_FILE",
     "ATOLL_CLIENT_KEY_FILE",
@@ -110,6 +111,12 @@ pub fn print_with_sources(settings: &NodeConfig, sources: &BTreeMap<String, Stri
     for (section, values) in &table {
         if let Value::Table(values) = values {
             print_section(section, values, sources, &mut out);
+        }
+        // A list of sections comes from one source as a whole.
+        for values in values.as_array().into_iter().flatten().filter_map(Value::as_table) {
+            let source = sources.get(section).map_or("default", String::as_str);
+            out.push_str(&format!("[[{section}]]  # {source}\n"));
+            out.extend(values.iter().map(|(key, value)| format!("{key} = {value}\n")));
         }
     }
     out

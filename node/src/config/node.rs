@@ -1,6 +1,7 @@
 //! The settings file of a node, and the defaults.
 
 use super::{
+    KubernetesSection, OidcSection,
     region::KafkaSecurity,
     units::{ByteSize, ConfigDuration},
 };
@@ -44,12 +45,39 @@ pub struct NodeConfig {
     /// that reads a source need its section.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub schema_registry: BTreeMap<String, SchemaRegistrySection>,
-    /// Credentials for Kafka brokers and schema registries, by the names that their settings use.
+    /// Credentials for Kafka brokers and schema registries, by the names that their settings use. When
+    /// one of their files changes, the node connects anew.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub credentials: BTreeMap<String, CredentialsSection>,
+    /// The OpenID Connect providers whose tokens this node accepts, one section for each.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub oidc: Vec<OidcSection>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kubernetes: Option<KubernetesSection>,
 }
 
 impl NodeConfig {
+    /// The default settings of a node.
+    pub fn new(node: NodeSection) -> Self {
+        Self {
+            cluster: ClusterJoinSection::default(),
+            node,
+            listen: ListenSection::default(),
+            advertise: AdvertiseSection::default(),
+            tls: None,
+            store: StoreSection::default(),
+            history: HistorySection::default(),
+            remote_read_cache: RemoteReadCacheSection::default(),
+            feast: FeastSection::default(),
+            log: LogSection::default(),
+            kafka: BTreeMap::new(),
+            schema_registry: BTreeMap::new(),
+            credentials: BTreeMap::new(),
+            oidc: Vec::new(),
+            kubernetes: None,
+        }
+    }
+
     /// The address under which other nodes reach this one.
     pub fn peer_address(&self) -> String {
         let advertised = self.advertise.peer.clone();
@@ -77,11 +105,16 @@ pub(super) fn is_same_key(one: &str, other: &str) -> bool {
     one.replace('-', "_") == other.replace('-', "_")
 }
 
-/// Which slow requests a node logs.
+/// What a node logs, and in which form.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct LogSection {
+    /// The form of each line.
+    pub format: LogFormat,
+    /// Also logs the entries of the audit log, with the target `atoll::audit`. For nodes whose data
+    /// directory does not outlive them.
+    pub audit: bool,
     /// Lookups, and reads on behalf of other nodes, that take at least this long are logged as
     /// slow. "0s" logs none.
     pub slow_lookup: ConfigDuration,
@@ -89,9 +122,23 @@ pub struct LogSection {
     pub slow_write: ConfigDuration,
 }
 
+/// See [`LogSection::format`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum LogFormat {
+    /// Text for people.
+    #[default]
+    Text,
+    /// A JSON object.
+    Json,
+}
+
 impl Default for LogSection {
     fn default() -> Self {
         Self {
+            format: LogFormat::Text,
+            audit: false,
             slow_lookup: ConfigDuration(Duration::from_millis(100)),
             slow_write: ConfigDuration(Duration::from_millis(500)),
         }
@@ -99,6 +146,9 @@ impl Default for LogSection {
 }
 
 impl LogSection {
+    /// The target of the log lines that repeat entries of the audit log.
+    pub const AUDIT_TARGET: &str = "atoll::audit";
+
     /// The duration from which a lookup counts as slow, if any does.
     pub fn slow_lookup(&self) -> Option<Duration> {
         Some(self.slow_lookup.0).filter(|span| !span.is_zero())
@@ -150,6 +200,14 @@ pub struct ClusterJoinSection {
     /// A file with the join token. A node without credentials needs it to join a secure cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub join_token_file: Option<PathBuf>,
+    /// Only for the node that creates a secure cluster: the private key of its certificate authority, as
+    /// PKCS #8 in PEM. Default: a new key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub authority_key_file: Option<PathBuf>,
+    /// Only for the node that creates a secure cluster: a file with the first admin token. Default: a new
+    /// token.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub admin_token_file: Option<PathBuf>,
 }
 
 /// What a node does.
@@ -190,6 +248,31 @@ pub struct NodeSection {
     /// What `/readyz` reports while the node reaches no other node of its region.
     #[serde(default)]
     pub when_cut_off: CutOffReadiness,
+    /// How long the node keeps serving after SIGTERM while its shards or its votes are needed. The stop
+    /// itself then takes at most 40 s more, and usually less than one.
+    #[serde(default = "default_stop_within")]
+    pub stop_within: ConfigDuration,
+}
+
+impl NodeSection {
+    /// The settings of a node with all roles, and otherwise the defaults.
+    pub fn new(name: String, region: Name, data_dir: PathBuf) -> Self {
+        Self {
+            name,
+            region,
+            zone: default_zone(),
+            roles: default_roles(),
+            data_dir,
+            memory: None,
+            when_cut_off: CutOffReadiness::default(),
+            stop_within: default_stop_within(),
+        }
+    }
+
+    /// Whether the node stores no rows and may not vote.
+    pub fn is_stateless(&self) -> bool {
+        self.roles.iter().all(|role| *role == NodeRole::Gateway)
+    }
 }
 
 /// See [`NodeSection::when_cut_off`].
@@ -202,6 +285,10 @@ pub enum CutOffReadiness {
     NotReady,
     /// The node stays ready. Its values may be stale, and its writes fail.
     Ready,
+}
+
+fn default_stop_within() -> ConfigDuration {
+    ConfigDuration(Duration::from_secs(30))
 }
 
 fn default_zone() -> String {
@@ -227,6 +314,10 @@ pub struct ListenSection {
     pub link: SocketAddr,
     /// Gossip in the region about liveness and load (UDP).
     pub gossip: SocketAddr,
+    /// HTTP without TLS for `/healthz`, `/readyz` and `/syncz` only. It answers from the start of the
+    /// process on. Default: none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub probes: Option<SocketAddr>,
     /// Allows addresses other than loopback without TLS and access control.
     pub allow_insecure: bool,
 }
@@ -247,6 +338,7 @@ impl ListenSection {
             peer: address_at(2),
             link: address_at(3),
             gossip: address_at(4),
+            probes: None,
             allow_insecure: false,
         }
     }
@@ -308,6 +400,9 @@ pub struct TlsSection {
     /// If set, clients must also present a certificate from one of the authorities in this file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client_ca_file: Option<PathBuf>,
+    /// Further host names for the certificate from the cluster's authority, such as that of a load balancer.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub names: Vec<String>,
 }
 
 /// Disk and memory of a node's store.
@@ -424,6 +519,9 @@ pub struct CredentialsSection {
     /// The user name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub username: Option<String>,
+    /// A file that contains only the user name, for credentials whose name changes with the password.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub username_file: Option<PathBuf>,
     /// A file that contains only the password. A line break at its end is ignored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub password_file: Option<PathBuf>,

@@ -83,8 +83,10 @@ impl KafkaSettings for NodeConfig {
                 )
             })?;
             let password = credentials.password(credentials_name)?;
-            if let Some((username, password)) = credentials.username.as_ref().zip(password) {
-                client = client.default_headers(basic_authorization(username, &password));
+            if let Some((username, password)) =
+                credentials.username(credentials_name)?.zip(password)
+            {
+                client = client.default_headers(basic_authorization(&username, &password));
             }
             if let Some(file) = &credentials.ca_file {
                 let authorities = fs::read(file)
@@ -98,6 +100,12 @@ impl KafkaSettings for NodeConfig {
         }
         let client = client.build()?;
         Ok((section.url.clone(), client))
+    }
+
+    fn read_credential_files(&self) -> Vec<Option<Vec<u8>>> {
+        let files = self.credentials.values();
+        let files = files.flat_map(|it| [&it.username_file, &it.password_file, &it.ca_file]);
+        files.flatten().map(|file| fs::read(file).ok()).collect()
     }
 }
 

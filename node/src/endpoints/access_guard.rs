@@ -1,10 +1,14 @@
-//! Keeps the gateway's access guard up to date with the access tokens in the registry.
+//! Keeps the gateway's access guard up to date with the access tokens in the registry, and with the keys
+//! of OIDC issuers.
 
-use crate::{components::Components, endpoints::audit_log, storage::NodeStorage};
+use crate::{
+    config::OidcSection, endpoints::audit_log, node::Node, start_error::StartError,
+    storage::NodeStorage,
+};
 use gateway::access::{AccessGuard, AuditLog, TokenSnapshot};
-use metadata::registry_client::RegistryClient;
+use oidc::{Issuer, Verifier};
 use proto::id::Revision;
-use runtime::workers::Workers;
+use runtime::workers::{Workers, record_error};
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::watch, time::timeout};
 
@@ -27,14 +31,15 @@ impl GuardRevision {
 /// Starts a guard that follows the registry until the node stops. Returns it with the audit log
 /// that it writes and the revision that it has applied.
 pub fn start(
-    global: &RegistryClient,
-    components: &Components,
+    Node { global, components, settings, .. }: &Node,
     storage: &dyn NodeStorage,
     workers: &Workers,
-) -> (AccessGuard, Arc<AuditLog>, GuardRevision) {
-    let audit_log = audit_log::start(storage.audit_log_directory(), components.blocking, workers);
+) -> Result<(AccessGuard, Arc<AuditLog>, GuardRevision), StartError> {
+    let audit_log =
+        audit_log::start(storage.audit_log_directory(), settings.log, components.blocking, workers);
     let clock = Arc::clone(&components.clock);
     let guard = AccessGuard::new(clock).with_audit_log(Arc::clone(&audit_log));
+    let guard = guard.with_oidc(Arc::new(start_issuers(&settings.oidc, workers)?));
     let mut catalogs = global.catalogs();
     let mut applied_catalog = Arc::clone(&catalogs.borrow_and_update());
     guard.update_tokens(TokenSnapshot::from_registry(applied_catalog.registry()));
@@ -51,5 +56,26 @@ pub fn start(
             applied_catalog = newest;
         }
     });
-    (guard, audit_log, GuardRevision(revisions))
+    Ok((guard, audit_log, GuardRevision(revisions)))
+}
+
+fn start_issuers(sections: &[OidcSection], workers: &Workers) -> Result<Verifier, StartError> {
+    let configs = OidcSection::to_issuers(sections).map_err(StartError::Setting)?;
+    let issuers = Vec::from_iter(configs.into_iter().map(|config| Arc::new(Issuer::new(config))));
+    for issuer in &issuers {
+        let name = format!("keys of {}", issuer.config.url);
+        workers.spawn(name, Arc::clone(issuer), |issuer| async move {
+            let report = |error: &str| {
+                record_error(error);
+                let issuer = &issuer.config.url;
+                tracing::warn!(
+                    issuer,
+                    error,
+                    "an issuer's keys cannot be fetched; the last ones stay in use"
+                );
+            };
+            issuer.keep_keys_current(report).await;
+        });
+    }
+    Ok(Verifier::new(issuers))
 }

@@ -1,6 +1,7 @@
 //! The audit log of administrative calls on disk: `audit/audit.jsonl`, one line per entry, in at
 //! most eight files of 8 MiB. The newest file has no number.
 
+use crate::config::LogSection;
 use gateway::access::{AuditLog, AuditLogEntry, AuditOutcome};
 use raft::group::BlockingExecutor;
 use runtime::workers::{Workers, record_error};
@@ -25,6 +26,7 @@ const DEFAULT_LIMIT: usize = 100;
 /// Creates a log whose entries are stored in `directory`, or only in memory if there is none.
 pub fn start(
     directory: Option<PathBuf>,
+    log: LogSection,
     executor: BlockingExecutor,
     workers: &Workers,
 ) -> Arc<AuditLog> {
@@ -41,13 +43,16 @@ pub fn start(
                 () = &mut stopping, if !is_stopping => { is_stopping = true; entries.close(); continue }
             };
             let Some(entry) = entry else { return };
+            if log.audit {
+                write_to_log(&entry);
+            }
             let Some(directory) = directory.clone() else {
                 continue;
             };
             let written = executor.run(move || append(&directory, &entry)).await;
             if let Err(error) = written {
                 record_error(&error);
-tracing::error!(%error, "an audit log entry could not be written");
+                tracing::error!(%error, "an audit log entry could not be written");
             }
         }
     });
@@ -77,6 +82,12 @@ fn encode_entry(entry: &AuditLogEntry) -> v1::AuditLogEntry {
         outcome: outcome.into(),
         message: message.into(),
     }
+}
+
+fn write_to_log(entry: &AuditLogEntry) {
+    let v1::AuditLogEntry { caller, method, request, outcome, message: error, .. } =
+        encode_entry(entry);
+    tracing::info!(target: LogSection::AUDIT_TARGET, caller, method, request, outcome, error, "an administrative call");
 }
 
 fn append(directory: &Path, entry: &AuditLogEntry) -> io::Result<()> {

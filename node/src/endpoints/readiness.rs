@@ -1,6 +1,9 @@
 //! Decides whether this process is ready for traffic, and if not, what it waits for.
 
-use crate::{config::CutOffReadiness, membership::clock_offsets::ClockOffsets};
+use crate::{
+    config::CutOffReadiness,
+    membership::{clock_offsets::ClockOffsets, departures::find_successors},
+};
 use gateway::{
     Readiness, lookup::replicas::replica_status::ReplicaStatusMap, routing::region_view::RegionView,
 };
@@ -13,7 +16,11 @@ use registry::{
 };
 use runtime::{wait_for_next_period, workers::Workers};
 use shards::shard::ShardStatusTable;
-use std::{sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 use tokio::sync::watch;
 
 /// How often a node that is not ready checks whether it is now.
@@ -45,14 +52,15 @@ pub struct ReadinessSources {
 /// answer for them. The node is not ready while the cluster is restored from a backup, while the
 /// node's clock is wrong, or while it is cut off from its region.
 pub fn watch(sources: ReadinessSources, workers: &Workers) -> watch::Receiver<Readiness> {
-    let (sender, readiness) = watch::channel(sources.check());
+    let mut catch_up = CatchUp::default();
+    let (sender, readiness) = watch::channel(sources.check_with(&mut catch_up));
     workers.spawn_consumer("readiness", async move {
         let mut is_stopping = sources.is_stopping.clone();
         let mut catalogs = sources.catalogs.clone();
         loop {
-            let current = sources.check();
+            let current = sources.check_with(&mut catch_up);
             let interval = match current {
-                Readiness::Ready => READY_CHECK_INTERVAL,
+                Readiness::Ready | Readiness::CatchingUp(_) => READY_CHECK_INTERVAL,
                 Readiness::NotReady(_) => CHECK_INTERVAL,
             };
             sender.send_if_modified(|published| {
@@ -94,7 +102,63 @@ fn region_not_ready(region: &Region) -> Option<String> {
     }
 }
 
+/// The shards that this node's absence may have left with too few copies: all at its start, and later
+/// those whose in-sync set it leaves. While there are any, the next node should not stop.
+#[derive(Default)]
+struct CatchUp {
+    /// The other shards, each with whether the node was in sync at the last check.
+    settled: BTreeMap<ShardId, bool>,
+}
+
+impl CatchUp {
+    fn count_awaited(
+        &mut self,
+        placement: &Placement,
+        me: NodeId,
+        statuses: &ReplicaStatusMap,
+    ) -> usize {
+        let own = placement.nodes.get(&me).filter(|own| own.store.is_some() && !own.draining);
+        let Some((own, policy)) = own.zip(placement.policy) else {
+            return 0;
+        };
+        let predecessors = BTreeSet::from_iter(find_successors(placement, own).map(|it| it.node));
+        let mut settled = BTreeMap::new();
+        for (shard, config) in &placement.shards {
+            let replicas = config.in_sync.iter().filter(|it| placement.is_current(**it));
+            let nodes =
+                Vec::from_iter(replicas.map(|it| it.node).filter(|it| !predecessors.contains(it)));
+            let is_in_sync = nodes.contains(&me);
+            let is_complete = if is_in_sync {
+                statuses.get(*shard).is_some_and(|status| status.complete_as_of.is_some())
+            } else {
+                nodes.len() >= policy.copies.into()
+            };
+            let stays_settled =
+                self.settled.get(shard).is_some_and(|was_in_sync| is_in_sync || !was_in_sync);
+            if is_complete || stays_settled {
+                settled.insert(*shard, is_in_sync);
+            }
+        }
+        self.settled = settled;
+        placement.shards.len() - self.settled.len()
+    }
+}
+
 impl ReadinessSources {
+    fn check_with(&self, catch_up: &mut CatchUp) -> Readiness {
+        let readiness = self.check();
+        if readiness != Readiness::Ready {
+            return readiness;
+        }
+        let (placement, me) = (self.region.placement(), self.region.node_id());
+        match catch_up.count_awaited(&placement, me, &self.table.read()) {
+            0 => Readiness::Ready,
+            count => Readiness::CatchingUp(format!(
+                "{count} shards wait for a replica on this node to catch up"
+            )),
+        }
+    }
+
     fn check(&self) -> Readiness {
         if *self.is_stopping.borrow() {
             return Readiness::NotReady("the node is stopping".into());
@@ -206,5 +270,27 @@ mod tests {
         assert_eq!(count_unreadable(&[]), 2);
         assert_eq!(count_unreadable(&[(0, true), (1, false)]), 1);
         assert_eq!(count_unreadable(&[(0, true), (1, true), (2, false)]), 0);
+    }
+
+    #[test]
+    fn node_catches_up_until_it_is_in_sync_or_the_shard_has_its_copies_elsewhere() {
+        let status = ReplicaStatus {
+            role: ReplicaRole::Idle,
+            is_readable: true,
+            complete_as_of: Some(replication::MonotonicMicros(1)),
+            origins: Vec::new(),
+        };
+        let statuses = ReplicaStatusMap::from_iter([(ShardId(0), status)]);
+        let mut catch_up = CatchUp::default();
+        let mut count =
+            |in_sync: &[u64]| catch_up.count_awaited(&region(3, &[in_sync]), NodeId(1), &statuses);
+        // It is not held responsible for the loss of another node, but for its own.
+        let steps: [(&[u64], usize); 6] =
+            [(&[2], 1), (&[2, 3], 0), (&[2], 0), (&[2, 1], 0), (&[2], 1), (&[2, 1], 0)];
+        assert_eq!(steps.map(|(in_sync, _)| count(in_sync)), steps.map(|(_, awaited)| awaited));
+
+        let mut replaced = region(3, &[&[2, 3]]);
+        Arc::make_mut(replaced.nodes.get_mut(&NodeId(3)).unwrap()).name = "eu-1".into();
+        assert_eq!(CatchUp::default().count_awaited(&replaced, NodeId(1), &statuses), 1);
     }
 }

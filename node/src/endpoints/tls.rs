@@ -173,6 +173,5 @@ fn load_own_certificate(storage: &dyn NodeStorage) -> Result<(String, String), S
                        set tls.certificate_file and tls.key_file";
         StartError::Setting(anyhow!(message))
     })?;
-    let chain = format!("{}{}", identity.credentials.certificate, identity.credentials.authority);
-    Ok((chain, identity.key))
+    Ok((identity.credentials.certificate, identity.key))
 }

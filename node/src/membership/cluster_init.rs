@@ -16,6 +16,7 @@ use peer::{
 };
 use proto::{
     environment::Entropy,
+    format::FormatRange,
     id::{ClusterId, NodeId, ProcessRunId},
     shard::{ShardHashAlgorithm, Sharding},
 };
@@ -160,7 +161,7 @@ async fn try_init(
 }
 
 /// Returns `None` if no node answers at the address.
-async fn probe(
+pub async fn probe(
     network: &dyn Network,
     me: &LocalNode,
     address: &str,
@@ -211,6 +212,8 @@ pub struct InitHandler {
     /// Passes requests to the node's start, which receives them until the node belongs to a
     /// cluster.
     pub requests: mpsc::Sender<InitRequest>,
+    /// Whether the node is a pod that initializes or joins its cluster by itself.
+    pub is_in_kubernetes: bool,
     pub me: LocalNode,
 }
 
@@ -228,6 +231,11 @@ impl Handler<InitOptions> for InitHandler {
         _: NodeId,
         options: InitOptions,
     ) -> Result<InitializedCluster, PeerHandlerError> {
+        if self.is_in_kubernetes {
+            return Err(PeerHandlerError(
+                "its settings have [kubernetes], so it needs no `atoll init`".into(),
+            ));
+        }
         let (reply, response) = oneshot::channel();
         match self.requests.try_send(InitRequest { options, reply }) {
             Ok(()) => {}
@@ -332,6 +340,10 @@ pub fn check_can_init(settings: &NodeConfig, config: &ClusterConfig) -> anyhow::
     if config.cluster.secure == Some(false) {
         check_security_settings(settings)?;
     }
+    ensure!(
+        settings.oidc.is_empty() || is_secured(settings, config),
+        "the node's settings have [[oidc]], and an open cluster asks nobody for a token; initialize it with cluster.secure = true"
+    );
     let has_no_files = |tls: &TlsSection| tls.certificate_file.is_none();
     if !is_secured(settings, config) && settings.tls.as_ref().is_some_and(has_no_files) {
         bail!(
@@ -432,6 +444,10 @@ pub fn check_security(
              cluster.join_token_file",
             settings.node.data_dir.display()
         ),
+        (false, _) if !settings.oidc.is_empty() => bail!(
+            "the settings have [[oidc]], but the cluster is open and asks nobody for a token; remove those sections, \
+             or create a cluster with cluster.secure = true"
+        ),
         (false, _) => check_security_settings(settings),
         (true, true) => Ok(()),
     }
@@ -488,7 +504,18 @@ pub fn init_request(
             .map(|region| region_settings(region, settings.store.durability))
             .collect(),
         security,
+        format: FormatRange::SUPPORTED.newest,
     }
+}
+
+/// Checks that the other regions could exchange writes with a new one.
+pub fn check_transport(registry: &Registry, region: &region::RegionConfig) -> anyhow::Result<()> {
+    let transport = registry.cluster_settings.as_ref().map(|settings| settings.transport);
+    ensure!(
+        transport != Some(region::LinkTransport::Kafka) || region.kafka.is_some(),
+        "the cluster's transport is \"kafka\"; add a [region.kafka] with the region's brokers"
+    );
+    Ok(())
 }
 
 /// Converts a region's settings to the form in the registry.
@@ -534,7 +561,7 @@ mod tests {
             process_run: ProcessRunId(1),
             security: peer::security::PeerSecurity::default(),
         };
-        let handler = InitHandler { requests, me: me.clone() };
+        let handler = InitHandler { requests, is_in_kubernetes: false, me: me.clone() };
         let options = InitOptions { config: ClusterConfig::single(), restore: None };
 
         let call = async || handler.call(NodeId(2), options.clone()).await.unwrap_err().0;

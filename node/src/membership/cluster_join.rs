@@ -1,7 +1,7 @@
 //! Finds the cluster's metadata groups through seed nodes, for a node that is empty or that no
 //! longer reaches any voter of its groups.
 
-use super::cluster_init::removed_region_message;
+use super::cluster_init::{check_transport, region_settings, removed_region_message};
 use crate::{components::Components, config::NodeConfig};
 use anyhow::bail;
 use async_trait::async_trait;
@@ -9,11 +9,14 @@ use metadata::{group::MetadataGroup, region_directory::RegionDirectory, state_fe
 use peer::{
     Call, Handler, Json, LocalNode, PeerHandlerError, SingleCallError, TrafficClass, call_address,
 };
-use proto::id::{ClusterId, NodeId};
+use proto::{
+    environment::Clock,
+    id::{ClusterId, NodeId},
+};
 use raft::{group::PeerAddress, placement::Placement};
-use registry::Registry;
+use registry::{Registry, RegistryCommand, RegistryOutcome, RegistryRequest, region::RegionConfig};
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// How long a seed may take to answer before the next one is tried.
 const SEED_TIMEOUT: Duration = Duration::from_secs(2);
@@ -25,6 +28,9 @@ pub struct JoinRequest {
     cluster_name: String,
     /// The region of the calling node.
     region: String,
+    /// The settings with which that region is added if the cluster does not have it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    new_region: Option<RegionConfig>,
 }
 
 /// The peers through which a node reaches the cluster's metadata groups.
@@ -93,8 +99,17 @@ pub async fn call_seed(
     let request = JoinRequest {
         cluster_name: settings.cluster.name.clone(),
         region: settings.node.region.to_string(),
+        new_region: me.cluster.cluster().is_none().then(|| find_new_region(settings)).flatten(),
     };
     call_address(&*components.network, me, seed, &request, SEED_TIMEOUT).await
+}
+
+/// The region of a pod that adds it to the cluster. The node has checked the file when it started.
+fn find_new_region(settings: &NodeConfig) -> Option<RegionConfig> {
+    let set = settings.stateful_set().filter(|set| !set.creates_cluster)?;
+    let regions = set.load_cluster_config().ok()?.regions;
+    let region = regions.iter().find(|region| region.name == settings.node.region)?;
+    Some(region_settings(region, settings.store.durability))
 }
 
 /// Tells a joining node through which peers it reaches the cluster's groups.
@@ -105,6 +120,7 @@ pub struct JoinHandler {
     /// The name of this node's region.
     pub region: String,
     pub region_directory: RegionDirectory,
+    pub clock: Arc<dyn Clock>,
 }
 
 impl Call for JoinRequest {
@@ -118,15 +134,35 @@ impl Call for JoinRequest {
 impl Handler<JoinRequest> for JoinHandler {
     async fn call(
         &self,
-        _: NodeId,
+        from: NodeId,
         request: JoinRequest,
     ) -> Result<JoinResponse, PeerHandlerError> {
-        self.find_groups(&request).map_err(|error| PeerHandlerError(error.to_string()))
+        self.find_groups(from, &request).await.map_err(|error| PeerHandlerError(error.to_string()))
     }
 }
 
 impl JoinHandler {
-    fn find_groups(&self, request: &JoinRequest) -> anyhow::Result<JoinResponse> {
+    async fn add_region(&self, from: NodeId, settings: &RegionConfig) -> anyhow::Result<()> {
+        check_transport(&self.global.latest(), settings)?;
+        let command = RegistryCommand {
+            idempotency_key: None,
+            author: format!("node {from}"),
+            at_millis: self.clock.now().wall_millis(),
+            request: RegistryRequest::AddRegion { settings: settings.clone() },
+        };
+        match self.global.propose(&command, SEED_TIMEOUT).await?.outcome {
+            RegistryOutcome::Done { .. } => Ok(()),
+            RegistryOutcome::Refused { refusals, .. } => {
+                bail!(Vec::from_iter(refusals.into_iter().map(|it| it.message)).join("; "))
+            }
+        }
+    }
+
+    async fn find_groups(
+        &self,
+        from: NodeId,
+        request: &JoinRequest,
+    ) -> anyhow::Result<JoinResponse> {
         let registry = self.global.latest();
         let (Some(cluster), Some(founding)) =
             (self.me.cluster.cluster(), &registry.cluster_settings)
@@ -141,6 +177,10 @@ impl JoinHandler {
             );
         }
         let Some(region) = registry.region(&request.region) else {
+            if let Some(settings) = &request.new_region {
+                self.add_region(from, settings).await?;
+                bail!("region {} is being added", settings.name);
+            }
             let known: Vec<_> =
                 registry.regions.values().map(|region| region.settings.name.to_string()).collect();
             bail!(

@@ -1,14 +1,15 @@
 //! Issues certificates to the nodes of a secured cluster.
 //!
 //! A node that joins sends a join token to a seed. A node with the key of the certificate authority
-//! checks the token, has the global group bind it to that one node, and signs the certificate.
+//! checks the token, has the global group bind it to that node unless it is reusable, and signs the certificate.
 //! Members renew their certificates with the certificate that they have. The voters of the global
 //! group all have the authority's key, so that the cluster survives the loss of one.
 
 mod client;
 mod renewal;
+mod rotation;
 
-pub use client::{certificate_request, load_credentials, request_credentials};
+pub use client::{certificate_request, load_credentials, request_credentials, run_reenrollment};
 
 use crate::{start_error::NodeRemovedError, storage::NodeStorage};
 use anyhow::{Context as _, bail, ensure};
@@ -19,8 +20,8 @@ use parking_lot::RwLock;
 use peer::{
     Call, Dispatcher, Handler, Json, LocalNode, Mesh, PeerHandlerError, TrafficClass,
     security::{
-        CertificateAuthority, CertificateRequest, CredentialsError, NodeCredentials,
-        PreviousCertificate, load_authority, public_key_bytes,
+        AuthorityKeys, CertificateRequest, CredentialsError, NodeCredentials, PreviousCertificate,
+        public_key_bytes,
     },
 };
 use proto::{
@@ -30,7 +31,7 @@ use proto::{
 use raft::{group::PeerAddress, placement::Placement};
 use registry::{
     Registry, RegistryCommand, RegistryOutcome, RegistryRequest,
-    access::{JoinedNode, TokenPurpose, TokenSecret},
+    access::{JoinScope, JoinedNode, TokenPurpose, TokenSecret},
 };
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -52,23 +53,45 @@ pub struct EnrollmentRequest {
     /// The last certificate of a member that rejoins, and when it was signed.
     #[serde(default)]
     earlier: Option<(String, u64)>,
+    /// The node's region, as its settings say.
+    #[serde(default)]
+    region: String,
+    #[serde(default)]
+    is_stateless: bool,
 }
 
-/// The key that this node signs certificates with, if it has the key. Clones share it.
-#[derive(Clone, Default)]
-pub struct SigningAuthority(Arc<RwLock<Option<Arc<CertificateAuthority>>>>);
+impl EnrollmentRequest {
+    fn check_scope(&self, JoinScope { region, is_for_gateways }: &JoinScope) -> anyhow::Result<()> {
+        ensure!(
+            region.as_str() == self.region,
+            "the join token is for region {region}, not for {:?}; correct node.region, or use another token",
+            self.region
+        );
+        ensure!(
+            self.is_stateless || !is_for_gateways,
+            "the join token is for gateways; set node.roles = [\"gateway\"], or use another token"
+        );
+        Ok(())
+    }
+}
+
+/// The keys that this node signs certificates with. Clones share them.
+#[derive(Clone)]
+pub struct SigningAuthority(Arc<RwLock<AuthorityKeys>>);
 
 impl SigningAuthority {
-    /// Loads the authority's key from `storage`, if it is there.
     pub fn load(storage: &dyn NodeStorage) -> Result<Self, CredentialsError> {
-        let authority = load_authority(storage)?;
-        let signing = Self::default();
-        *signing.0.write() = authority.map(Arc::new);
-        Ok(signing)
+        Ok(Self(Arc::new(RwLock::new(AuthorityKeys::load(storage)?))))
     }
 
-    fn authority(&self) -> Option<Arc<CertificateAuthority>> {
+    pub fn keys(&self) -> AuthorityKeys {
         self.0.read().clone()
+    }
+
+    fn save(&self, keys: AuthorityKeys, storage: &dyn NodeStorage) -> Result<(), CredentialsError> {
+        keys.save(storage)?;
+        *self.0.write() = keys;
+        Ok(())
     }
 }
 
@@ -103,14 +126,14 @@ impl Handler<EnrollmentRequest> for CertificateIssuer {
         from: NodeId,
         enrollment: EnrollmentRequest,
     ) -> Result<NodeCredentials, PeerHandlerError> {
-        let Some(authority) = self.signing.authority() else {
+        if !self.can_sign() {
             return self.forward_to_voters(from, &enrollment).await;
-        };
+        }
 
         self.use_join_token(&enrollment)
             .await
             .map_err(|error| PeerHandlerError(error.to_string()))?;
-        self.sign(&authority, &enrollment.asks)
+        self.sign(&enrollment.asks)
     }
 }
 
@@ -132,12 +155,6 @@ impl Handler<RenewCertificate> for CertificateIssuer {
         from: NodeId,
         RenewCertificate(request): RenewCertificate,
     ) -> Result<NodeCredentials, PeerHandlerError> {
-        let Some(authority) = self.signing.authority() else {
-            return Err(PeerHandlerError(
-                "this node cannot sign certificates; try another voter".into(),
-            ));
-        };
-
         if request.node != from {
             return Err(PeerHandlerError(format!(
                 "node {from} requested a certificate for node {}",
@@ -147,11 +164,11 @@ impl Handler<RenewCertificate> for CertificateIssuer {
         if self.is_removed(from) {
             return Err(PeerHandlerError(format!("node {from} is no longer a member")));
         }
-        self.sign(&authority, &request)
+        self.sign(&request)
     }
 }
 
-/// Fetches the certificate authority's key, as PEM. Only voters of the global group receive it.
+/// Fetches the certificate authority's keys, as PEM. Only voters of the global group receive them.
 #[derive(Serialize, Deserialize)]
 struct FetchAuthorityKey;
 
@@ -170,9 +187,8 @@ impl Handler<FetchAuthorityKey> for CertificateIssuer {
                 "only voters of the global group receive the authority's key".into(),
             ));
         }
-        let authority = self.signing.authority();
-        let authority = authority.ok_or_else(|| PeerHandlerError(NO_KEY.into()))?;
-        Ok(authority.key_pem())
+        let keys = Some(self.signing.keys()).filter(|keys| keys.count() > 0);
+        Ok(keys.ok_or_else(|| PeerHandlerError(NO_KEY.into()))?.to_pem())
     }
 }
 
@@ -190,7 +206,7 @@ impl Call for ProbeAuthorityKey {
 #[async_trait]
 impl Handler<ProbeAuthorityKey> for CertificateIssuer {
     async fn call(&self, _: NodeId, _: ProbeAuthorityKey) -> Result<bool, PeerHandlerError> {
-        Ok(self.signing.authority().is_some())
+        Ok(self.can_sign())
     }
 }
 
@@ -212,35 +228,29 @@ impl CertificateIssuer {
         peers.register::<ProbeAuthorityKey>(self.clone());
     }
 
-    fn sign(
-        &self,
-        authority: &CertificateAuthority,
-        request: &CertificateRequest,
-    ) -> Result<NodeCredentials, PeerHandlerError> {
-        let credentials = self
-            .issue_credentials(authority, request)
-            .map_err(|error| PeerHandlerError(error.to_string()))?;
+    fn can_sign(&self) -> bool {
+        self.signing.keys().can_issue(&self.global.latest().access)
+    }
+
+    fn sign(&self, request: &CertificateRequest) -> Result<NodeCredentials, PeerHandlerError> {
+        let credentials =
+            self.issue_credentials(request).map_err(|error| PeerHandlerError(error.to_string()))?;
 
         tracing::info!(node = %request.node, "signed a node's certificate");
         Ok(credentials)
     }
 
-    fn issue_credentials(
-        &self,
-        authority: &CertificateAuthority,
-        request: &CertificateRequest,
-    ) -> anyhow::Result<NodeCredentials> {
+    fn issue_credentials(&self, request: &CertificateRequest) -> anyhow::Result<NodeCredentials> {
         if self.has_removal_record(request.node) {
             bail!(NodeRemovedError(request.node));
         }
         let cluster = self.me.cluster.cluster().context("this node belongs to no cluster yet")?;
         let now = self.clock.now().wall_millis();
-        let credentials = authority.issue_credentials(cluster, request, now)?;
-        Ok(credentials.with_authority(self.global.latest().access.authority.as_deref()))
+        let registry = self.global.latest();
+        Ok(self.signing.keys().issue_credentials(&registry.access, cluster, request, now)?)
     }
 
-    /// Forwards a request to the nodes that can sign. They see this node as the caller, which is a
-    /// member, so they do not forward the request again.
+    /// Calls the other voters until one succeeds. The request of a voter is not forwarded again.
     async fn forward_to_voters<C: Call>(
         &self,
         from: NodeId,
@@ -250,19 +260,9 @@ impl CertificateIssuer {
         if voters.contains_key(&from) {
             return Err(PeerHandlerError("this node cannot sign certificates".into()));
         }
-        self.call_in_turn(&voters, call).await
-    }
-
-    /// Calls the other nodes among `nodes` until one succeeds.
-    async fn call_in_turn<C: Call>(
-        &self,
-        nodes: &BTreeMap<NodeId, PeerAddress>,
-        call: &C,
-    ) -> Result<C::Response, PeerHandlerError> {
-        let others = nodes.iter().filter(|(node, _)| **node != self.me.node);
         let mut last_error =
             PeerHandlerError("this node knows no other node that can sign certificates yet".into());
-        for (node, peer) in others {
+        for (node, peer) in voters.iter().filter(|(node, _)| **node != self.me.node) {
             self.mesh.suggest_address(*node, &peer.address);
             match self.mesh.call(*node, call, FORWARD_TIMEOUT).await {
                 Ok(response) => return Ok(response),
@@ -287,14 +287,14 @@ impl CertificateIssuer {
             .values()
             .filter_map(|token| token.joined_node())
             .filter(|joined| joined.node == request.node);
-        if let Some(joined) = same_id.next() {
-            return joined.public_key == request.public_key;
-        }
+        let has_first_key = same_id.next().map(|joined| joined.public_key == request.public_key);
         let is_member = self.global.voters().contains_key(&request.node)
             || self.regional.latest().nodes.contains_key(&request.node)
             || self.region_directory.find_remote_node(request.node).is_some()
             || request.node == self.me.node;
-        !is_member
+        // A rotation replaces the keys of all members, because the first ones may have been stolen.
+        let is_rotated = is_member && registry.access.rotation.step > 0;
+        has_first_key.map_or(!is_member, |has_key| has_key && !is_rotated)
             || has_valid_previous_certificate(
                 registry,
                 cluster,
@@ -320,22 +320,27 @@ impl CertificateIssuer {
             || self.global.latest().access.removed_nodes.contains(&node)
     }
 
-    /// Checks the join token of a node, and binds the token to that node in the registry.
+    /// Checks the join token of a node, and binds one that is not reusable to that node in the registry.
     async fn use_join_token(&self, enrollment: &EnrollmentRequest) -> anyhow::Result<()> {
         let cluster = self.me.cluster.cluster().context("this node belongs to no cluster yet")?;
         let secret = TokenSecret::parse(&enrollment.token)?;
         let registry = self.global.latest();
         let token = registry.access.tokens.get(&secret.id());
         let token = token.filter(|token| secret.matches(&token.hash, cluster));
-        let token = token.filter(|token| matches!(token.purpose, TokenPurpose::Join { .. }));
+        let token = token.filter(|token| !matches!(token.purpose, TokenPurpose::Access(_)));
         let unknown = "the join token is unknown or revoked; create another one";
-        let id = token.context(unknown)?.id;
+        let token = token.context(unknown)?;
         ensure!(
             self.may_use_node_id(&registry, cluster, enrollment),
             "node {} is already a member, and the caller has neither its key nor its last certificate; empty the caller's \
                  data directory, so that it joins as a new node",
             enrollment.asks.node
         );
+        if let TokenPurpose::JoinMany(scope) = &token.purpose {
+            let is_expired = token.is_expired(self.clock.now().wall_millis());
+            ensure!(!is_expired, "the join token has expired; create another one");
+            return enrollment.check_scope(scope);
+        }
         let joined_node = JoinedNode {
             node: enrollment.asks.node,
             public_key: enrollment.asks.public_key.clone(),
@@ -344,7 +349,7 @@ impl CertificateIssuer {
             idempotency_key: None,
             author: format!("node {}", enrollment.asks.node),
             at_millis: self.clock.now().wall_millis(),
-            request: RegistryRequest::UseJoinToken { id, node: joined_node },
+            request: RegistryRequest::UseJoinToken { id: token.id, node: joined_node },
         };
         let applied = self.global.propose(&command, PROPOSE_TIMEOUT).await?;
         match applied.outcome {
@@ -369,9 +374,9 @@ fn has_valid_previous_certificate(
     let check = || {
         let (certificate, at_millis) = previous?;
         let key = public_key_bytes(&request.public_key)?;
-        let authority = registry.access.authority.as_deref()?;
+        let authorities: String = registry.access.trusted_authorities().collect();
         let previous = PreviousCertificate { certificate, at_millis: *at_millis };
-        Some(previous.is_signed_by(authority, cluster, request.node, &key))
+        Some(previous.is_signed_by(&authorities, cluster, request.node, &key))
     };
     check().unwrap_or(false)
 }

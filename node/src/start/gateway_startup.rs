@@ -24,7 +24,7 @@ use crate::{
         catalog_feed::CatalogFeed,
         readiness::{self, ReadinessSources},
     },
-    membership::gossip::liveness::Liveness,
+    membership::{gossip::liveness::Liveness, survey::Survey},
     metrics,
     node::Node,
     start_error::StartError,
@@ -61,14 +61,16 @@ use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
 use web_console::Scheme;
 
-/// Serves clients until the node stops. Returns whether the node is ready for them.
+/// Serves clients until the node stops. Returns whether the node is ready for them, and the handler of
+/// administrative calls.
 pub(super) fn start(
     node: &Arc<Node>,
     liveness: Liveness,
+    survey: Survey,
     listeners: ClientListeners,
     storage: &dyn NodeStorage,
     workers: &Workers,
-) -> Result<watch::Receiver<Readiness>, StartError> {
+) -> Result<(watch::Receiver<Readiness>, Arc<AdminHandler>), StartError> {
     let readiness = readiness::watch(
         ReadinessSources {
             region: node.region.clone(),
@@ -82,7 +84,7 @@ pub(super) fn start(
         },
         workers,
     );
-    let (guard, admin) = start_admin(node, liveness, storage, workers)?;
+    let (guard, admin) = start_admin(node, liveness, survey, storage, workers)?;
     let hedges = HedgeMetrics::default();
     let gateway = Arc::new(Gateway::new(GatewayDependencies {
         lookup_log: node.history.as_ref().map(|history| Arc::clone(&history.lookup_log)),
@@ -126,20 +128,20 @@ pub(super) fn start(
         "http-server",
         http.serve_http(router, max_connections, workers.wait_for_stop()),
     );
-    Ok(readiness)
+    Ok((readiness, admin))
 }
 
 /// Starts access control and what the administrative calls use. Each part also answers the same part of other nodes.
 fn start_admin(
     node: &Arc<Node>,
     liveness: Liveness,
+    survey: Survey,
     storage: &dyn NodeStorage,
     workers: &Workers,
 ) -> Result<(AccessGuard, Arc<AdminHandler>), StartError> {
     let Node { components, global, region, region_directory, mesh, peers, shard_events, .. } =
         &**node;
-    let (guard, audit_log, guard_revision) =
-        access_guard::start(global, components, storage, workers);
+    let (guard, audit_log, guard_revision) = access_guard::start(node, storage, workers)?;
 
     let checker = ConsistencyChecker::new(
         node.reader.clone(),
@@ -163,6 +165,7 @@ fn start_admin(
     let admin = AdminHandler {
         node: Arc::clone(node),
         liveness,
+        survey,
         audit_log,
         lookup_counts: Arc::default(),
         traffic: Arc::default(),

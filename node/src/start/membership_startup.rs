@@ -6,11 +6,13 @@ use crate::{
     membership::{
         address_exchange::AddressExchange,
         clock_offsets::ClockHandler,
+        cluster_format,
         cluster_init::{self, InitOptions, RepeatedInitHandler},
         cluster_join::{JoinHandler, JoinRequest},
         enrollment::{self, CertificateIssuer, EnrollmentRequest, SigningAuthority},
         node_registration,
         node_removal::RemovalEnforcer,
+        survey::Survey,
     },
     node::Node,
     start_error::StartError,
@@ -29,7 +31,7 @@ use std::{sync::Arc, time::Duration};
 pub(super) fn connect(
     settings: &NodeConfig,
     components: &Components,
-    storage: &dyn NodeStorage,
+    storage: &Arc<dyn NodeStorage>,
     peers: &Arc<Dispatcher>,
     raft_groups: &Arc<LocalRaftGroups>,
     workers: &Workers,
@@ -40,7 +42,11 @@ pub(super) fn connect(
         process_run: ProcessRunId(components.entropy.id()),
         security: PeerSecurity::new(components.injected_bug),
     };
-    enrollment::load_credentials(&me.security, storage, &components.clock)?;
+    enrollment::load_credentials(&me.security, &**storage, &components.clock)?;
+    if settings.cluster.join_token_file.is_some() {
+        let state = (settings.clone(), components.clone(), me.clone(), Arc::downgrade(storage));
+        workers.spawn("reenrollment", state, enrollment::run_reenrollment);
+    }
     peers.open_to::<EnrollmentRequest>(NonMember::Unauthenticated);
     peers.open_to::<JoinRequest>(NonMember::Authenticated);
     peers.open_to::<InitOptions>(NonMember::Authenticated);
@@ -62,7 +68,7 @@ pub(super) fn start(
     node: &Arc<Node>,
     storage: &Arc<dyn NodeStorage>,
     workers: &Workers,
-) -> Result<(), StartError> {
+) -> Result<Survey, StartError> {
     let Node { settings, peers, regional, region_directory, .. } = &**node;
     let (me, global) = (node.me(), node.global.group());
     peers.register(MetadataStateHandler { global: global.clone(), regional: regional.clone() });
@@ -72,6 +78,7 @@ pub(super) fn start(
         regional: regional.clone(),
         region: node.region.name(),
         region_directory: region_directory.clone(),
+        clock: node.clock(),
     });
     peers.register(RepeatedInitHandler {
         global: global.clone(),
@@ -108,6 +115,26 @@ pub(super) fn start(
     });
     workers.spawn("group-discovery", Arc::clone(node), node_registration::run_group_discovery);
 
+    let state = (global.clone(), me.clone(), Arc::downgrade(storage));
+    workers.spawn("cluster-format", state, cluster_format::follow);
+    start_certificates(node, storage, workers)
+}
+
+/// Signs and renews certificates. Returns the way to ask all nodes for theirs.
+fn start_certificates(
+    node: &Node,
+    storage: &Arc<dyn NodeStorage>,
+    workers: &Workers,
+) -> Result<Survey, StartError> {
+    let Node { settings, peers, regional, region_directory, .. } = node;
+    let (me, global) = (node.me(), node.global.group());
+    let survey = Survey {
+        global: global.clone(),
+        region_directory: region_directory.clone(),
+        mesh: Arc::clone(&node.mesh),
+        signing: SigningAuthority::load(&**storage)?,
+    };
+    peers.register(survey.clone());
     if me.security.has_certificate() {
         let issuer = CertificateIssuer {
             me: me.clone(),
@@ -116,8 +143,7 @@ pub(super) fn start(
             region_directory: region_directory.clone(),
             mesh: Arc::clone(&node.mesh),
             clock: node.clock(),
-            signing: SigningAuthority::load(&**storage)
-                .map_err(|error| StartError::Setting(error.into()))?,
+            signing: survey.signing.clone(),
         };
         issuer.register(peers);
         workers.spawn_consumer(
@@ -125,5 +151,5 @@ pub(super) fn start(
             issuer.run_renewal(Arc::downgrade(storage), settings.clone()),
         );
     }
-    Ok(())
+    Ok(survey)
 }

@@ -1,11 +1,16 @@
 //! A running node, and how it stops.
 
-use crate::{start_error::NodeRemovedError, storage::NodeStorage};
+use crate::{
+    kubernetes::stateful_set::StatefulSet,
+    membership::{departures, safe_stop::SafeStop},
+    start_error::NodeRemovedError,
+    storage::NodeStorage,
+};
 use futures::future::join;
 use gateway::Readiness;
 use metadata::MetadataGroups;
 use peer::security::RemovedNodeSet;
-use proto::id::NodeId;
+use raft::placement::RegisteredNode;
 use runtime::workers::{STOP_TIMEOUT, Workers};
 use shards::shard::LogThreadEvent;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
@@ -48,7 +53,11 @@ pub struct RunningNode {
     /// Receives a reason if the node must stop because its registration was refused for good.
     pub(crate) registration_failure: watch::Receiver<Option<String>>,
     pub(crate) is_stopping: watch::Sender<bool>,
-    pub(crate) node: NodeId,
+    /// The node as it has registered.
+    pub(crate) member: RegisteredNode,
+    pub(crate) stop_within: Duration,
+    pub(crate) safe_stop: SafeStop,
+    pub(crate) stateful_set: Option<StatefulSet>,
     pub(crate) removed_nodes: RemovedNodeSet,
     pub(crate) workers: Workers,
     pub(crate) groups: MetadataGroups,
@@ -59,14 +68,14 @@ impl RunningNode {
     /// Why the node is not ready for traffic; `None` if it is.
     pub fn not_ready_reason(&self) -> Option<String> {
         match &*self.readiness.borrow() {
-            Readiness::Ready => None,
+            Readiness::Ready | Readiness::CatchingUp(_) => None,
             Readiness::NotReady(reason) => Some(reason.clone()),
         }
     }
 
     /// Waits until the node has to stop, and returns the reason.
     pub async fn wait_for_failure(&mut self) -> NodeFailure {
-        let (removed_nodes, node) = (self.removed_nodes.clone(), self.node);
+        let (removed_nodes, node) = (self.removed_nodes.clone(), self.member.node);
         tokio::select! {
             biased;
             () = removed_nodes.wait_for(node) => NodeFailure::Removed(NodeRemovedError(node)),
@@ -104,6 +113,23 @@ impl RunningNode {
         }
     }
 
+    /// Keeps serving until the region can do without this node, for at most `node.stop_within`. A pod
+    /// that its `StatefulSet` no longer wants is drained first.
+    pub async fn wait_until_dispensable(&self) {
+        let wait = async {
+            match &self.stateful_set {
+                Some(set) => set.prepare_stop(&self.member, &self.groups, &self.safe_stop).await,
+                None => self.safe_stop.wait_until_safe().await,
+            }
+        };
+        if !self.stop_within.is_zero() && timeout(self.stop_within, wait).await.is_err() {
+            tracing::warn!(
+                "the region still needs this node after node.stop_within; it stops anyway"
+            );
+        }
+        self.safe_stop.mark_as_leaving();
+    }
+
     /// Hands over this node's shards to other primaries, and then the metadata groups that it leads
     /// to other leaders, so that nothing waits until the other nodes detect that this one has
     /// stopped. Calls are served meanwhile. Gives up after a while, as there may be no other node
@@ -120,7 +146,7 @@ impl RunningNode {
 
     async fn hand_over_shards(&self) {
         self.is_stopping.send_replace(true);
-        let me = self.node;
+        let me = self.member.node;
         let mut placements = self.groups.regional.watch();
         let handed_over =
             placements.wait_for(|placement| placement.shards_to_hand_over(me).next().is_none());
@@ -158,6 +184,13 @@ impl RunningNode {
     /// files.
     pub async fn stop(self) {
         self.workers.stop().await;
+        if self.member.is_stateless() && *self.is_stopping.borrow() {
+            // If this fails, the region's leader drops the gateway after a while.
+            let command = departures::deregistration(&self.member);
+            if let Err(error) = departures::propose(&self.groups.regional, &command).await {
+                tracing::info!(%error, "this gateway could not leave its region");
+            }
+        }
         let (reply, stopped) = oneshot::channel();
         let stop = LogThreadEvent::Stop(reply);
         if self.shard_events.send(stop).await.is_ok() {
@@ -170,7 +203,7 @@ impl RunningNode {
         self.groups.regional.stop().await;
         self.groups.global.stop().await;
         // No task can write a secret any more.
-        if self.removed_nodes.contains(self.node)
+        if self.removed_nodes.contains(self.member.node)
             && let Err(error) = self.storage.record_removal()
         {
             tracing::error!(%error, "this node was removed but could not delete its secrets; delete its data directory");

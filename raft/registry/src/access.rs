@@ -3,8 +3,10 @@
 //! The registry stores only the hash of a token's secret; the caller who creates the token sees the
 //! secret once. The gateway checks the secrets of callers, and decides who may create tokens.
 
+mod rotation;
 mod secret;
 
+pub use rotation::{AuthorityRotation, RotationChange, RotationPhase};
 pub use secret::{InvalidTokenError, TokenSecret};
 
 use proto::{
@@ -35,6 +37,8 @@ pub struct AccessControl {
     /// The nodes that operators removed from any region. No node accepts them again.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub removed_nodes: BTreeSet<NodeId>,
+    #[serde(default, skip_serializing_if = "AuthorityRotation::is_unused")]
+    pub rotation: AuthorityRotation,
 }
 
 /// The credentials that a secured cluster is created with.
@@ -74,6 +78,18 @@ pub enum TokenPurpose {
         /// The node that used the token.
         used_by: Option<JoinedNode>,
     },
+    /// Any number of nodes join the cluster.
+    JoinMany(JoinScope),
+}
+
+/// The nodes that may use a reusable join token.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct JoinScope {
+    /// The region may be added later than the token.
+    pub region: Name,
+    /// Whether they must be gateways that store no rows and do not vote.
+    pub is_for_gateways: bool,
 }
 
 /// The node that used a join token.
@@ -166,6 +182,10 @@ impl fmt::Display for TokenPurpose {
                 let words: Vec<String> = grants.iter().map(ToString::to_string).collect();
                 f.write_str(&words.join(", "))
             }
+            Self::JoinMany(JoinScope { region, is_for_gateways }) => {
+                let nodes = if *is_for_gateways { "gateways" } else { "nodes" };
+                write!(f, "join, all {nodes} of region {region}")
+            }
             Self::Join { used_by: None } => f.write_str("join, once"),
             Self::Join { used_by: Some(joined) } => write!(f, "join, used by node {}", joined.node),
         }
@@ -210,7 +230,7 @@ impl AccessToken {
     pub fn joined_node(&self) -> Option<&JoinedNode> {
         match &self.purpose {
             TokenPurpose::Join { used_by } => used_by.as_ref(),
-            TokenPurpose::Access(_) => None,
+            TokenPurpose::Access(_) | TokenPurpose::JoinMany(_) => None,
         }
     }
 

@@ -131,7 +131,8 @@ impl Registry {
             RegistryRequest::ManageProject { project, files } => {
                 self.manage_project(&project, files)
             }
-            RegistryRequest::CreateCluster { settings: cluster, regions, security } => {
+            RegistryRequest::CreateCluster { settings: cluster, regions, security, format } => {
+                self.format = format;
                 self.create_cluster(cluster, regions).map(|mut descriptions| {
                     descriptions.extend(
                         security.map(|security| self.access.enable(security)).unwrap_or_default(),
@@ -158,6 +159,12 @@ impl Registry {
             RegistryRequest::RaiseExpiryWatermarks { watermarks } => {
                 Ok(self.raise_expiry_watermarks(&watermarks, at_millis))
             }
+            RegistryRequest::RaiseFormat { format } => {
+                let is_newer = format > self.format;
+                self.format = self.format.max(format);
+                Ok(Vec::from_iter(is_newer.then(|| format!("use cluster format {format}"))))
+            }
+            RegistryRequest::RotateAuthority { change } => self.access.rotate_authority(change),
             RegistryRequest::CreateToken { token } => self.access.create_token(token, at_millis),
             RegistryRequest::RevokeToken { id } => self.access.revoke_token(id),
             RegistryRequest::SetQuota { project, quota } => self.set_quota(&project, quota),

@@ -14,6 +14,7 @@ use super::{
     state::{NextIds, Registry},
 };
 use proto::{
+    format::ClusterFormat,
     id::{RegionId, ResidencyId, SchemaVersion},
     reason::{ErrorReason, RequestError},
     state_machine::{InvalidStateEntryError, StateEntryMap, StateMachine},
@@ -29,6 +30,7 @@ impl Registry {
     pub fn to_backup(&self) -> String {
         let registry = Self {
             access: AccessControl::default(),
+            format: ClusterFormat::default(),
             history: VecDeque::new(),
             proposals: BTreeMap::new(),
             restore_progress: None,

@@ -4,7 +4,7 @@
 //! added, with a higher `VERSION`. A node stops at a command whose version it does not know.
 
 use super::{
-    access::{AccessToken, ClusterSecurity, JoinedNode},
+    access::{AccessToken, ClusterSecurity, JoinedNode, RotationChange, TokenPurpose},
     definition::DefinitionFile,
     generation::GenerationChange,
     plan::RegistryPlan,
@@ -15,6 +15,7 @@ use super::{
     state::Registry,
 };
 use proto::{
+    format::ClusterFormat,
     id::{NodeId, RegionId, Revision, TokenId, ViewId},
     name::Name,
     reason::RequestError,
@@ -61,6 +62,9 @@ pub enum RegistryRequest {
         /// The certificate authority and the first token; an open cluster has neither.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         security: Option<ClusterSecurity>,
+        /// Since version 11.
+        #[serde(default, skip_serializing_if = "ClusterFormat::is_first")]
+        format: ClusterFormat,
     },
     /// Applies definition files. The plan is made again, for the present revision.
     Apply {
@@ -115,7 +119,8 @@ pub enum RegistryRequest {
         /// The new settings; the name must stay the same.
         settings: RegionConfig,
     },
-    /// Adds a token. Since version 10, it can have the role proposer.
+    /// Adds a token. Since version 10, it can have the role proposer; since version 11, it can
+    /// let many nodes join.
     CreateToken {
         /// The token without its secret.
         token: AccessToken,
@@ -169,6 +174,11 @@ pub enum RegistryRequest {
     ReviewProposal { id: Revision, decision: ReviewDecision, reviewer: Person, comment: String },
     /// Says where the files of a project are, or that it is not managed by files. Since version 10.
     ManageProject { project: Name, files: Option<String> },
+    /// Lets all nodes write a newer format. The proposer has checked that all of them read it. Since
+    /// version 11.
+    RaiseFormat { format: ClusterFormat },
+    /// Takes a step in the rotation of the certificate authority. Since version 11.
+    RotateAuthority { change: RotationChange },
 }
 
 impl RegistryRequest {
@@ -186,6 +196,8 @@ impl RegistryRequest {
             Self::ReviewProposal { decision, .. } => *decision != ReviewDecision::Reject,
             Self::CreateProposal { .. }
             | Self::ManageProject { .. }
+            | Self::RaiseFormat { .. }
+            | Self::RotateAuthority { .. }
             | Self::AddRegion { .. }
             | Self::SetRegionState { .. }
             | Self::CreateRegionalGroup { .. }
@@ -241,5 +253,24 @@ pub enum RegistryOutcome {
 }
 
 impl state_machine::VersionedCommand for RegistryCommand {
-    const VERSION: u8 = 10;
+    const VERSION: u8 = 11;
+
+    fn required_format(&self) -> ClusterFormat {
+        match &self.request {
+            RegistryRequest::RotateAuthority { .. }
+            | RegistryRequest::CreateToken {
+                token: AccessToken { purpose: TokenPurpose::JoinMany(_), .. },
+            } => ClusterFormat::KUBERNETES,
+            _ => ClusterFormat::FIRST,
+        }
+    }
+
+    fn version(&self) -> u8 {
+        let format = match self.request {
+            RegistryRequest::CreateCluster { format, .. }
+            | RegistryRequest::RaiseFormat { format } => format,
+            _ => self.required_format(),
+        };
+        if format.is_first() { 10 } else { Self::VERSION }
+    }
 }

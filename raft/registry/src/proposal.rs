@@ -55,7 +55,8 @@ pub struct ProposedFile {
 #[serde(deny_unknown_fields)]
 pub struct Person {
     pub name: String,
-    /// `None` in a cluster without access control, which cannot tell people apart.
+    /// The access token, or a hash of the subject of an OIDC token. `None` in a cluster without access
+    /// control, which cannot tell people apart.
     pub token: Option<TokenId>,
 }
 

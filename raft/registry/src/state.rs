@@ -23,6 +23,7 @@ use super::{
     source::{Source, ViewSource, is_default},
 };
 use proto::{
+    format::ClusterFormat,
     id::{
         EntityId, FeatureId, ProjectId, RegionId, ResidencyId, Revision, SchemaVersion, ServiceId,
         SourceId, ViewId,
@@ -72,6 +73,9 @@ pub struct Registry {
     pub definitions_revision: Revision,
     /// The settings that were fixed when the cluster was created; `None` before that.
     pub cluster_settings: Option<Arc<ClusterSettings>>,
+    /// The format that all nodes write.
+    #[serde(default, skip_serializing_if = "ClusterFormat::is_first")]
+    pub format: ClusterFormat,
     /// The next free ids. Ids are never reused.
     pub next_ids: NextIds,
     pub regions: BTreeMap<RegionId, Arc<Region>>,

@@ -1,13 +1,14 @@
 //! The registry as a [`StateMachine`], and the entries that store it.
 
 use super::{
-    access::AccessControl,
+    access::{AccessControl, AuthorityRotation},
     command::{RegistryCommand, RegistryOutcome},
     region::ClusterSettings,
     restore::RestoreProgress,
     state::{HistoryEntry, NextIds, Registry},
 };
 use proto::{
+    format::ClusterFormat,
     id::{
         EntityId, NodeId, ProjectId, RegionId, ResidencyId, Revision, ServiceId, SourceId, TokenId,
         ViewId,
@@ -37,6 +38,10 @@ struct RegistryHeader {
     restore_progress: Option<Arc<RestoreProgress>>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     removed_nodes: BTreeSet<NodeId>,
+    #[serde(default, skip_serializing_if = "ClusterFormat::is_first")]
+    format: ClusterFormat,
+    #[serde(default, skip_serializing_if = "AuthorityRotation::is_unused")]
+    rotation: AuthorityRotation,
 }
 
 impl StateMachine for Registry {
@@ -64,6 +69,8 @@ impl StateMachine for Registry {
                 authority: next.access.authority.clone(),
                 restore_progress: next.restore_progress.clone(),
                 removed_nodes: next.access.removed_nodes.clone(),
+                format: next.format,
+                rotation: next.access.rotation.clone(),
             };
             changes.push((HEAD.to_owned(), Some(encode_entry(&head))));
         }
@@ -152,6 +159,7 @@ impl StateMachine for Registry {
             revision: head.revision,
             definitions_revision: head.definitions_revision,
             cluster_settings: head.cluster_settings,
+            format: head.format,
             next_ids: head.next_ids,
             regions: decode_family(entries, "region", |id| convert_id(id).map(RegionId))?,
             residencies: decode_family(entries, "residency", |id| convert_id(id).map(ResidencyId))?,
@@ -165,6 +173,7 @@ impl StateMachine for Registry {
             access: AccessControl {
                 authority: head.authority,
                 removed_nodes: head.removed_nodes,
+                rotation: head.rotation,
                 tokens: decode_family(entries, "token", |id| Some(TokenId(id)))?,
             },
             restore_progress: head.restore_progress,

@@ -40,6 +40,7 @@ pub fn catalog_with(regions: &[&str], definitions: &str) -> Catalog {
             settings: record,
             regions: regions.iter().map(region).collect(),
             security: None,
+            format: Default::default(),
         },
         RegistryRequest::Apply {
             definitions,

@@ -92,6 +92,7 @@ fn cluster_creation() -> RegistryCommand {
         settings: cluster,
         regions: vec![region("eu"), region("us")],
         security: None,
+        format: Default::default(),
     })
 }
 

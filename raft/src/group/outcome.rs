@@ -25,6 +25,11 @@ pub enum ProposeError {
         /// The limit in bytes.
         limit: usize,
     },
+    /// Some nodes might not be able to read the command. It was not proposed.
+    #[error(
+        "this needs cluster format {0}; install this release on all nodes, and run `atoll upgrade finalize`"
+    )]
+    NeedsFormat(proto::format::ClusterFormat),
     /// There is no reachable leader. The command was not proposed: retry.
     #[error(
         "the group has no reachable leader, so nothing was changed; retry once a majority of its voters is reachable"

@@ -31,6 +31,7 @@ impl Placement {
             | PlacementCommand::AbandonNodes { .. }
             | PlacementCommand::Drain { .. }
             | PlacementCommand::Remove { .. }
+            | PlacementCommand::Deregister { .. }
             | PlacementCommand::ChangeMany { .. }
             | PlacementCommand::SaveCheckpoints { .. }
             | PlacementCommand::Archive(_)
@@ -119,6 +120,13 @@ impl Placement {
                 self.remove_node(node)?;
                 self.removed_nodes.insert(node);
                 Ok(())
+            }
+            PlacementCommand::Deregister { node, process_run } => {
+                let member = self.find_node_mut(node)?;
+                if member.process_run != process_run || !member.is_stateless() {
+                    return Err(PlacementError::RegistrationChanged(node));
+                }
+                self.remove_node(node)
             }
             PlacementCommand::Change { shard, expected, change } => {
                 self.change_shard(shard, expected, change, Position(0))

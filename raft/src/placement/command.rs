@@ -9,6 +9,7 @@ use super::{
     state::{PlacementPolicy, RegisteredNode, ShardConfig, is_start},
 };
 use proto::{
+    format::ClusterFormat,
     id::{
         Epoch, Incarnation, NodeId, Position, ProcessRunId, ReplicaId, Revision, ShardId, SourceId,
         StoreId,
@@ -67,6 +68,9 @@ pub enum PlacementCommand {
     ChangeSource { source: SourceId, command: SourceCommand },
     /// Advances the archive of the region's writes. Since version 5.
     Archive(ArchiveCommand),
+    /// Drops this process run of a node that stores no rows and may not vote. The node may register
+    /// again. Since version 6.
+    Deregister { node: NodeId, process_run: ProcessRunId },
 }
 
 impl PlacementCommand {
@@ -255,5 +259,17 @@ pub enum PlacementError {
 }
 
 impl state_machine::VersionedCommand for PlacementCommand {
-    const VERSION: u8 = 5;
+    const VERSION: u8 = 6;
+
+    fn required_format(&self) -> ClusterFormat {
+        match self {
+            Self::Once { command, .. } => command.required_format(),
+            Self::Deregister { .. } => ClusterFormat::KUBERNETES,
+            _ => ClusterFormat::FIRST,
+        }
+    }
+
+    fn version(&self) -> u8 {
+        if self.required_format().is_first() { 5 } else { Self::VERSION }
+    }
 }

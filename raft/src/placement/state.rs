@@ -99,6 +99,13 @@ pub struct RegisteredNode {
     pub fewer_copies: bool,
 }
 
+impl RegisteredNode {
+    /// Whether the node stores no rows and may not vote, so that nothing is lost with it.
+    pub const fn is_stateless(&self) -> bool {
+        self.store.is_none() && !self.can_vote
+    }
+}
+
 /// The addresses of a node as `host:port`; empty where it does not listen.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

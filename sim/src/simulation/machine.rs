@@ -248,6 +248,11 @@ impl NodeStorage for SimulatedMachine {
         }
     }
 
+    /// All simulated nodes run one release.
+    fn raise_format(&self, _: proto::format::ClusterFormat) -> Result<(), DataDirError> {
+        Ok(())
+    }
+
     fn disk(&self) -> io::Result<Arc<dyn Disk>> {
         let tracked_disk =
             WriteTrackingDisk::new(Arc::new(self.disk.clone()), self.unsynced.clone());

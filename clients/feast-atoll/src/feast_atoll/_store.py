@@ -57,6 +57,9 @@ class AtollOnlineStoreConfig(FeastConfigBaseModel):
     token: str | None = None
     """The access token, for secure clusters. Default: the environment variable ATOLL_TOKEN."""
 
+    token_file: str | None = None
+    """Instead of `token`, a file that is renewed. Default: the environment variable ATOLL_TOKEN_FILE."""
+
     ca_file: str | None = None
     """The certificate authority of the cluster, for TLS. Default: the environment variable ATOLL_CA_FILE."""
 
@@ -355,6 +358,7 @@ def _connection(config: RepoConfig) -> dict[str, Any]:
         "address": settings.address,
         "project": _project(config).name,
         "token": settings.token,
+        "token_file": settings.token_file,
         "ca_file": settings.ca_file,
     }
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import date, timedelta
 from typing import TYPE_CHECKING, Any
 
@@ -39,10 +39,11 @@ class AsyncClient:
         address: str | list[str] | None = None,
         *,
         project: str,
-        token: str | None = None,
+        token: str | Callable[[], str] | None = None,
+        token_file: str | os.PathLike[str] | None = None,
         ca_file: str | os.PathLike[str] | None = None,
     ) -> None:
-        config = ConnectionConfig.new(address, token, ca_file)
+        config = ConnectionConfig.new(address, token, token_file, ca_file)
         self._channels = Channels(config, grpc.aio)
         self._config = config
         self._core = Core(project, Caller(config.addresses))

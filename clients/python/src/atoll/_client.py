@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import os
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import date, datetime, timedelta
 from html import escape
 from typing import TYPE_CHECKING, Any
@@ -50,7 +50,11 @@ class Client:
             `https://HOST:PORT` for TLS. Default: the environment variable ATOLL_GATEWAY, or
             127.0.0.1:6570.
         project: The project of all calls.
-        token: The access token, for secure clusters. Default: the environment variable ATOLL_TOKEN.
+        token: For secure clusters: an access token, a token of an identity provider, or a function that
+            returns one. The function is called about once a second during calls, so it should cache its
+            token. Default: the environment variable ATOLL_TOKEN.
+        token_file: Instead of `token`, a file that another program renews, such as the projected token of a
+            Kubernetes service account. Default: the environment variable ATOLL_TOKEN_FILE.
         ca_file: The certificate authority of the cluster (`authority.pem`), for TLS. Default: the
             environment variable ATOLL_CA_FILE, or the authorities that gRPC trusts.
 
@@ -63,10 +67,11 @@ class Client:
         address: str | list[str] | None = None,
         *,
         project: str,
-        token: str | None = None,
+        token: str | Callable[[], str] | None = None,
+        token_file: str | os.PathLike[str] | None = None,
         ca_file: str | os.PathLike[str] | None = None,
     ) -> None:
-        config = ConnectionConfig.new(address, token, ca_file)
+        config = ConnectionConfig.new(address, token, token_file, ca_file)
         self._channels = Channels(config, grpc)
         self._config = config
         self._core = Core(project, Caller(config.addresses))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import threading
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, NoReturn
@@ -11,6 +12,7 @@ from typing import Any, NoReturn
 import grpc
 
 from ._calls import Call, parse_addresses
+from ._token import TokenSource
 from .errors import CallFailure, Error, InvalidArgument, parse_failure, require_type
 
 # A fork does not wait longer for calls than this. Only writes and definitions can take longer.
@@ -44,34 +46,26 @@ class ConnectionConfig:
     """
 
     addresses: list[str]
-    token: str | None = field(repr=False)
+    token: TokenSource | None = field(repr=False)
     certificates: bytes | None = field(repr=False)
 
     @classmethod
     def new(
         cls,
         address: str | list[str] | None,
-        token: str | None,
+        token: str | Callable[[], str] | None,
+        token_file: str | os.PathLike[str] | None,
         ca_file: str | os.PathLike[str] | None,
     ) -> ConnectionConfig:
         """Replaces missing arguments by the environment variables of the `atoll` command."""
         address = address or os.environ.get("ATOLL_GATEWAY") or DEFAULT_ADDRESS
-        if token is not None:
-            require_type("token", token, str, "give the access token, as `atoll token create` prints it")
-        token = token or os.environ.get("ATOLL_TOKEN")
-        if token and not (token.isascii() and token.isprintable()):
-            raise InvalidArgument(
-                "the access token has a line break or another invalid character; remove it, for example"
-                " with token.strip()",
-                argument="token",
-            )
         if ca_file is not None:
             require_type("ca_file", ca_file, (str, os.PathLike), "give the path of authority.pem")
         ca_file = ca_file or os.environ.get("ATOLL_CA_FILE") or None
         if ca_file is not None and not Path(ca_file).is_file():
             raise InvalidArgument(f"there is no file {ca_file}", argument="ca_file")
         certificates = None if ca_file is None else Path(ca_file).read_bytes()
-        return cls(parse_addresses(address), token, certificates)
+        return cls(parse_addresses(address), TokenSource.new(token, token_file), certificates)
 
     def open_channel(self, library: Any, address: str) -> Any:
         """Opens a channel of `grpc` or `grpc.aio`. It connects with the first call."""
@@ -82,7 +76,7 @@ class ConnectionConfig:
         return library.insecure_channel(address.removeprefix("http://"), options=CHANNEL_OPTIONS)
 
     def metadata(self, call: Call) -> list[tuple[str, str]]:
-        headers = [("authorization", f"Bearer {self.token}")] if self.token else []
+        headers = [("authorization", f"Bearer {self.token.get()}")] if self.token else []
         # Bulk writes yield to lookups and to other writes.
         return [*headers, ("atoll-class", "bulk")] if call.is_bulk else headers
 

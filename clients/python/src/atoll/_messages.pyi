@@ -2039,20 +2039,30 @@ class Grant(_message.Message):
     def __init__(self, role: _Optional[str] = ..., project: _Optional[str] = ...) -> None: ...
 
 class CreateTokenRequest(_message.Message):
-    __slots__ = ("name", "grants", "join", "valid_for_seconds", "request_id", "secret_seed")
+    __slots__ = ("name", "grants", "join", "valid_for_seconds", "request_id", "secret_seed", "reusable_for")
     NAME_FIELD_NUMBER: _ClassVar[int]
     GRANTS_FIELD_NUMBER: _ClassVar[int]
     JOIN_FIELD_NUMBER: _ClassVar[int]
     VALID_FOR_SECONDS_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     SECRET_SEED_FIELD_NUMBER: _ClassVar[int]
+    REUSABLE_FOR_FIELD_NUMBER: _ClassVar[int]
     name: str
     grants: _containers.RepeatedCompositeFieldContainer[Grant]
     join: bool
     valid_for_seconds: int
     request_id: bytes
     secret_seed: bytes
-    def __init__(self, name: _Optional[str] = ..., grants: _Optional[_Iterable[_Union[Grant, _Mapping]]] = ..., join: _Optional[bool] = ..., valid_for_seconds: _Optional[int] = ..., request_id: _Optional[bytes] = ..., secret_seed: _Optional[bytes] = ...) -> None: ...
+    reusable_for: JoinScope
+    def __init__(self, name: _Optional[str] = ..., grants: _Optional[_Iterable[_Union[Grant, _Mapping]]] = ..., join: _Optional[bool] = ..., valid_for_seconds: _Optional[int] = ..., request_id: _Optional[bytes] = ..., secret_seed: _Optional[bytes] = ..., reusable_for: _Optional[_Union[JoinScope, _Mapping]] = ...) -> None: ...
+
+class JoinScope(_message.Message):
+    __slots__ = ("region", "gateways_only")
+    REGION_FIELD_NUMBER: _ClassVar[int]
+    GATEWAYS_ONLY_FIELD_NUMBER: _ClassVar[int]
+    region: str
+    gateways_only: bool
+    def __init__(self, region: _Optional[str] = ..., gateways_only: _Optional[bool] = ...) -> None: ...
 
 class CreateTokenResponse(_message.Message):
     __slots__ = ("token", "info")
@@ -2063,7 +2073,7 @@ class CreateTokenResponse(_message.Message):
     def __init__(self, token: _Optional[str] = ..., info: _Optional[_Union[TokenInfo, _Mapping]] = ...) -> None: ...
 
 class TokenInfo(_message.Message):
-    __slots__ = ("id", "name", "grants", "join", "used_by", "created_at_us", "created_by", "expires_at_us", "expired")
+    __slots__ = ("id", "name", "grants", "join", "used_by", "created_at_us", "created_by", "expires_at_us", "expired", "reusable_for")
     ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     GRANTS_FIELD_NUMBER: _ClassVar[int]
@@ -2073,6 +2083,7 @@ class TokenInfo(_message.Message):
     CREATED_BY_FIELD_NUMBER: _ClassVar[int]
     EXPIRES_AT_US_FIELD_NUMBER: _ClassVar[int]
     EXPIRED_FIELD_NUMBER: _ClassVar[int]
+    REUSABLE_FOR_FIELD_NUMBER: _ClassVar[int]
     id: str
     name: str
     grants: _containers.RepeatedCompositeFieldContainer[Grant]
@@ -2082,7 +2093,8 @@ class TokenInfo(_message.Message):
     created_by: str
     expires_at_us: int
     expired: bool
-    def __init__(self, id: _Optional[str] = ..., name: _Optional[str] = ..., grants: _Optional[_Iterable[_Union[Grant, _Mapping]]] = ..., join: _Optional[bool] = ..., used_by: _Optional[str] = ..., created_at_us: _Optional[int] = ..., created_by: _Optional[str] = ..., expires_at_us: _Optional[int] = ..., expired: _Optional[bool] = ...) -> None: ...
+    reusable_for: JoinScope
+    def __init__(self, id: _Optional[str] = ..., name: _Optional[str] = ..., grants: _Optional[_Iterable[_Union[Grant, _Mapping]]] = ..., join: _Optional[bool] = ..., used_by: _Optional[str] = ..., created_at_us: _Optional[int] = ..., created_by: _Optional[str] = ..., expires_at_us: _Optional[int] = ..., expired: _Optional[bool] = ..., reusable_for: _Optional[_Union[JoinScope, _Mapping]] = ...) -> None: ...
 
 class RevokeTokenRequest(_message.Message):
     __slots__ = ("id", "request_id")
@@ -2105,6 +2117,70 @@ class ListTokensResponse(_message.Message):
     TOKENS_FIELD_NUMBER: _ClassVar[int]
     tokens: _containers.RepeatedCompositeFieldContainer[TokenInfo]
     def __init__(self, tokens: _Optional[_Iterable[_Union[TokenInfo, _Mapping]]] = ...) -> None: ...
+
+class ListIssuersRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class ListIssuersResponse(_message.Message):
+    __slots__ = ("issuers",)
+    ISSUERS_FIELD_NUMBER: _ClassVar[int]
+    issuers: _containers.RepeatedCompositeFieldContainer[LoginIssuer]
+    def __init__(self, issuers: _Optional[_Iterable[_Union[LoginIssuer, _Mapping]]] = ...) -> None: ...
+
+class LoginIssuer(_message.Message):
+    __slots__ = ("url", "client_id", "scopes", "uses_id_token")
+    URL_FIELD_NUMBER: _ClassVar[int]
+    CLIENT_ID_FIELD_NUMBER: _ClassVar[int]
+    SCOPES_FIELD_NUMBER: _ClassVar[int]
+    USES_ID_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    url: str
+    client_id: str
+    scopes: str
+    uses_id_token: bool
+    def __init__(self, url: _Optional[str] = ..., client_id: _Optional[str] = ..., scopes: _Optional[str] = ..., uses_id_token: _Optional[bool] = ...) -> None: ...
+
+class DescribeAuthorityRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class RotateAuthorityRequest(_message.Message):
+    __slots__ = ("request_id",)
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    request_id: bytes
+    def __init__(self, request_id: _Optional[bytes] = ...) -> None: ...
+
+class AuthorityStatus(_message.Message):
+    __slots__ = ("certificates", "phase", "waiting_for", "revision")
+    CERTIFICATES_FIELD_NUMBER: _ClassVar[int]
+    PHASE_FIELD_NUMBER: _ClassVar[int]
+    WAITING_FOR_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    certificates: str
+    phase: str
+    waiting_for: _containers.RepeatedScalarFieldContainer[str]
+    revision: int
+    def __init__(self, certificates: _Optional[str] = ..., phase: _Optional[str] = ..., waiting_for: _Optional[_Iterable[str]] = ..., revision: _Optional[int] = ...) -> None: ...
+
+class DescribeUpgradeRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class FinalizeUpgradeRequest(_message.Message):
+    __slots__ = ("request_id",)
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    request_id: bytes
+    def __init__(self, request_id: _Optional[bytes] = ...) -> None: ...
+
+class UpgradeStatus(_message.Message):
+    __slots__ = ("format", "newest_format", "waiting_for")
+    FORMAT_FIELD_NUMBER: _ClassVar[int]
+    NEWEST_FORMAT_FIELD_NUMBER: _ClassVar[int]
+    WAITING_FOR_FIELD_NUMBER: _ClassVar[int]
+    format: int
+    newest_format: int
+    waiting_for: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, format: _Optional[int] = ..., newest_format: _Optional[int] = ..., waiting_for: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class AuditLogRequest(_message.Message):
     __slots__ = ("limit",)

@@ -30,7 +30,7 @@ from ._load import LoadResult
 from ._replacement import keep_alive, require_complete
 from .errors import Error, InvalidArgument, RowsRejected
 
-CLIENT_OPTIONS = ("address", "project", "token", "ca_file")
+CLIENT_OPTIONS = ("address", "project", "token", "token_file", "ca_file")
 LOAD_OPTIONS = ("view", "event_time", "ack", "nulls", "value_region", "timeout")
 OPTIONS = (*CLIENT_OPTIONS, *LOAD_OPTIONS, "on_rejected", "allow_smaller")
 REQUIRED_OPTIONS = ("project", "view", "event_time")

@@ -55,7 +55,7 @@ def atoll_client(
 ) -> Iterator[Client]:
     """A client of an empty project. Clients that the test creates without an address call the same server."""
     monkeypatch.setenv("ATOLL_GATEWAY", atoll_address)
-    for name in "ATOLL_TOKEN", "ATOLL_CA_FILE":
+    for name in "ATOLL_TOKEN", "ATOLL_TOKEN_FILE", "ATOLL_CA_FILE":
         monkeypatch.delenv(name, raising=False)
     with Client(atoll_address, project=pytestconfig.getini("atoll_project")) as client:
         client.apply({}, prune=True, break_readers=True)

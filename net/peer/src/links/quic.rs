@@ -6,8 +6,9 @@
 //! verified. A connection with the certificate of a removed node is refused, or closed.
 
 use super::{Connection, LinkEndpoint, LinkNetwork};
-use crate::security::{LinkTlsConfig, PeerSecurity, RemovedNodeSet, certified_node};
+use crate::security::{LinkTlsConfig, PeerSecurity, certified_node};
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use net::network::{PAUSE_AFTER_ERROR, log_listener_error};
 use parking_lot::Mutex;
 use quinn::{
@@ -112,13 +113,14 @@ impl LinkEndpoint for QuicLinkEndpoint {
         {
             return Ok(Box::new(QuicStream { send, receive }));
         }
+        let distrusted = self.security.wait_until_distrusted();
         let configs = self.security.link_configs().map_err(io::Error::other)?;
         let (client, name) = client_config(&configs)?;
         let connecting = self.endpoint.connect_with(client, address, &name);
         let connecting = connecting.map_err(io::Error::other)?;
         let connection = timeout(CONNECT_TIMEOUT, connecting).await?.map_err(io::Error::other)?;
         if configs.is_secured() {
-            close_on_removal(&connection, self.security.removed_nodes())?;
+            close_when_refused(&connection, &self.security, distrusted)?;
         }
         let (send, receive) = connection.open_bi().await?;
         let mut connections = self.connections.lock();
@@ -144,6 +146,7 @@ async fn accept_all(
         if streams.is_closed() {
             return;
         }
+        let distrusted = security.wait_until_distrusted();
         let configs = security.link_configs().map_err(io::Error::other);
         match configs.and_then(|configs| Ok((server_config(&configs)?, configs.is_secured()))) {
             Ok((server, is_secure)) => {
@@ -151,7 +154,8 @@ async fn accept_all(
                 tokio::spawn(accept_streams(
                     incoming,
                     Arc::new(server),
-                    is_secure.then(|| security.removed_nodes().clone()),
+                    is_secure.then(|| security.clone()),
+                    distrusted,
                     streams,
                 ));
             }
@@ -163,11 +167,12 @@ async fn accept_all(
     }
 }
 
-/// `removed_nodes` is `None` in an insecure cluster, whose certificates identify no node.
+/// `security` is `None` in an insecure cluster, whose certificates identify no node.
 async fn accept_streams(
     incoming: Incoming,
     server: Arc<ServerConfig>,
-    removed_nodes: Option<RemovedNodeSet>,
+    security: Option<PeerSecurity>,
+    distrusted: BoxFuture<'static, ()>,
     streams: mpsc::Sender<(QuicStream, SocketAddr)>,
 ) {
     let from = incoming.remote_address();
@@ -182,8 +187,8 @@ async fn accept_streams(
         }
         Err(_) => return,
     };
-    if let Some(removed_nodes) = removed_nodes
-        && let Err(error) = close_on_removal(&connection, &removed_nodes)
+    if let Some(security) = security
+        && let Err(error) = close_when_refused(&connection, &security, distrusted)
     {
         tracing::debug!(%from, %error, "a link was refused");
         return;
@@ -195,12 +200,14 @@ async fn accept_streams(
     }
 }
 
-/// Closes a connection of a secure cluster as soon as the node at its other end is removed. Fails
-/// if that node is removed already or has presented no certificate.
-fn close_on_removal(
+/// Closes a connection of a secure cluster as soon as the node at its other end is removed or
+/// `distrusted` completes. Fails if that node is removed already or has presented no certificate.
+fn close_when_refused(
     connection: &quinn::Connection,
-    removed_nodes: &RemovedNodeSet,
+    security: &PeerSecurity,
+    distrusted: BoxFuture<'static, ()>,
 ) -> io::Result<()> {
+    let removed_nodes = security.removed_nodes();
     const REMOVED: &str = "the node was removed from the cluster";
     let refuse = |reason: &str| {
         connection.close(REFUSED, reason.as_bytes());
@@ -218,6 +225,7 @@ fn close_on_removal(
     tokio::spawn(async move {
         tokio::select! {
             () = removed_nodes.wait_for(node) => connection.close(REFUSED, REMOVED.as_bytes()),
+            () = distrusted => connection.close(REFUSED, b"the certificate authority was replaced"),
             _ = connection.closed() => {}
         }
     });

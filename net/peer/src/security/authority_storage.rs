@@ -1,19 +1,99 @@
-//! Creates and stores a cluster's certificate authority and its first token when the cluster is
-//! initialized.
+//! Stores the keys of a cluster's certificate authority, and creates the first one with the first token
+//! when the cluster is initialized.
 
 use super::{
     CertificateAuthority, FIRST_TOKEN,
-    node_identity::{AUTHORITY, SecretStore},
+    node_identity::{AUTHORITY, CertificateRequest, NodeCredentials, SecretStore, encode_hex},
     random_bits,
 };
 use net::tls::{CredentialsError, credentials_error};
 use proto::id::{ClusterId, TokenId};
 use registry::access::{
-    AccessRole, AccessToken, ClusterSecurity, RoleGrant, TokenPurpose, TokenSecret,
+    AccessControl, AccessRole, AccessToken, ClusterSecurity, RoleGrant, TokenPurpose, TokenSecret,
 };
+use std::sync::Arc;
 
-/// The authority's private key. Only nodes that may sign have it.
-pub(super) const AUTHORITY_KEY: &str = "authority.key";
+/// The secret with the [`AuthorityKeys`]. Only nodes that may sign have it.
+pub const AUTHORITY_KEY: &str = "authority.key";
+
+/// The private keys of the authority that a node has: none, one, or two during a rotation.
+#[derive(Clone, Default)]
+pub struct AuthorityKeys(Vec<Arc<CertificateAuthority>>);
+
+impl AuthorityKeys {
+    pub fn load(storage: &dyn SecretStore) -> Result<Self, CredentialsError> {
+        let pem = storage.secret(AUTHORITY_KEY).map_err(credentials_error("read a secret"))?;
+        Self::from_pem(&pem.unwrap_or_default())
+    }
+
+    pub fn save(&self, storage: &dyn SecretStore) -> Result<(), CredentialsError> {
+        let written = storage.write_secret(AUTHORITY_KEY, &self.to_pem());
+        written.map_err(credentials_error("write a secret"))
+    }
+
+    /// Parses keys in the format PKCS #8.
+    pub fn from_pem(pem: &str) -> Result<Self, CredentialsError> {
+        let keys = pem.trim().split_inclusive("-----END PRIVATE KEY-----");
+        let keys = keys.map(|key| CertificateAuthority::from_key_pem(key).map(Arc::new));
+        keys.collect::<Result<_, _>>().map(Self)
+    }
+
+    pub fn to_pem(&self) -> String {
+        self.0.iter().map(|authority| authority.key_pem()).collect()
+    }
+
+    pub fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    pub fn add(&mut self, authority: CertificateAuthority) {
+        self.0.push(Arc::new(authority));
+    }
+
+    /// Adds those of `others` that are missing here and that `access` trusts.
+    pub fn add_trusted(&mut self, others: &Self, access: &AccessControl) {
+        for certificate in access.trusted_authorities() {
+            if self.find(certificate).is_none() {
+                self.0.extend(others.find(certificate).cloned());
+            }
+        }
+    }
+
+    /// The authority whose certificate this is.
+    pub fn find(&self, certificate: &str) -> Option<&Arc<CertificateAuthority>> {
+        self.0.iter().find(|authority| authority.owns(certificate))
+    }
+
+    /// Whether these keys suffice to issue credentials in this state of the rotation.
+    pub fn can_issue(&self, access: &AccessControl) -> bool {
+        access.trusted_authorities().all(|certificate| self.find(certificate).is_some())
+    }
+
+    /// Issues the credentials of a node for this state of the rotation.
+    pub fn issue_credentials(
+        &self,
+        access: &AccessControl,
+        cluster: ClusterId,
+        request: &CertificateRequest,
+        at_millis: u64,
+    ) -> Result<NodeCredentials, CredentialsError> {
+        let trusted: Option<Vec<_>> =
+            access.trusted_authorities().map(|it| self.find(it)).collect();
+        let Some([signer, others @ ..]) = trusted.as_deref() else {
+            let reason = "the authority's key is not in secrets/";
+            return Err(credentials_error("sign the node's certificate")(reason));
+        };
+        let issued = signer.issue_credentials(cluster, request, at_millis)?;
+        Ok(NodeCredentials {
+            // The authority signs its certificate anew each time. All nodes get the registry's copy.
+            authority: access.trusted_authorities().collect(),
+            certificate: issued.certificate + &access.rotation.cross_certificates.concat(),
+            other_gossip: others.first().map(|other| encode_hex(&other.gossip_key())),
+            rotation_step: access.rotation.step,
+            ..issued
+        })
+    }
+}
 
 /// Creates the authority of `cluster` and the first token, or loads those that an earlier attempt
 /// left in `storage`. The token remains there as text until an administrator removes it.
@@ -27,15 +107,12 @@ pub fn create_authority(
         written.map_err(credentials_error("write a secret"))
     };
     let read = |name: &str| storage.secret(name).map_err(credentials_error("read a secret"));
-    let authority = match load_authority(storage)? {
-        Some(authority) => authority,
-        None => {
-            let authority = CertificateAuthority::generate()?;
-            save_authority(storage, &authority)?;
-            authority
-        }
-    };
-    let certificate = authority.certificate()?;
+    let mut keys = AuthorityKeys::load(storage)?;
+    if keys.0.is_empty() {
+        keys.add(CertificateAuthority::generate()?);
+        keys.save(storage)?;
+    }
+    let certificate = keys.0[0].certificate()?;
     write(AUTHORITY, &certificate)?;
     let first_token = match read(FIRST_TOKEN)? {
         Some(text) => {
@@ -55,28 +132,11 @@ pub fn create_authority(
     })
 }
 
-/// Loads the authority. Returns `None` if this node may not sign.
-pub fn load_authority(
-    storage: &dyn SecretStore,
-) -> Result<Option<CertificateAuthority>, CredentialsError> {
-    let pem = storage.secret(AUTHORITY_KEY).map_err(credentials_error("read a secret"))?;
-    pem.map(|pem| CertificateAuthority::from_key_pem(&pem)).transpose()
-}
-
 /// Loads the authority's certificate. Every node that has received credentials has it.
 pub fn load_authority_certificate(
     storage: &dyn SecretStore,
 ) -> Result<Option<String>, CredentialsError> {
     storage.secret(AUTHORITY).map_err(credentials_error("read a secret"))
-}
-
-/// Saves the authority's key, so that this node may sign.
-pub fn save_authority(
-    storage: &dyn SecretStore,
-    authority: &CertificateAuthority,
-) -> Result<(), CredentialsError> {
-    let written = storage.write_secret(AUTHORITY_KEY, &authority.key_pem());
-    written.map_err(credentials_error("write a secret"))
 }
 
 fn administrator(secret: &TokenSecret, cluster: ClusterId, at_millis: u64) -> AccessToken {

@@ -5,7 +5,10 @@
 //! and every voter of the registry fetches a copy. Its certificate is public and is in the
 //! registry.
 
-use super::node_identity::{CertificateRequest, NodeCredentials, encode_hex, public_key_bytes};
+use super::{
+    node_identity::{CertificateRequest, NodeCredentials, encode_hex, public_key_bytes},
+    peer_tls::parse_certificate,
+};
 use net::tls::{CredentialsError, credentials_error};
 use proto::id::ClusterId;
 use rcgen::{
@@ -51,13 +54,27 @@ impl CertificateAuthority {
 
     /// Creates a certificate with which others can verify its signatures, as PEM.
     pub fn certificate(&self) -> Result<String, CredentialsError> {
-        let mut params = self.params();
-        params.not_before = date_time_ymd(2020, 1, 1);
-        params.not_after = date_time_ymd(2020 + VALIDITY_YEARS, 1, 1);
-        let certificate = params.self_signed(&self.key);
+        let certificate = self.params().self_signed(&self.key);
         let certificate =
             certificate.map_err(credentials_error("sign the authority's certificate"))?;
         Ok(certificate.pem())
+    }
+
+    /// Certifies the key of this authority's successor, as PEM.
+    pub fn cross_sign(&self, next: &Self) -> Result<String, CredentialsError> {
+        let mut params = next.params();
+        params.use_authority_key_identifier_extension = true;
+        let certificate = params.signed_by(&next.key, &Issuer::new(self.params(), &self.key));
+        Ok(certificate.map_err(credentials_error("sign the next authority's key"))?.pem())
+    }
+
+    /// Whether `certificate` (PEM) has this authority's key.
+    pub(super) fn owns(&self, certificate: &str) -> bool {
+        parse_certificate(certificate).is_ok_and(|certificate| {
+            webpki::anchor_from_trusted_cert(&certificate).is_ok_and(|anchor| {
+                anchor.subject_public_key_info.ends_with(self.key.public_key_raw())
+            })
+        })
     }
 
     /// Signs the certificate of a node.
@@ -80,6 +97,7 @@ impl CertificateAuthority {
         let mut name = DistinguishedName::new();
         name.push(DnType::CommonName, format!("node {}", request.node));
         params.distinguished_name = name;
+        params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
@@ -111,12 +129,9 @@ impl CertificateAuthority {
             not_after_millis: signed.not_after_millis,
             signed_at_millis: at_millis,
             gossip: encode_hex(&self.gossip_key()),
+            other_gossip: None,
+            rotation_step: 0,
         })
-    }
-
-    /// Whether this authority issued `credentials`.
-    pub fn has_signed(&self, credentials: &NodeCredentials) -> bool {
-        credentials.gossip == encode_hex(&self.gossip_key())
     }
 
     /// The key that authenticates gossip. It is derived from the private key, so every node that
@@ -137,7 +152,10 @@ impl CertificateAuthority {
         name.push(DnType::CommonName, format!("authority {digits}"));
         let mut params = CertificateParams::default();
         params.distinguished_name = name;
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.not_before = date_time_ymd(2020, 1, 1);
+        params.not_after = date_time_ymd(2020 + VALIDITY_YEARS, 1, 1);
+        // Each rotation makes the chain to this authority longer.
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params
     }

@@ -15,6 +15,8 @@ use chitchat::{
     ChitchatEnvelope as Envelope,
     transport::{RecvOutcome as ReceiveOutcome, SendOutcome, Socket},
 };
+use net::tls::{CredentialsError, credentials_error};
+use parking_lot::RwLock;
 use ring::hmac;
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{net::UdpSocket, time::timeout};
@@ -31,20 +33,34 @@ pub enum GossipAuthentication {
     /// No authentication, in an insecure cluster.
     #[default]
     Disabled,
-    Keyed(Arc<hmac::Key>),
+    Keyed(GossipKeys),
 }
 
-impl GossipAuthentication {
-    /// Parses a key of 64 hexadecimal digits.
-    pub fn from_hex_key(digits: &str) -> Option<Self> {
-        let bytes = super::node_identity::decode_hex(digits).filter(|bytes| bytes.len() == 32)?;
-        let key = hmac::Key::new(hmac::HMAC_SHA256, &bytes);
-        Some(Self::Keyed(Arc::new(key)))
+/// The keys whose tags are valid. The first one tags what is sent. Clones share them.
+#[derive(Clone, Default)]
+pub struct GossipKeys(Arc<RwLock<Vec<hmac::Key>>>);
+
+impl GossipKeys {
+    /// Replaces the keys. Each has 64 hexadecimal digits.
+    pub(super) fn replace(&self, own: &str, other: Option<&str>) -> Result<(), CredentialsError> {
+        let parse = |digits| {
+            let bytes =
+                super::node_identity::decode_hex(digits).filter(|bytes| bytes.len() == 32)?;
+            Some(hmac::Key::new(hmac::HMAC_SHA256, &bytes))
+        };
+        let keys: Option<_> = [own].into_iter().chain(other).map(parse).collect();
+        let invalid = || credentials_error("read the gossip key")("it does not have 256 bits");
+        *self.0.write() = keys.ok_or_else(invalid)?;
+        Ok(())
     }
 }
 
+fn compute_tag(key: &hmac::Key, bytes: &[u8]) -> [u8; TAG_BYTES] {
+    *hmac::sign(key, bytes).as_ref().first_chunk().expect("SHA-256 has 32 bytes")
+}
+
 pub struct AuthenticatedUdpSocket {
-    key: Arc<hmac::Key>,
+    keys: GossipKeys,
     /// The socket that other nodes reach.
     outer: UdpSocket,
     /// The library's socket on loopback.
@@ -59,13 +75,13 @@ pub struct AuthenticatedUdpSocket {
 }
 
 impl AuthenticatedUdpSocket {
-    pub async fn open(address: SocketAddr, key: Arc<hmac::Key>) -> io::Result<Self> {
+    pub async fn open(address: SocketAddr, keys: GossipKeys) -> io::Result<Self> {
         let loopback = SocketAddr::from(([127, 0, 0, 1], 0));
         let library = chitchat::transport::UdpSocket::open(loopback).await;
         let library = library.map_err(|error| io::Error::other(format!("{error:#}")))?;
         let library_address = library.local_addr();
         Ok(Self {
-            key,
+            keys,
             outer: UdpSocket::bind(address).await?,
             library_address: library_address
                 .map_err(|error| io::Error::other(format!("{error:#}")))?,
@@ -87,17 +103,16 @@ impl AuthenticatedUdpSocket {
         }
     }
 
-    fn tag(&self, bytes: &[u8]) -> [u8; TAG_BYTES] {
-        let tag = hmac::sign(&self.key, bytes);
-        *tag.as_ref().first_chunk().expect("SHA-256 has 32 bytes")
-    }
-
     /// Checks the tag at the end of the first `length` bytes of the buffer. Returns the bytes
     /// before it if the tag is valid.
     fn verify(&self, length: usize) -> Option<&[u8]> {
         let (bytes, tag) = self.buffer[..length].split_last_chunk::<TAG_BYTES>()?;
-        let differing = self.tag(bytes).iter().zip(tag).fold(0, |bits, (a, b)| bits | (a ^ b));
-        (std::hint::black_box(differing) == 0).then_some(bytes)
+        let is_valid = |key| {
+            let expected = compute_tag(key, bytes);
+            let differing = expected.iter().zip(tag).fold(0, |bits, (a, b)| bits | (a ^ b));
+            std::hint::black_box(differing) == 0
+        };
+        self.keys.0.read().iter().any(is_valid).then_some(bytes)
     }
 }
 
@@ -123,7 +138,7 @@ impl Socket for AuthenticatedUdpSocket {
             );
             return Ok(SendOutcome { num_bytes_sent: 0 });
         }
-        let tag = self.tag(&self.buffer[..length]);
+        let tag = compute_tag(&self.keys.0.read()[0], &self.buffer[..length]);
         self.buffer[length..length + TAG_BYTES].copy_from_slice(&tag);
         let sent = self.outer.send_to(&self.buffer[..length + TAG_BYTES], to);
         let num_bytes_sent = sent.await.context("send gossip")?;
@@ -173,11 +188,10 @@ mod tests {
     use chitchat::{ChitchatMessage, ProtocolVersion};
 
     async fn socket_with_key(key: &str) -> AuthenticatedUdpSocket {
-        let Some(GossipAuthentication::Keyed(key)) = GossipAuthentication::from_hex_key(key) else {
-            panic!("{key} is not a key");
-        };
+        let keys = GossipKeys::default();
+        keys.replace(key, None).unwrap();
         let loopback = SocketAddr::from(([127, 0, 0, 1], 0));
-        AuthenticatedUdpSocket::open(loopback, key).await.unwrap()
+        AuthenticatedUdpSocket::open(loopback, keys).await.unwrap()
     }
 
     fn message() -> Envelope {
@@ -207,12 +221,18 @@ mod tests {
         }
         let more = timeout(RELAY_TIMEOUT * 2, two.recv()).await;
         assert!(more.is_err(), "{more:?}");
+
+        // As during a rotation.
+        two.keys.replace(&shared_key, Some(&other_key)).unwrap();
+        socket.send(address, message()).await.unwrap();
+        let received = timeout(Duration::from_secs(20), two.recv()).await.unwrap().unwrap();
+        assert_eq!(received.from_addr, socket.local_addr().unwrap());
     }
 
     #[test]
     fn key_has_256_bits() {
         for bad in ["", "11", &"1".repeat(63), &"xy".repeat(32)] {
-            assert!(GossipAuthentication::from_hex_key(bad).is_none(), "{bad}");
+            assert!(GossipKeys::default().replace(bad, None).is_err(), "{bad}");
         }
     }
 }

@@ -6,7 +6,6 @@ use proto::id::ClusterId;
 use registry::access::TokenSecret;
 use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
-use webpki::anchor_from_trusted_cert;
 
 const PREFIX: &str = "atoll-join_";
 
@@ -27,7 +26,7 @@ struct JoinTokenFields {
 
 /// The text is not a join token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("it is not a join token; create one for each node with `atoll token create --role join`")]
+#[error("it is not a join token; create one with `atoll token create --role join`")]
 pub struct JoinTokenError;
 
 impl JoinToken {
@@ -54,18 +53,6 @@ impl JoinToken {
             })
         };
         decode().ok_or(JoinTokenError)
-    }
-
-    /// Whether the token's authority issued `credentials`, for the token's cluster.
-    pub fn trusts_issuer_of(&self, credentials: &super::NodeCredentials) -> bool {
-        let Ok(issuer) = super::peer_tls::parse_certificate(&credentials.authority) else {
-            return false;
-        };
-        // Compares name and key only: the authority signs its own certificate anew each time.
-        let (authority, issuer) =
-            (anchor_from_trusted_cert(&self.authority), anchor_from_trusted_cert(&issuer));
-        credentials.cluster == self.cluster
-            && authority.is_ok_and(|authority| issuer.is_ok_and(|issuer| issuer == authority))
     }
 
     /// Creates a token to join `cluster`, whose authority has the certificate `pem`.

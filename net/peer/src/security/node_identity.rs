@@ -20,8 +20,9 @@ pub const AUTHORITY: &str = "authority.pem";
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeCredentials {
     pub cluster: ClusterId,
+    /// The certificates of the trusted authorities, as PEM: two during a rotation.
     pub authority: String,
-    /// The node's certificate, as PEM.
+    /// The node's certificate and the cross certificates of earlier authorities, as PEM.
     pub certificate: String,
     /// The names that the node requested for clients.
     pub names: Vec<String>,
@@ -31,6 +32,12 @@ pub struct NodeCredentials {
     pub signed_at_millis: u64,
     /// The key that authenticates gossip, as hexadecimal digits.
     pub gossip: String,
+    /// The key that other nodes may use for gossip during a rotation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub other_gossip: Option<String>,
+    /// The step of the authority's rotation in which these credentials were issued.
+    #[serde(default)]
+    pub rotation_step: u64,
 }
 
 /// Where a node keeps its secrets. Other users of the machine cannot read them.
@@ -50,50 +57,79 @@ pub struct NodeIdentity {
     pub credentials: NodeCredentials,
 }
 
+/// The content of [`IDENTITY`]. It has the key too, so that one write replaces both.
+#[derive(Serialize)]
+struct StoredIdentity<'a> {
+    #[serde(flatten)]
+    credentials: &'a NodeCredentials,
+    key: &'a str,
+}
+
+/// Read by itself, because serde cannot read the cluster's id from a flattened struct.
+#[derive(Deserialize)]
+struct StoredKey {
+    /// Releases of the first format did not write it.
+    key: Option<String>,
+}
+
 impl NodeIdentity {
     /// Loads the identity from `storage`. Returns `None` if the node has not joined a secure
     /// cluster yet.
     pub fn load(storage: &dyn SecretStore) -> Result<Option<Self>, CredentialsError> {
         let read = |name| storage.secret(name).map_err(credentials_error("read a secret"));
-        let (Some(key), Some(credentials)) = (read(KEY)?, read(IDENTITY)?) else {
+        let (Some(first_key), Some(stored)) = (read(KEY)?, read(IDENTITY)?) else {
             return Ok(None);
         };
-        let credentials = serde_json::from_str(&credentials)
-            .map_err(credentials_error("read the node's credentials"))?;
-        Ok(Some(Self { key, credentials }))
+        let parsed = serde_json::from_str(&stored)
+            .and_then(|credentials| Ok((credentials, serde_json::from_str(&stored)?)));
+        let (credentials, StoredKey { key }) =
+            parsed.map_err(credentials_error("read the node's credentials"))?;
+        Ok(Some(Self { key: key.unwrap_or(first_key), credentials }))
     }
 
-    /// Saves new credentials for the node's key.
+    /// Saves new credentials with the key that they were issued for.
     pub fn save(
         storage: &dyn SecretStore,
+        key: &NodeKey,
         credentials: NodeCredentials,
     ) -> Result<Self, CredentialsError> {
-        let key = NodeKey::load_or_create(storage)?;
-        let json = serde_json::to_string(&credentials).expect("credentials serialize to JSON");
+        let key = key.0.serialize_pem();
+        let stored = StoredIdentity { credentials: &credentials, key: &key };
+        let json = serde_json::to_string(&stored).expect("credentials serialize to JSON");
         let write = |name, text: &str| {
             storage.write_secret(name, text).map_err(credentials_error("write a secret"))
         };
         write(AUTHORITY, &credentials.authority)?;
         write(IDENTITY, &json)?;
-        Ok(Self { key: key.0.serialize_pem(), credentials })
+        write(KEY, &key)?;
+        Ok(Self { key, credentials })
     }
 }
 
-/// The key pair of a node. It is saved before its first use, so that a node that repeats a request
+/// The key pair of a node. The first one is saved before its use, so that a node that repeats a request
 /// after a crash is recognised.
 pub struct NodeKey(KeyPair);
 
 impl NodeKey {
+    /// Creates a key that is not saved.
+    pub fn generate() -> Result<Self, CredentialsError> {
+        KeyPair::generate().map(Self).map_err(credentials_error("create the node's key"))
+    }
+
     /// Loads the key from `storage`, or creates it there.
     pub fn load_or_create(storage: &dyn SecretStore) -> Result<Self, CredentialsError> {
-        if let Some(pem) = storage.secret(KEY).map_err(credentials_error("read a secret"))? {
+        let saved = match NodeIdentity::load(storage)? {
+            Some(identity) => Some(identity.key),
+            None => storage.secret(KEY).map_err(credentials_error("read a secret"))?,
+        };
+        if let Some(pem) = saved {
             let key = KeyPair::from_pem(&pem).map_err(credentials_error("read the node's key"))?;
             return Ok(Self(key));
         }
-        let key = KeyPair::generate().map_err(credentials_error("create the node's key"))?;
-        let written = storage.write_secret(KEY, &key.serialize_pem());
+        let key = Self::generate()?;
+        let written = storage.write_secret(KEY, &key.0.serialize_pem());
         written.map_err(credentials_error("write a secret"))?;
-        Ok(Self(key))
+        Ok(key)
     }
 
     /// The public key, as hexadecimal digits.
@@ -110,16 +146,6 @@ pub(crate) fn generate_key_pair() -> Result<(String, String), CredentialsError> 
 }
 
 impl NodeCredentials {
-    /// Replaces the authority's certificate by the one in the registry. The authority signs its
-    /// certificate anew each time, so the copies differ.
-    #[must_use]
-    pub fn with_authority(mut self, certificate: Option<&str>) -> Self {
-        if let Some(certificate) = certificate {
-            certificate.clone_into(&mut self.authority);
-        }
-        self
-    }
-
     /// Whether the certificate has expired.
     pub fn is_expired(&self, now_millis: u64) -> bool {
         now_millis >= self.not_after_millis
@@ -174,6 +200,8 @@ mod tests {
             not_after_millis: 1_300,
             signed_at_millis: 1_000,
             gossip: String::new(),
+            other_gossip: None,
+            rotation_step: 0,
         };
         for (now, due) in [(1_000, false), (1_199, false), (1_200, true), (2_000, true)] {
             assert_eq!(credentials.needs_renewal(now), due, "{now}");

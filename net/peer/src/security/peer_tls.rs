@@ -4,13 +4,15 @@
 //! use no TLS, and a peer's claimed id is trusted.
 
 use super::{
+    gossip_socket::{GossipAuthentication, GossipKeys},
     node_identity::NodeIdentity,
     removed_nodes::RemovedNodeSet,
-    tls_error::{OwnCertificate, explain_tls_error},
+    tls_error::{OwnCertificate, explain_tls_error, is_unknown_authority_alert},
 };
+use futures::future::BoxFuture;
 use net::{
     network::Connection,
-    tls::{CredentialsError, credentials_error, provider},
+    tls::{CredentialsError, certificates, credentials_error, provider},
 };
 use parking_lot::RwLock;
 use proto::{
@@ -32,18 +34,29 @@ use rustls::{
 use std::{
     fmt, io,
     pin::Pin,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     task::{Context, Poll},
     time::Duration,
 };
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf},
-    time::timeout,
+    sync::{Notify, watch},
+    time::{sleep, timeout},
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 /// The timeout of a handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+/// After a rotation, each connection is closed this much later than the previous one. If all broke at
+/// once, a lookup would find no replica.
+const CLOSE_SPACING: Duration = Duration::from_millis(250);
+
+/// The last connection is closed within this many spacings.
+const CLOSE_SLOTS: u64 = 80;
+
 /// The first byte of every TLS connection. No plain connection between nodes starts with it.
 const TLS_HANDSHAKE: u8 = 0x16;
 
@@ -53,6 +66,20 @@ pub struct PeerSecurity {
     state: Arc<RwLock<PeerSecurityState>>,
     removed_nodes: RemovedNodeSet,
     process_runs: super::ProcessRunTable,
+    gossip_keys: GossipKeys,
+    trust: Arc<TrustChanges>,
+}
+
+/// What the rotation of the authority has changed for this node.
+#[derive(Default)]
+struct TrustChanges {
+    authorities: RwLock<Vec<CertificateDer<'static>>>,
+    rotation_step: AtomicU64,
+    /// Changes when one of `authorities` is dropped.
+    dropped: watch::Sender<()>,
+    closed_count: AtomicU64,
+    /// Notified when another node does not know the authority of this node's certificate.
+    refused: Notify,
 }
 
 impl fmt::Debug for PeerSecurity {
@@ -204,7 +231,40 @@ impl PeerSecurity {
             | PeerSecurityState::Trusting(_)
             | PeerSecurityState::Member(..) => OwnCertificate::MissingOrExpired,
         };
+        if is_unknown_authority_alert(&error) {
+            self.trust.refused.notify_waiters();
+        }
         explain_tls_error(error, own_certificate)
+    }
+
+    /// Waits until another node refuses this node's certificate, as after a rotation that it missed.
+    pub async fn wait_until_authority_refused(&self) {
+        self.trust.refused.notified().await;
+    }
+
+    /// Completes soon after an authority that is trusted now is no longer. A connection calls this
+    /// before its handshake, and then ends, so that the other node has to prove itself again.
+    pub(crate) fn wait_until_distrusted(&self) -> BoxFuture<'static, ()> {
+        let (mut dropped, trust) = (self.trust.dropped.subscribe(), Arc::clone(&self.trust));
+        Box::pin(async move {
+            dropped.changed().await.expect("this task owns the sender");
+            let slot = trust.closed_count.fetch_add(1, Ordering::Relaxed) % CLOSE_SLOTS;
+            sleep(CLOSE_SPACING * slot as u32).await;
+        })
+    }
+
+    /// The step of the rotation that this node's credentials belong to.
+    pub fn rotation_step(&self) -> u64 {
+        self.trust.rotation_step.load(Ordering::Relaxed)
+    }
+
+    /// How gossip is authenticated. The keys follow those of the node's credentials.
+    pub fn gossip_authentication(&self) -> GossipAuthentication {
+        if self.has_certificate() {
+            GossipAuthentication::Keyed(self.gossip_keys.clone())
+        } else {
+            GossipAuthentication::Disabled
+        }
     }
 
     /// Whether this node belongs to a secure cluster, or wants to join one, and has no certificate
@@ -221,7 +281,8 @@ impl PeerSecurity {
         authority: &CertificateDer<'static>,
         clock: &Arc<dyn Clock>,
     ) -> Result<(), CredentialsError> {
-        let config = client_config_builder(authority, clock)?.with_no_client_auth();
+        let authorities = std::slice::from_ref(authority);
+        let config = client_config_builder(authorities, clock)?.with_no_client_auth();
         *self.state.write() = PeerSecurityState::Trusting(OutboundTls::new(cluster, config)?);
         Ok(())
     }
@@ -243,14 +304,14 @@ impl PeerSecurity {
         clock: &Arc<dyn Clock>,
     ) -> Result<(), CredentialsError> {
         let credentials = &identity.credentials;
-        let authority = parse_certificate(&credentials.authority)?;
-        let chain = || Ok(vec![parse_certificate(&credentials.certificate)?]);
+        let authorities = certificates(&credentials.authority)?;
+        let chain = || certificates(&credentials.certificate);
         let key = || PrivateKeyDer::from_pem_slice(identity.key.as_bytes());
         let key = || key().map_err(credentials_error("read the node's key"));
-        let outbound = client_config_builder(&authority, clock)?
+        let outbound = client_config_builder(&authorities, clock)?
             .with_client_auth_cert(chain()?, key()?)
             .map_err(credentials_error("use the node's certificate"))?;
-        let roots = Arc::new(roots(&authority)?);
+        let roots = Arc::new(roots(&authorities)?);
         // A node without a certificate may connect, because it may ask to join.
         let client_verifier = WebPkiClientVerifier::builder_with_provider(roots, provider())
             .allow_unauthenticated()
@@ -268,7 +329,14 @@ impl PeerSecurity {
         let expiry =
             CertificateExpiry { at_millis: credentials.not_after_millis, clock: Arc::clone(clock) };
         let outbound = OutboundTls::new(credentials.cluster, outbound)?;
+        self.gossip_keys.replace(&credentials.gossip, credentials.other_gossip.as_deref())?;
         *self.state.write() = PeerSecurityState::Member(outbound, acceptor, expiry);
+        self.trust.rotation_step.store(credentials.rotation_step, Ordering::Relaxed);
+        let mut trusted = self.trust.authorities.write();
+        if trusted.iter().any(|earlier| !authorities.contains(earlier)) {
+            self.trust.dropped.send_replace(());
+        }
+        *trusted = authorities;
         Ok(())
     }
 
@@ -365,24 +433,26 @@ pub(super) fn parse_certificate(pem: &str) -> Result<CertificateDer<'static>, Cr
     read.map_err(credentials_error("read a certificate"))
 }
 
-fn roots(authority: &CertificateDer<'static>) -> Result<RootCertStore, CredentialsError> {
+fn roots(authorities: &[CertificateDer<'static>]) -> Result<RootCertStore, CredentialsError> {
     let mut roots = RootCertStore::empty();
-    let added = roots.add(authority.clone());
-    added.map_err(credentials_error("use the authority's certificate"))?;
+    for authority in authorities {
+        let added = roots.add(authority.clone());
+        added.map_err(credentials_error("use the authority's certificate"))?;
+    }
     Ok(roots)
 }
 
 type ClientBuilder = rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert>;
 
 fn client_config_builder(
-    authority: &CertificateDer<'static>,
+    authorities: &[CertificateDer<'static>],
     clock: &Arc<dyn Clock>,
 ) -> Result<ClientBuilder, CredentialsError> {
     let time = Arc::new(CertificateClock(Arc::clone(clock)));
     let builder = ClientConfig::builder_with_details(provider(), time)
         .with_protocol_versions(&[&TLS13])
         .map_err(credentials_error("set TLS up"))?;
-    Ok(builder.with_root_certificates(roots(authority)?))
+    Ok(builder.with_root_certificates(roots(authorities)?))
 }
 
 pub(super) struct PrefixedConnection {

@@ -15,7 +15,7 @@ pub struct PreviousCertificate<'a> {
 }
 
 impl PreviousCertificate<'_> {
-    /// Whether `authority` (PEM) signed the certificate for `node` of `cluster` and for
+    /// Whether one in `authority` (PEM) signed the certificate for `node` of `cluster` and for
     /// `public_key` (the bytes of the point). A new certificate for the same key is useless to
     /// anyone who does not have the private key.
     pub fn is_signed_by(
@@ -26,8 +26,9 @@ impl PreviousCertificate<'_> {
         public_key: &[u8],
     ) -> bool {
         let checked = || {
-            let authority = parse_certificate(authority).ok()?;
-            let anchors = [anchor_from_trusted_cert(&authority).ok()?];
+            let authorities = net::tls::certificates(authority).ok()?;
+            let anchors = authorities.iter().map(|it| anchor_from_trusted_cert(it).ok());
+            let anchors: Vec<_> = anchors.collect::<Option<_>>()?;
             let certificate_der = parse_certificate(self.certificate).ok()?;
             let end_entity = EndEntityCert::try_from(&certificate_der).ok()?;
             let algorithms = rustls::crypto::ring::default_provider();

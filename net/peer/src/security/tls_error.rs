@@ -9,6 +9,12 @@ pub enum OwnCertificate {
     MissingOrExpired,
 }
 
+/// Whether the other node has said that it does not trust the authority of this node's certificate.
+pub fn is_unknown_authority_alert(error: &io::Error) -> bool {
+    let inner = error.get_ref().and_then(|inner| inner.downcast_ref());
+    matches!(inner, Some(rustls::Error::AlertReceived(rustls::AlertDescription::UnknownCA)))
+}
+
 /// Replaces the error's text by an explanation, if there is one. A node with a wrong clock takes the
 /// certificates of all others for invalid, so their owners must not replace them.
 pub fn explain_tls_error(error: io::Error, own_certificate: OwnCertificate) -> io::Error {
@@ -39,7 +45,7 @@ pub fn explain_tls_error(error: io::Error, own_certificate: OwnCertificate) -> i
                 "the other node reports that this node's certificate has expired; put a new join token into cluster.join_token_file and restart this node"
             }
             Alert::UnknownCA | Alert::DecryptError | Alert::BadCertificate => {
-                "the other node reports that this node's certificate belongs to another cluster; correct the addresses in the settings"
+                "the other node reports that this node's certificate belongs to another cluster; correct the addresses in the settings or, if this node has missed `atoll authority rotate`, put a join token into cluster.join_token_file"
             }
             _ => return error,
         },

@@ -11,7 +11,10 @@ use crate::{
     shard::LogThreadEvent,
 };
 use anyhow::Context as _;
-use kafka::{BrokerConfig, settings::KafkaSettings};
+use kafka::{
+    BrokerConfig,
+    settings::{CredentialsWatch, KafkaSettings},
+};
 use proto::{
     environment::Clock,
     id::{RegionId, ResidencyId, ShardId},
@@ -103,9 +106,10 @@ impl KafkaRegionLogs {
 
     /// Creates the topic, or repairs the existing one, and opens a writer for it.
     fn open_writer(&self, residency: ResidencyId) -> anyhow::Result<KafkaWriter> {
+        let credentials = CredentialsWatch::start(&self.settings);
         let topic = self.topic(self.own_region_id, residency)?;
         topic.topic.ensure(&topic.brokers, &self.runtime)?;
-        Ok(KafkaWriter::open(&topic.brokers, &topic.topic.name)?)
+        Ok(KafkaWriter::open(&topic.brokers, &topic.topic.name)?.until_changed(credentials))
     }
 
     fn open_writer_with_retries(self, residency: ResidencyId) {
@@ -157,8 +161,9 @@ impl RegionLogs for KafkaRegionLogs {
     fn start_reader(&self, origin: RegionId, residency: ResidencyId) -> LogReaderHandle {
         let logs = self.clone();
         let open = move || {
+            let credentials = CredentialsWatch::start(&logs.settings);
             let topic = logs.topic(origin, residency)?;
-            Ok(KafkaReader::open(&topic.brokers, &topic.topic.name)?)
+            Ok(KafkaReader::open(&topic.brokers, &topic.topic.name)?.until_changed(credentials))
         };
         let (shard_events, backlog) = (self.shard_events.clone(), ReceiveBacklog::default());
         let sink = move |poll_result: PollResult| {

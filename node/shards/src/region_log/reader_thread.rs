@@ -231,7 +231,8 @@ where
         }
         let silent_micros = self.now_micros().saturating_sub(self.last_record_at);
         let is_silent = u128::from(silent_micros) >= SILENCE_LIMIT.as_micros();
-        if self.reader.is_none() || (is_silent && self.paused.is_empty()) {
+        if self.reader.as_ref().is_none_or(R::is_outdated) || (is_silent && self.paused.is_empty())
+        {
             self.reader = Some((self.open)()?);
             self.last_record_at = self.now_micros();
             self.pending_seeks = self.next_positions.keys().copied().collect();

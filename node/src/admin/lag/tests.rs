@@ -48,6 +48,7 @@ fn registry() -> Registry {
             settings: record,
             regions: ["eu", "us", "ap"].map(region).into(),
             security: None,
+            format: Default::default(),
         },
         RegistryRequest::SetRegionState {
             region: AP,

@@ -5,22 +5,32 @@ use super::EnrollmentRequest;
 use crate::{
     components::Components, config::NodeConfig, start_error::StartError, storage::NodeStorage,
 };
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, anyhow};
 use peer::{
-    LocalNode, call_address,
+    ClusterMembership, LocalNode, call_address,
     security::{
-        CertificateRequest, CredentialsError, JoinToken, NodeCredentials, NodeIdentity, NodeKey,
-        PeerSecurity, load_authority_certificate,
+        CertificateRequest, JoinToken, NodeIdentity, NodeKey, PeerSecurity,
+        load_authority_certificate,
     },
 };
 use proto::{environment::Clock, id::NodeId};
-use std::{fmt::Display, io, path::Path, sync::Arc, time::Duration};
+use runtime::workers::record_error;
+use std::{
+    fmt::Display,
+    io,
+    path::Path,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 use tokio::time::sleep;
 
 /// How long a seed may take. It may have to call another node and the global group.
 const ENROLLMENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause before the seeds are called again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The pause after a running node has asked for new credentials. Anybody can cause that.
+const REENROLLMENT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Uses the credentials in `storage`. A member of a secured cluster whose credentials have expired
 /// or are missing trusts only the authority until it has new ones.
@@ -54,11 +64,10 @@ pub fn load_credentials(
 /// Builds the request for a certificate. It names the addresses where clients reach this node:
 /// those that it listens on and those that it advertises.
 pub fn certificate_request(
-    storage: &dyn NodeStorage,
+    key: &NodeKey,
     node: NodeId,
     settings: &NodeConfig,
-) -> Result<CertificateRequest, CredentialsError> {
-    let key = NodeKey::load_or_create(storage)?;
+) -> CertificateRequest {
     let (listen, advertise) = (&settings.listen, &settings.advertise);
     let host = |address: &String| {
         let host = address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
@@ -73,10 +82,11 @@ pub fn certificate_request(
         .map(ToString::to_string)
         .chain(advertised)
         .collect();
+    names.extend(settings.tls.iter().flat_map(|tls| tls.names.iter().cloned()));
     names.extend(["localhost".to_owned(), "127.0.0.1".to_owned()]);
     names.sort();
     names.dedup();
-    Ok(CertificateRequest { node, public_key: key.public_key_hex(), names })
+    CertificateRequest { node, public_key: key.public_key_hex(), names }
 }
 
 /// Requests credentials from the seeds with the join token of the settings, until one issues them.
@@ -90,27 +100,46 @@ pub async fn request_credentials(
 ) -> anyhow::Result<()> {
     let file = settings.cluster.join_token_file.as_ref();
     let file = file.context("cluster.join_token_file is not set")?;
-    let request = certificate_request(storage, me.node, settings)?;
-    let previous = NodeIdentity::load(storage)?;
-    let previous = previous
-        .map(|identity| (identity.credentials.certificate, identity.credentials.signed_at_millis));
     loop {
         if let Some(token) = read_token(file, &report)? {
-            me.security.trust_authority(token.cluster, &token.authority, &components.clock)?;
-            let enrollment = EnrollmentRequest {
-                token: token.secret.text(),
-                asks: request.clone(),
-                earlier: previous.clone(),
-            };
-            match request_from_seeds(settings, components, me, &token, &enrollment).await {
-                Ok(credentials) => {
-                    let identity = NodeIdentity::save(storage, credentials)?;
+            match enroll(settings, components, me, &token, storage).await? {
+                Ok(identity) => {
                     return Ok(me.security.use_identity(&identity, &components.clock)?);
                 }
-                Err(error) => report(error.to_string()),
+                Err(refusals) => report(refusals),
             }
         }
         sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Asks the seeds for new credentials whenever other nodes no longer know the authority of this one's.
+/// That happens to a gateway that was cut off and forgotten during a rotation.
+pub async fn run_reenrollment(
+    (settings, components, me, storage): (NodeConfig, Components, LocalNode, Weak<dyn NodeStorage>),
+) {
+    loop {
+        me.security.wait_until_authority_refused().await;
+        let attempt = async {
+            let file = settings.cluster.join_token_file.as_ref();
+            let file = file.context("cluster.join_token_file is not set")?;
+            let token =
+                read_token(file, &drop)?.context("cluster.join_token_file does not exist")?;
+            let storage = storage.upgrade().context("the node is stopping")?;
+            // The present credentials stay in use until there are better ones.
+            let stranger = LocalNode {
+                cluster: ClusterMembership::default(),
+                security: PeerSecurity::default(),
+                ..me.clone()
+            };
+            let identity = enroll(&settings, &components, &stranger, &token, &*storage).await?;
+            let identity = identity.map_err(anyhow::Error::msg)?;
+            anyhow::Ok(me.security.use_identity(&identity, &components.clock)?)
+        };
+        if me.security.has_certificate() {
+            attempt.await.unwrap_or_else(record_error);
+        }
+        sleep(REENROLLMENT_INTERVAL).await;
     }
 }
 
@@ -131,21 +160,38 @@ fn read_token(file: &Path, report: &impl Fn(String)) -> anyhow::Result<Option<Jo
     }
 }
 
-/// Calls each seed once. The error says why each seed issued no credentials.
-async fn request_from_seeds(
+/// Calls each seed once, and saves the credentials. The inner error says why each seed issued none.
+async fn enroll(
     settings: &NodeConfig,
     components: &Components,
-    me: &LocalNode,
+    caller: &LocalNode,
     token: &JoinToken,
-    enrollment: &EnrollmentRequest,
-) -> anyhow::Result<NodeCredentials> {
+    storage: &dyn NodeStorage,
+) -> anyhow::Result<Result<NodeIdentity, String>> {
+    if let Some(cluster) = storage.cluster()?.filter(|cluster| *cluster != token.cluster) {
+        return Ok(Err(format!(
+            "the join token is not for cluster {cluster} of the data directory"
+        )));
+    }
+    let previous = NodeIdentity::load(storage)?.map(|identity| identity.credentials);
+    let key = NodeKey::load_or_create(storage)?;
+    let request = EnrollmentRequest {
+        token: token.secret.text(),
+        asks: certificate_request(&key, caller.node, settings),
+        earlier: previous.map(|previous| (previous.certificate, previous.signed_at_millis)),
+        region: settings.node.region.to_string(),
+        is_stateless: settings.node.is_stateless(),
+    };
+    caller.security.trust_authority(token.cluster, &token.authority, &components.clock)?;
     let mut errors = Vec::new();
     for seed in &settings.cluster.seeds {
-        match call_address(&*components.network, me, seed, enrollment, ENROLLMENT_TIMEOUT).await {
-            Ok((_, credentials)) if token.trusts_issuer_of(&credentials) => return Ok(credentials),
+        match call_address(&*components.network, caller, seed, &request, ENROLLMENT_TIMEOUT).await {
+            Ok((_, credentials)) if credentials.cluster == token.cluster => {
+                return Ok(Ok(NodeIdentity::save(storage, &key, credentials)?));
+            }
             Ok(_) => errors.push(format!("{seed}: its credentials belong to another cluster")),
             Err(error) => errors.push(format!("{seed}: {error}")),
         }
     }
-    bail!(errors.join("; "))
+    Ok(Err(errors.join("; ")))
 }

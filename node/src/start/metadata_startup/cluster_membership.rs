@@ -10,13 +10,18 @@ use crate::{
     },
     start_error::MetadataError,
 };
+use anyhow::{Context as _, ensure};
 use metadata::{group::MetadataGroup, raft_groups::LocalRaftGroups};
+use net::https::read_file;
 use peer::{
     PeerHandlerError,
-    security::{self, FIRST_TOKEN, NodeIdentity},
+    security::{self, AuthorityKeys, FIRST_TOKEN, NodeIdentity, NodeKey},
 };
 use proto::id::ClusterId;
-use registry::{Registry, RegistryRequest, access::ClusterSecurity};
+use registry::{
+    Registry, RegistryRequest,
+    access::{AccessControl, ClusterSecurity, TokenSecret},
+};
 use runtime::workers::Workers;
 use tokio::{sync::mpsc, time::sleep};
 
@@ -78,8 +83,14 @@ impl MetadataStartup<'_> {
 
     /// Obtains new credentials for a member whose own have expired or are missing.
     async fn restore_credentials(&self, cluster: ClusterId) -> Result<(), MetadataError> {
-        if security::load_authority(self.storage)?.is_some() {
-            return self.issue_own_credentials(cluster);
+        // The registry is not open yet. If it has a later step of a rotation, the node renews again.
+        let authority = match NodeIdentity::load(self.storage)? {
+            Some(identity) => Some(identity.credentials.authority),
+            None => security::load_authority_certificate(self.storage)?,
+        };
+        let access = AccessControl { authority: authority.map(Into::into), ..Default::default() };
+        if AuthorityKeys::load(self.storage)?.can_issue(&access) {
+            return self.issue_own_credentials(cluster, &access);
         }
         if self.settings.cluster.join_token_file.is_some() {
             return self.request_credentials().await;
@@ -165,8 +176,7 @@ impl MetadataStartup<'_> {
     async fn check_init_request(&self, config: &ClusterConfig) -> anyhow::Result<()> {
         cluster_init::check_can_init(self.settings, config)?;
         // After an interrupted initialization, this node may be a seed that looks like a member.
-        let authority = security::load_authority(self.storage)?;
-        if authority.is_some() && self.me.security.has_certificate() {
+        if AuthorityKeys::load(self.storage)?.count() > 0 && self.me.security.has_certificate() {
             return Ok(());
         }
         cluster_init::check_seeds(self.settings, &*self.components.network, self.me).await
@@ -214,7 +224,7 @@ impl MetadataStartup<'_> {
         let founding =
             registry.cluster_settings.as_ref().expect("the cluster was initialized above");
         if registry.access.authority.is_some() {
-            self.issue_own_credentials(founding.id)?;
+            self.issue_own_credentials(founding.id, &registry.access)?;
         }
         self.storage.set_cluster(founding.id)?;
         self.me.cluster.join(founding.id);
@@ -235,19 +245,21 @@ impl MetadataStartup<'_> {
     }
 
     /// Signs this node's own certificate with the authority's key.
-    fn issue_own_credentials(&self, cluster: ClusterId) -> Result<(), MetadataError> {
+    fn issue_own_credentials(
+        &self,
+        cluster: ClusterId,
+        access: &AccessControl,
+    ) -> Result<(), MetadataError> {
         let refused =
             |reason| MetadataError::Refused { operation: "sign the node's certificate", reason };
-        let missing = || refused("the authority's key is not in secrets/".into());
-        let authority = security::load_authority(self.storage)?.ok_or_else(missing)?;
-        let request = enrollment::certificate_request(self.storage, self.me.node, self.settings)
-            .map_err(|error| refused(error.to_string()))?;
+        let keys = AuthorityKeys::load(self.storage)?;
+        let key =
+            NodeKey::load_or_create(self.storage).map_err(|error| refused(error.to_string()))?;
+        let request = enrollment::certificate_request(&key, self.me.node, self.settings);
         let clock = &self.components.clock;
         let credentials =
-            authority.issue_credentials(cluster, &request, clock.now().wall_millis())?;
-        let certificate = security::load_authority_certificate(self.storage)?;
-        let identity =
-            NodeIdentity::save(self.storage, credentials.with_authority(certificate.as_deref()))?;
+            keys.issue_credentials(access, cluster, &request, clock.now().wall_millis())?;
+        let identity = NodeIdentity::save(self.storage, &key, credentials)?;
         Ok(self.me.security.use_identity(&identity, clock)?)
     }
 
@@ -261,14 +273,37 @@ impl MetadataStartup<'_> {
         if !cluster_init::is_secured(self.settings, config) {
             return Ok(None);
         }
+        self.copy_given_secrets().map_err(|error| MetadataError::Refused {
+            operation: "initialize the cluster",
+            reason: format!("{error:#}"),
+        })?;
         let now = self.components.clock.now().wall_millis();
         Ok(Some(security::create_authority(self.storage, cluster, now)?))
+    }
+
+    /// Puts the key and the token that the settings name where an interrupted initialization leaves its own.
+    fn copy_given_secrets(&self) -> anyhow::Result<()> {
+        if let Some(file) = &self.settings.cluster.authority_key_file {
+            let keys =
+                AuthorityKeys::from_pem(&read_file(file)?).context("cluster.authority_key_file")?;
+            ensure!(keys.count() == 1, "cluster.authority_key_file must have exactly one key");
+            keys.save(self.storage)?;
+        }
+        if let Some(file) = &self.settings.cluster.admin_token_file {
+            let token =
+                TokenSecret::parse(&read_file(file)?).context("cluster.admin_token_file")?;
+            self.storage.write_secret(FIRST_TOKEN, &token.text())?;
+        }
+        Ok(())
     }
 
     pub(super) async fn call_seeds_until_joined(&self) -> JoinResponse {
         loop {
             match find_groups_through_seeds(self.settings, self.components, self.me).await {
                 Ok(join_response) => return join_response,
+                Err(reason) if self.settings.kubernetes.is_some() => {
+                    self.report_waiting(format!("no seed lets this node join yet: {reason}"));
+                }
                 Err(reason) => self.report_waiting(format!(
                     "no seed lets this node join yet: {reason}; only if there is no cluster yet, run `atoll init`"
                 )),

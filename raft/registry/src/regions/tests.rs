@@ -52,8 +52,12 @@ fn cluster() -> Registry {
         max_future_millis: 300_000,
     };
     let regions = ["eu", "us", "ap"].map(settings).to_vec();
-    let create_cluster =
-        RegistryRequest::CreateCluster { settings: cluster, regions, security: None };
+    let create_cluster = RegistryRequest::CreateCluster {
+        settings: cluster,
+        regions,
+        security: None,
+        format: Default::default(),
+    };
     apply(&mut registry, create_cluster).unwrap();
     for region in [EU, US, AP] {
         let activate = RegistryRequest::SetRegionState {

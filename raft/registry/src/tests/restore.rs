@@ -28,6 +28,7 @@ fn registry_with_regions(regions: &[&str]) -> Registry {
         settings: cluster,
         regions: regions.iter().map(|name| region(name)).collect(),
         security,
+        format: Default::default(),
     }));
     registry
 }

@@ -10,6 +10,7 @@ use proto::id::{NodeId, ReplicaId, ShardId};
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
+    iter,
     sync::Arc,
 };
 
@@ -136,32 +137,23 @@ impl PlacementController {
         shards: &BTreeMap<ShardId, Arc<ShardConfig>>,
     ) -> Vec<(ShardId, Arc<ShardConfig>, ShardChange)> {
         let mut changes: Vec<(ShardId, Arc<ShardConfig>, ShardChange)> = Vec::new();
+        let zones: BTreeSet<_> =
+            round.available_replicas.iter().map(|replica| self.zone(replica.node)).collect();
         while changes.len() < self.settings.max_moves {
-            let by_copies = |replica: &&ReplicaId| {
-                (round.replica_counts.replica_count(replica.node), Reverse(replica.node))
-            };
-            let most = round.available_replicas.iter().max_by_key(by_copies).copied();
-            let least = round
-                .available_replicas
-                .iter()
-                .filter(|replica| self.has_disk_space(replica.node))
-                .min_by_key(by_copies)
-                .copied();
-            let (Some(most), Some(least)) = (most, least) else {
-                break;
-            };
-            if round.replica_counts.replica_count(most.node)
-                < round.replica_counts.replica_count(least.node) + MIN_DIFFERENCE
-            {
-                break;
-            }
             let is_unchanged = |shard: &ShardId| changes.iter().all(|(other, _, _)| other != shard);
-            let movable = shards.iter().filter(|(shard, config)| {
-                is_unchanged(shard) && self.can_move(config, most, least)
+            // If a shard needs all its zones, it can move only within one of them.
+            let mut scopes = iter::once(None).chain(zones.iter().copied().map(Some));
+            let next = scopes.find_map(|zone| {
+                let (most, least) = self.find_uneven_nodes(round, zone)?;
+                let movable = shards.iter().filter(|(shard, config)| {
+                    is_unchanged(shard) && self.can_move(config, most, least)
+                });
+                // A secondary moves without a change of the primary.
+                let (shard, config) =
+                    movable.min_by_key(|(shard, config)| (config.primary == most, **shard))?;
+                Some((shard, config, most, least))
             });
-            // A secondary moves without a change of the primary.
-            let next = movable.min_by_key(|(shard, config)| (config.primary == most, **shard));
-            let Some((shard, config)) = next else {
+            let Some((shard, config, most, least)) = next else {
                 break;
             };
             round.replica_counts.move_copy(most.node, least.node);
@@ -169,6 +161,22 @@ impl PlacementController {
             changes.push((*shard, Arc::clone(config), change));
         }
         changes
+    }
+
+    /// The nodes with the most and the fewest replicas in a zone, or in the region, if they are not balanced.
+    fn find_uneven_nodes(
+        &self,
+        round: &DecisionRound,
+        zone: Option<&str>,
+    ) -> Option<(ReplicaId, ReplicaId)> {
+        let count = |replica: &ReplicaId| round.replica_counts.replica_count(replica.node);
+        let by_copies = |replica: &ReplicaId| (count(replica), Reverse(replica.node));
+        let nodes = round.available_replicas.iter().copied();
+        let nodes = nodes.filter(|replica| zone.is_none_or(|zone| self.zone(replica.node) == zone));
+        let most = nodes.clone().max_by_key(by_copies)?;
+        let least =
+            nodes.filter(|replica| self.has_disk_space(replica.node)).min_by_key(by_copies)?;
+        (count(&most) >= count(&least) + MIN_DIFFERENCE).then_some((most, least))
     }
 
     fn can_move(&self, config: &ShardConfig, from: ReplicaId, to: ReplicaId) -> bool {

@@ -1,7 +1,7 @@
 //! Tests that balancing ends, whatever the initial placement is, and that it does nothing during a
 //! fault.
 
-use super::{apply_successfully, controller::ControllerHarness, policy, replica};
+use super::{apply_successfully, controller::ControllerHarness, policy, registered_node, replica};
 use crate::placement::{PlacementCommand, ShardChange, controller::DiskSpace};
 use proptest::prelude::*;
 use proto::id::{NodeId, ProcessRunId, ShardId};
@@ -80,6 +80,18 @@ fn new_node_gets_its_share_of_copies_and_primaries() {
     assert_eq!(count_replicas(&harness, &[1, 2, 3]), (vec![8, 8, 8], vec![4, 4, 4]));
     let sets = harness.placement.shards.values();
     assert!(sets.map(|config| config.in_sync.len()).all(|members| members == 2));
+}
+
+#[test]
+fn new_node_gets_its_share_of_a_zone_when_each_zone_has_one_copy() {
+    for (zone, expected) in [("z1", [6, 12, 6]), ("z2", [12, 6, 6])] {
+        let mut harness = ControllerHarness::new(2, policy(SHARDS, 2, 1));
+        create_shards(&mut harness, &[(1, 2); SHARDS as usize]);
+        let third = PlacementCommand::Register(registered_node(3, 103, 203, zone));
+        apply_successfully(&mut harness.placement, third);
+        assert!(run_until_balanced(&mut harness, &[1, 2, 3]).is_empty(), "balancing ends");
+        assert_eq!(count_replicas(&harness, &[1, 2, 3]).0, expected);
+    }
 }
 
 #[test]

@@ -49,6 +49,7 @@ fn founding(regions: &[&str]) -> RegistryRequest {
         },
         regions: regions.iter().map(region).collect(),
         security: None,
+        format: Default::default(),
     }
 }
 

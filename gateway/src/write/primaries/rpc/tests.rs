@@ -68,6 +68,7 @@ fn founding(regions: &[&str]) -> RegistryRequest {
         settings: record,
         regions: regions.iter().map(region).collect(),
         security: None,
+        format: Default::default(),
     }
 }
 

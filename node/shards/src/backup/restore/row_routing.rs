@@ -165,6 +165,7 @@ views:
             settings: founding,
             regions: regions.iter().map(settings).collect(),
             security: None,
+            format: Default::default(),
         };
         change(&mut registry, request);
         registry

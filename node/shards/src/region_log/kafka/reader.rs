@@ -9,7 +9,7 @@ use crate::region_log::{
     LogPartition, LogReadEvent, PartitionFlow, PartitionReadError, RegionLogReader,
 };
 use bytes::Bytes;
-use kafka::{BrokerConfig, LastError};
+use kafka::{BrokerConfig, LastError, settings::CredentialsWatch};
 use rdkafka::{
     Message, Offset, TopicPartitionList,
     consumer::{BaseConsumer, Consumer},
@@ -42,6 +42,7 @@ pub struct KafkaReader {
     next_positions: BTreeMap<LogPartition, ReadPosition>,
     /// A position was lost, but it is not known in which partition.
     has_unassigned_error: bool,
+    credentials: CredentialsWatch,
 }
 
 impl KafkaReader {
@@ -64,7 +65,14 @@ impl KafkaReader {
             consumer: Some(config.create_with_context(LastError::default())?),
             next_positions: BTreeMap::new(),
             has_unassigned_error: false,
+            credentials: CredentialsWatch::default(),
         })
+    }
+
+    /// Lets the reader ask to be replaced when the credentials change.
+    pub fn until_changed(mut self, credentials: CredentialsWatch) -> Self {
+        self.credentials = credentials;
+        self
     }
 
     fn consumer(&self) -> &BaseConsumer<LastError> {
@@ -217,6 +225,10 @@ impl KafkaReader {
 }
 
 impl RegionLogReader for KafkaReader {
+    fn is_outdated(&self) -> bool {
+        self.credentials.has_changed()
+    }
+
     fn read(&mut self, partition: LogPartition, from: ReadStart) -> Result<(), PartitionReadError> {
         self.start_reading(partition, from)
             .map_err(|error| PartitionReadError { partition, error: error.to_string() })

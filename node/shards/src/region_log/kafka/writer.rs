@@ -4,7 +4,7 @@ use crate::region_log::{
     DeliveryReport, LogPartition, RecordSendError, RecordTag, RegionLogWriter,
 };
 use bytes::Bytes;
-use kafka::{BrokerConfig, KafkaLogContext};
+use kafka::{BrokerConfig, KafkaLogContext, settings::CredentialsWatch};
 use parking_lot::Mutex;
 use proto::limits::LINK_RECORD_BYTES;
 use rdkafka::{
@@ -57,6 +57,7 @@ pub struct KafkaWriter {
     topic: String,
     producer: ThreadedProducer<DeliveryReports>,
     reports: DeliveryReports,
+    credentials: CredentialsWatch,
 }
 
 impl KafkaWriter {
@@ -84,7 +85,13 @@ impl KafkaWriter {
             topic: topic.to_owned(),
             producer: producer.map_err(|error| RecordSendError::Broken(error.to_string()))?,
             reports,
+            credentials: CredentialsWatch::default(),
         })
+    }
+
+    /// Lets the writer fail when the credentials change, so that its owner opens another one.
+    pub fn until_changed(self, credentials: CredentialsWatch) -> Self {
+        Self { credentials, ..self }
     }
 }
 
@@ -109,7 +116,9 @@ impl RegionLogWriter for KafkaWriter {
 
     fn take_delivery_reports(&mut self) -> Vec<DeliveryReport> {
         let mut reports = std::mem::take(&mut *self.reports.0.lock());
-        if let Some((_, error)) = self.producer.client().fatal_error() {
+        let change = self.credentials.has_changed().then(|| "the credentials have changed".into());
+        if let Some(error) = self.producer.client().fatal_error().map(|(_, error)| error).or(change)
+        {
             let is_unknown =
                 |report: &DeliveryReport| matches!(report, DeliveryReport::Unknown(..));
             if !reports.iter().any(is_unknown) {

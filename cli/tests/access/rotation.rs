@@ -1,0 +1,206 @@
+//! Reusable join tokens, and the rotation of the authority while clients write.
+
+use super::{
+    checked_writer::CheckedWriter,
+    secured_test_nodes::{SecuredNodeOptions, SecuredTestNodes, connect_as_peer, get_without_tls},
+};
+use serde_json::Value as Json;
+use test_harness::process::{DEADLINE, wait_for};
+
+fn create_reusable_token(nodes: &SecuredTestNodes, admin: &str, scope: &[&str]) -> String {
+    let arguments = [&["token", "create", "--role", "join", "-q", "--reusable-in"], scope].concat();
+    wait_for("a join token", || nodes.atoll(0, 0, admin, &arguments).into_stdout().ok())
+}
+
+fn add_voter(nodes: &mut SecuredTestNodes, name: &str, token: &str) -> usize {
+    let seeds = [nodes[0].peer_address()];
+    nodes.add_node(
+        name,
+        &SecuredNodeOptions {
+            seeds: &seeds,
+            token: Some(token),
+            is_voter: true,
+            ..Default::default()
+        },
+    )
+}
+
+/// Starts three voters, of which two join with one token. Returns them, the admin token and that one.
+fn start_region() -> (SecuredTestNodes, String, String) {
+    let mut nodes = SecuredTestNodes::new();
+    nodes.add_node("eu-0", &SecuredNodeOptions { is_voter: true, ..Default::default() });
+    let admin = nodes.init_cluster(0);
+    let token = create_reusable_token(&nodes, &admin, &["eu"]);
+    for node in ["eu-1", "eu-2"].map(|name| add_voter(&mut nodes, name, &token)) {
+        wait_for("the node to get the key", || {
+            nodes.secret_path(node, "authority.key").exists().then_some(())
+        });
+    }
+    nodes.wait_until_fully_replicated(0, &admin);
+    (nodes, admin, token)
+}
+
+fn read_identity(nodes: &SecuredTestNodes, node: usize) -> Json {
+    serde_json::from_str(&nodes.read_secret(node, "identity.json")).unwrap()
+}
+
+#[test]
+fn rotation_replaces_all_keys_while_clients_write() {
+    let (mut nodes, admin, join_token) = start_region();
+    let (old, old_key) = (read_identity(&nodes, 1), nodes.read_secret(1, "authority.key"));
+    let old_node_key = nodes.read_secret(1, "node.key");
+    let writer = CheckedWriter::start(&nodes, &admin);
+
+    let output = nodes.atoll(1, 0, &admin, &["authority", "rotate"]).expect_success();
+    assert!(output.contains("all nodes trust only the new authority"), "{output}");
+    let authority = nodes.atoll(2, 2, &admin, &["authority", "show"]).expect_success();
+    for node in 0..3 {
+        let identity = read_identity(&nodes, node);
+        assert!(identity["authority"] == authority && authority != old["authority"]);
+        assert!(identity["gossip"] != old["gossip"] && identity["other_gossip"].is_null());
+        wait_for("the old key to be deleted", || {
+            (!nodes.read_secret(node, "authority.key").contains(&old_key)).then_some(())
+        });
+    }
+    // Anybody can fetch the new certificate, so it must be of no use with the old key.
+    assert!(read_identity(&nodes, 1)["key"].as_str().unwrap() != old_node_key);
+    let old_certificate = old["certificate"].as_str().unwrap();
+    let refusal =
+        connect_as_peer(nodes[0].port, "localhost", &authority, old_certificate, &old_node_key);
+    assert!(refusal.to_string().contains("UnknownCA"), "{refusal}");
+
+    // The writer and the join token know only the old authority.
+    let late = add_voter(&mut nodes, "eu-3", &join_token);
+    wait_for("four reachable nodes", || {
+        let status = nodes
+            .atoll(late, 0, &admin, &["status", "--output", "json"])
+            .parse_json_lines()
+            .ok()?;
+        let reachable =
+            status[0]["nodes"].as_array()?.iter().filter(|node| node["reachable"] == true);
+        (reachable.count() == 4).then_some(())
+    });
+    assert_eq!(writer.finish(), [""; 0]);
+}
+
+#[test]
+fn rotation_waits_for_a_node_that_is_down_and_survives_restarts() {
+    let (mut nodes, admin, _) = start_region();
+    nodes[2].kill();
+    let rotate = |nodes: &SecuredTestNodes, timeout| {
+        nodes.atoll(0, 0, &admin, &["authority", "rotate", "--timeout", timeout])
+    };
+    wait_for("the rotation to begin", || {
+        rotate(&nodes, "1s").stderr.contains("eu-2 in region eu does not answer").then_some(())
+    });
+    nodes[2].start().unwrap();
+    for phase in ["trusting", "signing"] {
+        wait_for(phase, || {
+            let status = nodes.atoll(0, 0, &admin, &["authority", "show", "--output", "json"]);
+            (status.parse_json_lines().ok()?[0]["phase"] == phase).then_some(())
+        });
+        nodes.iter_mut().for_each(|node| node.start().unwrap());
+    }
+    wait_for("the last step on all nodes", || {
+        (0..3)
+            .all(|node| {
+                read_identity(&nodes, node)["authority"] == read_identity(&nodes, 0)["authority"]
+                    && read_identity(&nodes, node)["other_gossip"].is_null()
+            })
+            .then_some(())
+    });
+    nodes.wait_until_fully_replicated(2, &admin);
+}
+
+#[test]
+fn rotation_drops_a_silent_gateway_which_joins_again_when_it_returns() {
+    let (mut nodes, admin, _) = start_region();
+    let token = create_reusable_token(&nodes, &admin, &["eu", "--gateways-only"]);
+    let gateway = add_voter(&mut nodes, "front", &token);
+    nodes[gateway].configure("node.roles = ['gateway']");
+    nodes[gateway].start().unwrap();
+    wait_for("the gateway", || nodes.secret_path(gateway, "identity.json").exists().then_some(()));
+    wait_for("the gateway to be ready", || nodes.get(gateway, "/readyz", &admin));
+    nodes[gateway].pause();
+    nodes.atoll(0, 0, &admin, &["authority", "rotate"]).expect_success();
+    let has_gateway = |nodes: &SecuredTestNodes| {
+        nodes.atoll(0, 0, &admin, &["node", "list"]).expect_success().contains("front")
+    };
+    assert!(!has_gateway(&nodes));
+    // Connections that are still open would hide that its certificate is worthless.
+    nodes[gateway].start().unwrap();
+    let authority = nodes.read_secret(0, "authority.pem");
+    wait_for("new credentials", || {
+        (nodes.read_secret(gateway, "authority.pem") == authority).then_some(())
+    });
+    wait_for("the gateway to be ready again", || nodes.get(gateway, "/readyz", &admin));
+    wait_for("the gateway to be listed", || has_gateway(&nodes).then_some(()));
+}
+
+#[test]
+fn rotation_locks_out_a_copy_of_a_disk_that_has_its_join_token() {
+    let mut nodes = SecuredTestNodes::new();
+    nodes.add_node("eu-0", &SecuredNodeOptions { is_voter: true, ..Default::default() });
+    let admin = nodes.init_cluster(0);
+    let create = ["token", "create", "--role", "join", "-q"];
+    let token = wait_for("a join token", || nodes.atoll(0, 0, &admin, &create).into_stdout().ok());
+    let node = add_voter(&mut nodes, "eu-1", &token);
+    wait_for("its credentials", || nodes.secret_path(node, "identity.json").exists().then_some(()));
+    wait_for("the node to be ready", || nodes.get(node, "/readyz", &admin));
+    let stolen_key = nodes.read_secret(node, "node.key");
+    nodes.atoll(0, 0, &admin, &["authority", "rotate"]).expect_success();
+
+    nodes[node].kill();
+    std::fs::write(nodes.secret_path(node, "node.key"), stolen_key).unwrap();
+    std::fs::remove_file(nodes.secret_path(node, "identity.json")).unwrap();
+    nodes[node].start().unwrap();
+    wait_for("the refusal", || {
+        let (_, reason) = get_without_tls(nodes[node].http_port(), "/readyz")?;
+        reason.contains("is already a member").then_some(())
+    });
+}
+
+#[test]
+fn reusable_token_admits_only_the_nodes_of_its_scope() {
+    let mut nodes = SecuredTestNodes::new();
+    nodes.add_node("eu-0", &SecuredNodeOptions { is_voter: true, ..Default::default() });
+    let admin = nodes.init_cluster(0);
+    let scopes: [(&[&str], &str); 3] = [
+        (&["us"], "is for region us"),
+        (&["eu", "--gateways-only"], "is for gateways"),
+        (&["eu", "--expires", "0s"], "expired"),
+    ];
+    for (scope, reason) in scopes {
+        let token = create_reusable_token(&nodes, &admin, scope);
+        let node = add_voter(&mut nodes, "stranger", &token);
+        wait_for(reason, || {
+            get_without_tls(nodes[node].http_port(), "/readyz")?.1.contains(reason).then_some(())
+        });
+        nodes[node].stop(DEADLINE).unwrap();
+    }
+}
+
+#[test]
+fn cluster_is_created_with_a_given_key_and_token() {
+    let (key, token) = (
+        rcgen::KeyPair::generate().unwrap().serialize_pem(),
+        format!("atoll_0123456789abcdef_{}", "A".repeat(43)),
+    );
+    let mut nodes = SecuredTestNodes::new();
+    nodes.add_node("eu-0", &SecuredNodeOptions { is_voter: true, ..Default::default() });
+    let (key_file, token_file) =
+        (nodes[0].write_file("key", &key), nodes[0].write_file("token", "guess"));
+    nodes[0].configure(&format!(
+        "[cluster]\nauthority_key_file = {key_file:?}\nadmin_token_file = {token_file:?}"
+    ));
+    nodes[0].start().unwrap();
+    wait_for("a refusal", || {
+        nodes.init(0).stderr.contains("admin_token_file: this is not an Atoll token").then_some(())
+    });
+    nodes[0].write_file("token", &token);
+    assert_eq!(nodes.init_cluster(0), token);
+    assert_eq!(nodes.read_secret(0, "authority.key"), key);
+    wait_for("the token to be accepted", || {
+        nodes.atoll(0, 0, &token, &["token", "list"]).into_stdout().ok()
+    });
+}

@@ -1,0 +1,93 @@
+//! Upgrades a secure region from the previous release, node by node, while a client writes.
+
+use super::{
+    checked_writer::CheckedWriter,
+    secured_test_nodes::{SecuredNodeOptions, SecuredTestNodes},
+};
+use std::{
+    path::{Path, PathBuf},
+    process::Command,
+};
+use test_harness::process::{DEADLINE, atoll_path, wait_for};
+
+/// The binary that `deploy/dev/previous-release.sh` has built.
+fn find_previous_release() -> Option<PathBuf> {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/dev/previous-release.sh");
+    let path = Command::new(script).arg("path").output().unwrap().stdout;
+    let path = PathBuf::from(String::from_utf8(path).unwrap().trim());
+    if !path.exists() {
+        test_harness::skip(
+            "the previous release is not built: run deploy/dev/previous-release.sh install",
+        );
+    }
+    path.exists().then_some(path)
+}
+
+#[test]
+fn region_is_upgraded_under_load_and_can_go_back_until_the_upgrade_is_final() {
+    let Some(old) = find_previous_release() else {
+        return;
+    };
+    let new = atoll_path().unwrap();
+    let mut nodes = SecuredTestNodes::with_program(Some(&old));
+    nodes.add_node("eu-0", &SecuredNodeOptions { is_voter: true, ..Default::default() });
+    let (admin, seeds) = (nodes.init_cluster(0), [nodes[0].peer_address()]);
+    let join = |nodes: &mut SecuredTestNodes, name: &str| {
+        let token = nodes.create_join_token(0, &admin);
+        let options = SecuredNodeOptions {
+            seeds: &seeds,
+            token: Some(&token),
+            is_voter: true,
+            ..Default::default()
+        };
+        nodes.add_node(name, &options)
+    };
+    for node in ["eu-1", "eu-2"].map(|name| join(&mut nodes, name)) {
+        wait_for("the node to vote", || {
+            nodes.secret_path(node, "authority.key").exists().then_some(())
+        });
+    }
+    nodes.wait_until_fully_replicated(0, &admin);
+    let writer = CheckedWriter::start(&nodes, &admin);
+    let replace = |nodes: &mut SecuredTestNodes, node: usize, program: &Path| {
+        assert!(nodes[node].stop(DEADLINE).unwrap().success());
+        program.clone_into(&mut nodes[node].program);
+        nodes[node].start().unwrap();
+        wait_for("the node to be ready", || nodes.get(node, "/readyz", &admin));
+        nodes.wait_until_fully_replicated(node, &admin);
+        writer.wait_for_progress();
+    };
+    let run = |nodes: &SecuredTestNodes, node, command: &str| {
+        nodes.atoll(node, node, &admin, &Vec::from_iter(command.split(' ')))
+    };
+
+    replace(&mut nodes, 1, &new);
+    replace(&mut nodes, 0, &new);
+    run(&nodes, 0, "upgrade finalize")
+        .expect_failure(1, &["eu-2 in region eu runs an earlier release"]);
+    run(&nodes, 0, "authority rotate").expect_failure(1, &["atoll upgrade finalize"]);
+    run(&nodes, 0, "token create --role join --reusable-in eu")
+        .expect_failure(1, &["atoll upgrade finalize"]);
+    // The previous release has to read what this one writes to the metadata.
+    run(&nodes, 0, "token create --role reader --project shop --name half-way").expect_success();
+
+    replace(&mut nodes, 0, &old);
+    replace(&mut nodes, 1, &old);
+    assert!(run(&nodes, 0, "token list").expect_success().contains("half-way"));
+
+    (0..3).for_each(|node| replace(&mut nodes, node, &new));
+    assert!(run(&nodes, 1, "status").stdout.contains("the upgrade is not final"));
+    assert!(run(&nodes, 1, "upgrade status").expect_success().contains("all nodes read format 2"));
+    run(&nodes, 1, "upgrade finalize").expect_success();
+    run(&nodes, 1, "authority rotate").expect_success();
+    assert_eq!(writer.finish(), [""; 0]);
+
+    // Now the previous release says that it is too old, with its data or without.
+    nodes[2].stop(DEADLINE).unwrap();
+    nodes[2].program = old;
+    nodes[2].start_refused().expect_failure(1, &["has format 2", "use a newer atoll"]);
+    let late = join(&mut nodes, "eu-3");
+    wait_for("the refusal of the old node", || {
+        nodes[late].read_log().contains("is too old").then_some(())
+    });
+}

@@ -1,0 +1,97 @@
+"""The chart as text: it needs no cluster."""
+
+import json
+import re
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from programs import ATOLL, CHART, HELM, HELM_FOLDER, run, try_run
+
+ALL_OPTIONS = Path(__file__).with_name("all-options.yaml")
+VALUES_FILES = [CHART / "values.yaml", ALL_OPTIONS, *sorted(HELM_FOLDER.glob("values-*.yaml"))]
+TEMPLATE = HELM, "template", "atoll", CHART, "--namespace", "atoll", "--kube-version", "1.34.3"
+
+
+def render(*arguments: object) -> dict[str, Any]:
+    objects = filter(None, yaml.safe_load_all(run(*TEMPLATE, *arguments)))
+    return {f"{it['kind']}/{it['metadata']['name']}": it for it in objects}
+
+
+@pytest.mark.parametrize("values", VALUES_FILES, ids=lambda path: path.name)
+def test_chart_passes_lint_renders_the_same_twice_and_has_settings_that_atoll_reads(
+    values: Path, tmp_path: Path
+) -> None:
+    run(HELM, "lint", "--strict", "--kube-version", "1.34.3", CHART, "--values", values)
+    assert run(*TEMPLATE, "--values", values) == run(*TEMPLATE, "--values", values)
+    objects = render("--values", values)
+    assert not {"data", "stringData"} & objects["Secret/atoll"].keys()
+    for name, text in objects["ConfigMap/atoll"]["data"].items():
+        (tmp_path / name).write_text(text)
+    for workload, name in ("StatefulSet/atoll", "node.toml"), ("Deployment/atoll-gateway", "gateway.toml"):
+        (container,) = objects[workload]["spec"]["template"]["spec"]["containers"]
+        variables = {it["name"]: it["value"] for it in container["env"] if "value" in it}
+        run(ATOLL, "serve", "--print-config", "--config", tmp_path / name, **variables)
+    init = try_run(ATOLL, "init", "--config", tmp_path / "cluster.toml", "--at", "127.0.0.1:1")
+    assert "no node answers" in init.stderr
+
+
+def test_scaling_restarts_no_pod_and_a_changed_setting_restarts_all() -> None:
+    def templates(*arguments: str) -> list[Any]:
+        objects = render(*arguments)
+        return [objects[it]["spec"]["template"] for it in ("StatefulSet/atoll", "Deployment/atoll-gateway")]
+
+    assert templates() == templates("--set", "nodes.replicas=5,gateways.replicas=9")
+    changed = templates("--set", "settings.log.slow_lookup=5ms")
+    assert all(before != after for before, after in zip(templates(), changed))
+
+
+def test_optional_parts_have_the_alerts_and_the_dashboard_of_the_repository() -> None:
+    objects, observability = render("--values", ALL_OPTIONS), HELM_FOLDER.parent / "observability"
+    assert objects["PrometheusRule/atoll"]["spec"] == yaml.safe_load(
+        (observability / "rules.yml").read_text()
+    )
+    dashboard = objects["ConfigMap/atoll-dashboard"]["data"]["atoll.json"]
+    assert json.loads(dashboard) == json.loads((observability / "dashboard.json").read_text())
+    assert "replicas" not in objects["Deployment/atoll-gateway"]["spec"]
+    assert "audit = false" in objects["ConfigMap/atoll"]["data"]["node.toml"]
+    for name in "Ingress/atoll-grpc", "Ingress/atoll-http", "CronJob/atoll-backup", "ServiceMonitor/atoll":
+        assert name in objects and name not in render()
+
+
+@pytest.mark.parametrize(
+    ("values", "reason"),
+    [
+        ("nodes.replica=5", "replica"),
+        ("nodes.replicas=2", "less than region.copies"),
+        ("region.minInSync=4", "more than region.copies"),
+        ("region.name=EU West", "/region/name"),
+        ("nodes.storage.size=100G", "/nodes/storage/size"),
+        ("join.seeds={eu:6572}", "join.tokenSecret"),
+        ("cluster.transport=kafka", "region.kafka.brokers"),
+        ("backup.schedule=@daily", "backup.url"),
+        ("oidc[0].issuer=https://id.example.com", "audience"),
+    ],
+)
+def test_mistakes_in_values_are_named(values: str, reason: str) -> None:
+    result = try_run(*TEMPLATE, "--set", values)
+    assert result.returncode != 0 and reason in result.stderr, result.stderr
+
+
+def test_size_prints_values_of_the_chart(tmp_path: Path) -> None:
+    load = (
+        "--rows 2000M --row-bytes 400 --copies 3 --node-memory 64GiB --node-disk 1TiB --node-cores 8".split()
+    )
+    (tmp_path / "values.yaml").write_text(run(ATOLL, "size", *load, "--helm-values"))
+    needs = [json.loads(line) for line in run(ATOLL, "size", *load, "--output", "json").splitlines()]
+    spec = render("--values", tmp_path / "values.yaml")["StatefulSet/atoll"]["spec"]
+    assert spec["replicas"] == next(it["amount"] for it in needs if it["need"] == "nodes")
+    assert spec["template"]["spec"]["containers"][0]["resources"]["limits"] == {"memory": "64Gi"}
+
+
+def test_chart_has_the_version_of_the_program() -> None:
+    chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
+    (version,) = re.findall(r"\d+\.\d+\.\d+", run(ATOLL, "--version"))
+    assert chart["version"] == chart["appVersion"] == version

@@ -1,0 +1,30 @@
+# A region on Google Kubernetes Engine. NEVER RUN ON GKE: the tests only render this file, and let an API server validate
+# the result. Atoll was never run with gs:// either. All of this follows Google's documentation. Replace each EXAMPLE.
+region:
+  name: us
+  # For a key of your own, set the bucket's default key.
+  objectStore: { url: gs://EXAMPLE/atoll/us }
+nodes:
+  resources:
+    requests: { cpu: 4, memory: 28Gi }
+    limits: { memory: 28Gi }
+  storage:
+    size: 500Gi
+    # For a key of your own, create a class with the parameter disk-encryption-kms-key.
+    className: premium-rwo
+gateways:
+  autoscaling: { enabled: true }
+serviceAccount:
+  annotations:
+    # Let the service accounts atoll-node, atoll-gateway and atoll-backup use it through Workload Identity.
+    iam.gke.io/gcp-service-account: atoll@EXAMPLE.iam.gserviceaccount.com
+service:
+  # Passes TLS through. Put its host name into tls.names.
+  type: LoadBalancer
+  annotations:
+    networking.gke.io/load-balancer-type: Internal
+tls:
+  names: [atoll.example.com]
+serviceAccountLogin:
+  issuer: https://container.googleapis.com/v1/projects/EXAMPLE/locations/us-central1/clusters/EXAMPLE
+backup: { schedule: "17 3 * * *", url: gs://EXAMPLE/atoll-backups }

@@ -1,0 +1,154 @@
+//! The OpenID Connect providers that a node trusts.
+
+use anyhow::{Context as _, bail, ensure};
+use oidc::{IssuerConfig, KeySource, check_url, login::LoginClient};
+use proto::name::Name;
+use registry::access::RoleGrant;
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, path::PathBuf};
+
+/// Keycloak puts this audience into the tokens of every client.
+const SHARED_AUDIENCE: &str = "account";
+
+/// A section `[[oidc]]`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub struct OidcSection {
+    /// The claim `iss` of its tokens, exactly.
+    pub issuer: String,
+    /// The claim `aud` must have this value.
+    pub audience: String,
+    /// The claim whose values `grants` names: a string or a list of them. Dots lead into nested claims,
+    /// as in `resource_access.atoll.roles`.
+    pub roles_claim: String,
+    /// For each value of that claim, a list of `"ROLE:PROJECT"`, or of `"ROLE"` for the whole cluster.
+    pub grants: BTreeMap<String, Vec<String>>,
+    /// The claim that names the caller in the audit log. If a token lacks it, `sub` does.
+    #[serde(default = "default_name_claim")]
+    pub name_claim: String,
+    /// The URL of the issuer's keys. Default: the one in its discovery document.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keys_url: Option<String>,
+    /// A file with the issuer's keys as a JSON Web Key Set, for an issuer that the node cannot reach.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keys_file: Option<PathBuf>,
+    /// The authorities that sign the issuer's certificate, as PEM. Default: the machine's own list.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca_file: Option<PathBuf>,
+    /// A file with the token that the issuer demands for its keys, as Kubernetes does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token_file: Option<PathBuf>,
+    /// The id of a public client at the issuer. With it, the console and `atoll login` offer this issuer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client_id: Option<String>,
+    /// The scopes that a login asks for.
+    #[serde(default = "default_scopes")]
+    pub scopes: Vec<String>,
+    /// Whether a login uses the ID token, for issuers whose access tokens are no JSON Web Tokens.
+    #[serde(default)]
+    pub use_id_token: bool,
+}
+
+fn default_name_claim() -> String {
+    "preferred_username".into()
+}
+
+fn default_scopes() -> Vec<String> {
+    vec!["openid".into(), "profile".into()]
+}
+
+impl OidcSection {
+    /// Checks and converts all sections. The error says what to change.
+    pub fn to_issuers(sections: &[Self]) -> anyhow::Result<Vec<IssuerConfig>> {
+        let convert = |section: &Self| {
+            let count = sections.iter().filter(|other| other.issuer == section.issuer).count();
+            ensure!(count == 1, "another section has the same issuer; merge their grants");
+            section.to_issuer()
+        };
+        let in_section = |it: &Self| format!("[[oidc]] of {}", it.issuer);
+        sections.iter().map(|it| convert(it).with_context(|| in_section(it))).collect()
+    }
+
+    fn to_issuer(&self) -> anyhow::Result<IssuerConfig> {
+        ensure!(
+            ![SHARED_AUDIENCE, ""].contains(&self.audience.as_str()),
+            "audience is {:?}, which tokens for other services have too; choose one for Atoll alone",
+            self.audience
+        );
+        ensure!(!self.grants.is_empty(), "grants is empty, so no token would have a role");
+        let keys = match (&self.keys_url, &self.keys_file) {
+            (Some(_), Some(_)) => bail!("give keys_url or keys_file, not both"),
+            (Some(url), None) => check_url(url).map(|_| KeySource::Url(url.clone()))?,
+            (None, Some(file)) => KeySource::File(file.clone()),
+            (None, None) => KeySource::Discovery,
+        };
+        if matches!(keys, KeySource::Discovery) || self.client_id.is_some() {
+            check_url(&self.issuer)?;
+        }
+        let parse_grants = |(value, grants): (&String, &Vec<String>)| {
+            let grants: anyhow::Result<_> = grants.iter().map(|it| parse_grant(it)).collect();
+            anyhow::Ok((value.clone(), grants.with_context(|| format!("grants of {value:?}"))?))
+        };
+        Ok(IssuerConfig {
+            url: self.issuer.clone(),
+            audience: self.audience.clone(),
+            roles_claim: self.roles_claim.clone(),
+            name_claim: self.name_claim.clone(),
+            grants: self.grants.iter().map(parse_grants).collect::<Result<_, _>>()?,
+            keys,
+            ca_file: self.ca_file.clone(),
+            token_file: self.token_file.clone(),
+            login: self.client_id.clone().map(|client_id| LoginClient {
+                client_id,
+                scopes: self.scopes.join(" "),
+                uses_id_token: self.use_id_token,
+            }),
+        })
+    }
+}
+
+fn parse_grant(text: &str) -> anyhow::Result<RoleGrant> {
+    let (role, project) = text.split_once(':').map_or((text, None), |(role, it)| (role, Some(it)));
+    Ok(RoleGrant { role: role.parse()?, project: project.map(Name::new).transpose()? })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECTION: &str = r#"
+        issuer = "https://id.example.com"
+        audience = "atoll"
+        roles_claim = "groups"
+        grants = { ml = ["reader:shop", "admin"] }
+    "#;
+
+    fn parse(from: &str, to: &str) -> OidcSection {
+        toml::from_str(&SECTION.replace(from, to)).unwrap()
+    }
+
+    #[test]
+    fn grant_applies_to_its_project_or_else_to_the_cluster() {
+        let issuers = OidcSection::to_issuers(&[parse("", "")]).unwrap();
+        let projects =
+            issuers[0].grants["ml"].iter().map(|it| it.project.as_ref().map(Name::as_str));
+        assert_eq!(Vec::from_iter(projects), [Some("shop"), None]);
+    }
+
+    #[test]
+    fn unsafe_or_ambiguous_sections_are_refused() {
+        let cases = [
+            (vec![parse("\"atoll\"", "\"account\"")], "other services"),
+            (vec![parse("https:", "http:")], "has no TLS"),
+            (vec![parse("reader:shop", "reader:")], "grants of \"ml\""),
+            (vec![parse("reader:shop", "viewer")], "viewer"),
+            (vec![parse("ml = [\"reader:shop\", \"admin\"]", "")], "grants is empty"),
+            (vec![parse("", ""), parse("groups", "sub")], "same issuer"),
+        ];
+        for (sections, expected) in cases {
+            let error = format!("{:#}", OidcSection::to_issuers(&sections).unwrap_err());
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+}

@@ -1,0 +1,286 @@
+//! Keeps a region in step with the `StatefulSet` of its nodes.
+//!
+//! Kubernetes deletes a surplus pod without asking. The pod drains itself before it stops. The region's
+//! leader then removes it, and only then deletes its volume.
+
+use super::{
+    RETRY_INTERVAL,
+    api::{ApiServer, ApiServerError},
+    secret::{JOIN_TOKEN, Secret, SecretKeeper},
+};
+use crate::{
+    admin::AdminHandler,
+    config::{ClusterConfig, NodeConfig, StatefulSetSection},
+    membership::{
+        cluster_init::{InitOptions, InitRequest, check_can_init, probe},
+        departures,
+        safe_stop::SafeStop,
+    },
+    storage::NodeStorage,
+};
+use anyhow::{Context as _, bail, ensure};
+use metadata::{MetadataGroups, group::MetadataGroup};
+use net::network::Network;
+use proto::id::NodeId;
+use raft::placement::{Placement, PlacementCommand, RegisteredNode};
+use reqwest::StatusCode;
+use runtime::workers::{Workers, record_error};
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::{sleep, timeout},
+};
+
+/// How often the region's leader reads the Secret.
+const CHECK_INTERVAL: Duration = Duration::from_secs(3);
+
+/// How long a stop waits for the API server before it assumes that the pod is only restarted.
+const STOP_QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A pod without a cluster, and what it needs to create one.
+pub struct Founder {
+    pub pod: String,
+    pub seeds: Vec<String>,
+    pub network: Arc<dyn Network>,
+    pub me: peer::LocalNode,
+    pub requests: mpsc::Sender<InitRequest>,
+}
+
+#[derive(Clone)]
+pub struct StatefulSet {
+    api: ApiServer,
+    settings: StatefulSetSection,
+    cluster_config: ClusterConfig,
+}
+
+impl StatefulSet {
+    pub(super) fn new(
+        api: ApiServer,
+        settings: StatefulSetSection,
+        node: &NodeConfig,
+    ) -> anyhow::Result<Self> {
+        let (name, set) = (&node.node.name, &settings.name);
+        ensure!(
+            settings.ordinal_of(name).is_some(),
+            "node.name is {name:?}, which is no pod of the StatefulSet {set}; set it to the pod's name"
+        );
+        let cluster_config = settings.load_cluster_config()?;
+        check_can_init(node, &cluster_config)?;
+        Ok(Self { api, settings, cluster_config })
+    }
+
+    /// Lets pod 0, which belongs to no cluster, create one unless the Secret or another pod has one.
+    pub fn start_founder(&self, founder: Founder, workers: &Workers) {
+        if !self.settings.creates_cluster || self.settings.ordinal_of(&founder.pod) != Some(0) {
+            return;
+        }
+        let set = self.clone();
+        workers.spawn_job("cluster-founder", async move {
+            while let Err(error) = set.found_cluster(&founder).await {
+                tracing::warn!(%error, "the cluster cannot be created yet; retrying");
+                sleep(RETRY_INTERVAL).await;
+            }
+        });
+    }
+
+    async fn found_cluster(&self, founder: &Founder) -> anyhow::Result<()> {
+        let Founder { seeds, network, me, requests, .. } = founder;
+        let secret = &self.settings.secret;
+        if Secret::fetch(&self.api, secret).await?.get(JOIN_TOKEN).is_some() {
+            tracing::info!(
+                "the Secret {secret} belongs to a cluster, so this node joins it; if all volumes of that cluster are \
+                 gone and you want a new one, uninstall the release and delete the Secret"
+            );
+            return Ok(());
+        }
+        // A pod that starts late may have the volume of a cluster whose Secret is lost.
+        let replicas = self.count_replicas().await?;
+        for seed in seeds {
+            let ordinal = seed.split('.').next().and_then(|pod| self.settings.ordinal_of(pod));
+            if ordinal.is_some_and(|ordinal| (1..replicas).contains(&u64::from(ordinal))) {
+                let has_answered = probe(&**network, me, seed).await.is_some();
+                ensure!(has_answered, "{seed} has not said yet whether it belongs to a cluster");
+            }
+        }
+        let options = InitOptions { config: self.cluster_config.clone(), restore: None };
+        let (reply, response) = oneshot::channel();
+        // The queue is closed once the node belongs to a cluster.
+        let _ = requests.send(InitRequest { options, reply }).await;
+        match response.await {
+            Ok(Err(refusal)) => bail!(refusal),
+            Ok(Ok(_)) | Err(_) => Ok(()),
+        }
+    }
+
+    pub fn start_workers(
+        &self,
+        admin: &Arc<AdminHandler>,
+        storage: &Arc<dyn NodeStorage>,
+        workers: &Workers,
+    ) {
+        let state = (self.clone(), Arc::clone(admin), Arc::downgrade(storage));
+        workers
+            .spawn("kubernetes", state, |(set, admin, storage)| set.run_on_leader(admin, storage));
+        workers.spawn_job(
+            "drain-end",
+            end_drain(admin.node.regional.clone(), admin.node.me().clone()),
+        );
+    }
+
+    async fn run_on_leader(self, admin: Arc<AdminHandler>, storage: Weak<dyn NodeStorage>) {
+        let (mut keeper, settings) = (SecretKeeper::default(), &self.settings);
+        loop {
+            admin.node.regional.wait_until_leader().await;
+            let complete_secret = async {
+                let secret = Secret::fetch(&self.api, &settings.secret).await?;
+                let storage = storage.upgrade().context("the node is stopping")?;
+                keeper
+                    .complete(&self.api, &secret, settings.creates_cluster, &admin, &*storage)
+                    .await
+            };
+            let results = [complete_secret.await, self.remove_surplus_nodes(&admin).await];
+            for error in results.into_iter().filter_map(Result::err) {
+                record_error(&error);
+                tracing::warn!(
+                    error = format!("{error:#}"),
+                    "the region is not in step with Kubernetes; retrying"
+                );
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    async fn remove_surplus_nodes(&self, admin: &AdminHandler) -> anyhow::Result<()> {
+        let AdminHandler { node, liveness, .. } = admin;
+        for member in node.regional.latest().nodes.values() {
+            if member.is_stateless()
+                || !departures::is_dispensable(node, liveness, member)
+                || !self.is_surplus(member, self.count_replicas().await?)
+            {
+                continue;
+            }
+            // The claim goes first: after the removal, nothing would remember it. But it may belong to
+            // a successor.
+            if departures::find_successors(&node.regional.latest(), member).next().is_none() {
+                self.delete_claim(&member.name).await?;
+            }
+            departures::propose(&node.regional, &PlacementCommand::Remove { node: member.node })
+                .await?;
+            tracing::info!(
+                node = member.name,
+                "a node was removed, because the StatefulSet has shrunk"
+            );
+        }
+        Ok(())
+    }
+
+    async fn delete_claim(&self, pod: &str) -> Result<(), ApiServerError> {
+        let claims = format!("/api/v1/namespaces/{}/persistentvolumeclaims", self.api.namespace);
+        match self.api.delete(&format!("{claims}/data-{pod}")).await {
+            Err(error) if error.has_status(StatusCode::FORBIDDEN) => {
+                tracing::warn!(%error, pod, "the volume of a surplus node stays; delete its claim");
+                Ok(())
+            }
+            Err(error) if !error.has_status(StatusCode::NOT_FOUND) => Err(error),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Zero replicas mean that the region is paused or uninstalled, and all volumes stay.
+    fn is_surplus(&self, member: &RegisteredNode, replicas: u64) -> bool {
+        let ordinal = self.settings.ordinal_of(&member.name);
+        replicas > 0 && ordinal.is_some_and(|ordinal| u64::from(ordinal) >= replicas)
+    }
+
+    /// The number of pods that the set should have; 0 if it is gone.
+    async fn count_replicas(&self) -> Result<u64, ApiServerError> {
+        let (namespace, name) = (&self.api.namespace, &self.settings.name);
+        match self
+            .api
+            .get(&format!("/apis/apps/v1/namespaces/{namespace}/statefulsets/{name}"))
+            .await
+        {
+            Ok(set) if set["metadata"]["deletionTimestamp"].is_null() => {
+                Ok(set["spec"]["replicas"].as_u64().unwrap_or(0))
+            }
+            // An uninstall also deletes the service account.
+            Err(error)
+                if !error.has_status(StatusCode::NOT_FOUND)
+                    && !error.has_status(StatusCode::UNAUTHORIZED) =>
+            {
+                Err(error)
+            }
+            Ok(_) | Err(_) => Ok(0),
+        }
+    }
+
+    /// Waits until this pod can stop: at once if all pods are to stop, after a drain if it is surplus,
+    /// and otherwise like any node.
+    pub async fn prepare_stop(
+        &self,
+        me: &RegisteredNode,
+        groups: &MetadataGroups,
+        safe_stop: &SafeStop,
+    ) {
+        let stop_alone = async {
+            while self.is_surplus_now(me).await && !drain(me.node, groups).await {
+                sleep(RETRY_INTERVAL).await;
+            }
+            safe_stop.wait_until_safe().await;
+        };
+        let stop_together = async {
+            while !matches!(self.count_replicas().await, Ok(0)) {
+                sleep(CHECK_INTERVAL).await;
+            }
+            tracing::info!("the StatefulSet wants no pods, so this one waits for no other");
+        };
+        tokio::select! {
+            () = stop_alone => {}
+            () = stop_together => {}
+        }
+    }
+
+    async fn is_surplus_now(&self, me: &RegisteredNode) -> bool {
+        let replicas = timeout(STOP_QUERY_TIMEOUT, self.count_replicas()).await;
+        matches!(replicas, Ok(Ok(replicas)) if self.is_surplus(me, replicas))
+    }
+}
+
+/// Begins the drain of this node unless it has begun. Returns whether it is complete.
+async fn drain(me: NodeId, MetadataGroups { global, regional, .. }: &MetadataGroups) -> bool {
+    let placement = regional.latest();
+    let Some(member) = placement.nodes.get(&me) else {
+        return true;
+    };
+    if !member.draining {
+        let command = PlacementCommand::Drain { node: me, draining: true, fewer_copies: false };
+        let result = departures::propose(regional, &command).await;
+        tracing::info!(
+            ?result,
+            "the StatefulSet has shrunk, so this node moves its shards to the others"
+        );
+    }
+    placement.is_drained(me)
+        && !regional.voters().contains_key(&me)
+        && !global.voters().contains_key(&me)
+}
+
+/// A pod that starts is wanted, also if its previous process was drained as surplus.
+async fn end_drain(regional: MetadataGroup<Placement>, me: peer::LocalNode) {
+    let mut placements = regional.watch();
+    let is_registered = |it: &Arc<Placement>| {
+        it.nodes.get(&me.node).is_some_and(|own| own.process_run == me.process_run)
+    };
+    let Ok(true) = placements.wait_for(is_registered).await.map(|it| it.nodes[&me.node].draining)
+    else {
+        return;
+    };
+    let command = PlacementCommand::Drain { node: me.node, draining: false, fewer_copies: false };
+    while let Err(error) = departures::propose(&regional, &command).await {
+        record_error(error);
+        sleep(RETRY_INTERVAL).await;
+    }
+}

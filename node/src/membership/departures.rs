@@ -1,0 +1,96 @@
+//! Forgets the members that will not return, on the leader of their region: gateways that have gone
+//! silent, and nodes whose successors have started with an empty data directory.
+
+use super::gossip::liveness::Liveness;
+use crate::node::Node;
+use anyhow::bail;
+use metadata::group::MetadataGroup;
+use proto::format::ClusterFormat;
+use raft::placement::{Placement, PlacementCommand, PlacementOutcome, RegisteredNode};
+use runtime::{wait_for_next_period, workers::record_error};
+use std::{sync::Arc, time::Duration};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A gateway that is silent for this long is dropped. If it still runs, it registers again.
+const GATEWAY_EXPIRY: Duration = Duration::from_secs(30);
+
+/// A node that stores rows or may vote is removed only if it has been silent for this long. Gossip needs
+/// a few seconds to hear from a node for the first time.
+const MIN_SILENCE: Duration = Duration::from_secs(5);
+
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Runs for as long as the node does.
+pub async fn run((node, liveness): (Arc<Node>, Liveness)) {
+    loop {
+        node.regional.wait_until_leader().await;
+        let placement = node.regional.latest();
+        let can_deregister = node.me().cluster.format() >= Some(ClusterFormat::KUBERNETES);
+        for member in placement.nodes.values() {
+            let (command, reason) = if member.is_stateless() {
+                let is_due = can_deregister && silence(&node, &liveness, member) >= GATEWAY_EXPIRY;
+                (is_due.then(|| deregistration(member)), "the gateway is silent")
+            } else {
+                let is_due = find_successors(&placement, member)
+                    .any(|it| liveness.is_alive(it.node))
+                    && is_dispensable(&node, &liveness, member);
+                let command = PlacementCommand::Remove { node: member.node };
+                (is_due.then_some(command), "a new node has taken its name and its address")
+            };
+            let Some(command) = command else { continue };
+            match propose(&node.regional, &command).await {
+                Ok(()) => tracing::info!(node = member.name, reason, "a node has left the region"),
+                Err(error) => record_error(error),
+            }
+        }
+        wait_for_next_period(CHECK_INTERVAL).await;
+    }
+}
+
+pub fn deregistration(member: &RegisteredNode) -> PlacementCommand {
+    PlacementCommand::Deregister { node: member.node, process_run: member.process_run }
+}
+
+/// Proposes a command, and fails unless it was carried out.
+pub async fn propose(
+    regional: &MetadataGroup<Placement>,
+    command: &PlacementCommand,
+) -> anyhow::Result<()> {
+    match regional.propose(command, PROPOSE_TIMEOUT).await?.outcome {
+        PlacementOutcome::Done { .. } => Ok(()),
+        PlacementOutcome::Refused { refusal, .. } => bail!(refusal),
+    }
+}
+
+/// The other members with the same name and address. Only one of them can run.
+pub fn find_successors<'a>(
+    placement: &'a Placement,
+    member: &'a RegisteredNode,
+) -> impl Iterator<Item = &'a Arc<RegisteredNode>> {
+    placement.nodes.values().filter(|other| {
+        other.node != member.node
+            && other.name == member.name
+            && other.addresses.peer == member.addresses.peer
+    })
+}
+
+/// Whether a member is silent, and its disk could be of no use to anybody: it has no vote and no replica,
+/// and all shards have their copies elsewhere.
+pub fn is_dispensable(node: &Node, liveness: &Liveness, member: &RegisteredNode) -> bool {
+    let placement = node.regional.latest();
+    let copies = placement.policy.map_or(usize::MAX, |policy| policy.copies.into());
+    let voters = [node.regional.voters(), node.global.group().voters()];
+    silence(node, liveness, member) >= MIN_SILENCE
+        && placement.shards_of(member.node).next().is_none()
+        && placement.shards.values().all(|config| config.in_sync.len() >= copies)
+        && voters.iter().all(|voters| !voters.is_empty() && !voters.contains_key(&member.node))
+}
+
+fn silence(node: &Node, liveness: &Liveness, member: &RegisteredNode) -> Duration {
+    let silent =
+        liveness.node(member.node).filter(|it| !it.is_alive && member.node != node.me().node);
+    let since = silent.map(|it| it.alive_at_micros.unwrap_or(it.known_since_micros));
+    let now = node.components.clock.now().monotonic_micros();
+    Duration::from_micros(since.map_or(0, |since| now.saturating_sub(since)))
+}

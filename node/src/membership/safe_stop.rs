@@ -1,0 +1,212 @@
+//! Delays the stop of a node while the region needs it. Orchestrators stop a healthy node while another
+//! one is down, and several nodes at once.
+//!
+//! A node first marks itself as leaving, and then asks the others. So of two nodes that try at the same
+//! time, at least one sees the mark of the other. A node that may not leave takes its mark back.
+
+use crate::{admin::replica_positions::PositionCollector, node::Node};
+use async_trait::async_trait;
+use futures::future::{join, join_all};
+use metadata::group::MetadataGroup;
+use peer::{Call, Handler, Json, Mesh, PeerCallError, PeerHandlerError, TrafficClass};
+use proto::{
+    environment::Entropy,
+    id::{NodeId, RegionId, ShardId},
+};
+use raft::{group::RaftGroupStatus, placement::Placement};
+use registry::{Registry, region::RegionState};
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+use tokio::time::sleep;
+
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The pause between two attempts is a random multiple of this, so that they do not meet again.
+const RETRY_UNIT: Duration = Duration::from_millis(50);
+
+#[derive(Serialize, Deserialize)]
+pub struct AskIntention;
+
+impl Call for AskIntention {
+    const NUMBER: u8 = 62;
+    const CLASS: TrafficClass = TrafficClass::Metadata;
+    type Response = Intention;
+    type Encoding = Json;
+}
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Intention {
+    is_leaving: bool,
+    /// Whether the node knows a leader of its region's group, and of the global group.
+    has_leader: [bool; 2],
+}
+
+/// Finds the moment at which this node can stop, and answers other nodes that look for theirs.
+#[derive(Clone)]
+pub struct SafeStop {
+    region: RegionId,
+    global: MetadataGroup<Registry>,
+    regional: MetadataGroup<Placement>,
+    mesh: Arc<Mesh>,
+    positions: PositionCollector,
+    entropy: Arc<dyn Entropy>,
+    is_leaving: Arc<AtomicBool>,
+}
+
+#[async_trait]
+impl Handler<AskIntention> for SafeStop {
+    async fn call(&self, _: NodeId, _: AskIntention) -> Result<Intention, PeerHandlerError> {
+        let has_leader = |status: RaftGroupStatus| status.leader.is_some() && status.has_quorum;
+        Ok(Intention {
+            is_leaving: self.is_leaving.load(Ordering::SeqCst),
+            has_leader: [self.regional.status(), self.global.status()].map(has_leader),
+        })
+    }
+}
+
+impl SafeStop {
+    pub fn new(node: &Node) -> Self {
+        let (shards, progress) = (node.shard_events.clone(), node.snapshot_progress.clone());
+        Self {
+            region: node.region.id(),
+            global: node.global.group().clone(),
+            regional: node.regional.clone(),
+            mesh: Arc::clone(&node.mesh),
+            positions: PositionCollector::new(shards, Arc::clone(&node.mesh), progress),
+            entropy: Arc::clone(&node.components.entropy),
+            is_leaving: Arc::default(),
+        }
+    }
+
+    /// Tells other nodes not to count on this one.
+    pub fn mark_as_leaving(&self) {
+        self.is_leaving.store(true, Ordering::SeqCst);
+    }
+
+    /// Waits until all shards accept writes, and both groups keep their majority, without this node.
+    pub async fn wait_until_safe(&self) {
+        let mut logged = None;
+        loop {
+            self.mark_as_leaving();
+            let Some(reason) = self.find_obstacle().await else {
+                return;
+            };
+            self.is_leaving.store(false, Ordering::SeqCst);
+            if logged.replace(reason) != Some(reason) {
+                tracing::info!(reason, "this node keeps serving before it stops");
+            }
+            sleep(RETRY_UNIT * (2 + self.entropy.id() % 16) as u32).await;
+        }
+    }
+
+    async fn find_obstacle(&self) -> Option<&'static str> {
+        use RegionState::{Evacuated, Lost, Removed};
+        let (me, placement) = (self.mesh.local_node().node, self.regional.latest());
+        let state = self.global.latest().regions.get(&self.region)?.state;
+        if placement.nodes.get(&me)?.is_stateless() || matches!(state, Evacuated | Lost | Removed) {
+            return None;
+        }
+        let voters = [self.regional.voters(), self.global.voters()];
+        let members = placement.nodes.values().filter(|it| !it.is_stateless()).map(|it| it.node);
+        let mut others = BTreeSet::from_iter(members);
+        others.remove(&me);
+        let validated = self.positions.collect_validated(others.iter().copied().collect());
+        for (voter, peer) in voters[1].iter().filter(|(voter, _)| **voter != me) {
+            self.mesh.suggest_address(*voter, &peer.address);
+            others.insert(*voter);
+        }
+        let intentions = join_all(others.into_iter().map(|node| self.ask(node)));
+        let (validated, intentions) = join(validated, intentions).await;
+        let situation = Situation {
+            me,
+            placement: &placement,
+            voters: voters.map(|voters| voters.into_keys().collect()),
+            intentions: intentions.into_iter().flatten().collect(),
+            validated,
+        };
+        situation.find_obstacle()
+    }
+
+    async fn ask(&self, node: NodeId) -> Option<(NodeId, Intention)> {
+        match self.mesh.call(node, &AskIntention, ANSWER_TIMEOUT).await {
+            // Releases of the first format do not know this call.
+            Err(PeerCallError::Failed(_)) if self.global.latest().format.is_first() => {
+                Some((node, Intention { is_leaving: false, has_leader: [true; 2] }))
+            }
+            answer => Some((node, answer.ok()?)),
+        }
+    }
+}
+
+/// What a node has learned in one attempt.
+struct Situation<'a> {
+    me: NodeId,
+    placement: &'a Placement,
+    /// Those of the region's group, and of the global group.
+    voters: [BTreeSet<NodeId>; 2],
+    /// Of the other nodes that have answered.
+    intentions: BTreeMap<NodeId, Intention>,
+    /// The shards of which each of them has all acknowledged writes.
+    validated: BTreeMap<NodeId, BTreeSet<ShardId>>,
+}
+
+impl Situation<'_> {
+    fn find_obstacle(&self) -> Option<&'static str> {
+        let obstacles = [
+            (self.has_needed_replica(), "some of its shards have too few other replicas in sync"),
+            (self.has_needed_vote(0), "the region's Raft group would lose its majority"),
+            (self.has_needed_vote(1), "the global Raft group would lose its majority"),
+        ];
+        obstacles.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
+    }
+
+    fn staying(&self, node: NodeId) -> Option<&Intention> {
+        self.intentions.get(&node).filter(|intention| !intention.is_leaving)
+    }
+
+    fn has_needed_replica(&self) -> bool {
+        let Some(policy) = self.placement.policy else {
+            return false;
+        };
+        // No waiting brings more replicas than the region has room for.
+        let stores = self.placement.nodes.values().filter(|it| it.store.is_some());
+        let other_stores = stores.filter(|it| it.node != self.me).count();
+        let needed = other_stores.min(policy.min_in_sync.min(policy.copies - 1).into());
+        self.placement.shards.iter().any(|(shard, config)| {
+            let remaining = config.in_sync.iter().filter(|replica| {
+                self.placement.is_current(**replica)
+                    && self.staying(replica.node).is_some()
+                    && self.validated.get(&replica.node).is_some_and(|it| it.contains(shard))
+            });
+            config.in_sync.iter().any(|replica| replica.node == self.me)
+                && remaining.count() < needed
+        })
+    }
+
+    fn has_needed_vote(&self, group: usize) -> bool {
+        let voters = &self.voters[group];
+        if !voters.contains(&self.me) {
+            return false;
+        }
+        if voters.len() < 3 {
+            // The group tolerates no loss, but it grows within seconds if it can.
+            let candidates = self.placement.nodes.values().filter(|it| self.placement.may_vote(it));
+            return candidates.filter(|it| self.staying(it.node).is_some()).count() >= 2;
+        }
+        let answering = voters.iter().filter(|voter| self.intentions.contains_key(voter)).count();
+        let remaining = voters.iter().filter_map(|voter| self.staying(*voter));
+        let remaining = remaining.filter(|intention| intention.has_leader[group]).count();
+        // A group that has no majority even with this node loses nothing.
+        remaining <= voters.len() / 2 && answering + 1 > voters.len() / 2
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,75 @@
+//! The cluster format: one number for all that nodes store and send to each other.
+//!
+//! A release reads a range of formats, and writes the one that the registry names. `atoll upgrade
+//! finalize` raises that number once all nodes read the next one. Until then, a node can return to
+//! the previous release (`docs/explanation/upgrades.md`).
+
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// A version of the stored and sent formats.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ClusterFormat(pub u16);
+
+impl ClusterFormat {
+    /// The format of nodes and metadata that name none.
+    pub const FIRST: Self = Self(1);
+    /// Adds reusable join tokens, gateways that leave, and the rotation of the authority.
+    pub const KUBERNETES: Self = Self(2);
+
+    /// For `skip_serializing_if`: releases that read only the first format know no such field.
+    pub fn is_first(&self) -> bool {
+        *self == Self::FIRST
+    }
+}
+
+impl Default for ClusterFormat {
+    fn default() -> Self {
+        Self::FIRST
+    }
+}
+
+impl fmt::Display for ClusterFormat {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// The formats that a release can read and write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct FormatRange {
+    pub oldest: ClusterFormat,
+    pub newest: ClusterFormat,
+}
+
+/// A release cannot work in a cluster. The text follows the name of the node, or "this program".
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum FormatError {
+    #[error(
+        "is too old: it reads formats up to {newest}, and the cluster uses format {used}; install the release \
+         that the other nodes run"
+    )]
+    TooOld { newest: ClusterFormat, used: ClusterFormat },
+    #[error(
+        "is too new: it reads formats from {oldest}, and the cluster uses format {used}; install each release \
+         in between on all nodes, and run `atoll upgrade finalize` after each"
+    )]
+    TooNew { oldest: ClusterFormat, used: ClusterFormat },
+}
+
+impl FormatRange {
+    /// The formats of this release. `oldest` is at most the `newest` of the previous release.
+    pub const SUPPORTED: Self =
+        Self { oldest: ClusterFormat::FIRST, newest: ClusterFormat::KUBERNETES };
+
+    /// Fails unless a release with this range can work in a cluster that uses the format `used`.
+    pub fn check(self, used: ClusterFormat) -> Result<(), FormatError> {
+        if used > self.newest {
+            return Err(FormatError::TooOld { newest: self.newest, used });
+        }
+        if used < self.oldest {
+            return Err(FormatError::TooNew { oldest: self.oldest, used });
+        }
+        Ok(())
+    }
+}
