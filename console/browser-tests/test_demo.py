@@ -33,7 +33,7 @@ PAGES = {
     "archive": ("streams/history", "item_sales@1"),
     "nodes": ("operations", "the region has no gateway"),
     "shards": ("operations/shards", "Committed entries"),
-    "workers": ("operations/workers", "http-server"),
+    "workers": ("operations/workers", "peer-server"),
     "quotas": ("operations/quotas", "of 1,000,000"),
     "audit": ("operations/audit", "CreateProposal"),
     "not-found": ("projects/shop/views/item_sale", "item_sales@1"),
