@@ -32,6 +32,7 @@ pub struct GlobalArguments {
         help_heading = CONNECTION
     )]
     pub token_file: Option<PathBuf>,
+
     /// CA certificates that verify gateways with https://, as a PEM file
     #[arg(
         long,

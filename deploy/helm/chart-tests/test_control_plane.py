@@ -111,6 +111,7 @@ def test_api_server_accepts_all_options(eu: Release, values: Path) -> None:
     ("change", "reason"),
     [
         ("cluster.shards=32", "cannot be changed after the first install"),
+        ("region.objectStore.url=s3://history/eu", "cannot be changed after the first install"),
         ("nodes.replicas=1,region.copies=1,region.minInSync=1", "do not shrink"),
     ],
 )
