@@ -45,6 +45,23 @@ pub fn read_process_memory(process: u32) -> anyhow::Result<u64> {
     Ok(pages * page_size() as u64)
 }
 
+/// The bytes that a process has read from devices, and those that it has written or will write to them.
+#[derive(Debug, Clone, Copy)]
+pub struct ProcessIo {
+    pub read: u64,
+    pub written: u64,
+}
+
+pub fn read_process_io(process: u32) -> anyhow::Result<ProcessIo> {
+    let path = format!("/proc/{process}/io");
+    let text = fs::read_to_string(&path).with_context(|| format!("read {path}"))?;
+    let find = |name| {
+        let count = text.lines().find_map(|line| line.strip_prefix(name)?.parse().ok());
+        count.with_context(|| format!("{path} lacks {name}"))
+    };
+    Ok(ProcessIo { read: find("read_bytes: ")?, written: find("write_bytes: ")? })
+}
+
 /// Returns the CPU time of all processes that this one has started and waited for.
 pub fn finished_children_cpu() -> anyhow::Result<Duration> {
     let stat = fs::read_to_string("/proc/self/stat").context("read /proc/self/stat")?;

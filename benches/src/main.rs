@@ -12,11 +12,13 @@ mod ingest;
 mod links;
 mod load;
 mod lookup;
+mod scale;
 mod store_engine;
 
 use clap::{Parser, Subcommand, ValueEnum};
 use lookup::report::{self, ReportScope};
-use results::ResultRow;
+use results::{ResultPage, ResultRow};
+use scale::RowShape;
 use server_process::ATOLL_COMMANDS;
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 use test_harness::broker::TransportArgument;
@@ -49,6 +51,13 @@ enum BenchmarkName {
     Console,
     /// A feed lookup with an OIDC token, compared with one with an access token
     Tokens,
+    /// A store of `--rows` wide rows and four times as many narrow ones: loads, a restart, cold rows beside Kvrocks and
+    /// fio, an export; and feed lookups with one call in flight, and over 3, 6 and 12 nodes. Saves a table and a plot in
+    /// benches/results (takes minutes for each million rows)
+    Scale,
+    /// Loads `--rows` rows of `--shape`, overwrites them twice under lookups, kills, restarts and verifies the node.
+    /// Saves a table and a plot over time in benches/results (can take hours)
+    LongRun,
     /// `store`, `lookup` and `overload`
     All,
 }
@@ -62,8 +71,12 @@ struct BenchmarkArguments {
     benchmark: BenchmarkName,
 
     /// Number of rows in the store or in the file to load, or of records in each round of `ingest`
-    #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1_000..=20_000_000))]
+    #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1_000..=2_000_000_000))]
     rows: u64,
+
+    /// For `long-run`: the rows
+    #[arg(long, value_enum, default_value = "narrow")]
+    shape: RowShape,
 
     /// Seconds for each measurement
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=300))]
@@ -87,7 +100,7 @@ struct BenchmarkArguments {
     #[arg(long, value_enum)]
     transport: Option<TransportArgument>,
 
-    /// For `quick`, `report`, `load` and `ingest`: the `atoll` program of another build to compare with
+    /// For `quick`, `report`, `load`, `ingest` and `scale`: the `atoll` program of another build to compare with
     #[arg(long, value_name = "PROGRAM")]
     baseline: Option<PathBuf>,
 
@@ -158,6 +171,28 @@ fn main() -> anyhow::Result<()> {
     }
     if arguments.benchmark == BenchmarkName::Ingest {
         result_rows.extend(ingest::measure(arguments.rows, window, baseline)?);
+    }
+    let rows = arguments.rows;
+    if arguments.benchmark == BenchmarkName::Scale {
+        result_rows.extend(scale::measure(rows, window, baseline)?);
+        let command =
+            format!("scale --rows {rows}{}", baseline.map_or("", |_| " --baseline PROGRAM"));
+        let text = "A wide row has 40 float32 and 18 int64, a narrow one two keys, an int64 and a float32.";
+        let page = ResultPage { name: "scale", title: "Scale", command: &command, text };
+        page.save(&machine, &result_rows, &results::plot_cpu(&result_rows))?;
+    }
+    if arguments.benchmark == BenchmarkName::LongRun {
+        let (shape, (results, plot)) =
+            (arguments.shape.view(), scale::long_run::measure(arguments.shape, rows)?);
+        result_rows.extend(results);
+        let (name, command) =
+            (format!("long-run-{shape}"), format!("long-run --shape {shape} --rows {rows}"));
+        let text = "During the overwrites, 50 lookups a second read 51 random rows each.";
+        ResultPage { name: &name, title: "A long run", command: &command, text }.save(
+            &machine,
+            &result_rows,
+            &plot,
+        )?;
     }
     print!("{}", results::format_table(&result_rows));
     Ok(())

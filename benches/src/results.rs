@@ -119,29 +119,53 @@ fn format_number(number: f64) -> String {
     match number {
         large if large >= 10_000.0 => format!("{:.0}", (large / 100.0).round() * 100.0),
         large if large >= 100.0 => format!("{large:.0}"),
-        small => format!("{small:.1}"),
+        medium if medium >= 10.0 => format!("{medium:.1}"),
+        small => format!("{small:.2}"),
     }
 }
 
 /// Saves a table and a plot in `benches/results`, under today's date.
 pub fn save_report(machine: &str, result_rows: &[ResultRow]) -> anyhow::Result<()> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("results");
-    let today = jiff::Timestamp::now().strftime("%Y-%m-%d").to_string();
-    let name = format!("{today}-report");
-    let page = format!(
-        "# Lookups and writes, {today}\n\nFrom `cargo run --release -p benches -- report`. Unless a row says \
-         otherwise, a lookup reads one\ncustomer and 50 articles with 58 features. CPU times are those of the \
-         servers.\n\nMachine: {machine}.\n\n{}\n![CPU time]({name}.svg)\n",
-        format_table(result_rows)
-    );
-    fs::write(folder.join(format!("{name}.md")), page)?;
-    fs::write(folder.join(format!("{name}.svg")), plot_cpu(result_rows))?;
-    println!("saved as benches/results/{name}.md\n");
-    Ok(())
+    let page = ResultPage {
+        name: "report",
+        title: "Lookups and writes",
+        command: "report",
+        text: "Unless a row says otherwise, a lookup reads one customer and 50 articles with 58 features.",
+    };
+    page.save(machine, result_rows, &plot_cpu(result_rows))
+}
+
+/// A page in `benches/results`.
+pub struct ResultPage<'a> {
+    /// The end of its file name.
+    pub name: &'a str,
+    pub title: &'a str,
+    /// The arguments of this program.
+    pub command: &'a str,
+    pub text: &'a str,
+}
+
+impl ResultPage<'_> {
+    /// Saves the page and its plot under today's date.
+    pub fn save(&self, machine: &str, result_rows: &[ResultRow], plot: &str) -> anyhow::Result<()> {
+        let Self { name, title, command, text } = self;
+        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("results");
+        let today = jiff::Timestamp::now().strftime("%Y-%m-%d").to_string();
+        let name = format!("{today}-{name}");
+        let page = format!(
+            "# {title}, {today}\n\nFrom `cargo run --release -p benches -- {command}`.\n{text}\nCPU times are those of \
+             the servers.\n\nMachine: {machine}.\n\n{}\n![Plot]({name}.svg)\n",
+            format_table(result_rows)
+        );
+        fs::write(folder.join(format!("{name}.md")), page)?;
+        fs::write(folder.join(format!("{name}.svg")), plot)?;
+        println!("saved as benches/results/{name}.md\n");
+        Ok(())
+    }
 }
 
 /// Draws a bar for each row that has a CPU time, as SVG.
-fn plot_cpu(result_rows: &[ResultRow]) -> String {
+pub fn plot_cpu(result_rows: &[ResultRow]) -> String {
     let bars = result_rows.iter().filter_map(|row| Some((&row.name, row.cpu?)));
     let longest = bars.clone().map(|(_, cpu)| cpu).max().unwrap_or_default();
     let height = 40 + 24 * bars.clone().count();

@@ -77,9 +77,14 @@ impl ServerProcess {
     }
 
     pub fn region_with_shards(shards: u16) -> Result<Vec<Self>> {
+        Self::region_of(3, shards)
+    }
+
+    /// Like [`Self::region`], with other numbers of nodes and shards.
+    pub fn region_of(node_count: usize, shards: u16) -> Result<Vec<Self>> {
         Self::start_cluster(&ClusterBuilder {
             shards,
-            nodes: &[VOTING_NODE, VOTING_NODE, VOTING_NODE, VOTING_GATEWAY],
+            nodes: &[vec![VOTING_NODE; node_count], vec![VOTING_GATEWAY]].concat(),
             settings: "store = { segment_bytes = '8MiB', row_cache = '32MiB' }",
             ..Default::default()
         })

@@ -126,7 +126,7 @@ fn memory(load: &SizingInput) -> Vec<ResourceRequirement> {
             "memory for hot rows",
             Amount::Bytes(cache),
             format!(
-                "{:.0} % of the rows (--hot), {} bytes each as stored, in store.row_cache or the page cache: store/src/sizing.rs",
+                "{:.0} % of the rows (--hot), {} bytes each, in store.row_cache or the page cache: store/src/sizing.rs",
                 load.hot_fraction * 100.0,
                 load.stored_row_bytes()
             ),
@@ -143,7 +143,8 @@ fn memory(load: &SizingInput) -> Vec<ResourceRequirement> {
 }
 
 fn disk(load: &SizingInput) -> Vec<ResourceRequirement> {
-    let rows = load.replicated_rows() * load.stored_row_bytes() / sizing::COMPACTION_LIVE_FRACTION;
+    let row_bytes = sizing::disk_row_bytes(load.key_bytes, load.row_bytes);
+    let rows = load.replicated_rows() * row_bytes as f64 / sizing::COMPACTION_LIVE_FRACTION;
     let StoreConfig { deduplication_window, log_retention_bytes, .. } = StoreConfig::default();
     let log = load.writes_per_second
         * load.copies
@@ -155,8 +156,7 @@ fn disk(load: &SizingInput) -> Vec<ResourceRequirement> {
             "disk for rows",
             Amount::Bytes(rows),
             format!(
-                "{} bytes per row and replica; files are compacted below {:.0} % in use: store/src/sizing.rs",
-                load.stored_row_bytes(),
+                "at most {row_bytes} bytes per row and replica, less with zeros and small integers; files are compacted below {:.0} % in use: store/src/sizing.rs",
                 sizing::COMPACTION_LIVE_FRACTION * 100.0
             ),
         ),

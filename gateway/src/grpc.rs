@@ -7,6 +7,7 @@ mod feature;
 mod health;
 mod lookup;
 mod middleware;
+mod own_wakes;
 mod registry;
 mod server;
 mod status;

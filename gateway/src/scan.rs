@@ -19,9 +19,9 @@ use bytes::Bytes;
 use proto::{
     conversion::value_json,
     id::{FeatureId, Position, ShardId, ViewId},
-    key::EntityKey,
+    key::read_values,
     reason::ErrorReason,
-    record::RecordView,
+    record::{self, RecordView},
     schema::SchemaProvider,
     shard::{EntityDistribution, Sharding},
     time::EventTime,
@@ -190,7 +190,10 @@ fn read_rows(
     let earliest_time = limits.earliest_served_time().max(since);
     let scalars: Vec<ScalarType> = view.entity.keys.iter().map(|key| key.ty).collect();
     let mut staging = StagedRows::with_capacity(Arc::clone(&selected.layout), 0);
-    let (mut keys, mut times) = (vec![Vec::new(); scalars.len()], Vec::new());
+    // Rows are not much larger than their headers, or there are few of them.
+    let capacity = records.len() / (2 * record::HEADER_BYTES);
+    let mut keys = Vec::from_iter(scalars.iter().map(|_| Vec::with_capacity(capacity)));
+    let mut times = Vec::with_capacity(capacity);
     let mut rest = records;
     while !rest.is_empty() {
         let record = RecordView::parse(rest).map_err(unreadable_row)?;
@@ -204,10 +207,8 @@ fn read_rows(
         let schema = schemas.schema(view.id, record.schema_version());
         let schema = schema.ok_or_else(|| unreadable_row("its schema is not known here yet"))?;
         staging.push_record(&record, schema).map_err(unreadable_row)?;
-        let values = EntityKey::from_canonical(record.key()).values(&scalars);
-        for (column, value) in keys.iter_mut().zip(values.map_err(unreadable_row)?) {
-            column.push(value);
-        }
+        read_values(record.key(), &scalars, |index, value| keys[index].push(value))
+            .map_err(unreadable_row)?;
         times.push(time);
     }
     let options =
@@ -254,7 +255,7 @@ fn unreadable_row(fault: impl std::fmt::Display) -> ApiError {
 }
 
 fn encode_integers(values: impl Iterator<Item = i64>) -> Bytes {
-    values.flat_map(i64::to_le_bytes).collect::<Vec<u8>>().into()
+    Vec::from_iter(values.map(i64::to_le_bytes)).into_flattened().into()
 }
 
 fn new_key_column(name: &str, values: Vec<TypedValue>) -> packed::KeyColumn {

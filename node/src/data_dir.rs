@@ -287,6 +287,9 @@ mod tests {
         fs::write(folder.path().join("format"), "999").unwrap();
         let newer = DataDir::open(folder.path(), NodeId(7)).unwrap_err();
         assert!(newer.to_string().contains("is too old"), "{newer}");
+        fs::write(folder.path().join("format"), "2").unwrap();
+        let unreleased = DataDir::open(folder.path(), NodeId(7)).unwrap_err();
+        assert!(unreleased.to_string().contains("load them into a new cluster"), "{unreleased}");
     }
 
     #[test]
@@ -294,10 +297,10 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let dir = DataDir::open(folder.path(), NodeId(7)).unwrap();
         let read = || fs::read_to_string(dir.join(FORMAT_FILE)).unwrap();
-        assert_eq!(read(), "1");
-        dir.raise_format(ClusterFormat(2)).unwrap();
-        dir.raise_format(ClusterFormat(1)).unwrap();
-        assert_eq!(read(), "2");
+        assert_eq!(read(), FormatRange::SUPPORTED.oldest.to_string());
+        dir.raise_format(ClusterFormat(902)).unwrap();
+        dir.raise_format(ClusterFormat(901)).unwrap();
+        assert_eq!(read(), "902");
     }
 
     #[test]

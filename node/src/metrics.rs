@@ -145,8 +145,13 @@ impl Collector for StoreMetrics {
             None,
             index.metric_type(),
         )?)?;
+        let progress = self.0.load_progress();
+        let unloaded = gauge((progress.total_shards - progress.loaded_shards) as u64);
+        let help = "Shards whose index the node has not loaded since its start; they answer no lookups here";
+        let name = "atoll_store_unloaded_shards";
+        unloaded.encode(encoder.encode_descriptor(name, help, None, unloaded.metric_type())?)?;
         let deletions = gauge(self.0.tombstone_count());
-        let help = "Tombstones in the store, as last counted";
+        let help = "Tombstones in the store";
         deletions.encode(encoder.encode_descriptor(
             "atoll_store_tombstones",
             help,

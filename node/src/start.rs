@@ -292,6 +292,11 @@ fn check_settings(settings: &NodeConfig) -> Result<(), StartError> {
             "history.interval is {interval} and history.compact_every is {compact_every}; choose 1s or more for each"
         )));
     }
+    if settings.store.move_bytes_per_second.0 < 1 << 20 {
+        return Err(StartError::Setting(anyhow!(
+            "store.move_bytes_per_second is too low for a replica to be copied; set at least \"1MiB\""
+        )));
+    }
     for (name, credentials) in &settings.credentials {
         let result = credentials.check(name);
         result.map_err(|error| StartError::Setting(error.into()))?;
@@ -347,7 +352,7 @@ fn open_data_directory(
     let storage: Arc<dyn NodeStorage> = Arc::from(storage);
     let disk = storage.disk().map_err(io("open the data directory"))?;
     let new_store_id = storage.choose_store_id(StoreId(components.entropy.id().max(1)));
-    let (store, writer, recovered) = Store::open_with_id(
+    let (store, writer, recovered) = Store::open_unloaded(
         Arc::clone(&disk),
         store::StoreConfig {
             opened_at: Hlc::from_millis(components.clock.now().wall_millis()),

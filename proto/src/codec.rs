@@ -67,6 +67,33 @@ impl<'a> ByteReader<'a> {
         self.array().map(u64::from_le_bytes)
     }
 
+    /// The next number of [`put_varint`].
+    #[inline]
+    pub fn varint(&mut self) -> Result<u64, DecodeError> {
+        let mut number = 0;
+        for shift in (0..u64::BITS).step_by(7) {
+            let byte = self.u8()?;
+            number |= u64::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return Ok(number);
+            }
+        }
+        Err(self.malformed("a number is too long"))
+    }
+
+    /// Like [`Self::varint`], for a number that must fit `T`.
+    #[inline]
+    pub fn varint_as<T: TryFrom<u64>>(&mut self) -> Result<T, DecodeError> {
+        T::try_from(self.varint()?).map_err(|_| self.malformed("a number is too large"))
+    }
+
+    /// The next number of [`put_difference`] with the same `base`.
+    #[inline]
+    pub fn difference(&mut self, base: u64) -> Result<u64, DecodeError> {
+        let zigzag = self.varint()?;
+        Ok(base.wrapping_add(zigzag >> 1 ^ (zigzag & 1).wrapping_neg()))
+    }
+
     /// The remaining bytes.
     pub const fn rest(&self) -> &'a [u8] {
         self.rest
@@ -81,6 +108,23 @@ impl<'a> ByteReader<'a> {
     pub fn finish(self) -> Result<(), DecodeError> {
         if self.rest.is_empty() { Ok(()) } else { Err(self.malformed("it has bytes past its end")) }
     }
+}
+
+/// Appends a number in groups of 7 bits, the lowest first (LEB128).
+#[inline]
+pub fn put_varint(mut number: u64, out: &mut Vec<u8>) {
+    while number >= 0x80 {
+        out.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    out.push(number as u8);
+}
+
+/// Appends `number` as its distance from `base`, which is short if they are close (zigzag encoding).
+#[inline]
+pub fn put_difference(number: u64, base: u64, out: &mut Vec<u8>) {
+    let difference = number.wrapping_sub(base);
+    put_varint(difference << 1 ^ (difference >> 63).wrapping_neg(), out);
 }
 
 /// A decoded item with the range of its bytes, or a corrupt range with the error.

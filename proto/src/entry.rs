@@ -281,8 +281,14 @@ impl EntryBuilder {
 #[derive(Debug, Clone, Copy)]
 pub struct EntryView<'a> {
     bytes: &'a [u8],
+    head: EntryHead<'a>,
+}
+
+/// The header and the extras of an entry: all before its records.
+#[derive(Debug, Clone, Copy)]
+pub struct EntryHead<'a> {
+    bytes: &'a [u8],
     header: EntryHeader,
-    records_offset: usize,
 }
 
 const fn malformed(fault: &'static str) -> DecodeError {
@@ -295,36 +301,18 @@ pub fn length_of(bytes: &[u8]) -> Option<usize> {
     (length >= HEADER_BYTES && length.is_multiple_of(16) && length <= bytes.len()).then_some(length)
 }
 
-impl<'a> EntryView<'a> {
-    /// Parses the entry at the start of `bytes`; more bytes may follow.
+impl<'a> EntryHead<'a> {
+    /// Parses the head at the start of `bytes`; more bytes may follow.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, DecodeError> {
-        let length = length_of(bytes).ok_or(malformed("its length is invalid"))?;
-        let bytes = &bytes[..length];
+        let extras = bytes.get(HEADER_BYTES..).ok_or(malformed("it ends within its header"))?;
         let kind = EntryKind::from_number(bytes[12]).ok_or(malformed("its kind is unknown"))?;
-        let mut records_offset = HEADER_BYTES;
+        let mut length = HEADER_BYTES;
         if bytes[13] & FLAG_EXTRAS != 0 {
-            let extras =
-                bytes[HEADER_BYTES..].first_chunk().ok_or(malformed("its extras are truncated"))?;
-            records_offset = align16(HEADER_BYTES + 4 + u32::from_le_bytes(*extras) as usize);
+            let extras = extras.first_chunk().ok_or(malformed("its extras are truncated"))?;
+            length = align16(HEADER_BYTES + 4 + u32::from_le_bytes(*extras) as usize);
         }
-        if records_offset > length {
-            return Err(malformed("its extras are truncated"));
-        }
-        let view = Self { bytes, header: EntryHeader::read(bytes, kind), records_offset };
-        view.check_records()?;
-        Ok(view)
-    }
-
-    fn check_records(&self) -> Result<(), DecodeError> {
-        let mut offset = self.records_offset;
-        for _ in 0..self.record_count() {
-            offset += RecordView::parse(&self.bytes[offset..])?.bytes().len();
-        }
-        if offset == self.bytes.len() {
-            Ok(())
-        } else {
-            Err(malformed("its records do not match its length"))
-        }
+        let bytes = bytes.get(..length).ok_or(malformed("its extras are truncated"))?;
+        Ok(Self { bytes, header: EntryHeader::read(bytes, kind) })
     }
 
     pub const fn header(&self) -> &EntryHeader {
@@ -342,16 +330,61 @@ impl<'a> EntryView<'a> {
 
     /// The extras, or an empty slice.
     pub fn extras(&self) -> &'a [u8] {
-        if self.records_offset == HEADER_BYTES {
+        if self.bytes.len() == HEADER_BYTES {
             return &[];
         }
         let length = u32::from_le_bytes(array_at(self.bytes, HEADER_BYTES)) as usize;
         &self.bytes[HEADER_BYTES + 4..HEADER_BYTES + 4 + length]
     }
+}
+
+impl<'a> EntryView<'a> {
+    /// Parses the entry at the start of `bytes`; more bytes may follow.
+    pub fn parse(bytes: &'a [u8]) -> Result<Self, DecodeError> {
+        let length = length_of(bytes).ok_or(malformed("its length is invalid"))?;
+        let bytes = &bytes[..length];
+        let view = Self { bytes, head: EntryHead::parse(bytes)? };
+        view.check_records()?;
+        Ok(view)
+    }
+
+    fn check_records(&self) -> Result<(), DecodeError> {
+        let mut offset = self.head.bytes.len();
+        for _ in 0..self.record_count() {
+            offset += RecordView::parse(&self.bytes[offset..])?.bytes().len();
+        }
+        if offset == self.bytes.len() {
+            Ok(())
+        } else {
+            Err(malformed("its records do not match its length"))
+        }
+    }
+
+    pub const fn header(&self) -> &EntryHeader {
+        &self.head.header
+    }
+
+    pub const fn head(&self) -> &EntryHead<'a> {
+        &self.head
+    }
+
+    pub const fn bytes(&self) -> &'a [u8] {
+        self.bytes
+    }
+
+    /// The number of records.
+    pub fn record_count(&self) -> usize {
+        self.head.record_count()
+    }
+
+    /// The extras, or an empty slice.
+    pub fn extras(&self) -> &'a [u8] {
+        self.head.extras()
+    }
 
     /// The records with their offsets in the entry.
     pub fn records(&self) -> impl Iterator<Item = (usize, RecordView<'a>)> + use<'a> {
-        let (bytes, mut next_offset) = (self.bytes, self.records_offset);
+        let (bytes, mut next_offset) = (self.bytes, self.head.bytes.len());
         std::iter::from_fn(move || {
             if next_offset == bytes.len() {
                 return None;
@@ -381,7 +414,7 @@ impl<'a> EntryView<'a> {
     }
 
     fn compute_crc(&self) -> u32 {
-        let head = crc32c::crc32c(&self.bytes[4..self.records_offset]);
+        let head = crc32c::crc32c(&self.head.bytes[4..]);
         self.records()
             .fold(head, |crc, (_, record)| crc32c::crc32c_append(crc, &record.bytes()[..4]))
     }

@@ -16,6 +16,9 @@ impl ClusterFormat {
     pub const FIRST: Self = Self(1);
     /// Adds reusable join tokens, gateways that leave, and the rotation of the authority.
     pub const KUBERNETES: Self = Self(2);
+    /// Packs rows on disk, and hashes keys without their entity. No release wrote the formats before
+    /// it, and there is no upgrade from them.
+    pub const PACKED_ROWS: Self = Self(3);
 
     /// For `skip_serializing_if`: releases that read only the first format know no such field.
     pub fn is_first(&self) -> bool {
@@ -55,17 +58,25 @@ pub enum FormatError {
          in between on all nodes, and run `atoll upgrade finalize` after each"
     )]
     TooNew { oldest: ClusterFormat, used: ClusterFormat },
+    #[error(
+        "cannot read format {used}, from which there is no upgrade; export the rows with the build that wrote \
+         them, and load them into a new cluster"
+    )]
+    Unreleased { used: ClusterFormat },
 }
 
 impl FormatRange {
     /// The formats of this release. `oldest` is at most the `newest` of the previous release.
     pub const SUPPORTED: Self =
-        Self { oldest: ClusterFormat::FIRST, newest: ClusterFormat::KUBERNETES };
+        Self { oldest: ClusterFormat::PACKED_ROWS, newest: ClusterFormat::PACKED_ROWS };
 
     /// Fails unless a release with this range can work in a cluster that uses the format `used`.
     pub fn check(self, used: ClusterFormat) -> Result<(), FormatError> {
         if used > self.newest {
             return Err(FormatError::TooOld { newest: self.newest, used });
+        }
+        if used < self.oldest && used < ClusterFormat::PACKED_ROWS {
+            return Err(FormatError::Unreleased { used });
         }
         if used < self.oldest {
             return Err(FormatError::TooNew { oldest: self.oldest, used });

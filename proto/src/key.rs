@@ -6,13 +6,13 @@
 
 use crate::{
     codec::{ByteReader, DecodeError},
-    id::{EntityId, ProjectId, ViewId},
+    id::ViewId,
     limits::KEY_BYTES,
     types::ScalarType,
     value::TypedValue,
 };
 use smallvec::SmallVec;
-use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
+use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_64_with_seed};
 
 const TAG_NUMBER: u8 = 1;
 const TAG_STRING: u8 = 2;
@@ -115,12 +115,8 @@ impl EntityKey {
 
     /// The key's values. `scalars` are the types of its join keys.
     pub fn values(&self, scalars: &[ScalarType]) -> Result<Vec<TypedValue>, DecodeError> {
-        let mut reader = ByteReader::new(&self.0, "key");
-        let values = scalars
-            .iter()
-            .map(|scalar| read_value(&mut reader, *scalar))
-            .collect::<Result<_, _>>()?;
-        reader.finish()?;
+        let mut values = Vec::with_capacity(scalars.len());
+        read_values(&self.0, scalars, |_, value| values.push(value))?;
         Ok(values)
     }
 
@@ -141,8 +137,8 @@ impl EntityKey {
     }
 
     /// The hash that all views share for this key.
-    pub fn hash(&self, project: ProjectId, entity: EntityId) -> KeyHash {
-        KeyHash::from_canonical(project, entity, &self.0)
+    pub fn hash(&self) -> KeyHash {
+        KeyHash::from_canonical(&self.0)
     }
 }
 
@@ -168,6 +164,21 @@ pub(crate) fn hash_with_prefix<const PREFIX: usize>(
     xxh3_64_with_seed(&bytes[..PREFIX + key.len()], seed)
 }
 
+/// Passes the index and the value of each join key in the canonical bytes of a key to `visit`.
+#[inline]
+pub fn read_values(
+    key: &[u8],
+    scalars: &[ScalarType],
+    mut visit: impl FnMut(usize, TypedValue),
+) -> Result<(), DecodeError> {
+    let mut reader = ByteReader::new(key, "key");
+    for (index, scalar) in scalars.iter().enumerate() {
+        visit(index, read_value(&mut reader, *scalar)?);
+    }
+    reader.finish()
+}
+
+#[inline]
 fn read_value(reader: &mut ByteReader<'_>, scalar: ScalarType) -> Result<TypedValue, DecodeError> {
     let tag = reader.u8()?;
     if tag == TAG_NUMBER {
@@ -195,18 +206,15 @@ fn read_value(reader: &mut ByteReader<'_>, scalar: ScalarType) -> Result<TypedVa
     }
 }
 
-/// The hash of (project, entity, key). It is computed once per key; each view's hash derives from
-/// it.
+/// The hash of a key. It is computed once per key; each view's hash derives from it. A record
+/// contains all that its hash depends on, so the log need not store hashes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyHash(pub u64);
 
 impl KeyHash {
     /// Hashes the canonical bytes of a key.
-    pub fn from_canonical(project: ProjectId, entity: EntityId, key: &[u8]) -> Self {
-        let mut prefix = [0; 8];
-        prefix[..4].copy_from_slice(&project.0.to_le_bytes());
-        prefix[4..].copy_from_slice(&entity.0.to_le_bytes());
-        Self(hash_with_prefix(0, prefix, key))
+    pub fn from_canonical(key: &[u8]) -> Self {
+        Self(xxh3_64(key))
     }
 
     /// The hash under which the index stores this key's row in `view`. It is a bijection for each
@@ -230,8 +238,8 @@ mod tests {
         key.push(ScalarType::Int64, &TypedValue::Int64(17_850)).unwrap();
         key.push(ScalarType::String, &TypedValue::String("85123A".into())).unwrap();
         assert_eq!(key.as_bytes(), b"\x01\xba\x45\0\0\0\0\0\0\x02\x06\x0085123A");
-        assert_eq!(key.hash(ProjectId(1), EntityId(2)).0, 0xf7fd_75fa_855c_9fd1);
-        assert_eq!(key.hash(ProjectId(1), EntityId(2)).with_view(ViewId(3)), 0xb812_6fe3_ebf5_ae50);
+        assert_eq!(key.hash().0, 0x6284_fb33_a21b_093a);
+        assert_eq!(key.hash().with_view(ViewId(3)), 0x870c_0c6d_aff1_4882);
     }
 
     #[test]

@@ -25,6 +25,7 @@ pub mod hourly_count;
 pub mod random;
 pub mod time;
 pub mod version;
+pub mod zero_packing;
 
 pub mod key;
 pub mod shard;

@@ -1,5 +1,5 @@
-//! The stored form of a row. Its bytes are the same on all replicas, in base segments and in
-//! snapshots.
+//! The binary form of a row. Its bytes are the same on all replicas, in snapshots and in backups. A
+//! store [packs](pack) it for its disk.
 //!
 //! ```text
 //! header, 48 bytes
@@ -22,12 +22,14 @@
 
 mod decode;
 mod encode;
+mod packed;
 mod view;
 
 pub use decode::CellState;
 pub use encode::{
     EncodeError, UNKNOWN_WRITE_TIME, UnsealedRecord, encode, encode_cells, seal, set_write_time,
 };
+pub use packed::{pack, unpack};
 pub use view::{RecordCells, RecordView};
 
 /// The size of a record's header in bytes.

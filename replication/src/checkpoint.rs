@@ -5,7 +5,7 @@ use crate::{deduplication::DeduplicationTable, entry::LogEntry, streams::StreamH
 use proto::{
     entry::EntryKind,
     hlc::Hlc,
-    id::{Incarnation, LogPosition, Position},
+    id::{Incarnation, LogPosition},
 };
 
 /// The state of a shard at its commit point. A store rebuilds it at start-up from the committed
@@ -21,9 +21,6 @@ pub struct ShardCheckpoint {
     pub requests: DeduplicationTable,
     /// The largest HLC timestamp in the log.
     pub hlc: Hlc,
-    /// The replica may answer lookups from this position on: the rows of a snapshot are consistent
-    /// only at the end of the scan that produced them.
-    pub readable_from: Position,
 }
 
 impl ShardCheckpoint {

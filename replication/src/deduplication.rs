@@ -7,6 +7,7 @@
 
 use crate::entry::LogEntry;
 use proto::{
+    entry::{EntryHead, EntryHeader},
     hlc::Hlc,
     id::{Incarnation, Position, ResidencyId, Sequence},
     request::{RequestFingerprint, RequestId, RequestPartNumber, WriteOutcome},
@@ -39,8 +40,12 @@ pub struct WriteReceipt {
 impl WriteReceipt {
     /// The receipt of the request that `entry` carries out, if it carries out one.
     pub fn from_entry(entry: &LogEntry) -> Option<Self> {
-        let header = entry.header();
-        entry.request_outcome().map(|(outcome, fingerprint)| Self {
+        Self::from_head(entry.header(), EntryHead::parse(entry.bytes()).ok()?.extras())
+    }
+
+    /// Like [`Self::from_entry`], from the header and the extras of the entry.
+    pub fn from_head(header: &EntryHeader, extras: &[u8]) -> Option<Self> {
+        crate::entry::decode_outcome(header, extras).map(|(outcome, fingerprint)| Self {
             position: header.position,
             residency: header.residency,
             incarnation: header.incarnation,

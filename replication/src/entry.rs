@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use proto::{
     codec::{ByteReader, DecodeError},
-    entry::{EntryBuilder, EntryHeader, EntryKind, EntryView},
+    entry::{EntryBuilder, EntryHead, EntryHeader, EntryKind, EntryView},
     id::{LogPosition, Position},
     request::{RequestFingerprint, WriteOutcome},
 };
@@ -60,12 +60,19 @@ impl LogEntry {
     /// The outcome of the write request that this entry carries out, if it carries out one, and the
     /// fingerprint of its rows.
     pub fn request_outcome(&self) -> Option<(WriteOutcome, RequestFingerprint)> {
-        if self.header.kind != EntryKind::Rows {
-            return None;
-        }
-        let view = EntryView::parse(&self.bytes).ok()?;
-        let mut reader = ByteReader::new(view.extras(), "write outcome");
-        let outcome = WriteOutcome::decode(&mut reader).ok()?;
-        Some((outcome, RequestFingerprint::decode(&mut reader).ok()?))
+        decode_outcome(&self.header, EntryHead::parse(&self.bytes).ok()?.extras())
     }
+}
+
+/// [`LogEntry::request_outcome`] of the entry with this header and these extras.
+pub(crate) fn decode_outcome(
+    header: &EntryHeader,
+    extras: &[u8],
+) -> Option<(WriteOutcome, RequestFingerprint)> {
+    if header.kind != EntryKind::Rows {
+        return None;
+    }
+    let mut reader = ByteReader::new(extras, "write outcome");
+    let outcome = WriteOutcome::decode(&mut reader).ok()?;
+    Some((outcome, RequestFingerprint::decode(&mut reader).ok()?))
 }

@@ -113,11 +113,7 @@ impl ReplicaProtocol {
     ///   rows as absent.
     /// - The shard is no longer placed here: the replica would serve the same old rows forever.
     fn has_readable_rows(&self) -> bool {
-        let base = self.core.log.base();
-        self.core.pending_snapshot.is_none()
-            && !self.core.damaged
-            && self.is_active_member()
-            && base.committed.position >= base.readable_from
+        self.core.pending_snapshot.is_none() && !self.core.damaged && self.is_active_member()
     }
 
     fn is_active_member(&self) -> bool {

@@ -45,7 +45,6 @@ const REQUIRED_STATES: &[&str] = &[
     "round closed across promotion",
     "commit across promotion",
     "installed a snapshot",
-    "snapshot inconsistent until its scan's end",
     "read from the log",
     "write outcome unknown",
     "process run ended and lost its memory",

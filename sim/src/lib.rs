@@ -7,8 +7,8 @@
 //!
 //! These modules run simulated nodes under one seed: [`entropy`] replaces the kernel's randomness
 //! and clocks for a thread, [`run`] runs each simulation on its own thread, [`simulation`] has the
-//! hosts and the network, [`one_node`] simulates one node, [`region`] a region of three nodes and
-//! [`regions`] a cluster of three regions.
+//! hosts and the network, [`one_node`] simulates one node, [`region`] a region of three nodes,
+//! [`regions`] a cluster of three regions and [`scale`] a large one.
 //!
 //! Decisions about replication, reads and writes are made by production code only, never by this
 //! crate.
@@ -39,3 +39,4 @@ pub use outcome::{RunError, RunOutcome, StopCause};
 pub mod one_node;
 pub mod region;
 pub mod regions;
+pub mod scale;

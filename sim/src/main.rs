@@ -3,15 +3,18 @@
 use anyhow::{Result, bail};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use node::config::Durability;
+use peer::TrafficClass;
 use replication::injected_bug::InjectedBug;
 use sim::{
     history::HistoryEvent,
     one_node,
     region::{self, RareStateCounts, RegionInjectedBug, RegionOutcome, RunError},
     regions,
-    simulation::NodeLogLine,
+    scale::{self, ScaleOutcome, ScaleScenario},
+    simulation::{NodeLogLine, TrafficKind},
 };
 use std::{
+    collections::BTreeSet,
     io::Write as _,
     path::{Path, PathBuf},
     time::Duration,
@@ -44,6 +47,19 @@ enum SimulationCommand {
     Region(RegionArguments),
     /// Simulates three regions that write the same rows while nodes, links and clocks fail.
     Regions(RegionsArguments),
+    /// Simulates clusters of several sizes in three regions, and prints a table of their traffic and
+    /// of the times to fail over and to rebalance.
+    Scale {
+        /// The seed that decides every event.
+        #[arg(long, default_value_t = 1)]
+        seed: u64,
+        /// The nodes of each cluster.
+        #[arg(long, value_delimiter = ',', default_value = "10,30,100")]
+        nodes: Vec<usize>,
+        /// The shards of each region.
+        #[arg(long, default_value_t = 1_024)]
+        shards: u16,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -216,7 +232,41 @@ fn main() -> Result<()> {
         }
         SimulationCommand::Region(arguments) => run_region_seeds(&arguments),
         SimulationCommand::Regions(arguments) => run_multi_region_seeds(&arguments),
+        SimulationCommand::Scale { seed, nodes, shards } => compare_sizes(seed, &nodes, shards),
     }
+}
+
+/// Prints a Markdown table with a column for each size.
+fn compare_sizes(seed: u64, sizes: &[usize], shards: u16) -> Result<()> {
+    let run = |nodes: &usize| scale::run(ScaleScenario { seed, nodes: *nodes, shards });
+    let outcomes = sizes.iter().map(run).collect::<Result<Vec<_>>>()?;
+    let print_row = |name: &str, cell: &dyn Fn(&ScaleOutcome, f64) -> String| {
+        let cells = outcomes.iter().zip(sizes).map(|(outcome, nodes)| cell(outcome, *nodes as f64));
+        println!("| {name} | {} |", cells.collect::<Vec<_>>().join(" | "));
+    };
+    print_row("nodes", &|_, nodes| nodes.to_string());
+    print_row("---", &|_, _| "---:".into());
+    let kinds: BTreeSet<_> = outcomes.iter().flat_map(|outcome| outcome.idle.keys()).collect();
+    for kind in kinds {
+        let traffic = |outcome: &ScaleOutcome| outcome.idle.get(kind).copied().unwrap_or_default();
+        print_row(&format!("idle node, {kind}: packets/s"), &|outcome, nodes| {
+            format!("{:.0}", traffic(outcome).packets as f64 / nodes)
+        });
+        if *kind != TrafficKind::Gossip {
+            print_row(&format!("idle node, {kind}: kB/s"), &|outcome, nodes| {
+                format!("{:.1}", traffic(outcome).bytes as f64 / nodes / 1e3)
+            });
+        }
+    }
+    let seconds = |time: Duration| format!("{:.1}", time.as_secs_f64());
+    print_row("seconds to fail over", &|outcome, _| seconds(outcome.failover));
+    print_row("seconds to restore all copies", &|outcome, _| seconds(outcome.repair));
+    print_row("metadata of the cluster meanwhile, MB", &|outcome, _| {
+        let traffic = outcome.repair_traffic.get(&TrafficKind::Peer(TrafficClass::Metadata));
+        format!("{:.1}", traffic.map_or(0, |traffic| traffic.bytes) as f64 / 1e6)
+    });
+    print_row("seconds to fill a new node", &|outcome, _| seconds(outcome.rebalance));
+    Ok(())
 }
 
 fn run_one_node(seed: u64, seconds: u64, history_dir: Option<&Path>) -> Result<()> {

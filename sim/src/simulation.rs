@@ -20,6 +20,7 @@ mod node_log;
 pub mod object_store;
 mod trace;
 mod traffic_inspector;
+mod traffic_meter;
 mod unsynced_writes;
 
 pub use components::{HostClock, SeededEntropy, SimNetwork, build_components};
@@ -29,6 +30,7 @@ pub use machine::{DiskLossKind, DiskWrapper, HostResult, SimulatedMachine, injec
 pub use node_log::{NodeLog, NodeLogLine};
 pub use trace::{RunTrace, TraceHash};
 pub use traffic_inspector::{SearchPattern, TrafficInspector};
+pub use traffic_meter::{Traffic, TrafficKind, TrafficMeter};
 
 use crate::run;
 

@@ -9,15 +9,14 @@
 
 mod ring;
 
-use crate::{index_entry::RecordLocation, segment::SegmentId};
+use crate::{config::ROWS_PER_LOCK, index_entry::RecordLocation, segment::SegmentId};
 use parking_lot::{RwLock, RwLockReadGuard};
 use ring::Ring;
+use smallvec::SmallVec;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 
 /// The number of parts of the cache. Each has its own lock.
 const STRIPES: usize = 16;
-/// For fewer rows, the locks of a prefetch cost more than the cache misses.
-const MIN_PREFETCH_ROWS: usize = 4;
 /// How many rows ahead of the current one a record is prefetched, and before it the bucket that
 /// has its position. Some CPUs drop prefetches while many are pending, so those of a whole lookup
 /// cannot be issued at once.
@@ -70,10 +69,10 @@ impl RowCacheReader<'_> {
         }
     }
 
-    /// Asks the CPU to load a record of this size, after its bucket.
-    pub(crate) fn prefetch_record(&self, hash: u64, length: usize) {
+    /// Asks the CPU to load a record, after its bucket.
+    pub(crate) fn prefetch_record(&self, hash: u64) {
         if let Some(ring) = &self.0[hash as usize % STRIPES] {
-            ring.prefetch_record(hash, length);
+            ring.prefetch_record(hash);
         }
     }
 
@@ -85,14 +84,14 @@ impl RowCacheReader<'_> {
 
 impl RecordId {
     pub(crate) fn new(hash: u64, segment: SegmentId, location: RecordLocation) -> Self {
-        // Segment ids count up from 1, and offsets in units of 16 bytes take 24 bits.
-        let address = (segment.0 << 24) | (location.offset() / 16);
+        // Segment ids count up from 1, and offsets in units of 4 bytes take 26 bits.
+        let address = (segment.0 << 26) | (location.offset() / 4);
         Self { hash, address }
     }
 
-    /// The highest 16 bits of the hash. They distinguish the rows that share a bucket.
+    /// The highest 12 bits of the hash. They distinguish the rows that share a bucket.
     const fn tag(self) -> u16 {
-        (self.hash >> 48) as u16
+        (self.hash >> 52) as u16
     }
 }
 
@@ -129,19 +128,9 @@ impl RowCache {
         }))
     }
 
-    /// Asks the CPU to load the buckets of rows that are about to be written.
-    pub(crate) fn prefetch_buckets(&self, hashes: impl ExactSizeIterator<Item = u64>) {
-        if hashes.len() < MIN_PREFETCH_ROWS {
-            return;
-        }
-        // The caller may hold other locks, so stripes that a writer holds are skipped.
-        let rings: [_; STRIPES] =
-            std::array::from_fn(|index| self.stripes.get(index)?.ring.try_read());
-        for hash in hashes {
-            if let Some(ring) = &rings[hash as usize % STRIPES] {
-                ring.prefetch_bucket(hash);
-            }
-        }
+    /// Whether a record is cached. This does not count as a read.
+    pub(crate) fn contains(&self, id: RecordId) -> bool {
+        self.stripe(id).is_some_and(|stripe| stripe.ring.read().contains(id))
     }
 
     /// Offers a record that was read from a segment. It is cached if there is free space, or if its
@@ -154,13 +143,25 @@ impl RowCache {
         }
     }
 
-    /// Offers the new record of a row. It is cached if there is free space, or if an earlier record
-    /// of the row is cached.
-    pub(crate) fn on_write(&self, id: RecordId, record: &[u8]) {
-        if let Some(stripe) = self.stripe(id) {
+    /// Offers the new records of some rows. One is cached if there is free space, or if an earlier record of its row is
+    /// cached. `row` returns the id of each, and bytes that begin with the record.
+    pub(crate) fn on_writes<'a>(&self, count: usize, row: impl Fn(usize) -> (RecordId, &'a [u8])) {
+        if self.stripes.is_empty() {
+            return;
+        }
+        // One lock for all rows of a stripe lets the CPU load their buckets at the same time.
+        let mut order: SmallVec<[_; 8]> =
+            (0..count).map(|it| (row(it).0.hash as usize % STRIPES, it)).collect();
+        order.sort_unstable();
+        let by_stripe = order.chunk_by(|one, other| one.0 == other.0);
+        for rows in by_stripe.flat_map(|rows| rows.chunks(ROWS_PER_LOCK)) {
+            let stripe = &self.stripes[rows[0].0];
             let mut ring = stripe.ring.write();
-            if stripe.has_free_space() || ring.has_row(id) {
-                stripe.insert(&mut ring, id, record);
+            rows.iter().for_each(|(_, index)| ring.prefetch_bucket(row(*index).0.hash));
+            for (id, bytes) in rows.iter().map(|(_, index)| row(*index)) {
+                if stripe.has_free_space() || ring.has_row(id) {
+                    stripe.insert(&mut ring, id, &bytes[..ring::record_length(bytes)]);
+                }
             }
         }
     }
@@ -187,7 +188,7 @@ impl Stripe {
     fn check_and_mark_read(&self, id: RecordId) -> bool {
         let index = (id.hash >> READ_ONCE_SHIFT) as usize % self.read_once.len();
         // 0 marks an unused entry.
-        let tag = id.tag() | 1;
+        let tag = (id.hash >> 48) as u16 | 1;
         self.read_once[index].swap(tag, Ordering::Relaxed) == tag
     }
 

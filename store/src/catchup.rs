@@ -1,12 +1,12 @@
 //! Reads a shard's log: for secondaries that catch up, for region links, and for the stored
 //! outcomes of requests.
 
-use crate::{hint::HintEntry, segment_table::TrackedSegment, store::Store};
-use bytes::Bytes;
-use proto::{
-    entry::EntryView,
-    id::{Position, ShardId},
+use crate::{
+    hint::HintEntry, segment_table::TrackedSegment, store::Store, stored_form::StoredEntry,
+    uncommitted::UncommittedEntry,
 };
+use bytes::Bytes;
+use proto::id::{Position, ShardId};
 use std::{io, sync::Arc};
 
 /// The result of reading the log.
@@ -42,7 +42,7 @@ impl Store {
         }
         for tracked in self.segments.all().iter().filter(|it| is_log_since(it, state.reset_group)) {
             let entries = committed_entries(tracked, shard, from)?;
-            if let Ok(index) = entries.binary_search_by_key(&from, |entry| entry.position) {
+            if let Ok(index) = entries.binary_search_by_key(&from, |entry| entry.header.position) {
                 let read_entries = read_consecutive(tracked, &entries[index..], max_bytes)?;
                 return Ok(if read_entries.is_empty() {
                     LogReadOutcome::Unavailable
@@ -64,9 +64,8 @@ impl Store {
             let hinted = section
                 .filter(|section| section.entry_count > 0 && section.largest_position >= from)
                 .map(|section| section.smallest_position.max(from));
-            let entries = lifecycle.unwritten_hint.entries.iter();
-            let later = entries.filter(|entry| entry.shard == shard && entry.position >= from);
-            later.map(|entry| entry.position).chain(hinted).min()
+            let entries = lifecycle.unwritten_hint.entries(shard).iter();
+            entries.map(|entry| entry.header.position).find(|it| *it >= from).or(hinted)
         };
         self.segments
             .all()
@@ -82,55 +81,61 @@ fn is_log_since(tracked: &TrackedSegment, reset_group: u64) -> bool {
     !tracked.is_base && tracked.lifecycle.lock().last_group >= reset_group
 }
 
-/// The committed entries of a shard in a log segment, sorted by position. A hint file is read only
-/// if it may contain the position `wanted`.
+/// The committed entries of a shard in a log segment from position `from` on, if it may contain that one.
 fn committed_entries(
-    tracked: &Arc<TrackedSegment>,
+    tracked: &TrackedSegment,
     shard: ShardId,
-    wanted: Position,
+    from: Position,
 ) -> io::Result<Vec<HintEntry>> {
-    let (hint, mut entries) = {
-        let lifecycle = tracked.lifecycle.lock();
-        let of_shard = lifecycle.unwritten_hint.entries.iter().filter(|entry| entry.shard == shard);
-        (lifecycle.hint.clone(), of_shard.copied().collect::<Vec<_>>())
+    let lifecycle = tracked.lifecycle.lock();
+    let Some(hint) = lifecycle.hint.clone() else {
+        let entries = lifecycle.unwritten_hint.entries(shard);
+        let start = entries.binary_search_by_key(&from, |entry| entry.header.position);
+        return Ok(start.map_or(Vec::new(), |start| entries[start..].to_vec()));
     };
-    if let Some(hint) = hint
-        && let Some(section) = hint.section(shard)
-        && (section.smallest_position..=section.largest_position).contains(&wanted)
-    {
-        entries = hint.entries(section)?;
+    drop(lifecycle);
+    let range = hint.section(shard).map(|it| it.smallest_position..=it.largest_position);
+    if range.is_some_and(|range| range.contains(&from)) {
+        hint.entries(shard)
+    } else {
+        Ok(Vec::new())
     }
-    entries.sort_by_key(|entry| entry.position);
-    Ok(entries)
 }
 
 /// Reads entries at consecutive positions. It stops before an entry that is missing or corrupt, or
 /// that exceeds `max_bytes`.
 fn read_consecutive(
-    tracked: &TrackedSegment,
+    tracked: &Arc<TrackedSegment>,
     entries: &[HintEntry],
     max_bytes: usize,
 ) -> io::Result<Vec<Bytes>> {
     let mut found = Vec::new();
     let mut total = 0;
-    let first = entries.first().map_or(Position(0), |entry| entry.position);
+    let first = entries.first().map_or(Position(0), |entry| entry.header.position);
     for (entry, position) in entries.iter().zip(first.0..) {
-        let length = entry.length as usize;
-        if entry.position.0 != position || (!found.is_empty() && total + length > max_bytes) {
+        let fits = |bytes| found.is_empty() || total + bytes <= max_bytes;
+        // The stored size already shows that most further entries do not fit.
+        let is_next = entry.header.position.0 == position && fits(entry.length as usize);
+        let read = if is_next { tracked.read_entry(entry)? } else { None };
+        let Some(read) = read.filter(|read| fits(read.bytes.len())) else {
             break;
-        }
-        let mut bytes = vec![0; length];
-        tracked.segment.file()?.read_at(entry.offset.into(), &mut bytes)?;
-        let is_valid = EntryView::parse(&bytes).is_ok_and(|view| {
-            view.verify().is_ok()
-                && view.header().position == entry.position
-                && view.header().shard == entry.shard
-        });
-        if !is_valid {
-            break;
-        }
-        total += length;
-        found.push(Bytes::from(bytes));
+        };
+        total += read.bytes.len();
+        found.push(read.bytes);
     }
     Ok(found)
+}
+
+impl TrackedSegment {
+    /// Reads an entry that the segment's hint lists. `None` if it is corrupt.
+    pub(crate) fn read_entry(
+        self: &Arc<Self>,
+        entry: &HintEntry,
+    ) -> io::Result<Option<UncommittedEntry>> {
+        let mut bytes = vec![0; entry.length as usize];
+        self.segment.file()?.read_at(entry.offset.into(), &mut bytes)?;
+        let stored = StoredEntry::parse(&bytes).ok().filter(|it| *it.head.header() == entry.header);
+        Ok(stored
+            .and_then(|stored| UncommittedEntry::unpack(&stored, self, entry.offset.into(), 0)))
+    }
 }

@@ -79,17 +79,6 @@ pub enum EntryAppendError {
         "shard {shard} ends at position {last}, so an entry at {position} cannot be appended; truncate the shard's log or catch up first"
     )]
     OutOfOrder { shard: ShardId, last: Position, position: Position },
-    /// The number of hashes differs from the number of indexed records. Nothing was appended.
-    #[error(
-        "an entry of shard {shard} has {rows} indexed records but {hashes} hashes; pass one hash per indexed record"
-    )]
-    HashCountMismatch {
-        shard: ShardId,
-        /// The number of indexed records.
-        rows: usize,
-        /// The number of hashes.
-        hashes: usize,
-    },
 }
 
 /// Why entries were not committed.

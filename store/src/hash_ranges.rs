@@ -1,7 +1,6 @@
 //! Divides the rows of a shard into hash ranges and records when each range was last written. A
 //! reader that caches data derived from a range uses this to check whether the data is still valid.
 
-use crate::index::index_order;
 use proto::id::Position;
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +9,7 @@ pub const HASH_RANGES: usize = 256;
 
 /// The hash range of a row, from its hash in the index.
 pub const fn hash_range_of(hash: u64) -> u8 {
-    (index_order(hash) >> 56) as u8
+    (hash >> 56) as u8
 }
 
 /// A set of a shard's hash ranges.
@@ -34,16 +33,6 @@ impl HashRangeSet {
     /// The hash ranges in ascending order.
     pub fn iter(self) -> impl Iterator<Item = u8> {
         (0..=u8::MAX).filter(move |range| self.contains(*range))
-    }
-
-    /// Where the rows of the next selected range begin in index order, starting from `order`.
-    pub(crate) fn next_start(self, order: u64) -> Option<u64> {
-        let current = (order >> 56) as u8;
-        if self.contains(current) {
-            return Some(order);
-        }
-        let next = (current..=u8::MAX).find(|range| self.contains(*range));
-        next.map(|range| u64::from(range) << 56)
     }
 }
 
@@ -88,23 +77,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn walk_over_selected_ranges_skips_the_others() {
-        let set: HashRangeSet = [3, 64, 255].into_iter().collect();
-        assert_eq!(set.iter().collect::<Vec<_>>(), [3, 64, 255]);
-        assert_eq!(set.next_start(0), Some(3 << 56));
-        assert_eq!(set.next_start((3 << 56) + 9), Some((3 << 56) + 9));
-        assert_eq!(set.next_start(4 << 56), Some(64 << 56));
-        assert_eq!(set.next_start(u64::MAX), Some(u64::MAX));
-        assert_eq!(HashRangeSet::default().next_start(0), None);
-        assert!(HashRangeSet::default().is_empty() && !HashRangeSet::ALL.is_empty());
-        assert_eq!(HashRangeSet::ALL.iter().count(), HASH_RANGES);
-    }
-
-    #[test]
     fn range_is_unchanged_until_a_row_in_it_is_written() {
         let mut writes = HashRangeWrites::default();
         assert!(writes.is_unchanged_since(7, Position(0)));
-        let hash = (7_u64 << 56).rotate_right(16);
+        let hash = 7 << 56;
         assert_eq!(hash_range_of(hash), 7);
         writes.record_write(hash, Position(12));
         assert!(

@@ -10,16 +10,18 @@ mod hint;
 use crate::{
     disk::DiskFile,
     group_prefix::{BaseGroupPrefix, LogGroupPrefix},
+    index_entry::ALIGNMENT,
     segment::{
         FILE_HEADER_BYTES, LogOpenError, SegmentFileReader, SegmentFragment, SegmentHeader,
         SegmentKind, WriteGroup, WriteGroupHeader,
     },
     snapshot::{ATTACHMENT_EXTENSION, strip_header},
     state::{ShardState, StateRecord, decode_truncate},
+    stored_form::{StoredEntry, unpack_record, unpack_unverified},
 };
 use proto::{
     codec::{DecodeError, decode_skipping_corruption},
-    entry::{EntryHeader, EntryKind, EntryView},
+    entry::{EntryHead, EntryHeader, EntryKind},
     hlc::Hlc,
     id::{Position, ShardId, ViewId},
     record::RecordView,
@@ -47,12 +49,11 @@ pub enum FileElementKind<'a> {
     Segment(SegmentHeader),
     /// A group of the log, with the commit points that it contains.
     Group(WriteGroupHeader, Vec<(ShardId, Position)>),
-    /// An entry of the log, and its content if it concerns only this store. The checksums of its
-    /// rows are not verified yet.
-    Entry(EntryView<'a>, Option<LocalEntry>),
+    /// An entry of the log, and its content if it concerns only this store. Its rows follow.
+    Entry(EntryHead<'a>, Option<LocalEntry>),
     /// A group of a base segment. It contains rows of one shard.
     BaseGroup(WriteGroupHeader, Option<ShardId>),
-    /// A row of a base segment.
+    /// A row of an entry or of a base segment.
     Row(Option<ShardId>, RecordView<'a>),
     /// The header of a hint file.
     Hint(HintReport),
@@ -127,8 +128,7 @@ pub struct HintEntryReport {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HintRowReport {
     pub shard: ShardId,
-    /// The view; `None` if it is beyond the number of views that an index distinguishes.
-    pub view: Option<ViewId>,
+    pub view: ViewId,
     /// The row's hash in the index.
     pub hash: u64,
     /// The position of the entry that wrote the row.
@@ -251,14 +251,12 @@ fn open_segment(
     Ok(reader)
 }
 
-/// Whether a group belongs to a base segment. If the segment's header is lost, the first record
-/// decides: an entry never has a valid row checksum.
+/// Whether a group belongs to a base segment. If the segment's header is lost, the group's prefix
+/// decides by its length.
 fn is_base_group(reader: &SegmentFileReader, group: &WriteGroup) -> bool {
     match reader.header {
         Some(header) => header.kind == SegmentKind::Sealed,
-        None => {
-            BaseGroupPrefix::decode(group.prefix()).is_ok() && decode_row(group.payload()).is_ok()
-        }
+        None => BaseGroupPrefix::decode(group.prefix()).is_ok(),
     }
 }
 
@@ -271,21 +269,22 @@ fn inspect_log_group(group: &WriteGroup, visit: ElementVisitor<'_>) {
         element_kind: FileElementKind::Group(group.header, commits.unwrap_or_default()),
         error,
     });
-    let payload = group.payload();
-    for (range, entry) in decode_skipping_corruption(payload, 16, decode_entry) {
-        let offset = group.payload_offset() + range.start as u64;
-        let bytes = range.len() as u64;
-        let (_, mut error) = split_result(entry);
-        let element_kind = match EntryView::parse(&payload[range]) {
-            Ok(view) => {
-                let local_entry = decode_local_entry(&view, group.header.number).transpose();
-                let (local_entry, local_error) = split_result(local_entry);
-                error = error.or(local_error);
-                FileElementKind::Entry(view, local_entry.flatten())
+    let decode = |bytes| StoredEntry::parse(bytes).map(|entry| (entry, entry.len()));
+    for (range, entry) in decode_skipping_corruption(group.payload(), ALIGNMENT, decode) {
+        let (offset, bytes) = (group.payload_offset() + range.start as u64, range.len() as u64);
+        let entry = match entry {
+            Ok(entry) => entry,
+            Err(error) => {
+                visit(FileElement::invalid(offset, bytes, error));
+                continue;
             }
-            Err(_) => FileElementKind::Unknown,
         };
+        let (local_entry, error) =
+            split_result(decode_local_entry(&entry.head, group.header.number).transpose());
+        let element_kind = FileElementKind::Entry(entry.head, local_entry.flatten());
         visit(FileElement { offset, bytes, element_kind, error });
+        let records_offset = offset + bytes - entry.records().len() as u64;
+        inspect_records(entry.records(), records_offset, Some(entry.head.header().shard), visit);
     }
 }
 
@@ -298,15 +297,20 @@ fn inspect_base_group(group: &WriteGroup, visit: ElementVisitor<'_>) {
         element_kind: FileElementKind::BaseGroup(group.header, shard),
         error,
     });
-    let payload = group.payload();
-    for (range, row) in decode_skipping_corruption(payload, 16, decode_row) {
-        let (_, error) = split_result(row);
-        let offset = group.payload_offset() + range.start as u64;
-        let bytes = range.len() as u64;
-        let record = RecordView::parse(&payload[range]);
-        let element_kind =
-            record.map_or(FileElementKind::Unknown, |record| FileElementKind::Row(shard, record));
-        visit(FileElement { offset, bytes, element_kind, error });
+    inspect_records(group.payload(), group.payload_offset(), shard, visit);
+}
+
+/// Reports the stored records that begin at `start` of the file.
+fn inspect_records(records: &[u8], start: u64, shard: Option<ShardId>, visit: ElementVisitor<'_>) {
+    let decode = |bytes| unpack_record(bytes, &mut Vec::new()).map(|(_, length)| ((), length));
+    for (range, result) in decode_skipping_corruption(records, ALIGNMENT, decode) {
+        let (offset, bytes) = (start + range.start as u64, range.len() as u64);
+        let mut unpacked = Vec::new();
+        let element_kind = match unpack_unverified(&records[range], &mut unpacked) {
+            Ok((record, _)) => FileElementKind::Row(shard, record),
+            Err(_) => FileElementKind::Unknown,
+        };
+        visit(FileElement { offset, bytes, element_kind, error: split_result(result).1 });
     }
 }
 
@@ -318,21 +322,7 @@ fn split_result<T>(result: Result<T, DecodeError>) -> (Option<T>, Option<String>
     }
 }
 
-/// Decodes the entry at the start of `bytes` if its header is valid.
-fn decode_entry(bytes: &[u8]) -> Result<((), usize), DecodeError> {
-    let view = EntryView::parse(bytes)?;
-    view.verify_header()?;
-    Ok(((), view.bytes().len()))
-}
-
-/// Decodes the row at the start of `bytes` if it is valid.
-fn decode_row(bytes: &[u8]) -> Result<((), usize), DecodeError> {
-    let record = RecordView::parse(bytes)?;
-    record.verify()?;
-    Ok(((), record.bytes().len()))
-}
-
-fn decode_local_entry(view: &EntryView<'_>, group: u64) -> Option<Result<LocalEntry, DecodeError>> {
+fn decode_local_entry(view: &EntryHead<'_>, group: u64) -> Option<Result<LocalEntry, DecodeError>> {
     let header = view.header();
     match header.kind {
         EntryKind::Truncate => Some(decode_truncate(view.extras()).map(LocalEntry::Truncate)),

@@ -12,8 +12,8 @@
 //! - The only [`StoreWriter`] appends, syncs, commits and truncates. With
 //!   [`StoreWriter::take_batch`] a second thread writes and syncs while the first continues to
 //!   append.
-//! - Background steps run on a thread that may block, one at a time: [`Store::hint_step`],
-//!   [`Store::compact_step`], [`Store::sweep_step`], [`Store::prepare_spare_step`].
+//! - Background steps run on a thread that may block, one at a time: [`Store::load_step`],
+//!   [`Store::hint_step`], [`Store::compact_step`], [`Store::sweep_step`], [`Store::prepare_spare_step`].
 //!
 //! # Steps of a write
 //! 1. `writer/append.rs` checks the entries, forms write groups (≤ 1 MiB) and queues the entries as
@@ -47,7 +47,7 @@
 //! # Modules, bottom-up
 //! - `disk`: files, on a real disk or on one that injects faults. `segment`: a log in files, which
 //!   Raft uses too.
-//! - `group_prefix`, `state`, `hint`: stored formats.
+//! - `group_prefix`, `stored_form`, `state`, `hint`: stored formats.
 //! - `index_entry`, `index`, `hash_ranges`, `views`, `shard`, `segment_table`: the state in memory.
 //!   `cache`: rows in memory. `uncommitted`, `tail`: entries in memory.
 //! - `store`: the state that all parties share, with its parts `corruption`, `counters`,
@@ -62,6 +62,7 @@ pub mod segment;
 mod group_prefix;
 mod hint;
 mod state;
+mod stored_form;
 
 mod cache;
 mod hash_ranges;
@@ -98,12 +99,13 @@ pub use hash_ranges::{HASH_RANGES, HashRangeSet, HashRangeWrites, hash_range_of}
 pub use log_reader::{LogReadError, LogReader};
 pub use read::{
     ColdRows, ReadRequest, RowLocation, RowPresence, RowSink, RowState, StagedRow, StagingBuffer,
+    UncachedRows,
 };
-pub use recover::{RecoveredShard, RecoveredStore};
-pub use scan::ViewScan;
+pub use recover::{LoadProgress, RecoveredShard, RecoveredStore};
+pub use scan::{ScanError, ViewScan};
 pub use snapshot::{
     InstalledSnapshot, SnapshotChunk, SnapshotInstallError, SnapshotInstaller, SnapshotReader,
-    SnapshotRows, SnapshotScanError, SnapshotTrailer,
+    SnapshotRows, SnapshotTrailer,
 };
 pub use state::{RecentRequest, ShardHealth, ShardState, StoredWatermark};
 pub use store::{
@@ -116,4 +118,4 @@ pub use store::{
     },
 };
 pub use usage::{StorageUsage, ViewContents};
-pub use writer::{AppendReceipt, NewEntry, StoreWriteBatch, StoreWriter};
+pub use writer::{AppendReceipt, StoreWriteBatch, StoreWriter};

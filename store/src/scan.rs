@@ -1,41 +1,67 @@
-//! Reads all rows of some views in one shard at one applied position, for exports and backups.
+//! Reads the rows of one shard at one applied position. Exports, backups, copies between regions, consistency checks,
+//! samples and snapshots all use this scan.
 //!
-//! The scan collects the locations of the rows under one read lock and pins their segments. It
-//! therefore reads the rows as they were at that moment, whatever is written or compacted
-//! meanwhile. Only the locations are in memory, never all rows.
+//! A scan begins with a [copy-on-write clone](ViewIndex) of the index, and pins the segments. That is all that it
+//! does under the shard's lock. It then lists the rows, at 16 bytes each, and reads them in the order in which they
+//! lie on disk, whatever is written or compacted meanwhile.
 
 use crate::{
     hash_ranges::{HashRangeSet, hash_range_of},
-    index::{IndexCursor, RowIndex},
-    index_entry::{IndexEntry, RecordLocation, SegmentSlot},
+    index::ViewIndex,
+    index_entry::IndexEntry,
+    read::records::{RecordAddress, read_records},
     segment_table::TrackedSegment,
-    snapshot::SnapshotScanError,
+    state::ShardState,
     store::Store,
-    views::ViewNumber,
 };
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use proto::{
     id::{Position, ShardId, ViewId},
     time::EventTime,
 };
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    iter::successors,
-    sync::Arc,
-};
+use std::{collections::BTreeSet, io, sync::Arc};
 
-/// Writes to the shard wait while a sample searches its index. These tables have about 300,000 rows.
-const MAX_SAMPLED_TABLES: usize = 64;
+/// A sample looks at this many times its rows at most, to find recent ones.
+const SAMPLE_CANDIDATES: usize = 64;
+/// A record is rarely more than this many times as large as its stored form.
+const TYPICAL_UNPACKED_FACTOR: usize = 2;
 
-/// The rows of some views in one shard, read in the order in which they lie on disk.
+/// Why a scan cannot begin or continue.
+#[derive(Debug, thiserror::Error)]
+pub enum ScanError {
+    /// The shard does not exist here, or its rows cannot be used.
+    #[error("shard {0} is incomplete on this node; read it from another replica")]
+    Incomplete(ShardId),
+    /// A row is corrupt.
+    #[error(
+        "a row of shard {0} is damaged; repair it first or read the shard from another replica"
+    )]
+    Damaged(ShardId),
+    /// The disk failed.
+    #[error("reading rows failed: {0}; retry")]
+    Disk(#[from] io::Error),
+}
+
+/// A cursor over rows of one shard; see the module.
 pub struct ViewScan {
     store: Arc<Store>,
     shard: ShardId,
-    views: BTreeSet<ViewId>,
-    applied: Position,
-    locations: std::vec::IntoIter<(u64, RecordLocation)>,
-    pinned: BTreeMap<u32, Arc<TrackedSegment>>,
+    state: ShardState,
+    /// Empty once their rows are listed.
+    indexes: Vec<ViewIndex>,
+    /// By slot. Their files stay readable even if compaction deletes them.
+    segments: Vec<Option<Arc<TrackedSegment>>>,
+    /// The rows to read, the next one last.
+    rows: Vec<IndexEntry>,
+    ranges: HashRangeSet,
     includes_tombstones: bool,
+    sample: Option<Sample>,
+}
+
+struct Sample {
+    view: ViewId,
+    since: EventTime,
+    remaining_rows: usize,
 }
 
 impl Store {
@@ -44,27 +70,17 @@ impl Store {
         self: &Arc<Self>,
         shard: ShardId,
         view: ViewId,
-    ) -> Result<ViewScan, SnapshotScanError> {
-        self.scan_views(shard, BTreeSet::from([view]))
+    ) -> Result<ViewScan, ScanError> {
+        self.begin_scan(shard, |other| other == view)
     }
 
-    /// Starts a scan of all rows of `views` in `shard`, at one applied position.
+    /// Starts a scan of all rows of `views` in `shard`.
     pub fn scan_views(
         self: &Arc<Self>,
         shard: ShardId,
         views: BTreeSet<ViewId>,
-    ) -> Result<ViewScan, SnapshotScanError> {
-        self.scan_hash_ranges(shard, views, HashRangeSet::ALL)
-    }
-
-    /// As [`Self::scan_views`], limited to some of the shard's hash ranges.
-    pub fn scan_hash_ranges(
-        self: &Arc<Self>,
-        shard: ShardId,
-        views: BTreeSet<ViewId>,
-        ranges: HashRangeSet,
-    ) -> Result<ViewScan, SnapshotScanError> {
-        self.begin_scan(shard, views, |index, views| find_locations(index, views, ranges))
+    ) -> Result<ViewScan, ScanError> {
+        self.begin_scan(shard, |view| views.contains(&view))
     }
 
     /// Starts a scan of at most `row_count` rows with event times from `since` on. Their hashes choose them, so
@@ -75,133 +91,137 @@ impl Store {
         view: ViewId,
         row_count: usize,
         since: EventTime,
-    ) -> Result<ViewScan, SnapshotScanError> {
-        self.begin_scan(shard, BTreeSet::from([view]), |index, views| {
-            let first = index.walk(IndexCursor(0));
-            let tables = successors(Some(first), |(_, next)| next.map(|next| index.walk(next)));
-            let entries = tables.take(MAX_SAMPLED_TABLES).flat_map(|(entries, _)| entries);
-            let rows = entries.filter(|it| {
-                views.contains(&it.view_and_event_time.view())
-                    && it.view_and_event_time.event_time() >= since
-                    && !it.location.is_tombstone()
-            });
-            rows.take(row_count).map(|it| (it.hash, it.location)).collect()
-        })
+    ) -> Result<ViewScan, ScanError> {
+        let sample = Some(Sample { view, since, remaining_rows: row_count });
+        Ok(ViewScan { sample, ..self.scan_view(shard, view)? })
     }
 
-    fn begin_scan(
+    pub(crate) fn begin_scan(
         self: &Arc<Self>,
         shard: ShardId,
-        views: BTreeSet<ViewId>,
-        find: impl FnOnce(&RowIndex, &BTreeSet<ViewNumber>) -> Vec<(u64, RecordLocation)>,
-    ) -> Result<ViewScan, SnapshotScanError> {
-        let incomplete = || SnapshotScanError::Incomplete(shard);
-        let numbers: BTreeSet<ViewNumber> = {
-            let table = self.views.read();
-            views.iter().filter_map(|view| table.find_number(*view)).collect()
-        };
-        let indexed_shard = self.shard(shard).ok_or_else(incomplete)?;
+        is_selected: impl Fn(ViewId) -> bool,
+    ) -> Result<ViewScan, ScanError> {
+        let indexed_shard = self.shard(shard).ok_or(ScanError::Incomplete(shard))?;
         let rows = indexed_shard.rows.read();
         if !rows.is_usable() {
-            return Err(incomplete());
+            return Err(ScanError::Incomplete(shard));
         }
-        let mut locations = find(&rows.index, &numbers);
-        let pinned = self.pin(&locations);
-        let applied = rows.applied_position();
-        drop(rows);
-        locations.sort_unstable_by_key(|(_, location)| (location.slot(), location.offset()));
+        let selected = rows.index.views().filter(|(view, _)| is_selected(*view));
         Ok(ViewScan {
             store: Arc::clone(self),
             shard,
-            views,
-            applied,
-            locations: locations.into_iter(),
-            pinned,
+            state: rows.state.clone(),
+            indexes: selected.map(|(_, index)| index.clone()).collect(),
+            segments: self.segments.by_slot(),
+            rows: Vec::new(),
+            ranges: HashRangeSet::ALL,
             includes_tombstones: false,
+            sample: None,
         })
-    }
-}
-
-/// The locations of the rows of these views and hash ranges, with their hashes.
-fn find_locations(
-    index: &RowIndex,
-    views: &BTreeSet<ViewNumber>,
-    ranges: HashRangeSet,
-) -> Vec<(u64, RecordLocation)> {
-    // Views beyond the last number share one number: only the record tells to which of them a row
-    // belongs.
-    let is_selected = |entry: &&IndexEntry| {
-        views.contains(&entry.view_and_event_time.view())
-            && ranges.contains(hash_range_of(entry.hash))
-    };
-    let start = |order| ranges.next_start(order).map(IndexCursor);
-    let mut locations = Vec::new();
-    let mut cursor = start(0).filter(|_| !views.is_empty());
-    while let Some(current) = cursor {
-        let (entries, next) = index.walk(current);
-        let selected = entries.iter().filter(is_selected);
-        locations.extend(selected.map(|entry| (entry.hash, entry.location)));
-        cursor = next.and_then(|IndexCursor(order)| start(order));
-    }
-    locations
-}
-
-impl Store {
-    /// The segments of these locations. Their files stay readable as long as the result exists.
-    fn pin(&self, locations: &[(u64, RecordLocation)]) -> BTreeMap<u32, Arc<TrackedSegment>> {
-        let mut pinned = BTreeMap::new();
-        // Writes to the shard wait meanwhile, and searching the map for each row would be slow.
-        let mut is_pinned = Vec::new();
-        for (_, location) in locations {
-            let SegmentSlot(slot) = location.slot();
-            is_pinned.resize(is_pinned.len().max(slot as usize + 1), false);
-            if !std::mem::replace(&mut is_pinned[slot as usize], true) {
-                pinned.insert(slot, self.segments.get(location.slot()));
-            }
-        }
-        pinned
     }
 }
 
 impl ViewScan {
     /// The applied position that the rows reflect.
-    pub fn applied_position(&self) -> Position {
-        self.applied
+    pub const fn applied_position(&self) -> Position {
+        self.state.commit.position
+    }
+
+    /// The state of the shard at that position.
+    pub(crate) const fn state(&self) -> &ShardState {
+        &self.state
     }
 
     /// Includes tombstones. A caller that merges the rows needs them, since otherwise deleted rows
     /// would reappear.
     #[must_use]
-    pub fn with_tombstones(mut self) -> Self {
-        self.includes_tombstones = true;
-        self
+    pub fn with_tombstones(self) -> Self {
+        Self { includes_tombstones: true, ..self }
     }
 
-    /// The next records, concatenated, about `bytes` bytes of them; `None` at the end.
-    pub fn next_records(&mut self, bytes: usize) -> Result<Option<Bytes>, SnapshotScanError> {
-        let mut records = BytesMut::new();
-        while records.len() < bytes {
-            let Some((hash, location)) = self.locations.next() else {
-                break;
+    /// Limits the scan to some of the shard's hash ranges.
+    #[must_use]
+    pub fn with_hash_ranges(self, ranges: HashRangeSet) -> Self {
+        Self { ranges, ..self }
+    }
+
+    /// The next records, concatenated, about `bytes` bytes of them; `None` at the end. It may wait for the disk.
+    pub fn next_records(&mut self, bytes: usize) -> Result<Option<Bytes>, ScanError> {
+        if !self.indexes.is_empty() {
+            self.list_rows();
+        }
+        let mut records = Vec::new();
+        while records.len() < bytes && !self.rows.is_empty() {
+            let mut stored_bytes = (bytes - records.len()) / TYPICAL_UNPACKED_FACTOR;
+            let fits = |row: &&IndexEntry| {
+                let rest = stored_bytes.checked_sub(row.location.length());
+                rest.inspect(|rest| stored_bytes = *rest).is_some()
             };
-            if location.is_tombstone() && !self.includes_tombstones {
-                continue;
+            let max_rows = self.sample.as_ref().map_or(usize::MAX, |it| it.remaining_rows);
+            let count = self.rows.iter().rev().take(max_rows).take_while(fits).count().max(1);
+            self.read_rows(count, &mut records)?;
+        }
+        Ok((!records.is_empty()).then(|| records.into()))
+    }
+
+    fn segment(&self, row: &IndexEntry) -> &TrackedSegment {
+        let tracked = self.segments[row.location.slot().0 as usize].as_ref();
+        tracked.expect("the segments were pinned together with the index")
+    }
+
+    /// Lists the rows, and lets go of the indexes and of the segments without any of them.
+    fn list_rows(&mut self) {
+        let indexes = std::mem::take(&mut self.indexes);
+        let selected = indexes.iter().flat_map(ViewIndex::iter).filter(|row| {
+            self.ranges.contains(hash_range_of(row.hash))
+                && (self.includes_tombstones || !row.location.is_tombstone())
+        });
+        let mut rows = Vec::new();
+        if let Some(Sample { view, since, remaining_rows }) = self.sample {
+            let recent = selected.filter(|row| self.segment(row).newest_event_time(view) >= since);
+            rows.extend(recent.take(remaining_rows.saturating_mul(SAMPLE_CANDIDATES)));
+        } else {
+            rows.reserve(indexes.iter().map(ViewIndex::len).sum());
+            selected.for_each(|row| rows.push(row));
+            rows.sort_unstable_by_key(|row| row.location.disk_order());
+        }
+        rows.reverse();
+        let mut is_needed = vec![false; self.segments.len()];
+        rows.iter().for_each(|row| is_needed[row.location.slot().0 as usize] = true);
+        for (segment, is_needed) in self.segments.iter_mut().zip(is_needed) {
+            segment.take_if(|_| !is_needed);
+        }
+        self.rows = rows;
+    }
+
+    /// Appends the next `count` rows to `records`. After an error, the same rows are next.
+    fn read_rows(&mut self, count: usize, records: &mut Vec<u8>) -> Result<(), ScanError> {
+        let rest = self.rows.len() - count;
+        let address = |row| RecordAddress { tracked: self.segment(row), location: row.location };
+        let addresses = Vec::from_iter(self.rows[rest..].iter().rev().map(address));
+        let since = self.sample.as_ref().map_or(EventTime::default(), |sample| sample.since);
+        let (mut result, mut found) = (Ok(()), 0);
+        read_records(&addresses, |index, stored, _| {
+            let (hash, start) = (self.rows[self.rows.len() - 1 - index].hash, records.len());
+            let record = stored.map_err(ScanError::Disk).and_then(|stored| {
+                let record =
+                    self.store.verify_record(self.shard, hash, addresses[index], stored, records);
+                record.ok_or(ScanError::Damaged(self.shard))
+            });
+            match record {
+                Ok(record) if record.version().event_time >= since => found += 1,
+                Ok(_) => records.truncate(start),
+                Err(error) => result = Err(error),
             }
-            let SegmentSlot(slot) = location.slot();
-            let tracked = &self.pinned[&slot];
-            let start = records.len();
-            records.resize(start + location.length(), 0);
-            tracked.segment.file()?.read_at(location.offset(), &mut records[start..])?;
-            let record_bytes = &records[start..];
-            let verified =
-                self.store.verify_record(self.shard, hash, tracked, location, record_bytes);
-            let Some(record) = verified else {
-                return Err(SnapshotScanError::Damaged(self.shard));
-            };
-            if !self.views.contains(&record.view()) {
-                records.truncate(start);
+        });
+        result?;
+        self.rows.truncate(rest);
+        if let Some(sample) = &mut self.sample {
+            sample.remaining_rows -= found;
+            if sample.remaining_rows == 0 {
+                self.rows.clear();
             }
         }
-        Ok((!records.is_empty()).then(|| records.freeze()))
+        Ok(())
     }
 }

@@ -1,14 +1,24 @@
 //! The store's bookkeeping of segments: their live rows, uncommitted entries and hint files.
 
 use crate::{
-    hint::{HintContent, HintFile},
+    hint::{HintContent, HintFile, HintRow},
     index_entry::{RecordLocation, SLOTS, SegmentSlot},
-    segment::{Segment, SegmentId},
+    segment::Segment,
+    usage::StorageUsage,
+    views::ViewTable,
 };
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, AtomicU64, Ordering},
+use proto::{
+    hlc::Hlc,
+    id::{ShardId, ViewId},
+    time::EventTime,
+};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
 };
 
 /// A segment in a slot of the table.
@@ -18,10 +28,20 @@ pub(crate) struct TrackedSegment {
     pub(crate) is_base: bool,
     live_bytes: AtomicU64,
     live_rows: AtomicU64,
+    /// By view. They stand in for the event times of single rows, for which the index has no space.
+    event_times: RwLock<BTreeMap<ViewId, EventTimeBounds>>,
     /// A row of the segment cannot be read. The segment is not compacted, so that its index entries
     /// stay valid for the repair.
     pub(crate) is_damaged: AtomicBool,
     pub(crate) lifecycle: Mutex<SegmentLifecycle>,
+}
+
+/// Bounds of the event times of a view's live rows in a segment.
+#[derive(Debug, Clone, Copy)]
+struct EventTimeBounds {
+    newest: EventTime,
+    oldest: EventTime,
+    oldest_tombstone: EventTime,
 }
 
 /// The data that changes while the segment is written, committed and compacted.
@@ -29,6 +49,7 @@ pub(crate) struct TrackedSegment {
 pub(crate) struct SegmentLifecycle {
     /// The end of the last group in the file; known once the segment is full.
     pub(crate) end: Option<u64>,
+    /// For a base segment, the last group of the log when its rows were looked up.
     pub(crate) last_group: u64,
     /// The number of entries that are neither committed nor truncated.
     pub(crate) uncommitted_entries: u64,
@@ -65,6 +86,7 @@ impl TrackedSegment {
             is_base,
             live_bytes: AtomicU64::new(0),
             live_rows: AtomicU64::new(0),
+            event_times: RwLock::default(),
             is_damaged: AtomicBool::new(false),
             lifecycle: Mutex::new(lifecycle),
         }
@@ -82,14 +104,68 @@ impl TrackedSegment {
         self.live_rows.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn add_row(&self, location: RecordLocation) {
-        self.live_bytes.fetch_add(location.length() as u64, Ordering::Relaxed);
-        self.live_rows.fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn add_live(&self, usage: StorageUsage) {
+        self.live_bytes.fetch_add(usage.bytes, Ordering::Relaxed);
+        self.live_rows.fetch_add(usage.rows, Ordering::Relaxed);
     }
 
-    pub(crate) fn remove_row(&self, location: RecordLocation) {
-        self.live_bytes.fetch_sub(location.length() as u64, Ordering::Relaxed);
-        self.live_rows.fetch_sub(1, Ordering::Relaxed);
+    fn subtract_live(&self, usage: StorageUsage) {
+        self.live_bytes.fetch_sub(usage.bytes, Ordering::Relaxed);
+        self.live_rows.fetch_sub(usage.rows, Ordering::Relaxed);
+    }
+
+    /// The shards with committed entries or rows in the segment, in ascending order.
+    pub(crate) fn shards(&self) -> Vec<ShardId> {
+        let lifecycle = self.lifecycle.lock();
+        match &lifecycle.hint {
+            Some(hint) => hint.sections.iter().map(|section| section.shard).collect(),
+            None => lifecycle.unwritten_hint.shards.keys().copied().collect(),
+        }
+    }
+
+    /// Widens the bounds of event times to these rows. It must be called before a reader can find them in the index.
+    pub(crate) fn note_event_times(&self, rows: &[HintRow]) {
+        for rows in rows.chunk_by(|one, other| one.view == other.view) {
+            let mut event_times = self.event_times.write();
+            let bounds = event_times.entry(rows[0].view).or_insert(EventTimeBounds {
+                newest: EventTime::default(),
+                oldest: EventTime::MAX,
+                oldest_tombstone: EventTime::MAX,
+            });
+            for row in rows {
+                bounds.newest = bounds.newest.max(row.event_time);
+                bounds.oldest = bounds.oldest.min(row.event_time);
+                if row.location.is_tombstone() {
+                    bounds.oldest_tombstone = bounds.oldest_tombstone.min(row.event_time);
+                }
+            }
+        }
+    }
+
+    /// No live row of the view in this segment has a later event time.
+    pub(crate) fn newest_event_time(&self, view: ViewId) -> EventTime {
+        self.event_times.read().get(&view).map_or(EventTime::MAX, |bounds| bounds.newest)
+    }
+
+    /// Replaces the lower bounds of all views.
+    pub(crate) fn set_oldest_event_times(&self, time: EventTime) {
+        for bounds in self.event_times.write().values_mut() {
+            (bounds.oldest, bounds.oldest_tombstone) = (time, time);
+        }
+    }
+
+    /// Whether the sweep may find a row, if no shard has a greater tombstone watermark than this.
+    pub(crate) fn may_have_purgeable_rows(
+        &self,
+        views: &ViewTable,
+        tombstone_watermark: Hlc,
+    ) -> bool {
+        self.live_rows() > 0
+            && self.event_times.read().iter().any(|(view, bounds)| {
+                let policy = views.purge_policy(*view);
+                bounds.oldest < policy.expiry_watermark
+                    || policy.may_collect(bounds.oldest_tombstone, tombstone_watermark)
+            })
     }
 }
 
@@ -113,6 +189,32 @@ impl SegmentSlots<'_> {
         let found = self.0.get(slot.0 as usize).and_then(Option::as_ref);
         found.expect("index entries point only at segments in the table")
     }
+
+    /// Counts rows that have entered an index.
+    pub(crate) fn add_rows(&self, locations: impl IntoIterator<Item = RecordLocation>) {
+        self.sum_by_segment(locations, TrackedSegment::add_live);
+    }
+
+    /// Counts rows that have left an index.
+    pub(crate) fn remove_rows(&self, locations: impl IntoIterator<Item = RecordLocation>) {
+        self.sum_by_segment(locations, TrackedSegment::subtract_live);
+    }
+
+    /// Passes on the sum of each run of locations in one segment. Atomic counters are too slow for each row.
+    fn sum_by_segment(
+        &self,
+        locations: impl IntoIterator<Item = RecordLocation>,
+        count: impl Fn(&TrackedSegment, StorageUsage),
+    ) {
+        let mut locations = locations.into_iter().peekable();
+        while let Some(first) = locations.next() {
+            let mut usage = StorageUsage::from(first);
+            while let Some(next) = locations.next_if(|next| next.slot() == first.slot()) {
+                usage += next.into();
+            }
+            count(self.get(first.slot()), usage);
+        }
+    }
 }
 
 impl SegmentTable {
@@ -135,10 +237,7 @@ impl SegmentTable {
         let free_index = slots.iter().position(Option::is_none).unwrap_or(slots.len());
         let slot =
             SegmentSlot(u32::try_from(free_index).expect("there are fewer segments than slots"));
-        assert!(
-            slot.0 < SLOTS,
-            "the table has space for a million segments, more than any disk holds"
-        );
+        assert!(slot.0 < SLOTS, "the store refuses writes long before all slots are used");
         let tracked = Arc::new(create(slot));
         if free_index == slots.len() {
             slots.push(None);
@@ -151,11 +250,6 @@ impl SegmentTable {
     /// The segment in `slot`. Index entries point only at segments in the table, so it exists.
     pub(crate) fn get(&self, slot: SegmentSlot) -> Arc<TrackedSegment> {
         Arc::clone(self.lock_slots().get(slot))
-    }
-
-    /// The id of the segment in `slot`.
-    pub(crate) fn segment_id(&self, slot: SegmentSlot) -> SegmentId {
-        self.lock_slots().get(slot).segment.id
     }
 
     /// Empties a slot that no index entry points at any more.
@@ -178,14 +272,8 @@ impl SegmentTable {
         all
     }
 
-    /// Moves a row from the counters of its old segment to those of its new one.
-    pub(crate) fn move_row(&self, old: Option<RecordLocation>, new: Option<RecordLocation>) {
-        let segments = self.lock_slots();
-        if let Some(old) = old {
-            segments.get(old.slot()).remove_row(old);
-        }
-        if let Some(new) = new {
-            segments.get(new.slot()).add_row(new);
-        }
+    /// All segments, with their slots as indexes.
+    pub(crate) fn by_slot(&self) -> Vec<Option<Arc<TrackedSegment>>> {
+        self.slots.read().clone()
     }
 }

@@ -1,16 +1,21 @@
 //! One shard in memory: its index and its state. Readers and the writer share it.
 
 use crate::{
+    cache::to_prefetch,
     hash_ranges::HashRangeWrites,
     hint::HintRow,
     index::RowIndex,
     index_entry::RecordLocation,
-    segment_table::SegmentTable,
     state::{ShardHealth, ShardState},
+    store::Store,
 };
 use parking_lot::RwLock;
-use proto::id::{Position, ShardId, ViewId};
+use proto::id::{Position, ShardId};
+use smallvec::SmallVec;
 use std::collections::BTreeSet;
+
+/// How many rows ahead of the current one an index entry is prefetched.
+const PREFETCH_DISTANCE: usize = 6;
 
 /// A shard. One lock guards its index and its state, so a batch of reads under the lock sees one
 /// applied position.
@@ -23,6 +28,7 @@ pub(crate) struct Shard {
 #[derive(Default)]
 pub(crate) struct ShardRows {
     pub(crate) index: RowIndex,
+    pub(crate) index_state: IndexState,
     /// The committed state. Only its `last` may be out of date, because the writer has the current
     /// end of the log.
     pub(crate) state: ShardState,
@@ -32,11 +38,15 @@ pub(crate) struct ShardRows {
     pub(crate) range_writes: HashRangeWrites,
 }
 
-/// A committed row that is about to enter the index.
-pub(crate) struct CommittedRow<'a> {
-    pub(crate) row: HintRow,
-    pub(crate) key: &'a [u8],
-    pub(crate) view: ViewId,
+/// Whether the index has the shard's rows. Entries are appended and committed in all states.
+#[derive(Debug, Default)]
+pub(crate) enum IndexState {
+    #[default]
+    Loaded,
+    /// The rows are only in the hints of their segments.
+    Unloaded,
+    /// The hints are being read. They may lack these rows, which were committed meanwhile.
+    Loading(Vec<HintRow>),
 }
 
 impl Shard {
@@ -50,35 +60,40 @@ impl ShardRows {
         self.state.commit.position
     }
 
-    pub(crate) fn is_usable(&self) -> bool {
-        self.state.health == ShardHealth::Complete
+    pub(crate) const fn is_loaded(&self) -> bool {
+        matches!(self.index_state, IndexState::Loaded)
     }
 
-    /// Points the index at the row `new`. `has_key` reads a record and compares its key; it is
-    /// called only for hashes that are known to be shared.
-    pub(crate) fn apply(
-        &mut self,
-        new: &CommittedRow<'_>,
-        segments: &SegmentTable,
-        has_key: &dyn Fn(&HintRow, &[u8], RecordLocation) -> bool,
-    ) {
-        let entry = new.row.entry();
-        self.range_writes.record_write(entry.hash, new.row.position);
-        let mut old_location = None;
-        if self.shared_hashes.contains(&entry.hash) {
-            for other in self.index.find(entry.hash) {
-                if other.view_and_event_time.view() == entry.view_and_event_time.view()
-                    && has_key(&new.row, new.key, other.location)
-                {
-                    old_location = Some(other.location);
-                }
-            }
-            let old = self.index.upsert(entry, |other| Some(other.location) == old_location);
-            segments.move_row(old.map(|old| old.location), Some(entry.location));
-            return;
+    pub(crate) fn is_usable(&self) -> bool {
+        self.state.health == ShardHealth::Complete && self.is_loaded()
+    }
+
+    /// Points the index at committed rows, in their order.
+    pub(crate) fn apply(&mut self, store: &Store, rows: &[HintRow]) {
+        match &mut self.index_state {
+            IndexState::Loaded => {}
+            IndexState::Unloaded => return,
+            IndexState::Loading(later_rows) => return later_rows.extend_from_slice(rows),
         }
-        let view = entry.view_and_event_time.view();
-        let old = self.index.upsert(entry, |other| other.view_and_event_time.view() == view);
-        segments.move_row(old.map(|old| old.location), Some(entry.location));
+        let mut replaced = SmallVec::<[RecordLocation; 8]>::new();
+        for rows in rows.chunk_by(|one, other| one.view == other.view) {
+            let index = self.index.view_mut(rows[0].view);
+            let bytes_before = index.bytes();
+            for (number, row) in rows.iter().enumerate() {
+                for later in to_prefetch(rows, number, PREFETCH_DISTANCE) {
+                    index.prefetch(later.hash);
+                }
+                self.range_writes.record_write(row.hash, row.position);
+                let is_same_key =
+                    |old| !self.shared_hashes.contains(&row.hash) || store.has_key_at(row, old);
+                replaced.extend(index.upsert(row.entry(), is_same_key));
+            }
+            let with_values = rows.iter().filter(|row| !row.location.is_tombstone());
+            index.raise_newest_event_time(with_values.map(|row| row.event_time).max());
+            store.update_index_bytes(bytes_before, index.bytes());
+        }
+        let segments = store.segments.lock_slots();
+        segments.add_rows(rows.iter().map(|row| row.location));
+        segments.remove_rows(replaced);
     }
 }

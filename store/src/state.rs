@@ -51,15 +51,12 @@ pub enum ShardHealth {
     Quarantined,
 }
 
-/// A request that this store's log carried out recently. The extras of the entry contain its
-/// outcome: see [`crate::Store::read_log`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// A committed entry of this store's log that carried out a request recently.
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecentRequest {
-    pub position: Position,
-    /// The HLC timestamp of its entry.
-    pub hlc: Hlc,
-    pub request: RequestId,
-    pub part: RequestPartNumber,
+    pub header: EntryHeader,
+    /// They contain the outcome of the request.
+    pub extras: Vec<u8>,
 }
 
 /// A file next to the segments that holds the attachment of a snapshot. The store does not
@@ -130,8 +127,6 @@ impl ShardState {
             watermark.sequence = header.sequence;
             watermark.hlc = watermark.hlc.max(header.hlc);
         }
-        // Hint files do not store the transport position: the watermark then keeps an earlier one,
-        // which is safe.
         if header.transport_position > 0 {
             watermark.transport_position = header.transport_position;
         }
@@ -152,8 +147,7 @@ impl ShardState {
 
     fn apply_watermarks(&mut self, header: &EntryHeader) {
         self.tombstone_watermark = self.tombstone_watermark.max(header.hlc);
-        // Hint files do not store the transport position. All streams are complete at least up to
-        // the tombstone watermark.
+        // All streams are complete at least up to the tombstone watermark.
         let complete = Hlc(header.transport_position).max(header.hlc);
         for watermark in self.streams.values_mut() {
             watermark.closed = watermark.closed.max(complete);

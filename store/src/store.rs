@@ -10,13 +10,15 @@ use crate::{
     cache::RowCache,
     config::StoreConfig,
     hash_ranges::HashRangeWrites,
+    index::ViewIndex,
+    recover::LoadQueue,
     segment::SegmentDirectory,
     segment_table::SegmentTable,
     shard::{Shard, ShardRows},
     state::{ShardHealth, ShardState, StoredWatermark},
     tail::TailCache,
     usage::{StorageUsage, ViewContents, WriteActivity},
-    views::{PurgePolicy, ViewNumber, ViewTable},
+    views::ViewTable,
 };
 use bytes::Bytes;
 use corruption::CorruptRowMap;
@@ -32,11 +34,11 @@ use proto::{
 };
 use smallvec::SmallVec;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -54,6 +56,11 @@ pub struct Store {
     pub(crate) corrupt_rows: Mutex<CorruptRowMap>,
     pub(crate) log_consumers: Mutex<LogConsumerMap>,
     pub(crate) maintenance: Mutex<MaintenanceState>,
+    pub(crate) load_queue: Mutex<LoadQueue>,
+    /// Of dropped views and shards, until the sweep has taken them apart.
+    pub(crate) discarded_indexes: Mutex<Vec<ViewIndex>>,
+    /// Held while a shard is reset; see [`Self::last_group_before_lookup`].
+    pub(crate) reset: Mutex<()>,
     pub(crate) progress: LogProgress,
     pub(crate) counters: AtomicStoreCounters,
 }
@@ -71,8 +78,8 @@ pub(crate) struct LogProgress {
     pub(crate) largest_hlc: AtomicU64,
     /// The latest wall-clock time that the driver reported, in milliseconds since 1970.
     pub(crate) wall_millis: AtomicU64,
-    /// The number of tombstones that the last complete sweep counted.
-    pub(crate) tombstone_count: AtomicU64,
+    /// Whether a view was dropped since the sweep last looked.
+    pub(crate) has_dropped_views: AtomicBool,
     /// The memory that all indexes use, in bytes.
     pub(crate) index_bytes: AtomicU64,
     /// The free space that the file system reported last.
@@ -184,33 +191,25 @@ impl Store {
         self.shard(shard).map_or(0, |shard| shard.rows.read().index.len())
     }
 
-    /// The rows and bytes of each view in these shards. Views that share a number in the index are
-    /// left out.
+    /// The rows and bytes of each view in these shards.
     pub fn usage_by_view(
         &self,
         shards: impl Iterator<Item = ShardId>,
     ) -> BTreeMap<ViewId, StorageUsage> {
-        let views = self.views.read().views_by_number();
-        let mut usages = vec![StorageUsage::default(); views.len()];
-        for shard in shards.filter_map(|shard| self.shard(shard)) {
-            for (number, usage) in shard.rows.read().index.usage().iter() {
-                if let Some(total) = usages.get_mut(usize::from(number.0)) {
-                    *total += usage;
-                }
+        let mut usages = BTreeMap::<ViewId, StorageUsage>::new();
+        self.visit_contents(shards, |view, contents| {
+            if contents.usage.rows > 0 {
+                *usages.entry(view).or_default() += contents.usage;
             }
-        }
-        // A dropped view can have several numbers.
-        views.into_iter().zip(usages).filter(|(_, usage)| usage.rows > 0).collect()
+        });
+        usages
     }
 
-    /// What a shard has of a view. `None` if the view shares its number in the index.
-    pub fn view_contents(&self, shard: ShardId, view: ViewId) -> Option<ViewContents> {
-        let number = self.views.read().find_number(view);
-        match number.zip(self.shard(shard)) {
-            Some((ViewNumber::SHARED, _)) => None,
-            Some((number, shard)) => Some(shard.rows.read().index.usage().get(number)),
-            None => Some(ViewContents::default()),
-        }
+    /// What a shard has of a view.
+    pub fn view_contents(&self, shard: ShardId, view: ViewId) -> ViewContents {
+        let contents =
+            |shard: Arc<Shard>| shard.rows.read().index.view(view).map(ViewIndex::contents);
+        self.shard(shard).and_then(contents).unwrap_or_default()
     }
 
     /// The largest [`ViewContents::newest_event_time`] of each view in some shards, if there is one. It visits each
@@ -220,17 +219,29 @@ impl Store {
         shards: impl IntoIterator<Item = ShardId>,
         views: impl IntoIterator<Item = ViewId>,
     ) -> BTreeMap<ViewId, EventTime> {
-        let find_index = |view| {
-            let number =
-                self.views.read().find_number(view).filter(|it| *it != ViewNumber::SHARED)?;
-            Some((view, usize::from(number.0)))
-        };
-        let indexes = Vec::from_iter(views.into_iter().filter_map(find_index));
-        let mut times = vec![None; indexes.iter().map(|(_, index)| index + 1).max().unwrap_or(0)];
+        let mut times = BTreeMap::from_iter(views.into_iter().map(|view| (view, None)));
+        self.visit_contents(shards, |view, contents| {
+            times.entry(view).and_modify(|time| *time = contents.newest_event_time.max(*time));
+        });
+        times.into_iter().filter_map(|(view, time)| Some((view, time?))).collect()
+    }
+
+    /// The number of tombstones in all indexes.
+    pub fn tombstone_count(&self) -> u64 {
+        let mut count = 0;
+        let shards = self.all_shards().into_iter().map(|shard| shard.id);
+        self.visit_contents(shards, |_, contents| count += contents.tombstones);
+        count
+    }
+
+    fn visit_contents(
+        &self,
+        shards: impl IntoIterator<Item = ShardId>,
+        mut visit: impl FnMut(ViewId, ViewContents),
+    ) {
         for shard in shards.into_iter().filter_map(|shard| self.shard(shard)) {
-            shard.rows.read().index.usage().raise_event_times(&mut times);
+            shard.rows.read().index.views().for_each(|(view, index)| visit(view, index.contents()));
         }
-        indexes.into_iter().filter_map(|(view, index)| Some((view, times[index]?))).collect()
     }
 
     /// When a row of a view last changed in a shard, and how many changed in the last hour. `None` if none has since the
@@ -257,23 +268,17 @@ impl Store {
         self.views.write().set_longest_lateness(view, max_late);
     }
 
-    /// The views of which the store has seen rows since the start.
-    pub fn views(&self) -> Vec<ViewId> {
-        self.views.read().ids()
+    /// The views that have rows in a loaded shard, or a watermark or a lateness.
+    pub fn views(&self) -> BTreeSet<ViewId> {
+        let mut views = BTreeSet::from_iter(self.views.read().ids());
+        let shards = self.all_shards().into_iter().map(|shard| shard.id);
+        self.visit_contents(shards, |view, _| views.extend([view]));
+        views
     }
 
     /// The expiry watermark of `view`: rows with an earlier event time no longer exist.
     pub fn expiry_watermark(&self, view: ViewId) -> EventTime {
         self.views.read().purge_policy(view).expiry_watermark
-    }
-
-    pub(crate) fn view_number(&self, view: ViewId) -> ViewNumber {
-        let number = self.views.read().find_number(view);
-        number.unwrap_or_else(|| self.views.write().assign_number(view))
-    }
-
-    pub(crate) fn purge_policy_of(&self, number: ViewNumber) -> Option<PurgePolicy> {
-        self.views.read().purge_policy_of_number(number)
     }
 
     /// The largest HLC timestamp of any committed entry: the log's own clock.
@@ -299,6 +304,13 @@ impl Store {
     /// The last write group that was appended.
     pub fn appended_through(&self) -> u64 {
         self.progress.appended_group.load(Ordering::Acquire)
+    }
+
+    /// The last write group, for a base segment whose rows are looked up after this call. A reset of their shard
+    /// either has already emptied the index, or gets a later group, which voids the copies.
+    pub(crate) fn last_group_before_lookup(&self) -> u64 {
+        let _reset_guard = self.reset.lock();
+        self.appended_through()
     }
 
     /// The last write group that is durable.

@@ -1,11 +1,16 @@
 //! Entries that are appended and not committed. The merges of a primary see their rows; lookups do
 //! not.
 
-use crate::{hint::HintEntry, segment_table::TrackedSegment};
+use crate::{
+    hint::{HintEntry, HintRow},
+    index_entry::{IndexEntry, RecordLocation},
+    segment_table::TrackedSegment,
+    stored_form::{EntryRows, StoredEntry},
+};
 use bytes::Bytes;
 use hashbrown::HashTable;
 use proto::{
-    entry::{EntryHeader, EntryKind, EntryView},
+    entry::{EntryHead, EntryHeader},
     id::{Position, ViewId},
     record::RecordView,
 };
@@ -17,10 +22,11 @@ pub(crate) struct UncommittedEntry {
     pub(crate) header: EntryHeader,
     pub(crate) bytes: Bytes,
     pub(crate) segment: Arc<TrackedSegment>,
-    /// The offset of the entry in the segment's file.
+    /// The offset of the entry in the segment's file, and its size there.
     pub(crate) offset: u64,
+    pub(crate) stored_bytes: usize,
     pub(crate) group: u64,
-    pub(crate) rows: SmallVec<[UncommittedRow; 1]>,
+    pub(crate) rows: EntryRows,
 }
 
 /// An indexed record of an uncommitted entry.
@@ -29,6 +35,8 @@ pub(crate) struct UncommittedRow {
     pub(crate) hash: u64,
     /// The offset of the record in the entry.
     pub(crate) offset: u32,
+    /// The location of its stored form, from the start of the stored entry.
+    pub(crate) location: RecordLocation,
 }
 
 /// The uncommitted entries of a shard by position, and the row images in them.
@@ -48,68 +56,42 @@ struct RowImages {
 const RETAINED_HASHES: usize = 512;
 
 impl UncommittedEntry {
-    /// Pairs the indexed records of an entry with their hashes. `None` if the numbers differ.
-    pub(crate) fn pair_rows(
-        entry: &EntryView<'_>,
-        hashes: &[u64],
-    ) -> Option<SmallVec<[UncommittedRow; 1]>> {
-        let mut hashes = hashes.iter();
-        let rows = entry
-            .records()
-            .filter(|(_, record)| record.kind().is_indexed())
-            .map(|(offset, _)| {
-                hashes.next().map(|hash| UncommittedRow { hash: *hash, offset: offset as u32 })
-            })
-            .collect::<Option<SmallVec<_>>>()?;
-        hashes.next().is_none().then_some(rows)
-    }
-
-    /// The extras, if the entry starts or resumes a replication stream.
-    pub(crate) fn start_extras(&self) -> Option<Bytes> {
-        // Most entries contain rows, and parsing looks at each of them.
-        (self.header.kind != EntryKind::Rows).then(|| start_extras_of(&self.bytes)).flatten()
+    /// The entry that is stored at `offset` of a segment, in write group `group`. `None` if it is corrupt.
+    pub(crate) fn unpack(
+        stored: &StoredEntry<'_>,
+        segment: &Arc<TrackedSegment>,
+        offset: u64,
+        group: u64,
+    ) -> Option<Self> {
+        let (bytes, rows) = stored.unpack().ok()?;
+        let (header, segment) = (*stored.head.header(), Arc::clone(segment));
+        Some(Self { header, bytes, segment, offset, stored_bytes: stored.len(), group, rows })
     }
 
     pub(crate) fn to_hint_entry(&self) -> HintEntry {
-        let header = &self.header;
-        HintEntry {
-            shard: header.shard,
-            position: header.position,
-            offset: u32::try_from(self.offset).expect("segments are below 256 MiB"),
-            length: u32::try_from(self.bytes.len()).expect("entries have a size limit"),
-            epoch: header.epoch,
-            incarnation: header.incarnation,
-            origin: header.origin,
-            residency: header.residency,
-            part: header.part,
-            kind: header.kind as u8,
-            has_start_extras: self.start_extras().is_some(),
-            sequence: header.sequence,
-            hlc: header.hlc,
-            request: header.request_id(),
-        }
+        let head =
+            EntryHead::parse(&self.bytes).expect("entries are verified when they are appended");
+        let to_u32 = |bytes: u64| u32::try_from(bytes).expect("segments are below 256 MiB");
+        HintEntry::new(&head, to_u32(self.offset), to_u32(self.stored_bytes as u64))
     }
 
-    pub(crate) fn record(&self, row: UncommittedRow) -> RecordView<'_> {
-        RecordView::parse(&self.bytes[row.offset as usize..])
+    pub(crate) fn hint_rows(&self) -> impl Iterator<Item = HintRow> {
+        self.rows.iter().map(|&UncommittedRow { hash, offset, location }| {
+            let location = location.moved_to(self.segment.slot, self.offset + location.offset());
+            HintRow::new(self.header.shard, &self.record(offset), IndexEntry { hash, location })
+        })
+    }
+
+    /// The record at this offset of the entry.
+    pub(crate) fn record(&self, offset: u32) -> RecordView<'_> {
+        RecordView::parse(&self.bytes[offset as usize..])
             .expect("entries are verified when they are appended")
     }
 }
 
-/// The extras of a verified entry that describes the incarnations of a stream, of this region or
-/// another.
-pub(crate) fn start_extras_of(entry: &[u8]) -> Option<Bytes> {
-    let view = EntryView::parse(entry).expect("entries are verified when they are appended");
-    let is_start = match view.header().kind {
-        EntryKind::Start | EntryKind::End | EntryKind::Resume | EntryKind::RecoveryComplete => true,
-        EntryKind::Remote => !view.extras().is_empty(),
-        _ => false,
-    };
-    is_start.then(|| Bytes::copy_from_slice(view.extras()))
-}
-
 impl UncommittedQueue {
     pub(crate) fn push(&mut self, entry: UncommittedEntry) {
+        self.images.reserve(entry.rows.len(), |images| images.hash);
         for row in &entry.rows {
             let hash = row.hash;
             let images =
@@ -126,7 +108,7 @@ impl UncommittedQueue {
         let images = self.images.find(hash, |images| images.hash == hash)?;
         images.locations.iter().rev().copied().find_map(|(position, offset)| {
             let entry = &self.entries[usize::try_from(position.0 - first.0).ok()?];
-            let record = entry.record(UncommittedRow { hash, offset });
+            let record = entry.record(offset);
             let start = offset as usize;
             let is_match = record.view() == view && record.key() == key;
             is_match.then(|| entry.bytes.slice(start..start + record.bytes().len()))

@@ -108,7 +108,10 @@ pub const LONG_TESTS: TestList = &[
         "sim region",
         &["equal_seeds", "every_injected_bug", "no_scripted_scenario_violates", "no_seed_violates"],
     ),
-    ("sim regions", &["equal_seeds", "every_injected_bug", "no_seed_violates"]),
+    (
+        "sim regions",
+        &["cluster_of_ten_nodes", "equal_seeds", "every_injected_bug", "no_seed_violates"],
+    ),
     ("store engine", &["crashes::disk_error_at_any_operation"]),
 ];
 

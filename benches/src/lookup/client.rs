@@ -94,7 +94,7 @@ impl LoadClient {
 
     /// Sends requests until the server does not reject one as overloaded, which it does after the
     /// machine has stalled. The time and the work of all attempts count for the one that succeeds.
-    async fn call_until_admitted(&self) -> Result<Bytes, Status> {
+    pub async fn call_until_admitted(&self) -> Result<Bytes, Status> {
         for _ in 1..MAX_ATTEMPTS {
             match self.call_once().await {
                 Err(status) if status.code() == Code::ResourceExhausted => sleep(RETRY_PAUSE).await,

@@ -6,12 +6,12 @@
 //! sends the same requests to all of them. Each round measures all servers, so other load on the
 //! machine affects them equally.
 
-mod client;
 mod dataset;
 mod grpc_connection;
 mod http_load;
 mod write_load;
 
+pub mod client;
 pub mod console;
 pub mod null_server;
 pub mod overload;

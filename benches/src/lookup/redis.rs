@@ -5,10 +5,12 @@ use super::{
     client::{CONNECTIONS, IN_FLIGHT},
     dataset::{ARTICLE_FEATURE_COUNT, Dataset},
 };
+use crate::results::Latencies;
 use anyhow::{Context as _, bail, ensure};
 use cli::demo::lookups::CANDIDATES;
 use std::{
     net::{Ipv4Addr, SocketAddr},
+    path::Path,
     process::{Child, Command, Stdio},
     sync::Arc,
     thread,
@@ -62,14 +64,27 @@ impl RedisServer {
             ["valkey-server", "redis-server"].into_iter().find_map(find_version).context(
                 "neither valkey-server nor redis-server is on the PATH; install one of them",
             )?;
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, find_free_ports(1)?));
-        let child = Command::new(program)
-            .args(["--bind", "127.0.0.1", "--save", "", "--port"])
-            .arg(address.port().to_string())
-            .stdout(Stdio::null())
-            .spawn()?;
         let version = String::from_utf8_lossy(&version.stdout);
         let version = version.split(" sha=").next().unwrap_or_default().to_owned();
+        Self::spawn(program, &["--save", ""], version)
+    }
+
+    /// Kvrocks speaks the same protocol, and stores its keys in RocksDB. Its block cache is as large as the largest
+    /// default of Atoll's row cache.
+    pub fn start_kvrocks(folder: &Path) -> anyhow::Result<Self> {
+        let folder = folder.display().to_string();
+        let options = ["--dir", &folder, "--workers", "2", "--rocksdb.block_cache_size", "1024"];
+        Self::spawn("kvrocks", &options, "Kvrocks".into())
+    }
+
+    fn spawn(program: &str, options: &[&str], version: String) -> anyhow::Result<Self> {
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, find_free_ports(1)?));
+        let child = Command::new(program)
+            .args(options)
+            .args(["--bind", "127.0.0.1", "--port", &address.port().to_string()])
+            .stdout(Stdio::null())
+            .spawn()
+            .with_context(|| format!("start {program}; deploy/dev/peers.sh installs it"))?;
         let server = Self { child, address, version };
         let started = Instant::now();
         while std::net::TcpStream::connect(address).is_err() {
@@ -85,6 +100,20 @@ impl RedisServer {
 
     pub fn port(&self) -> u16 {
         self.address.port()
+    }
+
+    /// Stores keys with their values.
+    pub async fn set_all(
+        &self,
+        pairs: impl Iterator<Item = (Vec<u8>, Vec<u8>)>,
+    ) -> anyhow::Result<()> {
+        let mut connection = RedisConnection::open(self.address).await?;
+        let mut words = pairs.flat_map(<[_; 2]>::from).peekable();
+        while words.peek().is_some() {
+            connection.send(&encode_command("MSET", words.by_ref().take(8_000))).await?;
+            connection.skip_replies(1).await?;
+        }
+        Ok(())
     }
 
     /// Stores a row for each key of `data`, and returns lookups with the keys of Atoll's requests.
@@ -174,6 +203,34 @@ fn encode_command(name: &str, arguments: impl IntoIterator<Item = Vec<u8>>) -> V
 }
 
 impl RedisLoad {
+    /// One `MGET` for each list of keys.
+    pub fn of_keys(
+        server: &RedisServer,
+        calls: impl Iterator<Item = impl Iterator<Item = Vec<u8>>>,
+    ) -> Self {
+        let lookups = calls.map(|keys| encode_command("MGET", keys)).collect();
+        Self { address: server.address, lookups, replies_per_lookup: 1 }
+    }
+
+    /// Sends lookups with one in flight, until either limit is reached.
+    pub async fn run_one_by_one(
+        &self,
+        max_count: usize,
+        window: Duration,
+    ) -> anyhow::Result<Latencies> {
+        let mut connection = RedisConnection::open(self.address).await?;
+        let (began, mut latencies) = (Instant::now(), Latencies::default());
+        for lookup in
+            self.lookups.iter().cycle().take(max_count).take_while(|_| began.elapsed() < window)
+        {
+            let started = Instant::now();
+            connection.send(lookup).await?;
+            connection.skip_replies(self.replies_per_lookup).await?;
+            latencies.record(started.elapsed());
+        }
+        Ok(latencies)
+    }
+
     /// Sends lookups with the connections and the concurrency of the gRPC client. Returns their
     /// number.
     pub async fn run(&self, window: Duration) -> anyhow::Result<u64> {

@@ -13,7 +13,10 @@ use crate::{
     results::{Latencies, ResultRow, average, ratio},
     server_process::{ServerProcess, build_atoll},
 };
-use std::{path::Path, time::Duration};
+use std::{
+    path::Path,
+    time::{Duration, Instant},
+};
 use tokio::runtime::Runtime;
 
 /// Many short rounds, because the speed of a shared machine changes from second to second.
@@ -30,6 +33,7 @@ const ATOLL: &str = "Atoll, gRPC";
 const WRITES: &str = "Atoll, durable write, each row";
 const BASELINE: [&str; 2] = ["baseline, gRPC", "baseline, durable write, each row"];
 const THIS_BUILD: [&str; 2] = ["this build, gRPC", "this build, durable write, each row"];
+const SINGLE_REDIS: &str = "Redis, MGET, one call in flight";
 const REDIS: &str = "Redis, MGET of packed rows";
 
 /// How much is measured.
@@ -43,6 +47,9 @@ pub enum ReportScope {
 /// Sends as many requests of one kind as the server answers.
 enum LoadGenerator {
     Grpc(LoadClient),
+    /// One call in flight, as a worker of a model server has.
+    SingleGrpc(LoadClient),
+    SingleRedis(RedisLoad),
     Http(HttpLoad),
     Redis(RedisLoad),
     Writes(ArticleWriteLoad),
@@ -89,6 +96,11 @@ pub fn measure(
         let load = LoadGenerator::Redis(runtime.block_on(redis.fill(layout, &data))?);
         comparison.add(name, load, vec![redis.id()], Some(ATOLL));
     }
+    let single_redis =
+        LoadGenerator::SingleRedis(runtime.block_on(redis.fill(RedisLayout::PackedRows, &data))?);
+    comparison.add(SINGLE_REDIS, single_redis, vec![redis.id()], None);
+    let single = LoadGenerator::SingleGrpc(lookups.clone());
+    comparison.add("Atoll, one call in flight", single, vec![node.id()], Some(SINGLE_REDIS));
     if scope == ReportScope::Full {
         comparison.add_other_lookups(&node, &data)?;
     }
@@ -116,6 +128,23 @@ pub fn measure(
         rows.extend(runtime.block_on(latencies)?);
     }
     Ok(rows)
+}
+
+/// Compares a feed lookup through a gateway that calls 3, 6 and 12 nodes.
+pub fn measure_region_sizes(duration: Duration) -> anyhow::Result<Vec<ResultRow>> {
+    const SIZES: [(usize, &str); 3] = [
+        (3, "Atoll, a gateway and 3 nodes"),
+        (6, "Atoll, a gateway and 6 nodes"),
+        (12, "Atoll, a gateway and 12 nodes"),
+    ];
+    let runtime = Runtime::new()?;
+    let mut comparison =
+        Comparison { runtime: &runtime, workloads: Vec::new(), servers: Vec::new() };
+    for (node_count, name) in SIZES {
+        let members = ServerProcess::region_of(node_count, 64)?;
+        comparison.add_region(name, members, Some(SIZES[0].1))?;
+    }
+    comparison.run(duration)
 }
 
 /// Compares lookups with an access token and with an OIDC token of the size that Keycloak issues. The
@@ -233,23 +262,32 @@ impl Comparison<'_> {
         let http = LoadGenerator::Http(HttpLoad::new(node.address(), data));
         self.add("Atoll, HTTP and JSON", http, vec![node.id()], Some(ATOLL));
 
-        let members = ServerProcess::region()?;
-        let gateway = members.last().expect("a region has a gateway");
-        self.runtime.block_on(Dataset::load(gateway.address()))?;
-        let client = self.connect(gateway, data.build_requests(RequestForm::Sdk))?;
-        dataset::check_response(&self.runtime.block_on(client.call_once())?)?;
-        let processes = members.iter().map(ServerProcess::id).collect();
-        self.add(
+        self.add_region(
             "Atoll, a gateway and 3 nodes",
-            LoadGenerator::Grpc(client),
-            processes,
+            ServerProcess::region()?,
             Some(NULL_SERVER),
-        );
-        self.servers.extend(members);
+        )?;
 
         let client =
             self.connect(node, data.build_requests_with_candidates(RequestForm::Sdk, 500))?;
         self.add_with_null_server("Atoll, 1 + 500 rows", NULL_SERVER_500, node, client)
+    }
+
+    /// Adds lookups through the last of the processes.
+    fn add_region(
+        &mut self,
+        name: &'static str,
+        members: Vec<ServerProcess>,
+        reference: Option<&'static str>,
+    ) -> anyhow::Result<()> {
+        let gateway = members.last().expect("a region has a gateway");
+        let data = self.runtime.block_on(Dataset::load(gateway.address()))?;
+        let client = self.connect(gateway, data.build_requests(RequestForm::Sdk))?;
+        dataset::check_response(&self.runtime.block_on(client.call_once())?)?;
+        let processes = members.iter().map(ServerProcess::id).collect();
+        self.add(name, LoadGenerator::Grpc(client), processes, reference);
+        self.servers.extend(members);
+        Ok(())
     }
 
     fn run(mut self, duration: Duration) -> anyhow::Result<Vec<ResultRow>> {
@@ -298,6 +336,15 @@ impl LoadGenerator {
                 let result = client.run(RequestRate::Saturating, window).await?;
                 Ok(result.latencies.count())
             }
+            Self::SingleGrpc(client) => {
+                let (started, mut count) = (Instant::now(), 0);
+                while started.elapsed() < window {
+                    client.call_until_admitted().await?;
+                    count += 1;
+                }
+                Ok(count)
+            }
+            Self::SingleRedis(load) => Ok(load.run_one_by_one(usize::MAX, window).await?.count()),
             Self::Http(load) => load.run(window).await,
             Self::Redis(load) => load.run(window).await,
             Self::Writes(load) => load.run_saturating(window).await,

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use cli::demo::lookups::FastRandom;
 use proto::{
     hlc::Hlc,
-    id::{EntityId, ProjectId, RegionId, SchemaVersion, ShardId, ViewId},
+    id::{RegionId, SchemaVersion, ShardId, ViewId},
     key::EntityKey,
     record::{self, RecordKind},
     row::{Cell, CellValue, Row},
@@ -48,7 +48,7 @@ pub fn entity_key(key_number: u64) -> EntityKey {
 
 /// Returns the hash of a key in the index.
 pub fn index_hash(key: &EntityKey) -> u64 {
-    key.hash(ProjectId(1), EntityId(1)).with_view(VIEW)
+    key.hash().with_view(VIEW)
 }
 
 impl BenchmarkTable {

@@ -22,7 +22,7 @@ use std::{
     thread,
     time::{Duration, Instant, SystemTime},
 };
-use store::{NewEntry, RowPresence, StoreWriteBatch, StoreWriter};
+use store::{RowPresence, StoreWriteBatch, StoreWriter};
 
 const BATCH_ROWS: u64 = 100;
 const LOAD_BATCH_ROWS: u64 = 1_000;
@@ -146,13 +146,12 @@ fn append_rows(
     for n in keys {
         keys_by_shard[usize::try_from(n % SHARD_COUNT)?].push(*n);
     }
-    let mut encoded_entries: Vec<(Bytes, Vec<u64>)> = Vec::new();
+    let mut encoded_entries: Vec<Bytes> = Vec::new();
     let mut last_positions = LastPositions::new();
     for (shard_number, keys) in (0..).zip(&keys_by_shard).filter(|(_, keys)| !keys.is_empty()) {
         let shard = rows::shard_id(shard_number);
         let position = writer.log_end(shard).position.next();
         let mut builder = EntryBuilder::new(build_entry_header(shard, position, write_time));
-        let mut hashes = Vec::with_capacity(keys.len());
         for n in keys {
             let key = rows::entity_key(*n);
             let hash = rows::index_hash(&key);
@@ -160,16 +159,11 @@ fn append_rows(
             let mut bytes = table.encode_record(*n, &key, write_time, event_time);
             record::seal(&mut bytes, position);
             builder.push(&bytes);
-            hashes.push(hash);
         }
-        encoded_entries.push((builder.finish(), hashes));
+        encoded_entries.push(builder.finish());
         last_positions.push((shard, position));
     }
-    let entries: Vec<NewEntry<'_>> = encoded_entries
-        .iter()
-        .map(|(bytes, hashes)| NewEntry { bytes: bytes.clone(), hashes })
-        .collect();
-    writer.append(&entries)?;
+    writer.append(&encoded_entries)?;
     Ok(last_positions)
 }
 

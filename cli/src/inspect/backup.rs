@@ -99,7 +99,7 @@ fn add_object(
     for (range, record) in decoded_records {
         let (offset, bytes) = ((records_offset + range.start) as u64, range.len() as u64);
         let item = match RecordView::parse(&records[range]) {
-            Ok(record) => rows::row(offset, &record),
+            Ok(record) => rows::row(offset, bytes, &record),
             Err(_) => InspectedItem::row("bytes", offset, bytes),
         };
         let error = record.err().map(|error| error.to_string());

@@ -40,10 +40,10 @@ pub(super) fn with_hlc(item: InspectedItem, hlc: Hlc) -> InspectedItem {
     item.with_property("hlc", hlc.to_string()).with_property("written", time(hlc.event_time()))
 }
 
-/// Describes the row at `offset`.
-pub(super) fn row(offset: u64, record: &RecordView<'_>) -> InspectedItem {
+/// Describes the row that takes `bytes` at `offset`.
+pub(super) fn row(offset: u64, bytes: u64, record: &RecordView<'_>) -> InspectedItem {
     let CellVersion { event_time, write_time, origin } = record.version();
-    let item = InspectedItem::row("row", offset, record.bytes().len() as u64)
+    let item = InspectedItem::row("row", offset, bytes)
         .with_property("type", record_kind_name(record.kind()))
         .with_property("view", record.view().0)
         .with_property("schema", record.schema_version().0)
@@ -58,12 +58,6 @@ pub(super) fn row(offset: u64, record: &RecordView<'_>) -> InspectedItem {
         Some(deletion) => item.with_property("deleted_as_of", time(deletion.event_time)),
         None => item,
     }
-}
-
-/// Describes the row at `offset`, and verifies its checksum.
-pub(super) fn checked_row(offset: u64, record: &RecordView<'_>) -> InspectedItem {
-    let error = record.verify().err();
-    row(offset, record).damaged(error.map(|error| error.to_string()))
 }
 
 pub(super) fn time(time: EventTime) -> String {

@@ -3,7 +3,7 @@
 
 use super::{InspectedItem, InspectionReport, LogEnds, rows};
 use proto::{
-    entry::EntryView,
+    entry::EntryHead,
     id::{Position, ShardId},
 };
 use replication::codec::decode_checkpoint;
@@ -35,21 +35,13 @@ fn add_element(element: FileElement<'_>, report: &mut InspectionReport<'_>) {
     let item = match element_kind {
         FileElementKind::Segment(header) => segment(record("segment"), &header),
         FileElementKind::Group(header, commits) => group(record("group"), &header, &commits),
-        FileElementKind::Entry(entry, local_entry) => {
-            let shard = Some(entry.header().shard.0);
-            let item = self::entry(record("entry"), &entry, local_entry);
-            report.add(item.damaged(error));
-            for (record_offset, record) in entry.records() {
-                report.add(rows::checked_row(offset + record_offset as u64, &record).shard(shard));
-            }
-            return;
-        }
+        FileElementKind::Entry(head, local_entry) => entry(record("entry"), &head, local_entry),
         FileElementKind::BaseGroup(header, shard) => {
             let item = group(record("group"), &header, &[]);
             item.shard(shard.map(|shard| shard.0))
         }
         FileElementKind::Row(shard, row) => {
-            rows::row(offset, &row).shard(shard.map(|shard| shard.0))
+            rows::row(offset, bytes, &row).shard(shard.map(|shard| shard.0))
         }
         FileElementKind::Hint(head) => hint(record("hint"), &head),
         FileElementKind::HintShard(part) => hint_part(record("part"), &part),
@@ -103,7 +95,7 @@ fn group(
 
 fn entry(
     item: InspectedItem,
-    entry: &EntryView<'_>,
+    entry: &EntryHead<'_>,
     local_entry: Option<LocalEntry>,
 ) -> InspectedItem {
     let item = rows::entry(item, entry.header()).with_property("rows", entry.record_count());
@@ -170,7 +162,7 @@ fn hinted_entry(item: InspectedItem, entry: &HintEntryReport) -> InspectedItem {
 
 fn hinted_row(item: InspectedItem, row: &HintRowReport) -> InspectedItem {
     item.shard(Some(row.shard.0))
-        .with_property("view", row.view.map(|view| view.0))
+        .with_property("view", row.view.0)
         .with_property("hash", format!("{:016x}", row.hash))
         .with_property("event_time", rows::time(row.event_time))
         .with_property("position", row.position.0)

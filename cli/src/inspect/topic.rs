@@ -107,7 +107,9 @@ fn add_record(
             let shard = Some(found.stream().shard.0);
             report.add(entry(item("entry"), &found));
             let records = found.rows();
-            records.for_each(|record| report.add(rows::row(offset, &record).shard(shard)));
+            records.for_each(|record| {
+                report.add(rows::row(offset, record.bytes().len() as u64, &record).shard(shard));
+            });
         }
         Ok(LinkRecord::Heartbeat(found)) => add_heartbeat(item("heartbeat"), &row, &found, report),
         Err(LinkRecordError::Malformed(error)) => {

@@ -34,11 +34,11 @@ fn check_about(found: f64, expected: f64) {
 fn memory_disk_and_cores_are_computed_from_rows_and_rates() {
     let needs = estimate_requirements(&load(), &MachineSpec::default()).unwrap();
     let requirement = |name| amount(&needs, name);
-    // A billion replicas of rows: 58 bytes of index each, and rows of 48 + 16 + 200 bytes, padded
-    // to 272.
-    check_about(requirement("index_memory"), 1e9 * 58.0 / 0.75);
+    // A billion replicas of rows: 18 bytes of index each, and rows of 48 + 16 + 200 bytes, padded
+    // to 272. On disk, the header is 20 bytes shorter, and the hint adds 17.
+    check_about(requirement("index_memory"), 1e9 * 18.0 / 0.75);
     check_about(requirement("row_cache"), 1e9 * 272.0 * 0.2);
-    check_about(requirement("rows_disk"), 1e9 * 272.0 / 0.8);
+    check_about(requirement("rows_disk"), 1e9 * 261.0 / 0.8);
     check_about(requirement("log_disk"), 50e3 * 2.0 * 352.0 * 600.0);
     // 197 µs per lookup, 2.72 times that if rows are on other nodes, and cores that are 50 % busy.
     check_about(requirement("lookup_cores"), 20e3 * 197e-6 * 2.72 / 0.5);

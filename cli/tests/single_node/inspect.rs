@@ -97,7 +97,8 @@ fn files_of_a_stopped_node_and_of_its_backup_are_read_and_corruption_is_reported
 
 fn check_corrupt_file_is_reported_and_read_to_its_end(segment_files: &[PathBuf], row: &Json) {
     let file = PathBuf::from(row["file"].as_str().unwrap());
-    let offset = row["offset"].as_u64().unwrap() as usize + 60;
+    // In the write time, which follows the checksum.
+    let offset = row["offset"].as_u64().unwrap() as usize + 4;
     let mut bytes = fs::read(&file).unwrap();
     bytes[offset] ^= 1;
     fs::write(&file, bytes).unwrap();

@@ -34,7 +34,7 @@ fn wait_for_warning(node: &SingleNode, words: &str) {
 #[test]
 fn full_index_is_announced_and_accepts_keys_again_when_a_view_is_removed() {
     let node = SingleNode::start_with(|mut command| {
-        command.env("ATOLL_STORE__INDEX_MEMORY", "800KiB");
+        command.env("ATOLL_STORE__INDEX_MEMORY", "400KiB");
         command
     });
     node.apply(LAB);
@@ -73,14 +73,17 @@ fn quota_limits_the_stored_rows_and_bytes_of_one_project() {
     for line in [
         r#"atoll_store_project_rows{project="lab",replica="primary"} 100"#,
         r#"atoll_store_project_rows{project="other",replica="primary"} 300"#,
-        r#"atoll_store_project_bytes{project="lab",replica="primary"} 8000"#,
     ] {
         assert!(metrics.lines().any(|it| it == line), "{line}\n{metrics}");
     }
+    let series = r#"atoll_store_project_bytes{project="lab",replica="primary"} "#;
+    let bytes = metrics.lines().find_map(|line| line.strip_prefix(series)).unwrap();
+    // A packed row is a few bytes longer if its two times differ.
+    assert!((2_800..=4_000).contains(&bytes.parse().unwrap()), "{bytes}");
 
     wait_for_warning(&node, "project lab has reached its quota of 100 stored rows");
     let quotas = node.atoll(&["quota", "list"]).expect_success();
-    assert!(quotas.contains("100 of 100") && quotas.contains("8000 of -"), "{quotas}");
+    assert!(quotas.contains("100 of 100") && quotas.contains(&format!("{bytes} of -")), "{quotas}");
     let mut new_ids = (100..).map(|id| id..id + 1);
     let mut write_new_key = || write(&node, "lab", new_ids.next().unwrap());
     let refusal = wait_for("a new key to be refused", || write_new_key().err());
@@ -88,9 +91,9 @@ fn quota_limits_the_stored_rows_and_bytes_of_one_project() {
     write(&node, "lab", 0..100).unwrap();
     write(&node, "other", 300..400).unwrap();
 
-    set_quota("--stored-bytes", "4KB");
+    set_quota("--stored-bytes", "2KB");
     let refusal = wait_for("an update to be refused", || write(&node, "lab", 0..1).err());
-    assert!(refusal.contains("4000 stored bytes"), "{refusal}");
+    assert!(refusal.contains("2000 stored bytes"), "{refusal}");
     let deletion = json!({ "project": "lab", "view": "state", "keys": [{ "id": 1 }] });
     assert_eq!(node.post_ok("/v1/delete", &deletion)["accepted"], 1);
     let erase = ["erase", "--project", "lab", "--entity", "thing", "id=99999"];

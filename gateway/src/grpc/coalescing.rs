@@ -5,13 +5,13 @@
 //! When thousands of calls are rejected, the system calls for each of them cost more than everything
 //! else.
 
-use super::lookup::InlineRunner;
+use super::{lookup::InlineRunner, own_wakes::poll_until_quiet};
 use bytes::{Buf as _, Bytes, BytesMut};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use std::{
     collections::VecDeque,
-    future::{Future, poll_fn},
+    future::Future,
     io::{self, IoSlice},
     pin::{Pin, pin},
     sync::{
@@ -154,7 +154,7 @@ impl<C: AsyncWrite + Unpin> CoalescingSender<C> {
         mut inline_lookups: InlineRunner<'_>,
     ) -> io::Result<F::Output> {
         let mut connection_future = pin!(connection_future);
-        poll_fn(|context| {
+        poll_until_quiet(|context| {
             if let Poll::Ready(output) = connection_future.as_mut().poll(context) {
                 return Poll::Ready(Ok(output));
             }

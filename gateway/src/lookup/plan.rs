@@ -268,7 +268,7 @@ pub fn plan(
             let shard = locator.replace_and_locate(&mut key, |key_index, key| {
                 keys.append_to_key(key_index, row, key)
             })?;
-            entity_read.hashes.push(key.hash(selection.project, group.entity.id));
+            entity_read.hashes.push(key.hash());
             entity_read.keys.push(&key);
             entity_read.shard_indexes.push(shards.index_of(shard));
         }

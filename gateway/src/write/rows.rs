@@ -190,7 +190,7 @@ impl RowParser<'_> {
                 });
             let routed_row = parsed_row.and_then(|(key, shard, event_time, change)| {
                 let entry_bytes = measure_row(key.as_bytes().len(), &change, &view.schema)?;
-                let hash = key.hash(self.project.id, view.entity.id);
+                let hash = key.hash();
                 let (view, schema) = (view, view.schema.version());
                 let row = WriteRow {
                     position: None,

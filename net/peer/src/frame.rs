@@ -197,6 +197,11 @@ impl Hello {
     }
 }
 
+/// The class of an unencrypted connection whose caller sent `first_bytes`; `None` until they contain its hello.
+pub fn announced_class(first_bytes: &[u8]) -> Option<TrafficClass> {
+    Some(Hello::decode(first_bytes.get(4 + HEADER_BYTES..)?).ok()?.class)
+}
+
 /// The called node executed the call, and it failed there.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
@@ -235,7 +240,7 @@ mod tests {
         for (caller, own, node, fault) in [
             (hello(1, 1, 2, Some(2)), hello(2, 2, 3, Some(3)), 1, "too old"),
             (hello(1, 2, 3, Some(3)), hello(2, 1, 2, Some(2)), 2, "too old"),
-            (hello(1, 3, 4, None), hello(2, 2, 3, Some(2)), 1, "too new"),
+            (hello(1, 4, 5, None), hello(2, 3, 4, Some(3)), 1, "too new"),
         ] {
             let reason = check(caller, own).unwrap_err();
             assert!(reason.contains(&format!("node {} is {fault}", NodeId(node))), "{reason}");

@@ -135,7 +135,7 @@ impl Collector {
     /// must not get its key back from a late event, a replay or a backfill.
     pub fn find_erasure(&self, view: &CatalogView, key: &[u8]) -> Option<CellVersion> {
         let id = view.view.id;
-        let hash = KeyHash::from_canonical(view.view.project, view.view.entity, key).with_view(id);
+        let hash = KeyHash::from_canonical(key).with_view(id);
         if self.store.check_presence(self.shard, id, hash) != RowPresence::Unknown {
             return None;
         }

@@ -509,7 +509,7 @@ fn route_row(
             row: 0,
             view: view.view.id,
             schema: schema.version(),
-            hash: key.hash(project, view.view.entity),
+            hash: key.hash(),
             key,
             event_time,
             position: None,

@@ -69,6 +69,58 @@ impl HlcBound {
     }
 }
 
+/// Hands writes of the bound to another thread, one at a time, so that the log thread does not wait for the disk.
+pub struct BoundWriteQueue {
+    /// `None` while it is written.
+    file: Option<HlcBound>,
+    next_bound: Option<Hlc>,
+    /// The bound that is being written, and since when, in monotonic microseconds.
+    in_progress: Option<(Hlc, u64)>,
+}
+
+/// A write of the bound.
+pub struct BoundWrite {
+    file: HlcBound,
+    bound: Hlc,
+}
+
+impl BoundWrite {
+    /// Waits for the disk.
+    pub fn run(mut self) -> io::Result<Self> {
+        self.file.write(self.bound).map(|()| self)
+    }
+}
+
+impl BoundWriteQueue {
+    pub const fn new(file: HlcBound) -> Self {
+        Self { file: Some(file), next_bound: None, in_progress: None }
+    }
+
+    /// Requests a write of `bound`, unless the write in progress already exceeds `needed`.
+    pub fn request(&mut self, needed: Hlc, bound: Hlc) {
+        if self.in_progress.is_none_or(|(written, _)| written <= needed) {
+            self.next_bound = self.next_bound.max(Some(bound));
+        }
+    }
+
+    pub fn take_write(&mut self, now_micros: u64) -> Option<BoundWrite> {
+        let write = BoundWrite { bound: self.next_bound?, file: self.file.take()? };
+        (self.next_bound, self.in_progress) = (None, Some((write.bound, now_micros)));
+        Some(write)
+    }
+
+    /// Returns the bound, which is durable now.
+    pub fn complete(&mut self, BoundWrite { file, bound }: BoundWrite) -> Hlc {
+        (self.file, self.in_progress) = (Some(file), None);
+        bound
+    }
+
+    /// When the write in progress began, in monotonic microseconds.
+    pub fn busy_since_micros(&self) -> Option<u64> {
+        self.in_progress.map(|(_, since)| since)
+    }
+}
+
 /// Returns the number of the last complete write, and its bound.
 fn read_newest_slot(file: &dyn DiskFile) -> Option<(u64, Hlc)> {
     let slots = SLOT_OFFSETS.into_iter().filter_map(|offset| {

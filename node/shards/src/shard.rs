@@ -30,7 +30,6 @@ pub use local_writes::LocalShardWriter;
 pub use log_thread::LogThread;
 pub use peer_messages::PeerMessageBuffer;
 pub use recovery::{RecoveredShards, RecoveryError, recover_shards, stream_head};
-pub use row_merge::row_hash;
 pub use snapshot_event::{OpenSnapshot, SnapshotEvent, SnapshotId, SnapshotRequest};
 pub use status_table::ShardStatusTable;
 pub use write_preparer::WritePreparer;

@@ -33,18 +33,21 @@ use tokio::sync::mpsc;
 const PIECE_BYTES: usize = 1 << 20;
 
 /// Registers the handler that receives pieces from other nodes. Returns the task that sends the
-/// requested snapshots and records their progress.
+/// requested snapshots, together at most `bytes_per_second`, and records their progress.
 pub fn start(
     mesh: Arc<Mesh>,
     peers: &Dispatcher,
     shard_events: mpsc::Sender<LogThreadEvent>,
     requests: mpsc::UnboundedReceiver<SnapshotRequest>,
     progress: SnapshotProgressMap,
+    bytes_per_second: u64,
     executor: BlockingExecutor,
 ) -> BoxFuture<'static, ()> {
     let receiver = SnapshotReceiver::new(shard_events.clone(), executor);
     peers.register(receiver);
-    Box::pin(SnapshotSender::new(mesh, shard_events, executor, progress).run(requests))
+    Box::pin(
+        SnapshotSender::new(mesh, shard_events, executor, progress, bytes_per_second).run(requests),
+    )
 }
 
 /// The progress of one snapshot.

@@ -304,12 +304,12 @@ impl AdminHandler {
     fn count_local_rows(&self, view: ViewId) -> Vec<(ShardId, ShardCount)> {
         let statuses = self.node.reader.replica_statuses();
         let count = |(shard, _)| {
-            let contents = self.node.store.view_contents(shard, view)?;
+            let contents = self.node.store.view_contents(shard, view);
             let (rows, bytes) = (contents.usage.rows - contents.tombstones, contents.usage.bytes);
             let newest_event_micros = contents.newest_event_time.map(EventTime::micros);
-            Some((shard, ShardCount { rows, bytes, newest_event_micros }))
+            (shard, ShardCount { rows, bytes, newest_event_micros })
         };
-        statuses.iter().filter(|(_, status)| status.is_readable).filter_map(count).collect()
+        statuses.iter().filter(|(_, status)| status.is_readable).map(count).collect()
     }
 
     /// Takes from each shard in proportion to its rows, so that the sample has all rows of a small view.

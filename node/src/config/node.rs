@@ -435,6 +435,9 @@ pub struct StoreSection {
     /// How long the bytes of overwritten, deleted or erased rows may stay in files. Must be the
     /// same on all nodes, because the receipts of `atoll erase` state it for all of them.
     pub erase_within: ConfigDuration,
+    /// The most that this node sends to others when replicas are moved or copied, as rows take it in memory. At least
+    /// 1 MiB.
+    pub move_bytes_per_second: ByteSize,
     /// How much of the log is retained to detect retried requests. The settings file cannot change
     /// it, because it must cover the time during which clients may retry. Only tests whose clients
     /// give up sooner may shorten it.
@@ -466,6 +469,7 @@ impl Default for StoreSection {
             sync_within: ConfigDuration(Duration::from_millis(100)),
             sync_bytes: ByteSize(16 << 20),
             erase_within: ConfigDuration(limits::ERASE_WITHIN),
+            move_bytes_per_second: ByteSize(128 << 20),
             deduplication_window: ConfigDuration(limits::REQUEST_ID_WINDOW),
         }
     }

@@ -417,6 +417,7 @@ impl PlacementDriver {
             logs: BTreeMap::new(),
             damaged: BTreeSet::new(),
             disk_space: DiskSpace::Enough,
+            is_loading: false,
         }
     }
 
@@ -446,6 +447,7 @@ impl PlacementDriver {
             logs: report.shards.iter().map(log_end).collect(),
             damaged: damaged.map(|report| report.shard).collect(),
             disk_space: report.disk_space,
+            is_loading: report.is_loading,
         }
     }
 }

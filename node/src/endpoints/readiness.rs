@@ -21,6 +21,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
+use store::{LoadProgress, Store};
 use tokio::sync::watch;
 
 /// How often a node that is not ready checks whether it is now.
@@ -35,6 +36,7 @@ pub struct ReadinessSources {
     pub process_run: ProcessRunId,
     /// The status of the node's replicas.
     pub table: ShardStatusTable,
+    pub store: Arc<Store>,
     /// The registry, which has the state of the region.
     pub catalogs: watch::Receiver<Arc<Catalog>>,
     /// Whether this process is about to stop.
@@ -165,6 +167,12 @@ impl ReadinessSources {
         }
         if let Some(fault) = self.clocks.clock().fault() {
             return Readiness::NotReady(fault);
+        }
+        let LoadProgress { loaded_shards, total_shards } = self.store.load_progress();
+        if loaded_shards < total_shards {
+            return Readiness::NotReady(format!(
+                "the indexes of {loaded_shards} of {total_shards} shards are loaded"
+            ));
         }
         let catalog = Arc::clone(&self.catalogs.borrow());
         if let Some(progress) = &catalog.registry().restore_progress {

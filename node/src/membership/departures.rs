@@ -5,7 +5,6 @@ use super::gossip::liveness::Liveness;
 use crate::node::Node;
 use anyhow::bail;
 use metadata::group::MetadataGroup;
-use proto::format::ClusterFormat;
 use raft::placement::{Placement, PlacementCommand, PlacementOutcome, RegisteredNode};
 use runtime::{wait_for_next_period, workers::record_error};
 use std::{sync::Arc, time::Duration};
@@ -26,10 +25,9 @@ pub async fn run((node, liveness): (Arc<Node>, Liveness)) {
     loop {
         node.regional.wait_until_leader().await;
         let placement = node.regional.latest();
-        let can_deregister = node.me().cluster.format() >= Some(ClusterFormat::KUBERNETES);
         for member in placement.nodes.values() {
             let (command, reason) = if member.is_stateless() {
-                let is_due = can_deregister && silence(&node, &liveness, member) >= GATEWAY_EXPIRY;
+                let is_due = silence(&node, &liveness, member) >= GATEWAY_EXPIRY;
                 (is_due.then(|| deregistration(member)), "the gateway is silent")
             } else {
                 let is_due = find_successors(&placement, member)

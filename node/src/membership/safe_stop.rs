@@ -8,7 +8,7 @@ use crate::{admin::replica_positions::PositionCollector, node::Node};
 use async_trait::async_trait;
 use futures::future::{join, join_all};
 use metadata::group::MetadataGroup;
-use peer::{Call, Handler, Json, Mesh, PeerCallError, PeerHandlerError, TrafficClass};
+use peer::{Call, Handler, Json, Mesh, PeerHandlerError, TrafficClass};
 use proto::{
     environment::Entropy,
     id::{NodeId, RegionId, ShardId},
@@ -135,13 +135,7 @@ impl SafeStop {
     }
 
     async fn ask(&self, node: NodeId) -> Option<(NodeId, Intention)> {
-        match self.mesh.call(node, &AskIntention, ANSWER_TIMEOUT).await {
-            // Releases of the first format do not know this call.
-            Err(PeerCallError::Failed(_)) if self.global.latest().format.is_first() => {
-                Some((node, Intention { is_leaving: false, has_leader: [true; 2] }))
-            }
-            answer => Some((node, answer.ok()?)),
-        }
+        Some((node, self.mesh.call(node, &AskIntention, ANSWER_TIMEOUT).await.ok()?))
     }
 }
 

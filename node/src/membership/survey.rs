@@ -117,17 +117,10 @@ impl Survey {
         }
         self.mesh.suggest_address(member.node, &member.addresses.peer);
         let call = || self.mesh.call(member.node, &ReportProgress, ANSWER_TIMEOUT);
-        let answer = match call().await {
-            answer @ (Ok(_) | Err(PeerCallError::Failed(_))) => answer,
+        match call().await {
+            answer @ (Ok(_) | Err(PeerCallError::Failed(_))) => answer.ok(),
             // A rotation makes nodes close their connections.
-            Err(_) => call().await,
-        };
-        match answer {
-            // Releases of the first format do not know this call.
-            Err(PeerCallError::Failed(_)) if self.global.latest().format.is_first() => {
-                Some(NodeProgress::default())
-            }
-            answer => answer.ok(),
+            Err(_) => call().await.ok(),
         }
     }
 

@@ -76,6 +76,7 @@ pub(super) fn start(
             region: node.region.clone(),
             process_run: node.me().process_run,
             table: node.shard_status_table.clone(),
+            store: Arc::clone(&node.store),
             catalogs: node.global.catalogs(),
             is_stopping: node.is_stopping.subscribe(),
             clocks: node.clock_offsets.clone(),

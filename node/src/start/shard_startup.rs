@@ -65,6 +65,7 @@ pub(super) async fn start(
         shard_events.clone(),
         snapshot_queue,
         node.snapshot_progress.clone(),
+        settings.store.move_bytes_per_second.0,
         blocking,
     );
     workers.spawn_consumer("snapshot-sender", snapshots);
@@ -201,7 +202,9 @@ async fn start_direct_links(
         own_region_id: node.region.id(),
         region_directory: node.region_directory.clone(),
         endpoint,
+        blocking: node.components.blocking,
         shard_events: node.shard_events.clone(),
+        store: Arc::clone(&node.store),
         clock: node.clock(),
         runtime: Handle::current(),
     })
@@ -223,6 +226,7 @@ fn start_kafka_links(node: &Node, workers: &Workers) -> KafkaRegionLogs {
         catalogs: node.global.catalogs(),
         settings: Arc::new(node.settings.clone()),
         shard_events: node.shard_events.clone(),
+        store: Arc::clone(&node.store),
         clock: node.clock(),
         runtime: Handle::current(),
     }

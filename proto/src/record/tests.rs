@@ -1,9 +1,11 @@
 //! Records: round trips of any row, corruption of any byte, and the golden file.
 
 use super::{
-    RecordKind, RecordView, UNKNOWN_WRITE_TIME, encode, encode_cells, seal, set_write_time,
+    RecordKind, RecordView, UNKNOWN_WRITE_TIME, encode, encode_cells, pack, seal, set_write_time,
+    unpack,
 };
 use crate::{
+    codec::ByteReader,
     hlc::Hlc,
     id::{FeatureId, Position, RegionId, SchemaVersion, ViewId},
     row::{Cell, CellValue, RegionalValue, Row},
@@ -58,6 +60,11 @@ fn check_round_trip(row: &Row) {
     );
     assert_eq!(Some(view.version()), row.version());
     assert_eq!(view.deletion(), row.deletion);
+    let (mut packed, mut unpacked) = (Vec::new(), Vec::new());
+    pack(&view, &mut packed);
+    let mut reader = ByteReader::new(&packed, "record");
+    unpack(&mut reader, &mut unpacked).unwrap();
+    assert_eq!((unpacked, reader.finish()), (bytes, Ok(())));
 }
 
 /// A row with every kind of cell, two versions and a deletion.
@@ -101,6 +108,20 @@ fn record_format_matches_the_golden_file() {
     assert_eq!(sealed(&row_with_all_cell_kinds(), RecordKind::Image), golden);
     let view = RecordView::parse(golden).unwrap();
     assert_eq!(view.to_row(&schema()).unwrap(), row_with_all_cell_kinds());
+}
+
+#[test]
+fn packed_form_matches_the_golden_file_and_no_flipped_bit_yields_another_record() {
+    let (record, mut packed) = (include_bytes!("../../tests/golden/record-v1.bin"), Vec::new());
+    pack(&RecordView::parse(record).unwrap(), &mut packed);
+    assert_eq!(packed, include_bytes!("../../tests/golden/packed-record-v1.bin"));
+    for bit in 0..packed.len() * 8 {
+        let (mut flipped, mut unpacked) = (packed.clone(), Vec::new());
+        flipped[bit / 8] ^= 1 << (bit % 8);
+        let verified = unpack(&mut ByteReader::new(&flipped, "record"), &mut unpacked)
+            .and_then(|()| RecordView::parse(&unpacked)?.verify());
+        assert!(verified.is_err() || unpacked == record, "bit {bit}");
+    }
 }
 
 #[test]

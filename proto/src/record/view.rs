@@ -8,6 +8,7 @@ use crate::{
     codec::{DecodeError, array_at},
     hlc::Hlc,
     id::{Position, RegionId, SchemaVersion, ViewId},
+    key::KeyHash,
     limits::ROW_BYTES,
     schema::RowSchema,
     time::EventTime,
@@ -53,6 +54,16 @@ impl<'a> RecordView<'a> {
     /// The record's bytes, including padding.
     pub const fn bytes(&self) -> &'a [u8] {
         self.bytes
+    }
+
+    /// The header without checksum, position and kind, and the bytes after it. They are the same wherever the row is
+    /// stored.
+    pub fn content(&self) -> ([u8; HEADER_BYTES], &'a [u8]) {
+        let mut header: [u8; HEADER_BYTES] = array_at(self.bytes, 0);
+        header[..4].fill(0);
+        header[14] = 0;
+        header[32..38].fill(0);
+        (header, &self.bytes[HEADER_BYTES..])
     }
 
     /// Verifies the checksum.
@@ -118,6 +129,12 @@ impl<'a> RecordView<'a> {
     #[inline]
     pub fn key(&self) -> &'a [u8] {
         &self.bytes[HEADER_BYTES..HEADER_BYTES + self.key_length()]
+    }
+
+    /// The hash under which an index stores the row.
+    #[inline]
+    pub fn index_hash(&self) -> u64 {
+        KeyHash::from_canonical(self.key()).with_view(self.view())
     }
 
     #[inline]

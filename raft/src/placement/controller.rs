@@ -117,6 +117,9 @@ pub struct NodeStatusReport {
     pub damaged: BTreeSet<ShardId>,
     #[serde(default)]
     pub disk_space: DiskSpace,
+    /// Whether the node still loads indexes after its start. It can accept writes only for the loaded shards.
+    #[serde(default)]
+    pub is_loading: bool,
 }
 
 /// Whether a node's disk has space for new writes.
@@ -375,6 +378,10 @@ impl PlacementController {
     fn has_wrong_clock(&self, node: NodeId) -> bool {
         let report = self.reports.get(&node);
         report.is_some_and(|report| report.report.health == NodeHealth::WrongClock)
+    }
+
+    fn is_loading(&self, node: NodeId) -> bool {
+        self.reports.get(&node).is_some_and(|report| report.report.is_loading)
     }
 
     /// Whether a node's disk has space for a shard of which it has no data.

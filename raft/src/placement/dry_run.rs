@@ -154,6 +154,7 @@ impl DryRunController<'_> {
                 logs: report(member.node),
                 damaged: BTreeSet::new(),
                 disk_space: DiskSpace::Enough,
+                is_loading: false,
             })
             .collect()
     }

@@ -14,7 +14,7 @@ use proto::{
 };
 
 /// The version that is written and read.
-const VERSION: u8 = 2;
+const VERSION: u8 = 3;
 
 /// Encodes a shard's checkpoint.
 pub fn encode_checkpoint(base: &ShardCheckpoint) -> Vec<u8> {
@@ -22,7 +22,6 @@ pub fn encode_checkpoint(base: &ShardCheckpoint) -> Vec<u8> {
     put_log_position(&mut out, base.committed);
     out.extend(base.incarnation.0.to_le_bytes());
     out.extend(base.hlc.0.to_le_bytes());
-    out.extend(base.readable_from.0.to_le_bytes());
     out.extend((base.heads.iter().count() as u32).to_le_bytes());
     for (residency, head) in base.heads.iter() {
         put_head(&mut out, residency, head);
@@ -68,7 +67,6 @@ pub fn decode_checkpoint(bytes: &[u8]) -> Result<ShardCheckpoint, DecodeError> {
         committed: read_log_position(reader)?,
         incarnation: Incarnation(reader.u32()?),
         hlc: Hlc(reader.u64()?),
-        readable_from: Position(reader.u64()?),
         heads: read_heads(reader)?,
         requests: read_requests(reader)?,
     };

@@ -65,11 +65,9 @@ impl ReplicaSimulation {
         Ok(())
     }
 
-    /// The scan of the rows ends at the sender's present position. The rows are inconsistent until
-    /// the receiver has reached it too.
     pub fn install_snapshot(
         &mut self,
-        mut snapshot: Snapshot,
+        snapshot: Snapshot,
         process_run: ProcessRunId,
     ) -> Result<(), String> {
         let to = snapshot.to;
@@ -86,13 +84,7 @@ impl ReplicaSimulation {
         if !is_sender_running || self.rng.chance_per_mille(self.fault_rates.loss) {
             return self.step(to, ReplicaEvent::SnapshotAborted);
         }
-        let scan_end = self.nodes[snapshot.from].replica.as_ref();
-        let scanned = scan_end.expect("the sender runs").committed().position;
-        snapshot.base.readable_from = scanned;
         self.record_state("installed a snapshot");
-        if scanned > snapshot.base.committed.position {
-            self.record_state("snapshot inconsistent until its scan's end");
-        }
         self.nodes[to].disk.install(&snapshot.base);
         self.nodes[to].checked_position = snapshot.base.committed.position;
         let Snapshot { fence, session, base, .. } = snapshot;

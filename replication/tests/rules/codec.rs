@@ -128,8 +128,7 @@ fn checkpoint_round_trips_with_requests_and_incarnations() {
     next.fence.incarnation = Incarnation(2);
     harness.configure(next);
     harness.complete_syncs();
-    let base =
-        ShardCheckpoint { readable_from: Position(99), ..harness.replica.checkpoint().clone() };
+    let base = harness.replica.checkpoint().clone();
     assert_eq!(base.requests.len(), 2);
     let bytes = encode_checkpoint(&base);
     assert_eq!(decode_checkpoint(&bytes), Ok(base));
@@ -143,10 +142,9 @@ fn checkpoint_round_trips_with_requests_and_incarnations() {
 
 #[test]
 fn checkpoint_of_another_version_is_refused() {
-    let base = ShardCheckpoint { readable_from: Position(3), ..ShardCheckpoint::default() };
-    let mut bytes = encode_checkpoint(&base);
-    assert_eq!(bytes[0], 2);
-    for version in [1, 3] {
+    let mut bytes = encode_checkpoint(&ShardCheckpoint::default());
+    assert_eq!(bytes[0], 3);
+    for version in [2, 4] {
         bytes[0] = version;
         assert!(decode_checkpoint(&bytes).is_err());
     }

@@ -99,14 +99,13 @@ fn replica_appends_and_acknowledges_nothing_while_a_snapshot_arrives() {
 }
 
 #[test]
-fn rows_of_a_snapshot_are_readable_from_the_end_of_its_scan() {
+fn replica_continues_after_its_snapshot_and_becomes_readable() {
     let mut harness = joiner(0);
     harness.step(snapshot_begun(fence(2), 1, 1));
     assert!(!harness.is_readable());
     let base = ShardCheckpoint {
         committed: log_position(1, 40),
         incarnation: Incarnation(1),
-        readable_from: Position(41),
         ..ShardCheckpoint::default()
     };
     let effects =
@@ -117,7 +116,6 @@ fn rows_of_a_snapshot_are_readable_from_the_end_of_its_scan() {
     assert_eq!((mismatch.resume_from, mismatch.session), (Position(41), 1));
     harness.configure(configuration(3, 2, &[1, 2]));
     assert_eq!(harness.replica.role(), ReplicaRole::Secondary);
-    assert!(!harness.is_readable(), "the snapshot may contain entry 41 in part");
     harness.receive(
         2,
         3,

@@ -114,7 +114,7 @@ fn read_entries(
 
 /// Returns the number of rows of a shard and their digest. Tombstones are ignored, because each
 /// store collects them at a different time.
-fn digest_rows(store: &Arc<Store>, shard: ShardId) -> Result<(u64, u64), store::SnapshotScanError> {
+fn digest_rows(store: &Arc<Store>, shard: ShardId) -> Result<(u64, u64), store::ScanError> {
     let mut rows_by_key = BTreeMap::new();
     let mut snapshot = store.snapshot(shard)?;
     while let Some(bytes) = snapshot.next_chunk(READ_BYTES)? {
@@ -123,7 +123,7 @@ fn digest_rows(store: &Arc<Store>, shard: ShardId) -> Result<(u64, u64), store::
             continue;
         };
         for row in rows.iter() {
-            let (_, record) = row.expect("the store just encoded the row");
+            let record = row.expect("the store just encoded the row");
             if !record.kind().is_tombstone() {
                 let key = (record.view(), record.key().to_vec());
                 rows_by_key.insert(key, (record.crc(), record.position()));

@@ -8,9 +8,14 @@
 #[path = "../region/programs.rs"]
 mod programs;
 
+use peer::TrafficClass::Metadata;
 use programs::{failure_dir, start_sim, wait_for_output};
-use sim::regions::{self, MultiRegionCoverage, MultiRegionScenario};
-use std::process::Child;
+use sim::{
+    regions::{self, MultiRegionCoverage, MultiRegionScenario},
+    scale::{self, ScaleScenario},
+    simulation::TrafficKind,
+};
+use std::{process::Child, time::Duration};
 
 /// The default number of seeds.
 const SEEDS: u64 = 8;
@@ -73,4 +78,15 @@ fn no_seed_violates_a_guarantee_and_all_together_reach_the_required_states() {
     }
     println!("{seeds} seeds: {coverage}");
     assert_eq!(coverage.missing(), None, "{seeds} seeds: {coverage}");
+}
+
+#[test]
+fn cluster_of_ten_nodes_fails_over_restores_its_copies_and_fills_a_new_node() {
+    let outcome = scale::run(ScaleScenario { seed: 1, nodes: 10, shards: 16 }).unwrap();
+    // Simulated time is exact.
+    assert!(outcome.failover < Duration::from_secs(2), "{outcome:?}");
+    assert!(outcome.failover < outcome.repair && outcome.repair.as_secs() < 30, "{outcome:?}");
+    for kind in [TrafficKind::Gossip, TrafficKind::RegionLink, TrafficKind::Peer(Metadata)] {
+        assert!(outcome.idle[&kind].packets > 0, "{outcome:?}");
+    }
 }

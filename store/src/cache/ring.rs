@@ -4,7 +4,7 @@ use super::RecordId;
 use prefetch_index::prefetch_index;
 use std::sync::atomic::{AtomicU8, Ordering};
 
-/// Records and positions are aligned to this many bytes, as records are in the log.
+/// Records and positions are aligned to this many bytes, as the lengths of records are.
 const UNIT: usize = 16;
 /// Each record has a header: the hash of its row, and its address in the log.
 const HEAD_BYTES: usize = 16;
@@ -22,12 +22,12 @@ const MAX_RECORD_DIVISOR: usize = 8;
 /// The largest number of records that are inserted again to make space for a new one. A reader may
 /// wait for this.
 const MAX_REINSERTS: usize = 16;
-/// The number of bits of a table entry that contain the hash's tag; the other bits contain the
-/// record's position.
-const TAG_BITS: u32 = 16;
+/// A table entry consists of the record's position, 4 bits that count its cache lines, and the hash's tag.
+const POSITION_SHIFT: u32 = 16;
+const TAG_BITS: u32 = 12;
 const CACHE_LINE_BYTES: usize = 64;
 /// The CPU prefetches the rest of a longer record by itself when it is read.
-const MAX_PREFETCH_BYTES: usize = 1_024;
+const MAX_PREFETCH_LINES: usize = 16;
 
 /// The ring buffer. Positions count units from its creation and are never reused.
 #[derive(Debug)]
@@ -109,16 +109,19 @@ impl Ring {
 
     /// Asks the CPU to load the record that has the row's tag. The search has no branches, because a
     /// wrongly predicted one would make the next rows wait for this bucket.
-    pub(super) fn prefetch_record(&self, hash: u64, length: usize) {
+    pub(super) fn prefetch_record(&self, hash: u64) {
         let id = RecordId { hash, address: 0 };
         let entry = self.table[self.bucket(id)]
             .iter()
-            .fold(0, |found, entry| found | (entry * u64::from(*entry as u16 == id.tag())));
-        let start = self.offset(entry >> TAG_BITS);
-        let length = (HEAD_BYTES + length + CACHE_LINE_BYTES).min(MAX_PREFETCH_BYTES);
-        for offset in (start..start + length).step_by(CACHE_LINE_BYTES) {
-            prefetch_index(&self.bytes, offset);
+            .fold(0, |found, entry| found | (entry * u64::from(tag_of(*entry) == id.tag())));
+        let start = self.offset(entry >> POSITION_SHIFT);
+        for line in 0..=usize::from(entry as u16 >> TAG_BITS) {
+            prefetch_index(&self.bytes, start + line * CACHE_LINE_BYTES);
         }
+    }
+
+    pub(super) fn contains(&self, id: RecordId) -> bool {
+        self.find(id).is_some_and(|found| self.id_at(found.position) == id)
     }
 
     /// Whether any record of the row is cached.
@@ -160,7 +163,7 @@ impl Ring {
         }
         let position = self.reserve(needed);
         self.write_at(position, id, record);
-        self.set_table_entry(id, position);
+        self.set_table_entry(id, table_entry(id, position, needed));
         !did_fit
     }
 
@@ -194,7 +197,7 @@ impl Ring {
             let new_position = self.reserve(length);
             let target = self.offset(new_position);
             self.bytes.copy_within(start..start + length, target);
-            self.table[found.bucket][found.way] = table_entry(id, new_position);
+            self.table[found.bucket][found.way] = table_entry(id, new_position, length);
             return true;
         }
         self.table[found.bucket][found.way] = 0;
@@ -229,25 +232,26 @@ impl Ring {
 
     /// Points the table at a row's record. If the bucket is full, the record replaces the oldest
     /// row in it that was not read.
-    fn set_table_entry(&mut self, id: RecordId, position: u64) {
+    fn set_table_entry(&mut self, id: RecordId, entry: u64) {
         let found = self.find(id);
         let bucket = self.bucket(id);
         let read_flags = self.read_flags[bucket].load(Ordering::Relaxed);
         let ways = &mut self.table[bucket];
         // An empty entry was not read, and is older than all others.
-        let oldest = (0..WAYS).min_by_key(|way| (read_flags >> way & 1, ways[*way] >> TAG_BITS));
+        let oldest =
+            (0..WAYS).min_by_key(|way| (read_flags >> way & 1, ways[*way] >> POSITION_SHIFT));
         let way = found.map_or(oldest.unwrap_or(0), |found| found.way);
         self.evictions += u64::from(found.is_none() && ways[way] != 0);
-        ways[way] = table_entry(id, position);
+        ways[way] = entry;
         self.read_flags[bucket].fetch_and(!(1 << way), Ordering::Relaxed);
     }
 
     /// Finds the table entry of a row, whichever record of the row it points at.
     fn find(&self, id: RecordId) -> Option<Way> {
         let bucket = self.bucket(id);
-        let has_tag = |entry: u64| entry != 0 && entry as u16 == id.tag();
+        let has_tag = |entry: u64| entry != 0 && tag_of(entry) == id.tag();
         self.table[bucket].iter().enumerate().find_map(|(way, entry)| {
-            let position = entry >> TAG_BITS;
+            let position = entry >> POSITION_SHIFT;
             let is_match = has_tag(*entry) && self.id_at(position).hash == id.hash;
             is_match.then_some(Way { bucket, way, position })
         })
@@ -276,7 +280,7 @@ impl Ring {
 
     /// The size of the record at this position, from the record's own header.
     fn length_at(&self, position: u64) -> usize {
-        (self.read_u64(self.offset(position) + HEAD_BYTES) >> 32) as usize
+        record_length(&self.bytes[self.offset(position) + HEAD_BYTES..])
     }
 
     fn read_u64(&self, start: usize) -> u64 {
@@ -285,6 +289,17 @@ impl Ring {
     }
 }
 
-const fn table_entry(id: RecordId, position: u64) -> u64 {
-    position << TAG_BITS | id.tag() as u64
+/// The size of the record at the start of `bytes`, from its header.
+pub(super) fn record_length(bytes: &[u8]) -> usize {
+    u32::from_le_bytes(*bytes[4..].first_chunk().expect("a record has a header")) as usize
+}
+
+/// `bytes` is the size of the record with its header in the ring.
+fn table_entry(id: RecordId, position: u64, bytes: usize) -> u64 {
+    let further_lines = bytes.div_ceil(CACHE_LINE_BYTES).min(MAX_PREFETCH_LINES - 1) as u64;
+    position << POSITION_SHIFT | further_lines << TAG_BITS | u64::from(id.tag())
+}
+
+const fn tag_of(entry: u64) -> u16 {
+    entry as u16 & ((1 << TAG_BITS) - 1)
 }

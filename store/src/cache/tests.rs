@@ -17,6 +17,10 @@ fn id(row: u64, at: u64) -> RecordId {
     RecordId { hash: hash ^ hash >> 29, address: at }
 }
 
+fn write(cache: &RowCache, id: RecordId, record: &[u8]) {
+    cache.on_writes(1, |_| (id, record));
+}
+
 fn read(cache: &RowCache, id: RecordId) -> Option<Vec<u8>> {
     let reader = cache.reader([id.hash].into_iter());
     reader.read(id).map(<[u8]>::to_vec)
@@ -65,7 +69,7 @@ proptest! {
             match op {
                 Op::Write(row, units) => {
                     let bytes = record(row, now, units);
-                    cache.on_write(id(row, now), &bytes);
+                    write(&cache, id(row, now), &bytes);
                     log.insert(row, (now, bytes));
                 }
                 Op::Read(row) => {
@@ -100,7 +104,7 @@ fn has_row(cache: &RowCache, row: u64) -> bool {
 #[test]
 fn frequently_read_row_survives_thousands_of_evictions() {
     let cache = RowCache::new(256 << 10);
-    let enter = |row| cache.on_write(id(row, 1), &record(row, 1, 10));
+    let enter = |row| write(&cache, id(row, 1), &record(row, 1, 10));
     enter(0);
     let mut row = 1;
     while cache.evictions() < 1_000 {
@@ -120,9 +124,9 @@ fn full_bucket_keeps_the_row_that_was_read() {
     let cache = RowCache::new(256 << 10);
     // These hashes differ only in their tags.
     let id = |row: u64| RecordId { hash: (row + 1) << 48, address: 1 };
-    cache.on_write(id(0), &record(0, 1, 10));
+    write(&cache, id(0), &record(0, 1, 10));
     assert!(read(&cache, id(0)).is_some());
-    (1..20).for_each(|row| cache.on_write(id(row), &record(row, 1, 10)));
+    (1..20).for_each(|row| write(&cache, id(row), &record(row, 1, 10)));
     let cached = (0..20).filter(|row| read(&cache, id(*row)).is_some());
     assert_eq!(cached.collect::<Vec<_>>(), [0, 13, 14, 15, 16, 17, 18, 19]);
 }
@@ -130,9 +134,9 @@ fn full_bucket_keeps_the_row_that_was_read() {
 #[test]
 fn updates_of_the_same_size_evict_no_other_row() {
     let cache = RowCache::new(256 << 10);
-    (0..200).for_each(|row| cache.on_write(id(row, 1), &record(row, 1, 10)));
+    (0..200).for_each(|row| write(&cache, id(row, 1), &record(row, 1, 10)));
     for at in 2..10_000 {
-        cache.on_write(id(0, at), &record(0, at, 10));
+        write(&cache, id(0, at), &record(0, at, 10));
         assert_eq!(read(&cache, id(0, at - 1)), None);
         assert_eq!(read(&cache, id(0, at)), Some(record(0, at, 10)));
     }
@@ -144,15 +148,15 @@ fn updates_of_the_same_size_evict_no_other_row() {
 fn full_cache_accepts_only_cached_rows_and_rows_that_are_read_twice() {
     let cache = RowCache::new(64 << 10);
     for row in 0..2_000 {
-        cache.on_write(id(row, 1), &record(row, 1, 10));
+        write(&cache, id(row, 1), &record(row, 1, 10));
     }
     let cached_row = (0..2_000).find(|row| has_row(&cache, *row)).unwrap();
-    cache.on_write(id(cached_row, 2), &record(cached_row, 2, 12));
+    write(&cache, id(cached_row, 2), &record(cached_row, 2, 12));
     let found = read(&cache, id(cached_row, 2));
     assert_eq!(found, Some(record(cached_row, 2, 12)));
 
     let new_row = 5_000;
-    cache.on_write(id(new_row, 1), &record(new_row, 1, 10));
+    write(&cache, id(new_row, 1), &record(new_row, 1, 10));
     assert!(!has_row(&cache, new_row), "the row was never read");
     cache.on_read(id(new_row, 1), &record(new_row, 1, 10));
     assert!(!has_row(&cache, new_row), "the row was read only once");
@@ -163,11 +167,11 @@ fn full_cache_accepts_only_cached_rows_and_rows_that_are_read_twice() {
 #[test]
 fn cache_ignores_outdated_records_and_records_that_are_too_large() {
     let cache = RowCache::new(64 << 10);
-    cache.on_write(id(1, 9), &record(1, 9, 10));
+    write(&cache, id(1, 9), &record(1, 9, 10));
     // A slow reader offers the record that it read before the write.
     cache.on_read(id(1, 8), &record(1, 8, 10));
     assert!(read(&cache, id(1, 9)).is_some());
-    cache.on_write(id(2, 1), &record(2, 1, 60));
+    write(&cache, id(2, 1), &record(2, 1, 60));
     assert!(!has_row(&cache, 2));
     assert!(read(&cache, id(1, 9)).is_some());
 }
@@ -175,7 +179,7 @@ fn cache_ignores_outdated_records_and_records_that_are_too_large() {
 #[test]
 fn cache_without_memory_stores_nothing() {
     let cache = RowCache::new(0);
-    cache.on_write(id(1, 1), &record(1, 1, 10));
+    write(&cache, id(1, 1), &record(1, 1, 10));
     assert!(!has_row(&cache, 1));
     assert_eq!(cache.evictions(), 0);
 }

@@ -17,10 +17,6 @@ pub use real::{RealDisk, open_to_read};
 
 use std::{io, sync::Arc};
 
-/// Reads of one file that need the device are combined into one if the gap between them is at most
-/// this large.
-const MAX_COMBINED_GAP_BYTES: u64 = 4 << 10;
-
 /// The space of the file system that contains the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskCapacity {
@@ -37,25 +33,17 @@ pub struct IoBytes {
     pub written: u64,
 }
 
-/// One read of a batch. The length of `buffer` says how many bytes to read.
-pub struct BatchRead {
-    /// Identifies the read for the caller, because the batch is reordered.
-    pub tag: usize,
-    pub file: Arc<dyn DiskFile>,
-    /// Files are read in the order of their numbers, so that a simulation is deterministic.
-    pub file_number: u64,
-    pub offset: u64,
-    pub buffer: Vec<u8>,
-    /// Whether the whole buffer was filled.
-    pub result: io::Result<()>,
-}
-
 /// A directory tree of files.
 pub trait Disk: Send + Sync {
     /// Creates a directory and its parents. It succeeds if the directory exists.
     fn create_dir(&self, path: &str) -> io::Result<()>;
     /// Creates a file of `size_bytes` zeros. The zeros are written, not only reserved.
     fn create(&self, path: &str, size_bytes: u64) -> io::Result<Arc<dyn DiskFile>>;
+    /// Like [`Self::create`], but the space need only be reserved. That saves writing it twice, and makes each later
+    /// sync dearer, because the first write to a reserved block changes the file's metadata.
+    fn reserve(&self, path: &str, size_bytes: u64) -> io::Result<Arc<dyn DiskFile>> {
+        self.create(path, size_bytes)
+    }
     /// Opens an existing file for reading and writing.
     fn open(&self, path: &str) -> io::Result<Arc<dyn DiskFile>>;
     /// The names in a directory, sorted; empty if the directory does not exist.
@@ -73,17 +61,6 @@ pub trait Disk: Send + Sync {
     fn io_bytes(&self) -> IoBytes {
         IoBytes::default()
     }
-
-    /// Carries out reads that may wait for the device. Reads that lie close together are combined.
-    fn read_batch(&self, reads: &mut [BatchRead]) {
-        reads.sort_by_key(|read| (read.file_number, read.offset));
-        let mut start = 0;
-        while start < reads.len() {
-            let end = start + count_adjacent(&reads[start..]);
-            read_adjacent(&mut reads[start..end]);
-            start = end;
-        }
-    }
 }
 
 /// A file of a [`Disk`].
@@ -92,7 +69,8 @@ pub trait DiskFile: Send + Sync {
     fn size_bytes(&self) -> io::Result<u64>;
     /// Fills `buffer` from `offset`. If the file ends before that, the error is `UnexpectedEof`.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
-    /// As [`DiskFile::read_at`], but returns `WouldBlock` if the bytes are not in memory.
+    /// As [`DiskFile::read_at`], but returns `WouldBlock` if the bytes are not in memory. The device may
+    /// then begin to read them.
     fn read_cached(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
     /// Writes all of `bytes` at `offset`.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
@@ -139,38 +117,4 @@ pub fn replace_file(disk: &dyn Disk, directory: &str, name: &str, bytes: &[u8]) 
     file.sync()?;
     disk.rename(&unfinished, &format!("{directory}/{name}"))?;
     disk.sync_dir(directory)
-}
-
-/// The number of reads at the start of the list that lie in one file and close together. At least
-/// one.
-fn count_adjacent(reads: &[BatchRead]) -> usize {
-    let end_of = |read: &BatchRead| read.offset + read.buffer.len() as u64;
-    let gap = reads.windows(2).position(|pair| {
-        !Arc::ptr_eq(&pair[0].file, &pair[1].file)
-            || pair[1].offset > end_of(&pair[0]) + MAX_COMBINED_GAP_BYTES
-    });
-    gap.map_or(reads.len(), |last| last + 1)
-}
-
-fn read_adjacent(reads: &mut [BatchRead]) {
-    if let [only] = reads {
-        only.result = only.file.read_at(only.offset, &mut only.buffer);
-        return;
-    }
-    let start = reads[0].offset;
-    let end =
-        reads.iter().map(|read| read.offset + read.buffer.len() as u64).max().unwrap_or(start);
-    let mut span = vec![0; usize::try_from(end - start).expect("a batch's reads fit into memory")];
-    let combined = reads[0].file.read_at(start, &mut span);
-    for read in reads {
-        // One bad sector must not fail the reads around it, so each is then read separately.
-        if combined.is_err() {
-            read.result = read.file.read_at(read.offset, &mut read.buffer);
-            continue;
-        }
-        let start_in_span = usize::try_from(read.offset - start).expect("within the span");
-        let length = read.buffer.len();
-        read.buffer.copy_from_slice(&span[start_in_span..start_in_span + length]);
-        read.result = Ok(());
-    }
 }

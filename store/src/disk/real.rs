@@ -85,6 +85,22 @@ impl Disk for RealDisk {
         Ok(self.new_file(file))
     }
 
+    #[cfg(target_os = "linux")]
+    fn reserve(&self, path: &str, size_bytes: u64) -> io::Result<Arc<dyn DiskFile>> {
+        use rustix::fs::{FallocateFlags, fallocate};
+        let full_path = self.path(path);
+        let file =
+            fs::OpenOptions::new().read(true).write(true).create_new(true).open(&full_path)?;
+        if fallocate(&file, FallocateFlags::empty(), 0, size_bytes).is_ok()
+            && file.sync_all().is_ok()
+        {
+            return Ok(self.new_file(file));
+        }
+        // Some file systems cannot reserve space. On the others, this fails with the same error.
+        fs::remove_file(full_path)?;
+        self.create(path, size_bytes)
+    }
+
     fn open(&self, path: &str) -> io::Result<Arc<dyn DiskFile>> {
         let file = fs::OpenOptions::new().read(true).write(true).open(self.path(path))?;
         Ok(self.new_file(file))
@@ -194,9 +210,12 @@ fn read_without_waiting(file: &fs::File, offset: u64, buffer: &mut [u8]) -> io::
             Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
             Ok(count) => filled += count,
             Err(rustix::io::Errno::INTR) => {}
+            Err(rustix::io::Errno::AGAIN) => return Err(io::ErrorKind::WouldBlock.into()),
             // Some file systems do not support `NOWAIT`. Their reads are left to the threads that
-            // may block.
-            Err(rustix::io::Errno::AGAIN | rustix::io::Errno::OPNOTSUPP) => {
+            // may block, and begin now nevertheless.
+            Err(rustix::io::Errno::OPNOTSUPP) => {
+                let length = std::num::NonZeroU64::new(buffer.len() as u64);
+                let _ = rustix::fs::fadvise(file, offset, length, rustix::fs::Advice::WillNeed);
                 return Err(io::ErrorKind::WouldBlock.into());
             }
             Err(error) => return Err(error.into()),
@@ -279,44 +298,5 @@ mod tests {
         assert_eq!(disk.list("none").unwrap(), Vec::<String>::new());
         assert!(disk.create("x/y/c", 0).is_err(), "an existing file is never overwritten");
         assert!(disk.capacity().unwrap().total_bytes > 0);
-    }
-
-    #[test]
-    fn batch_reads_adjacent_and_distant_ranges_in_the_order_of_file_and_offset() {
-        let (_dir, disk) = disk();
-        let file = disk.create("a", 1 << 20).unwrap();
-        let other = disk.create("b", 0).unwrap();
-        file.write_at(100, b"near").unwrap();
-        file.write_at(900_000, b"afar").unwrap();
-        other.write_at(0, b"else").unwrap();
-        let files = [other, file];
-        let read = |file_number: u64, offset| super::super::BatchRead {
-            tag: 0,
-            file: Arc::clone(&files[file_number as usize]),
-            file_number,
-            offset,
-            buffer: vec![0; 4],
-            result: Ok(()),
-        };
-        let mut reads = [read(1, 900_000), read(0, 0), read(1, 100), read(1, 104), read(0, 9)];
-        disk.read_batch(&mut reads);
-        let found: Vec<_> = reads
-            .iter()
-            .map(|read| {
-                (
-                    read.offset,
-                    read.result.is_ok(),
-                    String::from_utf8_lossy(&read.buffer).into_owned(),
-                )
-            })
-            .collect();
-        let expected = [
-            (0, true, "else"),
-            (9, false, "\0\0\0\0"),
-            (100, true, "near"),
-            (104, true, "\0\0\0\0"),
-            (900_000, true, "afar"),
-        ];
-        assert_eq!(found, expected.map(|(at, ok, text)| (at, ok, text.to_owned())));
     }
 }

@@ -2,20 +2,16 @@
 //! one by one.
 
 use super::{
-    HintEntry, HintRow, HintShardSection, HintTruncation, SegmentSummary,
-    codec::{self, ENTRY_BYTES, EncodedHint, HEADER_BYTES, ROW_BYTES},
+    HintEntry, HintPart, HintRow, HintShardSection, HintTruncation, SegmentSummary,
+    codec::{self, EncodedHint, HEADER_BYTES},
+    rows,
 };
 use crate::{
     disk::{Disk, DiskFile},
-    index_entry::{SegmentSlot, ViewAndEventTime},
+    index_entry::SegmentSlot,
     segment::{SegmentDirectory, SegmentId},
-    views::{ViewNumber, ViewTable},
 };
-use parking_lot::RwLock;
-use proto::{
-    codec::{ByteReader, DecodeError},
-    id::{ShardId, ViewId},
-};
+use proto::{codec::DecodeError, id::ShardId};
 use std::{io, sync::Arc};
 
 /// The listing of a hint file, and the open file for reading the sections.
@@ -24,7 +20,6 @@ pub(crate) struct HintFile {
     /// Sorted by shard.
     pub(crate) sections: Vec<HintShardSection>,
     pub(crate) truncations: Vec<HintTruncation>,
-    views: Vec<ViewId>,
     file: Arc<dyn DiskFile>,
     bytes: u64,
 }
@@ -83,15 +78,9 @@ impl HintFile {
         if codec::head_crc(&bytes) != head.crc {
             return Err(invalid("the checksum of its listing differs"));
         }
-        let listing = codec::decode_listing(&head, &bytes[HEADER_BYTES..]).map_err(invalid_data)?;
-        Ok(Self {
-            summary: head.summary,
-            sections: listing.sections,
-            truncations: listing.truncations,
-            views: listing.views,
-            file,
-            bytes: size,
-        })
+        let (sections, truncations) =
+            codec::decode_listing(&head, &bytes[HEADER_BYTES..]).map_err(invalid_data)?;
+        Ok(Self { summary: head.summary, sections, truncations, file, bytes: size })
     }
 
     /// The section of `shard`, if the segment contains data of it.
@@ -101,100 +90,49 @@ impl HintFile {
     }
 
     /// The committed entries of a shard, sorted by position.
-    pub(crate) fn entries(&self, section: &HintShardSection) -> io::Result<Vec<HintEntry>> {
-        let bytes = self.read(
-            section.offset,
-            section.entry_count as usize * ENTRY_BYTES,
-            section.entries_crc,
-        )?;
-        let mut reader = ByteReader::new(&bytes, "hint entries");
-        let entries =
-            (0..section.entry_count).map(|_| codec::decode_entry(section.shard, &mut reader));
-        entries.collect::<Result<_, _>>().map_err(invalid_data)
+    pub(crate) fn entries(&self, shard: ShardId) -> io::Result<Vec<HintEntry>> {
+        let Some(section) = self.section(shard) else {
+            return Ok(Vec::new());
+        };
+        codec::decode_entries(&self.read(section.entries)?).map_err(invalid_data)
     }
 
-    /// The rows of a shard, sorted by hash. Their locations refer to `slot`, and their view numbers
-    /// to `views`.
-    pub(crate) fn rows(
-        &self,
-        section: &HintShardSection,
-        slot: SegmentSlot,
-        views: &RwLock<ViewTable>,
-    ) -> io::Result<Vec<HintRow>> {
-        let offset = rows_offset(section);
-        let bytes = self.read(offset, section.row_count as usize * ROW_BYTES, section.rows_crc)?;
-        // Every lookup needs this lock, so it is taken only after the disk was read.
-        let views = &mut *views.write();
-        let mut reader = ByteReader::new(&bytes, "hint rows");
-        let rows = (0..section.row_count).map(|_| {
-            let row = codec::decode_row(section.shard, &mut reader)?;
-            let view = self.convert_view_number(row.view_and_event_time.view(), views)?;
-            let view_and_event_time =
-                ViewAndEventTime::new(row.view_and_event_time.event_time(), view);
-            Ok(HintRow { location: row.location.with_slot(slot), view_and_event_time, ..row })
-        });
-        rows.collect::<Result<_, _>>().map_err(invalid_data)
+    /// The rows of a shard. Their locations refer to `slot`. The error is `InvalidData` if they are corrupt.
+    pub(crate) fn rows(&self, shard: ShardId, slot: SegmentSlot) -> io::Result<Vec<HintRow>> {
+        let Some(section) = self.section(shard) else {
+            return Ok(Vec::new());
+        };
+        rows::decode(&self.read(section.rows)?, shard, slot).map_err(invalid_data)
     }
 
-    /// Whether all sections match their checksums.
-    pub(crate) fn is_valid(&self) -> io::Result<bool> {
-        for section in &self.sections {
-            let rows_offset = rows_offset(section);
-            let entries = self.read(
-                section.offset,
-                section.entry_count as usize * ENTRY_BYTES,
-                section.entries_crc,
-            );
-            let rows = entries.and_then(|_| {
-                self.read(rows_offset, section.row_count as usize * ROW_BYTES, section.rows_crc)
-            });
-            match rows {
-                Ok(_) => {}
-                Err(error) if error.kind() == io::ErrorKind::InvalidData => return Ok(false),
-                Err(error) => return Err(error),
-            }
+    /// The number of rows of all shards.
+    pub(crate) fn row_count(&self) -> u64 {
+        self.sections.iter().map(|section| u64::from(section.row_count)).sum()
+    }
+
+    /// Whether the entries of all shards match their checksums.
+    pub(crate) fn has_valid_entries(&self) -> io::Result<bool> {
+        match self.sections.iter().try_for_each(|section| self.read(section.entries).map(drop)) {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(false),
+            result => result.map(|()| true),
         }
-        Ok(true)
     }
 
-    fn convert_view_number(
-        &self,
-        view_number: ViewNumber,
-        views: &mut ViewTable,
-    ) -> Result<ViewNumber, DecodeError> {
-        if view_number == ViewNumber::SHARED {
-            return Ok(view_number);
-        }
-        let view = self.views.get(usize::from(view_number.0));
-        let view = view.ok_or(DecodeError {
-            format: "hint rows",
-            fault: "a row refers to a view that is not listed",
-        })?;
-        Ok(views.assign_number(*view))
-    }
-
-    fn read(&self, offset: u64, length: usize, crc: u32) -> io::Result<Vec<u8>> {
+    fn read(&self, HintPart { offset, length, crc }: HintPart) -> io::Result<Vec<u8>> {
         // Check before allocating: a corrupt listing may contain any length.
-        let end = offset.checked_add(length as u64);
-        if end.is_none_or(|end| end > self.bytes) {
+        if u64::from(offset) + u64::from(length) > self.bytes {
             return Err(invalid_data(DecodeError {
                 format: "hint file",
                 fault: "one of its sections ends after the end of the file",
             }));
         }
-        let mut bytes = vec![0; length];
-        self.file.read_at(offset, &mut bytes)?;
+        let mut bytes = vec![0; length as usize];
+        self.file.read_at(offset.into(), &mut bytes)?;
         if crc32c::crc32c(&bytes) == crc {
             return Ok(bytes);
         }
         Err(invalid_data(DecodeError { format: "hint file", fault: "a checksum differs" }))
     }
-}
-
-/// The offset of a section's rows, which follow its entries.
-pub(crate) fn rows_offset(section: &HintShardSection) -> u64 {
-    let entries = section.entry_count as u64 * ENTRY_BYTES as u64;
-    section.offset.saturating_add(entries)
 }
 
 fn invalid_data(error: DecodeError) -> io::Error {

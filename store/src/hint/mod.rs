@@ -4,56 +4,53 @@
 //!
 //! ```text
 //! header 88: magic 4 | version 2 | zeros 2 | segment id 8 | end 8 | first group 8 | last group 8 |
-//!            created after group 8 | largest HLC 8 | shards 4 | views 4 | truncations 4 | zeros 4 |
-//!            row bytes 8 | total length 4 | crc-32c 4 of all this and of directory, views, truncations
-//! directory: per shard 48: shard 2 | zeros 6 | entries 4 | rows 4 | smallest, largest position of
-//!            entries and rows 8 + 8 | offset of its section 8 | crc-32c of entries 4, of rows 4
-//! views: 4 each, by the number that rows use | truncations: 24 each
-//! sections, in the directory's order: entries 64 each, by position; rows 32 each, by hash
+//!            created after group 8 | largest HLC 8 | row bytes 8 | shards 4 | truncations 4 | zeros 8 |
+//!            total length 4 | crc-32c 4 of all this and of directory and truncations
+//! directory: per shard 50: shard 2 | entries 4 | rows 4 | smallest, largest position of entries and rows 8 + 8 |
+//!            for its entries, and for its rows: offset 4, length 4, crc-32c 4
+//! truncations: shard 2 | after 8 | offset 8
+//! entries of each shard: words 4 | without zeros: offset 4, length 4, the entry without its records, for each
+//! rows of each shard: see `rows`
 //! ```
+//! A store reads the entries when it opens, and the rows when it loads their shard.
 
 mod codec;
 mod file;
+mod rows;
 
-pub(crate) use codec::{ENTRY_BYTES, MAGIC, ROW_BYTES, encode};
-pub(crate) use file::{HintFile, hint_path, rows_offset};
+pub(crate) use codec::{HintEncoder, MAGIC};
+pub(crate) use file::{HintFile, hint_path};
 
-use crate::index_entry::{IndexEntry, RecordLocation, ViewAndEventTime};
+use crate::index_entry::{IndexEntry, RecordLocation, key_check};
+use bytes::Bytes;
 use proto::{
-    entry::{EntryHeader, EntryKind},
+    entry::{EntryHead, EntryHeader, EntryKind},
     hlc::Hlc,
-    id::{Epoch, Incarnation, Position, RegionId, ResidencyId, Sequence, ShardId},
-    request::{RequestId, RequestPartNumber},
+    id::{Position, ShardId, ViewId},
+    record::RecordView,
+    time::EventTime,
 };
+use smallvec::SmallVec;
+use std::collections::BTreeMap;
 
 /// A committed entry of a log segment.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct HintEntry {
-    pub(crate) shard: ShardId,
-    pub(crate) position: Position,
+    pub(crate) header: EntryHeader,
+    pub(crate) extras: SmallVec<[u8; 48]>,
+    /// The place of its stored form in the segment.
     pub(crate) offset: u32,
     pub(crate) length: u32,
-    pub(crate) epoch: Epoch,
-    pub(crate) incarnation: Incarnation,
-    pub(crate) origin: RegionId,
-    pub(crate) residency: ResidencyId,
-    pub(crate) part: RequestPartNumber,
-    pub(crate) kind: u8,
-    /// Whether the entry has extras that describe the incarnations of a stream.
-    pub(crate) has_start_extras: bool,
-    pub(crate) sequence: Sequence,
-    pub(crate) hlc: Hlc,
-    pub(crate) request: RequestId,
 }
 
-/// A row of a segment. If the segment has several versions of a key, this is the one with the
-/// greatest position.
+/// An indexed record of a segment. A later record may have replaced it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct HintRow {
     pub(crate) shard: ShardId,
+    pub(crate) view: ViewId,
     pub(crate) hash: u64,
     pub(crate) location: RecordLocation,
-    pub(crate) view_and_event_time: ViewAndEventTime,
+    pub(crate) event_time: EventTime,
     pub(crate) position: Position,
     pub(crate) key_check: u16,
 }
@@ -75,7 +72,7 @@ pub(crate) struct SegmentSummary {
     pub(crate) last_group: u64,
     pub(crate) created_after_group: u64,
     pub(crate) largest_hlc: Hlc,
-    /// The total size of the indexed records, in bytes.
+    /// The total stored size of the indexed records, in bytes.
     pub(crate) row_bytes: u64,
 }
 
@@ -87,63 +84,91 @@ pub(crate) struct HintShardSection {
     pub(crate) row_count: u32,
     pub(crate) smallest_position: Position,
     pub(crate) largest_position: Position,
-    pub(crate) offset: u64,
-    pub(crate) entries_crc: u32,
-    pub(crate) rows_crc: u32,
+    pub(crate) entries: HintPart,
+    pub(crate) rows: HintPart,
+}
+
+/// A range of a hint file, and its checksum.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct HintPart {
+    pub(crate) offset: u32,
+    pub(crate) length: u32,
+    crc: u32,
 }
 
 /// The content of a hint file, collected while its segment is written or scanned.
 #[derive(Debug, Default)]
 pub(crate) struct HintContent {
-    pub(crate) entries: Vec<HintEntry>,
-    pub(crate) rows: Vec<HintRow>,
+    pub(crate) shards: BTreeMap<ShardId, ShardHint>,
     pub(crate) truncations: Vec<HintTruncation>,
 }
 
+/// The entries and rows of one shard in a segment. The entries are sorted by position.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct ShardHint {
+    pub(crate) entries: Vec<HintEntry>,
+    pub(crate) rows: Vec<HintRow>,
+}
+
 impl HintEntry {
-    /// The entry's header, with the fields that hint files store. `None` if the kind is unknown.
-    pub(crate) fn header(&self) -> Option<EntryHeader> {
-        Some(EntryHeader {
-            shard: self.shard,
-            origin: self.origin,
-            kind: EntryKind::from_number(self.kind)?,
-            epoch: self.epoch,
-            previous_epoch: Epoch(0),
-            position: self.position,
-            incarnation: self.incarnation,
-            residency: self.residency,
-            part: self.part,
-            sequence: self.sequence,
-            hlc: self.hlc,
-            request: self.request,
-            transport_position: 0,
-        })
+    pub(crate) fn new(head: &EntryHead<'_>, offset: u32, length: u32) -> Self {
+        Self { header: *head.header(), extras: head.extras().into(), offset, length }
+    }
+
+    /// The extras, if the entry describes the incarnations of a stream, of this region or another.
+    pub(crate) fn start_extras(&self) -> Option<Bytes> {
+        let is_start = match self.header.kind {
+            EntryKind::Start | EntryKind::End | EntryKind::Resume | EntryKind::RecoveryComplete => {
+                true
+            }
+            EntryKind::Remote => !self.extras.is_empty(),
+            _ => false,
+        };
+        is_start.then(|| Bytes::copy_from_slice(&self.extras))
     }
 }
 
 impl HintRow {
-    pub(crate) fn entry(&self) -> IndexEntry {
-        IndexEntry {
-            hash: self.hash,
-            location: self.location,
-            view_and_event_time: self.view_and_event_time,
+    pub(crate) fn new(
+        shard: ShardId,
+        record: &RecordView<'_>,
+        IndexEntry { hash, location }: IndexEntry,
+    ) -> Self {
+        Self {
+            shard,
+            view: record.view(),
+            hash,
+            location,
+            event_time: record.version().event_time,
+            position: record.position(),
+            key_check: key_check(record.key()),
         }
+    }
+
+    pub(crate) const fn entry(&self) -> IndexEntry {
+        IndexEntry { hash: self.hash, location: self.location }
     }
 }
 
 impl HintContent {
-    /// Sorts the content in the order of hint files, and keeps only the newest row of each key.
-    pub(crate) fn sort_and_deduplicate(&mut self) {
-        self.entries.sort_by_key(|entry| (entry.shard, entry.position));
-        let newest_first = |row: &HintRow| {
-            // One entry may write a key twice: the later record counts.
-            let newest = std::cmp::Reverse((row.position, row.location.offset()));
-            (row.shard, row.hash, row.key_check, row.view_and_event_time.view(), newest)
-        };
-        self.rows.sort_unstable_by_key(newest_first);
-        self.rows.dedup_by_key(|row| {
-            (row.shard, row.hash, row.key_check, row.view_and_event_time.view())
-        });
+    pub(crate) fn entries(&self, shard: ShardId) -> &[HintEntry] {
+        self.shards.get(&shard).map_or(&[], |hint| &hint.entries)
+    }
+
+    pub(crate) fn rows(&self, shard: ShardId) -> &[HintRow] {
+        self.shards.get(&shard).map_or(&[], |hint| &hint.rows)
+    }
+
+    pub(crate) fn add_entry(&mut self, entry: HintEntry, rows: &[HintRow]) {
+        let hint = self.shards.entry(entry.header.shard).or_default();
+        hint.entries.push(entry);
+        hint.rows.extend_from_slice(rows);
+    }
+
+    pub(crate) fn add_rows(&mut self, rows: &[HintRow]) {
+        for rows in rows.chunk_by(|one, other| one.shard == other.shard) {
+            self.shards.entry(rows[0].shard).or_default().rows.extend_from_slice(rows);
+        }
     }
 }
 

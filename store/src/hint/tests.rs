@@ -3,46 +3,68 @@
 use super::*;
 use crate::{
     disk::{Disk, FaultDisk},
-    index_entry::SegmentSlot,
+    index_entry::{RecordFlags, SegmentSlot, stored_length},
     segment::{SegmentId, SegmentLogConfig, SegmentLogWriter},
-    views::{ViewNumber, ViewTable},
 };
-use parking_lot::RwLock;
 use proptest::prelude::*;
-use proto::{id::ViewId, time::EventTime};
+use proto::{
+    id::{Epoch, Incarnation, RegionId, ResidencyId, Sequence},
+    request::{RequestId, RequestPartNumber},
+};
 use std::sync::Arc;
 
-fn row(shard: u16, hash: u64, position: u64, view: u16) -> HintRow {
+const SLOT: SegmentSlot = SegmentSlot(3);
+
+fn row(shard: u16, hash: u64, position: u64, view: u32) -> HintRow {
+    let length = stored_length(hash as usize % 5_000 + 1);
     HintRow {
         shard: ShardId(shard),
+        view: ViewId(view),
         hash,
-        location: RecordLocation((3 << 60) | ((position % 1000) << 16) | 4),
-        view_and_event_time: ViewAndEventTime::new(EventTime::saturating(hash), ViewNumber(view)),
+        location: RecordLocation::new(
+            SLOT,
+            position % 1_000 * 4,
+            length,
+            RecordFlags(hash as u8 % 4),
+        ),
+        event_time: EventTime::saturating(hash),
         position: Position(position % (1 << 48)),
         key_check: hash as u16,
     }
 }
 
 fn entry(shard: u16, position: u64) -> HintEntry {
-    HintEntry {
+    let header = EntryHeader {
         shard: ShardId(shard),
         position: Position(position),
-        offset: 128,
-        length: 96,
         epoch: Epoch(3),
+        previous_epoch: Epoch(2),
         incarnation: Incarnation(1),
         origin: RegionId(2),
         residency: ResidencyId(1),
         part: RequestPartNumber(4),
-        kind: 1,
-        has_start_extras: position.is_multiple_of(2),
+        kind: EntryKind::Rows,
         sequence: Sequence(position * 2),
-        hlc: Hlc(position << 16),
+        hlc: Hlc(position),
         request: RequestId::from_parts(position, 7),
-    }
+        transport_position: 9,
+    };
+    HintEntry { header, extras: vec![7; position as usize % 70].into(), offset: 128, length: 96 }
 }
 
-fn write_and_open(content: &HintContent, views: &[ViewId]) -> (FaultDisk, Option<HintFile>) {
+fn content(entries: Vec<HintEntry>, rows: &[HintRow]) -> HintContent {
+    let mut content = HintContent::default();
+    entries.into_iter().for_each(|entry| content.add_entry(entry, &[]));
+    content.add_rows(rows);
+    content
+}
+
+fn is_valid(file: &HintFile) -> bool {
+    let has_rows = |section: &HintShardSection| file.rows(section.shard, SLOT).is_ok();
+    file.has_valid_entries().unwrap() && file.sections.iter().all(has_rows)
+}
+
+fn write_and_open(content: &HintContent) -> (FaultDisk, HintFile) {
     let disk = FaultDisk::new(1);
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     let opened =
@@ -53,83 +75,61 @@ fn write_and_open(content: &HintContent, views: &[ViewId]) -> (FaultDisk, Option
         first_group: 2,
         last_group: 9,
         created_after_group: 1,
-        largest_hlc: Hlc(77),
-        row_bytes: 640,
+        largest_hlc: Hlc(u64::MAX),
+        row_bytes: 0,
     };
-    encode(&summary, content, views).write(opened.writer.directory(), SegmentId(5)).unwrap();
-    let found = HintFile::open(&disk, "s/0000000000000005.hint").unwrap();
-    if let Some(found) = &found {
-        assert_eq!(found.summary, summary);
-    }
+    let mut encoder = HintEncoder::default();
+    content.shards.iter().for_each(|(shard, hint)| encoder.add_shard(*shard, hint));
+    let encoded = encoder.finish(&summary, &content.truncations);
+    encoded.write(opened.writer.directory(), SegmentId(5)).unwrap();
+    let found = HintFile::open(&disk, "s/0000000000000005.hint").unwrap().unwrap();
+    let rows = content.shards.values().flat_map(|hint| &hint.rows);
+    let row_bytes = rows.map(|row| row.location.length() as u64).sum();
+    assert_eq!(found.summary, SegmentSummary { row_bytes, ..summary });
     (disk, found)
-}
-
-fn check_round_trip(mut content: HintContent) {
-    content.sort_and_deduplicate();
-    let views: Vec<_> = (0..8).map(|n| ViewId(n * 10)).collect();
-    let (_disk, file) = write_and_open(&content, &views);
-    let file = file.unwrap();
-    let numbers = RwLock::new(ViewTable::default());
-    views.iter().for_each(|view| {
-        numbers.write().assign_number(*view);
-    });
-    let (mut rows, mut entries) = (Vec::new(), Vec::new());
-    for section in &file.sections {
-        rows.extend(file.rows(section, SegmentSlot(0), &numbers).unwrap());
-        assert_eq!(file.section(section.shard), Some(section));
-        entries.extend(file.entries(section).unwrap());
-    }
-    assert_eq!(rows, content.rows);
-    assert_eq!(entries, content.entries);
-    assert_eq!(file.truncations, content.truncations);
-    assert!(file.is_valid().unwrap());
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     #[test]
     fn hint_file_survives_a_round_trip(
-        rows in prop::collection::vec((0..4_u16, any::<u64>(), any::<u64>(), 0..8_u16), 0..60),
+        rows in prop::collection::vec((0..4_u16, any::<u64>(), any::<u64>(), 0..8_u32), 0..60),
         entries in prop::collection::btree_set((0..4_u16, 1..1_000_000_u64), 0..60),
         truncations in prop::collection::vec((0..4_u16, any::<u64>(), any::<u64>()), 0..5),
     ) {
-        check_round_trip(HintContent {
-            rows: rows.into_iter().map(|(shard, hash, position, view)| row(shard, hash, position, view)).collect(),
-            entries: entries.into_iter().map(|(shard, position)| entry(shard, position)).collect(),
-            truncations: truncations.into_iter().map(|(shard, after, at)| HintTruncation { shard: ShardId(shard), after: Position(after), offset: at }).collect(),
-        });
+        let rows = Vec::from_iter(rows.into_iter().map(|(shard, hash, position, view)| row(shard, hash, position, view)));
+        let mut content = content(entries.into_iter().map(|(shard, position)| entry(shard, position)).collect(), &rows);
+        content.truncations = truncations.into_iter().map(|(shard, after, offset)| HintTruncation { shard: ShardId(shard), after: Position(after), offset }).collect();
+        let (_disk, file) = write_and_open(&content);
+        for shard in (0..5).map(ShardId) {
+            prop_assert_eq!(&file.rows(shard, SLOT).unwrap(), content.rows(shard));
+            prop_assert_eq!(&file.entries(shard).unwrap(), content.entries(shard));
+        }
+        prop_assert_eq!(&file.truncations, &content.truncations);
+        prop_assert!(is_valid(&file));
     }
 }
 
 #[test]
-fn deduplication_keeps_the_newest_row_of_each_key() {
-    let other_key = HintRow { key_check: 9, ..row(1, 7, 3, 0) };
-    let mut content = HintContent {
-        rows: vec![row(1, 7, 2, 0), row(1, 7, 5, 0), other_key, row(1, 7, 4, 1)],
-        ..HintContent::default()
+fn small_row_that_follows_another_takes_12_bytes() {
+    let at = |offset| HintRow {
+        location: RecordLocation::new(SLOT, offset, 44, RecordFlags(2)),
+        ..row(1, 7, 2, 0)
     };
-    content.sort_and_deduplicate();
-    let mut positions: Vec<_> = content.rows.iter().map(|row| row.position.0).collect();
-    positions.sort_unstable();
-    assert_eq!(positions, [3, 4, 5]);
+    let bytes =
+        |rows: &[HintRow]| write_and_open(&content(Vec::new(), rows)).1.sections[0].rows.length;
+    assert_eq!(bytes(&[at(64), at(108)]) - bytes(&[at(64)]), 12);
 }
 
 #[test]
 fn any_flipped_bit_in_a_hint_file_is_detected() {
-    let mut content = HintContent {
-        rows: vec![row(1, 7, 2, 0)],
-        entries: vec![entry(1, 2)],
-        ..HintContent::default()
-    };
-    content.sort_and_deduplicate();
-    let (disk, file) = write_and_open(&content, &[ViewId(3)]);
+    let (disk, file) = write_and_open(&content(vec![entry(1, 2)], &[row(1, 7, 2, 0)]));
     drop(file);
     let path = "s/0000000000000005.hint";
     let size = disk.files().iter().find(|(name, _)| name == path).unwrap().1;
     for byte in 0..size {
         disk.flip_bit(path, byte, (byte % 8) as u32);
-        let is_valid =
-            HintFile::open(&disk, path).unwrap().is_some_and(|file| file.is_valid().unwrap());
+        let is_valid = HintFile::open(&disk, path).unwrap().is_some_and(|file| is_valid(&file));
         assert!(!is_valid, "byte {byte}");
         disk.flip_bit(path, byte, (byte % 8) as u32);
     }
@@ -137,18 +137,11 @@ fn any_flipped_bit_in_a_hint_file_is_detected() {
 
 #[test]
 fn invalid_hint_file_with_correct_checksums_never_panics() {
-    let mut content = HintContent {
-        rows: vec![row(1, 7, 2, 0), row(2, 9, 3, 1)],
-        entries: vec![entry(1, 2), entry(2, 3)],
-        truncations: vec![HintTruncation { shard: ShardId(1), after: Position(1), offset: 7 }],
-    };
-    content.sort_and_deduplicate();
-    let (disk, file) = write_and_open(&content, &[ViewId(3), ViewId(4)]);
-    let file = file.unwrap();
-    let listed = codec::HEADER_BYTES
-        + file.sections.len() * codec::SECTION_BYTES
-        + 2 * size_of::<u32>()
-        + codec::TRUNCATION_BYTES;
+    let mut content = content(vec![entry(1, 2), entry(2, 3)], &[row(1, 7, 2, 0), row(2, 9, 3, 1)]);
+    content.truncations.push(HintTruncation { shard: ShardId(1), after: Position(1), offset: 7 });
+    let (disk, file) = write_and_open(&content);
+    let listed =
+        codec::HEADER_BYTES + file.sections.len() * codec::SECTION_BYTES + codec::TRUNCATION_BYTES;
     let disk_file = disk.open("s/0000000000000005.hint").unwrap();
     let mut bytes = vec![0; disk_file.size_bytes().unwrap() as usize];
     disk_file.read_at(0, &mut bytes).unwrap();
@@ -157,15 +150,23 @@ fn invalid_hint_file_with_correct_checksums_never_panics() {
         for (at, byte) in changes {
             *at.get_mut(&mut damaged) = byte;
         }
-        codec::seal_head(&mut damaged, listed);
+        codec::seal_head(&mut damaged[..listed]);
         let disk = FaultDisk::new(1);
         disk.create("damaged", 0).unwrap().write_at(0, &damaged).unwrap();
         if let Some(file) = HintFile::open(&disk, "damaged").unwrap() {
             for section in &file.sections {
-                drop(file.rows(section, SegmentSlot(0), &RwLock::default()));
-                drop(file.entries(section));
+                drop(file.rows(section.shard, SLOT));
+                drop(file.entries(section.shard));
             }
-            drop(file.is_valid());
+            drop(file.has_valid_entries());
         }
     });
+}
+
+proptest! {
+    #[test]
+    fn invalid_rows_and_entries_never_panic(bytes: Vec<u8>) {
+        drop(rows::decode(&bytes, ShardId(0), SLOT));
+        drop(codec::decode_entries(&bytes));
+    }
 }

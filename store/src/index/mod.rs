@@ -1,252 +1,239 @@
-//! The index of one shard in memory: it maps the hash of a row to the location of its record. It
+//! The index of one shard in memory: for each view, it maps the hash of a row to the location of its record. It
 //! contains committed rows only.
 //!
-//! The index consists of tables with at most 8,192 buckets. A full table is split in two by the
-//! next bit of the hash, so a writer never blocks readers for longer than one split takes. Two keys
-//! with the same hash have two entries; only their records tell which key each belongs to.
+//! The index of a view consists of small [tables](table). One of them is split whenever the view has a table's worth
+//! of further rows (Litwin, "Linear hashing", 1980), so a writer never blocks readers for longer than that takes.
+//! Two keys with the same hash have two entries; only their records tell which key each belongs to.
+
+mod table;
 
 use crate::{
     index_entry::{IndexEntry, RecordLocation},
-    usage::ViewUsageTable,
+    usage::ViewContents,
 };
-use hashbrown::{HashTable, hash_table::OccupiedEntry};
-use prefetch_index::prefetch_index;
-use smallvec::SmallVec;
+use proto::{id::ViewId, time::EventTime};
+use table::{PAGE_BYTES, Table};
 
-/// The number of entries in a full table: seven eighths of 8,192 buckets.
-const TABLE_ENTRIES: usize = 7_168;
-/// The memory per row, in bytes, in tables that have just grown: 7 of 16 buckets are then full, and
-/// each bucket takes an entry and one byte of the hash.
-pub(crate) const ROW_BYTES_MAX: u64 = ((size_of::<IndexEntry>() as u64 + 1) * 16).div_ceil(7);
-/// Tables of this depth are not split any further. They grow if more rows share their hash prefix.
-const MAX_DEPTH: u32 = 28;
-/// The hash table derives bucket and tag from the two ends of the hash, so the directory uses the
-/// bits between them.
-const DIRECTORY_ROTATION: u32 = 16;
+/// The average number of entries in a table. A table has between half and twice as many.
+const TABLE_ENTRIES: usize = 4_096;
+/// The most memory for a row, in bytes, once a shard has a few thousand rows of its view.
+pub(crate) const ROW_BYTES_MAX: u64 = 18;
 
-#[derive(Debug)]
+/// The indexes of a shard's views, in the order of their ids.
+#[derive(Debug, Default)]
 pub(crate) struct RowIndex {
-    /// One table for each hash prefix of `depth` bits. Neighbouring prefixes share a table that was
-    /// not split yet.
-    directory: Vec<u32>,
-    depth: u32,
+    ids: Vec<ViewId>,
+    views: Vec<ViewIndex>,
+}
+
+/// The index of one view in one shard. A clone is a snapshot: it copies one pointer for each table, and a table is
+/// copied when it changes next.
+#[derive(Debug, Clone)]
+pub(crate) struct ViewIndex {
+    /// Never empty.
     tables: Vec<Table>,
-    entry_count: usize,
-    /// The memory of the entries of all tables. Each commit asks for it, and there may be thousands.
-    entry_bytes: usize,
-    usage: ViewUsageTable,
-}
-
-#[derive(Debug)]
-struct Table {
-    depth: u32,
-    entries: HashTable<IndexEntry>,
-}
-
-/// The progress of a walk over the index. Rows that move to another table during the walk are
-/// neither missed nor seen twice.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct IndexCursor(pub(crate) u64);
-
-impl Default for RowIndex {
-    fn default() -> Self {
-        Self {
-            directory: vec![0],
-            depth: 0,
-            tables: vec![Table::new(0)],
-            entry_count: 0,
-            entry_bytes: 0,
-            usage: ViewUsageTable::default(),
-        }
-    }
-}
-
-impl Table {
-    fn new(depth: u32) -> Self {
-        Self { depth, entries: HashTable::new() }
-    }
-}
-
-/// Rotates the hash so that its numeric order is the order of the directory, in which
-/// [`RowIndex::walk`] visits the tables.
-pub(crate) const fn index_order(hash: u64) -> u64 {
-    hash.rotate_left(DIRECTORY_ROTATION)
+    page_count: usize,
+    contents: ViewContents,
 }
 
 impl RowIndex {
-    /// The number of rows in the index.
+    #[inline]
+    pub(crate) fn view(&self, view: ViewId) -> Option<&ViewIndex> {
+        self.ids.binary_search(&view).ok().map(|position| &self.views[position])
+    }
+
+    /// The index of a view, which is created if there is none.
+    pub(crate) fn view_mut(&mut self, view: ViewId) -> &mut ViewIndex {
+        let position = self.ids.binary_search(&view).unwrap_or_else(|position| {
+            self.ids.insert(position, view);
+            self.views.insert(position, ViewIndex::default());
+            position
+        });
+        &mut self.views[position]
+    }
+
+    pub(crate) fn take_view(&mut self, view: ViewId) -> Option<ViewIndex> {
+        let position = self.ids.binary_search(&view).ok()?;
+        self.ids.remove(position);
+        Some(self.views.remove(position))
+    }
+
+    pub(crate) fn views(&self) -> impl Iterator<Item = (ViewId, &ViewIndex)> {
+        self.ids.iter().copied().zip(&self.views)
+    }
+
+    pub(crate) fn into_views(self) -> Vec<ViewIndex> {
+        self.views
+    }
+
+    /// The locations of the rows with this view and hash; nearly always one or none.
+    #[inline]
+    pub(crate) fn find(&self, view: ViewId, hash: u64) -> impl Iterator<Item = RecordLocation> {
+        self.view(view).into_iter().flat_map(move |index| index.find(hash))
+    }
+
+    pub(crate) fn contains(&self, view: ViewId, entry: IndexEntry) -> bool {
+        self.find(view, entry.hash).any(|location| location == entry.location)
+    }
+
+    /// The number of rows, tombstones included.
     pub(crate) fn len(&self) -> usize {
-        self.entry_count
+        self.views.iter().map(ViewIndex::len).sum()
+    }
+}
+
+impl Default for ViewIndex {
+    fn default() -> Self {
+        Self { tables: vec![Table::default()], page_count: 0, contents: ViewContents::default() }
+    }
+}
+
+/// The table of a hash among `table_count` tables.
+#[inline]
+fn select_table(hash: u64, table_count: usize) -> usize {
+    let (bits, mask) = ((hash >> u32::BITS) as usize, table_count.next_power_of_two() - 1);
+    if bits & mask < table_count { bits & mask } else { bits & mask >> 1 }
+}
+
+impl ViewIndex {
+    pub(crate) fn len(&self) -> usize {
+        self.contents.usage.rows as usize
     }
 
-    /// The rows and bytes of each view.
-    pub(crate) fn usage(&self) -> &ViewUsageTable {
-        &self.usage
+    pub(crate) const fn contents(&self) -> ViewContents {
+        self.contents
     }
 
-    pub(crate) fn usage_mut(&mut self) -> &mut ViewUsageTable {
-        &mut self.usage
+    /// The memory of the entries, in bytes.
+    pub(crate) const fn bytes(&self) -> u64 {
+        (self.page_count * PAGE_BYTES) as u64
     }
 
-    /// The memory that the index uses, in bytes.
-    pub(crate) fn bytes(&self) -> usize {
-        self.entry_bytes + self.directory.len() * 4 + self.tables.len() * size_of::<Table>()
+    pub(crate) fn raise_newest_event_time(&mut self, time: Option<EventTime>) {
+        self.contents.newest_event_time = self.contents.newest_event_time.max(time);
     }
 
-    /// The memory that the index would use with a quarter more rows. Keys are spread evenly, so all
-    /// tables double at about the same time.
-    pub(crate) fn bytes_after_growth(&self) -> usize {
-        let buckets = ((self.entry_count + self.entry_count / 4) * 8 / 7).next_power_of_two();
-        self.bytes().max(buckets * (size_of::<IndexEntry>() + 1))
+    #[inline]
+    fn table(&self, hash: u64) -> &Table {
+        &self.tables[select_table(hash, self.tables.len())]
     }
 
-    /// All entries with this hash; nearly always one or none.
-    pub(crate) fn find(&self, hash: u64) -> SmallVec<[IndexEntry; 1]> {
-        self.iter_hash(hash).copied().collect()
+    fn change_table<T>(&mut self, hash: u64, change: impl FnOnce(&mut Table) -> T) -> T {
+        let position = select_table(hash, self.tables.len());
+        let table = &mut self.tables[position];
+        self.page_count -= table.page_count();
+        let result = change(table);
+        self.page_count += table.page_count();
+        result
+    }
+
+    /// The locations of the rows with this hash; nearly always one or none.
+    #[inline]
+    pub(crate) fn find(&self, hash: u64) -> impl Iterator<Item = RecordLocation> {
+        self.table(hash).find(hash).map(|(_, location)| location)
     }
 
     /// Asks the CPU to load the entries that may have this hash.
+    #[inline]
     pub(crate) fn prefetch(&self, hash: u64) {
-        for entry in self.tables[self.find_table(hash)].entries.iter_hash(hash) {
-            // An entry may lie in two cache lines. The next one begins where this one ends.
-            prefetch_index(std::slice::from_ref(entry), 0);
-            prefetch_index(std::slice::from_ref(entry), 1);
-        }
+        self.table(hash).prefetch(hash);
     }
 
-    /// Like [`Self::find`], without copies.
-    pub(crate) fn iter_hash(&self, hash: u64) -> impl Iterator<Item = &IndexEntry> {
-        let entries = self.tables[self.find_table(hash)].entries.iter_hash(hash);
-        entries.filter(move |entry| entry.hash == hash)
-    }
-
-    /// Replaces the entry with the same hash that `is_same` selects, and returns the old entry. If
-    /// there is no such entry, it inserts the new one.
+    /// Replaces the first entry with the same hash whose location `is_replaced` selects, and returns that location.
+    /// If there is none, it adds the entry.
     pub(crate) fn upsert(
         &mut self,
         entry: IndexEntry,
-        mut is_same: impl FnMut(&IndexEntry) -> bool,
-    ) -> Option<IndexEntry> {
-        let table_index = self.find_table(entry.hash);
-        let table = &mut self.tables[table_index].entries;
-        let old = table.find_mut(entry.hash, |other| other.hash == entry.hash && is_same(other));
+        is_replaced: impl FnMut(RecordLocation) -> bool,
+    ) -> Option<RecordLocation> {
+        let old = self.change_table(entry.hash, |table| table.upsert(entry, is_replaced));
+        self.contents.add(entry.location);
         if let Some(old) = old {
-            self.usage.subtract(old);
-            self.usage.add(&entry);
-            return Some(std::mem::replace(old, entry));
+            self.contents.subtract(old);
+        } else if self.len() > self.tables.len() * TABLE_ENTRIES {
+            self.split();
         }
-        self.insert(entry);
-        None
+        old
     }
 
-    /// Adds `entry`, and keeps all others with the same hash.
-    pub(crate) fn insert(&mut self, entry: IndexEntry) {
-        let mut table_index = self.find_table(entry.hash);
-        while self.tables[table_index].entries.len() >= TABLE_ENTRIES
-            && self.tables[table_index].depth < MAX_DEPTH
-        {
-            self.split(table_index);
-            table_index = self.find_table(entry.hash);
+    /// Points an entry at a copy of its record. Returns whether the index has the entry.
+    pub(crate) fn relocate(&mut self, entry: IndexEntry, copy: RecordLocation) -> bool {
+        self.change_table(entry.hash, |table| table.relocate(entry, copy))
+    }
+
+    /// Removes an entry. Returns whether the index had it.
+    pub(crate) fn remove(&mut self, entry: IndexEntry) -> bool {
+        let was_present = self.change_table(entry.hash, |table| table.remove(entry));
+        if was_present {
+            self.contents.subtract(entry.location);
         }
-        self.insert_into(table_index, entry);
-        self.entry_count += 1;
-        self.usage.add(&entry);
+        was_present
     }
 
-    fn insert_into(&mut self, table_index: usize, entry: IndexEntry) {
-        let entries = &mut self.tables[table_index].entries;
-        let bytes_before = entries.allocation_size();
-        entries.insert_unique(entry.hash, entry, |entry| entry.hash);
-        self.entry_bytes += entries.allocation_size() - bytes_before;
+    /// All entries, in an order that only their hashes decide.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = IndexEntry> {
+        self.tables.iter().flat_map(Table::iter)
     }
 
-    /// Changes the location of a row. Returns `false` if the row is no longer at `from`.
-    pub(crate) fn move_row(&mut self, hash: u64, from: RecordLocation, to: RecordLocation) -> bool {
-        let table_index = self.find_table(hash);
-        let found = self.tables[table_index]
-            .entries
-            .find_mut(hash, |entry| entry.hash == hash && entry.location == from);
-        let Some(entry) = found else {
-            return false;
+    /// Removes the last table and returns its entries, to take the index apart in small steps. It cannot be searched
+    /// after that.
+    pub(crate) fn pop_table(&mut self) -> Option<Vec<IndexEntry>> {
+        self.tables.pop().map(|table| table.iter().collect())
+    }
+
+    fn split(&mut self) {
+        let added = self.tables.len();
+        let source = added - (1 << added.ilog2());
+        let (moved, staying): (Vec<_>, Vec<_>) =
+            self.tables[source].iter().partition(|it| select_table(it.hash, added + 1) == added);
+        self.page_count -= self.tables[source].page_count();
+        self.tables[source] = Table::from_sorted(&staying);
+        self.tables.push(Table::from_sorted(&moved));
+        self.page_count += self.tables[source].page_count() + self.tables[added].page_count();
+    }
+
+    /// Builds an index table by table, which is several times faster than row by row. `rows` may have several
+    /// versions of a key: `select` gets the rows of each hash, and adds the entries that the index is to have.
+    pub(crate) fn from_rows<Row: Copy>(
+        rows: Vec<Row>,
+        hash_of: impl Fn(&Row) -> u64,
+        mut select: impl FnMut(&mut [Row], &mut Vec<IndexEntry>),
+    ) -> Self {
+        // Few enough rows to sort them within the processor's fastest cache.
+        const RUNS_PER_TABLE: usize = 256;
+        let table_count = rows.len().div_ceil(TABLE_ENTRIES).max(1);
+        let run_of = |row: &Row| {
+            let hash = hash_of(row);
+            select_table(hash, table_count) * RUNS_PER_TABLE
+                + (table::order_of(hash) >> 24) as usize
         };
-        self.usage.subtract(entry);
-        entry.location = to;
-        self.usage.add(entry);
-        true
-    }
-
-    /// Removes the row at `location`. Returns whether there was one.
-    pub(crate) fn remove(&mut self, hash: u64, location: RecordLocation) -> bool {
-        let table_index = self.find_table(hash);
-        let found = self.tables[table_index]
-            .entries
-            .find_entry(hash, |entry| entry.hash == hash && entry.location == location);
-        let Ok((entry, _)) = found.map(OccupiedEntry::remove) else {
-            return false;
-        };
-        self.entry_count -= 1;
-        self.usage.subtract(&entry);
-        true
-    }
-
-    /// Frees the memory that the table of `hash` no longer needs since rows were removed.
-    pub(crate) fn shrink_table(&mut self, hash: u64) {
-        let table_index = self.find_table(hash);
-        let entries = &mut self.tables[table_index].entries;
-        let bytes_before = entries.allocation_size();
-        entries.shrink_to_fit(|entry| entry.hash);
-        self.entry_bytes -= bytes_before - entries.allocation_size();
-    }
-
-    /// Whether the index has a row at this location.
-    pub(crate) fn has_row_at(&self, hash: u64, location: RecordLocation) -> bool {
-        let table = &self.tables[self.find_table(hash)];
-        table.entries.find(hash, |entry| entry.hash == hash && entry.location == location).is_some()
-    }
-
-    /// The rows of the table that `cursor` points at, in no particular order, and the cursor of the
-    /// next table.
-    pub(crate) fn walk(&self, cursor: IndexCursor) -> (Vec<IndexEntry>, Option<IndexCursor>) {
-        let prefix = self.prefix_of(cursor.0);
-        let table = &self.tables[self.directory[prefix] as usize];
-        let from_cursor = |entry: &&IndexEntry| index_order(entry.hash) >= cursor.0;
-        let entries = table.entries.iter().filter(from_cursor).copied().collect();
-        let span = 64 - table.depth;
-        let next = if span == 64 { None } else { ((cursor.0 >> span) + 1).checked_shl(span) };
-        // After the last table the next cursor overflows.
-        (entries, next.filter(|next| *next > cursor.0).map(IndexCursor))
-    }
-
-    fn find_table(&self, hash: u64) -> usize {
-        self.directory[self.prefix_of(index_order(hash))] as usize
-    }
-
-    fn prefix_of(&self, order: u64) -> usize {
-        if self.depth == 0 { 0 } else { (order >> (64 - self.depth)) as usize }
-    }
-
-    fn split(&mut self, table_index: usize) {
-        if self.tables[table_index].depth == self.depth {
-            self.directory = self.directory.iter().flat_map(|table| [*table, *table]).collect();
-            self.depth += 1;
+        let mut ends = vec![0; table_count * RUNS_PER_TABLE + 1];
+        rows.iter().for_each(|row| ends[run_of(row) + 1] += 1);
+        (1..ends.len()).for_each(|run| ends[run] += ends[run - 1]);
+        let mut sorted = rows.clone();
+        for row in rows {
+            let end = &mut ends[run_of(&row)];
+            sorted[*end] = row;
+            *end += 1;
         }
-        let depth = self.tables[table_index].depth + 1;
-        let full = std::mem::replace(&mut self.tables[table_index], Table::new(depth));
-        let upper_table = u32::try_from(self.tables.len()).expect("there are at most 2^28 tables");
-        self.tables.push(Table::new(depth));
-        self.entry_bytes -= full.entries.allocation_size();
-        for entry in full.entries {
-            let is_upper = index_order(entry.hash) >> (64 - depth) & 1 == 1;
-            let target_table = if is_upper { upper_table as usize } else { table_index };
-            self.insert_into(target_table, entry);
-        }
-        // The upper half of the table's directory entries now points at the new table.
-        let bit = self.depth - depth;
-        for (prefix, table) in self.directory.iter_mut().enumerate() {
-            if *table as usize == table_index && prefix >> bit & 1 == 1 {
-                *table = upper_table;
+
+        let mut index = Self { tables: Vec::with_capacity(table_count), ..Self::default() };
+        let (mut start, mut entries) = (0, Vec::new());
+        for table_ends in ends.chunks_exact(RUNS_PER_TABLE) {
+            entries.clear();
+            for &end in table_ends {
+                let run = &mut sorted[start..end];
+                run.sort_unstable_by_key(|row| hash_of(row).rotate_left(u32::BITS));
+                let same_hashes = run.chunk_by_mut(|one, other| hash_of(one) == hash_of(other));
+                same_hashes.for_each(|rows| select(rows, &mut entries));
+                start = end;
             }
+            entries.iter().for_each(|entry| index.contents.add(entry.location));
+            let table = Table::from_sorted(&entries);
+            index.page_count += table.page_count();
+            index.tables.push(table);
         }
+        index
     }
 }
 

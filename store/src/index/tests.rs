@@ -1,136 +1,113 @@
-//! Compares the index with a map, and checks walks while tables are split.
+//! Compares the index with a set, and checks its memory.
 
 use super::*;
-use crate::{index_entry::ViewAndEventTime, usage::StorageUsage};
+use crate::index_entry::{RecordFlags, SegmentSlot};
 use proptest::prelude::*;
-use std::collections::{BTreeMap, BTreeSet};
+use proto::key::KeyHash;
+use std::collections::BTreeSet;
 
-fn entry(hash: u64, location: u64) -> IndexEntry {
+fn hash(number: u64) -> u64 {
+    KeyHash::from_canonical(&number.to_le_bytes()).with_view(ViewId(1))
+}
+
+fn entry(hash: u64, place: u64) -> IndexEntry {
     IndexEntry {
         hash,
-        location: RecordLocation(location),
-        view_and_event_time: ViewAndEventTime(location * 3),
+        location: RecordLocation::new(SegmentSlot(1), 4 * place, 44, RecordFlags(0)),
     }
 }
 
-/// Spreads small numbers over all possible hashes.
-fn mix(n: u64) -> u64 {
-    let mixed = (n ^ n >> 31).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    mixed ^ mixed >> 29
+fn entries_of(index: &ViewIndex) -> Vec<(u64, u64)> {
+    let mut entries = Vec::from_iter(index.iter().map(|it| (it.hash, it.location.0)));
+    entries.sort_unstable();
+    entries
 }
 
-fn walk_all(index: &RowIndex) -> Vec<IndexEntry> {
-    let (mut all, mut cursor) = (Vec::new(), Some(IndexCursor::default()));
-    while let Some(current) = cursor {
-        let (entries, next) = index.walk(current);
-        all.extend(entries);
-        cursor = next;
+fn index_of(numbers: std::ops::Range<u64>) -> ViewIndex {
+    let mut index = ViewIndex::default();
+    for number in numbers {
+        assert_eq!(index.upsert(entry(hash(number), number), |_| true), None);
     }
-    all
+    index
 }
 
-#[derive(Debug, Clone)]
-enum Op {
-    Upsert(u64, u64),
-    Remove(u64),
-    Move(u64, u64),
-}
-
-fn ops() -> impl Strategy<Value = Vec<Op>> {
-    let op = prop_oneof![
-        4 => (0..300_u64, any::<u32>()).prop_map(|(key, index)| Op::Upsert(key, index.into())),
-        1 => (0..300_u64).prop_map(Op::Remove),
-        1 => (0..300_u64, any::<u32>()).prop_map(|(key, index)| Op::Move(key, index.into())),
-    ];
-    prop::collection::vec(op, 0..600)
+/// Hashes that are equal, that have the same order, and that lie at the ends of a table.
+fn crowded_hashes() -> impl Strategy<Value = u64> {
+    prop_oneof![
+        (0..300_u64).prop_map(hash),
+        (0..3_u64, 0..40_u64).prop_map(|(high, low)| high << 32 | low),
+        (0..3_u64, 0..40_u64).prop_map(|(high, low)| !(high << 32 | low)),
+    ]
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
     #[test]
-    fn index_behaves_like_a_map(ops in ops()) {
-        let (mut index, mut model) = (RowIndex::default(), BTreeMap::new());
-        for op in ops {
-            match op {
-                Op::Upsert(key, location) => {
-                    let old = index.upsert(entry(mix(key), location), |_| true);
-                    prop_assert_eq!(old.map(|old| old.location.0), model.insert(key, location));
+    fn index_agrees_with_a_set(steps in prop::collection::vec((0..5, crowded_hashes()), 0..1_500)) {
+        let (mut index, mut model) = (ViewIndex::default(), BTreeSet::new());
+        for (place, (step, hash)) in (0..).zip(steps) {
+            let new = entry(hash, place);
+            let stored = |model: &BTreeSet<(u64, u64)>| {
+                Vec::from_iter(model.range((hash, 0)..=(hash, u64::MAX)).map(|(_, it)| *it))
+            };
+            let old = stored(&model).first().map(|it| IndexEntry { hash, location: RecordLocation(*it) });
+            match (step, old) {
+                (0, Some(old)) => prop_assert!(index.relocate(old, new.location)),
+                (1, Some(old)) => {
+                    prop_assert_eq!(index.upsert(new, |it| it == old.location), Some(old.location));
                 }
-                Op::Remove(key) => {
-                    let location = model.remove(&key);
-                    prop_assert_eq!(index.remove(mix(key), RecordLocation(location.unwrap_or(0))), location.is_some());
-                }
-                Op::Move(key, to) => {
-                    let from = model.get(&key).copied();
-                    prop_assert_eq!(index.move_row(mix(key), RecordLocation(from.unwrap_or(0)), RecordLocation(to)), from.is_some());
-                    model.entry(key).and_modify(|location| *location = to);
-                }
+                (2, Some(old)) => prop_assert!(index.remove(old) && !index.remove(old)),
+                _ => prop_assert_eq!(index.upsert(new, |_| false), None),
             }
+            if let (0..=2, Some(old)) = (step, old) {
+                model.remove(&(hash, old.location.0));
+            }
+            if step != 2 || old.is_none() {
+                model.insert((hash, new.location.0));
+            }
+            let mut found = Vec::from_iter(index.find(hash).map(|it| it.0));
+            found.sort_unstable();
+            prop_assert_eq!(found, stored(&model));
         }
+        prop_assert!(model.iter().all(|(hash, it)| index.find(*hash).any(|found| found.0 == *it)));
         prop_assert_eq!(index.len(), model.len());
-        for key in 0..300 {
-            let found: Vec<u64> = index.find(mix(key)).iter().map(|entry| entry.location.0).collect();
-            prop_assert_eq!(found, model.get(&key).copied().into_iter().collect::<Vec<_>>());
-        }
-        prop_assert_eq!(walk_all(&index).len(), model.len());
-        let mut usages: BTreeMap<_, StorageUsage> = BTreeMap::new();
-        for entry in walk_all(&index) {
-            let bytes = entry.location.length() as u64;
-            *usages.entry(entry.view_and_event_time.view()).or_default() += StorageUsage { rows: 1, bytes };
-        }
-        prop_assert_eq!(index.usage().iter().collect::<BTreeMap<_, _>>(), usages);
+        prop_assert_eq!(entries_of(&index), Vec::from_iter(model));
     }
 }
 
 #[test]
-fn every_row_is_found_and_walked_once_after_tables_split() {
-    let mut index = RowIndex::default();
-    for n in 0..60_000 {
-        index.insert(entry(mix(n), n));
+fn row_takes_at_most_18_bytes_at_any_size_and_removed_rows_free_theirs() {
+    let mut index = index_of(0..3_000);
+    for number in 3_000..70_000 {
+        index.upsert(entry(hash(number), number), |_| true);
+        assert!(index.bytes() <= ROW_BYTES_MAX * (number + 1), "{} at {number}", index.bytes());
     }
-    assert!(index.tables.len() >= 9, "{} tables", index.tables.len());
-    assert!(index.tables.iter().all(|table| table.entries.len() <= TABLE_ENTRIES));
-    assert!((0..60_000).all(|n| index.find(mix(n)).as_slice() == [entry(mix(n), n)]));
-    let walked = walk_all(&index);
-    assert_eq!(walked.len(), 60_000);
-    assert_eq!(walked.iter().map(|entry| entry.hash).collect::<BTreeSet<_>>().len(), 60_000);
-    let allocated: usize = index.tables.iter().map(|table| table.entries.allocation_size()).sum();
-    assert_eq!(index.entry_bytes, allocated);
-    let per_row = index.bytes() / 60_000;
-    assert!((25..60).contains(&per_row), "{per_row} bytes a row");
+    assert_eq!(index.tables.len(), 18);
+    assert!((0..70_000).all(|it| index.find(hash(it)).eq([entry(0, it).location])));
+    assert!((35_000..70_000).all(|number| index.remove(entry(hash(number), number))));
+    assert!(index.bytes() <= 19 * 35_000);
+    assert!((0..35_000).all(|number| index.remove(entry(hash(number), number))));
+    assert_eq!((index.bytes(), index.contents()), (0, ViewContents::default()));
 }
 
 #[test]
-fn walk_visits_every_existing_row_while_inserts_split_tables() {
-    let mut index = RowIndex::default();
-    for n in 0..20_000 {
-        index.insert(entry(mix(n), n));
+fn clone_keeps_its_rows_while_the_index_changes() {
+    let mut index = index_of(0..5_000);
+    let (clone, before) = (index.clone(), entries_of(&index));
+    for number in 2_500..12_000 {
+        index.upsert(entry(hash(number), number + 1), |_| true);
     }
-    let (mut seen, mut cursor, mut next) = (Vec::new(), Some(IndexCursor::default()), 20_000);
-    while let Some(current) = cursor {
-        let (entries, next_cursor) = index.walk(current);
-        seen.extend(
-            entries.iter().map(|entry| entry.location.0).filter(|location| *location < 20_000),
-        );
-        cursor = next_cursor;
-        for _ in 0..20_000 {
-            index.insert(entry(mix(next), next));
-            next += 1;
-        }
-    }
-    seen.sort_unstable();
-    assert_eq!(seen, (0..20_000).collect::<Vec<_>>());
+    assert!(index.remove(entry(hash(0), 0)));
+    assert_eq!(entries_of(&clone), before);
+    assert_eq!(index.len(), 11_999);
 }
 
 #[test]
-fn keys_with_equal_hashes_have_separate_rows() {
-    let mut index = RowIndex::default();
-    index.insert(entry(7, 1));
-    index.insert(entry(7, 2));
-    assert_eq!(index.find(7).len(), 2);
-    assert_eq!(
-        index.upsert(entry(7, 3), |other| other.location == RecordLocation(2)),
-        Some(entry(7, 2))
-    );
-    assert!(index.remove(7, RecordLocation(1)));
-    assert_eq!(index.find(7).as_slice(), [entry(7, 3)]);
+fn index_that_is_built_at_once_equals_one_that_grew() {
+    let rows = (0..20_000).chain(0..9_000).map(|number| entry(hash(number), number)).collect();
+    let built = ViewIndex::from_rows(rows, |it| it.hash, |same, entries| entries.push(same[0]));
+    let grown = index_of(0..20_000);
+    assert_eq!((entries_of(&built), built.contents()), (entries_of(&grown), grown.contents()));
+    assert!((0..20_000).all(|number| built.find(hash(number)).count() == 1));
+    assert!(built.bytes() <= ROW_BYTES_MAX * 20_000);
 }

@@ -7,14 +7,9 @@ use super::{
 };
 use crate::{
     disk::DiskFile,
-    hint::{
-        ENTRY_BYTES, HintEntry, HintFile, HintRow, HintShardSection, MAGIC, ROW_BYTES, rows_offset,
-    },
+    hint::{HintEntry, HintFile, HintRow, HintShardSection, MAGIC},
     index_entry::SegmentSlot,
-    views::ViewTable,
 };
-use parking_lot::RwLock;
-use proto::id::ViewId;
 use std::{io, sync::Arc};
 
 pub(super) fn is_hint_file(path: &str, first_bytes: &[u8]) -> bool {
@@ -32,7 +27,7 @@ pub(super) fn inspect(file: &Arc<dyn DiskFile>, visit: ElementVisitor<'_>) -> io
         Err(error) => return Err(error),
     };
     let summary = hint.summary;
-    let header_bytes = hint.sections.iter().map(|section| section.offset).min();
+    let header_bytes = hint.sections.iter().map(|section| u64::from(section.entries.offset)).min();
     let head = FileElementKind::Hint(HintReport {
         segment: summary.segment,
         end: summary.end,
@@ -53,16 +48,11 @@ fn inspect_section(
     section: &HintShardSection,
     visit: ElementVisitor<'_>,
 ) -> io::Result<()> {
-    let views = RwLock::new(ViewTable::default());
-    let (entries, entries_error) = split_corruption(hint.entries(section))?;
-    let (rows, rows_error) = split_corruption(hint.rows(section, SegmentSlot(0), &views))?;
-    let [entries_bytes, rows_bytes] = [
-        u64::from(section.entry_count) * ENTRY_BYTES as u64,
-        u64::from(section.row_count) * ROW_BYTES as u64,
-    ];
+    let (entries, entries_error) = split_corruption(hint.entries(section.shard))?;
+    let (rows, rows_error) = split_corruption(hint.rows(section.shard, SegmentSlot(0)))?;
     visit(FileElement {
-        offset: section.offset,
-        bytes: entries_bytes + rows_bytes,
+        offset: section.rows.offset.into(),
+        bytes: section.rows.length.into(),
         element_kind: FileElementKind::HintShard(HintShardReport {
             shard: section.shard,
             entry_count: section.entry_count,
@@ -71,14 +61,13 @@ fn inspect_section(
         }),
         error: entries_error.or(rows_error),
     });
-    let offsets = (section.offset..).step_by(ENTRY_BYTES);
-    for (entry, offset) in entries.iter().zip(offsets) {
-        visit(entry_element(offset, entry));
+    // Entries and rows are compressed, so they have no place of their own in the file.
+    for HintEntry { header, offset, length, .. } in entries {
+        let entry = FileElementKind::HintEntry(HintEntryReport { header, offset, length });
+        visit(FileElement::valid(section.entries.offset.into(), 0, entry));
     }
-    let views = views.into_inner().views_by_number();
-    let offsets = (rows_offset(section)..).step_by(ROW_BYTES);
-    for (row, offset) in rows.iter().zip(offsets) {
-        visit(FileElement::valid(offset, ROW_BYTES as u64, row_element(row, &views)));
+    for row in &rows {
+        visit(FileElement::valid(section.rows.offset.into(), 0, row_element(row)));
     }
     Ok(())
 }
@@ -94,25 +83,13 @@ fn split_corruption<T>(result: io::Result<Vec<T>>) -> io::Result<(Vec<T>, Option
     }
 }
 
-fn entry_element<'a>(offset: u64, entry: &HintEntry) -> FileElement<'a> {
-    let bytes = ENTRY_BYTES as u64;
-    match entry.header() {
-        Some(header) => {
-            let (at, length) = (entry.offset, entry.length);
-            let entry = HintEntryReport { header, offset: at, length };
-            FileElement::valid(offset, bytes, FileElementKind::HintEntry(entry))
-        }
-        None => FileElement::invalid(offset, bytes, "it lists an entry of an unknown kind"),
-    }
-}
-
-fn row_element<'a>(row: &HintRow, views: &[ViewId]) -> FileElementKind<'a> {
+fn row_element<'a>(row: &HintRow) -> FileElementKind<'a> {
     FileElementKind::HintRow(HintRowReport {
         shard: row.shard,
-        view: views.get(usize::from(row.view_and_event_time.view().0)).copied(),
+        view: row.view,
         hash: row.hash,
         position: row.position,
-        event_time: row.view_and_event_time.event_time(),
+        event_time: row.event_time,
         is_deleted: row.location.is_tombstone(),
         offset: row.location.offset(),
         length: row.location.length() as u64,

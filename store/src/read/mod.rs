@@ -7,26 +7,28 @@
 //! are not in memory are left for [`Store::read_cold`], which may wait for the device and therefore
 //! runs on another thread.
 
+mod preload;
+pub(crate) mod records;
 mod staging;
 
+pub use preload::UncachedRows;
 pub use staging::{RowState, StagedRow, StagingBuffer};
 
 use crate::{
     cache::{BUCKET_PREFETCH_DISTANCE, RECORD_PREFETCH_DISTANCE, RecordId, to_prefetch},
     config::ROWS_PER_LOCK,
-    disk::BatchRead,
     index::RowIndex,
-    index_entry::{IndexEntry, RecordLocation},
+    index_entry::RecordLocation,
     segment_table::TrackedSegment,
     state::ShardState,
     store::{Store, counters::ReadCounts},
-    views::ViewNumber,
 };
 use proto::{
-    id::{ShardId, ViewId},
+    id::{Position, ShardId, ViewId},
     record::RecordView,
     time::EventTime,
 };
+use records::{ReadSource, RecordAddress, read_records};
 use smallvec::SmallVec;
 use std::{io, sync::Arc};
 
@@ -35,10 +37,6 @@ const ROWS_PER_GROUP: usize = 64;
 
 /// The largest number of rows of one shard whose index entries are prefetched.
 const MAX_PREFETCHED_ENTRIES: usize = 1_024;
-
-/// About how many bytes are read from the device at once. The records of a batch can be far larger
-/// than what its sink keeps of them.
-const COLD_READ_BYTES: usize = 2 << 20;
 
 /// A request for one row.
 #[derive(Debug, Clone, Copy)]
@@ -69,7 +67,7 @@ pub trait RowSink {
 /// The locations of a row's possible records: nearly always one, and more where keys share a hash.
 type RecordCandidates = SmallVec<[(Arc<TrackedSegment>, RecordLocation); 1]>;
 
-/// The rows of a batch that are not in memory.
+/// The rows of a batch that may not be in memory.
 #[derive(Default)]
 pub struct ColdRows(Vec<(usize, RecordCandidates)>);
 
@@ -85,10 +83,32 @@ impl ColdRows {
     }
 }
 
-/// A view, resolved with the store's table of views.
-struct ReadTarget {
-    number: Option<ViewNumber>,
-    expiry_watermark: EventTime,
+/// The requests of a batch, with their views.
+struct Batch<'a> {
+    requests: &'a [ReadRequest<'a>],
+    views: &'a [ViewId],
+    /// By the index of the view.
+    expiry_watermarks: SmallVec<[EventTime; 4]>,
+}
+
+impl Batch<'_> {
+    fn view_of(&self, request_index: usize) -> ViewId {
+        self.views[usize::from(self.requests[request_index].view_index)]
+    }
+
+    /// Whether a record is that of the requested row. Keys can share a hash.
+    fn is_requested(&self, request_index: usize, record: &RecordView<'_>) -> bool {
+        record.key() == self.requests[request_index].key
+            && record.view() == self.view_of(request_index)
+    }
+
+    /// Passes on the record of a requested row, unless it has expired and only waits for the sweep.
+    fn pass_on(&self, request_index: usize, record: &RecordView<'_>, sink: &mut impl RowSink) {
+        let view_index = usize::from(self.requests[request_index].view_index);
+        if record.version().event_time >= self.expiry_watermarks[view_index] {
+            sink.add_record(request_index, record);
+        }
+    }
 }
 
 /// A row with a single possible record.
@@ -102,8 +122,8 @@ struct IndexedRow {
 pub enum RowPresence {
     /// There is no committed row.
     Absent,
-    /// The row has a single version that sets every feature, and no deletion. A write that sets
-    /// every feature and has a later event time replaces it without reading it.
+    /// The row has a single version that sets every feature, and no deletion. Its event time is this one or
+    /// earlier. A write that sets every feature and has a later one replaces the row without reading it.
     Full(EventTime),
     /// The row must be read before the merge.
     Unknown,
@@ -114,17 +134,15 @@ pub enum RowPresence {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RowLocation(Option<RecordId>);
 
-/// Returns the index entry of a row, if it has one. The outer `None` means that several rows of the
+/// Returns the location of a row, if it has one. The outer `None` means that several rows of the
 /// view have this hash.
-fn find_only_entry(
-    index: &RowIndex,
-    view: Option<ViewNumber>,
-    hash: u64,
-) -> Option<Option<IndexEntry>> {
-    let mut entries =
-        index.iter_hash(hash).filter(|entry| Some(entry.view_and_event_time.view()) == view);
-    let entry = entries.next().copied();
-    entries.next().is_none().then_some(entry)
+fn find_only_location(index: &RowIndex, view: ViewId, hash: u64) -> Option<Option<RecordLocation>> {
+    let Some(index) = index.view(view) else {
+        return Some(None);
+    };
+    let mut locations = index.find(hash);
+    let location = locations.next();
+    (location.is_none() || locations.next().is_none()).then_some(location)
 }
 
 impl Store {
@@ -138,15 +156,11 @@ impl Store {
         if !rows.is_usable() {
             return RowPresence::Unknown;
         }
-        let view = self.views.read().find_number(view);
-        match find_only_entry(&rows.index, view, hash) {
+        match find_only_location(&rows.index, view, hash) {
             Some(None) => RowPresence::Absent,
-            Some(Some(entry))
-                if entry.location.is_full()
-                    && entry.view_and_event_time.view() != ViewNumber::SHARED =>
-            {
-                RowPresence::Full(entry.view_and_event_time.event_time())
-            }
+            Some(Some(location)) if location.is_full() => RowPresence::Full(
+                self.segments.lock_slots().get(location.slot()).newest_event_time(view),
+            ),
             Some(Some(_)) | None => RowPresence::Unknown,
         }
     }
@@ -165,15 +179,16 @@ impl Store {
             if !shard_rows.is_usable() {
                 return None;
             }
-            let view = self.views.read().find_number(chunk[0].0);
-            chunk.iter().for_each(|(_, hash)| shard_rows.index.prefetch(*hash));
+            let (view, segments) = (chunk[0].0, self.segments.lock_slots());
+            if let Some(index) = shard_rows.index.view(view) {
+                chunk.iter().for_each(|(_, hash)| index.prefetch(*hash));
+            }
             for (_, hash) in chunk {
-                let to_record_id = |entry: IndexEntry| {
-                    let segment = self.segments.segment_id(entry.location.slot());
-                    RecordId::new(*hash, segment, entry.location)
+                let to_record_id = |location: RecordLocation| {
+                    RecordId::new(*hash, segments.get(location.slot()).segment.id, location)
                 };
-                let entry = find_only_entry(&shard_rows.index, view, *hash)?;
-                locations.push(RowLocation(entry.map(to_record_id)));
+                let location = find_only_location(&shard_rows.index, view, *hash)?;
+                locations.push(RowLocation(location.map(to_record_id)));
             }
         }
         Some(locations)
@@ -186,53 +201,43 @@ impl Store {
         views: &[ViewId],
         sink: &mut impl RowSink,
     ) {
-        let cold = self.read_cached(requests, views, sink);
-        if !cold.is_empty() {
-            self.read_cold(requests, views, cold, sink);
-        }
+        let batch = self.new_batch(requests, views);
+        let uncached = self.read_row_cache(&batch, sink);
+        self.read_segments(&batch, &uncached, sink);
     }
 
-    /// Reads the rows that are in memory, and returns the others for [`Self::read_cold`].
+    /// Reads rows that are in memory, and returns the others for [`Self::read_cold`]. It stops at the first row that
+    /// is only on disk, because each such attempt costs as much as ten rows in the page cache.
     pub fn read_cached(
         &self,
         requests: &[ReadRequest<'_>],
         views: &[ViewId],
         sink: &mut impl RowSink,
     ) -> ColdRows {
-        sink.start_batch(requests.len());
-        let (uncached, mut counts) = self.read_row_cache(requests, views, sink);
-        let mut cold = ColdRows::default();
-        let mut buffer = Vec::new();
-        for (request_index, candidates) in uncached {
-            let request = &requests[request_index];
-            let mut newest = NewestRecord::default();
-            let is_cold = candidates.iter().any(|(tracked, location)| {
-                buffer.resize(location.length(), 0);
-                let file = tracked.segment.file();
-                let result = file.and_then(|file| file.read_cached(location.offset(), &mut buffer));
-                if let Err(error) = &result
-                    && error.kind() == io::ErrorKind::WouldBlock
-                {
-                    return true;
+        let batch = self.new_batch(requests, views);
+        let mut uncached = self.read_row_cache(&batch, sink);
+        let (mut stored, mut buffer) = (Vec::new(), Vec::new());
+        let mut read_row = |(request_index, candidates): &&(usize, RecordCandidates)| {
+            let mut row = RowReader::new(self, &batch, *request_index);
+            for &(ref tracked, location) in candidates {
+                let address = RecordAddress { tracked, location };
+                match address.read_cached(&mut stored) {
+                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => return false,
+                    read => row.add_candidate(address, read.map(|()| &*stored), &mut buffer),
                 }
-                let bytes = result.map(|()| &*buffer);
-                self.check_candidate(request, views, tracked, *location, bytes, &mut newest);
-                false
-            });
-            if is_cold {
-                counts.page_cached -= 1;
-                counts.cold += 1;
-                cold.0.push((request_index, candidates));
-            } else {
-                newest.pass_on(request_index, sink);
             }
-        }
-        self.counters.record_reads(&counts);
-        cold
+            row.finish(&buffer, sink);
+            buffer.clear();
+            true
+        };
+        let page_cached = uncached.iter().take_while(&mut read_row).count();
+        uncached.drain(..page_cached);
+        self.counters.record_reads(&ReadCounts { page_cached, ..ReadCounts::default() });
+        ColdRows(uncached)
     }
 
-    /// Reads the rows that [`Self::read_cached`] did not find in memory. It waits for the device.
-    /// The requests and views must be the same.
+    /// Reads the rows that [`Self::read_cached`] has left. It waits for the device. The requests and
+    /// views must be the same.
     pub fn read_cold(
         &self,
         requests: &[ReadRequest<'_>],
@@ -240,80 +245,65 @@ impl Store {
         cold: ColdRows,
         sink: &mut impl RowSink,
     ) {
-        let mut bytes = 0;
-        let is_last_of_read = |(_, candidates): &(usize, RecordCandidates)| {
-            let lengths = candidates.iter().map(|(_, location)| location.length());
-            bytes += lengths.sum::<usize>();
-            let is_last = bytes >= COLD_READ_BYTES;
-            if is_last {
-                bytes = 0;
-            }
-            is_last
-        };
-        for rows in cold.0.split_inclusive(is_last_of_read) {
-            self.read_from_device(requests, views, rows, sink);
-        }
+        self.read_segments(&self.new_batch(requests, views), &cold.0, sink);
     }
 
-    fn read_from_device(
+    fn new_batch<'a>(&self, requests: &'a [ReadRequest<'a>], views: &'a [ViewId]) -> Batch<'a> {
+        let table = self.views.read();
+        let watermarks = views.iter().map(|view| table.purge_policy(*view).expiry_watermark);
+        Batch { requests, views, expiry_watermarks: watermarks.collect() }
+    }
+
+    fn read_segments(
         &self,
-        requests: &[ReadRequest<'_>],
-        views: &[ViewId],
+        batch: &Batch<'_>,
         rows: &[(usize, RecordCandidates)],
         sink: &mut impl RowSink,
     ) {
-        let mut newest_records: Vec<(usize, NewestRecord)> = Vec::with_capacity(rows.len());
-        let mut pending_candidates = Vec::new();
-        let mut reads = Vec::new();
-        for &(request_index, ref candidates) in rows {
-            let row = newest_records.len();
-            newest_records.push((request_index, NewestRecord::default()));
-            for &(ref tracked, location) in candidates {
-                let file = tracked.segment.file().map(Arc::clone);
-                match file {
-                    Ok(file) => {
-                        reads.push(BatchRead {
-                            tag: pending_candidates.len(),
-                            file,
-                            file_number: tracked.segment.id.0,
-                            offset: location.offset(),
-                            buffer: vec![0; location.length()],
-                            result: Ok(()),
-                        });
-                        pending_candidates.push((row, tracked, location));
-                    }
-                    Err(error) => {
-                        let (request, newest) =
-                            (&requests[request_index], &mut newest_records[row].1);
-                        self.check_candidate(request, views, tracked, location, Err(error), newest);
-                    }
-                }
+        let (mut counts, mut buffer) = (ReadCounts::default(), Vec::new());
+        let mut single = Vec::with_capacity(rows.len());
+        for (request_index, candidates) in rows {
+            let addresses = candidates
+                .iter()
+                .map(|&(ref tracked, location)| RecordAddress { tracked, location });
+            if candidates.len() == 1 {
+                single.extend(addresses.map(|address| (*request_index, address)));
+                continue;
             }
+            let mut row = RowReader::new(self, batch, *request_index);
+            for address in addresses {
+                row.add_candidate(address, Ok(&address.read().unwrap_or_default()), &mut buffer);
+            }
+            row.finish(&buffer, sink);
+            counts.cold += 1;
         }
-        self.directory.disk().read_batch(&mut reads);
-        for read in reads {
-            let (row, tracked, location) = &pending_candidates[read.tag];
-            let (request_index, newest) = &mut newest_records[*row];
-            let bytes = read.result.map(|()| read.buffer.as_slice());
-            let request = &requests[*request_index];
-            self.check_candidate(request, views, tracked, *location, bytes, newest);
-        }
-        for (request_index, newest) in newest_records {
-            newest.pass_on(request_index, sink);
-        }
+        single.sort_unstable_by_key(|(index, address)| (address.location.disk_order(), *index));
+        let addresses = Vec::from_iter(single.iter().map(|(_, address)| *address));
+        read_records(&addresses, |index, stored, source| {
+            let mut row = RowReader::new(self, batch, single[index].0);
+            buffer.clear();
+            row.add_candidate(addresses[index], stored, &mut buffer);
+            row.finish(&buffer, sink);
+            match source {
+                ReadSource::PageCache => counts.page_cached += 1,
+                ReadSource::Device => counts.cold += 1,
+            }
+        });
+        self.counters.record_reads(&counts);
     }
 
     /// Finds all keys in the index and passes on the records that are in the row cache. Returns the
     /// locations of the other rows that may exist.
     fn read_row_cache(
         &self,
-        requests: &[ReadRequest<'_>],
-        views: &[ViewId],
+        batch: &Batch<'_>,
         sink: &mut impl RowSink,
-    ) -> (Vec<(usize, RecordCandidates)>, ReadCounts) {
+    ) -> Vec<(usize, RecordCandidates)> {
+        let requests = batch.requests;
+        sink.start_batch(requests.len());
         // The segments must stay until the rows are read.
         let _pin = self.segments.pin();
-        let (indexed_rows, mut uncached) = self.look_up(requests, views, sink);
+        let (indexed_rows, mut uncached) = self.look_up(batch, sink);
         let segments = self.segments.lock_slots();
         let mut cached = 0;
         for rows in indexed_rows.chunks(ROWS_PER_GROUP) {
@@ -324,7 +314,7 @@ impl Store {
                     cache.prefetch_bucket(hash_of(later));
                 }
                 for later in to_prefetch(rows, index, RECORD_PREFETCH_DISTANCE) {
-                    cache.prefetch_record(hash_of(later), later.location.length());
+                    cache.prefetch_record(hash_of(later));
                 }
                 let request = &requests[row.request_index];
                 let tracked = segments.get(row.location.slot());
@@ -332,8 +322,9 @@ impl Store {
                 let bytes =
                     cache.read(RecordId::new(request.hash, tracked.segment.id, row.location));
                 let record = bytes.and_then(|bytes| RecordView::parse(bytes).ok());
-                if let Some(record) = record.filter(|record| is_requested(record, request, views)) {
-                    sink.add_record(row.request_index, &record);
+                if let Some(record) = record.filter(|it| batch.is_requested(row.request_index, it))
+                {
+                    batch.pass_on(row.request_index, &record, sink);
                     cached += 1;
                 } else {
                     let candidates = SmallVec::from([(Arc::clone(tracked), row.location)]);
@@ -341,24 +332,19 @@ impl Store {
                 }
             }
         }
-        let counts = ReadCounts {
-            cached,
-            page_cached: uncached.len(),
-            cold: 0,
-            absent: requests.len() - cached - uncached.len(),
-        };
-        (uncached, counts)
+        let absent = requests.len() - cached - uncached.len();
+        self.counters.record_reads(&ReadCounts { cached, absent, ..ReadCounts::default() });
+        uncached
     }
 
     /// Finds all keys in the index, those of each shard under one lock. Returns the rows with one
     /// possible record, and those with several.
     fn look_up(
         &self,
-        requests: &[ReadRequest<'_>],
-        views: &[ViewId],
+        batch: &Batch<'_>,
         sink: &mut impl RowSink,
     ) -> (Vec<IndexedRow>, Vec<(usize, RecordCandidates)>) {
-        let targets = self.resolve_views(views);
+        let requests = batch.requests;
         let order = order_by_shard(requests);
         let mut shards = Vec::with_capacity(order.len().min(ROWS_PER_GROUP));
         let shard_table = self.shards.read();
@@ -377,7 +363,9 @@ impl Store {
                 group.iter().map(|(shard, _)| shard.rows.read()).collect();
             for ((_, same_shard), rows) in group.iter().zip(&guards) {
                 for (_, request_index) in same_shard.iter().take(MAX_PREFETCHED_ENTRIES) {
-                    rows.index.prefetch(requests[*request_index].hash);
+                    if let Some(index) = rows.index.view(batch.view_of(*request_index)) {
+                        index.prefetch(requests[*request_index].hash);
+                    }
                 }
             }
             for ((shard, _), rows) in group.iter().zip(&guards) {
@@ -389,9 +377,10 @@ impl Store {
                         sink.add_damaged(request_index);
                         continue;
                     }
-                    let request = &requests[request_index];
-                    let target = &targets[usize::from(request.view_index)];
-                    let mut locations = find_locations(&rows.index, request.hash, target);
+                    let Some(index) = rows.index.view(batch.view_of(request_index)) else {
+                        continue;
+                    };
+                    let mut locations = index.find(requests[request_index].hash).fuse();
                     match (locations.next(), locations.next()) {
                         (None, _) => {}
                         (Some(location), None) => {
@@ -409,89 +398,56 @@ impl Store {
         }
         (indexed_rows, rows_with_candidates)
     }
-
-    fn resolve_views(&self, views: &[ViewId]) -> SmallVec<[ReadTarget; 4]> {
-        let table = self.views.read();
-        let target = |view: &ViewId| ReadTarget {
-            number: table.find_number(*view),
-            expiry_watermark: table.purge_policy(*view).expiry_watermark,
-        };
-        views.iter().map(target).collect()
-    }
-
-    /// Verifies a record that was read, and adds it to `newest` if it belongs to the requested row.
-    fn check_candidate(
-        &self,
-        request: &ReadRequest<'_>,
-        views: &[ViewId],
-        tracked: &Arc<TrackedSegment>,
-        location: RecordLocation,
-        bytes: io::Result<&[u8]>,
-        newest: &mut NewestRecord,
-    ) {
-        let verified = match bytes {
-            Ok(bytes) => self.verify_record(request.shard, request.hash, tracked, location, bytes),
-            Err(_) => {
-                self.record_corruption(request.shard, request.hash, tracked);
-                None
-            }
-        };
-        let Some(record) = verified else {
-            // The corrupt record may be the requested row, so the row does not count as absent.
-            newest.has_damaged_candidate = true;
-            return;
-        };
-        if is_requested(&record, request, views) {
-            newest.add(&record);
-            let id = RecordId::new(request.hash, tracked.segment.id, location);
-            self.cache.on_read(id, record.bytes());
-        } else {
-            self.record_shared_hash(request, views, &record);
-        }
-    }
-
-    /// Records that two keys of one view share a hash. From then on, commits distinguish their rows
-    /// by key.
-    fn record_shared_hash(
-        &self,
-        request: &ReadRequest<'_>,
-        views: &[ViewId],
-        record: &RecordView<'_>,
-    ) {
-        if record.view() == views[usize::from(request.view_index)]
-            && let Some(shard) = self.shard(request.shard)
-        {
-            let known = shard.rows.read().shared_hashes.contains(&request.hash);
-            if !known {
-                shard.rows.write().shared_hashes.insert(request.hash);
-            }
-        }
-    }
 }
 
-/// The newest record of one row among its candidates.
-#[derive(Default)]
-struct NewestRecord {
-    /// Empty if no candidate belongs to the row.
-    bytes: Vec<u8>,
+/// Finds the record of one requested row among its candidates.
+struct RowReader<'a> {
+    store: &'a Store,
+    batch: &'a Batch<'a>,
+    request_index: usize,
+    /// The position of the row's newest record, and its start in the buffer.
+    newest: Option<(Position, usize)>,
     has_damaged_candidate: bool,
 }
 
-impl NewestRecord {
-    fn add(&mut self, record: &RecordView<'_>) {
-        let known = RecordView::parse(&self.bytes);
-        if known.is_ok_and(|known| known.position() >= record.position()) {
-            return;
-        }
-        self.bytes.clear();
-        self.bytes.extend_from_slice(record.bytes());
+impl<'a> RowReader<'a> {
+    const fn new(store: &'a Store, batch: &'a Batch<'a>, request_index: usize) -> Self {
+        Self { store, batch, request_index, newest: None, has_damaged_candidate: false }
     }
 
-    fn pass_on(&self, request_index: usize, sink: &mut impl RowSink) {
-        match RecordView::parse(&self.bytes) {
-            Ok(record) => sink.add_record(request_index, &record),
-            Err(_) if self.has_damaged_candidate => sink.add_damaged(request_index),
-            Err(_) => {}
+    /// Verifies a record that was read, and appends it to `buffer`.
+    fn add_candidate(
+        &mut self,
+        address: RecordAddress<'_>,
+        stored: io::Result<&[u8]>,
+        buffer: &mut Vec<u8>,
+    ) {
+        let ReadRequest { shard, hash, .. } = self.batch.requests[self.request_index];
+        let (start, stored) = (buffer.len(), stored.unwrap_or_default());
+        let Some(record) = self.store.verify_record(shard, hash, address, stored, buffer) else {
+            // The corrupt record may be the requested row, so the row does not count as absent.
+            self.has_damaged_candidate = true;
+            return;
+        };
+        if self.batch.is_requested(self.request_index, &record) {
+            self.newest = self.newest.max(Some((record.position(), start)));
+            let id = RecordId::new(hash, address.tracked.segment.id, address.location);
+            self.store.cache.on_read(id, record.bytes());
+        } else if let Some(shard) = self.store.shard(shard) {
+            // Two keys share the hash. From now on, commits distinguish their rows by key.
+            let is_known = shard.rows.read().shared_hashes.contains(&hash);
+            if !is_known {
+                shard.rows.write().shared_hashes.insert(hash);
+            }
+        }
+    }
+
+    fn finish(self, buffer: &[u8], sink: &mut impl RowSink) {
+        if let Some((_, start)) = self.newest {
+            let record = RecordView::parse(&buffer[start..]).expect("the record was verified");
+            self.batch.pass_on(self.request_index, &record, sink);
+        } else if self.has_damaged_candidate {
+            sink.add_damaged(self.request_index);
         }
     }
 }
@@ -512,22 +468,4 @@ fn order_by_shard(requests: &[ReadRequest<'_>]) -> Vec<(ShardId, usize)> {
         *start += 1;
     }
     order
-}
-
-/// Whether a record is that of the requested row. Keys can share a hash.
-fn is_requested(record: &RecordView<'_>, request: &ReadRequest<'_>, views: &[ViewId]) -> bool {
-    record.key() == request.key && record.view() == views[usize::from(request.view_index)]
-}
-
-/// The locations of the rows with this view and hash.
-fn find_locations(
-    index: &RowIndex,
-    hash: u64,
-    target: &ReadTarget,
-) -> impl Iterator<Item = RecordLocation> {
-    let entries_of_view = index.iter_hash(hash).filter(|entry| {
-        Some(entry.view_and_event_time.view()) == target.number
-            && entry.view_and_event_time.event_time() >= target.expiry_watermark
-    });
-    entries_of_view.map(|entry| entry.location).fuse()
 }

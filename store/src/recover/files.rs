@@ -5,17 +5,17 @@ use crate::{
     disk::Disk,
     error::StoreOpenError,
     group_prefix::BaseGroupPrefix,
-    hint::{HintFile, HintRow},
-    index_entry::{RecordLocation, SegmentSlot, ViewAndEventTime, key_check},
+    hint::HintFile,
+    index_entry::SegmentSlot,
     segment::{
         CorruptRange, FILE_HEADER_BYTES, ScannedGroup, Segment, SegmentExtent, SegmentHeader,
-        SegmentId, WriteGroup, parse_file_name, scan_all,
+        SegmentId, parse_file_name, scan_all,
     },
     segment_table::{SegmentLifecycle, TrackedSegment},
     snapshot::ATTACHMENT_EXTENSION,
-    store::Store,
+    store::{Store, maintenance::base_group_rows},
 };
-use proto::{id::ShardId, record::RecordView};
+use proto::id::ShardId;
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
@@ -57,7 +57,7 @@ impl HintFileMap {
     }
 }
 
-/// Opens all hint files. Corrupt ones are left out: their segments are read instead.
+/// Opens all hint files. Those with a corrupt listing or corrupt entries are left out: their segments are read instead.
 pub(super) fn open_hints(disk: &dyn Disk, directory: &str) -> Result<HintFileMap, StoreOpenError> {
     let with_context = StoreOpenError::with_context;
     let mut hints = BTreeMap::new();
@@ -70,7 +70,7 @@ pub(super) fn open_hints(disk: &dyn Disk, directory: &str) -> Result<HintFileMap
         let Some(hint) = hint.filter(|hint| hint.summary.segment == id.0) else {
             continue;
         };
-        if hint.is_valid().map_err(with_context("reading a hint file"))? {
+        if hint.has_valid_entries().map_err(with_context("reading a hint file"))? {
             hints.insert(id, Arc::new(hint));
         }
     }
@@ -141,7 +141,7 @@ pub(super) fn open_base_segments(
             .segments
             .add(|slot| TrackedSegment::new(slot, Arc::clone(&segment), true, lifecycle));
         if !is_hinted {
-            read_base_segment(store, &tracked, &mut scan)
+            read_base_segment(&tracked, &mut scan)
                 .map_err(with_context("reading a base segment"))?;
         }
     }
@@ -177,7 +177,7 @@ fn open_without_header(
         return Ok(Some(segment));
     }
     let affected_shards =
-        shards_in(store, Arc::new(segment)).map_err(with_context("reading a base segment"))?;
+        shards_in(Arc::new(segment)).map_err(with_context("reading a base segment"))?;
     let loss = |shard| CorruptionLoss { shard, through_group: u64::MAX };
     match affected_shards {
         Some(affected) => scan.losses.extend(affected.into_iter().map(|shard| loss(Some(shard)))),
@@ -188,13 +188,13 @@ fn open_without_header(
 }
 
 /// The shards with rows in a base segment; `None` if a part of the segment cannot be read.
-fn shards_in(store: &Store, segment: Arc<Segment>) -> io::Result<Option<BTreeSet<ShardId>>> {
+fn shards_in(segment: Arc<Segment>) -> io::Result<Option<BTreeSet<ShardId>>> {
     let lifecycle = SegmentLifecycle::default();
     let temporary = TrackedSegment::new(SegmentSlot(0), Arc::clone(&segment), true, lifecycle);
     let mut shards = BTreeSet::new();
     let corrupt_ranges = scan_all(
         &segment,
-        &|group| base_rows(store, &temporary, group).is_some(),
+        &|group| base_group_rows(&temporary, group).is_some(),
         &mut |scanned| {
             if let ScannedGroup::Group(_, group) = scanned
                 && let Ok(prefix) = BaseGroupPrefix::decode(group.prefix())
@@ -207,19 +207,15 @@ fn shards_in(store: &Store, segment: Arc<Segment>) -> io::Result<Option<BTreeSet
 }
 
 /// Collects the rows of a base segment by reading the segment itself.
-fn read_base_segment(
-    store: &Store,
-    tracked: &Arc<TrackedSegment>,
-    scan: &mut BaseSegmentScan,
-) -> io::Result<()> {
+fn read_base_segment(tracked: &Arc<TrackedSegment>, scan: &mut BaseSegmentScan) -> io::Result<()> {
     let mut rows = Vec::new();
     let mut lost_shards = Vec::new();
     let corrupt_ranges = scan_all(
         &tracked.segment,
-        &|group| base_rows(store, tracked, group).is_some(),
+        &|group| base_group_rows(tracked, group).is_some(),
         &mut |scanned| match scanned {
             ScannedGroup::Group(_, group) => {
-                rows.extend(base_rows(store, tracked, &group).into_iter().flatten());
+                rows.extend(base_group_rows(tracked, &group).into_iter().flatten());
             }
             ScannedGroup::Damaged(_, group) => lost_shards
                 .push(BaseGroupPrefix::decode(group.prefix()).ok().map(|prefix| prefix.shard)),
@@ -236,38 +232,8 @@ fn read_base_segment(
         from,
         to,
     }));
-    let mut lifecycle_guard = tracked.lifecycle.lock();
-    lifecycle_guard.unwritten_hint.rows = rows;
-    lifecycle_guard.unwritten_hint.sort_and_deduplicate();
+    tracked.lifecycle.lock().unwritten_hint.add_rows(&rows);
     Ok(())
-}
-
-/// The rows of a group in a base segment. `None` if one of its records is invalid.
-fn base_rows(store: &Store, tracked: &TrackedSegment, group: &WriteGroup) -> Option<Vec<HintRow>> {
-    let prefix = BaseGroupPrefix::decode(group.prefix()).ok()?;
-    let mut rows = Vec::with_capacity(prefix.hashes.len());
-    let mut offset = 0;
-    for hash in prefix.hashes {
-        let record = RecordView::parse(group.payload().get(offset..)?).ok()?;
-        record.verify().ok()?;
-        rows.push(HintRow {
-            shard: prefix.shard,
-            hash,
-            location: RecordLocation::from_record(
-                &record,
-                tracked.slot,
-                group.payload_offset() + offset as u64,
-            ),
-            view_and_event_time: ViewAndEventTime::new(
-                record.version().event_time,
-                store.view_number(record.view()),
-            ),
-            position: record.position(),
-            key_check: key_check(record.key()),
-        });
-        offset += record.bytes().len();
-    }
-    (offset == group.payload().len()).then_some(rows)
 }
 
 /// Deletes incomplete files that a crash left behind, and hint files and attachments that are no

@@ -6,8 +6,8 @@ use crate::{
 };
 
 /// The format version of the directory as a whole: which files exist and how they relate.
-/// No release wrote the formats below 6.
-const FORMAT: u32 = 6;
+/// No release wrote the formats below 7.
+const FORMAT: u32 = 7;
 const FORMAT_FILE: &str = "FORMAT";
 const FORMAT_PREFIX: &str = "atoll store ";
 

@@ -3,32 +3,32 @@
 
 use super::replay::{ReplayedShard, ReplayedStoreLog};
 use crate::{
-    error::StoreOpenError, hint::HintEntry, segment_table::TrackedSegment, state::ShardHealth,
-    store::Store, uncommitted::start_extras_of,
+    error::StoreOpenError, hint::HintEntry, state::ShardHealth, store::Store,
+    uncommitted::UncommittedEntry,
 };
 use bytes::Bytes;
-use proto::{
-    entry::{EntryHeader, EntryView},
-    id::{Position, ShardId},
-};
-use std::{collections::BTreeSet, io, sync::Arc};
-
-/// The parts of a committed entry that a shard's state needs.
-struct CommittedEntry {
-    header: EntryHeader,
-    /// The extras, if the entry starts or resumes a replication stream, of this region or another.
-    start_extras: Option<Bytes>,
-}
+use proto::id::{Position, ShardId};
+use std::collections::BTreeSet;
 
 impl ReplayedStoreLog {
     /// Updates each shard's state with the entries that were committed after the state was written,
     /// as far as they are in segments with hint files. This also completes the commit points.
     pub(super) fn replay_hint_files(&mut self, store: &Store) -> Result<(), StoreOpenError> {
+        let hints = Vec::from_iter(
+            store.segments.all().iter().filter_map(|it| it.lifecycle.lock().hint.clone()),
+        );
         for (id, replayed) in &mut self.shards {
-            let mut committed = Vec::new();
-            for tracked in store.segments.all() {
-                let read = collect_committed(&tracked, *id, replayed, &mut committed);
-                read.map_err(StoreOpenError::with_context("reading a hint file"))?;
+            let (position, mut committed) = (replayed.state.commit.position, Vec::new());
+            for hint in
+                hints.iter().filter(|it| it.summary.last_group >= replayed.state.reset_group)
+            {
+                if hint.section(*id).is_some_and(|section| section.largest_position > position) {
+                    let entries = hint.entries(*id);
+                    let entries =
+                        entries.map_err(StoreOpenError::with_context("reading a hint file"))?;
+                    committed
+                        .extend(entries.into_iter().filter(|it| it.header.position > position));
+                }
             }
             replayed.apply_committed(committed);
         }
@@ -56,68 +56,17 @@ impl ReplayedStoreLog {
     }
 }
 
-/// Adds a shard's entries after its commit point from a segment with a hint file.
-fn collect_committed(
-    tracked: &Arc<TrackedSegment>,
-    shard: ShardId,
-    replayed: &mut ReplayedShard,
-    committed: &mut Vec<CommittedEntry>,
-) -> io::Result<()> {
-    let Some(hint) = tracked.lifecycle.lock().hint.clone() else {
-        return Ok(());
-    };
-    let position = replayed.state.commit.position;
-    let is_valid = hint.summary.last_group >= replayed.state.reset_group;
-    let section = hint.section(shard).filter(|section| {
-        is_valid && section.entry_count > 0 && section.largest_position > position
-    });
-    let Some(section) = section else {
-        return Ok(());
-    };
-    for entry in hint.entries(section)? {
-        let Some(header) = entry.header().filter(|_| entry.position > position) else {
-            continue;
-        };
-        let mut start_extras = None;
-        if entry.has_start_extras {
-            start_extras = read_start_extras(tracked, &entry)?;
-            if start_extras.is_none() {
-                replayed.quarantine();
-            }
-        }
-        committed.push(CommittedEntry { header, start_extras });
-    }
-    Ok(())
-}
-
-/// Reads the extras of a *start* entry from a segment with a hint file. `None` if the entry is
-/// corrupt.
-fn read_start_extras(tracked: &TrackedSegment, entry: &HintEntry) -> io::Result<Option<Bytes>> {
-    let mut bytes = vec![0; entry.length as usize];
-    let file = tracked.segment.file()?;
-    file.read_at(entry.offset.into(), &mut bytes)?;
-    let is_valid = EntryView::parse(&bytes).is_ok_and(|view| {
-        view.verify().is_ok()
-            && view.header().position == entry.position
-            && view.header().shard == entry.shard
-    });
-    Ok(is_valid.then(|| start_extras_of(&bytes)).flatten())
-}
-
 impl ReplayedShard {
     /// Updates the shard's state with all committed entries. The entries in `from_hints` are
     /// committed, because hint files list only committed entries.
-    fn apply_committed(&mut self, mut from_hints: Vec<CommittedEntry>) {
+    fn apply_committed(&mut self, mut from_hints: Vec<HintEntry>) {
         let largest = from_hints.iter().map(|entry| entry.header.position).max();
         self.commit = self.commit.max(largest.unwrap_or_default());
-        let mut entries: Vec<CommittedEntry> = self
+        let mut entries: Vec<HintEntry> = self
             .entries
             .iter()
             .filter(|entry| entry.header.position <= self.commit)
-            .map(|entry| CommittedEntry {
-                header: entry.header,
-                start_extras: entry.start_extras(),
-            })
+            .map(UncommittedEntry::to_hint_entry)
             .collect();
         let positions: BTreeSet<Position> =
             entries.iter().map(|entry| entry.header.position).collect();
@@ -127,7 +76,7 @@ impl ReplayedShard {
         let previous_commit = self.state.commit.position;
         for entry in entries {
             if entry.header.position > previous_commit {
-                self.state.apply_commit(&entry.header, entry.start_extras);
+                self.state.apply_commit(&entry.header, entry.start_extras());
             }
         }
         if self.state.commit.position < self.commit {

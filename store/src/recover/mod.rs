@@ -1,5 +1,5 @@
-//! Opens a store: reads the part of the log that has no hint files, loads the indexes from hint
-//! files, and returns the state of each shard that replication needs.
+//! Opens a store: reads the part of the log that has no hint files, and returns the state of each
+//! shard that replication needs. The indexes are [loaded](load) from the hint files after that.
 //!
 //! After that, entries up to the logged commit point are visible, and later ones are uncommitted
 //! again. Anything that a crash interrupted is either complete or absent.
@@ -13,6 +13,9 @@ mod load;
 mod replay;
 mod requests;
 
+pub use load::LoadProgress;
+pub(crate) use load::LoadQueue;
+
 use crate::{
     cache::RowCache,
     config::StoreConfig,
@@ -20,16 +23,18 @@ use crate::{
     error::StoreOpenError,
     segment::{CorruptRange, ScannedGroup, SegmentId, SegmentLogWriter, WriteGroup},
     state::{RecentRequest, ShardHealth, ShardState},
-    store::{LogProgress, Store, counters::AtomicStoreCounters, maintenance::MaintenanceState},
+    store::{
+        LogProgress, Store,
+        counters::AtomicStoreCounters,
+        maintenance::{MaintenanceError, MaintenanceState},
+    },
+    stored_form::StoredEntry,
     tail::TailCache,
     writer::StoreWriter,
 };
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
-use proto::{
-    entry::{EntryView, length_of},
-    id::{ShardId, StoreId},
-};
+use proto::id::{ShardId, StoreId};
 use replay::LogGroup;
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -56,8 +61,8 @@ pub struct RecoveredShard {
     pub state: ShardState,
     /// The entries after the commit point, oldest first. They are uncommitted again.
     pub tail: Vec<Bytes>,
-    /// The requests of the last [`crate::StoreConfig::deduplication_window`] by the log's clock,
-    /// sorted by position. Requests of uncommitted entries are included.
+    /// The committed requests of the last [`crate::StoreConfig::deduplication_window`] by the log's
+    /// clock, sorted by position.
     pub requests: Vec<RecentRequest>,
     /// Data that replication stored with the snapshot that the shard was installed from, if any,
     /// such as the outcomes of requests. The store does not interpret it.
@@ -92,9 +97,26 @@ impl Store {
         self.directory.missing_segments()
     }
 
+    /// Like [`Self::open_unloaded`], and loads all indexes.
+    pub fn open_with_id(
+        disk: Arc<dyn Disk>,
+        settings: StoreConfig,
+        new_id: StoreId,
+    ) -> Result<(Arc<Self>, StoreWriter, RecoveredStore), StoreOpenError> {
+        let (store, writer, mut recovered) = Self::open_unloaded(disk, settings, new_id)?;
+        let to_open_error =
+            |MaintenanceError { operation, error }| StoreOpenError::Disk { operation, error };
+        while let Some(shard) = store.load_step().map_err(to_open_error)? {
+            recovered.shards.entry(shard).or_default().state.health = store.health(shard);
+        }
+        Ok((store, writer, recovered))
+    }
+
     /// Opens the store in `settings.directory` of `disk`, and creates it if it does not exist. The
     /// store's files contain its id; a store without a log gets `new_id`, which must not be 0.
-    pub fn open_with_id(
+    ///
+    /// The rows of a shard can be read once [`Self::load_step`] has loaded it.
+    pub fn open_unloaded(
         disk: Arc<dyn Disk>,
         settings: StoreConfig,
         new_id: StoreId,
@@ -144,7 +166,7 @@ impl Store {
         replayed.quarantine_damaged_shards(&base_scan);
         replayed.replay_hint_files(&store)?;
         let attachments = replayed.read_snapshot_attachments(&store)?;
-        load::load_indexes(&store, &mut replayed)?;
+        replayed.add_shards(&store);
         files::delete_orphans(&store)?;
 
         let (write_states, mut recovered_shards) = replayed.into_recovered(&store);
@@ -189,6 +211,9 @@ fn new_store(settings: StoreConfig, log: &SegmentLogWriter) -> Store {
         corrupt_rows: Mutex::default(),
         log_consumers: Mutex::default(),
         maintenance: Mutex::new(MaintenanceState::default()),
+        load_queue: Mutex::default(),
+        discarded_indexes: Mutex::default(),
+        reset: Mutex::default(),
         progress: LogProgress::default(),
         counters: AtomicStoreCounters::default(),
     }
@@ -199,11 +224,11 @@ fn has_valid_entries(group: &WriteGroup) -> bool {
     let mut remaining = group.payload();
     let mut entries = 0;
     while !remaining.is_empty() {
-        let is_valid = EntryView::parse(remaining).is_ok_and(|entry| entry.verify().is_ok());
-        let Some(length) = length_of(remaining).filter(|_| is_valid) else {
+        let Some(entry) = StoredEntry::parse(remaining).ok().filter(|it| it.unpack().is_ok())
+        else {
             return false;
         };
-        remaining = &remaining[length..];
+        remaining = &remaining[entry.len()..];
         entries += 1;
     }
     entries == group.header.entry_count

@@ -1,20 +1,24 @@
 //! Replays the part of the log that has no hint files. It determines which entries of each shard
 //! are valid, up to which position they are committed, and what is missing.
 
-use super::files::{BaseSegmentScan, CorruptionLoss};
+use super::{
+    LoadQueue,
+    files::{BaseSegmentScan, CorruptionLoss},
+};
 use crate::{
     group_prefix::LogGroupPrefix,
     segment::{CorruptRange, SegmentId, WriteGroup},
     segment_table::TrackedSegment,
-    state::{RecentRequest, ShardState, StateRecord, decode_truncate},
+    shard::{IndexState, ShardRows},
+    state::{ShardHealth, ShardState, StateRecord, decode_truncate},
     store::Store,
+    stored_form::StoredEntry,
     uncommitted::UncommittedEntry,
     writer::ShardWriteState,
 };
 use proto::{
-    entry::{EntryHeader, EntryKind, EntryView},
+    entry::{EntryHeader, EntryKind},
     id::{LogPosition, Position, ShardId},
-    request::RequestId,
 };
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -137,43 +141,23 @@ impl ReplayedStoreLog {
             let replayed = self.shards.entry(shard).or_default();
             replayed.commit = replayed.commit.max(position);
         }
-        let payload = group.payload_bytes();
-        let mut hashes = prefix.hashes.as_slice();
-        let mut offset = 0;
-        while offset < payload.len() {
-            let view = EntryView::parse(&payload[offset..]);
-            let Ok(view) = view.and_then(|view| view.verify_header().map(|()| view)) else {
+        let mut start = 0;
+        while start < group.payload().len() {
+            let Ok(stored) = StoredEntry::parse(&group.payload()[start..]) else {
                 self.on_unknown_fragment();
                 return;
             };
-            let bytes = payload.slice(offset..offset + view.bytes().len());
-            let header = *view.header();
-            let file_offset = group.payload_offset() + offset as u64;
-            let group_number = group.header.number;
-            offset += bytes.len();
+            let (header, extras) = (stored.head.header(), stored.head.extras());
+            let (offset, number) = (group.payload_offset() + start as u64, group.header.number);
+            start += stored.len();
             match header.kind {
-                EntryKind::Truncate => {
-                    self.replay_truncation(&header, view.extras(), tracked, file_offset);
-                }
-                EntryKind::State => {
-                    self.replay_state(store, &header, view.extras(), group_number);
-                }
-                _ => {
-                    let indexed = view.records().filter(|(_, record)| record.kind().is_indexed());
-                    let (entry_hashes, rest) = hashes.split_at(indexed.count().min(hashes.len()));
-                    hashes = rest;
-                    let rows = UncommittedEntry::pair_rows(&view, entry_hashes);
-                    let is_valid = view.verify().is_ok();
-                    let entry = UncommittedEntry {
-                        header,
-                        bytes: bytes.clone(),
-                        segment: Arc::clone(tracked),
-                        offset: file_offset,
-                        group: group_number,
-                        rows: rows.unwrap_or_default(),
-                    };
-                    self.replay_entry(entry, is_valid);
-                }
+                EntryKind::Truncate => self.replay_truncation(header, extras, tracked, offset),
+                EntryKind::State => self.replay_state(store, header, extras, number),
+                _ => match UncommittedEntry::unpack(&stored, tracked, offset, number) {
+                    Some(entry) => self.replay_entry(entry),
+                    // The entry's position in the log is known, but its content is not.
+                    None => self.shards.entry(header.shard).or_default().has_loss = true,
+                },
             }
         }
     }
@@ -223,14 +207,9 @@ impl ReplayedStoreLog {
         }
     }
 
-    fn replay_entry(&mut self, entry: UncommittedEntry, is_valid: bool) {
+    fn replay_entry(&mut self, entry: UncommittedEntry) {
         let header = entry.header;
         let replayed = self.shards.entry(header.shard).or_default();
-        if !is_valid {
-            // The entry's position in the log is known, but its content is not.
-            replayed.has_loss = true;
-            return;
-        }
         // Positions are consecutive: a gap means that entries were lost.
         let follows = header.position == replayed.state.last.position.next();
         let matches = replayed.suspicion != LossSuspicion::Unchecked
@@ -259,6 +238,26 @@ impl ReplayedStoreLog {
         }
     }
 
+    /// Adds the shards to the store with empty indexes, and their committed entries to the hints of their segments.
+    pub(super) fn add_shards(&mut self, store: &Store) {
+        let mut unloaded = VecDeque::new();
+        for (id, replayed) in &mut self.shards {
+            for entry in replayed.take_committed() {
+                let hint = &mut entry.segment.lifecycle.lock().unwritten_hint;
+                hint.add_entry(entry.to_hint_entry(), &Vec::from_iter(entry.hint_rows()));
+            }
+            let mut rows = ShardRows { state: replayed.state.clone(), ..ShardRows::default() };
+            // The rows of an unfinished installation are void.
+            if rows.state.health != ShardHealth::Installing {
+                rows.index_state = IndexState::Unloaded;
+                unloaded.push_back(*id);
+            }
+            store.advance_largest_hlc(rows.state.largest_hlc);
+            *store.shard_or_new(*id).rows.write() = rows;
+        }
+        *store.load_queue.lock() = LoadQueue::new(unloaded);
+    }
+
     /// Returns the recovered shards, with the entries after their commit points as uncommitted.
     pub(super) fn into_recovered(
         self,
@@ -276,11 +275,6 @@ impl ReplayedStoreLog {
                     LogPosition { epoch: entry.header.epoch, position: entry.header.position };
                 store.tail.lock().push(id, entry.header.position, entry.bytes.clone());
                 recovered.tail.push(entry.bytes.clone());
-                let (position, hlc) = (entry.header.position, entry.header.hlc);
-                let (request, part) = (entry.header.request_id(), entry.header.part);
-                if request != RequestId::NONE {
-                    recovered.requests.push(RecentRequest { position, hlc, request, part });
-                }
                 write_state.uncommitted.push(entry);
             }
             recovered.state = ShardState { last: write_state.last, ..replayed.state };
@@ -319,7 +313,7 @@ impl ReplayedShard {
     }
 
     /// Removes and returns the entries up to the commit point.
-    pub(super) fn take_committed(&mut self) -> Vec<UncommittedEntry> {
+    fn take_committed(&mut self) -> Vec<UncommittedEntry> {
         let mut committed = Vec::new();
         while self
             .entries

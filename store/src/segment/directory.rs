@@ -12,6 +12,21 @@ use std::{
     },
 };
 
+/// From this many bytes per sync on, a spare file is not filled with zeros. They would double the bytes that are
+/// written, to spare each sync a journal entry of a few KiB.
+const LARGE_SYNC_BYTES: u64 = 32 << 10;
+/// About how many of the last syncs their average covers.
+const AVERAGED_SYNCS: u64 = 32;
+/// A spare file is filled with zeros in steps of this size.
+const ZEROS_BYTES: u64 = 1 << 20;
+
+/// A file for a future segment.
+struct SpareFile {
+    path: String,
+    /// Otherwise its space is only reserved.
+    is_written: bool,
+}
+
 /// The files of a segment log. The log's writer and other threads share them.
 pub struct SegmentDirectory {
     pub(super) disk: Arc<dyn Disk>,
@@ -19,7 +34,9 @@ pub struct SegmentDirectory {
     pub(crate) manifest: Manifest,
     next_id: AtomicU64,
     new_file_owner: AtomicU64,
-    spares: Mutex<Vec<String>>,
+    spares: Mutex<Vec<SpareFile>>,
+    /// The moving average of the bytes that a sync makes durable.
+    bytes_per_sync: AtomicU64,
     /// Whether the log is past its [first segments](SegmentLogConfig::first_segment_bytes).
     has_grown: AtomicBool,
 }
@@ -47,7 +64,10 @@ impl SegmentDirectory {
             settings,
             next_id: AtomicU64::new(next_id),
             new_file_owner: AtomicU64::new(0),
-            spares: Mutex::new(spares),
+            spares: Mutex::new(
+                spares.into_iter().map(|path| SpareFile { path, is_written: true }).collect(),
+            ),
+            bytes_per_sync: AtomicU64::new(0),
         }
     }
 
@@ -98,17 +118,48 @@ impl SegmentDirectory {
         self.disk.sync_dir(&self.settings.directory)
     }
 
-    /// Creates one spare file unless there are enough. It writes a segment full of zeros, so call
-    /// it on a thread that may block. Returns whether it created a file.
+    /// Creates one spare file unless there are enough, or fills one with zeros once syncs are small again. Call it
+    /// on a thread that may block. Returns whether it did either.
     pub fn prepare_spare(&self) -> io::Result<bool> {
-        if !self.has_grown.load(Ordering::Relaxed)
-            || self.spares.lock().len() >= self.settings.spare_count
-        {
+        if !self.has_grown.load(Ordering::Relaxed) {
             return Ok(false);
         }
-        let path = self.create_file(self.settings.segment_bytes)?;
-        self.spares.lock().push(path);
-        Ok(true)
+        let mut spares = self.spares.lock();
+        if spares.len() < self.settings.spare_count {
+            drop(spares);
+            let spare = self.create_file(self.settings.segment_bytes)?;
+            self.spares.lock().push(spare);
+            return Ok(true);
+        }
+        let reserved = spares.iter().position(|spare| !spare.is_written);
+        let Some(position) = reserved.filter(|_| !self.has_large_syncs()) else {
+            return Ok(false);
+        };
+        let path = spares.remove(position).path;
+        drop(spares);
+        let filled = self.fill_with_zeros(&path);
+        self.spares.lock().push(SpareFile { path, is_written: true });
+        filled.map(|()| true)
+    }
+
+    fn fill_with_zeros(&self, path: &str) -> io::Result<()> {
+        let (file, size) = (self.disk.open(path)?, self.settings.segment_bytes);
+        let zeros = vec![0; ZEROS_BYTES as usize];
+        for offset in (0..size).step_by(zeros.len()) {
+            file.write_at(offset, &zeros[..ZEROS_BYTES.min(size - offset) as usize])?;
+        }
+        file.sync()
+    }
+
+    /// Records that a sync made this many bytes durable.
+    pub(super) fn note_sync(&self, bytes: u64) {
+        let average = self.bytes_per_sync.load(Ordering::Relaxed);
+        let average = (average * (AVERAGED_SYNCS - 1) + bytes) / AVERAGED_SYNCS;
+        self.bytes_per_sync.store(average, Ordering::Relaxed);
+    }
+
+    fn has_large_syncs(&self) -> bool {
+        self.bytes_per_sync.load(Ordering::Relaxed) >= LARGE_SYNC_BYTES
     }
 
     /// Records that a segment is filled up to this offset.
@@ -128,7 +179,7 @@ impl SegmentDirectory {
     pub(super) fn take_spare(&self, min_bytes: u64) -> io::Result<(String, u64)> {
         let (size, small_size) = (self.settings.segment_bytes, self.settings.small_segment_bytes);
         if let Some(spare) = self.spares.lock().pop() {
-            return Ok((spare, size));
+            return Ok((spare.path, size));
         }
         self.note_segment_end(min_bytes);
         let size = if self.has_grown.load(Ordering::Relaxed) {
@@ -138,17 +189,21 @@ impl SegmentDirectory {
         };
         match self.create_file(size) {
             Err(error) if is_resource_exhausted(&error) && min_bytes <= small_size => {
-                Ok((self.create_file(small_size)?, small_size))
+                Ok((self.create_file(small_size)?.path, small_size))
             }
-            created => Ok((created?, size)),
+            created => Ok((created?.path, size)),
         }
     }
 
-    fn create_file(&self, size_bytes: u64) -> io::Result<String> {
-        let path = self.path(self.next_id(), "spare");
-        self.disk.create(&path, size_bytes)?;
+    fn create_file(&self, size_bytes: u64) -> io::Result<SpareFile> {
+        let (path, is_written) = (self.path(self.next_id(), "spare"), !self.has_large_syncs());
+        if is_written {
+            self.disk.create(&path, size_bytes)?;
+        } else {
+            self.disk.reserve(&path, size_bytes)?;
+        }
         self.sync()?;
-        Ok(path)
+        Ok(SpareFile { path, is_written })
     }
 
     /// Removes a segment from the log. Its file becomes a spare if the settings allow it, a spare
@@ -168,7 +223,7 @@ impl SegmentDirectory {
             let spare = self.path(self.next_id(), "spare");
             self.disk.rename(&path, &spare)?;
             self.sync()?;
-            self.spares.lock().push(spare);
+            self.spares.lock().push(SpareFile { path: spare, is_written: true });
             return Ok(());
         }
         self.disk.delete(&path)?;

@@ -40,7 +40,7 @@
 //! - Each group records the last group that was known to be synced when it was created. So an
 //!   invalid group that a later one records as synced is corrupt. An invalid group that no later
 //!   one records as synced is a torn tail and is discarded.
-//! - Files are filled with zeros before use, or recycled. Group headers contain the segment's id,
+//! - Files read as zeros before use, or are recycled. Group headers contain the segment's id,
 //!   which also seeds their checksum, so the old groups of a recycled file never look like new
 //!   ones.
 //!

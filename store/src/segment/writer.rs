@@ -305,6 +305,7 @@ impl SegmentWriteBatch {
             let updated = manifest.add(*id).and_then(|()| manifest.remove_missing());
             self.poison_on_error("updating the manifest", updated)?;
         }
+        self.directory.note_sync(self.bytes);
         self.is_finished = true;
         Ok(SyncReceipt { last_group: self.last_group })
     }

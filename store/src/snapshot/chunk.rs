@@ -3,22 +3,21 @@
 //! ```text
 //! kind 1 | zeros 3 | payload length 4 | crc-32c 4 of all but itself | zeros 4 | payload
 //! header:  magic 4 | version 2 | shard 2 | state
-//! rows:    count 4 | zeros 12 | hashes 8 each, zeros to a multiple of 16 | records
-//! trailer: rows 8 | scan end 8 | tombstone watermark 8 | crc-32c 4 of the checksums of earlier chunks
+//! rows:    records
+//! trailer: rows 8 | crc-32c 4 of the checksums of earlier chunks
 //! ```
 
 use crate::state::ShardState;
 use bytes::Bytes;
 use proto::{
-    codec::{ByteReader, DecodeError, align16},
-    hlc::Hlc,
-    id::{Position, ShardId},
+    codec::{ByteReader, DecodeError},
+    id::ShardId,
     record::RecordView,
 };
 
 const HEADER_BYTES: usize = 16;
 const MAGIC: [u8; 4] = *b"ATSN";
-const FORMAT_VERSION: u16 = 2;
+const FORMAT_VERSION: u16 = 3;
 
 /// A chunk whose checksum was verified.
 #[derive(Debug)]
@@ -26,7 +25,7 @@ pub enum SnapshotChunk<'a> {
     /// The first chunk.
     Header {
         shard: ShardId,
-        /// The shard's state before the scan.
+        /// The shard's state at the position that the rows reflect.
         state: Box<ShardState>,
     },
     /// A chunk of rows.
@@ -39,18 +38,12 @@ pub enum SnapshotChunk<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SnapshotTrailer {
     pub row_count: u64,
-    /// The rows may include entries up to this position. Serve no rows before the shard is applied
-    /// up to it.
-    pub scan_end: Position,
-    /// The tombstone watermark after the scan.
-    pub tombstone_watermark: Hlc,
     /// The checksum of the checksums of all earlier chunks.
     pub checksum: u32,
 }
 
 #[derive(Debug, Clone, Copy)]
 pub struct SnapshotRows<'a> {
-    hashes: &'a [u8],
     records: &'a [u8],
 }
 
@@ -73,7 +66,7 @@ impl<'a> SnapshotChunk<'a> {
         }
         match kind {
             1 => parse_header(payload),
-            2 => parse_rows(payload).map(Self::Rows),
+            2 => Ok(Self::Rows(SnapshotRows { records: payload })),
             3 => parse_trailer(payload).map(Self::Trailer),
             _ => Err(reader.malformed("its kind is unknown")),
         }
@@ -81,30 +74,22 @@ impl<'a> SnapshotChunk<'a> {
 }
 
 impl<'a> SnapshotRows<'a> {
-    /// The records with their hashes. The iterator ends after the first invalid record.
-    pub fn iter(
-        &self,
-    ) -> impl Iterator<Item = Result<(u64, RecordView<'a>), DecodeError>> + use<'a> {
-        let mut records = self.records;
-        let mut hashes = self.hashes.chunks_exact(8);
-        std::iter::from_fn(move || {
-            let hash = u64::from_le_bytes(*hashes.next()?.first_chunk()?);
-            let record =
-                RecordView::parse(records).and_then(|record| record.verify().map(|()| record));
-            records = record.as_ref().map_or(&[], |record| &records[record.bytes().len()..]);
-            Some(record.map(|record| (hash, record)))
-        })
+    /// The verified records. The iterator ends after the first invalid one.
+    pub fn iter(&self) -> impl Iterator<Item = Result<RecordView<'a>, DecodeError>> + use<'a> {
+        split_records(self.records).map(|record| record.and_then(|it| it.verify().map(|()| it)))
     }
+}
 
-    /// The number of rows.
-    pub fn len(&self) -> usize {
-        self.hashes.len() / 8
-    }
+fn split_records(mut records: &[u8]) -> impl Iterator<Item = Result<RecordView<'_>, DecodeError>> {
+    std::iter::from_fn(move || {
+        let record = (!records.is_empty()).then(|| RecordView::parse(records))?;
+        records = record.map_or(&[], |record| &records[record.bytes().len()..]);
+        Some(record)
+    })
+}
 
-    /// Whether there are no rows.
-    pub fn is_empty(&self) -> bool {
-        self.hashes.is_empty()
-    }
+pub(super) fn count_records(records: &[u8]) -> u64 {
+    split_records(records).count() as u64
 }
 
 /// The checksum that a chunk contains.
@@ -125,20 +110,15 @@ pub(super) fn encode_header(shard: ShardId, state: &ShardState) -> Bytes {
     finish_chunk(1, out)
 }
 
-pub(super) fn encode_rows(hashes: &[u64], records: &[u8]) -> Bytes {
+pub(super) fn encode_rows(records: &[u8]) -> Bytes {
     let mut out = vec![0; HEADER_BYTES];
-    out.extend((hashes.len() as u32).to_le_bytes());
-    out.extend([0; 12]);
-    hashes.iter().for_each(|hash| out.extend(hash.to_le_bytes()));
-    out.resize(align16(out.len()), 0);
     out.extend_from_slice(records);
     finish_chunk(2, out)
 }
 
 pub(super) fn encode_trailer(trailer: &SnapshotTrailer) -> Bytes {
     let mut out = vec![0; HEADER_BYTES];
-    let numbers = [trailer.row_count, trailer.scan_end.0, trailer.tombstone_watermark.0];
-    numbers.iter().for_each(|number| out.extend(number.to_le_bytes()));
+    out.extend(trailer.row_count.to_le_bytes());
     out.extend(trailer.checksum.to_le_bytes());
     finish_chunk(3, out)
 }
@@ -167,23 +147,9 @@ fn parse_header<'a>(payload: &[u8]) -> Result<SnapshotChunk<'a>, DecodeError> {
     Ok(SnapshotChunk::Header { shard, state })
 }
 
-fn parse_rows(payload: &[u8]) -> Result<SnapshotRows<'_>, DecodeError> {
-    let mut reader = ByteReader::new(payload, "snapshot rows");
-    let count = reader.u32()? as usize;
-    reader.take(12)?;
-    let hashes = reader.take(count * 8)?;
-    reader.take(align16(count * 8) - count * 8)?;
-    Ok(SnapshotRows { hashes, records: reader.rest() })
-}
-
 fn parse_trailer(payload: &[u8]) -> Result<SnapshotTrailer, DecodeError> {
     let mut reader = ByteReader::new(payload, "snapshot trailer");
-    let trailer = SnapshotTrailer {
-        row_count: reader.u64()?,
-        scan_end: Position(reader.u64()?),
-        tombstone_watermark: Hlc(reader.u64()?),
-        checksum: reader.u32()?,
-    };
+    let trailer = SnapshotTrailer { row_count: reader.u64()?, checksum: reader.u32()? };
     reader.finish()?;
     Ok(trailer)
 }
@@ -196,17 +162,10 @@ mod tests {
     #[test]
     fn any_flipped_bit_in_a_chunk_is_detected() {
         let state = ShardState::default();
-        let last = SnapshotTrailer {
-            row_count: 1,
-            scan_end: Position(2),
-            tombstone_watermark: Hlc(3),
-            checksum: 4,
-        };
-        for chunk in [
-            encode_header(ShardId(1), &state),
-            encode_rows(&[1, 2, 3], &[0; 48]),
-            encode_trailer(&last),
-        ] {
+        let last = SnapshotTrailer { row_count: 1, checksum: 4 };
+        for chunk in
+            [encode_header(ShardId(1), &state), encode_rows(&[0; 48]), encode_trailer(&last)]
+        {
             SnapshotChunk::parse(&chunk).unwrap();
             for bit in 0..chunk.len() * 8 {
                 let mut flipped = chunk.to_vec();
@@ -230,13 +189,8 @@ mod tests {
     #[test]
     fn invalid_chunk_with_a_correct_checksum_never_panics() {
         let state = encode_header(ShardId(1), &ShardState::default());
-        let last = SnapshotTrailer {
-            row_count: 1,
-            scan_end: Position(2),
-            tombstone_watermark: Hlc(3),
-            checksum: 4,
-        };
-        let chunks = [state, encode_rows(&[1, 2, 3], &[0; 48]), encode_trailer(&last)];
+        let last = SnapshotTrailer { row_count: 1, checksum: 4 };
+        let chunks = [state, encode_rows(&[0; 48]), encode_trailer(&last)];
         for (kind, chunk) in (1..).zip(chunks) {
             proptest!(|(at: Index, byte: u8, end: Index)| {
                 let mut damaged = chunk.to_vec();
@@ -245,7 +199,7 @@ mod tests {
                 damaged.truncate(HEADER_BYTES + end.index(2 * damaged.len()));
                 let chunk_with_valid_crc = finish_chunk(kind, damaged);
                 if let Ok(SnapshotChunk::Rows(rows)) = SnapshotChunk::parse(&chunk_with_valid_crc) {
-                    assert!(rows.iter().count() <= rows.len() + 1);
+                    assert!(rows.iter().count() <= 1);
                 }
             });
         }

@@ -9,7 +9,7 @@ use super::chunk::{self, SnapshotChunk, SnapshotTrailer};
 use crate::{
     config::ROWS_PER_LOCK,
     hint::HintRow,
-    index_entry::{RecordLocation, SegmentSlot, ViewAndEventTime, key_check},
+    index_entry::{IndexEntry, RecordFlags, RecordLocation, SegmentSlot},
     segment,
     shard::{Shard, ShardRows},
     state::{ShardHealth, ShardState, SnapshotAttachment, StateRecord},
@@ -17,11 +17,12 @@ use crate::{
         Store,
         maintenance::{BaseSegmentWriter, PublishedSegment, RelocatedRow},
     },
+    stored_form::pack_record,
     writer::StoreWriter,
 };
 use proto::{
     codec::DecodeError,
-    id::{LogPosition, Position, ShardId},
+    id::{LogPosition, ShardId},
     record::RecordView,
 };
 use std::{io, sync::Arc};
@@ -48,9 +49,6 @@ pub struct SnapshotInstaller {
 pub struct InstalledSnapshot {
     /// The shard's state. Its log continues after this state.
     pub state: ShardState,
-    /// The rows may include entries up to this position. Serve no rows before the shard is applied
-    /// up to it.
-    pub scan_end: Position,
     /// The snapshot is durable once the log is synced through this group.
     pub group: u64,
 }
@@ -107,7 +105,7 @@ impl StoreWriter {
         &mut self,
         mut installer: SnapshotInstaller,
     ) -> Result<InstalledSnapshot, SnapshotInstallError> {
-        let (Some(state), Some(trailer)) = (installer.state.take(), installer.trailer) else {
+        let (Some(state), Some(_)) = (installer.state.take(), installer.trailer) else {
             return Err(SnapshotInstallError::Sequence("the trailer is missing"));
         };
         if installer.attachment.is_none() {
@@ -118,7 +116,6 @@ impl StoreWriter {
         installer.check_is_current(&indexed_shard.rows.read())?;
         let state = ShardState {
             last: state.commit,
-            tombstone_watermark: state.tombstone_watermark.max(trailer.tombstone_watermark),
             health: ShardHealth::Complete,
             snapshot_attachment: installer.attachment,
             reset_group: installer.reset_group,
@@ -129,7 +126,7 @@ impl StoreWriter {
         self.shards.entry(shard).or_default().last = state.commit;
         indexed_shard.rows.write().state = state.clone();
         self.store.advance_largest_hlc(state.largest_hlc);
-        Ok(InstalledSnapshot { state, scan_end: trailer.scan_end, group: location.number })
+        Ok(InstalledSnapshot { state, group: location.number })
     }
 }
 
@@ -142,11 +139,6 @@ impl SnapshotInstaller {
     /// The last entry that the snapshot contains. `None` before the header was received.
     pub fn log_end(&self) -> Option<LogPosition> {
         self.state.as_ref().map(|state| state.commit)
-    }
-
-    /// The rows may include entries up to this position. `None` before the trailer was received.
-    pub fn scan_end(&self) -> Option<Position> {
-        self.trailer.map(|trailer| trailer.scan_end)
     }
 
     /// Processes the next chunk.
@@ -168,9 +160,9 @@ impl SnapshotInstaller {
                 if self.state.is_none() {
                     return Err(SnapshotInstallError::Sequence("rows precede the header"));
                 }
-                for row in rows.iter() {
-                    let (hash, record) = row?;
-                    self.add_row(hash, &record)?;
+                let mut stored = Vec::new();
+                for record in rows.iter() {
+                    self.add_row(&record?, &mut stored)?;
                 }
             }
             SnapshotChunk::Trailer(trailer) => {
@@ -188,18 +180,16 @@ impl SnapshotInstaller {
         Ok(())
     }
 
-    fn add_row(&mut self, hash: u64, record: &RecordView<'_>) -> Result<(), SnapshotInstallError> {
-        let row = HintRow {
-            shard: self.shard,
-            hash,
-            location: RecordLocation::from_record(record, SegmentSlot(0), 0),
-            view_and_event_time: ViewAndEventTime::new(
-                record.version().event_time,
-                self.store.view_number(record.view()),
-            ),
-            position: record.position(),
-            key_check: key_check(record.key()),
-        };
+    fn add_row(
+        &mut self,
+        record: &RecordView<'_>,
+        stored: &mut Vec<u8>,
+    ) -> Result<(), SnapshotInstallError> {
+        stored.clear();
+        let length = pack_record(record, stored);
+        let location = RecordLocation::new(SegmentSlot(0), 0, length, RecordFlags::from(record));
+        let row =
+            HintRow::new(self.shard, record, IndexEntry { hash: record.index_hash(), location });
         let is_full = |output: &mut BaseSegmentWriter| {
             output.size_bytes() >= self.store.settings.segment_bytes
         };
@@ -211,7 +201,7 @@ impl SnapshotInstaller {
             none => none.insert(BaseSegmentWriter::create(&self.store, self.reset_group)?),
         };
         self.row_count += 1;
-        output.push(row, record.bytes().to_vec())?;
+        output.push(row, stored)?;
         Ok(())
     }
 
@@ -239,14 +229,11 @@ impl SnapshotInstaller {
             return Err(SnapshotInstallError::NotDurable);
         }
         let sealed = self.store.seal_base_segment(output)?;
-        // Hold the lock so that the shard is not reset in between, and compaction does not delete
-        // the segment as dead.
+        // Hold the lock so that compaction does not delete the segment as dead.
         let _maintenance_guard = self.store.maintenance.lock();
         let published = self.store.add_sealed_segment(sealed);
         let indexed_shard = self.store.shard_or_new(self.shard);
-        self.check_is_current(&indexed_shard.rows.read())?;
-        self.fill_index(&indexed_shard, &published);
-        Ok(())
+        self.fill_index(&indexed_shard, &published)
     }
 
     fn check_is_current(&self, rows: &ShardRows) -> Result<(), SnapshotInstallError> {
@@ -260,24 +247,29 @@ impl SnapshotInstaller {
         &self,
         indexed_shard: &Shard,
         PublishedSegment { tracked, rows }: &PublishedSegment,
-    ) {
-        for chunk in rows.chunks(ROWS_PER_LOCK) {
-            let mut guard = indexed_shard.rows.write();
-            let bytes_before = guard.index.bytes() as u64;
+    ) -> Result<(), SnapshotInstallError> {
+        let runs = rows.chunk_by(|one, other| one.row.view == other.row.view);
+        for chunk in runs.flat_map(|run| run.chunks(ROWS_PER_LOCK)) {
+            let guard = &mut *indexed_shard.rows.write();
+            self.check_is_current(guard)?;
+            let index = guard.index.view_mut(chunk[0].row.view);
+            let bytes_before = index.bytes();
+            chunk.iter().for_each(|relocated| index.prefetch(relocated.row.hash));
+            let locate = |row: &HintRow| row.location.with_slot(tracked.slot);
             for RelocatedRow { row, .. } in chunk {
-                let row = HintRow { location: row.location.with_slot(tracked.slot), ..*row };
-                let others = guard.index.find(row.hash);
-                if others
-                    .iter()
-                    .any(|other| other.view_and_event_time.view() == row.view_and_event_time.view())
-                {
+                // A snapshot has each key once, so another row with this hash has another key.
+                index.upsert(IndexEntry { hash: row.hash, location: locate(row) }, |_| {
                     guard.shared_hashes.insert(row.hash);
-                }
-                self.store.segments.move_row(None, Some(row.location));
-                guard.index.insert(row.entry());
+                    false
+                });
+                index.raise_newest_event_time(
+                    (!row.location.is_tombstone()).then_some(row.event_time),
+                );
             }
-            self.store.update_index_bytes(bytes_before, guard.index.bytes() as u64);
+            self.store.update_index_bytes(bytes_before, index.bytes());
+            self.store.segments.lock_slots().add_rows(chunk.iter().map(|it| locate(&it.row)));
         }
+        Ok(())
     }
 }
 

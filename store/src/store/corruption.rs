@@ -1,11 +1,14 @@
 //! Records whose bytes on disk are corrupt. They are listed and counted; they are never served and
 //! never count as absent. Their index entries stay until a copy from another replica replaces them.
 
-use crate::{index_entry::RecordLocation, segment_table::TrackedSegment, store::Store};
+use crate::{
+    read::records::RecordAddress, segment_table::TrackedSegment, store::Store,
+    stored_form::unpack_record,
+};
 use proto::{id::ShardId, record::RecordView};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, atomic::Ordering},
+    sync::atomic::Ordering,
 };
 
 /// The largest number of corrupt rows in the list.
@@ -21,6 +24,8 @@ const MAX_REPAIR_ATTEMPTS: u32 = 20;
 pub(crate) struct CorruptRowMap {
     /// Each row with the number of attempts that found no copy.
     rows: BTreeMap<CorruptRow, u32>,
+    /// Shards whose index could not be loaded.
+    lost_shards: BTreeSet<ShardId>,
     counts: RepairCounts,
 }
 
@@ -77,6 +82,11 @@ impl CorruptRowMap {
 
     pub(crate) fn remove_shard(&mut self, shard: ShardId) {
         self.rows.retain(|row, _| row.shard != shard);
+        self.lost_shards.remove(&shard);
+    }
+
+    pub(crate) fn add_lost_shard(&mut self, shard: ShardId) {
+        self.lost_shards.insert(shard);
     }
 }
 
@@ -120,26 +130,37 @@ impl Store {
         let corrupt_rows = self.corrupt_rows.lock();
         let shards: BTreeSet<ShardId> = corrupt_rows.rows.keys().map(|row| row.shard).collect();
         let is_unrepairable = |shard: &ShardId| corrupt_rows.is_unrepairable(*shard);
-        shards.into_iter().filter(is_unrepairable).collect()
+        let lost = corrupt_rows.lost_shards.iter().copied();
+        shards.into_iter().filter(is_unrepairable).chain(lost).collect()
     }
 
-    /// Parses and verifies the bytes that were read from `location`. If they are corrupt, the row
-    /// is recorded as corrupt and the result is `None`.
+    /// Unpacks and verifies the bytes that were read from `address`, and appends the record to `out`. If they are
+    /// corrupt, the row is recorded as corrupt and the result is `None`.
     pub(crate) fn verify_record<'a>(
         &self,
         shard: ShardId,
         hash: u64,
-        tracked: &Arc<TrackedSegment>,
-        location: RecordLocation,
-        bytes: &'a [u8],
+        address: RecordAddress<'_>,
+        stored: &[u8],
+        out: &'a mut Vec<u8>,
     ) -> Option<RecordView<'a>> {
-        let record = RecordView::parse(bytes)
-            .ok()
-            .filter(|record| record.bytes().len() == location.length() && record.verify().is_ok());
-        if record.is_none() {
-            self.record_corruption(shard, hash, tracked);
+        let unpacked =
+            unpack_record(stored, out).ok().filter(|(_, length)| *length == stored.len());
+        if unpacked.is_none() {
+            self.record_corruption(shard, hash, address.tracked);
         }
-        record
+        unpacked.map(|(record, _)| record)
+    }
+
+    /// Reads a record, and [verifies](Self::verify_record) it. It may wait for the disk.
+    pub(crate) fn read_verified<'a>(
+        &self,
+        shard: ShardId,
+        hash: u64,
+        address: RecordAddress<'_>,
+        out: &'a mut Vec<u8>,
+    ) -> Option<RecordView<'a>> {
+        self.verify_record(shard, hash, address, &address.read().unwrap_or_default(), out)
     }
 
     /// Removes a row from the list. When the list is empty, all segments can be compacted again.
@@ -153,12 +174,7 @@ impl Store {
         }
     }
 
-    pub(crate) fn record_corruption(
-        &self,
-        shard: ShardId,
-        hash: u64,
-        tracked: &Arc<TrackedSegment>,
-    ) {
+    pub(crate) fn record_corruption(&self, shard: ShardId, hash: u64, tracked: &TrackedSegment) {
         tracked.is_damaged.store(true, Ordering::Relaxed);
         self.corrupt_rows.lock().insert(CorruptRow { shard, hash });
     }

@@ -7,27 +7,18 @@ use crate::{
     group_prefix::LogGroupPrefix,
     segment::{self, WriteGroupLocation},
     segment_table::TrackedSegment,
-    uncommitted::{UncommittedEntry, UncommittedRow},
+    stored_form::{EntryRows, pack_entry},
+    uncommitted::UncommittedEntry,
 };
 use bytes::Bytes;
 use proto::{
     entry::{EntryHeader, EntryView},
     id::{LogPosition, Position, ShardId},
 };
-use smallvec::SmallVec;
 use std::{
     collections::BTreeMap,
     sync::{Arc, atomic::Ordering},
 };
-
-/// An entry to append.
-#[derive(Debug, Clone)]
-pub struct NewEntry<'a> {
-    /// The encoded entry. If it comes from another store, the caller has verified it.
-    pub bytes: Bytes,
-    /// The index hash of each indexed record, in order.
-    pub hashes: &'a [u64],
-}
 
 /// The result of an append.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,16 +30,23 @@ pub struct AppendReceipt {
 struct CheckedEntry {
     header: EntryHeader,
     bytes: Bytes,
-    rows: SmallVec<[UncommittedRow; 1]>,
+    stored: Vec<u8>,
+    rows: EntryRows,
+}
+
+/// The stored form of entries that this store created.
+fn pack_internal(entries: &[Bytes]) -> Vec<Vec<u8>> {
+    let parse = |entry| EntryView::parse(entry).expect("the builder writes valid entries");
+    entries.iter().map(|entry| pack_entry(&parse(entry)).0).collect()
 }
 
 impl StoreWriter {
-    /// Appends entries of any shards. Each entry must follow the last one of its shard. The entries
-    /// are only in memory until the next write.
-    pub fn append(&mut self, entries: &[NewEntry<'_>]) -> Result<AppendReceipt, EntryAppendError> {
+    /// Appends entries of any shards. Each entry must follow the last one of its shard. If it comes
+    /// from another store, the caller has verified it. The entries are only in memory until the next write.
+    pub fn append(&mut self, entries: &[Bytes]) -> Result<AppendReceipt, EntryAppendError> {
         let checked = self.check_entries(entries)?;
+        let groups = split_into_groups(checked.iter().map(|entry| entry.stored.len()));
         let mut remaining = checked.into_iter();
-        let groups = split_into_groups(entries.iter().map(|entry| entry.bytes.len()));
         let mut group = self.log.last_group();
         for range in groups {
             let appended = range.start;
@@ -65,13 +63,12 @@ impl StoreWriter {
         &mut self,
         entries: Vec<CheckedEntry>,
     ) -> Result<u64, segment::GroupAppendError> {
-        let hashes = entries.iter().flat_map(|entry| &entry.rows).map(|row| row.hash).collect();
-        let parts: Vec<&[u8]> = entries.iter().map(|entry| entry.bytes.as_ref()).collect();
-        let (tracked, location) = self.append_group(hashes, &parts, entries.len() as u32)?;
+        let parts: Vec<&[u8]> = entries.iter().map(|entry| entry.stored.as_slice()).collect();
+        let (tracked, location) = self.append_group(&parts)?;
         tracked.lifecycle.lock().uncommitted_entries += entries.len() as u64;
         let mut offset = location.payload_offset;
         for entry in entries {
-            let length = entry.bytes.len() as u64;
+            let length = entry.stored.len() as u64;
             self.queue_uncommitted(entry, Arc::clone(&tracked), offset, location.number);
             offset += length;
         }
@@ -85,23 +82,29 @@ impl StoreWriter {
         offset: u64,
         group: u64,
     ) {
-        let CheckedEntry { header, bytes, rows } = entry;
+        let CheckedEntry { header, bytes, stored, rows } = entry;
         self.store.tail.lock().push(header.shard, header.position, bytes.clone());
         self.store.shard_or_new(header.shard);
         let shard = self.shards.entry(header.shard).or_default();
         shard.last = LogPosition { epoch: header.epoch, position: header.position };
-        shard.uncommitted.push(UncommittedEntry { header, bytes, segment, offset, group, rows });
+        let stored_bytes = stored.len();
+        shard.uncommitted.push(UncommittedEntry {
+            header,
+            bytes,
+            segment,
+            offset,
+            stored_bytes,
+            group,
+            rows,
+        });
     }
 
     /// Checks all entries before the first one is appended.
-    fn check_entries(
-        &self,
-        entries: &[NewEntry<'_>],
-    ) -> Result<Vec<CheckedEntry>, EntryAppendError> {
+    fn check_entries(&self, entries: &[Bytes]) -> Result<Vec<CheckedEntry>, EntryAppendError> {
         let mut last_positions = BTreeMap::<ShardId, Position>::new();
         let mut checked = Vec::with_capacity(entries.len());
         for entry in entries {
-            let view = EntryView::parse(&entry.bytes)?;
+            let view = EntryView::parse(entry)?;
             let header = *view.header();
             let last = last_positions
                 .entry(header.shard)
@@ -114,14 +117,8 @@ impl StoreWriter {
                 });
             }
             *last = header.position;
-            let rows = UncommittedEntry::pair_rows(&view, entry.hashes).ok_or_else(|| {
-                EntryAppendError::HashCountMismatch {
-                    shard: header.shard,
-                    rows: view.records().filter(|(_, record)| record.kind().is_indexed()).count(),
-                    hashes: entry.hashes.len(),
-                }
-            })?;
-            checked.push(CheckedEntry { header, bytes: entry.bytes.clone(), rows });
+            let (stored, rows) = pack_entry(&view);
+            checked.push(CheckedEntry { header, bytes: entry.clone(), stored, rows });
         }
         Ok(checked)
     }
@@ -131,26 +128,23 @@ impl StoreWriter {
         &mut self,
         entries: &[Bytes],
     ) -> Result<(Arc<TrackedSegment>, WriteGroupLocation), segment::GroupAppendError> {
-        let parts: Vec<&[u8]> = entries.iter().map(AsRef::as_ref).collect();
-        self.append_group(Vec::new(), &parts, entries.len() as u32)
+        self.append_group(&Vec::from_iter(pack_internal(entries).iter().map(Vec::as_slice)))
     }
 
-    /// Appends one group, together with the commit points that are not logged yet. If the group
+    /// Appends one group of stored entries, together with the commit points that are not logged yet. If the group
     /// starts a new segment, the states of all shards precede it.
     pub(crate) fn append_group(
         &mut self,
-        hashes: Vec<u64>,
         parts: &[&[u8]],
-        entries: u32,
     ) -> Result<(Arc<TrackedSegment>, WriteGroupLocation), segment::GroupAppendError> {
         let commits =
             self.unlogged_commits.iter().map(|(shard, position)| (*shard, *position)).collect();
-        let prefix = LogGroupPrefix { commits, hashes }.encode();
+        let prefix = LogGroupPrefix { commits }.encode();
         let payload_bytes = parts.iter().map(|part| part.len()).sum();
         if self.log.would_start_segment(prefix.len(), payload_bytes) {
             self.start_segment_with_head(Some((prefix.len(), payload_bytes)))?;
         }
-        let location = self.log.append(&prefix, parts, entries)?;
+        let location = self.log.append(&prefix, parts, parts.len() as u32)?;
         self.unlogged_commits.clear();
         let tracked = self.current_segment();
         tracked.lifecycle.lock().last_group = location.number;
@@ -166,11 +160,12 @@ impl StoreWriter {
         &mut self,
         next: Option<(usize, usize)>,
     ) -> Result<(), segment::GroupAppendError> {
-        let (head, prefix) = (self.segment_head(), LogGroupPrefix::default().encode());
-        let ranges = split_into_groups(head.iter().map(Bytes::len));
+        let (head, prefix) =
+            (pack_internal(&self.segment_head()), LogGroupPrefix::default().encode());
+        let ranges = split_into_groups(head.iter().map(Vec::len));
         let sizes = ranges
             .iter()
-            .map(|range| (prefix.len(), head[range.clone()].iter().map(Bytes::len).sum()));
+            .map(|range| (prefix.len(), head[range.clone()].iter().map(Vec::len).sum()));
         self.log.start_segment_for_groups(sizes.chain(next))?;
         for range in ranges {
             let parts: Vec<&[u8]> = head[range].iter().map(AsRef::as_ref).collect();

@@ -6,12 +6,14 @@ use crate::{
     config::ROWS_PER_LOCK,
     error::CommitError,
     hint::HintRow,
-    index_entry::{RecordLocation, ViewAndEventTime, key_check},
-    shard::{CommittedRow, Shard},
+    index_entry::{RecordLocation, key_check},
+    read::records::RecordAddress,
+    shard::Shard,
     store::Store,
     uncommitted::UncommittedEntry,
 };
 use proto::id::{Position, ShardId};
+use smallvec::SmallVec;
 use std::sync::atomic::Ordering;
 
 impl StoreWriter {
@@ -66,30 +68,35 @@ impl StoreWriter {
 /// Applies complete entries under one lock, so that readers see each entry completely or not at
 /// all.
 fn apply_entries(store: &Store, shard: &Shard, entries: &[UncommittedEntry]) {
-    let rows: Vec<Vec<CommittedRow<'_>>> =
-        entries.iter().map(|entry| committed_rows(store, entry)).collect();
-    let mut guard = shard.rows.write();
-    let before = guard.index.bytes() as u64;
-    let has_key = |row: &HintRow, key: &[u8], location: RecordLocation| {
-        store.has_key_at(row.shard, location, row.hash, key)
-    };
-    for (entry, rows) in entries.iter().zip(&rows) {
-        rows.iter().for_each(|row| guard.index.prefetch(row.row.hash));
-        for row in rows {
-            guard.apply(row, &store.segments, &has_key);
-        }
-        guard.state.apply_commit(&entry.header, entry.start_extras());
+    if entries.is_empty() {
+        return;
     }
-    let after = guard.index.bytes() as u64;
+    let mut rows = SmallVec::<[HintRow; 4]>::new();
+    let mut start_extras = SmallVec::<[_; 4]>::new();
+    for entry in entries {
+        let start = rows.len();
+        rows.extend(entry.hint_rows());
+        entry.segment.note_event_times(&rows[start..]);
+        // The hint gets the rows first, so that a load of the shard that begins meanwhile finds them.
+        let hint_entry = entry.to_hint_entry();
+        start_extras.push(hint_entry.start_extras());
+        entry.segment.lifecycle.lock().unwritten_hint.add_entry(hint_entry, &rows[start..]);
+    }
+    let mut guard = shard.rows.write();
+    guard.apply(store, &rows);
+    for (entry, start_extras) in entries.iter().zip(start_extras) {
+        guard.state.apply_commit(&entry.header, start_extras);
+    }
     drop(guard);
-    store.update_index_bytes(before, after);
-    for (entry, rows) in entries.iter().zip(rows) {
-        record_committed(store, entry, &rows);
+    let mut rest = rows.as_slice();
+    for entry in entries {
+        let entry_rows = rest.split_off(..entry.rows.len()).expect("all rows were listed");
+        record_committed(store, entry, entry_rows);
     }
 }
 
 /// Adds a committed entry to the bookkeeping of its segment, and offers its rows to the cache.
-fn record_committed(store: &Store, entry: &UncommittedEntry, rows: &[CommittedRow<'_>]) {
+fn record_committed(store: &Store, entry: &UncommittedEntry, rows: &[HintRow]) {
     store.advance_largest_hlc(entry.header.hlc);
     for run in rows.chunk_by(|one, other| one.view == other.view) {
         let mut activities = store.write_activity.lock();
@@ -97,62 +104,22 @@ fn record_committed(store: &Store, entry: &UncommittedEntry, rows: &[CommittedRo
         activity.last = activity.last.max(entry.header.hlc);
         activity.rows.add(run.len() as u64, entry.header.hlc.millis());
     }
-    store.cache.prefetch_buckets(rows.iter().map(|row| row.row.hash));
-    for (committed_row, row) in rows.iter().zip(&entry.rows) {
-        let id = RecordId::new(row.hash, entry.segment.segment.id, committed_row.row.location);
-        store.cache.on_write(id, entry.record(*row).bytes());
-    }
-    let mut lifecycle = entry.segment.lifecycle.lock();
-    lifecycle.uncommitted_entries -= 1;
-    lifecycle.unwritten_hint.entries.push(entry.to_hint_entry());
-    lifecycle.unwritten_hint.rows.extend(rows.iter().map(|row| row.row));
-}
-
-/// The index entries for the rows of a log entry.
-pub(crate) fn committed_rows<'a>(
-    store: &Store,
-    entry: &'a UncommittedEntry,
-) -> Vec<CommittedRow<'a>> {
-    let row = |row: &crate::uncommitted::UncommittedRow| {
-        let record = entry.record(*row);
-        let view = store.view_number(record.view());
-        CommittedRow {
-            row: HintRow {
-                shard: entry.header.shard,
-                hash: row.hash,
-                location: RecordLocation::from_record(
-                    &record,
-                    entry.segment.slot,
-                    entry.offset + u64::from(row.offset),
-                ),
-                view_and_event_time: ViewAndEventTime::new(record.version().event_time, view),
-                position: record.position(),
-                key_check: key_check(record.key()),
-            },
-            key: record.key(),
-            view: record.view(),
-        }
-    };
-    entry.rows.iter().map(row).collect()
+    store.cache.on_writes(rows.len(), |index| {
+        let id = RecordId::new(rows[index].hash, entry.segment.segment.id, rows[index].location);
+        (id, &entry.bytes[entry.rows[index].offset as usize..])
+    });
+    // Again, because a sweep that ran since did not find the rows in the index.
+    entry.segment.note_event_times(rows);
+    entry.segment.lifecycle.lock().uncommitted_entries -= 1;
 }
 
 impl Store {
-    /// Whether the record at `location` has this key. A record that cannot be read counts as
+    /// Whether the record at `location` has the key of `row`. A record that cannot be read counts as
     /// another key's, so that its index entry stays and the row is known to be corrupt.
-    pub(crate) fn has_key_at(
-        &self,
-        shard: ShardId,
-        location: RecordLocation,
-        hash: u64,
-        key: &[u8],
-    ) -> bool {
-        let tracked = self.segments.get(location.slot());
-        let mut bytes = vec![0; location.length()];
-        let read =
-            tracked.segment.file().and_then(|file| file.read_at(location.offset(), &mut bytes));
-        let record =
-            read.ok().and_then(|()| self.verify_record(shard, hash, &tracked, location, &bytes));
-        record.is_some_and(|record| record.key() == key)
+    pub(crate) fn has_key_at(&self, row: &HintRow, location: RecordLocation) -> bool {
+        let address = RecordAddress { tracked: &self.segments.get(location.slot()), location };
+        self.read_verified(row.shard, row.hash, address, &mut Vec::new())
+            .is_some_and(|record| key_check(record.key()) == row.key_check)
     }
 
     pub(crate) fn update_index_bytes(&self, before: u64, after: u64) {

@@ -29,8 +29,7 @@ use std::{
     time::Duration,
 };
 
-pub use append::{AppendReceipt, NewEntry};
-pub(crate) use commit::committed_rows;
+pub use append::AppendReceipt;
 
 pub struct StoreWriter {
     pub(crate) store: Arc<Store>,
@@ -180,7 +179,7 @@ impl StoreWriter {
         if self.unlogged_commits.is_empty() {
             return Ok(());
         }
-        self.append_group(Vec::new(), &[], 0).map(|_| ())
+        self.append_group(&[]).map(|_| ())
     }
 
     /// Raises the expiry watermark of `view`. Rows with an earlier event time disappear immediately
@@ -194,6 +193,10 @@ impl StoreWriter {
         let watermarks = vec![(view, watermark.max(self.store.expiry_watermark(view)))];
         self.append_internal(&[StateRecord::ExpiryWatermarks(watermarks).to_entry()])?;
         self.store.views.write().raise_expiry_watermark(view, watermark);
+        self.store
+            .progress
+            .has_dropped_views
+            .fetch_or(watermark == EventTime::MAX, Ordering::AcqRel);
         Ok(())
     }
 

@@ -6,6 +6,7 @@ use crate::{
     error::TruncateError,
     hint::HintTruncation,
     segment,
+    shard::ShardRows,
     state::{ShardHealth, ShardState, StateRecord, truncate_entry},
 };
 use proto::id::{LogPosition, Position, ShardId};
@@ -51,40 +52,28 @@ impl StoreWriter {
         self.reset_shard(shard, ShardHealth::Complete)
     }
 
-    /// Voids all data of the shard, in memory and on disk.
+    /// Voids all data of the shard, in memory and on disk. It visits no rows, and waits for no background step.
     pub(crate) fn reset_shard(
         &mut self,
         shard: ShardId,
         health: ShardHealth,
     ) -> Result<(), segment::GroupAppendError> {
         let store = Arc::clone(&self.store);
-        // Compaction must not look up rows before the reset and publish them after it.
-        let _maintenance_guard = store.maintenance.lock();
+        let _reset_guard = store.reset.lock();
         let state = ShardState::reset(health);
-        let (_, location) =
+        let (tracked, location) =
             self.append_internal(&[StateRecord::Shard(shard, state.clone()).to_entry()])?;
         self.remove_uncommitted_after(shard, Position(0), LogPosition::default());
         self.unlogged_commits.remove(&shard);
-        for tracked in self.store.segments.all() {
-            let content = &mut tracked.lifecycle.lock().unwritten_hint;
-            content.rows.retain(|row| row.shard != shard);
-            content.entries.retain(|entry| entry.shard != shard);
-            content.truncations.retain(|truncation| truncation.shard != shard);
-        }
-        let indexed_shard = self.store.shard_or_new(shard);
-        let mut rows = indexed_shard.rows.write();
-        let before = rows.index.bytes() as u64;
-        let mut cursor = Some(crate::index::IndexCursor::default());
-        while let Some(current) = cursor {
-            let (entries, next) = rows.index.walk(current);
-            entries
-                .iter()
-                .for_each(|entry| self.store.segments.move_row(Some(entry.location), None));
-            cursor = next;
-        }
-        *rows = crate::shard::ShardRows::default();
-        rows.state = ShardState { reset_group: location.number, ..state };
-        self.store.update_index_bytes(before, rows.index.bytes() as u64);
+        // The hints of earlier segments keep the shard, because they may be durable before this reset is.
+        let mut lifecycle = tracked.lifecycle.lock();
+        lifecycle.unwritten_hint.shards.remove(&shard);
+        lifecycle.unwritten_hint.truncations.retain(|truncation| truncation.shard != shard);
+        drop(lifecycle);
+        let state = ShardState { reset_group: location.number, ..state };
+        let empty = ShardRows { state, ..ShardRows::default() };
+        let old = std::mem::replace(&mut *store.shard_or_new(shard).rows.write(), empty);
+        store.discard_indexes(old.index.into_views());
         self.store.corrupt_rows.lock().remove_shard(shard);
         Ok(())
     }

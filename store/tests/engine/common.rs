@@ -5,8 +5,8 @@ use proto::{
     entry::{EntryBuilder, EntryHeader, EntryKind},
     hlc::Hlc,
     id::{
-        EntityId, Epoch, Incarnation, Position, ProjectId, RegionId, ResidencyId, SchemaVersion,
-        Sequence, ShardId, ViewId,
+        Epoch, Incarnation, Position, RegionId, ResidencyId, SchemaVersion, Sequence, ShardId,
+        ViewId,
     },
     key::EntityKey,
     record::{self, RecordKind},
@@ -19,8 +19,7 @@ use proto::{
 };
 use std::sync::Arc;
 use store::{
-    NewEntry, ReadRequest, RowState, StagingBuffer, Store, StoreConfig, StoreWriter,
-    disk::FaultDisk,
+    ReadRequest, RowState, StagingBuffer, Store, StoreConfig, StoreWriter, disk::FaultDisk,
 };
 
 pub const VIEW: ViewId = ViewId(7);
@@ -60,7 +59,7 @@ pub fn key(n: u64) -> EntityKey {
 }
 
 pub fn hash(view: ViewId, n: u64) -> u64 {
-    key(n).hash(ProjectId(1), EntityId(1)).with_view(view)
+    key(n).hash().with_view(view)
 }
 
 /// The HLC timestamp of the entry at `position`. Entries are two minutes apart, so the store
@@ -104,7 +103,8 @@ pub fn record(test_row: &TestRow, position: Position) -> Vec<u8> {
             let cell = |bytes: Vec<u8>| {
                 Some(Cell::Latest { version, content: CellValue::Value(bytes.into()) })
             };
-            let padding = vec![value as u8; test_row.padding];
+            // Zeros would take no space on disk.
+            let padding = vec![value as u8 | 1; test_row.padding];
             Row {
                 deletion_mark: None,
                 deletion: None,
@@ -121,6 +121,15 @@ pub fn record(test_row: &TestRow, position: Position) -> Vec<u8> {
     .unwrap();
     record::seal(&mut encoded.bytes, position);
     encoded.bytes
+}
+
+/// The offset of a record's stored form in a file.
+pub fn offset_of(disk: &FaultDisk, path: &str, record: &[u8]) -> u64 {
+    let mut packed = Vec::new();
+    record::pack(&record::RecordView::parse(record).unwrap(), &mut packed);
+    let content = store::disk::read_file(disk, path).unwrap().unwrap();
+    let index = content.windows(packed.len()).position(|window| window == packed);
+    index.expect("the record is there") as u64
 }
 
 pub fn header(shard: ShardId, epoch: u32, position: Position) -> EntryHeader {
@@ -141,18 +150,10 @@ pub fn header(shard: ShardId, epoch: u32, position: Position) -> EntryHeader {
     }
 }
 
-pub struct BuiltEntry {
-    pub bytes: Bytes,
-    pub hashes: Vec<u64>,
-}
-
-pub fn entry(shard: ShardId, epoch: u32, position: Position, rows: &[TestRow]) -> BuiltEntry {
+pub fn entry(shard: ShardId, epoch: u32, position: Position, rows: &[TestRow]) -> Bytes {
     let mut builder = EntryBuilder::new(header(shard, epoch, position));
     rows.iter().for_each(|test_row| builder.push(&record(test_row, position)));
-    BuiltEntry {
-        bytes: builder.finish(),
-        hashes: rows.iter().map(|test_row| hash(test_row.view, test_row.key)).collect(),
-    }
+    builder.finish()
 }
 
 /// An entry that sets the tombstone watermark to `tombstone_watermark`.
@@ -180,8 +181,7 @@ pub fn raise_tombstone_watermark(
     tombstone_watermark: Hlc,
 ) {
     let position = writer.log_end(shard).position.next();
-    let entry =
-        NewEntry { bytes: watermarks_entry(shard, 1, position, tombstone_watermark), hashes: &[] };
+    let entry = watermarks_entry(shard, 1, position, tombstone_watermark);
     writer.append(&[entry]).expect("the entry is appended");
     writer.sync().expect("the log is synced");
     writer.commit(shard, position).expect("the entry is committed");
@@ -200,9 +200,7 @@ pub fn append_in_epoch(
 ) -> Position {
     let position = writer.log_end(shard).position.next();
     let built = entry(shard, epoch, position, rows);
-    writer
-        .append(&[NewEntry { bytes: built.bytes, hashes: &built.hashes }])
-        .expect("the entry is appended");
+    writer.append(&[built]).expect("the entry is appended");
     position
 }
 

@@ -21,15 +21,6 @@ fn count_files(disk: &FaultDisk, extension: &str) -> usize {
     files.iter().filter(|(name, _)| name.ends_with(extension)).count()
 }
 
-/// The offset of `bytes` in a file.
-fn offset_of(disk: &FaultDisk, path: &str, bytes: &[u8]) -> u64 {
-    let file = disk.open(path).unwrap();
-    let mut content = vec![0; file.size_bytes().unwrap() as usize];
-    file.read_at(0, &mut content).unwrap();
-    let index = content.windows(bytes.len()).position(|window| window == bytes);
-    index.expect("the bytes are there") as u64
-}
-
 /// A store whose rows of two shards are in base segments.
 fn compacted_store(disk: &FaultDisk) -> (Arc<Store>, StoreWriter) {
     let (store, mut writer, _) = open(disk);
@@ -173,10 +164,7 @@ fn write_shared_group(disk: &FaultDisk) {
         let position = writer.log_end(shard).position.next();
         entry(shard, 1, position, &[row])
     });
-    let new = both
-        .each_ref()
-        .map(|built| store::NewEntry { bytes: built.bytes.clone(), hashes: &built.hashes });
-    writer.append(&new).unwrap();
+    writer.append(&both).unwrap();
     writer.sync().unwrap();
     for shard in [SHARD, OTHER_SHARD] {
         let position = writer.log_end(shard).position;
@@ -193,7 +181,7 @@ fn corrupt_record_in_the_log_quarantines_only_its_own_shard() {
     disk.kill_process();
     let log = find_file(&disk, ".log");
     let second = record(&put(2, 20), Position(2));
-    disk.flip_bit(&log, offset_of(&disk, &log, &second) + 100, 0);
+    disk.flip_bit(&log, offset_of(&disk, &log, &second) + 50, 0);
     let (store, _, recovered_store) = open(&disk);
     assert_eq!(recovered_store.corrupt_ranges.len(), 1);
     assert_eq!(store.health(SHARD), ShardHealth::Quarantined);
@@ -217,7 +205,7 @@ fn log_reader_leaves_out_only_the_corrupt_entries() {
     let log = find_file(&disk, ".log");
     for key in [2, 4, 6] {
         let record = record(&put(key, 10), Position(key));
-        disk.flip_bit(&log, offset_of(&disk, &log, &record) + 100, 0);
+        disk.flip_bit(&log, offset_of(&disk, &log, &record) + 50, 0);
     }
 
     let mut reader = LogReader::open(&store, SHARD, Position(0));

@@ -9,7 +9,7 @@ use proto::{
 };
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use store::{
-    NewEntry, RowState, ShardHealth, Store, StoreConfig, StoreWriter,
+    RowState, ShardHealth, Store, StoreConfig, StoreWriter,
     disk::{Disk, DiskFault, FaultDisk},
 };
 
@@ -132,10 +132,9 @@ fn append(
     model: &mut ShardModel,
     rows: Vec<TestRow>,
     bytes: bytes::Bytes,
-    hashes: &[u64],
 ) -> Option<()> {
     model.log.push((model.epoch, rows));
-    if writer.append(&[NewEntry { bytes, hashes }]).is_err() {
+    if writer.append(&[bytes]).is_err() {
         model.log.pop();
         return None;
     }
@@ -159,7 +158,7 @@ fn run_operation(
         0..=8 => {
             let rows = random_rows(random, position.0);
             let built = entry(ShardId(shard), shard_model.epoch, position, &rows);
-            append(writer, shard_model, rows, built.bytes, &built.hashes)?;
+            append(writer, shard_model, rows, built)?;
         }
         9..=13 => {
             writer.sync().ok()?;
@@ -198,7 +197,7 @@ fn run_operation(
         19 => {
             let hlc = hlc_at(Position(shard_model.committed as u64));
             let watermarks = watermarks_entry(ShardId(shard), shard_model.epoch, position, hlc);
-            append(writer, shard_model, Vec::new(), watermarks, &[])?;
+            append(writer, shard_model, Vec::new(), watermarks)?;
         }
         _ => {
             writer.log_commits().ok()?;

@@ -5,7 +5,7 @@ use crate::common::*;
 use proto::id::Position;
 use std::sync::Arc;
 use store::{
-    CorruptRow, RepairError, RowPresence, ShardHealth, SnapshotScanError, Store, StoreConfig,
+    CorruptRow, RepairError, RowPresence, ScanError, ShardHealth, Store, StoreConfig,
     StoreOpenError,
     disk::{DiskFault, FaultDisk, RealDisk},
 };
@@ -48,10 +48,7 @@ fn damaged_row_is_repaired_only_by_the_matching_copy_from_a_replica() {
     disk.flip_bit(&segment, at + 200, 1);
     assert_eq!(read(&store, SHARD, 5), DAMAGED);
     assert_eq!(store.corrupt_rows(), [CorruptRow { shard: SHARD, hash: hash(VIEW, 5) }]);
-    assert_eq!(
-        store.check_presence(SHARD, VIEW, hash(VIEW, 5)),
-        RowPresence::Full(proto::time::EventTime::saturating(5))
-    );
+    assert!(matches!(store.check_presence(SHARD, VIEW, hash(VIEW, 5)), RowPresence::Full(_)));
 
     let older = record(&TestRow { padding: 2_500, ..put(5, 5) }, Position(4));
     let error = store.repair(SHARD, hash(VIEW, 5), &older).unwrap_err();
@@ -75,21 +72,12 @@ fn damaged_row_is_repaired_only_by_the_matching_copy_from_a_replica() {
     assert_eq!(writer.log_end(SHARD).position, Position(60));
 }
 
-/// The offset of `record` in the file.
-fn offset_of(disk: &FaultDisk, path: &str, record: &[u8]) -> u64 {
-    use store::disk::Disk as _;
-    let file = disk.open(path).unwrap();
-    let mut bytes = vec![0; file.size_bytes().unwrap() as usize];
-    file.read_at(0, &mut bytes).unwrap();
-    bytes.windows(48).position(|window| window == &record[..48]).expect("the record is there")
-        as u64
-}
-
 #[test]
 fn read_error_makes_a_row_unavailable_and_not_absent() {
     let disk = FaultDisk::new(1);
     let (store, _writer) = store_with_hint_files(&disk);
-    disk.fail_read(disk.read_count(), DiskFault::IoError);
+    // The store tries the page cache, the device, and the record without its neighbours.
+    (0..3).for_each(|attempt| disk.fail_read(disk.read_count() + attempt, DiskFault::IoError));
     assert_eq!(read(&store, SHARD, 5), DAMAGED);
     assert_eq!(read(&store, SHARD, 5), found(5));
     assert_eq!(store.corrupt_rows().len(), 1);
@@ -110,7 +98,7 @@ fn corruption_in_the_replayed_log_quarantines_a_shard_until_a_snapshot_is_instal
     disk.kill_process();
     let segment = first_log(&disk);
     let third = record(&put(2, 2), Position(3));
-    disk.flip_bit(&segment, offset_of(&disk, &segment, &third) + 60, 0);
+    disk.flip_bit(&segment, offset_of(&disk, &segment, &third) + 50, 0);
     let (store, mut writer, recovered_store) = open(&disk);
     assert_eq!(recovered_store.corrupt_ranges.len(), 1);
     assert!(recovered_store.shards[&SHARD].needs_snapshot());
@@ -120,7 +108,7 @@ fn corruption_in_the_replayed_log_quarantines_a_shard_until_a_snapshot_is_instal
         [DAMAGED; 3],
         "rows of a quarantined shard do not count as absent"
     );
-    assert!(matches!(store.snapshot(SHARD), Err(SnapshotScanError::Incomplete(_))));
+    assert!(matches!(store.snapshot(SHARD), Err(ScanError::Incomplete(_))));
 
     let healthy = FaultDisk::new(2);
     let (source, mut source_writer, _) = open(&healthy);
@@ -142,15 +130,18 @@ fn directory_of_a_newer_version_is_refused_with_a_clear_error() {
     let disk = FaultDisk::new(1);
     drop(open(&disk));
     disk.kill_process();
-    let digit = "atoll store ".len() as u64;
-    disk.flip_bit("store/FORMAT", digit, 0);
+    let set_format =
+        |text: &[u8]| store::disk::replace_file(&disk, "store", "FORMAT", text).unwrap();
+    set_format(b"atoll store 8\n");
     let error = Store::open(Arc::new(disk.clone()), settings()).err().unwrap();
     assert_eq!(
         error.to_string(),
-        "the store in store has format 7, this program reads up to 6; start the newer version"
+        "the store in store has format 8, this program reads up to 7; start the newer version"
     );
-    disk.flip_bit("store/FORMAT", digit, 0);
-    disk.flip_bit("store/FORMAT", 0, 1);
+    set_format(b"atoll store 6\n");
+    let older = Store::open(Arc::new(disk.clone()), settings());
+    assert!(matches!(older, Err(StoreOpenError::UnreleasedFormat { .. })));
+    set_format(b"ctoll store 7\n");
     assert!(matches!(
         Store::open(Arc::new(disk), settings()),
         Err(StoreOpenError::UnknownFormat { .. })

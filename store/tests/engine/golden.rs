@@ -105,7 +105,7 @@ fn hint_file_format_is_unchanged() {
         .map(|(name, _)| name)
         .find(|name| name.ends_with(".hint"))
         .unwrap();
-    let golden = check_golden("hint-v1.bin", &content(&disk.open(&path).unwrap()));
+    let golden = check_golden("hint-v2.bin", &content(&disk.open(&path).unwrap()));
     drop(store);
     disk.kill_process();
     let file = disk.open(&path).unwrap();
@@ -139,7 +139,7 @@ fn check_installs(golden: &[u8]) {
 fn snapshot_format_is_unchanged() {
     let (_disk, store) = store_with_hint_file();
     let written = read_snapshot_chunks(&store, 1 << 20).concat();
-    check_installs(&check_golden("snapshot-v2.bin", &written));
+    check_installs(&check_golden("snapshot-v3.bin", &written));
 }
 
 #[test]

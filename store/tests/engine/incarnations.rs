@@ -7,7 +7,7 @@ use proto::{
     id::{Incarnation, RegionId, ResidencyId, Sequence, StreamKey},
 };
 use std::sync::Arc;
-use store::{NewEntry, Store, StoreWriter, disk::FaultDisk};
+use store::{Store, StoreWriter, disk::FaultDisk};
 
 /// Appends and commits a *start* entry of `incarnation` with `extras`.
 fn write_start(writer: &mut StoreWriter, incarnation: u32, extras: &[u8]) {
@@ -23,7 +23,7 @@ fn write_start(writer: &mut StoreWriter, incarnation: u32, extras: &[u8]) {
 fn write_extras(writer: &mut StoreWriter, header: EntryHeader, extras: &[u8]) {
     let position = header.position;
     let bytes = EntryBuilder::with_extras(header, extras).finish();
-    writer.append(&[NewEntry { bytes, hashes: &[] }]).unwrap();
+    writer.append(&[bytes]).unwrap();
     writer.sync().unwrap();
     writer.commit(SHARD, position).unwrap();
 }

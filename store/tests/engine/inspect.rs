@@ -12,9 +12,9 @@ use store::{
 /// The elements found in a file.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct InspectionSummary {
-    /// The positions of entries with rows whose checksums are all valid.
+    /// The positions of valid entries with rows.
     entries: Vec<u64>,
-    /// The number of valid rows in a base segment, or of rows listed in a hint file.
+    /// The number of valid rows in a segment, or of rows listed in a hint file.
     rows: usize,
     faults: Vec<String>,
 }
@@ -22,13 +22,12 @@ struct InspectionSummary {
 fn inspect_file(path: &str, file: &Arc<dyn DiskFile>, end: Option<u64>) -> InspectionSummary {
     let mut summary = InspectionSummary::default();
     inspect(path, file, end, &mut |found| {
-        let mut error = found.error;
+        let error = found.error;
         match found.element_kind {
-            FileElementKind::Entry(view, _) => {
-                error = error.or(view.verify().err().map(|error| error.to_string()));
-                if error.is_none() && view.header().kind == EntryKind::Rows {
-                    summary.entries.push(view.header().position.0);
-                }
+            FileElementKind::Entry(head, _)
+                if error.is_none() && head.header().kind == EntryKind::Rows =>
+            {
+                summary.entries.push(head.header().position.0);
             }
             FileElementKind::Row(..) | FileElementKind::HintRow(_) if error.is_none() => {
                 summary.rows += 1;
@@ -91,6 +90,7 @@ fn corruption_in_a_log_is_reported_and_hides_at_most_one_entry() {
         tried += 1;
         reported += usize::from(!damaged_summary.faults.is_empty());
         let lost = summary.entries.len() - damaged_summary.entries.len();
+        let lost = lost.max(summary.rows - damaged_summary.rows);
         assert!(lost <= 1, "byte {byte} hides {lost} entries: {damaged_summary:?}");
         disk.flip_bit(&path, byte, (byte % 8) as u32);
     }

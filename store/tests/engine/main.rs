@@ -13,6 +13,7 @@ mod golden;
 mod identity;
 mod incarnations;
 mod inspect;
+mod loading;
 mod maintenance;
 mod segment_log;
 mod snapshots;

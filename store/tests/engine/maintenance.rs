@@ -107,14 +107,14 @@ fn tiny_base_segment_is_copied_only_together_with_other_segments() {
 fn tombstones_that_must_stay_are_copied_once_and_leave_with_the_rows_that_they_hide() {
     let disk = FaultDisk::new(1);
     let (store, mut writer) = store_with_deleted_row(&disk);
-    for first in (1_000..4_000).step_by(100) {
+    for first in (1_000..6_000).step_by(100) {
         let tombstones: Vec<_> = (first..first + 100).map(|key| tombstone(key, 1)).collect();
         write(&mut writer, SHARD, &tombstones);
     }
     let end = writer.log_end(SHARD).position;
     raise_tombstone_watermark(&mut writer, SHARD, hlc_at(end));
     store.set_longest_lateness(VIEW, Some(Duration::ZERO));
-    assert_eq!(sweep_round(&store), 3_001);
+    assert_eq!(sweep_round(&store), 5_001);
     compact_earlier_entries(&store, &mut writer);
     let base_bytes = || base_segment_bytes(&disk).iter().sum::<u64>();
     assert!(base_bytes() > 2 * settings().segment_bytes);
@@ -211,7 +211,7 @@ fn rows_below_the_expiry_watermark_disappear_at_once_and_after_a_restart() {
 
 #[test]
 fn index_warns_before_it_is_full_and_frees_the_memory_of_removed_rows() {
-    let settings = StoreConfig { index_memory_bytes: 400_000, ..settings() };
+    let settings = StoreConfig { index_memory_bytes: 160_000, ..settings() };
     let disk = FaultDisk::new(1);
     let (store, mut writer, _) = Store::open(Arc::new(disk), settings).unwrap();
     let mut spaces = Vec::new();
@@ -221,22 +221,28 @@ fn index_warns_before_it_is_full_and_frees_the_memory_of_removed_rows() {
         spaces.push((store.index_space(), store.row_count(SHARD)));
     }
     spaces.dedup_by_key(|(space, _)| *space);
-    let expected =
-        [(IndexSpace::Enough, 100), (IndexSpace::NearlyFull, 5_800), (IndexSpace::Full, 7_200)];
-    assert_eq!(spaces, expected);
-    let new_key = [hash(VIEW, 9_000)];
-    assert!(store.check_write(SHARD, &new_key).is_err());
+    // New keys are refused above 120,000 bytes, and a row takes between 16 and 18.
+    let [
+        (IndexSpace::Enough, 100),
+        (IndexSpace::NearlyFull, 5_300..=6_000),
+        (IndexSpace::Full, 6_600..=7_500),
+    ] = spaces[..]
+    else {
+        panic!("{spaces:?}");
+    };
+    let new_key = [(VIEW, hash(VIEW, 9_000))];
+    assert!(store.check_write(SHARD, new_key).is_err());
 
     // This is how a view is removed.
     writer.raise_expiry_watermark(VIEW, EventTime::MAX).unwrap();
     while !store.sweep_step(1_000).unwrap().is_round_complete {}
     assert!(store.index_bytes() < 1_000, "{}", store.index_bytes());
     assert_eq!(store.index_space(), IndexSpace::Enough);
-    store.check_write(SHARD, &new_key).unwrap();
+    store.check_write(SHARD, new_key).unwrap();
 }
 
 #[test]
-fn rows_are_counted_and_kept_after_more_dropped_views_than_the_index_has_numbers() {
+fn rows_are_counted_and_kept_while_thousands_of_views_are_dropped() {
     let disk = FaultDisk::new(1);
     let (store, mut writer, _) = open(&disk);
     write(&mut writer, SHARD, &[put(1, 10)]);
@@ -252,11 +258,7 @@ fn rows_are_counted_and_kept_after_more_dropped_views_than_the_index_has_numbers
             ),
         );
         for view in views {
-            assert_eq!(
-                store.view_contents(SHARD, view).map(|it| it.usage.rows),
-                Some(1),
-                "view {view}"
-            );
+            assert_eq!(store.view_contents(SHARD, view).usage.rows, 1, "view {view}");
             if last != VIEW {
                 writer.raise_expiry_watermark(last, EventTime::MAX).unwrap();
             }
@@ -272,9 +274,8 @@ fn rows_are_counted_and_kept_after_more_dropped_views_than_the_index_has_numbers
             [[found(10)], [found(60)]]
         );
         assert_eq!(store.row_count(SHARD), 2);
-        assert_eq!(store.view_contents(SHARD, last).map(|it| it.usage.rows), Some(1));
-        let newest =
-            |view| (view, store.view_contents(SHARD, view).unwrap().newest_event_time.unwrap());
+        assert_eq!(store.view_contents(SHARD, last).usage.rows, 1);
+        let newest = |view| (view, store.view_contents(SHARD, view).newest_event_time.unwrap());
         assert_eq!(
             store.newest_event_times([SHARD], [VIEW, last]),
             [VIEW, last].map(newest).into()
@@ -306,10 +307,8 @@ fn group_that_does_not_fit_beside_the_head_gets_a_larger_segment_or_is_refused()
         .for_each(|view| writer.raise_expiry_watermark(ViewId(view), EventTime::MAX).unwrap());
     let rows = Vec::from_iter((0..200).map(|key| TestRow { padding: 5_050, ..put(key, 2) }));
     let built = entry(SHARD, 1, Position(2), &rows);
-    assert!((1_015_000..1_040_000).contains(&built.bytes.len()), "{}", built.bytes.len());
-    assert!(
-        writer.append(&[store::NewEntry { bytes: built.bytes, hashes: &built.hashes }]).is_err()
-    );
+    assert!((1_015_000..1_040_000).contains(&built.len()), "{}", built.len());
+    assert!(writer.append(&[built]).is_err());
 }
 
 /// A store with a tombstone of event time 1 at position 21. The deleted row is in an older segment.
@@ -525,11 +524,11 @@ fn nearly_full_disk_and_full_index_refuse_only_new_writes() {
     let disk = FaultDisk::new(1);
     let (store, mut writer, _) = open(&disk);
     write_rows(&mut writer, 60, 60);
-    store.check_write(SHARD, &[hash(VIEW, 1), hash(VIEW, 1_000)]).unwrap();
+    store.check_write(SHARD, [(VIEW, hash(VIEW, 1)), (VIEW, hash(VIEW, 1_000))]).unwrap();
     disk.set_capacity(store_bytes(&disk) + (200 << 10));
     // This step runs regularly, whether it succeeds or not, and refreshes the known capacity.
     let _ = store.prepare_spare_step();
-    let full = store.check_write(SHARD, &[hash(VIEW, 1)]).unwrap_err();
+    let full = store.check_write(SHARD, [(VIEW, hash(VIEW, 1))]).unwrap_err();
     assert!(matches!(full, StoreFullError::Disk { .. }), "{full}");
     assert_eq!(RequestError::from(full).reason, ErrorReason::NearlyFull);
     assert_eq!(store.check_disk(), Err(full), "this also applies to writes of other nodes");
@@ -544,12 +543,13 @@ fn nearly_full_disk_and_full_index_refuse_only_new_writes() {
     drop((store, writer));
     disk.kill_process();
     disk.set_capacity(1 << 40);
-    let settings = StoreConfig { index_memory_bytes: 4_000, ..settings() };
+    let settings = StoreConfig { index_memory_bytes: 2_000, ..settings() };
     let (store, _, _) = Store::open(Arc::new(disk.clone()), settings).unwrap();
-    let full = store.check_write(SHARD, &[hash(VIEW, 1), hash(VIEW, 1_000)]).unwrap_err();
+    let full =
+        store.check_write(SHARD, [(VIEW, hash(VIEW, 1)), (VIEW, hash(VIEW, 1_000))]).unwrap_err();
     assert!(matches!(full, StoreFullError::IndexMemory { .. }), "{full}");
     assert_eq!(store.check_disk(), Ok(()));
-    store.check_write(SHARD, &[hash(VIEW, 1)]).unwrap();
+    store.check_write(SHARD, [(VIEW, hash(VIEW, 1))]).unwrap();
 }
 
 #[test]
@@ -560,7 +560,8 @@ fn index_tells_which_rows_can_be_replaced_without_a_read() {
     write(&mut writer, SHARD, &[put(1, 10), tombstone(2, 20)]);
     assert_eq!(
         store.check_presence(SHARD, VIEW, hash(VIEW, 1)),
-        RowPresence::Full(EventTime::saturating(10))
+        RowPresence::Full(EventTime::saturating(20)),
+        "the newest event time of the view in the row's segment"
     );
     assert_eq!(store.check_presence(SHARD, VIEW, hash(VIEW, 2)), RowPresence::Unknown);
     assert_eq!(store.check_presence(SHARD, OTHER_VIEW, hash(VIEW, 1)), RowPresence::Absent);
@@ -580,6 +581,59 @@ fn location_of_a_row_changes_with_the_row() {
     assert_eq!(location(1), first, "another row was written");
     write(&mut writer, SHARD, &[put(1, 10)]);
     assert_ne!(location(1), first, "the same values were written again");
+}
+
+#[test]
+fn sweep_reads_only_the_hints_of_segments_with_expired_rows() {
+    let disk = FaultDisk::new(1);
+    // About 24 rows in each segment, with the event times 0 to 59.
+    let (store, mut writer) = store_with_hint_files(&disk);
+    let sweep = || store.sweep_step(u64::MAX).map(|it| (it.checked, it.removed)).unwrap();
+    assert_eq!(sweep(), (0, 0));
+    writer.raise_expiry_watermark(VIEW, EventTime::saturating(5)).unwrap();
+    assert_eq!(
+        read_all(&store, SHARD, VIEW, &[4, 5]),
+        [MISSING, found(5)],
+        "even before the sweep"
+    );
+    assert!(matches!(sweep(), (20..30, 5)));
+    assert_eq!(sweep(), (0, 0));
+    // A late row, in the segment that is being written.
+    write(&mut writer, SHARD, &[put(100, 2)]);
+    assert!(matches!(sweep(), (1..20, 1)));
+    writer.raise_expiry_watermark(VIEW, EventTime::saturating(6)).unwrap();
+    assert_eq!((sweep().1, store.row_count(SHARD)), (1, 54));
+}
+
+#[test]
+fn rows_of_a_dropped_shard_are_left_to_the_sweep() {
+    let disk = FaultDisk::new(1);
+    let (store, mut writer) = store_with_hint_files(&disk);
+    let live_bytes = store.used_and_live_bytes().1;
+    writer.drop_shard(SHARD).unwrap();
+    assert_eq!((store.index_bytes(), store.used_and_live_bytes().1), (0, live_bytes));
+    assert_eq!((sweep_round(&store), store.used_and_live_bytes().1), (60, 0));
+}
+
+#[test]
+fn spare_segments_are_filled_with_zeros_only_while_syncs_are_small() {
+    let folder = tempfile::tempdir().unwrap();
+    let disk = Arc::new(store::disk::RealDisk::open(folder.path()).unwrap());
+    let settings = StoreConfig { segment_bytes: 1 << 20, ..settings() };
+    let (store, mut writer, _) = Store::open(disk, settings).unwrap();
+    let zeros_of_next_step = || {
+        let before = store.counters().io.written;
+        store.prepare_spare_step().unwrap();
+        store.counters().io.written - before
+    };
+    for key in 0..8 {
+        write(&mut writer, SHARD, &[TestRow { padding: 200_000, ..put(key, 1) }]);
+    }
+    assert_eq!([zeros_of_next_step(), zeros_of_next_step()], [0, 0]);
+    for key in 0..40 {
+        write(&mut writer, SHARD, &[put(key, 2)]);
+    }
+    assert_eq!([zeros_of_next_step(), zeros_of_next_step()], [1 << 20, 0]);
 }
 
 #[test]

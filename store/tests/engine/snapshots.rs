@@ -2,7 +2,7 @@
 //! not at all.
 
 use crate::common::*;
-use proto::id::{EntityId, Position, ProjectId, ShardId};
+use proto::id::{Position, ShardId};
 use store::{
     LogReadOutcome, ShardHealth, SnapshotInstallError, Store, StoreWriter,
     disk::{DiskFault, FaultDisk},
@@ -39,7 +39,11 @@ fn snapshot_taken_during_writes_and_compaction_creates_an_equal_replica() {
     write(&mut writer, SHARD, &[put(777, 1)]);
     let installed = install_snapshot(&mut writer, &chunks);
     assert_eq!(installed.state.commit.position, Position(61));
-    assert_eq!(installed.scan_end, Position(121));
+    assert_eq!(
+        read_all(&target, SHARD, VIEW, &[3, 19]),
+        [DELETED, found(19)],
+        "no later write shows"
+    );
     assert_eq!(read(&target, SHARD, 777), MISSING, "the shard's previous rows are void");
     writer.sync().unwrap();
     let next = catch_up(&source, &mut writer, Position(62));
@@ -247,13 +251,7 @@ fn catch_up(source: &Store, writer: &mut StoreWriter, mut next: Position) -> Pos
         for bytes in entries {
             let view = proto::entry::EntryView::parse(&bytes).unwrap();
             next = view.header().position.next();
-            let hash = |record: proto::record::RecordView<'_>| {
-                let key = proto::key::EntityKey::from_canonical(record.key());
-                key.hash(ProjectId(1), EntityId(1)).with_view(record.view())
-            };
-            let hashes: Vec<u64> = view.records().map(|(_, record)| hash(record)).collect();
-            let entry = store::NewEntry { bytes: bytes.clone(), hashes: &hashes };
-            writer.append(&[entry]).unwrap();
+            writer.append(&[bytes]).unwrap();
         }
         writer.sync().unwrap();
         writer.commit(SHARD, Position(next.0 - 1)).unwrap();

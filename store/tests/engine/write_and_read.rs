@@ -4,8 +4,8 @@ use crate::common::*;
 use proto::id::{Position, ShardId};
 use std::sync::Arc;
 use store::{
-    CommitError, EntryAppendError, NewEntry, ReadRequest, RowState, StagingBuffer, Store,
-    StoreConfig, TruncateError, disk::FaultDisk,
+    CommitError, EntryAppendError, ReadRequest, RowState, StagingBuffer, Store, StoreConfig,
+    TruncateError, disk::FaultDisk,
 };
 
 #[test]
@@ -55,11 +55,11 @@ fn newest_uncommitted_image_is_available_to_merges_until_it_is_truncated() {
 }
 
 #[test]
-fn append_refuses_gaps_and_missing_hashes() {
+fn append_refuses_gaps_and_malformed_entries() {
     let disk = FaultDisk::new(1);
     let (_, mut writer, _) = open(&disk);
     let late = entry(SHARD, 1, Position(2), &[put(1, 1)]);
-    let error = writer.append(&[NewEntry { bytes: late.bytes, hashes: &late.hashes }]).unwrap_err();
+    let error = writer.append(&[late]).unwrap_err();
     assert!(
         matches!(
             error,
@@ -67,15 +67,7 @@ fn append_refuses_gaps_and_missing_hashes() {
         ),
         "{error}"
     );
-    let first = entry(SHARD, 1, Position(1), &[put(1, 1)]);
-    let error = writer.append(&[NewEntry { bytes: first.bytes, hashes: &[] }]).unwrap_err();
-    assert!(
-        matches!(error, EntryAppendError::HashCountMismatch { rows: 1, hashes: 0, .. }),
-        "{error}"
-    );
-    let error = writer
-        .append(&[NewEntry { bytes: bytes::Bytes::from_static(&[0; 90]), hashes: &[] }])
-        .unwrap_err();
+    let error = writer.append(&[bytes::Bytes::from_static(&[0; 90])]).unwrap_err();
     assert!(matches!(error, EntryAppendError::Malformed(_)), "{error}");
     assert_eq!(writer.log_end(SHARD).position, Position(0));
 }
@@ -106,7 +98,7 @@ fn restart_shows_committed_rows_and_keeps_later_entries_uncommitted() {
         (shard.state.commit.position, shard.state.last.position),
         (Position(300), Position(302))
     );
-    assert_eq!((shard.tail.len(), shard.requests.len()), (2, 8));
+    assert_eq!((shard.tail.len(), shard.requests.len()), (2, 6));
     assert_eq!(
         shard.state.streams.values().map(|watermark| watermark.sequence.0).collect::<Vec<_>>(),
         [300]
@@ -198,37 +190,66 @@ fn rows_that_are_not_in_memory_are_left_for_read_cold() {
 }
 
 #[test]
+fn only_rows_that_a_merge_will_read_are_preloaded() {
+    let disk = FaultDisk::new(1);
+    let (store, mut writer, _) =
+        Store::open(Arc::new(disk.clone()), StoreConfig { row_cache_bytes: 0, ..settings() })
+            .unwrap();
+    write(&mut writer, SHARD, &[put(1, 10), tombstone(2, 10)]);
+    let count_reads = |row| {
+        let (record, mut rows) = (record(&row, Position(9)), store::UncachedRows::default());
+        let before = disk.read_count();
+        rows.add(&store, SHARD, [proto::record::RecordView::parse(&record).unwrap()]);
+        assert_eq!(disk.read_count(), before);
+        rows.load();
+        disk.read_count() - before
+    };
+    assert_eq!([put(1, 11), put(3, 5)].map(count_reads), [0, 0], "a newer row, and a new one");
+    assert_eq!([put(1, 9), tombstone(1, 11), put(2, 11)].map(count_reads), [1, 1, 1]);
+}
+
+#[test]
+fn scan_shows_one_position_even_if_it_first_reads_after_its_shard_was_dropped() {
+    let disk = FaultDisk::new(1);
+    let (store, mut writer) = store_with_hint_files(&disk);
+    let mut scan = store.scan_view(SHARD, VIEW).unwrap();
+    write(&mut writer, SHARD, &[put(1, 77), tombstone(2, 78), put(100, 79)]);
+    writer.drop_shard(SHARD).unwrap();
+    store.sweep_step(u64::MAX).unwrap();
+    let first_log = disk.files().into_iter().find(|(name, _)| name.ends_with(".log")).unwrap();
+    write_until_compacted(&store, &mut writer, &[SHARD]);
+    assert!(!disk.files().contains(&first_log));
+    let pages = std::iter::from_fn(|| scan.next_records(10_000).unwrap());
+    let expected = (0..60)
+        .flat_map(|n| record(&TestRow { padding: 2_500, ..put(n, n as i64) }, Position(n + 1)));
+    assert!(pages.flatten().eq(expected));
+    assert_eq!(scan.applied_position(), Position(60));
+}
+
+#[test]
 fn keys_with_the_same_hash_are_separate_rows_after_a_read_detected_it() {
     let disk = FaultDisk::new(1);
     let (store, mut writer, _) = open(&disk);
-    let shared_hash = hash(VIEW, 1);
-    let read_as = |store: &Store, n| {
-        let entity_key = key(n);
-        let request = ReadRequest {
-            shard: SHARD,
-            view_index: 0,
-            hash: shared_hash,
-            key: entity_key.as_bytes(),
-        };
-        let mut staging = StagingBuffer::new();
-        store.read_batch(&[request], &[VIEW], &mut staging);
-        (staging.rows()[0].state, staging.record(0).map(|record| record.position().0))
-    };
-    let put_as = |writer: &mut store::StoreWriter, n, value| {
-        let position = writer.log_end(SHARD).position.next();
-        let built = entry(SHARD, 1, position, &[put(n, value)]);
-        writer.append(&[NewEntry { bytes: built.bytes, hashes: &[shared_hash] }]).unwrap();
-        writer.sync().unwrap();
-        writer.commit(SHARD, position).unwrap();
-    };
-    put_as(&mut writer, 1, 10);
-    assert_eq!(read_as(&store, 2), (RowState::Missing, None), "a merge reads before it writes");
-    put_as(&mut writer, 2, 20);
-    put_as(&mut writer, 1, 11);
-    assert_eq!((read_as(&store, 1).1, read_as(&store, 2).1), (Some(3), Some(2)));
+    // A search of five billion keys found these two.
+    let keys @ [one, other] = [10_278_674_484_398_503_421, 9_471_513_827_963_626_253];
+    assert_eq!(hash(VIEW, one), hash(VIEW, other));
+    write(&mut writer, SHARD, &[put(one, 10)]);
+    assert_eq!(read(&store, SHARD, other), MISSING, "a merge reads before it writes");
+    write(&mut writer, SHARD, &[put(other, 20)]);
+    write(&mut writer, SHARD, &[put(one, 11)]);
+    assert_eq!(read_all(&store, SHARD, VIEW, &keys), [found(11), found(20)]);
+    flush(&mut writer);
     drop((store, writer));
     disk.kill_process();
     let (store, mut writer, _) = open(&disk);
-    put_as(&mut writer, 2, 21);
-    assert_eq!((read_as(&store, 1).1, read_as(&store, 2).1), (Some(3), Some(4)));
+    write(&mut writer, SHARD, &[put(other, 21)]);
+    assert_eq!(read_all(&store, SHARD, VIEW, &keys), [found(11), found(21)]);
+
+    let (copy, mut writer, _) = open(&FaultDisk::new(2));
+    install_snapshot(&mut writer, &read_snapshot_chunks(&store, 1 << 20));
+    write(&mut writer, SHARD, &[put(one, 12)]);
+    assert_eq!(
+        (read_all(&copy, SHARD, VIEW, &keys), copy.row_count(SHARD)),
+        (vec![found(12), found(21)], 2)
+    );
 }

@@ -162,8 +162,7 @@ pub fn decode_request(
     let shards: Vec<ShardId> = read_numbers(&mut reader)?.map(ShardId).collect();
     let (mut groups, mut known_views) = (Vec::new(), Vec::new());
     for _ in 0..reader.u16()? {
-        let (group, known_views_of_group) =
-            read_entity_read(&mut reader, project, shards.len(), layouts)?;
+        let (group, known_views_of_group) = read_entity_read(&mut reader, shards.len(), layouts)?;
         groups.push(group);
         known_views.push(known_views_of_group);
     }
@@ -191,7 +190,6 @@ pub fn decode_request(
 /// its schema.
 fn read_entity_read(
     reader: &mut ByteReader<'_>,
-    project: ProjectId,
     shard_count: usize,
     layouts: &LayoutCache<impl SchemaProvider>,
 ) -> Result<(EntityRead, Vec<bool>), DecodeError> {
@@ -221,7 +219,7 @@ fn read_entity_read(
             );
         }
         let key = reader.take(length)?;
-        group.hashes.push(KeyHash::from_canonical(project, entity, key));
+        group.hashes.push(KeyHash::from_canonical(key));
         group.keys.push_canonical(key);
         group.shard_indexes.push(index);
     }

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use proto::{
     changelog::date_change,
     hlc::Hlc,
-    id::{EntityId, FeatureId, ProjectId, RegionId, ResidencyId, SchemaVersion, ShardId},
+    id::{FeatureId, RegionId, ResidencyId, SchemaVersion, ShardId},
     key::EntityKey,
     merge::merge,
     request::{RowRejection, WriteOutcome},
@@ -47,7 +47,7 @@ fn change(record: usize, key: u8, (event_time, features): &Update) -> RecordChan
                 row: 0,
                 view: VIEW,
                 schema: SchemaVersion(1),
-                hash: key.hash(ProjectId(1), EntityId(1)),
+                hash: key.hash(),
                 key,
                 event_time: Some(EventTime::saturating(*event_time)),
                 position: Some(ChangelogPosition { changelog: 1, offset: record as u64 }),

@@ -16,7 +16,7 @@ use replication::{
     MonotonicMicros, ReplicaRole,
     streams::{EndedIncarnation, encode_incarnations},
 };
-use store::{NewEntry, StoreConfig, StoreWriter, disk::FaultDisk};
+use store::{StoreConfig, StoreWriter, disk::FaultDisk};
 
 const SHARD: ShardId = ShardId(3);
 /// A region other than that of the store.
@@ -91,8 +91,7 @@ impl LocalShardTest {
             }
             _ => EntryBuilder::new(header),
         };
-        let (bytes, hashes) = (entry.finish(), &[][..]);
-        self.writer.append(&[NewEntry { bytes, hashes }]).unwrap();
+        self.writer.append(&[entry.finish()]).unwrap();
         self.writer.sync().unwrap();
         self.writer.commit(SHARD, position).unwrap();
     }

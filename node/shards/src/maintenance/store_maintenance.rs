@@ -1,11 +1,11 @@
-//! Runs the store's maintenance: prepares segments, writes hint files, compacts at a rate that
+//! Runs the store's maintenance: loads indexes after a start, prepares segments, writes hint files, compacts at a rate that
 //! follows the writes, and sweeps rows that are no longer needed.
 
 use crate::shard::ShardStatusTable;
 use raft::group::BlockingExecutor;
 use runtime::workers::Workers;
 use std::{sync::Arc, time::Duration};
-use store::{MaintenanceError, Store};
+use store::{LoadProgress, MaintenanceError, Store};
 use tokio::time::sleep;
 
 /// The limit on bytes that one step of compaction copies, so that steps stay short.
@@ -112,6 +112,7 @@ pub struct StoreMaintenance {
     appended_bytes: u64,
     /// Bytes that compaction may copy now.
     compaction_budget: u64,
+    load_failures: FailureCount,
     prepare_failures: FailureCount,
     hint_failures: FailureCount,
     compact_failures: FailureCount,
@@ -121,14 +122,37 @@ pub struct StoreMaintenance {
 impl StoreMaintenance {
     /// Runs one step. `appended_bytes` is the total so far. Returns whether there was work.
     pub fn step(mut self, store: &Store, appended_bytes: u64) -> (Self, bool) {
-        let had_work = self.prepare_segment(store)
+        let had_work = self.load_index(store)
+            | self.prepare_segment(store)
             | self.write_hint_file(store)
             | self.compact(store, appended_bytes)
             | self.sweep(store);
         (self, had_work)
     }
 
-    /// Fills the file of the next segment with zeros, so that the writer need not do it.
+    fn load_index(&mut self, store: &Store) -> bool {
+        let loaded = self.load_failures.handle_result("load an index", store.load_step());
+        let Some(shard) = loaded.flatten() else {
+            return false;
+        };
+        if store.unrepairable_shards().contains(&shard) {
+            tracing::error!(%shard, "rows of the shard are corrupt on this disk; it waits for a snapshot from another replica");
+        }
+        let LoadProgress { loaded_shards, total_shards } = store.load_progress();
+        // Once for each tenth of the shards.
+        if loaded_shards * 10 / total_shards > loaded_shards.saturating_sub(1) * 10 / total_shards {
+            let index_bytes = store.index_bytes();
+            tracing::info!(
+                loaded_shards,
+                total_shards,
+                index_bytes,
+                "loaded the indexes of shards"
+            );
+        }
+        true
+    }
+
+    /// Creates the file of the next segment, so that the writer need not do it.
     fn prepare_segment(&mut self, store: &Store) -> bool {
         let prepared = store.prepare_spare_step();
         let prepared = self.prepare_failures.handle_result("prepare a segment", prepared);

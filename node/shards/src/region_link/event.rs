@@ -14,8 +14,10 @@ use proto::{
     id::{NodeId, Position, RegionId, ResidencyId, ShardId},
     link::{Heartbeat, LinkRecord, LinkRecordError},
     reason::RequestError,
+    record::RecordView,
     tombstone::TombstoneWatermarks,
 };
+use raft::group::BlockingExecutor;
 use registry::regions::StreamCopyRequest;
 use replication::{
     FencingToken,
@@ -23,7 +25,7 @@ use replication::{
 };
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
-use store::SnapshotScanError;
+use store::{ScanError, Store, UncachedRows};
 use tokio::sync::oneshot;
 
 /// An event of the transport between regions, or of an operation on streams.
@@ -57,6 +59,58 @@ pub enum RegionLinkEvent {
     GetCompletePosition { shard: ShardId, reply: oneshot::Sender<Option<CompletePosition>> },
     /// Repairs rows that differ between replicas.
     RepairRows(RowRepairCommand),
+}
+
+impl RegionLinkEvent {
+    /// The stored rows that the log thread will read to merge the rows of this event, and that may be only on disk.
+    /// The sender of the event loads them first, because all writes of the node wait while that thread does.
+    pub fn find_uncached_rows(&self, store: &Store) -> UncachedRows {
+        let mut uncached = UncachedRows::default();
+        let mut add_page = |shard, mut page: &[u8]| {
+            let next_record = || {
+                let record = RecordView::parse(page).ok()?;
+                page = &page[record.bytes().len()..];
+                Some(record)
+            };
+            uncached.add(store, shard, std::iter::from_fn(next_record));
+        };
+        match self {
+            Self::CopyProgress { command, event: RegionCopyEvent::Rows { page, .. }, .. } => {
+                add_page(command.shard, page);
+            }
+            Self::RepairRows(command) => add_page(command.shard, &command.records),
+            Self::Received(batch) => {
+                for event in &batch.events {
+                    if let RemoteLogEvent::Record { record: Ok(LinkRecord::Entry(entry)), .. } =
+                        event
+                    {
+                        uncached.add(store, entry.stream().shard, entry.rows());
+                    }
+                }
+            }
+            // Rows that a copy lacks were just read by a scan.
+            Self::CopyProgress { .. }
+            | Self::RequestCopies(_)
+            | Self::WriterOpened { .. }
+            | Self::WriterUnavailable { .. }
+            | Self::GetCompletePosition { .. } => {}
+        }
+        uncached
+    }
+
+    /// Loads the [uncached rows](Self::find_uncached_rows) on a thread that may block.
+    pub fn preload_rows(
+        &self,
+        store: &Store,
+        blocking: BlockingExecutor,
+    ) -> impl Future<Output = ()> + use<> {
+        let uncached = self.find_uncached_rows(store);
+        async move {
+            if !uncached.is_empty() {
+                blocking.run(move || uncached.load()).await;
+            }
+        }
+    }
 }
 
 /// The result of one poll of a reader.
@@ -160,7 +214,7 @@ pub enum RegionCopyError {
     #[error(transparent)]
     Call(#[from] PeerCallError),
     #[error(transparent)]
-    Scan(#[from] SnapshotScanError),
+    Scan(#[from] ScanError),
     #[error(transparent)]
     Decode(#[from] DecodeError),
     #[error(transparent)]
@@ -174,6 +228,8 @@ pub enum RegionCopyError {
 pub enum RowMergeError {
     #[error("this node cannot append to the shard now")]
     CannotAppend,
+    #[error("this node is still loading the shard's index")]
+    NotLoaded,
     #[error("too many bytes wait for their commit on this node")]
     TooManyUncommittedBytes,
     #[error("the stream is paused until a copy ends")]

@@ -25,6 +25,7 @@ use registry::{
     state::ALL_REGIONS,
 };
 use std::{collections::BTreeSet, sync::Arc, thread, time::Duration};
+use store::Store;
 use tokio::{
     runtime::Handle,
     sync::{mpsc, watch},
@@ -46,6 +47,8 @@ pub struct KafkaRegionLogs {
     pub settings: Arc<dyn KafkaSettings>,
     /// Passes received records to the shards.
     pub shard_events: mpsc::Sender<LogThreadEvent>,
+    /// Has the rows that received records are merged with.
+    pub store: Arc<Store>,
     pub clock: Arc<dyn Clock>,
     /// Runs requests to brokers. Other threads wait for the responses.
     pub runtime: Handle,
@@ -166,6 +169,7 @@ impl RegionLogs for KafkaRegionLogs {
             Ok(KafkaReader::open(&topic.brokers, &topic.topic.name)?.until_changed(credentials))
         };
         let (shard_events, backlog) = (self.shard_events.clone(), ReceiveBacklog::default());
+        let store = Arc::clone(&self.store);
         let sink = move |poll_result: PollResult| {
             backlog.wait_for_capacity();
             let bytes = poll_result.events.iter().map(LogReadEvent::bytes).sum();
@@ -181,9 +185,9 @@ impl RegionLogs for KafkaRegionLogs {
                 backlog: backlog.add(bytes),
             };
             failpoint::reach("link-read");
-            shard_events
-                .blocking_send(LogThreadEvent::Link(RegionLinkEvent::Received(batch)))
-                .is_ok()
+            let event = RegionLinkEvent::Received(batch);
+            event.find_uncached_rows(&store).load();
+            shard_events.blocking_send(LogThreadEvent::Link(event)).is_ok()
         };
         let name = format!("link-{}", origin.0);
         spawn_reader(name, Arc::clone(&self.clock), open, sink)

@@ -19,7 +19,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use store::{SnapshotScanError, Store, StoredWatermark, ViewScan};
+use store::{ScanError, Store, StoredWatermark, ViewScan};
 
 /// The limit on open sessions of all other nodes together. Each pins segments and has the locations
 /// of a shard's rows in memory.
@@ -127,7 +127,7 @@ impl ScanHandler {
         let store = Arc::clone(&self.store);
         let scan = move || {
             let scan = store.scan_views(shard, views)?;
-            Ok::<_, SnapshotScanError>(match tombstones {
+            Ok::<_, ScanError>(match tombstones {
                 TombstoneMode::Included => scan.with_tombstones(),
                 TombstoneMode::Omitted => scan,
             })

@@ -15,7 +15,7 @@ use crate::{
         CopiedStreamPosition, RegionCopyCommand, RegionCopyError, RegionCopyEvent, RegionLinkEvent,
         kafka_region_logs::KafkaRegionLogs,
     },
-    shard::{LogThreadEvent, row_hash},
+    shard::LogThreadEvent,
 };
 use bytes::Bytes;
 use metadata::region_directory::RegionDirectory;
@@ -424,11 +424,8 @@ impl RegionCopyFetcher {
 
     /// Verifies the records of a page and returns the hashes of their rows in the index.
     fn row_hashes(&self, page: &Bytes) -> Result<Vec<u64>, DecodeError> {
-        let catalog = Arc::clone(&self.catalogs.borrow());
         verify_records(page)?;
-        let hashes = records(page).map(|record| row_hash(&record, &catalog));
-        // Rows of a view that was removed in the meantime are neither merged nor deleted.
-        Ok(hashes.map(Option::unwrap_or_default).collect())
+        Ok(records(page).map(|record| record.index_hash()).collect())
     }
 
     async fn send_request(
@@ -448,6 +445,7 @@ impl RegionCopyFetcher {
     ) -> Result<(), RegionCopyError> {
         let (done, outcome) = oneshot::channel();
         let input = RegionLinkEvent::CopyProgress { command, event, reply: done };
+        input.preload_rows(&self.store, self.blocking).await;
         self.shard_events
             .send(LogThreadEvent::Link(input))
             .await

@@ -32,7 +32,7 @@ use super::{
     status_table::ShardStatusTable,
     storage_quota::StorageQuotaCheck,
 };
-use crate::hlc_bound::HlcBound;
+use crate::hlc_bound::{BoundWriteQueue, HlcBound};
 use disk_batches::PendingLogWrites;
 use gateway::write::writer::WritePartOutcome;
 use proto::{
@@ -112,11 +112,13 @@ pub struct ShardDriver {
     writer: StoreWriter,
     clock: HybridClock,
     /// The file with the durable upper bound of the HLC timestamps that this node may assign.
-    bound: HlcBound,
+    bound: BoundWriteQueue,
     budget: InFlightBudget,
     replicas: BTreeMap<ShardId, ReplicaProtocol>,
     /// Whether segment files were missing when the store was opened.
     has_missing_segments: bool,
+    /// Whether the store was still loading indexes at the last tick.
+    is_loading: bool,
     /// The fencing tokens of all shards of the region. They decide who may read a Kafka topic.
     fences: BTreeMap<ShardId, FencingToken>,
     catalog: Arc<Catalog>,
@@ -217,10 +219,11 @@ impl ShardDriver {
             host,
             writer,
             clock,
-            bound,
+            bound: BoundWriteQueue::new(bound),
             budget: InFlightBudget::default(),
             replicas: BTreeMap::new(),
             has_missing_segments: shards.has_missing_segments,
+            is_loading: true,
             fences: BTreeMap::new(),
             catalog: Arc::clone(&catalog),
             peer_messages,
@@ -392,6 +395,7 @@ impl ShardDriver {
 
     pub(super) fn tick(&mut self) {
         self.extend_clock_bound();
+        self.follow_loading();
         self.pass_origins_to_primaries();
         self.step_replicas(ReplicaProtocol::needs_ticks, &ReplicaEvent::Tick);
         self.publish_status();
@@ -405,6 +409,20 @@ impl ShardDriver {
             || self.unsynced_batch.is_some();
         if has_pending_writes {
             self.request_tick();
+        }
+    }
+
+    /// Ticks often while the store loads indexes, so that each loaded shard is published soon. Only after that does
+    /// the store know all views of which it has rows.
+    fn follow_loading(&mut self) {
+        if !self.is_loading {
+            return;
+        }
+        self.is_loading = !self.writer.store().load_progress().is_complete();
+        if self.is_loading {
+            self.request_tick();
+        } else {
+            self.drop_removed_views(&Arc::clone(&self.catalog));
         }
     }
 

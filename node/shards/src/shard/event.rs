@@ -4,6 +4,7 @@ use super::{
     log_reads::LogReadResult, snapshot_event::SnapshotEvent, storage_quota::StorageQuotaCheck,
     write_preparer::PreparedWrite,
 };
+use crate::hlc_bound::BoundWrite;
 use crate::region_link::{RegionLinkEvent, StreamProblem};
 use gateway::write::writer::{WriteBatch, WritePart, WritePartOutcome};
 use proto::{
@@ -42,6 +43,8 @@ pub enum LogThreadEvent {
     Written(Result<store::StoreWriteBatch, SegmentWriteError>),
     /// The disk synced a batch, or failed permanently.
     Synced(Result<store::segment::SyncReceipt, SegmentWriteError>),
+    /// The clock's bound is durable, or the disk failed permanently.
+    BoundWritten(std::io::Result<BoundWrite>),
     /// Old entries of the log were read for another replica or region.
     LogRead(LogReadResult),
     /// The nodes that report a nearly full disk.
@@ -90,6 +93,7 @@ impl LogThreadEvent {
             | Self::Link(_)
             | Self::Snapshot(_) => true,
             Self::Messages { .. }
+            | Self::BoundWritten(_)
             | Self::NearlyFull(_)
             | Self::StorageQuotas(_)
             | Self::Tick
@@ -134,6 +138,8 @@ pub struct NodeReport {
     /// How long the disk has worked on its current job.
     pub disk_busy_for: Duration,
     pub disk_space: DiskSpace,
+    /// Whether the store still loads indexes.
+    pub is_loading: bool,
 }
 
 /// The state of one shard on this node.

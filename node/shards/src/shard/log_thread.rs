@@ -54,6 +54,7 @@ impl LogThread {
             LogThreadEvent::Written(Err(error)) | LogThreadEvent::Synced(Err(error)) => {
                 shards.handle_disk_error(&error);
             }
+            LogThreadEvent::BoundWritten(written) => shards.handle_bound_written(written),
             LogThreadEvent::LogRead(result) => shards.handle_log_read(result),
             LogThreadEvent::NearlyFull(nodes) => shards.disk_space.nearly_full_nodes = nodes,
             LogThreadEvent::StorageQuotas(check) => shards.storage_quotas = check,

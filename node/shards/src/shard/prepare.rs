@@ -34,7 +34,7 @@ use smallvec::{SmallVec, smallvec};
 pub enum KnownRowState {
     /// The row does not exist.
     Absent,
-    /// The row has every feature, with one version of this event time, and no deletion.
+    /// The row has every feature, with one version of this event time or an earlier one, and no deletion.
     Full(EventTime),
     /// The record must be read.
     Other,
@@ -381,11 +381,15 @@ fn encode_new_row(
     if row.schema != schema.version() || schema.combines_regions() {
         return Ok(None);
     }
-    let is_new = match current_rows.known_state(IndexedRowKey::from_write(row)) {
+    let key = IndexedRowKey::from_write(row);
+    let is_new = match current_rows.known_state(key) {
         KnownRowState::Absent => true,
-        KnownRowState::Full(event_time) => {
-            usize::from(cells.count()) == schema.columns().len() && version.event_time > event_time
-        }
+        KnownRowState::Full(_) if usize::from(cells.count()) < schema.columns().len() => false,
+        KnownRowState::Full(bound) if version.event_time > bound => true,
+        // The row itself may be older than its bound. That is cheaper to find out than to merge it.
+        KnownRowState::Full(_) => current_rows.read(key)?.is_some_and(|stored| {
+            matches!(KnownRowState::from_record(&stored), KnownRowState::Full(time) if version.event_time > time)
+        }),
         KnownRowState::Other => false,
     };
     if !is_new || cells.count() == 0 {
@@ -547,6 +551,11 @@ pub(super) fn current_row(
         RequestError::new(ErrorReason::Damaged, error.to_string())
     };
     let record = RecordView::parse(&bytes).map_err(damaged)?;
+    if record.is_full()
+        && replaces_full_row(new_row, view.newest_schema(), record.version().event_time)
+    {
+        return Ok(None);
+    }
     let schema = view.schema(record.schema_version()).ok_or_else(|| {
         let message = format!(
             "this node does not know schema {} of view {}, which the stored row has",

@@ -2,7 +2,7 @@
 
 use proto::{
     codec::DecodeError,
-    id::{Incarnation, LogPosition, Position, RegionId, ShardId},
+    id::{Incarnation, LogPosition, RegionId, ShardId},
 };
 use replication::{
     LogEntry, RecoveredLog, ShardCheckpoint,
@@ -10,11 +10,8 @@ use replication::{
     deduplication::{DeduplicationTable, WriteReceipt},
     streams::{StreamHead, StreamHeadMap},
 };
-use std::{collections::BTreeMap, io};
-use store::{LogReadOutcome, RecentRequest, RecoveredShard, ShardState, Store, StoredWatermark};
-
-/// The size of one read of the log.
-const READ_BYTES: usize = 4 << 20;
+use std::collections::BTreeMap;
+use store::{RecentRequest, RecoveredShard, ShardState, Store, StoredWatermark};
 
 /// The shards of a store that was opened.
 #[derive(Debug, Default)]
@@ -33,8 +30,6 @@ pub struct RecoveredShards {
 pub enum RecoveryError {
     #[error("shard {shard}: {error}")]
     Decode { shard: ShardId, error: DecodeError },
-    #[error(transparent)]
-    Read(#[from] io::Error),
 }
 
 /// Recovers the state and the uncommitted tail of each shard in the store.
@@ -55,7 +50,7 @@ pub fn recover_shards(
             recovered.damaged.push(shard);
             recover_damaged_shard(&recovered_shard)
         } else {
-            recover_shard(store, shard, &recovered_shard, region)?
+            recover_shard(shard, &recovered_shard, region)?
         };
         recovered.shards.insert(shard, recovered_log);
     }
@@ -76,7 +71,6 @@ fn recover_damaged_shard(recovered: &RecoveredShard) -> RecoveredLog {
 }
 
 fn recover_shard(
-    store: &Store,
     shard: ShardId,
     recovered: &RecoveredShard,
     region: RegionId,
@@ -94,9 +88,8 @@ fn recover_shard(
         committed: state.commit,
         incarnation: find_incarnation(state, region).max(checkpoint.incarnation),
         heads: restore_stream_heads(state, region),
-        requests: restore_requests(store, shard, recovered, checkpoint.requests)?,
+        requests: restore_requests(&recovered.requests, checkpoint.requests),
         hlc: state.largest_hlc.max(checkpoint.hlc),
-        readable_from: checkpoint.readable_from,
     };
     Ok(RecoveredLog { base, tail })
 }
@@ -144,44 +137,15 @@ fn find_incarnation(state: &ShardState, region: RegionId) -> Incarnation {
     newest.max(Incarnation(u32::from(state.commit.position.0 > 0)))
 }
 
-/// Restores the responses of recent requests: those from the snapshot, and those whose entries are
-/// in this log. Many entries are read at once, because reading each entry alone would load a
-/// segment's hint file once per entry.
+/// Adds the responses of the recent requests in this log to those from the snapshot.
 fn restore_requests(
-    store: &Store,
-    shard: ShardId,
-    recovered: &RecoveredShard,
+    requests: &[RecentRequest],
     mut table: DeduplicationTable,
-) -> Result<DeduplicationTable, RecoveryError> {
-    let committed = recovered
-        .requests
-        .iter()
-        .filter(|recent| recent.position <= recovered.state.commit.position);
-    let mut requests_by_position: BTreeMap<Position, Vec<&RecentRequest>> = BTreeMap::new();
-    for recent in committed {
-        requests_by_position.entry(recent.position).or_default().push(recent);
-    }
-    while let Some((first, _)) = requests_by_position.first_key_value() {
-        let first = *first;
-        let read = store.read_log(shard, first, READ_BYTES)?;
-        let entries = match read {
-            LogReadOutcome::Entries(entries) => entries,
-            LogReadOutcome::End | LogReadOutcome::Unavailable => Vec::new(),
-        };
-        for (bytes, position) in entries.into_iter().zip(first.0..) {
-            let Some(requests) = requests_by_position.remove(&Position(position)) else {
-                continue;
-            };
-            let entry =
-                LogEntry::decode(bytes).map_err(|error| RecoveryError::Decode { shard, error })?;
-            for request in requests {
-                if let Some(receipt) = WriteReceipt::from_entry(&entry) {
-                    table.restore((request.request, request.part), receipt);
-                }
-            }
+) -> DeduplicationTable {
+    for RecentRequest { header, extras } in requests {
+        if let Some(receipt) = WriteReceipt::from_head(header, extras) {
+            table.restore((header.request, header.part), receipt);
         }
-        // The response is unknown if the log no longer has the entry.
-        requests_by_position.remove(&first);
     }
-    Ok(table)
+    table
 }

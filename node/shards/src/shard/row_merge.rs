@@ -4,23 +4,15 @@
 use super::prepare::{CurrentRows, IndexedRowKey, current_row, encode_row};
 use proto::{
     id::RegionId,
-    key::KeyHash,
     merge::{changes_from_region, count_conflicts, merge},
     reason::{ErrorReason, RequestError},
     record::{RecordKind, RecordView, UnsealedRecord},
     row::Row,
     version::CellVersion,
 };
-use registry::catalog::{Catalog, CatalogView};
+use registry::catalog::CatalogView;
 use replication::link::RegionCopy;
 use smallvec::{SmallVec, smallvec};
-
-/// Returns the index hash of a record's row, or `None` if the view is unknown.
-pub fn row_hash(record: &RecordView<'_>, catalog: &Catalog) -> Option<u64> {
-    let view = catalog.view(record.view())?;
-    let hash = KeyHash::from_canonical(view.view.project, view.view.entity, record.key());
-    Some(hash.with_view(record.view()))
-}
 
 /// The outcome of merging a received row.
 #[derive(Default)]

@@ -3,11 +3,13 @@
 //!
 //! While the disk writes and syncs one batch, the driver collects the next one. This is group
 //! commit without a timer. With `durability = "replicated"`, writes count as durable in memory, and
-//! a third thread syncs what the disk thread has written. Another thread reads old log entries.
+//! a third thread syncs what the disk thread has written. Two more read old log entries, and write the
+//! clock's bound.
 
 use super::{
     driver::ShardDriver, event::LogThreadEvent, log_reads::LogRead, log_thread::LogThread,
 };
+use crate::hlc_bound::BoundWrite;
 use futures::FutureExt as _;
 use proto::environment::Clock;
 use raft::group::BlockingExecutor;
@@ -158,6 +160,7 @@ enum DiskJob {
     Write(StoreWriteBatch),
     Sync(StoreWriteBatch),
     Read(LogRead),
+    WriteBound(BoundWrite),
 }
 
 impl DiskJob {
@@ -178,6 +181,7 @@ impl DiskJob {
             }
             Self::Write(mut batch) => LogThreadEvent::Written(batch.write().map(|()| batch)),
             Self::Sync(batch) => LogThreadEvent::Synced(batch.sync()),
+            Self::WriteBound(write) => LogThreadEvent::BoundWritten(write.run()),
             Self::Read(read) => LogThreadEvent::LogRead(read.run()),
         }
     }
@@ -193,6 +197,7 @@ fn run_on_threads(
     let (disk_jobs, disk_thread) = spawn_disk_thread("disk", event_sender.clone());
     let (sync_jobs, sync_thread) = spawn_disk_thread("sync", event_sender.clone());
     let (read_jobs, read_thread) = spawn_disk_thread("log-read", event_sender.clone());
+    let (bound_jobs, bound_thread) = spawn_disk_thread("clock-bound", event_sender.clone());
     let runtime = Handle::current();
     let run_log_thread = move || {
         let mut events = EventSource::new(events, event_sender, runtime, log.shards.activity());
@@ -216,6 +221,11 @@ fn run_on_threads(
                     .send(DiskJob::Sync(batch))
                     .expect("the sync thread outlives the log thread");
             }
+            if let Some(write) = log.shards.take_bound_write() {
+                bound_jobs
+                    .send(DiskJob::WriteBound(write))
+                    .expect("the thread of the bound outlives the log thread");
+            }
             if let Some(read) = log.shards.take_log_read() {
                 read_jobs
                     .send(DiskJob::Read(read))
@@ -225,8 +235,9 @@ fn run_on_threads(
         // After a fatal error the disk may hang, so the driver reports the error without waiting
         // for the disk threads. After a normal stop it first syncs everything that it acknowledged.
         if log.shards.fatal_error().is_none() {
-            drop((disk_jobs, sync_jobs, read_jobs, events));
-            let _ = (disk_thread.join(), sync_thread.join(), read_thread.join());
+            drop((disk_jobs, sync_jobs, read_jobs, bound_jobs, events));
+            let _ =
+                (disk_thread.join(), sync_thread.join(), read_thread.join(), bound_thread.join());
             sync_remaining_writes(&mut log.shards);
         }
         on_stop(log.shards.fatal_error().map(str::to_owned));
@@ -296,6 +307,9 @@ pub(super) async fn run_inline(
 }
 
 fn next_inline_job(driver: &mut ShardDriver) -> Option<DiskJob> {
+    if let Some(write) = driver.take_bound_write() {
+        return Some(DiskJob::WriteBound(write));
+    }
     match driver.take_log_read() {
         Some(read) => Some(DiskJob::Read(read)),
         None => {

@@ -199,8 +199,8 @@ impl ReceiveTask {
     /// because the log continues after both.
     async fn end(&mut self) -> anyhow::Result<()> {
         let mut installer = self.take_installer()?;
-        let mut checkpoint = decode_checkpoint(&self.checkpoint)?;
-        let (Some(end), Some(scan_end)) = (installer.log_end(), installer.scan_end()) else {
+        let checkpoint = decode_checkpoint(&self.checkpoint)?;
+        let Some(end) = installer.log_end() else {
             bail!("the snapshot's rows are incomplete; begin a new one");
         };
         if end != checkpoint.committed {
@@ -208,7 +208,6 @@ impl ReceiveTask {
                 "the snapshot's checkpoint and rows have different log positions; begin a new one"
             );
         }
-        checkpoint.readable_from = checkpoint.readable_from.max(scan_end);
         let work = move || {
             let sealed = installer.seal(&encode_checkpoint(&checkpoint));
             sealed.map(|()| (installer, checkpoint))

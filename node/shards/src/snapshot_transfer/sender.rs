@@ -7,21 +7,20 @@ use super::{
 };
 use crate::shard::{LogThreadEvent, OpenSnapshot, SnapshotEvent, SnapshotRequest};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use peer::{Mesh, PeerCallError};
 use raft::group::BlockingExecutor;
 use replication::codec::encode_checkpoint;
 use std::{sync::Arc, time::Duration};
-use store::SnapshotScanError;
+use store::ScanError;
 use tokio::{
     sync::{Semaphore, mpsc, oneshot},
-    time::{MissedTickBehavior, interval, sleep},
+    time::{Instant, sleep, sleep_until},
 };
 
 /// The number of snapshots that a node sends concurrently. More would only compete for its disk and
 /// network.
 const CONCURRENT_SNAPSHOTS: usize = 2;
-/// The minimum interval between two pieces. It limits each snapshot to 64 MiB of rows per second.
-const PIECE_INTERVAL: Duration = Duration::from_millis(16);
 /// How long the receiver may take for a piece. For the last one it waits for its disk.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The pause after a failed snapshot. The replication protocol then requests another one, and a
@@ -34,7 +33,7 @@ enum SnapshotSendError {
     #[error("could not open the snapshot: {0}")]
     Open(anyhow::Error),
     #[error("could not read rows: {0}")]
-    Read(#[from] SnapshotScanError),
+    Read(#[from] ScanError),
     #[error("could not send a piece: {0}")]
     Call(#[from] PeerCallError),
     #[error("the node is stopping")]
@@ -49,6 +48,7 @@ pub struct SnapshotSender {
     blocking: BlockingExecutor,
     progress: SnapshotProgressMap,
     concurrency_limit: Arc<Semaphore>,
+    pace: Arc<Pace>,
 }
 
 impl SnapshotSender {
@@ -59,12 +59,14 @@ impl SnapshotSender {
         shard_events: mpsc::Sender<LogThreadEvent>,
         executor: BlockingExecutor,
         progress: SnapshotProgressMap,
+        bytes_per_second: u64,
     ) -> Self {
         Self {
             mesh,
             shard_events,
             blocking: executor,
             progress,
+            pace: Arc::new(Pace::new(bytes_per_second)),
             concurrency_limit: Arc::new(Semaphore::new(CONCURRENT_SNAPSHOTS)),
         }
     }
@@ -108,10 +110,7 @@ impl SnapshotSender {
         }
         piece_sender.send(SnapshotPieceContent::Rows(snapshot.header)).await?;
         let (mut reader, total_rows) = (snapshot.reader, snapshot.rows);
-        let mut ticks = interval(PIECE_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            ticks.tick().await;
             let read = move || {
                 let chunk = reader.next_chunk(PIECE_BYTES);
                 (reader, chunk)
@@ -127,6 +126,7 @@ impl SnapshotSender {
             let Some(chunk) = chunk? else {
                 break;
             };
+            self.pace.wait_for_turn(chunk.len()).await;
             piece_sender.send(SnapshotPieceContent::Rows(chunk)).await?;
         }
         piece_sender.send(SnapshotPieceContent::End).await?;
@@ -142,6 +142,30 @@ impl SnapshotSender {
         sent.map_err(|_| SnapshotSendError::Stopped)?;
         let snapshot = response.await.map_err(|_| SnapshotSendError::Stopped)?;
         snapshot.map_err(SnapshotSendError::Open)
+    }
+}
+
+/// Limits the rate of all snapshots that a node sends.
+struct Pace {
+    bytes_per_second: u64,
+    /// When the pieces so far have used up their time.
+    next_turn: Mutex<Option<Instant>>,
+}
+
+impl Pace {
+    const fn new(bytes_per_second: u64) -> Self {
+        Self { bytes_per_second, next_turn: Mutex::new(None) }
+    }
+
+    async fn wait_for_turn(&self, bytes: usize) {
+        let turn = {
+            let mut next_turn = self.next_turn.lock();
+            let turn = next_turn.map_or_else(Instant::now, |turn| turn.max(Instant::now()));
+            *next_turn =
+                Some(turn + Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64));
+            turn
+        };
+        sleep_until(turn).await;
     }
 }
 
@@ -163,5 +187,24 @@ impl PieceSender<'_> {
         let piece = SnapshotPiece { snapshot: self.request.snapshot, number: self.number, content };
         self.number += 1;
         self.sender.mesh.call(self.request.to.node, &piece, PIECE_TIMEOUT).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn snapshots_share_the_rate_and_a_pause_saves_nothing_up() {
+        let pace = Pace::new(2_000);
+        sleep(Duration::from_secs(60)).await;
+        let start = Instant::now();
+        let send = || async {
+            for _ in 0..5 {
+                pace.wait_for_turn(1_000).await;
+            }
+        };
+        tokio::join!(send(), send());
+        assert_eq!(start.elapsed(), Duration::from_millis(4_500));
     }
 }

@@ -24,9 +24,16 @@ impl PlacementController {
         round: &mut DecisionRound,
         effects: &mut Vec<ControllerEffect>,
     ) {
-        let is_busy = !self.proposed_at_millis.is_empty() || !self.is_fully_replicated(round);
-        if is_busy {
+        if !self.is_fully_replicated(round)
+            || round.available_replicas.iter().any(|replica| self.is_loading(replica.node))
+        {
             self.fully_replicated_since_millis = None;
+            return;
+        }
+        // The next moves follow at once. A pause after each would make a new node of a region with a
+        // thousand shards wait for half an hour.
+        let has_joiner = self.placement.shards.values().any(|config| !config.joining.is_empty());
+        if has_joiner || !self.proposed_at_millis.is_empty() {
             return;
         }
         let shards = self.placement.shards.clone();
@@ -57,8 +64,7 @@ impl PlacementController {
         }
     }
 
-    /// Whether every shard has all its replicas in sync on healthy nodes, without joiners and
-    /// without replicas on draining nodes.
+    /// Whether every shard has all its replicas in sync on healthy nodes, and none on draining nodes.
     fn is_fully_replicated(&self, round: &DecisionRound) -> bool {
         let usable = round
             .available_replicas
@@ -66,8 +72,7 @@ impl PlacementController {
             .filter(|replica| self.disk_space(replica.node) != DiskSpace::FilledByOtherFiles);
         let copies = usize::from(round.policy.copies).min(usable.count());
         let is_complete = |config: &Arc<ShardConfig>| {
-            config.joining.is_empty()
-                && config.in_sync.len() >= copies
+            config.in_sync.len() >= copies
                 && config.in_sync.iter().all(|member| round.available_replicas.contains(member))
         };
         self.placement.shards.len() == usize::from(round.policy.shards)

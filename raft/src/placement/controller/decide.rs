@@ -285,6 +285,7 @@ impl PlacementController {
                 (
                     end.validated_commit.is_some(),
                     (end.incarnation, end.epoch, end.position),
+                    !self.is_loading(member.node),
                     Reverse((round.replica_counts.primary_count(member.node), member.node)),
                 )
             })

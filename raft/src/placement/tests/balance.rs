@@ -83,6 +83,34 @@ fn new_node_gets_its_share_of_copies_and_primaries() {
 }
 
 #[test]
+fn moves_follow_each_other_without_the_pause_that_precedes_the_first() {
+    let mut harness = ControllerHarness::new(3, policy(SHARDS, 2, 1));
+    create_shards(&mut harness, &[(1, 2); SHARDS as usize]);
+    let mut changed_at_millis = Vec::new();
+    for tick in 0..MAX_BALANCING_SECONDS * 10 {
+        if !harness.run(100, &[1, 2, 3]).is_empty() {
+            changed_at_millis.push(tick * 100);
+        }
+        complete_joins(&mut harness);
+    }
+    assert!(changed_at_millis.len() > 8 && changed_at_millis[0] > 4_000, "{changed_at_millis:?}");
+    let pauses = changed_at_millis.windows(2).map(|pair| pair[1] - pair[0]);
+    assert!(pauses.max() < Some(1_000), "{changed_at_millis:?}");
+}
+
+#[test]
+fn restarted_node_gets_no_primaries_until_it_has_loaded_its_indexes() {
+    let mut harness = ControllerHarness::new(2, policy(SHARDS, 2, 1));
+    create_shards(&mut harness, &[(1, 2); SHARDS as usize]);
+    harness.loading_nodes.push(2);
+    run_until_balanced(&mut harness, &[1, 2]);
+    assert_eq!(count_replicas(&harness, &[1, 2]).1, [usize::from(SHARDS), 0]);
+    harness.loading_nodes.clear();
+    run_until_balanced(&mut harness, &[1, 2]);
+    assert_eq!(count_replicas(&harness, &[1, 2]).1, [usize::from(SHARDS) / 2; 2]);
+}
+
+#[test]
 fn new_node_gets_its_share_of_a_zone_when_each_zone_has_one_copy() {
     for (zone, expected) in [("z1", [6, 12, 6]), ("z2", [12, 6, 6])] {
         let mut harness = ControllerHarness::new(2, policy(SHARDS, 2, 1));

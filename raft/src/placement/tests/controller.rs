@@ -33,6 +33,7 @@ pub(super) struct ControllerHarness {
     unvalidated: BTreeSet<u64>,
     /// The nodes that lack disk space.
     pub(super) full_disks: BTreeMap<u64, DiskSpace>,
+    pub(super) loading_nodes: Vec<u64>,
     pub(super) wrong_clocks: BTreeSet<u64>,
 }
 
@@ -48,6 +49,7 @@ impl ControllerHarness {
             damaged: BTreeSet::new(),
             unvalidated: BTreeSet::new(),
             full_disks: BTreeMap::new(),
+            loading_nodes: Vec::new(),
             wrong_clocks: BTreeSet::new(),
         };
         harness.step(ControllerEvent::LeadershipChanged(Leadership::Leader));
@@ -93,6 +95,7 @@ impl ControllerHarness {
             logs,
             damaged: is_damaged.then_some(ShardId(0)).into_iter().collect(),
             disk_space: self.full_disks.get(&node).copied().unwrap_or_default(),
+            is_loading: self.loading_nodes.contains(&node),
         }));
     }
 

@@ -272,6 +272,7 @@ impl RegionModel {
             logs: logs.collect(),
             damaged: node.damaged.clone(),
             disk_space: node.disk_space,
+            is_loading: false,
         };
         self.controller.step(self.now_millis, ControllerEvent::Report(report), &mut Vec::new());
     }

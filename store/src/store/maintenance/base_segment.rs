@@ -5,8 +5,8 @@ use crate::{
     cache::RecordId,
     config::{GROUP_BYTES, ROWS_PER_LOCK},
     group_prefix::BaseGroupPrefix,
-    hint::{self, HintContent, HintFile, HintRow, SegmentSummary, hint_path},
-    index_entry::{RecordLocation, SegmentSlot},
+    hint::{HintContent, HintEncoder, HintFile, HintRow, SegmentSummary, hint_path},
+    index_entry::{IndexEntry, RecordLocation, SegmentSlot},
     segment::{SealedSegmentWriter, Segment},
     segment_table::{SegmentLifecycle, TrackedSegment},
     store::Store,
@@ -42,8 +42,9 @@ pub(crate) struct BaseSegmentWriter {
     created_after_group: u64,
     groups: u64,
     rows: Vec<RelocatedRow>,
-    group: Vec<(HintRow, Vec<u8>)>,
-    group_bytes: usize,
+    /// The rows and the stored records of the next group.
+    group: Vec<HintRow>,
+    payload: Vec<u8>,
 }
 
 impl Store {
@@ -55,26 +56,31 @@ impl Store {
     ) -> io::Result<Arc<TrackedSegment>> {
         let sealed = self.seal_base_segment(output)?;
         let PublishedSegment { tracked, rows } = self.add_sealed_segment(sealed);
-        for same_shard in rows.chunk_by(|a, b| a.row.shard == b.row.shard) {
-            let Some(shard) = self.shard(same_shard[0].row.shard) else {
+        let runs = rows.chunk_by(|a, b| (a.row.shard, a.row.view) == (b.row.shard, b.row.view));
+        for chunk in runs.flat_map(|run| run.chunks(ROWS_PER_LOCK)) {
+            let HintRow { shard, view, .. } = chunk[0].row;
+            let shard = self.shard_or_new(shard);
+            let mut guard = shard.rows.write();
+            if guard.index.view(view).is_none() {
                 continue;
-            };
-            for chunk in same_shard.chunks(ROWS_PER_LOCK) {
-                let mut guard = shard.rows.write();
-                for RelocatedRow { row, old_location } in chunk {
-                    let new_location = row.location.with_slot(tracked.slot);
-                    if guard.index.move_row(row.hash, *old_location, new_location) {
-                        let old_record = RecordId::new(
-                            row.hash,
-                            self.segments.segment_id(old_location.slot()),
-                            *old_location,
-                        );
-                        let new_record = RecordId::new(row.hash, tracked.segment.id, new_location);
-                        self.cache.on_move(old_record, new_record);
-                        self.segments.move_row(Some(*old_location), Some(new_location));
-                    }
+            }
+            let index = guard.index.view_mut(view);
+            chunk.iter().for_each(|relocated| index.prefetch(relocated.row.hash));
+            let segments = self.segments.lock_slots();
+            let (mut old_locations, mut new_locations) = (Vec::new(), Vec::new());
+            for &RelocatedRow { row: HintRow { hash, location, .. }, old_location } in chunk {
+                let new_location = location.with_slot(tracked.slot);
+                if index.relocate(IndexEntry { hash, location: old_location }, new_location) {
+                    let old_segment = segments.get(old_location.slot()).segment.id;
+                    let old_record = RecordId::new(hash, old_segment, old_location);
+                    self.cache
+                        .on_move(old_record, RecordId::new(hash, tracked.segment.id, new_location));
+                    old_locations.push(old_location);
+                    new_locations.push(new_location);
                 }
             }
+            segments.add_rows(new_locations);
+            segments.remove_rows(old_locations);
         }
         Ok(tracked)
     }
@@ -86,11 +92,9 @@ impl Store {
     ) -> io::Result<SealedSegment> {
         output.flush()?;
         let BaseSegmentWriter { writer, created_after_group, groups, rows, .. } = output;
-        let mut content = HintContent {
-            rows: rows.iter().map(|relocated| relocated.row).collect(),
-            ..HintContent::default()
-        };
-        content.sort_and_deduplicate();
+        let (mut content, mut encoder) = (HintContent::default(), HintEncoder::default());
+        content.add_rows(&Vec::from_iter(rows.iter().map(|relocated| relocated.row)));
+        content.shards.iter().for_each(|(shard, hint)| encoder.add_shard(*shard, hint));
         let summary = SegmentSummary {
             segment: writer.id().0,
             end: writer.size_bytes(),
@@ -99,11 +103,10 @@ impl Store {
             created_after_group,
             // The segment has no entries, so this is the time of its creation.
             largest_hlc: Hlc::from_millis(self.wall_millis()),
-            row_bytes: content.rows.iter().map(|row| row.location.length() as u64).sum(),
+            row_bytes: 0,
         };
         let id = writer.id();
-        hint::encode(&summary, &content, &self.views.read().views_by_number())
-            .write(&self.directory, id)?;
+        encoder.finish(&summary, &[]).write(&self.directory, id)?;
         let segment = writer.publish("base")?;
         self.directory.sync()?;
         self.directory.manifest.add(id)?;
@@ -112,7 +115,6 @@ impl Store {
             end: Some(summary.end),
             last_group: created_after_group,
             hint: hint.map(Arc::new),
-            unwritten_hint: HintContent::default(),
             ..SegmentLifecycle::default()
         };
         Ok(SealedSegment { segment, lifecycle, rows })
@@ -123,6 +125,9 @@ impl Store {
     pub(crate) fn add_sealed_segment(&self, sealed: SealedSegment) -> PublishedSegment {
         let SealedSegment { segment, lifecycle, rows } = sealed;
         let tracked = self.segments.add(|slot| TrackedSegment::new(slot, segment, true, lifecycle));
+        for rows in rows.chunks(ROWS_PER_LOCK) {
+            tracked.note_event_times(&Vec::from_iter(rows.iter().map(|relocated| relocated.row)));
+        }
         PublishedSegment { tracked, rows }
     }
 }
@@ -139,44 +144,41 @@ impl BaseSegmentWriter {
             groups: 0,
             rows: Vec::new(),
             group: Vec::new(),
-            group_bytes: 0,
+            payload: Vec::new(),
         })
     }
 
-    /// Adds a record. `row` contains the location that the record was read from.
-    pub(crate) fn push(&mut self, row: HintRow, record: Vec<u8>) -> io::Result<()> {
-        let is_other_shard = self.group.last().is_some_and(|(last, _)| last.shard != row.shard);
-        if is_other_shard || self.group_bytes + record.len() > GROUP_BYTES {
+    /// Adds a record in its stored form. `row` contains the location that the record was read from.
+    pub(crate) fn push(&mut self, row: HintRow, stored: &[u8]) -> io::Result<()> {
+        let is_other_shard = self.group.last().is_some_and(|last| last.shard != row.shard);
+        if is_other_shard || self.payload.len() + stored.len() > GROUP_BYTES {
             self.flush()?;
         }
-        self.group_bytes += record.len();
-        self.group.push((row, record));
+        self.payload.extend_from_slice(stored);
+        self.group.push(row);
         Ok(())
     }
 
     pub(crate) fn size_bytes(&self) -> u64 {
-        self.writer.size_bytes() + self.group_bytes as u64
+        self.writer.size_bytes() + self.payload.len() as u64
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        let Some((first, _)) = self.group.first() else {
+        let Some(first) = self.group.first() else {
             return Ok(());
         };
-        let hashes = self.group.iter().map(|(row, _)| row.hash).collect();
-        let prefix = BaseGroupPrefix { shard: first.shard, hashes }.encode();
-        let parts: Vec<&[u8]> = self.group.iter().map(|(_, record)| record.as_slice()).collect();
-        let mut offset = self.writer.append(&prefix, &parts, parts.len() as u32)?;
+        let prefix = BaseGroupPrefix { shard: first.shard }.encode();
+        let mut offset = self.writer.append(&prefix, &[&self.payload], self.group.len() as u32)?;
         self.groups += 1;
-        for (row, record) in self.group.drain(..) {
-            let old_location = row.location;
-            let row = HintRow {
-                location: old_location.with_slot_and_offset(SegmentSlot(0), offset),
-                ..row
-            };
-            self.rows.push(RelocatedRow { row, old_location });
-            offset += record.len() as u64;
+        for row in self.group.drain(..) {
+            let location = row.location.moved_to(SegmentSlot(0), offset);
+            self.rows.push(RelocatedRow {
+                row: HintRow { location, ..row },
+                old_location: row.location,
+            });
+            offset = location.end();
         }
-        self.group_bytes = 0;
+        self.payload.clear();
         Ok(())
     }
 

@@ -1,13 +1,14 @@
 //! Compaction copies the live rows of segments that are more than 20 % dead to base segments. The
-//! rows are sorted by hash and keep their log positions. The index points at the copies once they
+//! rows are sorted by shard and keep their log positions. The index points at the copies once they
 //! are durable.
 //!
 //! Each job frees something. Otherwise its result would be the next job's input, without end.
 
 use super::{BaseSegmentWriter, MaintenanceError, MaintenanceState};
 use crate::{
+    cache::{BUCKET_PREFETCH_DISTANCE, to_prefetch},
     hint::HintRow,
-    index::index_order,
+    read::records::{RecordAddress, read_records},
     segment_table::{RetainedTombstones, TrackedSegment},
     store::Store,
 };
@@ -24,6 +25,8 @@ pub(crate) const COMPACTION_LIVE_FRACTION: f64 = 0.8;
 /// The largest number of segments in one job. Planning visits all segments for each of them, and
 /// thousands have no live rows after a large view was dropped.
 const MAX_VICTIMS: usize = 32;
+/// The number of rows that are looked up under one read lock of their shard, while its commits wait.
+const LOOKUPS_PER_LOCK: usize = 512;
 
 /// The result of a compaction step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -48,7 +51,7 @@ pub(super) struct CompactionJob {
     /// The write group that records the commits of all looked-up rows. The copies are published
     /// after it is synced.
     last_commit_group: u64,
-    /// The rows to copy, sorted by shard and hash.
+    /// The rows to copy, sorted by shard and location.
     rows: Vec<HintRow>,
     next_row: usize,
     output: Option<BaseSegmentWriter>,
@@ -60,6 +63,10 @@ impl Store {
     pub fn compact_step(&self, budget_bytes: u64) -> Result<CompactionOutcome, MaintenanceError> {
         let with_context = MaintenanceError::with_context;
         let mut maintenance = self.maintenance.lock();
+        // Until then, no row counts as live.
+        if !self.load_progress().is_complete() {
+            return Ok(CompactionOutcome::default());
+        }
         self.enforce_retention_limit();
         let mut outcome = CompactionOutcome {
             freed_bytes: self.delete_compacted_segments(&mut maintenance)?,
@@ -131,10 +138,9 @@ impl Store {
         let Some(hint) = lifecycle.hint.as_ref().filter(|_| !tracked.is_damaged()) else {
             return false;
         };
-        let rows: u64 = hint.sections.iter().map(|section| u64::from(section.row_count)).sum();
         // A log segment also contains deltas: the written cells for other regions. They are never
         // indexed, so they are dead from the start.
-        let has_dead_rows = !tracked.is_base || rows > tracked.live_rows();
+        let has_dead_rows = !tracked.is_base || hint.row_count() > tracked.live_rows();
         let age = self.wall_millis().saturating_sub(hint.summary.largest_hlc.millis());
         has_dead_rows && Duration::from_millis(age) > self.settings.erase_within / 2
     }
@@ -155,7 +161,7 @@ impl Store {
     /// Selects segments to compact until their live rows fill a new segment. Segments that justify no
     /// job of their own are added to one that has space left.
     fn plan_compaction(&self, maintenance: &MaintenanceState) -> io::Result<Option<CompactionJob>> {
-        let last_group = self.progress.appended_group.load(Ordering::Acquire);
+        let last_group = self.last_group_before_lookup();
         let all = self.segments.all();
         let is_compacted = |tracked: &Arc<TrackedSegment>| {
             maintenance.compacted.iter().any(|(compacted, _)| Arc::ptr_eq(compacted, tracked))
@@ -190,7 +196,11 @@ impl Store {
                 break;
             }
             // Only this shows how many of its dead rows are tombstones that must stay.
-            let rows = self.find_rows_to_copy(&tracked, &all)?;
+            let rows = match self.find_rows_to_copy(&tracked, &all) {
+                // The segment stays until the shard that it has damaged is replaced.
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => continue,
+                rows => rows?,
+            };
             let bytes = rows.iter().map(|row| row.location.length() as u64).sum();
             if is_useful() && fits(bytes) {
                 job_bytes += bytes;
@@ -199,7 +209,7 @@ impl Store {
             }
         }
         job.last_commit_group = self.progress.last_commit_group.load(Ordering::Acquire);
-        job.rows.sort_by_key(|row| (row.shard, index_order(row.hash), row.position));
+        job.rows.sort_by_key(|row| (row.shard, row.location.disk_order()));
         Ok((!job.victims.is_empty()).then_some(job))
     }
 
@@ -213,38 +223,27 @@ impl Store {
     ) -> io::Result<Vec<HintRow>> {
         let mut rows_to_copy = Vec::new();
         let mut retained = RetainedTombstones::default();
-        let hint = victim.lifecycle.lock().hint.clone().expect("victims have a hint file");
         let oldest_dead = oldest_dead_positions(victim, segments);
-        for section in &hint.sections {
-            let rows = hint.rows(section, victim.slot, &self.views)?;
-            let Some(shard) = self.shard(section.shard) else {
-                continue;
-            };
-            let guard = shard.rows.read();
-            let summary = &hint.summary;
-            let last_group = summary.last_group.max(summary.created_after_group);
-            // The shard was emptied, for example for a snapshot, after this segment was written. A
-            // restart then ignores all its older records.
-            let was_reset_later = last_group < guard.state.reset_group;
-            let oldest_dead_position = oldest_dead.get(&section.shard);
-            for row in rows {
-                let has_older_dead_record =
-                    oldest_dead_position.is_some_and(|oldest| *oldest < row.position);
-                let has_row_in_index = || {
-                    let entries = guard.index.find(row.hash);
-                    let view = row.view_and_event_time.view();
-                    entries.iter().any(|entry| entry.view_and_event_time.view() == view)
-                };
-                let hides_older_record = row.location.is_tombstone()
-                    && has_older_dead_record
-                    && !was_reset_later
-                    && !has_row_in_index();
-                if hides_older_record {
-                    retained.rows += 1;
-                    retained.bytes += row.location.length() as u64;
-                }
-                if guard.index.has_row_at(row.hash, row.location) || hides_older_record {
-                    rows_to_copy.push(row);
+        for shard in victim.shards().into_iter().filter_map(|shard| self.shard(shard)) {
+            let oldest_dead_position = oldest_dead.get(&shard.id);
+            for rows in self.segment_rows(victim, shard.id)?.chunks(LOOKUPS_PER_LOCK) {
+                let guard = shard.rows.read();
+                for (number, row) in rows.iter().enumerate() {
+                    for later in to_prefetch(rows, number, BUCKET_PREFETCH_DISTANCE) {
+                        guard.index.view(later.view).inspect(|index| index.prefetch(later.hash));
+                    }
+                    let has_older_dead_record =
+                        oldest_dead_position.is_some_and(|oldest| *oldest < row.position);
+                    let hides_older_record = row.location.is_tombstone()
+                        && has_older_dead_record
+                        && guard.index.find(row.view, row.hash).next().is_none();
+                    if hides_older_record {
+                        retained.rows += 1;
+                        retained.bytes += row.location.length() as u64;
+                    }
+                    if guard.index.contains(row.view, row.entry()) || hides_older_record {
+                        rows_to_copy.push(*row);
+                    }
                 }
             }
         }
@@ -255,23 +254,49 @@ impl Store {
     }
 
     fn copy_rows(&self, job: &mut CompactionJob, budget_bytes: u64) -> io::Result<u64> {
-        let mut copied_bytes = 0;
-        while copied_bytes < budget_bytes && job.next_row < job.rows.len() {
-            let row = job.rows[job.next_row];
-            job.next_row += 1;
-            let tracked = self.segments.get(row.location.slot());
-            let mut bytes = vec![0; row.location.length()];
-            tracked.segment.file()?.read_at(row.location.offset(), &mut bytes)?;
-            // A corrupt record stays where it is until it is repaired, and so does its segment.
-            if self.verify_record(row.shard, row.hash, &tracked, row.location, &bytes).is_none() {
-                continue;
-            }
-            copied_bytes += bytes.len() as u64;
-            let output = match &mut job.output {
-                Some(output) => output,
-                none => none.insert(BaseSegmentWriter::create(self, job.created_after_group)?),
+        let mut planned_bytes = 0;
+        let is_within_budget = |row: &&HintRow| {
+            let is_within = planned_bytes < budget_bytes;
+            planned_bytes += row.location.length() as u64;
+            is_within
+        };
+        let count = job.rows[job.next_row..].iter().take_while(is_within_budget).count();
+        let planned = &job.rows[job.next_row..job.next_row + count];
+        job.next_row += count;
+        let (mut copied_bytes, mut record) = (0, Vec::new());
+        for rows in planned.chunk_by(|one, other| one.shard == other.shard) {
+            let to_address = |row: &HintRow| {
+                let victim = job.victims.iter().find(|victim| victim.slot == row.location.slot());
+                RecordAddress {
+                    tracked: victim.expect("the rows are of victims"),
+                    location: row.location,
+                }
             };
-            output.push(row, bytes)?;
+            let addresses = Vec::from_iter(rows.iter().map(to_address));
+            let mut copy = |index: usize, stored: &[u8]| {
+                let row = rows[index];
+                record.clear();
+                // A corrupt record stays where it is until it is repaired, and so does its segment.
+                if self
+                    .verify_record(row.shard, row.hash, addresses[index], stored, &mut record)
+                    .is_none()
+                {
+                    return Ok(());
+                }
+                copied_bytes += stored.len() as u64;
+                let output = match &mut job.output {
+                    Some(output) => output,
+                    none => none.insert(BaseSegmentWriter::create(self, job.created_after_group)?),
+                };
+                output.push(row, stored)
+            };
+            let mut result = Ok(());
+            read_records(&addresses, |index, stored, _| {
+                if result.is_ok() {
+                    result = stored.and_then(|stored| copy(index, stored));
+                }
+            });
+            result?;
         }
         Ok(copied_bytes)
     }
@@ -305,16 +330,19 @@ fn oldest_dead_positions(
     };
     for tracked in segments.iter().filter(|tracked| !Arc::ptr_eq(tracked, victim)) {
         let lifecycle = tracked.lifecycle.lock();
-        if let Some(hint) = &lifecycle.hint {
-            let rows: u64 = hint.sections.iter().map(|section| u64::from(section.row_count)).sum();
-            if rows > tracked.live_rows() + lifecycle.retained.rows {
-                hint.sections
-                    .iter()
-                    .filter(|section| section.row_count > 0)
-                    .for_each(|section| update(section.shard, section.smallest_position));
-            }
+        if let Some(hint) = &lifecycle.hint
+            && hint.row_count() > tracked.live_rows() + lifecycle.retained.rows
+        {
+            hint.sections
+                .iter()
+                .filter(|section| section.row_count > 0)
+                .for_each(|section| update(section.shard, section.smallest_position));
         }
-        lifecycle.unwritten_hint.rows.iter().for_each(|row| update(row.shard, row.position));
+        for (shard, hint) in &lifecycle.unwritten_hint.shards {
+            // The rows of a log segment are in the order of their positions.
+            let rows = hint.rows.iter().take(if tracked.is_base { usize::MAX } else { 1 });
+            rows.for_each(|row| update(*shard, row.position));
+        }
     }
     oldest
 }

@@ -4,6 +4,7 @@ use super::{MaintenanceError, MaintenanceState};
 use crate::{
     config::window_start,
     hint::hint_path,
+    segment::SegmentId,
     segment_table::{RetainedTombstones, TrackedSegment},
     store::Store,
 };
@@ -17,8 +18,8 @@ use std::{
 const MAX_CLOCK_LAG_MILLIS: u64 = 60_000;
 
 impl Store {
-    /// Creates one spare file for the log unless there are enough. This writes a segment full of
-    /// zeros. If it is not called, the writer has to create the file itself. Returns whether a file
+    /// Creates one spare file for the log unless there are enough. This may write a segment full
+    /// of zeros. If it is not called, the writer has to create the file itself. Returns whether a file
     /// was created.
     pub fn prepare_spare_step(&self) -> Result<bool, MaintenanceError> {
         let created = self.directory.prepare_spare();
@@ -88,7 +89,15 @@ impl Store {
         self.directory.remove_segment(segment)?;
         // Delete the hint file after the segment. A segment without a hint file would be read
         // completely; a hint file without a segment is harmless.
-        self.directory.disk().delete(&hint_path(&self.directory, id))
+        self.delete_hint_file(id)
+    }
+
+    /// It succeeds if the file was deleted before, because it was corrupt.
+    pub(super) fn delete_hint_file(&self, segment: SegmentId) -> io::Result<()> {
+        match self.directory.disk().delete(&hint_path(&self.directory, segment)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            result => result,
+        }
     }
 
     /// Whether a segment could be deleted if it had no live rows.

@@ -1,12 +1,17 @@
-//! Writes the hint files of segments whose entries are all committed or truncated.
+//! Writes the hint files of segments whose entries are all committed or truncated, and lists the rows of a segment.
 
 use super::MaintenanceError;
 use crate::{
-    hint::{self, HintContent, HintFile, SegmentSummary, hint_path},
+    group_prefix::BaseGroupPrefix,
+    hint::{HintEncoder, HintFile, HintRow, SegmentSummary, hint_path},
+    index_entry::{IndexEntry, RecordFlags, RecordLocation},
+    segment::{ScannedGroup, WriteGroup, scan_all},
     segment_table::TrackedSegment,
     store::Store,
+    stored_form::unpack_record,
+    uncommitted::UncommittedEntry,
 };
-use proto::hlc::Hlc;
+use proto::id::ShardId;
 use std::{
     io,
     sync::{Arc, atomic::Ordering},
@@ -44,46 +49,94 @@ impl Store {
         Ok(true)
     }
 
-    /// The lock can be released while the file is written, because the segment is complete and
-    /// nothing is added to its content.
-    fn write_hint(&self, tracked: &Arc<TrackedSegment>) -> io::Result<()> {
-        let mut lifecycle = tracked.lifecycle.lock();
-        lifecycle.unwritten_hint.sort_and_deduplicate();
-        let views = self.views.read().views_by_number();
-        let encoded = hint::encode(
-            &summarize(tracked, lifecycle.end, lifecycle.last_group, &lifecycle.unwritten_hint),
-            &lifecycle.unwritten_hint,
-            &views,
-        );
+    /// The segment is complete, so nothing is added to its content meanwhile. The writer needs the segment's lock, which
+    /// is therefore held only to copy one shard.
+    fn write_hint(&self, tracked: &TrackedSegment) -> io::Result<()> {
+        let mut encoder = HintEncoder::default();
+        for shard in tracked.shards() {
+            let hint = tracked.lifecycle.lock().unwritten_hint.shards.get(&shard).cloned();
+            encoder.add_shard(shard, &hint.unwrap_or_default());
+        }
+        let (id, header) = (tracked.segment.id, &tracked.segment.header);
+        let lifecycle = tracked.lifecycle.lock();
+        let summary = SegmentSummary {
+            segment: id.0,
+            end: lifecycle.end.unwrap_or(tracked.segment.size_bytes()),
+            first_group: header.first_group,
+            last_group: lifecycle.last_group,
+            created_after_group: header.created_after_group,
+            ..SegmentSummary::default()
+        };
+        let truncations = lifecycle.unwritten_hint.truncations.clone();
         drop(lifecycle);
-        encoded.write(&self.directory, tracked.segment.id)?;
+        encoder.finish(&summary, &truncations).write(&self.directory, id)?;
         self.directory.sync()?;
-        let file = HintFile::open(
-            self.directory.disk().as_ref(),
-            &hint_path(&self.directory, tracked.segment.id),
-        )?;
+        let file = HintFile::open(self.directory.disk().as_ref(), &hint_path(&self.directory, id))?;
         let file = file.ok_or_else(|| io::Error::other("the new hint file cannot be read"))?;
         let mut lifecycle = tracked.lifecycle.lock();
         lifecycle.hint = Some(Arc::new(file));
-        lifecycle.unwritten_hint = HintContent::default();
+        let written = std::mem::take(&mut lifecycle.unwritten_hint);
+        drop((lifecycle, written));
         Ok(())
+    }
+
+    /// The committed rows of a shard in a segment. If its hint file is corrupt or cannot be read, they are read from
+    /// the segment, and the next start writes the hint file again. The error is `InvalidData` if both are corrupt.
+    ///
+    /// A shard has no rows in a segment that was written before the shard was emptied, for example for a snapshot.
+    pub(crate) fn segment_rows(
+        &self,
+        tracked: &Arc<TrackedSegment>,
+        shard: ShardId,
+    ) -> io::Result<Vec<HintRow>> {
+        let reset_group = self.shard(shard).map_or(0, |shard| shard.rows.read().state.reset_group);
+        let lifecycle = tracked.lifecycle.lock();
+        if lifecycle.last_group < reset_group {
+            return Ok(Vec::new());
+        }
+        let Some(hint) = lifecycle.hint.clone() else {
+            return Ok(lifecycle.unwritten_hint.rows(shard).to_vec());
+        };
+        drop(lifecycle);
+        if let Ok(rows) = hint.rows(shard, tracked.slot) {
+            return Ok(rows);
+        }
+        self.delete_hint_file(tracked.segment.id)?;
+        let mut rows = Vec::new();
+        if tracked.is_base {
+            scan_all(&tracked.segment, &|_| true, &mut |scanned| {
+                let (ScannedGroup::Group(_, group) | ScannedGroup::Damaged(_, group)) = scanned;
+                let of_group = base_group_rows(tracked, &group).into_iter().flatten();
+                rows.extend(of_group.filter(|row| row.shard == shard));
+            })?;
+        }
+        for entry in hint.entries(shard)? {
+            let stored = tracked.read_entry(&entry)?;
+            rows.extend(stored.iter().flat_map(UncommittedEntry::hint_rows));
+        }
+        if hint.section(shard).is_some_and(|section| section.row_count as usize != rows.len()) {
+            let message = "rows are corrupt both in a segment and in its hint file";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, message));
+        }
+        Ok(rows)
     }
 }
 
-fn summarize(
+/// The rows of a group in a base segment. `None` if one of its records is invalid.
+pub(crate) fn base_group_rows(
     tracked: &TrackedSegment,
-    end: Option<u64>,
-    last_group: u64,
-    content: &HintContent,
-) -> SegmentSummary {
-    let header = &tracked.segment.header;
-    SegmentSummary {
-        segment: tracked.segment.id.0,
-        end: end.unwrap_or(tracked.segment.size_bytes()),
-        first_group: header.first_group,
-        last_group,
-        created_after_group: header.created_after_group,
-        largest_hlc: content.entries.iter().map(|entry| entry.hlc).max().unwrap_or(Hlc::ZERO),
-        row_bytes: content.rows.iter().map(|row| row.location.length() as u64).sum(),
+    group: &WriteGroup,
+) -> Option<Vec<HintRow>> {
+    let shard = BaseGroupPrefix::decode(group.prefix()).ok()?.shard;
+    let (mut rows, mut buffer, mut start) = (Vec::new(), Vec::new(), 0);
+    while start < group.payload().len() {
+        buffer.clear();
+        let (record, length) = unpack_record(&group.payload()[start..], &mut buffer).ok()?;
+        let offset = group.payload_offset() + start as u64;
+        let location =
+            RecordLocation::new(tracked.slot, offset, length, RecordFlags::from(&record));
+        rows.push(HintRow::new(shard, &record, IndexEntry { hash: record.index_hash(), location }));
+        start += length;
     }
+    Some(rows)
 }

@@ -1,7 +1,7 @@
 //! Admission control for writes: checks the index memory and the disk space.
 
-use crate::{error::StoreFullError, store::Store};
-use proto::id::ShardId;
+use crate::{error::StoreFullError, index_entry::SLOTS, store::Store};
+use proto::id::{ShardId, ViewId};
 use std::sync::atomic::Ordering;
 
 /// The fraction of the disk that is reserved for compaction and for acknowledged writes.
@@ -16,45 +16,48 @@ pub(crate) const MAX_INDEX_QUARTERS: u64 = 3;
 pub enum IndexSpace {
     #[default]
     Enough,
-    /// With a quarter more rows, new keys would be refused. The bytes in use do not show that,
-    /// because they double within a few rows.
+    /// With a quarter more rows, new keys would be refused.
     NearlyFull,
     /// New keys are refused.
     Full,
 }
 
 impl Store {
-    /// Whether a new write of these rows can be admitted. Entries that other replicas have
+    /// Whether a new write of these rows, each with its view and hash, can be admitted. Entries that other replicas have
     /// acknowledged are appended without this check.
-    pub fn check_write(&self, shard: ShardId, hashes: &[u64]) -> Result<(), StoreFullError> {
+    pub fn check_write(
+        &self,
+        shard: ShardId,
+        rows: impl IntoIterator<Item = (ViewId, u64)>,
+    ) -> Result<(), StoreFullError> {
         self.check_disk()?;
         let (used, limit) = (self.index_bytes(), self.settings.index_memory_bytes);
-        if used > self.max_index_bytes() && self.has_new_key(shard, hashes) {
+        if used > self.max_index_bytes() && self.has_new_key(shard, rows) {
             return Err(StoreFullError::IndexMemory { used, limit });
         }
         Ok(())
     }
 
     /// Whether one of these rows is not in the shard's index yet.
-    pub fn has_new_key(&self, shard: ShardId, hashes: &[u64]) -> bool {
+    pub fn has_new_key(
+        &self,
+        shard: ShardId,
+        rows: impl IntoIterator<Item = (ViewId, u64)>,
+    ) -> bool {
         let indexed_shard = self.shard(shard);
-        let rows = indexed_shard.as_ref().map(|shard| shard.rows.read());
-        hashes.iter().any(|hash| rows.as_ref().is_none_or(|rows| rows.index.find(*hash).is_empty()))
+        let guard = indexed_shard.as_ref().map(|shard| shard.rows.read());
+        let is_new = |(view, hash)| {
+            guard.as_ref().is_none_or(|guard| guard.index.find(view, hash).next().is_none())
+        };
+        rows.into_iter().any(is_new)
     }
 
-    /// How close the index is to refusing new keys. It may visit every shard.
+    /// How close the index is to refusing new keys.
     pub fn index_space(&self) -> IndexSpace {
         let (used, limit) = (self.index_bytes(), self.max_index_bytes());
-        let after_growth = || {
-            let bytes = self
-                .all_shards()
-                .into_iter()
-                .map(|shard| shard.rows.read().index.bytes_after_growth() as u64);
-            bytes.sum::<u64>()
-        };
         if used > limit {
             IndexSpace::Full
-        } else if used >= limit / 2 && after_growth() > limit {
+        } else if used + used / 4 > limit {
             IndexSpace::NearlyFull
         } else {
             IndexSpace::Enough
@@ -89,7 +92,7 @@ impl Store {
         let spares = self.directory.spare_count() as u64 * self.settings.segment_bytes;
         let free = self.progress.free_bytes.load(Ordering::Relaxed).saturating_add(spares);
         let total = self.progress.total_bytes.load(Ordering::Relaxed);
-        let reserve = self.reserve_bytes(total.min(self.settings.max_bytes));
+        let reserve = self.reserve_bytes(total.min(self.max_bytes()));
         let space_for_store = free.saturating_add(self.used_bytes());
         let needed = match self.progress.needed_bytes.load(Ordering::Relaxed) {
             _ if space_for_store >= total / 2 => 0,
@@ -136,10 +139,15 @@ impl Store {
     /// `max_bytes` limit them.
     pub fn free_and_total_bytes(&self) -> (u64, u64) {
         let spares = self.directory.spare_count() as u64 * self.settings.segment_bytes;
-        let remaining_quota = self.settings.max_bytes.saturating_sub(self.used_bytes());
+        let remaining_quota = self.max_bytes().saturating_sub(self.used_bytes());
         let free = self.progress.free_bytes.load(Ordering::Relaxed).saturating_add(spares);
-        let total = self.progress.total_bytes.load(Ordering::Relaxed).min(self.settings.max_bytes);
+        let total = self.progress.total_bytes.load(Ordering::Relaxed).min(self.max_bytes());
         (remaining_quota.min(free), total)
+    }
+
+    /// The limit of the settings, or the size of three quarters of the segments that an index can address.
+    fn max_bytes(&self) -> u64 {
+        self.settings.max_bytes.min(u64::from(SLOTS) / 4 * 3 * self.settings.segment_bytes)
     }
 
     fn reserve_bytes(&self, total: u64) -> u64 {

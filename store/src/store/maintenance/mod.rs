@@ -14,6 +14,7 @@ pub(crate) use compact::COMPACTION_LIVE_FRACTION;
 pub use compact::CompactionOutcome;
 pub(crate) use limits::{DISK_RESERVE_FRACTION, MAX_INDEX_QUARTERS};
 
+pub(crate) use hints::base_group_rows;
 pub use limits::IndexSpace;
 pub use repair::{RepairCandidate, RepairError};
 pub use sweep::SweepOutcome;
@@ -43,7 +44,7 @@ pub struct MaintenanceError {
 }
 
 impl MaintenanceError {
-    fn with_context(operation: &'static str) -> impl FnOnce(io::Error) -> Self {
+    pub(crate) fn with_context(operation: &'static str) -> impl FnOnce(io::Error) -> Self {
         move |error| Self { operation, error }
     }
 }

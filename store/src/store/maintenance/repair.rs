@@ -6,10 +6,12 @@
 use super::BaseSegmentWriter;
 use crate::{
     hint::HintRow,
-    index_entry::{IndexEntry, RecordLocation, SegmentSlot, ViewAndEventTime, key_check},
+    index_entry::{RecordLocation, SegmentSlot},
+    read::records::RecordAddress,
     segment::SegmentId,
     segment_table::TrackedSegment,
     store::{Store, corruption::CorruptRow},
+    stored_form::{pack_record, unpack_record},
 };
 use proto::{
     codec::DecodeError,
@@ -69,9 +71,6 @@ pub enum RepairError {
     Disk(#[from] io::Error),
 }
 
-/// An index entry and the segment that it points at.
-type PinnedRow = (IndexEntry, Arc<TrackedSegment>);
-
 /// Hint rows by segment and shard, so that each section is read only once.
 type HintRowCache = BTreeMap<(SegmentSlot, ShardId), Vec<HintRow>>;
 
@@ -100,13 +99,11 @@ impl Store {
         position: Position,
     ) -> io::Result<Vec<Vec<u8>>> {
         let mut copies = Vec::new();
-        for (_, bytes) in self.find_records(shard, hash) {
-            let bytes = bytes?;
-            let record = RecordView::parse(&bytes).ok();
-            let is_match = record
-                .is_some_and(|record| record.position() == position && record.verify().is_ok());
-            if is_match {
-                copies.push(bytes);
+        for (tracked, location) in self.find_records(shard, hash) {
+            let (stored, mut copy) =
+                (RecordAddress { tracked: &tracked, location }.read()?, Vec::new());
+            if unpack_record(&stored, &mut copy).is_ok_and(|(it, _)| it.position() == position) {
+                copies.push(copy);
             }
         }
         Ok(copies)
@@ -120,21 +117,18 @@ impl Store {
     ) -> io::Result<Vec<Result<(), RepairError>>> {
         let _maintenance_guard = self.maintenance.lock();
         let mut output = None;
+        let created_after_group = self.last_group_before_lookup();
         let mut results = Vec::with_capacity(copies.len());
         for (candidate, copy) in copies {
             let checked = self.check_copy(candidate, copy);
-            if checked.is_ok() {
-                let created_after_group = self.progress.appended_group.load(Ordering::Acquire);
+            if let Ok(stored) = &checked {
                 let output = match &mut output {
                     Some(output) => output,
                     none => none.insert(BaseSegmentWriter::create(self, created_after_group)?),
                 };
-                output.push(
-                    candidate.hint_row,
-                    copy[..candidate.hint_row.location.length()].to_vec(),
-                )?;
+                output.push(candidate.hint_row, stored)?;
             }
-            results.push(checked);
+            results.push(checked.map(drop));
         }
         if let Some(output) = output {
             self.publish_base_segment(output)?;
@@ -163,8 +157,8 @@ impl Store {
         results.remove(0)
     }
 
-    /// Whether the copy can replace the corrupt row.
-    fn check_copy(&self, candidate: &RepairCandidate, copy: &[u8]) -> Result<(), RepairError> {
+    /// Returns the stored form of the copy, if it can replace the corrupt row.
+    fn check_copy(&self, candidate: &RepairCandidate, copy: &[u8]) -> Result<Vec<u8>, RepairError> {
         let row = &candidate.hint_row;
         let record = RecordView::parse(copy)?;
         record.verify()?;
@@ -174,11 +168,9 @@ impl Store {
                 found: record.position(),
             });
         }
-        let view_and_event_time =
-            ViewAndEventTime::new(record.version().event_time, self.view_number(record.view()));
-        let is_match = view_and_event_time == row.view_and_event_time
-            && key_check(record.key()) == row.key_check
-            && record.bytes().len() == row.location.length();
+        let mut stored = Vec::new();
+        let is_match = pack_record(&record, &mut stored) == row.location.length()
+            && HintRow::new(row.shard, &record, row.entry()) == *row;
         if !is_match {
             return Err(RepairError::OtherRow);
         }
@@ -188,10 +180,10 @@ impl Store {
         let shard = self.shard(candidate.row.shard);
         let is_current = shard.is_some_and(|shard| {
             let rows = shard.rows.read();
-            rows.index.has_row_at(row.hash, row.location)
+            rows.index.contains(row.view, row.entry())
                 && self.segments.get(row.location.slot()).segment.id == candidate.segment
         });
-        if is_current { Ok(()) } else { Err(RepairError::NotDamaged) }
+        if is_current { Ok(stored) } else { Err(RepairError::NotDamaged) }
     }
 
     /// The corrupt records of a row that the index still points at.
@@ -202,16 +194,16 @@ impl Store {
     ) -> io::Result<Vec<RepairCandidate>> {
         let mut candidates = Vec::new();
         let last_commit_group = self.progress.last_commit_group.load(Ordering::Acquire);
-        for ((entry, tracked), bytes) in self.find_records(row.shard, row.hash) {
-            let is_valid = bytes.is_ok_and(|bytes| {
-                self.verify_record(row.shard, row.hash, &tracked, entry.location, &bytes).is_some()
-            });
-            if is_valid {
+        for (tracked, location) in self.find_records(row.shard, row.hash) {
+            let address = RecordAddress { tracked: &tracked, location };
+            if self.read_verified(row.shard, row.hash, address, &mut Vec::new()).is_some() {
                 continue;
             }
-            if let Some(hint_row) =
-                self.find_hint_row(&tracked, row.shard, entry.location, hint_rows)?
-            {
+            let rows = match hint_rows.entry((tracked.slot, row.shard)) {
+                Entry::Occupied(cached) => cached.into_mut(),
+                Entry::Vacant(entry) => entry.insert(self.segment_rows(&tracked, row.shard)?),
+            };
+            if let Some(&hint_row) = rows.iter().find(|row| row.location == location) {
                 candidates.push(RepairCandidate {
                     row,
                     position: hint_row.position,
@@ -224,50 +216,17 @@ impl Store {
         Ok(candidates)
     }
 
-    /// The index entries with this hash, and the bytes of their records.
-    fn find_records(&self, shard: ShardId, hash: u64) -> Vec<(PinnedRow, io::Result<Vec<u8>>)> {
+    /// The segments and locations of the rows with this hash, of any view.
+    fn find_records(
+        &self,
+        shard: ShardId,
+        hash: u64,
+    ) -> Vec<(Arc<TrackedSegment>, RecordLocation)> {
         let Some(shard) = self.shard(shard) else {
             return Vec::new();
         };
-        let found = {
-            let rows = shard.rows.read();
-            let pin = |entry: IndexEntry| (entry, self.segments.get(entry.location.slot()));
-            rows.index.find(hash).into_iter().map(pin).collect::<Vec<_>>()
-        };
-        let read = |(entry, tracked): PinnedRow| {
-            let mut bytes = vec![0; entry.location.length()];
-            let file = tracked.segment.file();
-            let read = file.and_then(|file| file.read_at(entry.location.offset(), &mut bytes));
-            ((entry, tracked), read.map(|()| bytes))
-        };
-        found.into_iter().map(read).collect()
-    }
-
-    /// Finds the hint row of the record at `location`, in memory or in the segment's hint file.
-    fn find_hint_row(
-        &self,
-        tracked: &Arc<TrackedSegment>,
-        shard: ShardId,
-        location: RecordLocation,
-        cache: &mut HintRowCache,
-    ) -> io::Result<Option<HintRow>> {
-        let hint = {
-            let lifecycle = tracked.lifecycle.lock();
-            let content = lifecycle.unwritten_hint.rows.iter().find(|row| row.location == location);
-            if content.is_some() {
-                return Ok(content.copied());
-            }
-            lifecycle.hint.clone()
-        };
-        let Some((hint, section)) =
-            hint.as_ref().and_then(|hint| hint.section(shard).map(|section| (hint, section)))
-        else {
-            return Ok(None);
-        };
-        let rows = match cache.entry((tracked.slot, shard)) {
-            Entry::Occupied(cached) => cached.into_mut(),
-            Entry::Vacant(entry) => entry.insert(hint.rows(section, tracked.slot, &self.views)?),
-        };
-        Ok(rows.iter().find(|row| row.location == location).copied())
+        let rows = shard.rows.read();
+        let locations = rows.index.views().flat_map(|(_, index)| index.find(hash));
+        locations.map(|location| (self.segments.get(location.slot()), location)).collect()
     }
 }

@@ -1,16 +1,22 @@
 //! The sweep removes rows from the index that are below their view's expiry watermark, and
 //! tombstones that are no longer needed. Compaction deletes their bytes later.
+//!
+//! The index has no event times, so the sweep reads the hints of segments. It skips a segment whose oldest rows are
+//! too new. It also takes apart the indexes of dropped views and shards, so that the writer need not visit their rows.
 
 use super::MaintenanceError;
 use crate::{
-    config::ROWS_PER_LOCK, index::IndexCursor, index_entry::IndexEntry, shard::Shard,
-    state::ShardHealth, store::Store,
+    config::ROWS_PER_LOCK,
+    hint::HintRow,
+    index::ViewIndex,
+    read::records::RecordAddress,
+    segment::SegmentId,
+    segment_table::TrackedSegment,
+    store::Store,
+    views::{PurgePolicy, ViewTable},
 };
-use proto::{hlc::Hlc, id::ShardId};
-use std::sync::{Arc, atomic::Ordering};
-
-/// How long the number of a dropped view stays unused at least.
-const RETIRED_NUMBER_MILLIS: u64 = 60_000;
+use proto::{hlc::Hlc, id::ShardId, time::EventTime};
+use std::sync::atomic::Ordering;
 
 /// The result of a sweep step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -19,166 +25,162 @@ pub struct SweepOutcome {
     pub checked: u64,
     /// The number of rows that were removed from the index.
     pub removed: u64,
-    /// The sweep has reached the end of the last shard.
+    /// The sweep has reached the end of the last segment.
     pub is_round_complete: bool,
 }
 
-/// The progress of the current sweep.
-#[derive(Default)]
+/// Where the current round continues.
+#[derive(Default, Clone, Copy)]
 pub(super) struct SweepProgress {
-    shard: ShardId,
-    cursor: IndexCursor,
-    /// The number of tombstones found so far that must stay.
-    tombstones: u64,
+    segment: SegmentId,
+    /// `None` if the segment is not begun.
+    shard: Option<ShardId>,
 }
 
 impl Store {
-    /// Continues the sweep over at least `budget_rows` rows, or to the end of the round.
+    /// Continues the sweep over at least `budget_rows` rows, or to the end of the round. It waits until all shards
+    /// are loaded.
     pub fn sweep_step(&self, budget_rows: u64) -> Result<SweepOutcome, MaintenanceError> {
         let mut maintenance = self.maintenance.lock();
-        let mut outcome = SweepOutcome::default();
-        while outcome.checked < budget_rows {
-            let shards = self.all_shards();
-            let Some(shard) = shards.iter().find(|shard| shard.id >= maintenance.sweep.shard)
-            else {
-                let counter = &self.progress.tombstone_count;
-                counter.store(maintenance.sweep.tombstones, Ordering::Relaxed);
-                maintenance.sweep = SweepProgress::default();
-                if maintenance.compaction.is_none() {
-                    self.release_view_numbers();
-                }
-                outcome.is_round_complete = true;
-                break;
-            };
-            let (entries, next) = shard.rows.read().index.walk(maintenance.sweep.cursor);
-            outcome.checked += entries.len() as u64 + 1;
-            let (removed, tombstones) = self.sweep_rows(shard, &entries);
-            outcome.removed += removed;
-            let (shard, cursor) = match next {
-                Some(cursor) => (shard.id, cursor),
-                None => (ShardId(shard.id.0 + 1), IndexCursor::default()),
-            };
-            maintenance.sweep = SweepProgress {
-                shard,
-                cursor,
-                tombstones: maintenance.sweep.tombstones + tombstones,
-            };
+        if !self.load_progress().is_complete() {
+            return Ok(SweepOutcome::default());
         }
-        Ok(outcome)
-    }
-
-    /// Frees the numbers of dropped views, once no row has them: in no index, no snapshot that is being installed, and no
-    /// hint that is still to be written. The caller knows that no compaction has rows.
-    fn release_view_numbers(&self) {
-        // The log thread sets this time, so it is not about to commit a row with a number from before.
-        let now_millis = self.wall_millis();
-        let dropped = self.views.write().retire_dropped_views(now_millis);
-        if !dropped.is_empty() {
-            self.write_activity.lock().retain(|(view, _), _| !dropped.contains(view));
+        if self.progress.has_dropped_views.swap(false, Ordering::AcqRel) {
+            self.discard_dropped_views();
         }
-        let mut unused = self
-            .views
-            .read()
-            .numbers_retired_before(now_millis.saturating_sub(RETIRED_NUMBER_MILLIS));
-        // Commits wait while the rows of a hint are visited, so that is only done when numbers become scarce.
-        if unused.is_empty() || self.views.read().has_spare_numbers() {
-            return;
+        let removed = self.release_discarded_rows(budget_rows);
+        let mut outcome = SweepOutcome { checked: removed, removed, is_round_complete: false };
+        if removed >= budget_rows {
+            return Ok(outcome);
         }
+        let policies = self.views.read().clone();
         let shards = self.all_shards();
-        for shard in &shards {
-            let rows = shard.rows.read();
-            unused.retain(|number| {
-                rows.state.health != ShardHealth::Installing
-                    && rows.index.usage().get(*number).usage.rows == 0
-            });
-        }
-        for tracked in self.segments.all() {
-            for row in &tracked.lifecycle.lock().unwritten_hint.rows {
-                unused.remove(&row.view_and_event_time.view());
+        let watermarks = shards.iter().map(|shard| shard.rows.read().state.tombstone_watermark);
+        let largest_watermark = watermarks.max().unwrap_or_default();
+        let start = std::mem::take(&mut maintenance.sweep);
+        for tracked in self.segments.all().iter().filter(|it| it.segment.id >= start.segment) {
+            let segment = tracked.segment.id;
+            let first_shard = start.shard.filter(|_| segment == start.segment);
+            if first_shard.is_none() {
+                if !tracked.may_have_purgeable_rows(&policies, largest_watermark) {
+                    continue;
+                }
+                // The rows that stay are noted again.
+                tracked.set_oldest_event_times(EventTime::MAX);
+            }
+            for shard in tracked.shards().into_iter().filter(|shard| Some(*shard) >= first_shard) {
+                if outcome.checked >= budget_rows {
+                    maintenance.sweep = SweepProgress { segment, shard: Some(shard) };
+                    return Ok(outcome);
+                }
+                let rows = self.segment_rows(tracked, shard).map_err(|error| {
+                    // The next round tries again. This one continues with the other segments.
+                    tracked.set_oldest_event_times(EventTime::default());
+                    maintenance.sweep.segment = SegmentId(segment.0 + 1);
+                    MaintenanceError { operation: "reading a hint file", error }
+                })?;
+                outcome.checked += rows.len() as u64;
+                outcome.removed += self.sweep_rows(tracked, shard, rows, &policies);
             }
         }
-        for number in unused {
-            shards.iter().for_each(|shard| shard.rows.write().index.usage_mut().clear(number));
-            self.views.write().release(number);
+        Ok(SweepOutcome { is_round_complete: true, ..outcome })
+    }
+
+    /// Hands indexes that are no longer used to the sweep. Their rows count as live until it has seen them, which
+    /// keeps their segments in their slots.
+    pub(crate) fn discard_indexes(&self, indexes: impl IntoIterator<Item = ViewIndex>) {
+        for index in indexes {
+            self.update_index_bytes(index.bytes(), 0);
+            self.discarded_indexes.lock().push(index);
         }
     }
 
-    /// The number of tombstones that the last complete sweep found.
-    pub fn tombstone_count(&self) -> u64 {
-        self.progress.tombstone_count.load(Ordering::Relaxed)
-    }
-
-    /// Removes rows that can be purged. Returns their number, and the number of tombstones that
-    /// stay.
-    fn sweep_rows(&self, shard: &Arc<Shard>, entries: &[IndexEntry]) -> (u64, u64) {
-        let tombstone_watermark = shard.rows.read().state.tombstone_watermark;
-        let (purgeable, remaining): (Vec<&IndexEntry>, Vec<&IndexEntry>) = entries
-            .iter()
-            .partition(|entry| self.is_purgeable(shard.id, entry, tombstone_watermark));
-        let tombstones = remaining.iter().filter(|entry| entry.location.is_tombstone());
-        let mut removed = 0;
-        for chunk in purgeable.chunks(ROWS_PER_LOCK) {
-            let mut rows = shard.rows.write();
-            for entry in chunk
-                .iter()
-                .filter(|entry| rows.index.has_row_at(entry.hash, entry.location))
-                .collect::<Vec<_>>()
-            {
-                rows.index.remove(entry.hash, entry.location);
-                self.segments.move_row(Some(entry.location), None);
-                removed += 1;
+    fn discard_dropped_views(&self) {
+        let is_dropped = |view| self.expiry_watermark(view) == EventTime::MAX;
+        for shard in self.all_shards() {
+            let views = Vec::from_iter(shard.rows.read().index.views().map(|(view, _)| view));
+            for view in views.into_iter().filter(|view| is_dropped(*view)) {
+                let index = shard.rows.write().index.take_view(view);
+                self.discard_indexes(index);
             }
         }
-        if let Some(entry) = purgeable.first() {
-            let mut rows = shard.rows.write();
-            let bytes_before = rows.index.bytes() as u64;
-            rows.index.shrink_table(entry.hash);
-            self.update_index_bytes(bytes_before, rows.index.bytes() as u64);
-        }
-        (removed, tombstones.count() as u64)
+        self.write_activity.lock().retain(|(view, _), _| !is_dropped(*view));
     }
 
-    /// Whether a row can be removed from the index.
-    fn is_purgeable(&self, shard: ShardId, entry: &IndexEntry, tombstone_watermark: Hlc) -> bool {
-        let policy = self.purge_policy_of(entry.view_and_event_time.view());
-        if policy
-            .is_some_and(|purge| entry.view_and_event_time.event_time() < purge.expiry_watermark)
-        {
-            return true;
+    /// Subtracts at least `budget_rows` rows of discarded indexes from their segments, or all. Returns their number.
+    fn release_discarded_rows(&self, budget_rows: u64) -> u64 {
+        let mut released = 0;
+        while released < budget_rows {
+            let mut discarded = self.discarded_indexes.lock();
+            let Some(index) = discarded.last_mut() else { break };
+            let Some(entries) = index.pop_table() else {
+                discarded.pop();
+                continue;
+            };
+            drop(discarded);
+            released += entries.len() as u64;
+            self.segments.lock_slots().remove_rows(entries.iter().map(|entry| entry.location));
         }
-        let may_be_collected = entry.location.is_tombstone()
-            && policy.is_none_or(|purge| {
-                purge.longest_lateness.is_some_and(|max_late| {
-                    entry.view_and_event_time.event_time()
-                        < tombstone_watermark.event_time().minus(max_late)
-                })
-            });
-        (may_be_collected || policy.is_none())
-            && self.is_record_purgeable(shard, entry, tombstone_watermark)
+        released
     }
 
-    /// As [`Self::is_purgeable`], for rows whose index entry does not contain enough data. It reads
-    /// the record.
-    fn is_record_purgeable(
+    /// Removes those of a segment's rows that can be purged, and returns their number.
+    fn sweep_rows(
         &self,
+        tracked: &TrackedSegment,
         shard: ShardId,
-        entry: &IndexEntry,
+        rows: Vec<HintRow>,
+        policies: &ViewTable,
+    ) -> u64 {
+        let Some(shard) = self.shard(shard) else { return 0 };
+        let tombstone_watermark = shard.rows.read().state.tombstone_watermark;
+        let (mut purgeable, mut remaining) = (Vec::new(), Vec::new());
+        for row in rows {
+            let policy = policies.purge_policy(row.view);
+            if row.event_time < policy.expiry_watermark {
+                purgeable.push(row);
+            } else if !row.location.is_tombstone() {
+                remaining.push(row);
+            } else if shard.rows.read().index.contains(row.view, row.entry()) {
+                let is_collectable =
+                    self.is_collectable(tracked, &row, policy, tombstone_watermark);
+                if is_collectable { &mut purgeable } else { &mut remaining }.push(row);
+            }
+        }
+        tracked.note_event_times(&remaining);
+        let mut removed = 0;
+        let by_view = purgeable.chunk_by(|one, other| one.view == other.view);
+        for rows in by_view.flat_map(|rows| rows.chunks(ROWS_PER_LOCK)) {
+            let mut guard = shard.rows.write();
+            if guard.index.view(rows[0].view).is_none() {
+                continue;
+            }
+            let index = guard.index.view_mut(rows[0].view);
+            let bytes_before = index.bytes();
+            rows.iter().for_each(|row| index.prefetch(row.hash));
+            let live = rows.iter().filter(|row| index.remove(row.entry()));
+            let locations = Vec::from_iter(live.map(|row| row.location));
+            self.update_index_bytes(bytes_before, index.bytes());
+            removed += locations.len() as u64;
+            self.segments.lock_slots().remove_rows(locations);
+        }
+        removed
+    }
+
+    /// Whether a tombstone is no longer needed. Only its record has its write time.
+    fn is_collectable(
+        &self,
+        tracked: &TrackedSegment,
+        row: &HintRow,
+        policy: PurgePolicy,
         tombstone_watermark: Hlc,
     ) -> bool {
-        let tracked = self.segments.get(entry.location.slot());
-        let mut bytes = vec![0; entry.location.length()];
-        let read = tracked
-            .segment
-            .file()
-            .and_then(|file| file.read_at(entry.location.offset(), &mut bytes));
-        let record = read
-            .ok()
-            .and_then(|()| self.verify_record(shard, entry.hash, &tracked, entry.location, &bytes));
-        let Some(record) = record else { return false };
-        let policy = self.views.read().purge_policy(record.view());
-        let version = record.version();
-        let is_collected = record.kind().is_tombstone()
-            && version.is_collectable(tombstone_watermark, policy.longest_lateness);
-        version.event_time < policy.expiry_watermark || is_collected
+        let address = RecordAddress { tracked, location: row.location };
+        policy.may_collect(row.event_time, tombstone_watermark)
+            && self.read_verified(row.shard, row.hash, address, &mut Vec::new()).is_some_and(
+                |record| {
+                    record.version().is_collectable(tombstone_watermark, policy.longest_lateness)
+                },
+            )
     }
 }

@@ -52,7 +52,7 @@ fn group(entity: u32, shard_indexes: &[u16], views: Vec<Arc<RowLayout>>) -> Enti
         let mut key = EntityKey::new();
         key.push_number(number).unwrap();
         key.push_string("customer").unwrap();
-        group.hashes.push(key.hash(ProjectId(5), EntityId(entity)));
+        group.hashes.push(key.hash());
         group.keys.push(&key);
     }
     group

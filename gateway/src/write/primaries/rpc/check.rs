@@ -27,7 +27,7 @@ pub fn check_part(message: &PartWriteMessage, catalog: &Catalog) -> Result<(), R
         let schema = view.schema(row.schema).ok_or_else(not_ready)?;
         let is_consistent = view.view.project == message.project
             && view.view.residency == message.part.residency
-            && row.key.hash(message.project, view.view.entity) == row.hash
+            && row.key.hash() == row.hash
             && shard_of(view, &row.key, &record.sharding) == Some(message.part.shard);
         if !is_consistent || !matches_schema(row, schema) {
             return Err(mismatch_error(row, view));

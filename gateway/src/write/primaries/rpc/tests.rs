@@ -253,7 +253,7 @@ pub(crate) fn batch_with(catalog: &Catalog, parts: u16, timeout: Duration) -> Wr
             row: u32::from(number),
             view: view.id,
             schema: SchemaVersion(1),
-            hash: key.hash(view.project, view.entity),
+            hash: key.hash(),
             key: key.clone(),
             event_time: Some(EventTime::saturating(1_795_000_000_000_000)),
             change: RowChange::Set(

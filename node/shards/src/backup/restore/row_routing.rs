@@ -82,7 +82,7 @@ pub(super) fn route_row(
             row: 0,
             view: record.view(),
             schema: record.schema_version(),
-            hash: key.hash(view.view.project, view.view.entity),
+            hash: key.hash(),
             key,
             event_time: Some(record.version().event_time),
             change: RowChange::Restore(bytes),

@@ -150,7 +150,9 @@ impl ConsistencyChecker {
         to_event: impl FnOnce(oneshot::Sender<T>) -> RegionLinkEvent,
     ) -> anyhow::Result<T> {
         let (reply, response) = oneshot::channel();
-        let sent = self.shard_events.send(LogThreadEvent::Link(to_event(reply))).await;
+        let event = to_event(reply);
+        event.preload_rows(self.reader.store(), self.blocking).await;
+        let sent = self.shard_events.send(LogThreadEvent::Link(event)).await;
         let stopped = || anyhow!("the node stops");
         sent.map_err(|_| stopped())?;
         response.await.map_err(|_| stopped())

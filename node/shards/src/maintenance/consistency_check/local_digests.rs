@@ -2,7 +2,6 @@
 //! cached until one of its rows is written, so checking a shard without writes reads no rows.
 
 use super::messages::{RowListing, RowSetDigest, ShardDigest};
-use crate::shard::row_hash;
 use anyhow::Context as _;
 use bytes::{Bytes, BytesMut};
 use proto::{
@@ -16,19 +15,12 @@ use std::{
     sync::Arc,
 };
 use store::{HASH_RANGES, HashRangeSet, HashRangeWrites, Store, ViewScan, hash_range_of};
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The approximate size of the rows that are in memory at once.
 const PAGE_BYTES: usize = 1 << 20;
 /// The approximate limit on the records in one response. The checker requests the others again.
 const MAX_RECORDS_BYTES: usize = 4 << 20;
-/// The approximate number of rows in one scan. A scan locks the shard while it finds its rows, and
-/// the log thread may wait for this lock.
-#[cfg(not(test))]
-const ROWS_PER_SCAN: usize = 100_000;
-#[cfg(test)]
-const ROWS_PER_SCAN: usize = 20;
-
 /// The cached digests of a shard's hash ranges.
 #[derive(Default)]
 pub(super) struct DigestCache {
@@ -73,7 +65,7 @@ impl DigestCache {
     }
 
     /// The hash ranges without cached digests.
-    fn missing_ranges(&self) -> Vec<u8> {
+    fn missing_ranges(&self) -> HashRangeSet {
         let ranges = (0..=u8::MAX).zip(&self.ranges);
         ranges.filter(|(_, digests)| digests.is_none()).map(|(hash_range, _)| hash_range).collect()
     }
@@ -97,27 +89,22 @@ impl LocalRows {
     pub(super) fn digests(&self, cache: &mut DigestCache) -> anyhow::Result<ShardDigest> {
         let revision = self.catalog.revision();
         cache.drop_outdated(revision, &self.store.hash_range_writes(self.shard));
-        let rows_per_range = self.store.row_count(self.shard).div_ceil(HASH_RANGES);
-        let ranges_per_scan = (ROWS_PER_SCAN / rows_per_range.max(1)).max(1);
-        for ranges in cache.missing_ranges().chunks(ranges_per_scan) {
-            let views = self.catalog.views().map(|view| view.view.id).collect();
-            let scan = self.scan(views, ranges.iter().copied().collect())?;
+        let ranges = cache.missing_ranges();
+        if !ranges.is_empty() {
+            let scan =
+                self.scan(self.catalog.views().map(|view| view.view.id).collect(), ranges)?;
             let applied = scan.applied_position();
-            let mut digests_by_range: BTreeMap<u8, BTreeMap<ResidencyId, RowSetDigest>> =
-                BTreeMap::new();
-            self.for_each_row(scan, |residency, hash, row_digest, _| {
-                if row_digest.digest != 0 {
-                    let range_digests = digests_by_range.entry(hash_range_of(hash)).or_default();
-                    range_digests
-                        .entry(residency)
-                        .or_default()
-                        .add(RowSetDigest { rows: 1, hash: row_digest.digest });
+            let mut digests = vec![BTreeMap::<ResidencyId, RowSetDigest>::new(); HASH_RANGES];
+            self.for_each_row(scan, |residency, hash, RowDigest { digest, .. }, _| {
+                if digest != 0 {
+                    let of_range = digests[usize::from(hash_range_of(hash))].entry(residency);
+                    of_range.or_default().add(RowSetDigest { rows: 1, hash: digest });
                 }
                 true
             })?;
-            for &hash_range in ranges {
-                let digests = digests_by_range.remove(&hash_range).unwrap_or_default();
-                cache.ranges[usize::from(hash_range)] = Some(HashRangeDigests { applied, digests });
+            for range in ranges.iter().map(usize::from) {
+                let digests = std::mem::take(&mut digests[range]);
+                cache.ranges[range] = Some(HashRangeDigests { applied, digests });
             }
         }
         Ok(ShardDigest { revision, in_sync: BTreeSet::new(), digests: cache.by_residency() })
@@ -175,7 +162,11 @@ impl LocalRows {
     }
 
     fn scan(&self, views: BTreeSet<ViewId>, hash_ranges: HashRangeSet) -> anyhow::Result<ViewScan> {
-        Ok(self.store.scan_hash_ranges(self.shard, views, hash_ranges)?.with_tombstones())
+        Ok(self
+            .store
+            .scan_views(self.shard, views)?
+            .with_hash_ranges(hash_ranges)
+            .with_tombstones())
     }
 
     /// Calls `visit` for each row with its residency, its hash in the index, its digest and its
@@ -190,11 +181,15 @@ impl LocalRows {
             while !rest.is_empty() {
                 let record = RecordView::parse(rest)?;
                 rest = &rest[record.bytes().len()..];
-                let view = self.catalog.view(record.view());
-                let Some((view, hash)) = view.zip(row_hash(&record, &self.catalog)) else {
+                let Some(view) = self.catalog.view(record.view()) else {
                     continue;
                 };
-                if !visit(view.view.residency, hash, digest_row(&record, view)?, &record) {
+                if !visit(
+                    view.view.residency,
+                    record.index_hash(),
+                    digest_row(&record, view)?,
+                    &record,
+                ) {
                     return Ok(());
                 }
             }
@@ -212,6 +207,16 @@ fn digest_row(record: &RecordView<'_>, view: &CatalogView) -> anyhow::Result<Row
         format!("this node does not have schema {version} of view {label} yet; try again")
     })?;
     let newest = view.newest_schema();
+    // Most rows have one version, and are already in the form in which they would be encoded below.
+    if record.is_full()
+        && version == newest.version()
+        && record.version().event_time >= view.view.expiry_watermark
+    {
+        return Ok(RowDigest {
+            digest: digest_content(record),
+            newest: record.version().write_time,
+        });
+    }
     let row = record.to_row(schema)?;
     let mut row = row.widened(schema, newest);
     let newest_write_time = row.newest_write_time();
@@ -223,13 +228,15 @@ fn digest_row(record: &RecordView<'_>, view: &CatalogView) -> anyhow::Result<Row
     let digest = if row.is_empty() {
         0
     } else {
-        // The log position and the checksum differ between replicas, so they are left out.
         let encoded = encode(&row, RecordKind::Image, record.key(), newest)?;
-        let mut hasher = Xxh3::new();
-        hasher.update(&view.view.id.0.to_le_bytes());
-        hasher.update(&encoded.bytes);
-        // 0 means that there is no row.
-        hasher.digest().max(1)
+        digest_content(&RecordView::parse(&encoded.bytes)?)
     };
     Ok(RowDigest { digest, newest: newest_write_time })
+}
+
+/// Leaves out the log position, the checksum and the kind, which differ between regions. Never 0, which means that
+/// there is no row.
+fn digest_content(record: &RecordView<'_>) -> u64 {
+    let (header, body) = record.content();
+    xxh3_64_with_seed(body, xxh3_64_with_seed(&header, 0)).max(1)
 }

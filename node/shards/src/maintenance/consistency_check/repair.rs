@@ -6,7 +6,6 @@ use super::{
     ConsistencyChecker, DivergentRows,
     messages::{ConsistencyRequest, ConsistencyResponse},
 };
-use crate::shard::row_hash;
 use anyhow::bail;
 use bytes::Bytes;
 use proto::{
@@ -149,8 +148,7 @@ impl ConsistencyChecker {
         let catalog = self.reader.catalog();
         let mut nodes_by_state: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (node, records) in records_by_node {
-            let record =
-                parse_records(records).find(|record| row_hash(record, &catalog) == Some(hash));
+            let record = parse_records(records).find(|record| record.index_hash() == hash);
             let row = record.and_then(|record| {
                 let view = catalog.view(record.view())?;
                 record.to_row(view.schema(record.schema_version())?).ok()

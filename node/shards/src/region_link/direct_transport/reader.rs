@@ -21,12 +21,14 @@ use proto::{
     id::{ClusterId, RegionId, ResidencyId, ShardId},
     link::{LinkRecord, decode},
 };
+use raft::group::BlockingExecutor;
 use replication::link::ReadStart;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::Duration,
 };
+use store::Store;
 use tokio::{
     runtime::Handle,
     sync::mpsc,
@@ -55,6 +57,9 @@ pub struct DirectRegionLogs {
     pub endpoint: Arc<dyn LinkEndpoint>,
     /// Receives the records.
     pub shard_events: mpsc::Sender<LogThreadEvent>,
+    /// Has the rows that received records are merged with.
+    pub store: Arc<Store>,
+    pub blocking: BlockingExecutor,
     pub clock: Arc<dyn Clock>,
     /// Runs the readers. They are started from the log thread, which has no runtime of its own.
     pub runtime: Handle,
@@ -148,8 +153,9 @@ impl DirectLogReader {
                 events: log_events,
                 backlog: receive_backlog.add(bytes),
             };
-            let event = LogThreadEvent::Link(RegionLinkEvent::Received(batch));
-            if self.logs.shard_events.send(event).await.is_err() {
+            let event = RegionLinkEvent::Received(batch);
+            event.preload_rows(&self.logs.store, self.logs.blocking).await;
+            if self.logs.shard_events.send(LogThreadEvent::Link(event)).await.is_err() {
                 return;
             }
         }

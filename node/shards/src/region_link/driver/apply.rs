@@ -7,7 +7,7 @@ use crate::{
     shard::{
         ShardDriver,
         prepare::{CurrentRows, IndexedRowKey, KnownRowState},
-        row_merge::{MergeConflict, MergeOptions, MergeOutcome, MergedRow, merge_row, row_hash},
+        row_merge::{MergeConflict, MergeOptions, MergeOutcome, MergedRow, merge_row},
         write_preparer::PrimaryRows,
     },
 };
@@ -179,10 +179,8 @@ impl RegionLinks {
         let mut merged_rows = MergedRows::default();
         let catalog = Arc::clone(shards.catalog());
         for record in records {
-            let view = catalog.view(record.view());
-            let hash = row_hash(&record, &catalog);
             // A removed view has no rows.
-            let Some((view, hash)) = view.zip(hash) else {
+            let Some(view) = catalog.view(record.view()) else {
                 continue;
             };
             if record.is_erasure() && record.kind().is_tombstone() {
@@ -190,6 +188,7 @@ impl RegionLinks {
                 let notice = UnsealedRecord::unindexed_tombstone(&record);
                 self.append_merged_rows(shards, source, vec![notice])?;
             }
+            let hash = record.index_hash();
             let key = HashedRowKey { view: record.view(), hash };
             if merged_rows.must_append_first(key, &record) {
                 self.append_all(shards, source, mem::take(&mut merged_rows))?;
@@ -293,6 +292,10 @@ impl RegionLinks {
         let can_append = shards.replica(shard).is_some_and(ReplicaProtocol::can_append);
         if !can_append {
             return Err(RowMergeError::CannotAppend);
+        }
+        if !shards.store().is_loaded(shard) {
+            shards.store().load_next(shard);
+            return Err(RowMergeError::NotLoaded);
         }
         // The rest of the budget is for writes of this region.
         if shards.uncommitted_bytes() > MAX_UNCOMMITTED_BYTES / 4 {

@@ -5,11 +5,7 @@
 use super::{RegionLinks, apply::RowOrigin};
 use crate::{
     region_link::{RegionCopyCommand, RowMergeError},
-    shard::{
-        ShardDriver,
-        row_merge::{remove_cells_deleted_at_source, row_hash},
-        write_preparer::PrimaryRows,
-    },
+    shard::{ShardDriver, row_merge::remove_cells_deleted_at_source, write_preparer::PrimaryRows},
 };
 use bytes::Bytes;
 use proto::{
@@ -107,11 +103,16 @@ impl RegionLinks {
         let mut updated_rows = Vec::new();
         for row in rows {
             let record = RecordView::parse(row)?;
-            let known = catalog.view(record.view()).zip(row_hash(&record, &catalog));
-            let Some((view, hash)) = known else {
+            let Some(view) = catalog.view(record.view()) else {
                 continue;
             };
-            let row = remove_cells_deleted_at_source(&record, view, hash, &primary_rows, copy);
+            let row = remove_cells_deleted_at_source(
+                &record,
+                view,
+                record.index_hash(),
+                &primary_rows,
+                copy,
+            );
             updated_rows.extend(row?);
         }
         Ok(updated_rows)

@@ -75,12 +75,21 @@ impl ShardDriver {
                 retry_after: None,
             });
         }
-        let hashes: Vec<u64> = part.rows.iter().map(|row| row.hash.with_view(row.view)).collect();
-        let own_disk_check = self.writer.store().check_write(part.shard, &hashes);
+        if self.is_loading && !self.writer.store().is_loaded(part.shard) {
+            self.writer.store().load_next(part.shard);
+            let message =
+                "the shard's primary has just started, and is loading its index; try again";
+            return Err(WritePartOutcome::Refused {
+                error: RequestError::new(ErrorReason::NotReady, message),
+                retry_after: Some(RETRY_AFTER),
+            });
+        }
+        let rows = || part.rows.iter().map(|row| (row.view, row.hash.with_view(row.view)));
+        let own_disk_check = self.writer.store().check_write(part.shard, rows());
         let configuration = self.replicas.get(&part.shard).and_then(ReplicaProtocol::configuration);
         let other_disks_check = configuration
             .map_or(Ok(()), |configuration| self.disk_space.check(self.host.node, configuration));
-        let has_new_key = || self.writer.store().has_new_key(part.shard, &hashes);
+        let has_new_key = || self.writer.store().has_new_key(part.shard, rows());
         let quota_check = self.storage_quotas.check(write.batch.project, part, has_new_key);
         if let Err(error) =
             own_disk_check.map_err(RequestError::from).and(other_disks_check).and(quota_check)

@@ -2,19 +2,14 @@
 
 use super::{PrimaryEvent, ShardDriver, ShardProposal};
 use crate::{
-    hlc_bound::{HEADROOM, LOW_HEADROOM},
-    shard::{
-        row_merge::row_hash,
-        snapshot_event::{SnapshotId, SnapshotRequest},
-    },
+    hlc_bound::{BoundWrite, HEADROOM, LOW_HEADROOM},
+    shard::snapshot_event::{SnapshotId, SnapshotRequest},
 };
-use anyhow::{anyhow, ensure};
+use anyhow::ensure;
 use proto::{
     entry::EntryView,
     hlc::{Hlc, HybridClock},
-    id::{EntityId, ProjectId, ShardId},
-    key::KeyHash,
-    record::RecordView,
+    id::ShardId,
     schema::SchemaProvider,
     time::EventTime,
 };
@@ -23,8 +18,7 @@ use replication::{
     LogEntry, LogWriteId, ReplicaEffect, ReplicaEvent, ReplicaMessage, ReplicaProtocol,
     closed_timestamps::ClosedTimestamp, message::ReplicaMessageBody,
 };
-use std::time::Duration;
-use store::NewEntry;
+use std::{io, time::Duration};
 
 /// The headroom of the clock's bound at which an idle node raises it. It covers the time until the
 /// next tick, so that the first write after a pause need not wait.
@@ -70,9 +64,10 @@ impl ShardDriver {
                 });
                 Ok(())
             }
-            ReplicaEffect::RaiseClockBound { above } => self
-                .raise_clock_bound(above)
-                .map(|()| self.step(shard, ReplicaEvent::ClockBoundRaised)),
+            ReplicaEffect::RaiseClockBound { above } => {
+                self.raise_clock_bound(above);
+                Ok(())
+            }
             ReplicaEffect::ReadLog { peer, from, bytes } => {
                 self.read_log_for_replica(shard, peer, from, bytes);
                 Ok(())
@@ -123,24 +118,21 @@ impl ShardDriver {
         write_id: LogWriteId,
         entry: &LogEntry,
     ) -> anyhow::Result<()> {
-        let hashes = self.index_hashes(entry)?;
-        let new_entry = NewEntry { bytes: entry.bytes().clone(), hashes: &hashes };
-        let appended = self.writer.append(&[new_entry])?;
+        self.drop_views_unknown_to_store(entry)?;
+        let appended = self.writer.append(std::slice::from_ref(entry.bytes()))?;
         self.status_table.add_appended_bytes(entry.bytes().len());
         self.track_log_write(appended.group, shard, write_id);
         Ok(())
     }
 
-    /// Returns the index hashes of an entry's indexed records. The store may never have seen a view that was removed
-    /// while this replica was behind, so it learns here to drop its rows.
-    fn index_hashes(&mut self, entry: &LogEntry) -> anyhow::Result<Vec<u64>> {
-        let entry = EntryView::parse(entry.bytes())?;
-        let indexed = entry.records().filter(|(_, record)| record.kind().is_indexed());
-        let hash = |(_, record): (usize, RecordView<'_>)| {
-            if let Some(hash) = row_hash(&record, &self.catalog) {
-                return Ok(hash);
+    /// The store may never have seen a view that was removed while this replica was behind, so it learns here to
+    /// drop its rows.
+    fn drop_views_unknown_to_store(&mut self, entry: &LogEntry) -> anyhow::Result<()> {
+        let mut previous = None;
+        for view in EntryView::parse(entry.bytes())?.records().map(|(_, record)| record.view()) {
+            if previous.replace(view) == Some(view) || self.catalog.view(view).is_some() {
+                continue;
             }
-            let view = record.view();
             ensure!(
                 self.catalog.was_removed(view),
                 "a log entry has a row of view {view}, which the registry lacks"
@@ -148,10 +140,8 @@ impl ShardDriver {
             if self.writer.store().expiry_watermark(view) < EventTime::MAX {
                 self.writer.raise_expiry_watermark(view, EventTime::MAX)?;
             }
-            // Nobody reads the row, so any hash serves.
-            Ok(KeyHash::from_canonical(ProjectId(0), EntityId(0), record.key()).with_view(view))
-        };
-        indexed.map(hash).collect()
+        }
+        Ok(())
     }
 
     /// Records a log write that is durable once the last appended write group is.
@@ -159,14 +149,28 @@ impl ShardDriver {
         self.track_log_write(self.writer.store().appended_through(), shard, write_id);
     }
 
-    fn raise_clock_bound(&mut self, above: Hlc) -> anyhow::Result<()> {
+    /// Requests a durable bound above this timestamp. Another thread writes it.
+    fn raise_clock_bound(&mut self, above: Hlc) {
         let new_bound =
             self.clock.next_bound(self.now.wall_millis(), HEADROOM).max(Hlc(above.0 + 1));
-        self.bound
-            .write(new_bound)
-            .map_err(|error| anyhow!("the clock's bound could not be written: {error}"))?;
-        self.clock.raise_bound(new_bound);
-        Ok(())
+        self.bound.request(above, new_bound);
+    }
+
+    /// Returns the next write of the clock's bound, unless one is in progress.
+    pub fn take_bound_write(&mut self) -> Option<BoundWrite> {
+        self.bound.take_write(self.now.monotonic_micros())
+    }
+
+    pub(in crate::shard) fn handle_bound_written(&mut self, written: io::Result<BoundWrite>) {
+        match written {
+            Ok(write) => {
+                self.clock.raise_bound(self.bound.complete(write));
+                self.step_all_replicas(&ReplicaEvent::ClockBoundRaised);
+            }
+            Err(error) => {
+                self.fatal_error = Some(format!("the clock's bound could not be written: {error}"));
+            }
+        }
     }
 
     /// Stops or resumes the HLC with the wall clock. If the HLC is far ahead, because the wall
@@ -207,17 +211,7 @@ impl ShardDriver {
             return;
         }
         self.bytes_at_last_clock_bound = appended_bytes;
-        match self.raise_clock_bound(min_bound) {
-            Ok(()) => self.notify_clock_raised(),
-            Err(error) => self.fatal_error = Some(error.to_string()),
-        }
-    }
-
-    fn notify_clock_raised(&mut self) {
-        let shards: Vec<ShardId> = self.replicas.keys().copied().collect();
-        for shard in shards {
-            self.step(shard, ReplicaEvent::ClockBoundRaised);
-        }
+        self.raise_clock_bound(min_bound);
     }
 }
 

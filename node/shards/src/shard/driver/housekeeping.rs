@@ -21,8 +21,7 @@ impl ShardDriver {
         self.drop_unused_replica();
     }
 
-    /// Drops the data of one shard whose replicas are on other nodes now. One shard per call,
-    /// because each drop scans the shard's index.
+    /// Drops the data of one shard whose replicas are on other nodes now.
     fn drop_unused_replica(&mut self) {
         let now = step_time(self.now);
         let is_unused =

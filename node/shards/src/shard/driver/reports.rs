@@ -42,7 +42,7 @@ impl ShardDriver {
         self.changes = UnpublishedChanges { published_at: now, ..UnpublishedChanges::default() };
         let to_status = |shard: ShardId, replica: &ReplicaProtocol| ReplicaStatus {
             role: replica.role(),
-            is_readable: replica.is_readable(),
+            is_readable: self.is_readable(shard, replica),
             complete_as_of: replica.staleness(now).map(|staleness| now.since(staleness)),
             origins: self.origins.of_replica(shard, replica),
         };
@@ -54,11 +54,15 @@ impl ShardDriver {
         );
     }
 
+    fn is_readable(&self, shard: ShardId, replica: &ReplicaProtocol) -> bool {
+        replica.is_readable() && (!self.is_loading || self.writer.store().is_loaded(shard))
+    }
+
     /// Publishes at once that the last commit made a shard readable, so that a client whose write
     /// was acknowledged can read it.
     pub(super) fn publish_newly_readable(&mut self, shard: ShardId) {
         if !self.status_table.is_readable(shard)
-            && self.replicas.get(&shard).is_some_and(ReplicaProtocol::is_readable)
+            && self.replicas.get(&shard).is_some_and(|replica| self.is_readable(shard, replica))
         {
             self.publish_status();
         }
@@ -78,9 +82,11 @@ impl ShardDriver {
             outboxes: Vec::new(),
         };
         let now_micros = self.now.monotonic_micros();
+        let jobs_since = [self.disk_schedule.busy_since_micros(), self.bound.busy_since_micros()];
         let disk_busy_micros =
-            self.disk_schedule.busy_since_micros().map(|since| now_micros.saturating_sub(since));
+            jobs_since.into_iter().flatten().map(|since| now_micros.saturating_sub(since)).max();
         NodeReport {
+            is_loading: self.is_loading,
             shards: self.replicas.iter().map(report).collect(),
             disk_busy_for: Duration::from_micros(disk_busy_micros.unwrap_or_default()),
             disk_space: match self.writer.store().check_disk() {

@@ -105,7 +105,7 @@ pub fn row(
         row: 0,
         view: view(catalog, name),
         schema: SchemaVersion(1),
-        hash: key.hash(proto::id::ProjectId(1), proto::id::EntityId(1)),
+        hash: key.hash(),
         key,
         event_time: Some(EventTime::saturating(event_micros)),
         change,

@@ -132,7 +132,8 @@ fn is_on_disk(node: &TestNode, bytes: &[u8]) -> bool {
 #[tokio::test(start_paused = true)]
 async fn erased_values_are_in_no_file_after_erase_within() {
     let mut cluster = TestCluster::new(2).await;
-    let secrets: [i64; 2] = [0x5ec2_e75e_c2e7_0001, 0x5ec2_e75e_c2e7_0002];
+    // Without zero bytes, which the store leaves out.
+    let secrets: [i64; 2] = [0x5ec2_e75e_c2e7_5e01, 0x5ec2_e75e_c2e7_5e02];
     cluster.write_all(100).await;
     for secret in secrets {
         let write = cluster.request(7..8, &|_| set(&[(0, secret)]));

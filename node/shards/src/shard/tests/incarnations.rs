@@ -12,7 +12,7 @@ use proto::{
 };
 use replication::token::{TokenCoverage, check_coverage};
 
-const CUSTOMERS: i64 = 1_500;
+const CUSTOMERS: i64 = 3_000;
 
 /// Checks three tokens against a node's store: the last surviving entry of the first incarnation,
 /// the entry after it, and an entry of the second incarnation.

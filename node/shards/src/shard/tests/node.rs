@@ -187,6 +187,7 @@ impl TestNode {
             event_sender.clone(),
             snapshot_request_queue,
             snapshot_transfer::SnapshotProgressMap::default(),
+            128 << 20,
             BlockingExecutor::Inline,
         );
         let repairer = self.new_repairer(region, &store, &mesh, &peers);
@@ -320,7 +321,9 @@ impl TestNode {
         while let Some(chunk) = reader.next_chunk(1 << 20).unwrap() {
             if let SnapshotChunk::Rows(chunk_rows) = SnapshotChunk::parse(&chunk).unwrap() {
                 let rows_in_chunk = chunk_rows.iter().map(|row| row.unwrap());
-                rows.extend(rows_in_chunk.map(|(hash, record)| (hash, record.bytes().to_vec())));
+                rows.extend(
+                    rows_in_chunk.map(|record| (record.index_hash(), record.bytes().to_vec())),
+                );
             }
         }
         rows
@@ -406,15 +409,18 @@ impl TestNode {
     }
 
     fn corrupt_record(&self, record: &[u8]) {
+        let (mut packed, mut is_found) = (Vec::new(), false);
+        proto::record::pack(&proto::record::RecordView::parse(record).unwrap(), &mut packed);
         for (name, size) in self.disk.files() {
             let mut bytes = vec![0; size as usize];
             let file = self.disk.open(&name).unwrap();
             file.read_at(0, &mut bytes).unwrap();
-            let offset = bytes.windows(record.len()).position(|window| window == record);
-            if let Some(offset) = offset {
-                self.disk.flip_bit(&name, offset as u64 + 60, 0);
+            if let Some(offset) = bytes.windows(packed.len()).position(|window| window == packed) {
+                self.disk.flip_bit(&name, (offset + packed.len() - 1) as u64, 0);
+                is_found = true;
             }
         }
+        assert!(is_found, "no file has the record");
     }
 
     /// Whether the shard was restored from a snapshot, and not from its log alone.

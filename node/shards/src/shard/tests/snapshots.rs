@@ -9,7 +9,7 @@ use std::{sync::Arc, time::Duration};
 use store::{LogReadOutcome, RowState, ShardHealth, disk::DiskFault};
 use tokio::time::sleep;
 
-const CUSTOMERS: i64 = 1_500;
+const CUSTOMERS: i64 = 3_000;
 
 /// Creates a cluster whose second node has just started to join. It needs a snapshot, because the
 /// start of the primary's log is compacted.
