@@ -5,8 +5,8 @@
 #   deploy/dev/previous-release.sh path       print the path of its binary
 set -euo pipefail
 
-# Each release moves this to the release before it. Until the first one, it is the last commit of format 1.
-commit=bd5aef6a306301680f0b9f00070440521469e13a
+# Each release moves this to the release before it. Until the first one, it is the first commit of format 3.
+commit=80a84c68128b3d90244ee3f94de872f2075d3137
 tools="${ATOLL_TOOLS:-$HOME/.cache/atoll/tools}"
 program="$tools/atoll-${commit:0:12}"
 
