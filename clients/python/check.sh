@@ -9,7 +9,7 @@ set -euo pipefail
 client="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 package="${ATOLL_PACKAGE:-python}"
 here="$(dirname "$client")/$package"
-folder="${ATOLL_DEV_DIR:-$here/../../target/dev}"
+folder="${ATOLL_DEV_DIR:-$client/../../target/dev}"
 mkdir -p "$folder"
 venv="$(cd "$folder" && pwd)/client-$(basename "$package")"
 
