@@ -174,7 +174,6 @@ impl SegmentLogWriter {
         Ok(WriteGroupLocation { segment, offset, payload_offset, number })
     }
 
-    /// Starts a new segment that has space for a group of this size.
     /// Starts a new segment that holds groups of these sizes, each given as that of its prefix and of its payload.
     pub fn start_segment_for_groups(
         &mut self,
