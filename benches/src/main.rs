@@ -187,7 +187,7 @@ fn main() -> anyhow::Result<()> {
         result_rows.extend(results);
         let (name, command) =
             (format!("long-run-{shape}"), format!("long-run --shape {shape} --rows {rows}"));
-        let text = "During the overwrites, 50 lookups a second read 51 random rows each.";
+        let text = "During the overwrites, 500 lookups of 51 random rows come in two of every ten seconds.";
         ResultPage { name: &name, title: "A long run", command: &command, text }.save(
             &machine,
             &result_rows,

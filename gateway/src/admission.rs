@@ -138,7 +138,7 @@ const WRITE_QUEUE_CONFIG: AdmissionQueueConfig = AdmissionQueueConfig {
 };
 
 /// Bulk loads count as slow earlier than other writes, so their limit falls first. They can wait
-/// longer in the queue.
+/// longer in the queue: while they yield, the calls of one load run one after the other.
 const BULK_QUEUE_CONFIG: AdmissionQueueConfig = AdmissionQueueConfig {
     concurrency: ConcurrencyLimitConfig {
         target_latency_micros: 20_000,
@@ -146,7 +146,7 @@ const BULK_QUEUE_CONFIG: AdmissionQueueConfig = AdmissionQueueConfig {
         max_calls: 64,
     },
     max_waiting: 64,
-    max_wait_micros: 500_000,
+    max_wait_micros: 5_000_000,
 };
 
 /// Bulk loads yield for this long after the last lookup or write.

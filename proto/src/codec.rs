@@ -159,7 +159,8 @@ pub fn decode_skipping_corruption<'a, T>(
 }
 
 /// The `N` bytes at offset `offset`. For formats whose length was checked when they were parsed.
-pub(crate) fn array_at<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
+#[inline]
+pub fn array_at<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
     *bytes[offset..].first_chunk().expect("the length was checked when the format was parsed")
 }
 

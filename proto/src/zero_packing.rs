@@ -41,6 +41,16 @@ static MOVES: [Moves; 256] = {
     table
 };
 
+/// The number of bits in each mask. Not all processors have an instruction for it.
+static BYTE_COUNTS: [u8; 256] = {
+    let (mut table, mut mask) = ([0; 256], 0);
+    while mask < 256 {
+        table[mask] = mask.count_ones() as u8;
+        mask += 1;
+    }
+    table
+};
+
 /// Bit i says that byte i of `word` is not zero.
 const fn mask_of(word: u64) -> u8 {
     const LOW_BITS: u64 = 0x7f7f_7f7f_7f7f_7f7f;
@@ -70,7 +80,7 @@ pub fn pack(words: &[[u8; 8]], out: &mut Vec<u8>) {
             word = word & !moved | (word & moved) >> (8 << step);
         }
         packed[length..length + 8].copy_from_slice(&word.to_le_bytes());
-        length += mask.count_ones() as usize;
+        length += usize::from(BYTE_COUNTS[usize::from(*mask)]);
     }
     out.truncate(start + words.len() + length);
 }
@@ -93,7 +103,7 @@ pub fn unpack(
             bytes = bytes & !moved | bytes << (8 << step) & moved;
         }
         *word = (bytes & moves.kept).to_le_bytes();
-        length += mask.count_ones() as usize;
+        length += usize::from(BYTE_COUNTS[usize::from(*mask)]);
     }
     reader.take(length).map(|_| ())
 }

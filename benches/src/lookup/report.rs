@@ -34,6 +34,7 @@ const WRITES: &str = "Atoll, durable write, each row";
 const BASELINE: [&str; 2] = ["baseline, gRPC", "baseline, durable write, each row"];
 const THIS_BUILD: [&str; 2] = ["this build, gRPC", "this build, durable write, each row"];
 const SINGLE_REDIS: &str = "Redis, MGET, one call in flight";
+const SINGLE_NULL_SERVER: &str = "that gRPC server, one call in flight";
 const REDIS: &str = "Redis, MGET of packed rows";
 
 /// How much is measured.
@@ -41,6 +42,8 @@ const REDIS: &str = "Redis, MGET of packed rows";
 pub enum ReportScope {
     /// One customer and 50 articles on one node, and the same in Redis.
     Quick,
+    /// Also the other costs that `atoll size` uses.
+    Sizing,
     Full,
 }
 
@@ -101,12 +104,21 @@ pub fn measure(
     comparison.add(SINGLE_REDIS, single_redis, vec![redis.id()], None);
     let single = LoadGenerator::SingleGrpc(lookups.clone());
     comparison.add("Atoll, one call in flight", single, vec![node.id()], Some(SINGLE_REDIS));
+    let null_server = ServerProcess::null_server(&runtime.block_on(lookups.call_once())?)?;
+    let null_lookups = runtime.block_on(lookups.connect_to(null_server.address()))?;
+    let single = LoadGenerator::SingleGrpc(null_lookups.clone());
+    comparison.add(SINGLE_NULL_SERVER, single, vec![null_server.id()], Some(SINGLE_REDIS));
+    if scope != ReportScope::Quick {
+        comparison.add_large_lookups(&node, &data)?;
+    }
     if scope == ReportScope::Full {
         comparison.add_other_lookups(&node, &data)?;
     }
     let writes = runtime.block_on(ArticleWriteLoad::new(node.address(), &data))?;
-    if scope == ReportScope::Full {
+    if scope != ReportScope::Quick {
         comparison.add(WRITES, LoadGenerator::Writes(writes.clone()), vec![node.id()], None);
+    }
+    if scope == ReportScope::Full {
         comparison.add_writes_to_few_shards()?;
     }
     if let Some(program) = baseline {
@@ -115,13 +127,10 @@ pub fn measure(
         comparison.add_program(program, BASELINE, [None; 2])?;
         comparison.add_program(&this_build, THIS_BUILD, BASELINE.map(Some))?;
     }
-    if scope == ReportScope::Quick {
+    if scope != ReportScope::Full {
         return comparison.run(duration);
     }
     let mut rows = comparison.run(duration)?;
-    let response = runtime.block_on(lookups.call_once())?;
-    let null_server = ServerProcess::null_server(&response)?;
-    let null_lookups = runtime.block_on(lookups.connect_to(null_server.address()))?;
     // The null server does not receive the writes. They delay it only by using the same cores.
     for (name, client) in [("Atoll", &lookups), ("null server", &null_lookups)] {
         let latencies = measure_latency_during_writes(name, client, &writes, duration);
@@ -262,12 +271,10 @@ impl Comparison<'_> {
         let http = LoadGenerator::Http(HttpLoad::new(node.address(), data));
         self.add("Atoll, HTTP and JSON", http, vec![node.id()], Some(ATOLL));
 
-        self.add_region(
-            "Atoll, a gateway and 3 nodes",
-            ServerProcess::region()?,
-            Some(NULL_SERVER),
-        )?;
+        self.add_region("Atoll, a gateway and 3 nodes", ServerProcess::region()?, Some(NULL_SERVER))
+    }
 
+    fn add_large_lookups(&mut self, node: &ServerProcess, data: &Dataset) -> anyhow::Result<()> {
         let client =
             self.connect(node, data.build_requests_with_candidates(RequestForm::Sdk, 500))?;
         self.add_with_null_server("Atoll, 1 + 500 rows", NULL_SERVER_500, node, client)

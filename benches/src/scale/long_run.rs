@@ -21,11 +21,14 @@ use std::{
 use tokio::runtime::Runtime;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
-const LOOKUPS_PER_SECOND: u32 = 50;
+/// Lookups come for this part of each interval. A load yields to them, and would otherwise take five times as long.
+const LOOKUP_TIME: Duration = Duration::from_secs(2);
+const LOOKUPS_PER_SECOND: u32 = 250;
 const ROWS_PER_LOOKUP: usize = 51;
 const CHECKED_LOOKUPS: usize = 200;
 
 /// The state of the node at one moment.
+#[derive(Debug)]
 struct Sample {
     seconds: f64,
     memory_gb: f64,
@@ -89,17 +92,20 @@ impl LongRun {
                 let p99 = if let Some(latencies) = &mut latencies {
                     let recent = self.look_up(node)?;
                     latencies.add(&recent);
+                    thread::sleep(SAMPLE_INTERVAL.saturating_sub(LOOKUP_TIME));
                     Some(recent.quantile(0.99))
                 } else {
                     thread::sleep(SAMPLE_INTERVAL);
                     None
                 };
-                self.samples.push(Sample {
+                let sample = Sample {
                     seconds: self.started.elapsed().as_secs_f64(),
                     memory_gb: read_process_memory(node.id())? as f64 / 1e9,
                     disk_gb: node.store_bytes() as f64 / 1e9,
                     p99_millis: p99.map(|p99| p99.as_secs_f64() * 1e3),
-                });
+                };
+                println!("{name}: {sample:.1?}");
+                self.samples.push(sample);
             }
             load.join().expect("the load does not panic")
         })?;
@@ -109,13 +115,13 @@ impl LongRun {
     }
 
     fn look_up(&self, node: &LargeNode) -> Result<Latencies> {
-        let count = LOOKUPS_PER_SECOND as usize * SAMPLE_INTERVAL.as_secs() as usize;
+        let count = LOOKUPS_PER_SECOND as usize * LOOKUP_TIME.as_secs() as usize;
         let calls =
             rows::choose_rows(self.samples.len() as u64, self.row_count, ROWS_PER_LOOKUP, count);
         let client = self.connect(node, &calls)?;
         let mut latencies = Latencies::default();
         for (response, latency) in
-            self.runtime.block_on(client.call_at_rate(LOOKUPS_PER_SECOND, SAMPLE_INTERVAL))?
+            self.runtime.block_on(client.call_at_rate(LOOKUPS_PER_SECOND, LOOKUP_TIME))?
         {
             // A refusal counts as slower than any answer.
             let is_refused = response

@@ -67,7 +67,7 @@ pub fn measure(
     );
     let (runtime, folder) = (Runtime::new()?, tempfile::tempdir()?);
     let mut results = measure_feed(&runtime, &builds, folder.path())?;
-    results.extend(report::measure(report::ReportScope::Quick, window, baseline)?);
+    results.extend(report::measure(report::ReportScope::Sizing, window, baseline)?);
     results.extend(report::measure_region_sizes(window)?);
 
     let shapes =

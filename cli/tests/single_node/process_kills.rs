@@ -11,7 +11,7 @@ use std::{
     },
     thread::{self, JoinHandle},
 };
-use test_harness::{http, process::wait_for, single_node::SingleNode};
+use test_harness::{http, node::NodeProcess, process::wait_for, single_node::SingleNode};
 use uuid::Uuid;
 
 const DEFINITIONS: &str = "
@@ -209,4 +209,30 @@ fn terminated_node_stops_cleanly_and_keeps_acknowledged_writes() {
     assert_eq!(status.code(), Some(0), "{status}");
     node.restart();
     check_values(&node, &keys);
+}
+
+#[test]
+fn restarted_node_serves_loaded_shards_and_reports_the_others_as_unavailable() {
+    let mut node = SingleNode::start();
+    node.apply(DEFINITIONS);
+    let ids = Vec::from_iter(0..1_000);
+    node.write("state", ids.iter().map(|id| json!({ "id": id, "a": id })).collect());
+    node.kill();
+    node.environment.insert("ATOLL_FAILPOINT".into(), "stop-loading:33".into());
+    NodeProcess::start(&mut node).unwrap();
+    node.wait_for_not_ready_reason("the indexes of 32 of 68 shards are loaded");
+
+    let request = json!({ "project": "lab", "features": ["state:a"], "rows": { "id": ids } });
+    wait_for("the rows of the loaded shards", || {
+        let (status, response) = node.post("/v1/lookup", &request);
+        let (column, mut present) = (&response["features"][0], 0);
+        for id in (0..ids.len()).filter(|_| status == 200) {
+            if column["statuses"][id] != "unavailable" {
+                assert_eq!(column["values"][id], id, "{}", column["statuses"][id]);
+                present += 1;
+            }
+        }
+        assert!(present < 700, "half of the shards are not loaded");
+        (present > 300).then_some(())
+    });
 }

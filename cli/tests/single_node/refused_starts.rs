@@ -105,6 +105,13 @@ fn data_directory_of_a_newer_version_is_refused_and_unchanged() {
 }
 
 #[test]
+fn segments_that_cannot_hold_each_write_are_refused() {
+    let mut node = NodeProcess::single().unwrap();
+    node.environment.insert("ATOLL_STORE__SEGMENT_BYTES".into(), "1MiB".into());
+    node.start_refused().expect_failure(1, &["store.segment_bytes", "2MiB"]);
+}
+
+#[test]
 fn invalid_node_id_is_refused_with_its_file() {
     let mut node = start_node_with_row();
     node.terminate();

@@ -35,6 +35,21 @@ async fn bulk_load_runs_one_call_half_of_the_time_while_others_are_served() {
     assert_eq!(controller.concurrency_status(RequestClass::Bulk).running_calls, 0);
 }
 
+#[test]
+fn load_that_yields_is_slowed_down_without_refusals() {
+    const CALLS_IN_FLIGHT: usize = 4;
+    const CALL_AND_PAUSE_MICROS: u64 = 2 * MAX_RELEASE_DELAY_MICROS;
+    let mut queue = AdmissionQueue::new(BULK_QUEUE_CONFIG);
+    queue.set_concurrency_cap(1);
+    for now in (0..1_000).map(|call| call * CALL_AND_PAUSE_MICROS) {
+        assert!(queue.release_unused(now).expired.is_empty());
+        while queue.running_calls() + queue.waiting_calls() < CALLS_IN_FLIGHT {
+            let decision = queue.request_admission(now, u64::MAX, || ());
+            assert!(!matches!(decision, QueueDecision::Full(_)), "after {now} µs");
+        }
+    }
+}
+
 /// Returns the error of a call that waits with `timeout` until its time limit has passed, after
 /// which another call completes.
 async fn error_after_wait(timeout: Duration) -> ApiError {

@@ -15,7 +15,7 @@ use proto::{
     id::{ClusterId, NodeId, ProcessRunId},
 };
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::{
         Arc, OnceLock,
         atomic::{AtomicBool, AtomicU16, Ordering},
@@ -177,6 +177,18 @@ pub(super) struct MeshContext {
     /// Connections are also opened by threads outside the runtime.
     pub(super) runtime: Handle,
     pub(super) addresses: Mutex<NodeAddressMap>,
+    /// The voters of the metadata groups. Empty while they are unknown.
+    pub(super) voters: Mutex<BTreeSet<NodeId>>,
+}
+
+impl MeshContext {
+    /// Whether an unused connection may stop its pings. Voters must keep hearing each node: they replace failed ones,
+    /// and refuse a second process with the id of a running one.
+    pub(super) fn may_pause(&self, node: NodeId, class: TrafficClass) -> bool {
+        let voters = self.voters.lock();
+        let is_voter = |node| voters.is_empty() || voters.contains(&node);
+        class != TrafficClass::Metadata || !(is_voter(node) || is_voter(self.local_node.node))
+    }
 }
 
 /// The addresses of other nodes. They only say where to look for a node: whoever answers there has

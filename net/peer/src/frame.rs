@@ -55,15 +55,16 @@ pub(super) enum FrameKind {
     Response = 4,
     Failure = 5,
     Ping = 6,
-    Pong = 7,
+    /// Stops the pings of an unused connection. `call` has a number that the response repeats.
+    Pause = 7,
     /// A hello in response to a caller that was removed from the cluster. The connection ends.
     Removed = 8,
 }
 
 impl FrameKind {
     fn from_number(number: u8) -> Option<Self> {
-        use FrameKind::{Call, Failure, Hello, Message, Ping, Pong, Rejected, Removed, Response};
-        let all = [Hello, Rejected, Message, Call, Response, Failure, Ping, Pong, Removed];
+        use FrameKind::{Call, Failure, Hello, Message, Pause, Ping, Rejected, Removed, Response};
+        let all = [Hello, Rejected, Message, Call, Response, Failure, Ping, Pause, Removed];
         all.into_iter().find(|kind| *kind as u8 == number)
     }
 }

@@ -1,20 +1,16 @@
 //! Reads and writes the frames of a connection. A connection that receives nothing for too long
 //! counts as broken.
 
-use super::frame::{Frame, FrameKind, MAX_FRAME_BYTES};
+use super::{
+    frame::{Frame, MAX_FRAME_BYTES},
+    keepalive::Keepalive,
+};
 use net::network::Connection;
-use std::{io, time::Duration};
+use std::io;
 use tokio::{
     io::{AsyncWriteExt, BufReader, BufWriter, ReadHalf, WriteHalf, split},
     sync::mpsc,
-    time::timeout,
 };
-
-/// An idle connection sends a ping this often.
-pub(super) const PING_INTERVAL: Duration = Duration::from_millis(400);
-/// A connection that receives nothing for this long counts as dead. Some networks drop the packets
-/// of a broken connection forever, and only a new connection works again.
-pub(super) const SILENCE_LIMIT: Duration = Duration::from_millis(1_600);
 
 /// The size of a read buffer. Most frames fit, so that one system call reads a whole frame or
 /// several.
@@ -31,39 +27,50 @@ pub(super) fn split_connection(
     (BufReader::with_capacity(READ_BUFFER_BYTES, reader), writer)
 }
 
-/// Reads the next frame. Fails if the other end is silent for too long.
+/// Reads the next frame of a connection that is not paused. Fails if the other end is silent for too long.
 pub(super) async fn read_frame(reader: &mut ConnectionReader) -> io::Result<Frame> {
-    read_frame_limited(reader, MAX_FRAME_BYTES).await
+    read_frame_limited(reader, MAX_FRAME_BYTES, &Keepalive::default()).await
 }
 
-/// Like [`read_frame`], but with another size limit.
+/// Like [`read_frame`], but with another size limit, and for any connection.
 pub(super) async fn read_frame_limited(
     reader: &mut ConnectionReader,
     max_bytes: usize,
+    keepalive: &Keepalive,
 ) -> io::Result<Frame> {
-    match timeout(SILENCE_LIMIT, Frame::read(reader, max_bytes)).await {
-        Ok(frame) => frame,
-        Err(_) => {
+    tokio::select! {
+        biased;
+        frame = Frame::read(reader, max_bytes) => frame,
+        () = keepalive.wait_for_failure() => {
             Err(io::Error::new(io::ErrorKind::TimedOut, "the other node sent nothing for too long"))
         }
     }
 }
 
-/// Writes queued frames, several at once if possible, and pings while the queue is empty.
+/// Writes queued frames, several at once if possible. `next_frame` gets each of them, or `None` if a ping is due,
+/// and returns the frame to write.
 pub(super) async fn write_queued_frames(
     writer: ConnectionWriter,
     queue: &mut mpsc::Receiver<Frame>,
+    keepalive: &Keepalive,
+    next_frame: impl Fn(Option<Frame>) -> Frame,
 ) -> io::Result<()> {
     let mut buffered_writer = BufWriter::with_capacity(128 << 10, writer);
     loop {
-        let frame = match timeout(PING_INTERVAL, queue.recv()).await {
-            Ok(Some(frame)) => frame,
-            Ok(None) => return Ok(()),
-            Err(_) => Frame::without_payload(FrameKind::Ping),
+        let mut queued = tokio::select! {
+            biased;
+            frame = queue.recv() => match frame {
+                Some(frame) => Some(frame),
+                None => return Ok(()),
+            },
+            () = keepalive.wait_for_ping() => None,
         };
-        write(&mut buffered_writer, &frame).await?;
-        while let Ok(frame) = queue.try_recv() {
-            write(&mut buffered_writer, &frame).await?;
+        loop {
+            write(&mut buffered_writer, &next_frame(queued)).await?;
+            queued = queue.try_recv().ok();
+            if queued.is_none() {
+                break;
+            }
         }
         buffered_writer.flush().await?;
     }

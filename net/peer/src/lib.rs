@@ -11,6 +11,7 @@ pub mod datagrams;
 pub mod encoding;
 pub mod frame;
 mod frame_io;
+mod keepalive;
 pub mod links;
 mod mesh;
 mod peer_channel;

@@ -11,7 +11,7 @@ use net::network::Network;
 use parking_lot::Mutex;
 use proto::id::NodeId;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -39,6 +39,7 @@ impl Mesh {
             handler,
             runtime: Handle::current(),
             addresses: Mutex::default(),
+            voters: Mutex::default(),
         });
         Self { shared, channels: Mutex::default(), next_call: AtomicU64::new(1) }
     }
@@ -60,6 +61,11 @@ impl Mesh {
             let address = addresses.get(node);
             previous.get(node) == address || address.is_some_and(|address| channel.uses(address))
         });
+    }
+
+    /// Sets the voters of the metadata groups. Their connections for metadata send pings even while they are unused.
+    pub fn set_voters(&self, voters: BTreeSet<NodeId>) {
+        *self.shared.voters.lock() = voters;
     }
 
     /// Adds an address that another node reported. It is tried if the node cannot be reached at the

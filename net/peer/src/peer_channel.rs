@@ -2,11 +2,12 @@
 
 use super::{
     context::{ConnectionEvent, MeshContext, PeerCallError},
-    frame::{Frame, FrameKind, Hello, PeerHandlerError, TrafficClass},
+    frame::{Frame, FrameKind, Hello, MAX_FRAME_BYTES, PeerHandlerError, TrafficClass},
     frame_io::{
-        ConnectionReader, ConnectionWriter, read_frame, split_connection, write_frame,
-        write_queued_frames,
+        ConnectionReader, ConnectionWriter, read_frame, read_frame_limited, split_connection,
+        write_frame, write_queued_frames,
     },
+    keepalive::Keepalive,
     server::SECOND_PROCESS,
 };
 use crate::security::{PeerProof, PeerSecurity};
@@ -211,9 +212,20 @@ async fn run_connection(
     let peer = check_hello_response(&frame, hello, &proof, security).map_err(connect_error)?;
     shared.handler.connection_changed(peer, hello.class, ConnectionEvent::Opened);
     let connection_error = |error| ConnectionLost { error, was_open: true };
+    let keepalive = Keepalive::default();
+    let next_frame = |queued: Option<Frame>| {
+        if queued.is_none()
+            && pending_calls.lock().is_empty()
+            && shared.may_pause(peer, hello.class)
+        {
+            return Frame { call: keepalive.uses(), ..Frame::without_payload(FrameKind::Pause) };
+        }
+        keepalive.record_use();
+        queued.unwrap_or(Frame::without_payload(FrameKind::Ping))
+    };
     tokio::select! {
-        written = write_queued_frames(writer, frames) => written.map_err(connection_error),
-        read = receive_responses(&mut reader, pending_calls) => read.map_err(connection_error),
+        written = write_queued_frames(writer, frames, &keepalive, next_frame) => written.map_err(connection_error),
+        read = receive_responses(&mut reader, &keepalive, pending_calls) => read.map_err(connection_error),
     }
 }
 
@@ -283,16 +295,21 @@ pub(super) fn check_hello_response(
 
 async fn receive_responses(
     reader: &mut ConnectionReader,
+    keepalive: &Keepalive,
     pending_calls: &PendingCalls,
 ) -> io::Result<()> {
     loop {
-        let frame = read_frame(reader).await?;
+        let frame = read_frame_limited(reader, MAX_FRAME_BYTES, keepalive).await?;
         let result = match frame.kind {
             FrameKind::Response => Ok(frame.payload),
             FrameKind::Failure => Err(PeerCallError::Failed(PeerHandlerError(
                 String::from_utf8_lossy(&frame.payload).into_owned(),
             ))),
-            FrameKind::Pong | FrameKind::Ping => continue,
+            FrameKind::Ping => continue,
+            FrameKind::Pause => {
+                keepalive.pause(frame.call);
+                continue;
+            }
             FrameKind::Hello
             | FrameKind::Rejected
             | FrameKind::Removed

@@ -7,6 +7,7 @@ use super::{
         ConnectionReader, ConnectionWriter, read_frame_limited, split_connection, write_frame,
         write_queued_frames,
     },
+    keepalive::Keepalive,
 };
 use crate::security::{AcceptedPeerConnection, ConnectedRun, PeerProof, RemovedNodeSet};
 use anyhow::bail;
@@ -110,13 +111,13 @@ async fn complete_handshake(
         AcceptedPeerConnection::Plain(connection) => {
             let (mut reader, mut writer) = split_connection(connection);
             // Closing a connection with unread data would discard the response.
-            let _ = read_frame_limited(&mut reader, NON_MEMBER_FRAME_BYTES).await;
+            let _ = read_first_frame(&mut reader).await;
             reject(&mut writer, TLS_REQUIRED.into()).await?;
             return Ok(None);
         }
     };
     let (mut reader, mut writer) = split_connection(connection);
-    let first = read_frame_limited(&mut reader, NON_MEMBER_FRAME_BYTES).await?;
+    let first = read_first_frame(&mut reader).await?;
     let (hello, peer) = match admit(&first, local_node, &proof) {
         Ok(admitted) => admitted,
         Err(error) => {
@@ -149,13 +150,21 @@ async fn complete_handshake(
 impl PeerSession {
     async fn serve(mut self, handler: Arc<dyn FrameHandler>) -> io::Result<()> {
         let (responses, mut queue) = mpsc::channel(QUEUED_RESPONSES);
+        let keepalive = Keepalive::default();
+        let or_ping =
+            |frame: Option<Frame>| frame.unwrap_or(Frame::without_payload(FrameKind::Ping));
+        let run = self.run.as_deref();
         tokio::select! {
-            written = write_queued_frames(self.writer, &mut queue) => written,
-            read = handle_frames(&mut self.reader, self.node, self.peer, self.run.as_deref(), &responses, &handler) => read,
+            written = write_queued_frames(self.writer, &mut queue, &keepalive, or_ping) => written,
+            read = handle_frames(&mut self.reader, &keepalive, self.node, self.peer, run, &responses, &handler) => read,
             () = self.removed_nodes.wait_for(self.node) => Err(io::Error::other("the node was removed")),
             () = self.distrusted => Err(io::Error::other("the certificate authority was replaced")),
         }
     }
+}
+
+async fn read_first_frame(reader: &mut ConnectionReader) -> io::Result<Frame> {
+    read_frame_limited(reader, NON_MEMBER_FRAME_BYTES, &Keepalive::default()).await
 }
 
 async fn reject(writer: &mut ConnectionWriter, reason: String) -> io::Result<()> {
@@ -235,6 +244,7 @@ fn admit(
 
 async fn handle_frames(
     reader: &mut ConnectionReader,
+    keepalive: &Keepalive,
     from: NodeId,
     peer: ConnectingPeer,
     run: Option<&ConnectedRun>,
@@ -248,7 +258,8 @@ async fn handle_frames(
         if reader.buffer().is_empty() {
             inline_count = 0;
         }
-        let frame = read_frame_limited(reader, max_bytes).await?;
+        let frame = read_frame_limited(reader, max_bytes, keepalive).await?;
+        keepalive.record_use();
         run.inspect(|run| run.record_frame());
         let is_allowed = match peer {
             ConnectingPeer::Member => true,
@@ -285,10 +296,13 @@ async fn handle_frames(
                     tokio::spawn(call);
                 }
             }
-            FrameKind::Ping => {
-                let _ = responses.try_send(Frame::without_payload(FrameKind::Pong));
+            // Others than members must not keep a connection without using it.
+            FrameKind::Pause if matches!(peer, ConnectingPeer::Member) => {
+                keepalive.pause(keepalive.uses());
+                // If the queue is full, the caller asks again.
+                let _ = responses.try_send(frame);
             }
-            FrameKind::Pong => {}
+            FrameKind::Pause | FrameKind::Ping => {}
             FrameKind::Hello
             | FrameKind::Rejected
             | FrameKind::Removed

@@ -5,10 +5,8 @@ use super::{
     call::{Call, decode_response, encode},
     context::{LocalNode, PeerCallError},
     frame::{Frame, FrameKind, Hello, PeerHandlerError, TrafficClass},
-    frame_io::{
-        ConnectionReader, ConnectionWriter, PING_INTERVAL, read_frame, split_connection,
-        write_frame,
-    },
+    frame_io::{ConnectionReader, ConnectionWriter, read_frame, split_connection, write_frame},
+    keepalive::PING_INTERVAL,
     peer_channel::{check_hello_response, exchange_hellos},
     server::TLS_REQUIRED,
 };
@@ -125,7 +123,7 @@ async fn receive_response(reader: &mut ConnectionReader) -> Result<Bytes, PeerCa
                 let text = String::from_utf8_lossy(&frame.payload).into_owned();
                 return Err(PeerCallError::Failed(PeerHandlerError(text)));
             }
-            FrameKind::Ping | FrameKind::Pong => {}
+            FrameKind::Ping | FrameKind::Pause => {}
             FrameKind::Hello
             | FrameKind::Rejected
             | FrameKind::Removed

@@ -13,6 +13,7 @@ use proto::id::{ClusterId, NodeId, ProcessRunId};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::sync::mpsc;
 
+mod pauses;
 mod security;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -37,7 +38,7 @@ impl FrameHandler for Recorder {
             2 => std::future::pending().await,
             JOIN | AUTHENTICATED_JOIN => Ok("welcome".into()),
             SLOW => {
-                tokio::time::sleep(super::frame_io::SILENCE_LIMIT * 2).await;
+                tokio::time::sleep(super::keepalive::SILENCE_LIMIT * 2).await;
                 Ok("done".into())
             }
             _ => Err(PeerHandlerError("no such method".into())),

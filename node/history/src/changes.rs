@@ -24,6 +24,9 @@ use proto::{
 use registry::{Catalog, catalog::CatalogView};
 use smallvec::SmallVec;
 
+/// So many rows stay in the processor's cache while their columns are copied.
+const ROWS_PER_COPY: usize = 64;
+
 /// A record to archive.
 #[derive(Debug)]
 pub(crate) struct Change {
@@ -53,7 +56,7 @@ pub(crate) fn encode(
     name: FileName,
 ) -> anyhow::Result<Option<DataFile>> {
     let table = TableDefinition::for_view(view, catalog);
-    let mut writer = DataFileWriter::new(&table)?;
+    let mut writer = DataFileWriter::for_new_changes(&table);
     let generation = (generation != view.definition.id).then_some(generation);
     let mut rows = RowBuilder::new(view, generation, catalog);
     // A tombstone is small, but its row has a slot in each column.
@@ -124,6 +127,8 @@ struct RowBuilder<'a> {
     own: [ColumnBuilder; 10],
     nulls: ColumnBuilder,
     features: Vec<ColumnBuilder>,
+    /// Rows with all values, which are not in `features` yet. Copying column by column is several times faster.
+    complete_rows: Vec<RecordCells<'a>>,
 }
 
 impl<'a> RowBuilder<'a> {
@@ -135,6 +140,7 @@ impl<'a> RowBuilder<'a> {
             catalog,
             generation,
             keys: KeyColumns::new(view),
+            complete_rows: Vec::new(),
             own: [Timestamp, Timestamp, Int64, Int32, Int32, Int64, Int32, Bool, Bool, Bool]
                 .map(scalar),
             nulls: ColumnBuilder::new(FeatureType::List(ScalarType::String)),
@@ -147,7 +153,7 @@ impl<'a> RowBuilder<'a> {
         }
     }
 
-    fn add(&mut self, change: &Change) -> anyhow::Result<()> {
+    fn add(&mut self, change: &'a Change) -> anyhow::Result<()> {
         let record = RecordView::parse(&change.record)?;
         let is_wanted = |version: &CellVersion| match change.source {
             ChangeSource::Baseline(region) => version.origin == region,
@@ -165,6 +171,7 @@ impl<'a> RowBuilder<'a> {
                     RowHead { version, value_region: None },
                     kind,
                 )?;
+                self.copy_complete_rows()?;
                 self.features
                     .iter_mut()
                     .chain([&mut self.nulls])
@@ -187,7 +194,7 @@ impl<'a> RowBuilder<'a> {
         for (index, head) in heads.iter().enumerate().filter(|(_, head)| is_wanted(&head.version)) {
             self.push_head(change, record.key(), *head, RowKind::Values)?;
             if is_complete_write {
-                self.push_all_values(&cells)?;
+                self.push_all_values(cells)?;
                 continue;
             }
             let is_first_of_version =
@@ -238,12 +245,20 @@ impl<'a> RowBuilder<'a> {
     }
 
     /// The usual case: each feature has a value of its present type.
-    fn push_all_values(&mut self, cells: &RecordCells<'_>) -> Result<(), DecodeError> {
+    fn push_all_values(&mut self, cells: RecordCells<'a>) -> Result<(), DecodeError> {
         self.nulls.push_null();
-        (0..)
-            .map(FeatureId)
-            .zip(&mut self.features)
-            .try_for_each(|(id, column)| column.push(cells.bytes(id)?))
+        self.complete_rows.push(cells);
+        if self.complete_rows.len() < ROWS_PER_COPY { Ok(()) } else { self.copy_complete_rows() }
+    }
+
+    fn copy_complete_rows(&mut self) -> Result<(), DecodeError> {
+        if !self.complete_rows.is_empty() {
+            for (id, column) in (0..).map(FeatureId).zip(&mut self.features) {
+                column.push_all(&self.complete_rows, id, self.view.newest_schema())?;
+            }
+            self.complete_rows.clear();
+        }
+        Ok(())
     }
 
     /// Adds the cells that belong to `head`. Those of features without regional values belong to the first
@@ -255,6 +270,7 @@ impl<'a> RowBuilder<'a> {
         head: RowHead,
         is_first_of_version: bool,
     ) -> anyhow::Result<()> {
+        self.copy_complete_rows()?;
         let mut null_names = SmallVec::<[&[u8]; 4]>::new();
         for (id, column) in (0..).map(FeatureId).zip(&mut self.features) {
             let regional;
@@ -307,6 +323,7 @@ impl<'a> RowBuilder<'a> {
 
     /// Returns the rows that were added since the last call.
     fn take(&mut self, table: &TableDefinition) -> anyhow::Result<RecordBatch> {
+        self.copy_complete_rows()?;
         let own = self.own.iter_mut().chain([&mut self.nulls]);
         let columns = self.keys.columns.iter_mut().chain(own).chain(&mut self.features);
         Ok(ColumnBuilder::take_batch(columns, &table.schema)?)

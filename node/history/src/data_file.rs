@@ -29,6 +29,7 @@ use proto::{
 };
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, fmt, sync::Arc};
+use xxhash_rust::xxh3::xxh3_64;
 
 /// Each group repeats the dictionaries of its columns.
 const ROWS_PER_GROUP: usize = 512 << 10;
@@ -116,7 +117,10 @@ pub(crate) struct DataFile {
 
 /// Writes one file into memory.
 pub(crate) struct DataFileWriter {
-    writer: ArrowWriter<Vec<u8>>,
+    /// It is created with the first rows, which decide about its encodings.
+    writer: Option<ArrowWriter<Vec<u8>>>,
+    schema: SchemaRef,
+    sample_size: u64,
     schema_version: u16,
     rows: u64,
     /// The smallest and the largest value of each column with statistics.
@@ -124,33 +128,73 @@ pub(crate) struct DataFileWriter {
     first_erasure_micros: Option<i64>,
 }
 
-impl DataFileWriter {
-    pub fn new(table: &TableDefinition) -> anyhow::Result<Self> {
-        // Unlike zstd, Snappy needs little memory for each of a view's up to 2,048 columns.
-        let mut properties = WriterProperties::builder()
-            .set_compression(Compression::SNAPPY)
-            .set_statistics_enabled(EnabledStatistics::None)
-            .set_max_row_group_row_count(Some(ROWS_PER_GROUP));
-        for name in [EVENT_TIME, KNOWN_TIME, LOOKUP_TIME, WRITE_TIME] {
-            let column = || ColumnPath::from(name);
+/// Whether a column of numbers has too many different values for a dictionary, as ratios and the keys of a load have.
+/// Parquet's writer would fill one to its limit in each row group, which takes most of its time and saves no space.
+fn has_unique_values(column: &ArrayRef, sample_rows: &[usize]) -> bool {
+    let Some(width) = column.data_type().primitive_width() else {
+        return false;
+    };
+    let data = column.to_data();
+    let value_of = |row: &usize| {
+        let bytes = &data.buffers()[0][(data.offset() + row) * width..][..width];
+        bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
+    };
+    let mut sample = Vec::from_iter(sample_rows.iter().map(value_of));
+    sample.sort_unstable();
+    let count = |times| sample.chunk_by(u64::eq).filter(|equal| equal.len() == times).count();
+    // The number of values that the sample lacks (Chao, "Nonparametric estimation of the number of classes in a
+    // population", 1984).
+    count(1).pow(2) / (2 * count(2) + 2) > ROWS_PER_GROUP
+}
+
+/// About `sample_size` rows of the first batch decide which columns get a dictionary. With none, all do.
+fn create_writer(
+    schema: &SchemaRef,
+    first: &RecordBatch,
+    sample_size: u64,
+) -> anyhow::Result<ArrowWriter<Vec<u8>>> {
+    let is_sampled =
+        |row: &usize| xxh3_64(&row.to_le_bytes()) % (first.num_rows() as u64) < sample_size;
+    let sample_rows = Vec::from_iter((0..first.num_rows()).filter(is_sampled));
+    // Unlike zstd, Snappy needs little memory for each of a view's up to 2,048 columns.
+    let mut properties = WriterProperties::builder()
+        .set_compression(Compression::SNAPPY)
+        .set_statistics_enabled(EnabledStatistics::None)
+        .set_max_row_group_row_count(Some(ROWS_PER_GROUP));
+    for (field, values) in schema.fields().iter().zip(first.columns()) {
+        let column = || ColumnPath::from(field.name().as_str());
+        if [EVENT_TIME, KNOWN_TIME, LOOKUP_TIME, WRITE_TIME].contains(&field.name().as_str()) {
             properties = properties
                 .set_column_dictionary_enabled(column(), false)
                 .set_column_encoding(column(), Encoding::DELTA_BINARY_PACKED)
                 .set_column_statistics_enabled(column(), EnabledStatistics::Chunk);
+        } else if has_unique_values(values, &sample_rows) {
+            properties = properties.set_column_dictionary_enabled(column(), false);
         }
-        let options = ArrowWriterOptions::new()
-            .with_properties(properties.build())
-            .with_skip_arrow_metadata(true);
-        let writer =
-            ArrowWriter::try_new_with_options(Vec::new(), Arc::clone(&table.schema), options)?;
-        let schema_version = table.schema_version;
-        Ok(Self {
-            writer,
-            schema_version,
+    }
+    let options = ArrowWriterOptions::new()
+        .with_properties(properties.build())
+        .with_skip_arrow_metadata(true);
+    Ok(ArrowWriter::try_new_with_options(Vec::new(), Arc::clone(schema), options)?)
+}
+
+impl DataFileWriter {
+    pub fn new(table: &TableDefinition) -> Self {
+        Self {
+            writer: None,
+            sample_size: 0,
+            schema: Arc::clone(&table.schema),
+            schema_version: table.schema_version,
             rows: 0,
             ranges: BTreeMap::new(),
             first_erasure_micros: None,
-        })
+        }
+    }
+
+    /// A faster writer, which leaves out the dictionaries of columns whose first values are all different. Compaction does
+    /// not use it, because values may repeat from file to file.
+    pub fn for_new_changes(table: &TableDefinition) -> Self {
+        Self { sample_size: 4_096, ..Self::new(table) }
     }
 
     pub fn write(&mut self, batch: &RecordBatch) -> anyhow::Result<()> {
@@ -165,25 +209,29 @@ impl DataFileWriter {
             self.first_erasure_micros = erasures.chain(self.first_erasure_micros).min();
         }
         self.rows += batch.num_rows() as u64;
-        Ok(self.writer.write(batch)?)
+        let writer = match &mut self.writer {
+            Some(writer) => writer,
+            none => none.insert(create_writer(&self.schema, batch, self.sample_size)?),
+        };
+        Ok(writer.write(batch)?)
     }
 
     pub fn size_bytes(&self) -> usize {
-        self.writer.bytes_written() + self.writer.in_progress_size()
+        self.writer.as_ref().map_or(0, |writer| writer.bytes_written() + writer.in_progress_size())
     }
 
     /// Returns `None` if the file has no rows.
     pub fn finish(self, name: FileName) -> anyhow::Result<Option<DataFile>> {
-        if self.rows == 0 {
+        let Some(writer) = self.writer.filter(|_| self.rows > 0) else {
             return Ok(None);
-        }
+        };
         let (mut minima, mut maxima) = (json!({}), json!({}));
         for (column, (min, max)) in self.ranges {
             // Statistics have milliseconds. Not all readers allow for a maximum that was cut.
             minima[column] = format_millis(min.div_euclid(1_000))?;
             maxima[column] = format_millis((max + 999).div_euclid(1_000))?;
         }
-        let bytes = Bytes::from(self.writer.into_inner()?);
+        let bytes = Bytes::from(writer.into_inner()?);
         let mut add = AddFile {
             path: format!("{name}.parquet"),
             size: bytes.len() as u64,
@@ -218,7 +266,7 @@ pub(crate) fn encode_rows(
     rows: &[Value],
     name: FileName,
 ) -> anyhow::Result<Option<DataFile>> {
-    let mut writer = DataFileWriter::new(table)?;
+    let mut writer = DataFileWriter::new(table);
     writer.write(&json_arrow::to_batch(&table.schema, rows)?)?;
     writer.finish(name)
 }
@@ -268,4 +316,34 @@ pub fn read_rows(bytes: Bytes) -> anyhow::Result<Vec<Value>> {
         rows.extend(json_arrow::to_rows(&batch.context("read a data file")?));
     }
     Ok(rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use arrow_array::Int64Array;
+
+    #[test]
+    fn only_columns_of_unique_values_get_no_dictionary() {
+        let column = |value: fn(i64) -> i64| -> ArrayRef {
+            Arc::new(Int64Array::from_iter_values((0..20_000).map(value)))
+        };
+        let batch = RecordBatch::try_from_iter([
+            ("unique", column(|row| row)),
+            ("unique_or_zero", column(|row| row * (row % 3).min(1))),
+            ("runs", column(|row| row / 20)),
+            ("cycle", column(|row| row % 10_000)),
+        ])
+        .unwrap();
+        for (sample_size, expected) in [(4_096, [false, false, true, true]), (0, [true; 4])] {
+            let mut writer = create_writer(&batch.schema(), &batch, sample_size).unwrap();
+            writer.write(&batch).unwrap();
+            let metadata = writer.close().unwrap();
+            let columns = metadata.row_group(0).columns().iter();
+            assert_eq!(
+                Vec::from_iter(columns.map(|it| it.dictionary_page_offset().is_some())),
+                expected
+            );
+        }
+    }
 }

@@ -195,7 +195,7 @@ impl TableWriter {
         let (definition, schema) =
             (TableDefinition::for_lookups(view, catalog), view.newest_schema());
         Ok(Self {
-            file: DataFileWriter::new(&definition)?,
+            file: DataFileWriter::new(&definition),
             definition,
             keys: KeyColumns::new(view),
             own: [Timestamp, Int64, Int32, String, String, Int32, Int64, Int64, Int64, String]

@@ -374,7 +374,7 @@ impl TableMaintenance {
     ) -> anyhow::Result<(FileName, Vec<AddFile>)> {
         let first_name = self.new_name();
         let (mut name, mut new_files) = (first_name, Vec::new());
-        let mut writer = DataFileWriter::new(&self.definition)?;
+        let mut writer = DataFileWriter::new(&self.definition);
         for (index, file) in files.iter().enumerate() {
             let (bytes, definition, filter) =
                 (self.download(file).await?, Arc::clone(&self.definition), filter.cloned());
@@ -395,7 +395,7 @@ impl TableMaintenance {
                     first_row += batch.num_rows();
                 }
                 if is_last || writer.size_bytes() >= max_bytes {
-                    return Ok((DataFileWriter::new(&definition)?, writer.finish(name)?));
+                    return Ok((DataFileWriter::new(&definition), writer.finish(name)?));
                 }
                 Ok((writer, None))
             };

@@ -11,7 +11,9 @@ mod rebuild;
 pub use last_report::LastReportFile;
 pub use rebuild::RebuildPlan;
 
-use super::state_feed::{GroupInfo, MetadataStateRequest, MetadataStateResponse, StateCaller};
+use super::state_feed::{
+    EncodedState, GroupInfo, MetadataStateRequest, MetadataStateResponse, SentStates, StateCaller,
+};
 use crate::raft_groups::MeshRaftNetwork;
 use async_trait::async_trait;
 use futures::future::join_all;
@@ -72,6 +74,9 @@ struct MetadataGroupState<S: StateMachine> {
     last_report: LastReportFile<S>,
     /// The nodes that have polled this one while it was unconfirmed as the only voter.
     followers: Mutex<BTreeMap<NodeId, PeerAddress>>,
+    sent_states: SentStates,
+    /// The entries that this node has received last.
+    received_state: Mutex<Option<Arc<EncodedState>>>,
     mesh: Arc<Mesh>,
     client: RaftGroupClient,
 }
@@ -121,6 +126,8 @@ impl<S: StateMachine> MetadataGroup<S> {
             own_address,
             last_report,
             followers: Mutex::default(),
+            sent_states: SentStates::default(),
+            received_state: Mutex::default(),
             mesh: Arc::clone(mesh),
             client: RaftGroupClient::new(
                 network,
@@ -198,6 +205,7 @@ impl<S: StateMachine> MetadataGroup<S> {
             known: Revision(revision.0.saturating_sub(1)),
             held_for: timeout,
             caller: None,
+            base: None,
         };
         // Any response or error ends the wait for a node.
         join_all(nodes.into_iter().map(|node| self.0.mesh.call(node, &request, timeout))).await;
@@ -451,14 +459,21 @@ impl<S: StateMachine> MetadataGroup<S> {
 
     /// Requests a peer's report about the group, with the state if it is newer than the known one.
     async fn query_peer(&self, node: NodeId, query: StateQuery) -> Option<(GroupInfo, Option<S>)> {
+        let mut base = self.0.received_state.lock().clone();
         let request = MetadataStateRequest {
+            base: base.as_ref().map(|base| base.digest),
             group: self.0.id,
             known: query.known,
             held_for: query.wait,
             caller: query.caller,
         };
-        match self.0.mesh.call(node, &request, query.timeout).await.ok()?.into_parts() {
-            Ok(response) => Some(response),
+        match self.0.mesh.call(node, &request, query.timeout).await.ok()?.into_parts(&mut base) {
+            Ok((group_info, state)) => {
+                if state.is_some() {
+                    *self.0.received_state.lock() = base;
+                }
+                Some((group_info, state))
+            }
             Err(error) => {
                 tracing::warn!(%node, %error, "the metadata from a peer cannot be decoded");
                 None
@@ -526,6 +541,7 @@ async fn respond<S: StateMachine>(
     from: NodeId,
     request: MetadataStateRequest,
 ) -> MetadataStateResponse {
+    let is_follower = request.caller.is_some();
     match request.caller {
         Some(StateCaller::OnlyVoter(stored)) => {
             return group.answer_only_voter(stored, request.known);
@@ -541,5 +557,10 @@ async fn respond<S: StateMachine>(
         // There is no newer state, or the node is stopping.
         Ok(Err(_)) | Err(_) => None,
     };
-    MetadataStateResponse::new(group.info(), newer.as_deref())
+    match newer.as_deref() {
+        Some(state) if is_follower => {
+            group.0.sent_states.respond(group.info(), state, request.base)
+        }
+        state => MetadataStateResponse::new(group.info(), state),
+    }
 }

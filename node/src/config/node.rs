@@ -420,7 +420,7 @@ pub struct StoreSection {
     /// Default: a share of `node.memory`, at most 1 GiB.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub row_cache: Option<ByteSize>,
-    /// The size of one segment file of the log.
+    /// The size of one segment file of the log, from 2 MiB to 256 MiB.
     pub segment_bytes: ByteSize,
     /// When a write counts as durable: with `"fsync"` when it is on disk, with `"replicated"` when
     /// it is in the memory of several nodes. Must be the same on all nodes of a region, and cannot
@@ -446,6 +446,16 @@ pub struct StoreSection {
 }
 
 impl StoreSection {
+    /// Fails unless the largest write fits a segment. Only simulations, whose writes are small, skip this check.
+    pub fn check_segment_bytes(&self) -> anyhow::Result<()> {
+        anyhow::ensure!(
+            (2 << 20..=256 << 20).contains(&self.segment_bytes.0),
+            "store.segment_bytes is {}; choose a size from 2MiB to 256MiB",
+            self.segment_bytes
+        );
+        Ok(())
+    }
+
     /// When written batches are synced.
     pub fn sync_policy(&self) -> SyncPolicy {
         match self.durability {

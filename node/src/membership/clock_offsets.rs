@@ -27,8 +27,11 @@ use std::{
 };
 use tokio::time::sleep;
 
-/// How often each node is sampled.
+/// How often nodes are sampled.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+/// How many of the nodes that have answered are sampled at once. In a larger region they take turns, so that its calls
+/// do not grow with the square of its nodes.
+const NODES_PER_ROUND: usize = 8;
 /// How often each node is sampled while this node does not trust its own clock.
 const FAST_SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// How often each node is sampled while none answers, so that a node soon notices that it is cut
@@ -36,8 +39,8 @@ const FAST_SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 const UNANSWERED_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node may take to answer. A slower response would be too inaccurate.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// The number of samples stored for each node. They cover one minute, so a change of a node's clock
-/// shows within that time.
+/// The number of samples stored for each node. In a small region they cover one minute, so a change
+/// of a node's clock shows within that time.
 const SAMPLES_PER_NODE: usize = 12;
 
 /// Answers with the wall clock of this node's machine.
@@ -95,6 +98,28 @@ impl ClockSample {
             error_micros: self.round_trip_micros / 2,
             is_trusted: self.is_trusted,
         }
+    }
+}
+
+/// The clocks of the nodes that answered their last call, the one that was sampled longest ago first.
+#[derive(Default)]
+struct LatestClocks(VecDeque<(NodeId, PeerClock)>);
+
+impl LatestClocks {
+    /// Returns the nodes to sample now, and forgets their clocks: those whose turn it is, and all without a clock.
+    fn take_due(&mut self, nodes: &[NodeId]) -> Vec<NodeId> {
+        self.0.retain(|(node, _)| nodes.contains(node));
+        self.0.drain(..NODES_PER_ROUND.min(self.0.len()));
+        let known = BTreeSet::from_iter(self.0.iter().map(|(node, _)| node));
+        nodes.iter().filter(|node| !known.contains(node)).copied().collect()
+    }
+
+    /// Adds the answers of a round. If there are none, this node may be cut off, and all others are due.
+    fn add(&mut self, answers: Vec<(NodeId, PeerClock)>) {
+        if answers.is_empty() {
+            self.0.clear();
+        }
+        self.0.extend(answers);
     }
 }
 
@@ -164,7 +189,7 @@ impl ClockOffsets {
     /// Compares the clocks of the region's nodes for as long as the node runs: at regular
     /// intervals, and at once when this node's clock becomes wrong.
     pub async fn run(self, regional: MetadataGroup<Placement>, mesh: Arc<Mesh>) {
-        let me = mesh.local_node().node;
+        let (me, mut latest) = (mesh.local_node().node, LatestClocks::default());
         loop {
             let members = regional.latest();
             let others: Vec<_> = members.nodes.keys().copied().filter(|node| *node != me).collect();
@@ -173,8 +198,14 @@ impl ClockOffsets {
             // A node that is not registered yet does not know whether there are others.
             let is_registered = members.nodes.contains_key(&me);
             let peer_count = others.len().max(usize::from(!is_registered));
-            let samples = others.iter().map(|node| self.sample(&mesh, &members.nodes[node]));
-            let peers: Vec<PeerClock> = join_all(samples).await.into_iter().flatten().collect();
+            // A clock in doubt is compared only with fresh samples.
+            if self.clock.state() != ClockState::Trusted {
+                latest = LatestClocks::default();
+            }
+            let due = latest.take_due(&others);
+            let samples = due.iter().map(|node| self.sample(&mesh, &members.nodes[node]));
+            latest.add(join_all(samples).await.into_iter().flatten().collect());
+            let peers = Vec::from_iter(latest.0.iter().map(|(_, clock)| *clock));
             let interval = match self.clock.compare(&peers, peer_count) {
                 ClockState::Trusted if peers.is_empty() && !others.is_empty() => {
                     UNANSWERED_SAMPLE_INTERVAL
@@ -189,7 +220,7 @@ impl ClockOffsets {
         }
     }
 
-    async fn sample(&self, mesh: &Mesh, member: &RegisteredNode) -> Option<PeerClock> {
+    async fn sample(&self, mesh: &Mesh, member: &RegisteredNode) -> Option<(NodeId, PeerClock)> {
         let node = member.node;
         let sent_at = self.clock.machine_reading();
         let sample = mesh.call(node, &ReadClock, REQUEST_TIMEOUT).await.ok().map(|remote| {
@@ -204,7 +235,7 @@ impl ClockOffsets {
         };
         let now_micros = self.clock.machine_reading().monotonic_micros();
         self.reachability.lock().record(member, outcome, now_micros);
-        sample.map(|sample| sample.peer_clock(sent_at))
+        sample.map(|sample| (node, sample.peer_clock(sent_at)))
     }
 }
 
@@ -233,6 +264,22 @@ mod tests {
         assert_eq!(behind.ahead_micros, -7_005);
         let extreme = ClockSample::between(at(0, 0), u64::MAX, true, at(0, 0));
         assert_eq!(extreme.ahead_micros, i64::MAX);
+    }
+
+    #[test]
+    fn nodes_of_a_large_region_take_turns_unless_they_fail() {
+        let (nodes, mut latest) = (Vec::from_iter((0..32).map(NodeId)), LatestClocks::default());
+        let clock = PeerClock { base: WallClockBase(0), error_micros: 0, is_trusted: true };
+        let mut round = |answers: fn(u64) -> bool| {
+            let due = latest.take_due(&nodes);
+            latest.add(due.iter().filter(|it| answers(it.0)).map(|it| (*it, clock)).collect());
+            Vec::from_iter(due.iter().map(|node| node.0))
+        };
+        assert_eq!(round(|_| true).len(), 32);
+        assert_eq!(round(|node| node != 3), Vec::from_iter(0..8));
+        assert_eq!(round(|_| true), [3, 8, 9, 10, 11, 12, 13, 14, 15]);
+        assert_eq!(round(|_| false), Vec::from_iter(16..24));
+        assert_eq!(round(|_| true).len(), 32, "this node was cut off");
     }
 
     #[test]

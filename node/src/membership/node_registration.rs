@@ -24,6 +24,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
+const VOTER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long one attempt to register waits for a quorum.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause after a failed attempt.
@@ -152,6 +153,18 @@ pub async fn update_mesh_addresses(regional: MetadataGroup<Placement>, mesh: Arc
         if states.changed().await.is_err() {
             return;
         }
+    }
+}
+
+/// Tells the mesh which nodes vote.
+pub async fn update_mesh_voters(node: Arc<Node>) {
+    loop {
+        let (regional, global) = (node.regional.voters(), node.global.group().voters());
+        // The mesh treats all nodes as voters if it knows none.
+        let are_known = !regional.is_empty() && !global.is_empty();
+        let voters = regional.into_keys().chain(global.into_keys());
+        node.mesh.set_voters(voters.filter(|_| are_known).collect());
+        runtime::wait_for_next_period(VOTER_CHECK_INTERVAL).await;
     }
 }
 

@@ -113,6 +113,7 @@ pub(super) fn start(
     workers.spawn("peer-addresses", Arc::clone(node), |node| {
         node_registration::update_mesh_addresses(node.regional.clone(), Arc::clone(&node.mesh))
     });
+    workers.spawn("peer-voters", Arc::clone(node), node_registration::update_mesh_voters);
     workers.spawn("group-discovery", Arc::clone(node), node_registration::run_group_discovery);
 
     let state = (global.clone(), me.clone(), Arc::downgrade(storage));

@@ -76,6 +76,12 @@ impl<'a> RecordCells<'a> {
         variable_area.get(start..end).ok_or(malformed("a variable-length cell ends outside it"))
     }
 
+    /// The cells of fixed width, each at its [offset](RowSchema::offset).
+    #[inline]
+    pub fn fixed_area(&self) -> &'a [u8] {
+        &self.record.bytes()[self.fixed_offset..self.variable_offset]
+    }
+
     fn variable_end(&self, feature: FeatureId) -> usize {
         let offset = self.fixed_offset + self.schema.offset(feature);
         let end = self.record.bytes()[offset..].first_chunk().expect("the fixed area was checked");

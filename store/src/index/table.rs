@@ -78,18 +78,19 @@ impl Table {
     fn build(slots: impl Iterator<Item = Slot>, page_count: usize) -> Self {
         let home_count = (page_count * PAGE_SLOTS).saturating_sub(OVERFLOW_SLOTS) as u32;
         let mut table = Self { home_count, ..Self::default() };
-        let mut all = vec![EMPTY; page_count * PAGE_SLOTS];
+        let new_page = || Box::new([EMPTY; PAGE_SLOTS]);
+        let mut pages = Vec::from_iter(std::iter::repeat_with(new_page).take(page_count));
         let mut next_free = 0;
         slots.for_each(|slot| {
             let position = table.home(slot_order(&slot)).max(next_free);
-            if position == all.len() {
-                all.extend([EMPTY; PAGE_SLOTS]);
+            if position == pages.len() * PAGE_SLOTS {
+                pages.push(new_page());
             }
-            all[position] = slot;
+            pages[position / PAGE_SLOTS][position % PAGE_SLOTS] = slot;
             next_free = position + 1;
             table.len += 1;
         });
-        table.pages = all.as_chunks().0.iter().copied().map(Box::new).collect();
+        table.pages = pages.into();
         table
     }
 

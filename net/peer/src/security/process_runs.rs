@@ -12,8 +12,8 @@ use std::{
 };
 use tokio::{sync::watch, time::Instant};
 
-/// A process that was silent for this long no longer keeps another one out. Idle connections send
-/// three pings in this time.
+/// A process that was silent for this long no longer keeps another one out. Each node sends a
+/// voter three pings in this time.
 const SILENCE: Duration = Duration::from_millis(1_300);
 /// A process that is refused from its start stops after this long, even if some node accepts it.
 const NEW_PROCESS_PATIENCE: Duration = Duration::from_secs(4);

@@ -13,7 +13,10 @@ use arrow_buffer::{
 };
 use arrow_schema::{ArrowError, DataType, SchemaRef};
 use proto::{
-    codec::DecodeError,
+    codec::{DecodeError, array_at},
+    id::FeatureId,
+    record::RecordCells,
+    schema::RowSchema,
     types::{ElementType, FeatureType},
     value::list_items,
 };
@@ -56,6 +59,27 @@ impl ColumnBuilder {
             _ => return self.push_of_any_length(stored),
         }
         self.validity.append_non_null();
+        Ok(())
+    }
+
+    /// Adds the value of a feature in each of the rows. They have `schema`, and a value for each feature.
+    pub fn push_all(
+        &mut self,
+        rows: &[RecordCells<'_>],
+        feature: FeatureId,
+        schema: &RowSchema,
+    ) -> Result<(), DecodeError> {
+        let (areas, offset) = (rows.iter().map(RecordCells::fixed_area), schema.offset(feature));
+        match (self.ty, self.width) {
+            (FeatureType::Scalar(_), Some(8)) => {
+                self.values.extend(areas.map(|area| u64::from_ne_bytes(array_at(area, offset))));
+            }
+            (FeatureType::Scalar(_), Some(4)) => {
+                self.values.extend(areas.map(|area| u32::from_ne_bytes(array_at(area, offset))));
+            }
+            _ => return rows.iter().try_for_each(|row| self.push(row.bytes(feature)?)),
+        }
+        self.validity.append_n_non_nulls(rows.len());
         Ok(())
     }
 

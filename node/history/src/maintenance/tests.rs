@@ -60,7 +60,7 @@ views: [{ name: state, entity: thing, features: [{ name: a, type: int64 }, { nam
     }
 
     async fn upload(&self, region: u16, day: u64, rows: &[Value]) -> AddFile {
-        let mut writer = DataFileWriter::new(&self.definition).unwrap();
+        let mut writer = DataFileWriter::new(&self.definition);
         writer.write(&json_arrow::to_batch(&self.definition.schema, rows).unwrap()).unwrap();
         let random = self.next_random.fetch_add(1, Ordering::Relaxed);
         let name = FileName { region: RegionId(region), began_at_millis: day * DAY, random };

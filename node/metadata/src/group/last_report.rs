@@ -78,6 +78,6 @@ fn read<S: StateMachine>(disk: &dyn Disk, directory: &str) -> io::Result<LastRep
         return Ok(LastReport::default());
     };
     let StoredReport { revision, response } = serde_json::from_slice(&json)?;
-    let (info, state) = response.into_parts().map_err(io::Error::other)?;
+    let (info, state) = response.into_parts(&mut None).map_err(io::Error::other)?;
     Ok(LastReport { info, revision, state: state.map(Arc::new) })
 }

@@ -131,6 +131,9 @@ impl StoreMaintenance {
     }
 
     fn load_index(&mut self, store: &Store) -> bool {
+        if crate::failpoint::is_reached("stop-loading") {
+            return false;
+        }
         let loaded = self.load_failures.handle_result("load an index", store.load_step());
         let Some(shard) = loaded.flatten() else {
             return false;

@@ -9,6 +9,7 @@ use gateway::write::{
     event_time_limits::{check_event_time, check_lateness, is_too_old},
     writer::{RowChange, WriteRow},
 };
+use prefetch_index::prefetch_index;
 use proto::{
     changelog::date_change,
     hlc::Hlc,
@@ -29,6 +30,9 @@ use proto::{
 use registry::catalog::{Catalog, CatalogView};
 use replication::write::{EntryCapacity, PreparedRow, WriteOrder};
 use smallvec::{SmallVec, smallvec};
+
+/// How many rows ahead of the current one the cells are prefetched.
+pub(super) const PREFETCH_DISTANCE: usize = 3;
 
 /// The state of a row's newest appended record, as far as it is known without reading the record.
 pub enum KnownRowState {
@@ -122,7 +126,8 @@ pub fn prepare(
 ) -> PreparedPart {
     let (mut prepared, mut capacity) = (PreparedPart::default(), EntryCapacity::default());
     prepared.rows.reserve(rows.len());
-    for row in rows {
+    for (index, row) in rows.iter().enumerate() {
+        rows.get(index + PREFETCH_DISTANCE).inspect(|later| prefetch_cells(later));
         let is_first = capacity.is_empty();
         let admitted = match admit_row(row, context, current_rows) {
             Ok(admitted) if capacity.reserve_row(&admitted.row) => Ok(admitted),
@@ -143,6 +148,12 @@ pub fn prepare(
         prepared.row_count += 1;
     }
     prepared
+}
+
+/// Asks the CPU to load the cells of a row. Those of a part's rows are scattered over their request.
+pub(super) fn prefetch_cells(row: &WriteRow) {
+    let bytes = row.change.cells().map_or(&[][..], |cells| cells.as_bytes());
+    (0..bytes.len().min(1_024)).step_by(64).for_each(|offset| prefetch_index(bytes, offset));
 }
 
 /// Returns the error for a row that does not fit one entry together with its merged version. Both

@@ -10,12 +10,12 @@
 use super::{
     pieces::fingerprint,
     prepare::{
-        CurrentRows, IndexedRowKey, KnownRowState, PreparedPart, ValidationContext, prepare,
+        CurrentRows, IndexedRowKey, KnownRowState, PREFETCH_DISTANCE, PreparedPart,
+        ValidationContext, prefetch_cells, prepare,
     },
 };
 use bytes::Bytes;
 use gateway::write::writer::{RowChange, WriteBatch, WritePart, WriteRow};
-use prefetch_index::prefetch_index;
 use proto::{
     environment::Clock,
     hlc::Hlc,
@@ -142,13 +142,7 @@ impl PrepareTask {
 
     fn run(&self, access: DiskAccess) -> Result<PreparedWrite, PrepareError> {
         let part = &self.batch.parts[self.part_index];
-        // The cells of a part's rows are scattered over the request. Load them in parallel.
-        for row in &part.rows {
-            if let RowChange::Set(cells) = &row.change {
-                prefetch_index(cells.as_bytes(), 0);
-                prefetch_index(cells.as_bytes(), 64);
-            }
-        }
+        part.rows.iter().take(PREFETCH_DISTANCE).for_each(prefetch_cells);
         // A row that changes after this has another location when the log thread looks.
         let stored_rows = locate_rows(&self.store, part);
         let stored_rows = stored_rows.ok_or(PrepareError::NeedsLogThread)?;

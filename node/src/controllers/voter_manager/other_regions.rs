@@ -90,6 +90,7 @@ impl VoterManager {
     pub(super) async fn is_responding(&self, node: NodeId, peer: &PeerAddress) -> bool {
         let request = MetadataStateRequest {
             caller: None,
+            base: None,
             group: self.global.id(),
             known: Revision(u64::MAX),
             held_for: Duration::ZERO,

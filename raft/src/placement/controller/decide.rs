@@ -202,6 +202,7 @@ impl PlacementController {
             .or_else(|| self.hand_over_primary(round, shard, config))
             .or_else(|| self.remove_stopping_secondary(round, shard, config))
             .or_else(|| self.remove_replica_on_full_disk(round, shard, config))
+            .or_else(|| self.remove_secondary_on_stuck_disk(round, shard, config))
             .or_else(|| self.remove_lost_joiner(round, config))
             .or_else(|| self.remove_drained_replica(round, shard, config))
             .or_else(|| self.add_missing_replica(round, shard, config))
@@ -301,15 +302,39 @@ impl PlacementController {
         config: &ShardConfig,
         node: NodeId,
     ) -> bool {
+        self.disk_space(node) == DiskSpace::FilledByOtherFiles
+            && self.has_enough_writable_members(round, shard, config)
+    }
+
+    fn has_enough_writable_members(
+        &self,
+        round: &DecisionRound,
+        shard: ShardId,
+        config: &ShardConfig,
+    ) -> bool {
         let accepts_writes = |member: &&ReplicaId| {
             self.placement.is_current(**member)
                 && self.is_healthy(round.now_millis, member.node)
                 && self.has_disk_space(member.node)
                 && !self.is_damaged(**member, shard)
         };
-        self.disk_space(node) == DiskSpace::FilledByOtherFiles
-            && config.in_sync.iter().filter(accepts_writes).count()
-                >= usize::from(round.policy.min_in_sync.max(1))
+        config.in_sync.iter().filter(accepts_writes).count()
+            >= usize::from(round.policy.min_in_sync.max(1))
+    }
+
+    /// Removes a secondary whose disk hangs. It still answers heartbeats, so the primary of an idle shard would notice
+    /// that only by letting its next write wait.
+    fn remove_secondary_on_stuck_disk(
+        &self,
+        round: &DecisionRound,
+        shard: ShardId,
+        config: &ShardConfig,
+    ) -> Option<ShardChange> {
+        let is_stuck =
+            |member: &&ReplicaId| **member != config.primary && self.has_stuck_disk(member.node);
+        let leaver = *config.in_sync.iter().find(is_stuck)?;
+        self.has_enough_writable_members(round, shard, config)
+            .then_some(ShardChange::Shrink { leaver })
     }
 
     /// Removes a replica whose disk other files have filled, so that writes continue without it.

@@ -248,6 +248,22 @@ fn primary_that_cannot_write_is_replaced() {
 }
 
 #[test]
+fn secondary_that_cannot_write_leaves_unless_it_is_needed() {
+    for (min_in_sync, leaves) in [(1, true), (2, false)] {
+        let mut harness = ControllerHarness::new(2, policy(1, 2, min_in_sync));
+        harness.run(SHARDS_CREATED_MILLIS, &[1, 2]);
+        let mut changes = Vec::new();
+        for step in 0..15 {
+            assert!(step > 12 || changes.is_empty(), "one slow sync is no failure");
+            harness.report(2, 202, NodeHealth::NotWritable, 9);
+            changes.extend(harness.run(100, &[1]));
+        }
+        let shrink = ShardChange::Shrink { leaver: replica(2, 102) };
+        assert_eq!(changes, Vec::from_iter(leaves.then_some(shrink)));
+    }
+}
+
+#[test]
 fn primary_with_a_wrong_clock_is_replaced_at_once_and_stays_in_sync() {
     let mut harness = ControllerHarness::new(2, policy(1, 2, 1));
     harness.run(SHARDS_CREATED_MILLIS, &[1, 2]);
