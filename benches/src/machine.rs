@@ -46,7 +46,7 @@ pub fn read_process_memory(process: u32) -> anyhow::Result<u64> {
 }
 
 /// The bytes that a process has read from devices, and those that it has written or will write to them.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub struct ProcessIo {
     pub read: u64,
     pub written: u64,

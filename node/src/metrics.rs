@@ -115,7 +115,7 @@ impl Collector for StoreMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let (used, live) = self.0.used_and_live_bytes();
         let gauge = |value: u64| ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX));
-        let help = "Bytes of the store's segment files, and of the live rows in them";
+        let help = "Bytes of the store's segment files (used), of the live rows in them, and of the newest log entries in memory (tail)";
         let bytes = gauge(used);
         let mut family =
             encoder.encode_descriptor("atoll_store_bytes", help, None, bytes.metric_type())?;

@@ -292,11 +292,6 @@ fn check_settings(settings: &NodeConfig) -> Result<(), StartError> {
             "history.interval is {interval} and history.compact_every is {compact_every}; choose 1s or more for each"
         )));
     }
-    if settings.store.move_bytes_per_second.0 < 1 << 20 {
-        return Err(StartError::Setting(anyhow!(
-            "store.move_bytes_per_second is too low for a replica to be copied; set at least \"1MiB\""
-        )));
-    }
     for (name, credentials) in &settings.credentials {
         let result = credentials.check(name);
         result.map_err(|error| StartError::Setting(error.into()))?;

@@ -441,6 +441,11 @@ impl ReplicaProtocol {
         }
     }
 
+    /// Whether this replica is a primary, and `peer` a joining replica that can be slowed down without delaying a write.
+    pub fn is_copying_to(&self, peer: ReplicaId) -> bool {
+        matches!(&self.role, RoleState::Primary(primary) if primary.is_copying_to(peer))
+    }
+
     /// Whether this replica is a primary that sends a heartbeat with the next tick and asks the
     /// in-sync replicas to close a timestamp. The driver passes it the current [state of other
     /// regions' streams](Self::update_origins) before that tick.

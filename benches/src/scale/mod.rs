@@ -22,6 +22,7 @@ use node::{LargeNode, StepCost};
 use std::{
     path::{Path, PathBuf},
     process::Command,
+    thread,
     time::{Duration, Instant},
 };
 use tokio::runtime::Runtime;
@@ -34,12 +35,23 @@ const FEED_ROWS_PER_CALL: usize = 51;
 const FEED_CALLS: usize = 4_000;
 /// The servers take turns this often.
 const ROUNDS: u64 = 5;
+/// The same for restarts.
+const RESTART_ROUNDS: usize = 3;
 
-/// A figure of one build.
-struct Figure {
-    name: &'static str,
-    value: f64,
-    unit: &'static str,
+/// What a build has used for its store.
+#[derive(Default)]
+struct StoreCosts {
+    wide_load: StepCost,
+    narrow_load: StepCost,
+    /// The bytes of the store and of its index, with only the wide rows and with all rows.
+    wide_sizes: (u64, u64),
+    all_sizes: (u64, u64),
+    directory_bytes: u64,
+    restarts: Vec<StepCost>,
+    /// Of the process after a restart.
+    memory_bytes: u64,
+    export: StepCost,
+    check: StepCost,
 }
 
 /// Lookups with one call in flight, summed over the rounds.
@@ -78,16 +90,14 @@ pub fn measure(
         path: folder.path().join(shape.view()).with_extension("parquet"),
     });
     files.iter().try_for_each(|file| file.shape.write_file(&file.path, file.rows))?;
-    let (mut nodes, mut figures) = (Vec::new(), Vec::new());
-    for (name, program) in &builds {
-        println!("measuring the store of {name}");
-        let mut node = LargeNode::start(program, "1y")?;
-        figures.push(measure_store(&mut node, &files)?);
-        nodes.push((*name, node));
-    }
-    for (index, Figure { name, value, unit }) in figures[0].iter().enumerate() {
-        let row = ResultRow::new(*name).rate(*value, unit);
-        results.push(match figures.get(1).map(|baseline| baseline[index].value) {
+    let start =
+        |(name, program): &(&'static str, &Path)| Ok((*name, LargeNode::start(program, "1y")?));
+    let mut nodes = builds.iter().map(start).collect::<Result<Vec<_>>>()?;
+    let figures =
+        Vec::from_iter(measure_stores(&mut nodes, &files)?.iter().map(|it| it.figures(&files)));
+    for (index, (name, value, unit)) in figures[0].into_iter().enumerate() {
+        let row = ResultRow::new(name).rate(value, unit);
+        results.push(match figures.get(1).map(|baseline| baseline[index].1) {
             Some(before) => row.compared_with(format!("baseline: {before:.2}"), value / before),
             None => row,
         });
@@ -102,33 +112,77 @@ struct RowFile {
     path: PathBuf,
 }
 
-fn measure_store(node: &mut LargeNode, [wide, narrow]: &[RowFile; 2]) -> Result<Vec<Figure>> {
-    let figure = |name, value, unit| Figure { name, value, unit };
-    let micros = |cost: StepCost, rows: u64| cost.cpu.as_secs_f64() * 1e6 / rows as f64;
-    let each = |bytes: u64, rows: u64| bytes as f64 / rows as f64;
-    let all_rows = wide.rows + narrow.rows;
-    let wide_load = node.load(wide.shape, &wide.path)?;
-    let (wide_bytes, wide_index) = (node.store_bytes(), node.index_bytes()?);
-    let narrow_load = node.load(narrow.shape, &narrow.path)?;
-    let (all_bytes, all_index) = (node.store_bytes(), node.index_bytes()?);
-    let written = each(wide_load.io.written + narrow_load.io.written, node.directory_bytes());
-    let restart = node.restart()?;
-    let memory = machine::read_process_memory(node.id())?;
-    Ok(vec![
-        figure("CPU to load a wide row", micros(wide_load, wide.rows), "µs"),
-        figure("CPU to load a narrow row", micros(narrow_load, narrow.rows), "µs"),
-        figure("disk for a wide row, with hints", each(wide_bytes, wide.rows), "B"),
-        figure("disk for a narrow row, with hints", each(all_bytes - wide_bytes, narrow.rows), "B"),
-        figure("bytes written for each stored byte", written, "B"),
-        figure("index for a row, with the wide rows", each(wide_index, wide.rows), "B"),
-        figure("index for a row, with all rows", each(all_index, all_rows), "B"),
-        figure("restart until ready", restart.wall.as_secs_f64(), "s"),
-        figure("CPU of the restart", restart.cpu.as_secs_f64(), "s"),
-        figure("read by the restart", restart.io.read as f64 / 1e6, "MB"),
-        figure("memory of the process after it, for a row", each(memory, all_rows), "B"),
-        figure("CPU to export a narrow row", micros(node.export(narrow.shape)?, narrow.rows), "µs"),
-        figure("CPU to verify a row", micros(node.verify()?, all_rows), "µs"),
-    ])
+/// The speed of a shared machine changes by a fifth from minute to minute. So the builds load at the same time, and take
+/// turns at the other steps.
+fn measure_stores(
+    nodes: &mut [(&str, LargeNode)],
+    [wide, narrow]: &[RowFile; 2],
+) -> Result<Vec<StoreCosts>> {
+    println!("loading the stores");
+    let load = |file: &RowFile| {
+        thread::scope(|scope| {
+            let loads = Vec::from_iter(nodes.iter().map(|(_, node)| {
+                scope.spawn(|| {
+                    let cost = node.load(file.shape, &file.path)?;
+                    Ok((cost, (node.store_bytes(), node.index_bytes()?)))
+                })
+            }));
+            let join = |load: thread::ScopedJoinHandle<'_, _>| load.join().expect("no load panics");
+            loads.into_iter().map(join).collect::<Result<Vec<_>>>()
+        })
+    };
+    let loads = load(wide)?.into_iter().zip(load(narrow)?).zip(&*nodes);
+    let mut costs = Vec::from_iter(loads.map(|((wide, narrow), (_, node))| StoreCosts {
+        wide_load: wide.0,
+        narrow_load: narrow.0,
+        wide_sizes: wide.1,
+        all_sizes: narrow.1,
+        directory_bytes: node.directory_bytes(),
+        ..StoreCosts::default()
+    }));
+    println!("measuring restarts, exports and checks");
+    for _ in 0..RESTART_ROUNDS {
+        for ((_, node), costs) in nodes.iter_mut().zip(&mut costs) {
+            costs.restarts.push(node.restart()?);
+            costs.memory_bytes = machine::read_process_memory(node.id())?;
+        }
+    }
+    for ((_, node), costs) in nodes.iter().zip(&mut costs) {
+        costs.export = node.export(narrow.shape)?;
+    }
+    for ((_, node), costs) in nodes.iter().zip(&mut costs) {
+        costs.check = node.verify()?;
+    }
+    Ok(costs)
+}
+
+impl StoreCosts {
+    /// The name, the value and the unit of each figure.
+    fn figures(&self, [wide, narrow]: &[RowFile; 2]) -> [(&'static str, f64, &'static str); 13] {
+        let micros = |cost: StepCost, rows: u64| cost.cpu.as_secs_f64() * 1e6 / rows as f64;
+        let each = |bytes: u64, rows: u64| bytes as f64 / rows as f64;
+        let restart = |value: fn(&StepCost) -> f64| {
+            self.restarts.iter().map(value).sum::<f64>() / self.restarts.len() as f64
+        };
+        let ((wide_bytes, wide_index), (all_bytes, all_index)) = (self.wide_sizes, self.all_sizes);
+        let (all_rows, written) =
+            (wide.rows + narrow.rows, self.wide_load.io.written + self.narrow_load.io.written);
+        [
+            ("CPU to load a wide row", micros(self.wide_load, wide.rows), "µs"),
+            ("CPU to load a narrow row", micros(self.narrow_load, narrow.rows), "µs"),
+            ("disk for a wide row, with hints", each(wide_bytes, wide.rows), "B"),
+            ("disk for a narrow row, with hints", each(all_bytes - wide_bytes, narrow.rows), "B"),
+            ("bytes written for each stored byte", each(written, self.directory_bytes), "B"),
+            ("index for a row, with the wide rows", each(wide_index, wide.rows), "B"),
+            ("index for a row, with all rows", each(all_index, all_rows), "B"),
+            ("restart until ready", restart(|it| it.wall.as_secs_f64()), "s"),
+            ("CPU of the restart", restart(|it| it.cpu.as_secs_f64()), "s"),
+            ("read by the restart", restart(|it| it.io.read as f64 / 1e6), "MB"),
+            ("memory of the process after it, for a row", each(self.memory_bytes, all_rows), "B"),
+            ("CPU to export a narrow row", micros(self.export, narrow.rows), "µs"),
+            ("CPU to verify a row", micros(self.check, all_rows), "µs"),
+        ]
+    }
 }
 
 /// 51 wide rows of 100,000, all in memory.

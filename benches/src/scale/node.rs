@@ -22,7 +22,7 @@ const IDLE_WINDOW: Duration = Duration::from_secs(6);
 pub struct LargeNode(pub NodeProcess);
 
 /// What a process used for one step.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub struct StepCost {
     pub wall: Duration,
     pub cpu: Duration,
@@ -60,8 +60,10 @@ impl LargeNode {
     /// The cost includes hint files and the history, which the node writes after the command has ended.
     pub fn load(&self, shape: RowShape, file: &Path) -> Result<StepCost> {
         let file = file.to_str().context("the path is not UTF-8")?;
+        // Several nodes load the same file at once.
+        let state = self.0.file("load-state").display().to_string();
         let load = ["-q", "load", "--project", PROJECT, "--view", shape.view(), "--file", file];
-        self.measure(&load, || wait_until_idle(self.id()))
+        self.measure(&[&load[..], &["--state", &state]].concat(), || wait_until_idle(self.id()))
     }
 
     pub fn export(&self, shape: RowShape) -> Result<StepCost> {

@@ -66,7 +66,7 @@ pub async fn run(mut arguments: ServeArguments) -> anyhow::Result<()> {
     };
     let log_format = settings.log.format;
     logging::init(logging::SERVER_FILTER, log_format);
-    settings.store.check_segment_bytes().map_err(StartError::Setting)?;
+    settings.store.check_sizes().map_err(StartError::Setting)?;
     if arguments.print_config {
         let memory = MemoryBudget::new(&settings, detect_memory_limit());
         print!("{}", config::print_with_sources(&memory.fill_in(&settings), &sources));

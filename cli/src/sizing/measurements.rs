@@ -1,15 +1,15 @@
 //! The measured CPU costs of lookups and writes, for rows with 58 features.
 
 /// The page that has all numbers, and describes the machine.
-pub(super) const REPORT: &str = "benches/results/2026-12-27-report.md";
+pub(super) const REPORT: &str = "benches/results/2026-12-30-scale.md";
 /// CPU time of a lookup with 50 candidates on one node.
-const LOOKUP_OF_50_SECONDS: f64 = 79.7e-6;
+const LOOKUP_OF_50_SECONDS: f64 = 79.0e-6;
 /// The same with 500 candidates.
-const LOOKUP_OF_500_SECONDS: f64 = 432e-6;
+const LOOKUP_OF_500_SECONDS: f64 = 360e-6;
 /// How many times more a lookup costs if its rows are on other nodes than its gateway.
-pub(super) const REMOTE_LOOKUP_FACTOR: f64 = 217e-6 / LOOKUP_OF_50_SECONDS;
+pub(super) const REMOTE_LOOKUP_FACTOR: f64 = 220e-6 / LOOKUP_OF_50_SECONDS;
 /// CPU time to write one row durably on one node, from the request to the disk.
-pub(super) const UPSERT_SECONDS: f64 = 15.5e-6;
+pub(super) const UPSERT_SECONDS: f64 = 12.3e-6;
 
 /// CPU time of a lookup with this many candidates and a shared row. Interpolated and extrapolated
 /// linearly from the two measurements.

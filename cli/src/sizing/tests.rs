@@ -40,9 +40,9 @@ fn memory_disk_and_cores_are_computed_from_rows_and_rates() {
     check_about(requirement("row_cache"), 1e9 * 272.0 * 0.2);
     check_about(requirement("rows_disk"), 1e9 * 261.0 / 0.8);
     check_about(requirement("log_disk"), 50e3 * 2.0 * 352.0 * 600.0);
-    // 197 µs per lookup, 2.72 times that if rows are on other nodes, and cores that are 50 % busy.
-    check_about(requirement("lookup_cores"), 20e3 * 197e-6 * 2.72 / 0.5);
-    check_about(requirement("write_cores"), 50e3 * 2.0 * 15.5e-6 / 0.5);
+    // 173 µs per lookup, 2.78 times that if rows are on other nodes, and cores that are 50 % busy.
+    check_about(requirement("lookup_cores"), 20e3 * 173e-6 * 2.78 / 0.5);
+    check_about(requirement("write_cores"), 50e3 * 2.0 * 12.3e-6 / 0.5);
     check_about(requirement("region_network"), 50e3 / 3.0 * 2.0 * 352.0);
     assert!(needs.iter().all(|need| need.name != "nodes"));
 }
@@ -52,7 +52,7 @@ fn node_count_follows_the_scarcest_resource_plus_one_spare() {
     let machine = MachineSpec {
         memory_bytes: Some(64.0 * GIB),
         disk_bytes: Some(1_000.0 * GIB),
-        cores: Some(12.0),
+        cores: Some(10.0),
     };
     let needs = estimate_requirements(&load(), &machine).unwrap();
     let nodes = needs.iter().find(|need| need.name == "nodes").unwrap();

@@ -227,7 +227,7 @@ fn restarted_node_serves_loaded_shards_and_reports_the_others_as_unavailable() {
         let (status, response) = node.post("/v1/lookup", &request);
         let (column, mut present) = (&response["features"][0], 0);
         for id in (0..ids.len()).filter(|_| status == 200) {
-            if column["statuses"][id] != "unavailable" {
+            if column["statuses"][id] != "UNAVAILABLE" {
                 assert_eq!(column["values"][id], id, "{}", column["statuses"][id]);
                 present += 1;
             }

@@ -105,10 +105,12 @@ fn data_directory_of_a_newer_version_is_refused_and_unchanged() {
 }
 
 #[test]
-fn segments_that_cannot_hold_each_write_are_refused() {
-    let mut node = NodeProcess::single().unwrap();
-    node.environment.insert("ATOLL_STORE__SEGMENT_BYTES".into(), "1MiB".into());
-    node.start_refused().expect_failure(1, &["store.segment_bytes", "2MiB"]);
+fn sizes_of_the_store_that_are_too_small_are_refused() {
+    for (key, smallest) in [("segment_bytes", "2MiB"), ("move_bytes_per_second", "1MiB")] {
+        let mut node = NodeProcess::single().unwrap();
+        node.environment.insert(format!("ATOLL_STORE__{}", key.to_uppercase()), "512KiB".into());
+        node.start_refused().expect_failure(1, &[key, smallest]);
+    }
 }
 
 #[test]

@@ -15,7 +15,7 @@ use proto::{
     id::{ClusterId, NodeId, ProcessRunId},
 };
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, VecDeque},
     sync::{
         Arc, OnceLock,
         atomic::{AtomicBool, AtomicU16, Ordering},
@@ -156,6 +156,19 @@ impl ClusterMembership {
 }
 
 impl LocalNode {
+    /// Whether a connection with `node` keeps its pings while it is unused. Voters must keep hearing each node: they
+    /// replace failed ones, and refuse a second process with the id of a running one.
+    pub(super) fn watches(&self, node: NodeId, class: TrafficClass) -> bool {
+        class == TrafficClass::Metadata && self.security.process_runs().has_voter([self.node, node])
+    }
+
+    /// Whether another process with the id `node` is running. Over a connection that pauses, an outdated process could
+    /// be heard while the one that the voters have accepted is silent.
+    pub(super) fn hears_other_run(&self, node: NodeId, process_run: ProcessRunId) -> bool {
+        self.watches(node, TrafficClass::Metadata)
+            && self.security.process_runs().hears_other_run(node, process_run)
+    }
+
     /// Creates the first frame of a connection to node `target`.
     pub(super) fn hello(&self, target: NodeId, class: TrafficClass) -> Hello {
         Hello {
@@ -177,18 +190,6 @@ pub(super) struct MeshContext {
     /// Connections are also opened by threads outside the runtime.
     pub(super) runtime: Handle,
     pub(super) addresses: Mutex<NodeAddressMap>,
-    /// The voters of the metadata groups. Empty while they are unknown.
-    pub(super) voters: Mutex<BTreeSet<NodeId>>,
-}
-
-impl MeshContext {
-    /// Whether an unused connection may stop its pings. Voters must keep hearing each node: they replace failed ones,
-    /// and refuse a second process with the id of a running one.
-    pub(super) fn may_pause(&self, node: NodeId, class: TrafficClass) -> bool {
-        let voters = self.voters.lock();
-        let is_voter = |node| voters.is_empty() || voters.contains(&node);
-        class != TrafficClass::Metadata || !(is_voter(node) || is_voter(self.local_node.node))
-    }
 }
 
 /// The addresses of other nodes. They only say where to look for a node: whoever answers there has

@@ -39,7 +39,6 @@ impl Mesh {
             handler,
             runtime: Handle::current(),
             addresses: Mutex::default(),
-            voters: Mutex::default(),
         });
         Self { shared, channels: Mutex::default(), next_call: AtomicU64::new(1) }
     }
@@ -65,7 +64,7 @@ impl Mesh {
 
     /// Sets the voters of the metadata groups. Their connections for metadata send pings even while they are unused.
     pub fn set_voters(&self, voters: BTreeSet<NodeId>) {
-        *self.shared.voters.lock() = voters;
+        self.local_node().security.process_runs().set_voters(voters);
     }
 
     /// Adds an address that another node reported. It is tried if the node cannot be reached at the

@@ -1,7 +1,7 @@
 //! A channel to one other node for one class of traffic. It reconnects when its connection breaks.
 
 use super::{
-    context::{ConnectionEvent, MeshContext, PeerCallError},
+    context::{ConnectionEvent, LocalNode, MeshContext, PeerCallError},
     frame::{Frame, FrameKind, Hello, MAX_FRAME_BYTES, PeerHandlerError, TrafficClass},
     frame_io::{
         ConnectionReader, ConnectionWriter, read_frame, read_frame_limited, split_connection,
@@ -209,14 +209,15 @@ async fn run_connection(
     let security = &shared.local_node.security;
     let frame =
         exchange_hellos(&mut reader, &mut writer, hello, security).await.map_err(connect_error)?;
-    let peer = check_hello_response(&frame, hello, &proof, security).map_err(connect_error)?;
+    let peer =
+        check_hello_response(&frame, hello, &proof, &shared.local_node).map_err(connect_error)?;
     shared.handler.connection_changed(peer, hello.class, ConnectionEvent::Opened);
     let connection_error = |error| ConnectionLost { error, was_open: true };
     let keepalive = Keepalive::default();
     let next_frame = |queued: Option<Frame>| {
         if queued.is_none()
             && pending_calls.lock().is_empty()
-            && shared.may_pause(peer, hello.class)
+            && !shared.local_node.watches(peer, hello.class)
         {
             return Frame { call: keepalive.uses(), ..Frame::without_payload(FrameKind::Pause) };
         }
@@ -249,14 +250,15 @@ pub(super) async fn exchange_hellos(
     }
 }
 
-/// Returns the node that has responded. If it says that this node was removed, `security` records
+/// Returns the node that has responded. If it says that this node was removed, `local_node` records
 /// that.
 pub(super) fn check_hello_response(
     frame: &Frame,
     hello: &Hello,
     proof: &PeerProof,
-    security: &PeerSecurity,
+    local_node: &LocalNode,
 ) -> io::Result<NodeId> {
+    let security = &local_node.security;
     let refused = |text: String| io::Error::new(io::ErrorKind::PermissionDenied, text);
     let process_runs = security.process_runs();
     if !matches!(frame.kind, FrameKind::Hello | FrameKind::Removed) {
@@ -283,7 +285,7 @@ pub(super) fn check_hello_response(
         security.removed_nodes().insert(hello.node);
         return Err(refused("this node was removed from the cluster".into()));
     }
-    if process_runs.hears_other_run(other, response.process_run) {
+    if local_node.hears_other_run(other, response.process_run) {
         return Err(refused(format!("a second process answers as node {other}")));
     }
     // A node is among its own seeds.

@@ -233,9 +233,8 @@ fn admit(
     if hello.target != local_node.node && hello.target != NodeId(0) {
         bail!("this is node {}, not {}", local_node.node, hello.target);
     }
-    let process_runs = local_node.security.process_runs();
     if matches!(peer, ConnectingPeer::Member)
-        && process_runs.hears_other_run(hello.node, hello.process_run)
+        && local_node.hears_other_run(hello.node, hello.process_run)
     {
         bail!(SECOND_PROCESS);
     }

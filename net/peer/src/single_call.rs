@@ -103,7 +103,8 @@ async fn call(
     let security = &local_node.security;
     let hello_response = exchange_hellos(&mut reader, &mut writer, &hello, security).await;
     let hello_frame = hello_response.map_err(unreachable)?;
-    let node = check_hello_response(&hello_frame, &hello, &proof, security).map_err(unreachable)?;
+    let node =
+        check_hello_response(&hello_frame, &hello, &proof, local_node).map_err(unreachable)?;
     let broken = |_| SingleCallError::Call(PeerCallError::ConnectionLost);
     let frame = Frame { kind: FrameKind::Call, method, call: 1, payload };
     write_frame(&mut writer, &frame).await.map_err(broken)?;

@@ -11,6 +11,7 @@ pub mod region_log;
 
 mod failpoint;
 pub mod maintenance;
+pub mod move_pace;
 pub mod region_link;
 pub mod scans;
 pub mod shard;

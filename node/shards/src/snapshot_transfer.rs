@@ -11,7 +11,10 @@ mod piece;
 mod receiver;
 mod sender;
 
-use crate::shard::{LogThreadEvent, SnapshotRequest};
+use crate::{
+    move_pace::MovePace,
+    shard::{LogThreadEvent, SnapshotRequest},
+};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use peer::{Dispatcher, Mesh};
@@ -33,21 +36,19 @@ use tokio::sync::mpsc;
 const PIECE_BYTES: usize = 1 << 20;
 
 /// Registers the handler that receives pieces from other nodes. Returns the task that sends the
-/// requested snapshots, together at most `bytes_per_second`, and records their progress.
+/// requested snapshots, at the given pace, and records their progress.
 pub fn start(
     mesh: Arc<Mesh>,
     peers: &Dispatcher,
     shard_events: mpsc::Sender<LogThreadEvent>,
     requests: mpsc::UnboundedReceiver<SnapshotRequest>,
     progress: SnapshotProgressMap,
-    bytes_per_second: u64,
+    pace: MovePace,
     executor: BlockingExecutor,
 ) -> BoxFuture<'static, ()> {
     let receiver = SnapshotReceiver::new(shard_events.clone(), executor);
     peers.register(receiver);
-    Box::pin(
-        SnapshotSender::new(mesh, shard_events, executor, progress, bytes_per_second).run(requests),
-    )
+    Box::pin(SnapshotSender::new(mesh, shard_events, executor, progress, pace).run(requests))
 }
 
 /// The progress of one snapshot.

@@ -436,7 +436,7 @@ pub struct StoreSection {
     /// same on all nodes, because the receipts of `atoll erase` state it for all of them.
     pub erase_within: ConfigDuration,
     /// The most that this node sends to others when replicas are moved or copied, as rows take it in memory. At least
-    /// 1 MiB.
+    /// 1 MiB. It must exceed the rate of writes to the shards that move, or they never catch up.
     pub move_bytes_per_second: ByteSize,
     /// How much of the log is retained to detect retried requests. The settings file cannot change
     /// it, because it must cover the time during which clients may retry. Only tests whose clients
@@ -446,8 +446,12 @@ pub struct StoreSection {
 }
 
 impl StoreSection {
-    /// Fails unless the largest write fits a segment. Only simulations, whose writes are small, skip this check.
-    pub fn check_segment_bytes(&self) -> anyhow::Result<()> {
+    /// Fails if a size is out of range. Only simulations, whose writes fit smaller segments, skip this check.
+    pub fn check_sizes(&self) -> anyhow::Result<()> {
+        anyhow::ensure!(
+            self.move_bytes_per_second.0 >= 1 << 20,
+            "store.move_bytes_per_second is too low for a replica to be copied; set at least \"1MiB\""
+        );
         anyhow::ensure!(
             (2 << 20..=256 << 20).contains(&self.segment_bytes.0),
             "store.segment_bytes is {}; choose a size from 2MiB to 256MiB",

@@ -18,6 +18,7 @@ use shards::{
         corruption_repair::{CorruptionRepairer, RepairHandler},
         store_maintenance,
     },
+    move_pace::MovePace,
     region_link::{
         OwnStreamTable, RegionLinkDependencies,
         direct_transport::{DirectLogServer, DirectRegionLogs},
@@ -58,6 +59,7 @@ pub(super) async fn start(
         &components.clock,
     ));
 
+    let move_pace = MovePace::new(settings.store.move_bytes_per_second.0);
     let (snapshot_requests, snapshot_queue) = mpsc::unbounded_channel();
     let snapshots = snapshot_transfer::start(
         Arc::clone(mesh),
@@ -65,7 +67,7 @@ pub(super) async fn start(
         shard_events.clone(),
         snapshot_queue,
         node.snapshot_progress.clone(),
-        settings.store.move_bytes_per_second.0,
+        move_pace.clone(),
         blocking,
     );
     workers.spawn_consumer("snapshot-sender", snapshots);
@@ -86,6 +88,7 @@ pub(super) async fn start(
         now: components.clock.now(),
         status_table: node.shard_status_table.clone(),
         sync_policy: settings.store.sync_policy(),
+        move_pace,
         injected_bug: components.injected_bug,
     });
     if blocking == BlockingExecutor::Inline {

@@ -380,11 +380,10 @@ impl PlacementController {
         report.is_some_and(|report| report.report.health == NodeHealth::WrongClock)
     }
 
-    /// Whether a node has kept reporting that it cannot write, for as long as makes a primary count as lost.
-    fn has_stuck_disk(&self, node: NodeId) -> bool {
-        self.reports.get(&node).is_some_and(|report| {
-            report.reported_at_millis - report.writable_at_millis >= self.settings.lost_after_millis
-        })
+    fn reports_that_it_cannot_write(&self, node: NodeId) -> bool {
+        self.reports
+            .get(&node)
+            .is_some_and(|report| report.report.health == NodeHealth::NotWritable)
     }
 
     fn is_loading(&self, node: NodeId) -> bool {

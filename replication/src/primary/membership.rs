@@ -19,6 +19,13 @@ use crate::{
 use proto::id::{Position, ReplicaId};
 
 impl Primary {
+    /// Whether a replica is joining, and still so far behind that no commit waits for it.
+    pub(crate) fn is_copying_to(&self, member: ReplicaId) -> bool {
+        self.peers
+            .get(&member)
+            .is_some_and(|it| it.role == MemberRole::Joining && !it.is_required())
+    }
+
     /// The members of the in-sync set that do not respond or make no progress.
     pub(super) fn failed_in_sync_members(&self, now: MonotonicMicros) -> Vec<ReplicaId> {
         let is_failed_member =

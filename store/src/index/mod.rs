@@ -95,6 +95,26 @@ fn select_table(hash: u64, table_count: usize) -> usize {
     if bits & mask < table_count { bits & mask } else { bits & mask >> 1 }
 }
 
+/// Copies rows to `sorted` in the order of their keys, which are below `key_count`. Rows with equal keys keep their
+/// order. Returns where the rows of each key end.
+fn counting_sort<Row: Copy>(
+    rows: &[Row],
+    sorted: &mut [Row],
+    key_count: usize,
+    key_of: impl Fn(&Row) -> usize,
+) -> Vec<usize> {
+    let mut ends = vec![0; key_count + 1];
+    rows.iter().for_each(|row| ends[key_of(row) + 1] += 1);
+    (1..ends.len()).for_each(|key| ends[key] += ends[key - 1]);
+    for row in rows {
+        let end = &mut ends[key_of(row)];
+        sorted[*end] = *row;
+        *end += 1;
+    }
+    ends.truncate(key_count);
+    ends
+}
+
 impl ViewIndex {
     pub(crate) fn len(&self) -> usize {
         self.contents.usage.rows as usize
@@ -195,39 +215,29 @@ impl ViewIndex {
     /// Builds an index table by table, which is several times faster than row by row. `rows` may have several
     /// versions of a key: `select` gets the rows of each hash, and adds the entries that the index is to have.
     pub(crate) fn from_rows<Row: Copy>(
-        rows: Vec<Row>,
+        mut rows: Vec<Row>,
         hash_of: impl Fn(&Row) -> u64,
         mut select: impl FnMut(&mut [Row], &mut Vec<IndexEntry>),
     ) -> Self {
-        // Few enough rows to sort them within the processor's fastest cache.
-        const RUNS_PER_TABLE: usize = 256;
         let table_count = rows.len().div_ceil(TABLE_ENTRIES).max(1);
-        let run_of = |row: &Row| {
-            let hash = hash_of(row);
-            select_table(hash, table_count) * RUNS_PER_TABLE
-                + (table::order_of(hash) >> 24) as usize
-        };
-        let mut ends = vec![0; table_count * RUNS_PER_TABLE + 1];
-        rows.iter().for_each(|row| ends[run_of(row) + 1] += 1);
-        (1..ends.len()).for_each(|run| ends[run] += ends[run - 1]);
-        let mut sorted = rows.clone();
-        for row in rows {
-            let end = &mut ends[run_of(&row)];
-            sorted[*end] = row;
-            *end += 1;
-        }
-
+        let mut by_table = rows.clone();
+        let table_of = |row: &Row| select_table(hash_of(row), table_count);
+        let ends = counting_sort(&rows, &mut by_table, table_count, table_of);
         let mut index = Self { tables: Vec::with_capacity(table_count), ..Self::default() };
         let (mut start, mut entries) = (0, Vec::new());
-        for table_ends in ends.chunks_exact(RUNS_PER_TABLE) {
+        for end in ends {
+            // A table fits the processor's cache. Sorted by two bytes, few of its rows need a comparison.
+            let (of_table, scratch) = (&mut by_table[start..end], &mut rows[..end - start]);
+            let prefix_of = |row: &Row| (table::order_of(hash_of(row)) >> 16) as usize;
+            counting_sort(of_table, scratch, 256, |row| prefix_of(row) % 256);
+            counting_sort(scratch, of_table, 256, |row| prefix_of(row) / 256);
             entries.clear();
-            for &end in table_ends {
-                let run = &mut sorted[start..end];
+            for run in of_table.chunk_by_mut(|one, other| prefix_of(one) == prefix_of(other)) {
                 run.sort_unstable_by_key(|row| hash_of(row).rotate_left(u32::BITS));
                 let same_hashes = run.chunk_by_mut(|one, other| hash_of(one) == hash_of(other));
                 same_hashes.for_each(|rows| select(rows, &mut entries));
-                start = end;
             }
+            start = end;
             entries.iter().for_each(|entry| index.contents.add(entry.location));
             let table = Table::from_sorted(&entries);
             index.page_count += table.page_count();

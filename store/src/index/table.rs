@@ -56,10 +56,8 @@ fn decode(slot: &Slot) -> IndexEntry {
 }
 
 fn encode(entry: IndexEntry) -> Slot {
-    let mut slot = EMPTY;
-    slot[7..].copy_from_slice(&(entry.location.0 << 8).to_le_bytes());
-    slot[..8].copy_from_slice(&entry.hash.to_le_bytes());
-    slot
+    let bytes = (u128::from(entry.location.0) << u64::BITS | u128::from(entry.hash)).to_le_bytes();
+    *bytes.first_chunk().expect("a slot is shorter")
 }
 
 /// The number of pages for this many entries.

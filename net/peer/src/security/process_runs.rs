@@ -1,12 +1,13 @@
 //! Keeps out a second process with the id of a running node, as when a volume is cloned.
 //!
-//! A node refuses such a process while it hears the first one. A process that has ended is silent,
+//! A voter refuses such a process while it hears the first one, and each node refuses that of a voter. A process that has ended is silent,
 //! so a restart is not delayed for long. A process that stays refused stops.
 
 use parking_lot::Mutex;
 use proto::id::{NodeId, ProcessRunId};
 use replication::injected_bug::{BugInjection, InjectedBug};
 use std::{
+    collections::BTreeSet,
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -29,6 +30,8 @@ const REFUSAL_GAP: Duration = Duration::from_secs(3);
 pub struct ProcessRunTable {
     connections: Arc<Mutex<Vec<Weak<ConnectedRun>>>>,
     own_run: Arc<watch::Sender<OwnRun>>,
+    /// The voters of the metadata groups. Empty while they are unknown.
+    voters: Arc<Mutex<BTreeSet<NodeId>>>,
     injected_bug: BugInjection,
 }
 
@@ -61,6 +64,16 @@ impl ProcessRunTable {
     /// Whether second processes are kept out: always, unless a test has injected that bug.
     pub const fn is_enforced(&self) -> bool {
         !self.injected_bug.has(InjectedBug::SecondProcessIsAccepted)
+    }
+
+    pub(crate) fn set_voters(&self, voters: BTreeSet<NodeId>) {
+        *self.voters.lock() = voters;
+    }
+
+    /// Whether one of the nodes votes, or may do so.
+    pub(crate) fn has_voter(&self, nodes: [NodeId; 2]) -> bool {
+        let voters = self.voters.lock();
+        voters.is_empty() || nodes.iter().any(|node| voters.contains(node))
     }
 
     /// Whether another process with the id `node` was heard a moment ago.

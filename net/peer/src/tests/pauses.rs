@@ -87,7 +87,9 @@ impl Caller {
     async fn connect(class: TrafficClass, voter: NodeId) -> Self {
         let (accepted, connections) = mpsc::unbounded_channel();
         let handler = Arc::new(Recorder(mpsc::unbounded_channel().0));
-        tokio::spawn(serve(Box::new(MemoryListener(connections)), local_node(1, 2), handler, 16));
+        let server = local_node(1, 2);
+        server.security.process_runs().set_voters([voter].into());
+        tokio::spawn(serve(Box::new(MemoryListener(connections)), server, handler, 16));
         let network = Arc::new(MemoryNetwork { wire: Arc::default(), accepted });
         let mut caller = Self::new(local_node(1, 1), class, network);
         caller.mesh.set_voters([voter].into());
@@ -164,4 +166,13 @@ async fn voter_keeps_hearing_a_node_and_refuses_its_second_process() {
     assert_eq!(second.call(1).await, Err(PeerCallError::NotSent));
     first.drop_packets();
     assert!(first.time_until_lost().await <= SILENCE_LIMIT);
+}
+
+/// It cannot know which process the voters have accepted.
+#[tokio::test(start_paused = true)]
+async fn node_that_does_not_vote_refuses_neither_process_of_another_such_node() {
+    let first = Caller::connect(TrafficClass::Metadata, VOTER).await;
+    let copy = LocalNode { process_run: ProcessRunId(77), ..local_node(1, 1) };
+    let second = Caller::new(copy, first.class, Arc::clone(&first.network));
+    assert_eq!(second.call(1).await, Ok(Bytes::new()));
 }

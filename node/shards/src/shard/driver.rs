@@ -32,7 +32,10 @@ use super::{
     status_table::ShardStatusTable,
     storage_quota::StorageQuotaCheck,
 };
-use crate::hlc_bound::{BoundWriteQueue, HlcBound};
+use crate::{
+    hlc_bound::{BoundWriteQueue, HlcBound},
+    move_pace::MovePace,
+};
 use disk_batches::PendingLogWrites;
 use gateway::write::writer::WritePartOutcome;
 use proto::{
@@ -192,6 +195,8 @@ pub struct ShardDriverDependencies {
     pub status_table: ShardStatusTable,
     /// When written batches are synced.
     pub sync_policy: SyncPolicy,
+    /// Limits how fast joining replicas receive the log.
+    pub move_pace: MovePace,
     /// The bug that a test injects.
     pub injected_bug: BugInjection,
 }
@@ -212,6 +217,7 @@ impl ShardDriver {
             now,
             status_table,
             sync_policy,
+            move_pace,
             injected_bug,
         } = dependencies;
         clock.set_max_offset(catalog.max_offset());
@@ -243,7 +249,7 @@ impl ShardDriver {
             work_queue: VecDeque::new(),
             snapshots: PendingSnapshots::new(snapshot_requests),
             log_retention: LogRetention::default(),
-            log_reads: LogReadQueue::default(),
+            log_reads: LogReadQueue::new(move_pace),
             unwritten_log_writes: VecDeque::new(),
             disk_schedule: DiskSchedule::new(sync_policy),
             unsynced_batch: None,

@@ -1,6 +1,7 @@
 //! Reads the log for replicas and other regions that lack old entries. These entries may be on disk
 //! only, so another thread reads them, one request at a time.
 
+use crate::move_pace::MovePace;
 use proto::{
     id::{Position, RegionId, ReplicaId, ResidencyId, Sequence, ShardId},
     token::StreamPosition,
@@ -8,6 +9,7 @@ use proto::{
 use replication::{FencingToken, LogEntry, limits::MAX_MESSAGE_BYTES};
 use std::{collections::VecDeque, sync::Arc};
 use store::{LogReadError, Store};
+use tokio::time::Instant;
 
 /// Committed entries of a shard. Later entries could still be truncated.
 #[derive(Debug, Clone, Copy)]
@@ -28,8 +30,9 @@ pub struct LocalStreamId {
 /// Who lacks the entries.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum LogRequester {
-    /// Another replica. The shard's primary requested the entries under this fencing token.
-    Replica { peer: ReplicaId, fence: FencingToken, max_bytes: usize },
+    /// Another replica. The shard's primary requested the entries under this fencing token. If it is being
+    /// copied, the read has a turn of the [`MovePace`].
+    Replica { peer: ReplicaId, fence: FencingToken, max_bytes: usize, turn: Option<Instant> },
     /// Other regions, which lack the entries of a stream after this position.
     OtherRegions { stream: LocalStreamId, after: StreamPosition },
 }
@@ -52,10 +55,16 @@ pub struct LogReadResult {
 }
 
 /// The requests that wait for the thread. Each replica and each stream has at most one.
-#[derive(Default)]
 pub(super) struct LogReadQueue {
     pub(super) waiting: VecDeque<LogRead>,
     pub(super) is_reading: bool,
+    pub(super) pace: MovePace,
+}
+
+impl LogReadQueue {
+    pub(super) const fn new(pace: MovePace) -> Self {
+        Self { waiting: VecDeque::new(), is_reading: false, pace }
+    }
 }
 
 impl LogRequester {

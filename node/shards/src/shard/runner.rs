@@ -38,7 +38,7 @@ pub const EVENT_QUEUE_CAPACITY: usize = 4_096;
 const MAX_TURN_WEIGHT: usize = 512;
 
 /// The interval of [`LogThreadEvent::Tick`] while the driver is active.
-const TICK_INTERVAL: Duration = Duration::from_millis(25);
+pub(super) const TICK_INTERVAL: Duration = Duration::from_millis(25);
 /// The longest interval. It is a little longer than that of heartbeats, so that one is due with each
 /// tick.
 const IDLE_TICK_INTERVAL: Duration = Duration::from_millis(255);

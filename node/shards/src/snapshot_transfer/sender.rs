@@ -5,9 +5,11 @@ use super::{
     PIECE_BYTES, SnapshotProgress, SnapshotProgressMap,
     piece::{SnapshotPiece, SnapshotPieceContent},
 };
-use crate::shard::{LogThreadEvent, OpenSnapshot, SnapshotEvent, SnapshotRequest};
+use crate::{
+    move_pace::MovePace,
+    shard::{LogThreadEvent, OpenSnapshot, SnapshotEvent, SnapshotRequest},
+};
 use bytes::Bytes;
-use parking_lot::Mutex;
 use peer::{Mesh, PeerCallError};
 use raft::group::BlockingExecutor;
 use replication::codec::encode_checkpoint;
@@ -15,7 +17,7 @@ use std::{sync::Arc, time::Duration};
 use store::ScanError;
 use tokio::{
     sync::{Semaphore, mpsc, oneshot},
-    time::{Instant, sleep, sleep_until},
+    time::sleep,
 };
 
 /// The number of snapshots that a node sends concurrently. More would only compete for its disk and
@@ -48,7 +50,7 @@ pub struct SnapshotSender {
     blocking: BlockingExecutor,
     progress: SnapshotProgressMap,
     concurrency_limit: Arc<Semaphore>,
-    pace: Arc<Pace>,
+    pace: MovePace,
 }
 
 impl SnapshotSender {
@@ -59,14 +61,14 @@ impl SnapshotSender {
         shard_events: mpsc::Sender<LogThreadEvent>,
         executor: BlockingExecutor,
         progress: SnapshotProgressMap,
-        bytes_per_second: u64,
+        pace: MovePace,
     ) -> Self {
         Self {
             mesh,
             shard_events,
             blocking: executor,
             progress,
-            pace: Arc::new(Pace::new(bytes_per_second)),
+            pace,
             concurrency_limit: Arc::new(Semaphore::new(CONCURRENT_SNAPSHOTS)),
         }
     }
@@ -145,30 +147,6 @@ impl SnapshotSender {
     }
 }
 
-/// Limits the rate of all snapshots that a node sends.
-struct Pace {
-    bytes_per_second: u64,
-    /// When the pieces so far have used up their time.
-    next_turn: Mutex<Option<Instant>>,
-}
-
-impl Pace {
-    const fn new(bytes_per_second: u64) -> Self {
-        Self { bytes_per_second, next_turn: Mutex::new(None) }
-    }
-
-    async fn wait_for_turn(&self, bytes: usize) {
-        let turn = {
-            let mut next_turn = self.next_turn.lock();
-            let turn = next_turn.map_or_else(Instant::now, |turn| turn.max(Instant::now()));
-            *next_turn =
-                Some(turn + Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64));
-            turn
-        };
-        sleep_until(turn).await;
-    }
-}
-
 /// Sends the pieces of one snapshot.
 struct PieceSender<'a> {
     sender: &'a SnapshotSender,
@@ -187,24 +165,5 @@ impl PieceSender<'_> {
         let piece = SnapshotPiece { snapshot: self.request.snapshot, number: self.number, content };
         self.number += 1;
         self.sender.mesh.call(self.request.to.node, &piece, PIECE_TIMEOUT).await
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn snapshots_share_the_rate_and_a_pause_saves_nothing_up() {
-        let pace = Pace::new(2_000);
-        sleep(Duration::from_secs(60)).await;
-        let start = Instant::now();
-        let send = || async {
-            for _ in 0..5 {
-                pace.wait_for_turn(1_000).await;
-            }
-        };
-        tokio::join!(send(), send());
-        assert_eq!(start.elapsed(), Duration::from_millis(4_500));
     }
 }

@@ -330,8 +330,12 @@ impl PlacementController {
         shard: ShardId,
         config: &ShardConfig,
     ) -> Option<ShardChange> {
-        let is_stuck =
-            |member: &&ReplicaId| **member != config.primary && self.has_stuck_disk(member.node);
+        let is_stuck = |member: &&ReplicaId| {
+            **member != config.primary
+                && self.reports_that_it_cannot_write(member.node)
+                && self.node_unavailable_millis(round, member.node)
+                    >= self.settings.lost_after_millis
+        };
         let leaver = *config.in_sync.iter().find(is_stuck)?;
         self.has_enough_writable_members(round, shard, config)
             .then_some(ShardChange::Shrink { leaver })

@@ -254,7 +254,7 @@ fn secondary_that_cannot_write_leaves_unless_it_is_needed() {
         harness.run(SHARDS_CREATED_MILLIS, &[1, 2]);
         let mut changes = Vec::new();
         for step in 0..15 {
-            assert!(step > 12 || changes.is_empty(), "one slow sync is no failure");
+            assert!(step > 10 || changes.is_empty(), "one slow sync is no failure");
             harness.report(2, 202, NodeHealth::NotWritable, 9);
             changes.extend(harness.run(100, &[1]));
         }

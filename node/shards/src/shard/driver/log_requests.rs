@@ -2,8 +2,9 @@
 //! streams that lack the entries.
 
 use super::{PrimaryEvent, ShardDriver};
-use crate::shard::log_reads::{
-    CommittedRange, LocalStreamId, LogRead, LogReadResult, LogRequester,
+use crate::shard::{
+    log_reads::{CommittedRange, LocalStreamId, LogRead, LogReadResult, LogRequester},
+    runner::TICK_INTERVAL,
 };
 use proto::{
     id::{Position, ReplicaId, ResidencyId, ShardId},
@@ -11,6 +12,7 @@ use proto::{
 };
 use replication::{ReadLogResponse, ReplicaEvent, ReplicaProtocol};
 use std::sync::Arc;
+use tokio::time::Instant;
 
 impl ShardDriver {
     /// Requests committed entries for another replica, and retains the log from there on.
@@ -26,7 +28,9 @@ impl ShardDriver {
         let Some(replica) = self.replicas.get(&shard) else {
             return;
         };
-        let reader = LogRequester::Replica { peer, fence: replica.fence(), max_bytes };
+        // The bytes count once they are read.
+        let turn = replica.is_copying_to(peer).then(|| self.log_reads.pace.take_turn(0));
+        let reader = LogRequester::Replica { peer, fence: replica.fence(), max_bytes, turn };
         self.request_log_read(shard, from, reader);
     }
 
@@ -61,8 +65,18 @@ impl ShardDriver {
         if queue.is_reading {
             return None;
         }
-        let read = queue.waiting.pop_front();
+        let is_due = |read: &LogRead| match read.reader {
+            // The next chance is the next tick.
+            LogRequester::Replica { turn: Some(turn), .. } => {
+                turn <= Instant::now() + TICK_INTERVAL
+            }
+            LogRequester::Replica { turn: None, .. } | LogRequester::OtherRegions { .. } => true,
+        };
+        let read = queue.waiting.iter().position(is_due).and_then(|it| queue.waiting.remove(it));
         queue.is_reading = read.is_some();
+        if read.is_none() && !queue.waiting.is_empty() {
+            self.request_tick();
+        }
         read
     }
 
@@ -71,7 +85,7 @@ impl ShardDriver {
         let LogReadResult { range, reader, entries, next } = result;
         let (shard, from) = (range.shard, range.from);
         match reader {
-            LogRequester::Replica { peer, fence, .. } => {
+            LogRequester::Replica { peer, fence, turn, .. } => {
                 let replica = self.replicas.get(&shard);
                 // A primary of a later epoch has made its own requests.
                 if replica.is_none_or(|replica| replica.fence() != fence) {
@@ -81,6 +95,9 @@ impl ShardDriver {
                     Some(entries) => {
                         let bytes = entries.iter().map(|entry| entry.bytes().len()).sum();
                         self.status_table.add_catch_up_bytes(bytes);
+                        if turn.is_some() {
+                            self.log_reads.pace.take_turn(bytes);
+                        }
                         ReadLogResponse::Entries(entries)
                     }
                     None => ReadLogResponse::Compacted,

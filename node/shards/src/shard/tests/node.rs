@@ -9,6 +9,7 @@ use super::{
 use crate::{
     hlc_bound::HlcBound,
     maintenance::corruption_repair::{CorruptionRepairer, RepairHandler},
+    move_pace::MovePace,
     region_link::{
         CopiedStreamPosition, OwnStreamTable, RegionCopyCommand, RegionLinkDependencies,
         StreamProblem,
@@ -95,6 +96,8 @@ pub struct RunningTestNode {
 }
 
 pub struct TestNode {
+    /// Applies from the next start on.
+    pub move_pace: MovePace,
     pub id: NodeId,
     pub disk: FaultDisk,
     pub store_id: StoreId,
@@ -139,6 +142,7 @@ impl TestNode {
         environment: &TestNodeEnvironment,
     ) -> Self {
         Self {
+            move_pace: MovePace::new(128 << 20),
             id: NodeId(id),
             disk: FaultDisk::new(id),
             store_id: StoreId(id * 10),
@@ -187,7 +191,7 @@ impl TestNode {
             event_sender.clone(),
             snapshot_request_queue,
             snapshot_transfer::SnapshotProgressMap::default(),
-            128 << 20,
+            self.move_pace.clone(),
             BlockingExecutor::Inline,
         );
         let repairer = self.new_repairer(region, &store, &mesh, &peers);
@@ -212,6 +216,7 @@ impl TestNode {
             now: self.clock.now(),
             status_table: table.clone(),
             sync_policy: SyncPolicy::EachBatch,
+            move_pace: self.move_pace.clone(),
             injected_bug: BugInjection::NONE,
         });
         let listener = network.listen(address(self.id)).await.unwrap();

@@ -4,7 +4,8 @@ use super::{
     cluster::TestCluster,
     node::{SHARD, TestNode},
 };
-use replication::ReplicaRole;
+use crate::move_pace::MovePace;
+use replication::{ReplicaRole, limits::MAX_MESSAGE_BYTES};
 use std::{sync::Arc, time::Duration};
 use store::{LogReadOutcome, RowState, ShardHealth, disk::DiskFault};
 use tokio::time::sleep;
@@ -34,6 +35,32 @@ async fn replica_behind_the_start_of_the_log_joins_by_snapshot_during_writes() {
     assert_eq!(cluster.nodes[1].rows().len(), CUSTOMERS as usize);
     let files = cluster.nodes[1].disk.files();
     assert!(files.iter().any(|(name, _)| name.ends_with(".attachment")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn replica_that_joins_from_the_log_is_as_limited_as_by_a_snapshot() {
+    const BYTES_PER_SECOND: u64 = 100_000;
+    let mut cluster = TestCluster::new(1).await;
+    cluster.nodes[0].crash();
+    cluster.nodes[0].move_pace = MovePace::new(BYTES_PER_SECOND);
+    cluster.start(0).await;
+    cluster.promote(0).await;
+    for _ in 0..12 {
+        cluster.write_all(CUSTOMERS).await;
+    }
+    let members: Vec<_> = cluster.nodes[..2].iter().map(TestNode::member).collect();
+    cluster.region.set_replicas(&members).await;
+    let table = cluster.nodes[0].running().table.clone();
+    let limit = |seconds: u64| seconds * BYTES_PER_SECOND + MAX_MESSAGE_BYTES as u64;
+    for second in 1..=15 {
+        let batch = cluster.batch(0..1);
+        cluster.send(&batch).await;
+        sleep(Duration::from_secs(1)).await;
+        assert!(table.catch_up_bytes() <= limit(second + 1), "after {second} s");
+    }
+    cluster.settle().await;
+    assert!(table.catch_up_bytes() > limit(16), "the log is too short to show a limit");
+    assert_eq!(cluster.role(1), Some(ReplicaRole::Secondary));
 }
 
 #[tokio::test(start_paused = true)]
