@@ -17,6 +17,10 @@ pub use real::{RealDisk, open_to_read};
 
 use std::{io, sync::Arc};
 
+/// A large file is synced whenever it has grown by this many bytes. A device that gets 64 MiB at once lets reads wait
+/// until it has written them.
+pub(crate) const SYNC_STEP_BYTES: usize = 1 << 20;
+
 /// The space of the file system that contains the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskCapacity {

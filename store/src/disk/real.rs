@@ -7,7 +7,7 @@
     reason = "this is the only module that accesses files"
 )]
 
-use super::{Disk, DiskCapacity, DiskFile, IoBytes};
+use super::{Disk, DiskCapacity, DiskFile, IoBytes, SYNC_STEP_BYTES};
 use std::{
     fs,
     io::{self, Write as _},
@@ -20,7 +20,7 @@ use std::{
 };
 
 /// New files are filled with zeros in chunks of this size.
-const ZEROS: &[u8; 1 << 20] = &[0; 1 << 20];
+const ZEROS: &[u8; SYNC_STEP_BYTES] = &[0; SYNC_STEP_BYTES];
 
 /// A directory of the machine's file system.
 #[derive(Debug)]
@@ -196,6 +196,9 @@ fn fill_with_zeros(mut file: &fs::File, size_bytes: u64) -> io::Result<()> {
         let length = remaining.min(ZEROS.len() as u64);
         file.write_all(&ZEROS[..usize::try_from(length).expect("at most 1 MiB")])?;
         remaining -= length;
+        if remaining > 0 {
+            file.sync_data()?;
+        }
     }
     file.sync_all()
 }

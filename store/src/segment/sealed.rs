@@ -1,7 +1,7 @@
 //! Writes a file of groups that is published either completely or not at all.
 
 use super::{FILE_HEADER_BYTES, Segment, SegmentDirectory, SegmentHeader, SegmentId, group};
-use crate::disk::DiskFile;
+use crate::disk::{DiskFile, SYNC_STEP_BYTES};
 use std::{fmt, io, sync::Arc};
 
 /// The extension of unpublished files. When the store is opened, it deletes them.
@@ -49,8 +49,12 @@ impl SealedSegmentWriter {
         self.file.write_at(self.end, &bytes)?;
         let payload_offset =
             self.end + (group::GROUP_HEADER_BYTES + proto::codec::align16(prefix.len())) as u64;
+        let step = self.end / SYNC_STEP_BYTES as u64;
         self.end += bytes.len() as u64;
         self.next_group += 1;
+        if self.end / SYNC_STEP_BYTES as u64 > step {
+            self.file.sync()?;
+        }
         Ok(payload_offset)
     }
 
@@ -67,5 +71,29 @@ impl SealedSegmentWriter {
     /// Deletes the unpublished file.
     pub fn abandon(self) -> io::Result<()> {
         self.directory.disk.delete(&self.directory.path(self.header.id, UNPUBLISHED_EXTENSION))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        disk::{Disk as _, FaultDisk},
+        segment::SegmentLogConfig,
+    };
+
+    #[test]
+    fn file_is_synced_once_for_each_step_that_it_grows() {
+        let disk = FaultDisk::new(1);
+        disk.create_dir("log").unwrap();
+        let settings = SegmentLogConfig::new("log");
+        let directory = SegmentDirectory::new(Arc::new(disk.clone()), settings, 1, Vec::new());
+        let mut writer = SealedSegmentWriter::create(Arc::new(directory), 0).unwrap();
+        let changes_before = disk.change_count();
+        for _ in 0..13 {
+            writer.append(&[], &[&vec![7; SYNC_STEP_BYTES / 4]], 1).unwrap();
+        }
+        let (writes, syncs) = (13, 3);
+        assert_eq!(disk.change_count() - changes_before, writes + syncs);
     }
 }
