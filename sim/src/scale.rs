@@ -37,6 +37,8 @@ const ZONES: usize = 3;
 const COPIES: u8 = 2;
 /// How long the traffic of the idle cluster is counted. All periodic calls happen in this time.
 const IDLE_TIME: Duration = Duration::from_secs(10);
+/// How long a new cluster needs to end the sessions in which it searched the leaders of other regions.
+const SETTLE_TIME: Duration = Duration::from_secs(3);
 /// How long each step may take.
 const STEP_TIMEOUT: Duration = Duration::from_secs(600);
 /// How often a region is asked for its status. It is the precision of the measured times.
@@ -156,6 +158,7 @@ impl Operator {
             wait_until_settled(region, "the region is formed", is_formed).await?;
             wait_until_linked(region).await?;
         }
+        sleep(SETTLE_TIME).await;
         self.meter.take();
         sleep(IDLE_TIME).await;
         let mut idle = self.meter.take();

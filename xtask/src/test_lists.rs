@@ -110,7 +110,13 @@ pub const LONG_TESTS: TestList = &[
     ),
     (
         "sim regions",
-        &["cluster_of_ten_nodes", "equal_seeds", "every_injected_bug", "no_seed_violates"],
+        &[
+            "cluster_of_ten_nodes",
+            "idle_links_carry",
+            "equal_seeds",
+            "every_injected_bug",
+            "no_seed_violates",
+        ],
     ),
     ("store engine", &["crashes::disk_error_at_any_operation"]),
 ];

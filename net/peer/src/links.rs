@@ -28,7 +28,7 @@ pub trait LinkEndpoint: Send + Sync {
     /// Accepts the next stream that another node opened. It fails only if the endpoint is closed.
     async fn accept(&self) -> io::Result<(Box<dyn Connection>, SocketAddr)>;
 
-    /// Opens a stream to `host:port`.
+    /// Opens a stream to `host:port`. Bytes that have not arrived when it is dropped may be lost.
     async fn connect(&self, address: &str) -> io::Result<Box<dyn Connection>>;
 }
 

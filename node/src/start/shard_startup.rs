@@ -203,6 +203,7 @@ async fn start_direct_links(
     Ok(DirectRegionLogs {
         cluster: node.cluster,
         own_region_id: node.region.id(),
+        own_node_id: node.region.node_id(),
         region_directory: node.region_directory.clone(),
         endpoint,
         blocking: node.components.blocking,

@@ -16,8 +16,9 @@ use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::{
         Arc, Mutex, PoisonError,
-        atomic::{AtomicI64, Ordering},
+        atomic::{AtomicI64, AtomicU64, Ordering},
     },
+    time::Duration,
 };
 use turmoil::net::{TcpListener, TcpStream};
 
@@ -51,6 +52,8 @@ pub fn build_components(
 #[derive(Debug, Clone, Default)]
 pub struct HostClock {
     offset_micros: Arc<AtomicI64>,
+    /// The clock stops here when the simulation ends. Calls that are in flight then read it as they are dropped.
+    last_nanos: Arc<AtomicU64>,
 }
 
 impl HostClock {
@@ -62,7 +65,9 @@ impl HostClock {
 
 impl Clock for HostClock {
     fn now(&self) -> ClockReading {
-        let elapsed = turmoil::sim_elapsed().expect("only a running host reads its clock");
+        let last = || Duration::from_nanos(self.last_nanos.load(Ordering::Relaxed));
+        let elapsed = turmoil::sim_elapsed().unwrap_or_else(last);
+        self.last_nanos.store(elapsed.as_nanos() as u64, Ordering::Relaxed);
         let true_micros = u64::try_from((EPOCH + elapsed).as_micros()).unwrap_or(u64::MAX);
         let offset = self.offset_micros.load(Ordering::Relaxed);
         ClockReading::new(elapsed, true_micros.saturating_add_signed(offset))

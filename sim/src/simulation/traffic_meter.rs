@@ -20,6 +20,10 @@ use std::{
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+const LINK_PORT: u16 = GRPC_PORT + 3;
+/// A connection without a hello in its first bytes is one of a client, and is not counted.
+const MAX_HELLO_BYTES: usize = 4_096;
+
 /// What traffic is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TrafficKind {
@@ -73,39 +77,63 @@ impl TrafficMeter {
 #[async_trait]
 impl Network for TrafficMeter {
     async fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn Listener>> {
-        SimNetwork.listen(address).await
+        let listener = SimNetwork.listen(address).await?;
+        Ok(Box::new(MeteredListener { listener, meter: self.clone() }))
     }
 
-    /// The side that opens the connection counts both directions.
     async fn connect(&self, address: &str) -> io::Result<Box<dyn Connection>> {
-        let is_link = address.ends_with(&format!(":{}", GRPC_PORT + 3));
-        Ok(Box::new(MeteredConnection {
-            connection: SimNetwork.connect(address).await?,
-            meter: self.clone(),
-            kind: is_link.then_some(TrafficKind::RegionLink),
-            first_bytes: Vec::new(),
-        }))
+        let is_link = address.ends_with(&format!(":{LINK_PORT}"));
+        Ok(MeteredConnection::wrap(SimNetwork.connect(address).await?, self, is_link))
     }
 }
 
+struct MeteredListener {
+    listener: Box<dyn Listener>,
+    meter: TrafficMeter,
+}
+
+#[async_trait]
+impl Listener for MeteredListener {
+    async fn accept(&mut self) -> io::Result<(Box<dyn Connection>, SocketAddr)> {
+        let is_link = self.address()?.port() == LINK_PORT;
+        let (connection, from) = self.listener.accept().await?;
+        Ok((MeteredConnection::wrap(connection, &self.meter, is_link), from))
+    }
+
+    fn address(&self) -> io::Result<SocketAddr> {
+        self.listener.address()
+    }
+}
+
+/// Each end counts its own writes. Reads would not do: a small buffer splits one write into several.
 struct MeteredConnection {
     connection: Box<dyn Connection>,
     meter: TrafficMeter,
-    /// `None` until `first_bytes` contain the hello of the peer protocol.
+    /// `None` until `first_bytes` contain the caller's hello of the peer protocol.
     kind: Option<TrafficKind>,
     first_bytes: Vec<u8>,
 }
 
 impl MeteredConnection {
-    fn count(&self, bytes: usize) {
-        if let (Some(kind), 1..) = (self.kind, bytes) {
-            self.meter.count(kind, bytes);
+    fn wrap(
+        connection: Box<dyn Connection>,
+        meter: &TrafficMeter,
+        is_link: bool,
+    ) -> Box<dyn Connection> {
+        let kind = is_link.then_some(TrafficKind::RegionLink);
+        Box::new(Self { connection, meter: meter.clone(), kind, first_bytes: Vec::new() })
+    }
+
+    /// Takes bytes of either direction. The hello comes first.
+    fn find_kind(&mut self, bytes: &[u8]) {
+        if self.kind.is_none() && self.first_bytes.len() < MAX_HELLO_BYTES {
+            self.first_bytes.extend_from_slice(bytes);
+            self.kind = announced_class(&self.first_bytes).map(TrafficKind::Peer);
         }
     }
 }
 
 impl AsyncRead for MeteredConnection {
-    /// turmoil returns the bytes of one write at a time.
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -113,7 +141,7 @@ impl AsyncRead for MeteredConnection {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         let polled = Pin::new(&mut self.connection).poll_read(context, buffer);
-        self.count(buffer.filled().len() - before);
+        self.find_kind(&buffer.filled()[before..]);
         polled
     }
 }
@@ -126,11 +154,10 @@ impl AsyncWrite for MeteredConnection {
     ) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.connection).poll_write(context, bytes);
         if let Poll::Ready(Ok(sent)) = polled {
-            if self.kind.is_none() {
-                self.first_bytes.extend_from_slice(&bytes[..sent]);
-                self.kind = announced_class(&self.first_bytes).map(TrafficKind::Peer);
+            self.find_kind(&bytes[..sent]);
+            if let Some(kind) = self.kind {
+                self.meter.count(kind, sent);
             }
-            self.count(sent);
         }
         polled
     }

@@ -10,6 +10,7 @@ mod programs;
 
 use peer::TrafficClass::Metadata;
 use programs::{failure_dir, start_sim, wait_for_output};
+use proto::limits::REFERENCE_SHARDS;
 use sim::{
     regions::{self, MultiRegionCoverage, MultiRegionScenario},
     scale::{self, ScaleScenario},
@@ -89,4 +90,17 @@ fn cluster_of_ten_nodes_fails_over_restores_its_copies_and_fills_a_new_node() {
     for kind in [TrafficKind::Gossip, TrafficKind::RegionLink, TrafficKind::Peer(Metadata)] {
         assert!(outcome.idle[&kind].packets > 0, "{outcome:?}");
     }
+}
+
+/// With as many nodes as shards, most pairs of nodes have no shard in common, and must not exchange heartbeats.
+#[test]
+fn idle_links_carry_one_small_heartbeat_for_each_stream_at_most() {
+    let scenario = ScaleScenario { seed: 1, nodes: 18, shards: 8 };
+    let links = scale::run(scenario).unwrap().idle[&TrafficKind::RegionLink];
+    // Each of three regions reads each shard from the two others, which send four heartbeats a second.
+    let heartbeats = u64::from(scenario.shards + REFERENCE_SHARDS) * 3 * 2 * 4;
+    println!("{links:?} for at most {heartbeats} heartbeats");
+    // Streams between the same two nodes share a heartbeat.
+    assert!((heartbeats / 4..=heartbeats).contains(&links.packets), "{links:?}");
+    assert!(links.bytes <= heartbeats * 200, "{links:?}");
 }

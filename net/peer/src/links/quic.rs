@@ -1,5 +1,5 @@
-//! Links over QUIC. One connection per pair of nodes carries all their streams. Its flow control
-//! windows fit a round trip of 200 ms at 1 Gbit/s.
+//! Links over QUIC. One connection carries all streams that a node opens to another, and ends with
+//! the last of them. Its flow control windows fit a round trip of 200 ms at 1 Gbit/s.
 //!
 //! In a secure cluster both ends present certificates from the cluster's authority. In an insecure
 //! one each node presents a temporary certificate that it generated itself, and nothing is
@@ -25,7 +25,7 @@ use std::{
     io::{self, IoSliceMut},
     net::{SocketAddr, UdpSocket},
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, Weak},
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -63,8 +63,24 @@ pub struct QuicLinkNetwork;
 struct QuicLinkEndpoint {
     endpoint: Endpoint,
     security: PeerSecurity,
-    connections: Mutex<BTreeMap<SocketAddr, quinn::Connection>>,
+    connections: Mutex<BTreeMap<SocketAddr, Weak<OpenedConnection>>>,
     streams: tokio::sync::Mutex<mpsc::Receiver<(QuicStream, SocketAddr)>>,
+}
+
+/// A connection that this node opened. Its streams share it, so an unused one sends no keep-alives.
+struct OpenedConnection(quinn::Connection);
+
+impl OpenedConnection {
+    async fn open_stream(self: Arc<Self>) -> io::Result<Box<dyn Connection>> {
+        let (send, receive) = self.0.open_bi().await?;
+        Ok(Box::new(QuicStream { send, receive, _connection: Some(self) }))
+    }
+}
+
+impl Drop for OpenedConnection {
+    fn drop(&mut self) {
+        self.0.close(VarInt::from_u32(0), b"the connection is not used any more");
+    }
 }
 
 #[async_trait]
@@ -107,11 +123,11 @@ impl LinkEndpoint for QuicLinkEndpoint {
     async fn connect(&self, address: &str) -> io::Result<Box<dyn Connection>> {
         let mut addresses = lookup_host(address).await?;
         let address = addresses.next().ok_or(io::ErrorKind::NotFound)?;
-        let existing_connection = self.connections.lock().get(&address).cloned();
-        if let Some(connection) = existing_connection.filter(|known| known.close_reason().is_none())
-            && let Ok((send, receive)) = connection.open_bi().await
+        let existing_connection = self.connections.lock().get(&address).and_then(Weak::upgrade);
+        if let Some(connection) = existing_connection
+            && let Ok(stream) = connection.open_stream().await
         {
-            return Ok(Box::new(QuicStream { send, receive }));
+            return Ok(stream);
         }
         let distrusted = self.security.wait_until_distrusted();
         let configs = self.security.link_configs().map_err(io::Error::other)?;
@@ -122,11 +138,13 @@ impl LinkEndpoint for QuicLinkEndpoint {
         if configs.is_secured() {
             close_when_refused(&connection, &self.security, distrusted)?;
         }
-        let (send, receive) = connection.open_bi().await?;
-        let mut connections = self.connections.lock();
-        connections.retain(|_, other| other.close_reason().is_none());
-        connections.insert(address, connection);
-        Ok(Box::new(QuicStream { send, receive }))
+        let connection = Arc::new(OpenedConnection(connection));
+        {
+            let mut connections = self.connections.lock();
+            connections.retain(|_, other| other.strong_count() > 0);
+            connections.insert(address, Arc::downgrade(&connection));
+        }
+        connection.open_stream().await
     }
 }
 
@@ -194,7 +212,7 @@ async fn accept_streams(
         return;
     }
     while let Ok((send, receive)) = connection.accept_bi().await {
-        if streams.send((QuicStream { send, receive }, from)).await.is_err() {
+        if streams.send((QuicStream { send, receive, _connection: None }, from)).await.is_err() {
             return;
         }
     }
@@ -322,6 +340,8 @@ impl AsyncUdpSocket for PersistentSocket {
 struct QuicStream {
     send: SendStream,
     receive: RecvStream,
+    /// `None` if the other node opened the stream.
+    _connection: Option<Arc<OpenedConnection>>,
 }
 
 impl AsyncRead for QuicStream {
@@ -349,5 +369,32 @@ impl AsyncWrite for QuicStream {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         AsyncWrite::poll_shutdown(Pin::new(&mut self.send), context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    #[tokio::test]
+    async fn streams_share_a_connection_that_ends_with_the_last_of_them() {
+        let (security, any_port) = (PeerSecurity::default(), "127.0.0.1:0".parse().unwrap());
+        let config = server_config(&security.link_configs().unwrap()).unwrap();
+        let server = Endpoint::server(config, any_port).unwrap();
+        let address = server.local_addr().unwrap().to_string();
+        let client = QuicLinkNetwork.open(any_port, &security).await.unwrap();
+        let accepting = async { server.accept().await.unwrap().await.unwrap() };
+        let (first, connection) = tokio::join!(client.connect(&address), accepting);
+        let mut second = client.connect(&address).await.unwrap();
+
+        drop(first.unwrap());
+        second.write_u8(7).await.unwrap();
+        let _first = connection.accept_bi().await.unwrap();
+        assert_eq!(connection.accept_bi().await.unwrap().1.read_u8().await.unwrap(), 7);
+
+        drop(second);
+        let reason = connection.closed().await.to_string();
+        assert!(reason.contains("not used any more"), "{reason}");
     }
 }

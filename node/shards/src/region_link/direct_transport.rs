@@ -4,7 +4,7 @@
 //! where it stopped.
 //!
 //! Each shard is a partition, and a partition's position is that of the last entry read. There is
-//! one connection for each residency and each node that is read. Entries that a reader does not
+//! one connection for each residency and each node from which a shard is read. Entries that a reader does not
 //! accept yet remain in the log.
 
 mod protocol;

@@ -8,7 +8,7 @@
 use parking_lot::RwLock;
 use proto::{
     hlc::Hlc,
-    id::{Position, ResidencyId, ShardId},
+    id::{NodeId, Position, ResidencyId, ShardId},
     link::{Heartbeat, HeartbeatClosedTimestamp},
 };
 use replication::{MonotonicMicros, closed_timestamps::CloseRound};
@@ -114,9 +114,18 @@ impl OwnStreamTable {
         self.0.content.write().heartbeat = Some(heartbeat);
     }
 
-    /// Returns the newest heartbeat, or `None` before the first one.
-    pub fn heartbeat(&self) -> Option<Heartbeat> {
-        self.0.content.read().heartbeat.clone()
+    /// Returns the newest heartbeat with only what one reader needs: the echo of its own clock, and the reports of the
+    /// shards that it reads here. Those are the ones that it leads, so no other node of its region has a use for them.
+    /// Returns `None` before the first heartbeat.
+    pub fn heartbeat_for(
+        &self,
+        reader: NodeId,
+        is_read: impl Fn(ShardId) -> bool,
+    ) -> Option<Heartbeat> {
+        let mut heartbeat = self.0.content.read().heartbeat.clone()?;
+        heartbeat.echoes.retain(|echo| echo.node == reader);
+        heartbeat.reports.retain(|report| is_read(report.stream.shard));
+        Some(heartbeat)
     }
 
     /// Returns the newest closed timestamp for a region that was sent the log up to `sent_through`.

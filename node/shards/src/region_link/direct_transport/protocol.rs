@@ -11,7 +11,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use peer::encoding::{PeerDecodeError, decode_unversioned, encode_unversioned};
 use proto::{
     codec::{ByteReader, bytes_field},
-    id::{ClusterId, RegionId, ResidencyId, ShardId},
+    id::{ClusterId, NodeId, RegionId, ResidencyId, ShardId},
     limits::LINK_RECORD_BYTES,
 };
 use replication::link::ReadStart;
@@ -20,7 +20,7 @@ use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 /// The protocol version. Both ends must use the same one. Raise it when a frame changes.
-pub(super) const VERSION: u16 = 3;
+pub(super) const VERSION: u16 = 4;
 /// The limit on the length of a frame: a link record and its other fields.
 const MAX_FRAME_BYTES: usize = LINK_RECORD_BYTES + (1 << 20);
 
@@ -36,6 +36,7 @@ pub(super) enum ReaderFrame {
         cluster: ClusterId,
         region: RegionId,
         residency: ResidencyId,
+        node: NodeId,
     },
     Read(ShardId, ReadStart),
     Stop(ShardId),
@@ -156,6 +157,7 @@ mod tests {
                 cluster: ClusterId(7),
                 region: RegionId(2),
                 residency: ResidencyId(3),
+                node: NodeId(4),
             },
             ReaderFrame::Read(ShardId(9), ReadStart::Beginning),
             ReaderFrame::Read(ShardId(9), ReadStart::Position(77)),

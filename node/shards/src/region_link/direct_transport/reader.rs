@@ -3,7 +3,7 @@
 
 use super::{
     protocol::{ReaderFrame, ServerFrame, VERSION},
-    session::{OpenSession, SessionEvent, SessionId, run_session},
+    session::{OpenSession, SessionEvent, SessionHealth, SessionId, run_session},
 };
 use crate::{
     region_link::{NodeHeartbeat, ReceiveBacklog, RegionLinkEvent, RemoteLogBatch, RemoteLogEvent},
@@ -18,7 +18,7 @@ use metadata::region_directory::RegionDirectory;
 use peer::links::LinkEndpoint;
 use proto::{
     environment::Clock,
-    id::{ClusterId, RegionId, ResidencyId, ShardId},
+    id::{ClusterId, NodeId, RegionId, ResidencyId, ShardId},
     link::{LinkRecord, decode},
 };
 use raft::group::BlockingExecutor;
@@ -51,6 +51,7 @@ const MAX_BATCH_BYTES: usize = 256 << 10;
 pub struct DirectRegionLogs {
     pub cluster: ClusterId,
     pub own_region_id: RegionId,
+    pub own_node_id: NodeId,
     /// Has the addresses of other regions' nodes.
     pub region_directory: RegionDirectory,
     /// Opens connections to other regions.
@@ -165,10 +166,15 @@ impl DirectLogReader {
         self.read_generation = commands.read_generation.unwrap_or(self.read_generation);
         for (partition, start) in commands.reads {
             let shard = ShardId(partition.0);
-            // The shard is requested again, in whichever session it was read before.
-            self.requested.remove(&shard);
+            let earlier_session = self.requested.remove(&shard).map(|(session, _)| session);
             match start {
-                Some(start) => drop(self.next_starts.insert(shard, start)),
+                Some(start) => {
+                    self.next_starts.insert(shard, start);
+                    // The shard is requested again, in the session in which it was read before.
+                    if let Some(session) = earlier_session.filter(|session| self.is_open(session)) {
+                        self.leader_hints.insert(shard, session.address);
+                    }
+                }
                 None => {
                     self.next_starts.remove(&shard);
                     self.send_to_all(ReaderFrame::Stop(shard));
@@ -263,6 +269,7 @@ impl DirectLogReader {
             cluster: self.logs.cluster,
             region: self.logs.own_region_id,
             residency: self.residency,
+            node: self.logs.own_node_id,
         };
         self.last_session += 1;
         let session_id = SessionId { address: address.to_owned(), number: self.last_session };
@@ -334,8 +341,8 @@ impl DirectLogReader {
         bytes
     }
 
-    /// Adds the heartbeat of a node to the batch. Ends the session if the node does not answer read
-    /// requests.
+    /// Adds the heartbeat of a node to the batch. Ends the session if it is unused, or if the node
+    /// does not answer read requests.
     fn handle_heartbeat(
         &mut self,
         session: &SessionId,
@@ -345,13 +352,16 @@ impl DirectLogReader {
     ) {
         let address = &session.address;
         positions.retain(|(shard, _)| self.is_current(*shard, session));
-        let is_unresponsive =
-            self.find_open_session(session).is_some_and(OpenSession::count_heartbeat);
-        if is_unresponsive {
-            self.sessions.remove(address);
-            let reason =
-                format!("{address}: the node does not answer read requests; connecting again");
-            log_events.push(RemoteLogEvent::Warning(reason));
+        let is_used = self.requested.values().any(|(requested_in, _)| requested_in == session);
+        match self.find_open_session(session).map(|open| open.count_heartbeat(is_used)) {
+            Some(SessionHealth::Working) | None => {}
+            Some(SessionHealth::Unused) => drop(self.sessions.remove(address)),
+            Some(SessionHealth::Unresponsive) => {
+                self.sessions.remove(address);
+                let reason =
+                    format!("{address}: the node does not answer read requests; connecting again");
+                log_events.push(RemoteLogEvent::Warning(reason));
+            }
         }
         for (shard, position) in &positions {
             self.next_starts.insert(*shard, ReadStart::Position(*position));

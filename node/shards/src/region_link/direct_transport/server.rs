@@ -10,7 +10,7 @@ use net::network::Connection;
 use peer::links::LinkEndpoint;
 use proto::{
     entry::EntryView,
-    id::{ClusterId, Position, RegionId, ResidencyId, Sequence, ShardId},
+    id::{ClusterId, NodeId, Position, RegionId, ResidencyId, Sequence, ShardId},
     limits::SHARDS,
     link::encode_entry,
 };
@@ -37,7 +37,7 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(3);
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 /// The limit on queued frames from one reader.
 const MAX_QUEUED_FRAMES: usize = 4_096;
-/// The limit on readers. Each node of another region has one for each residency.
+/// The limit on readers. A node of another region has one for each residency if it leads a shard that this node leads.
 const MAX_SESSIONS: usize = 256;
 
 /// Serves this node's log to nodes of other regions.
@@ -89,8 +89,9 @@ impl DirectLogServer {
         let (read, write) = split(connection);
         let mut frames = FrameReader::new(read);
         let hello = timeout(HELLO_TIMEOUT, frames.next()).await??;
-        let hello = ReaderFrame::decode(&hello).map_err(io::Error::other)?;
-        let ReaderFrame::Hello { version: VERSION, cluster, region, residency } = hello else {
+        let Ok(ReaderFrame::Hello { version: VERSION, cluster, region, residency, node }) =
+            ReaderFrame::decode(&hello)
+        else {
             return Err(io::Error::other(
                 "the first frame is not a hello of this protocol version; run the same release in all regions",
             ));
@@ -110,6 +111,7 @@ impl DirectLogServer {
         };
         let session = ReaderSession {
             server: self,
+            node,
             region,
             residency,
             reader_frames,
@@ -207,6 +209,8 @@ struct ShardCursor {
 
 struct ReaderSession<'a> {
     server: &'a DirectLogServer,
+    /// The reader.
+    node: NodeId,
     /// The region of the reader.
     region: RegionId,
     residency: ResidencyId,
@@ -310,7 +314,8 @@ impl ReaderSession<'_> {
         for (shard, batch) in batches {
             self.last_served = shard;
             let Some(batch) = batch else {
-                self.cursors.remove(&shard);
+                // The cursor stays until the reader asks for another position, so that it still gets the reports.
+                self.cursors.entry(shard).and_modify(|cursor| cursor.is_flowing = false);
                 self.send_frames(&[ServerFrame::PositionUnavailable(shard)]).await?;
                 continue;
             };
@@ -353,7 +358,8 @@ impl ReaderSession<'_> {
 
     /// Sends a heartbeat with the closed timestamps of everything sent so far.
     async fn send_heartbeat(&mut self) -> io::Result<()> {
-        let Some(mut heartbeat) = self.server.table.heartbeat() else {
+        let is_read = |shard| self.cursors.contains_key(&shard);
+        let Some(mut heartbeat) = self.server.table.heartbeat_for(self.node, is_read) else {
             return Ok(());
         };
         let closed_timestamp = |(shard, cursor): (&ShardId, &ShardCursor)| {

@@ -19,6 +19,9 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A session is ended after this many heartbeats if the node starts none of the requested shards
 /// meanwhile.
 const MAX_HEARTBEATS_WITHOUT_START: u32 = 80;
+/// A session from which no shard is requested is ended after this many heartbeats. Otherwise each node would in the
+/// end get heartbeats from all nodes of the other regions. The delay keeps it while a shard's leader is searched.
+const MAX_UNUSED_HEARTBEATS: u32 = 8;
 /// The limit on queued frames of one session.
 const MAX_QUEUED_FRAMES: usize = 4_096;
 
@@ -47,6 +50,18 @@ pub(super) struct OpenSession {
     pending_requests: BTreeMap<ShardId, u32>,
     /// Heartbeats since the last shard was started, while requests are pending.
     heartbeats_without_start: u32,
+    /// Heartbeats since a shard was last requested from this session.
+    unused_heartbeats: u32,
+}
+
+/// What the heartbeats of a session show.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SessionHealth {
+    Working,
+    /// No shard was requested from it for some time.
+    Unused,
+    /// The node starts no requested shard. This happens if the network loses everything in one direction only.
+    Unresponsive,
 }
 
 impl OpenSession {
@@ -58,6 +73,7 @@ impl OpenSession {
             reader_frames,
             pending_requests: BTreeMap::new(),
             heartbeats_without_start: 0,
+            unused_heartbeats: 0,
         };
         (session, frame_queue)
     }
@@ -101,12 +117,18 @@ impl OpenSession {
         }
     }
 
-    /// Counts a heartbeat. Returns whether the node has sent many of them without starting a
-    /// requested shard. This happens if the network loses everything in one direction only.
-    pub fn count_heartbeat(&mut self) -> bool {
+    /// Counts a heartbeat. `is_used` says whether this session has the latest request for any shard.
+    pub fn count_heartbeat(&mut self, is_used: bool) -> SessionHealth {
         self.heartbeats_without_start =
             if self.pending_requests.is_empty() { 0 } else { self.heartbeats_without_start + 1 };
-        self.heartbeats_without_start >= MAX_HEARTBEATS_WITHOUT_START
+        self.unused_heartbeats = if is_used { 0 } else { self.unused_heartbeats + 1 };
+        if self.unused_heartbeats >= MAX_UNUSED_HEARTBEATS {
+            SessionHealth::Unused
+        } else if self.heartbeats_without_start >= MAX_HEARTBEATS_WITHOUT_START {
+            SessionHealth::Unresponsive
+        } else {
+            SessionHealth::Working
+        }
     }
 }
 
@@ -114,11 +136,11 @@ impl OpenSession {
 pub(super) enum SessionEvent {
     /// The node sent a frame.
     Frame(Bytes),
-    /// The session ended, for this reason.
+    /// The connection failed, for this reason.
     Ended(String),
 }
 
-/// Runs a session with a node until the connection ends.
+/// Runs a session with a node until the connection fails, or the reader drops its [`OpenSession`].
 pub(super) async fn run_session(
     endpoint: Arc<dyn LinkEndpoint>,
     session_id: SessionId,
@@ -132,10 +154,10 @@ pub(super) async fn run_session(
         }
         Err(error) => Err(error),
     };
-    let reason =
-        result.err().map_or_else(|| "the connection ended".into(), |error| error.to_string());
-    // This fails only if the reader has stopped.
-    let _ = events.send((session_id, SessionEvent::Ended(reason))).await;
+    if let Err(error) = result {
+        // This fails only if the reader has stopped.
+        let _ = events.send((session_id, SessionEvent::Ended(error.to_string()))).await;
+    }
 }
 
 async fn exchange_frames(
@@ -198,14 +220,27 @@ mod tests {
         assert!(session.has_started(SHARD));
     }
 
+    fn keeps_working(session: &mut OpenSession, heartbeats: u32, is_used: bool) -> bool {
+        (0..heartbeats).all(|_| session.count_heartbeat(is_used) == SessionHealth::Working)
+    }
+
     #[test]
     fn session_with_heartbeats_but_no_started_shard_is_unresponsive() {
         let (mut session, _frames) = OpenSession::new(1);
-        assert!((0..2 * MAX_HEARTBEATS_WITHOUT_START).all(|_| !session.count_heartbeat()));
+        assert!(keeps_working(&mut session, 2 * MAX_HEARTBEATS_WITHOUT_START, true));
         assert!(session.request_shard(SHARD, ReadStart::Beginning));
-        assert!((1..MAX_HEARTBEATS_WITHOUT_START).all(|_| !session.count_heartbeat()));
-        assert!(session.count_heartbeat());
+        assert!(keeps_working(&mut session, MAX_HEARTBEATS_WITHOUT_START - 1, true));
+        assert_eq!(session.count_heartbeat(true), SessionHealth::Unresponsive);
         session.record_start(SHARD);
-        assert!(!session.count_heartbeat());
+        assert!(keeps_working(&mut session, 1, true));
+    }
+
+    #[test]
+    fn session_is_unused_only_after_many_heartbeats_in_a_row_without_a_shard() {
+        let (mut session, _frames) = OpenSession::new(1);
+        assert!(keeps_working(&mut session, MAX_UNUSED_HEARTBEATS - 1, false));
+        assert!(keeps_working(&mut session, 1, true));
+        assert!(keeps_working(&mut session, MAX_UNUSED_HEARTBEATS - 1, false));
+        assert_eq!(session.count_heartbeat(false), SessionHealth::Unused);
     }
 }
