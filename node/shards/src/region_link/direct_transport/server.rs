@@ -391,3 +391,6 @@ impl ReaderSession<'_> {
         timeout_at(deadline, self.write.flush()).await?
     }
 }
+
+#[cfg(test)]
+mod tests;
