@@ -151,7 +151,7 @@ async fn heartbeat_has_only_the_readers_clock_and_shards() {
     assert_eq!(reader.receive_heartbeat().await, (vec![READER], vec![]));
 }
 
-/// The reader's own stream is confirmed by these reports, however long it needs to copy the shard.
+/// These reports confirm the reader's own stream, so they continue until it asks for another position.
 #[tokio::test(start_paused = true)]
 async fn reader_that_is_behind_the_log_still_gets_the_shards_reports() {
     let mut reader = TestReader::start(0).await;
