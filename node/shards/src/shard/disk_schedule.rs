@@ -34,6 +34,8 @@ pub(super) struct DiskSchedule {
     oldest_unsynced_micros: Option<u64>,
     /// The size of the batches that wait for a sync.
     unsynced_bytes: u64,
+    /// How long the last completed sync took.
+    last_sync_micros: u64,
 }
 
 impl DiskSchedule {
@@ -45,6 +47,7 @@ impl DiskSchedule {
             syncing_bytes: 0,
             oldest_unsynced_micros: None,
             unsynced_bytes: 0,
+            last_sync_micros: 0,
         }
     }
 
@@ -94,20 +97,25 @@ impl DiskSchedule {
     }
 
     /// Records that a sync ended. If batches are synced with each write, this also ends the write.
-    pub(super) const fn finish_sync(&mut self) {
-        match self.sync_policy {
-            SyncPolicy::EachBatch => self.write_started_micros = None,
+    pub(super) fn finish_sync(&mut self, now_micros: u64) {
+        let started = match self.sync_policy {
+            SyncPolicy::EachBatch => self.write_started_micros.take(),
             SyncPolicy::Periodic { .. } => {
-                self.sync_started_micros = None;
                 self.syncing_bytes = 0;
+                self.sync_started_micros.take()
             }
-        }
+        };
+        self.last_sync_micros = started.map_or(0, |started| now_micros.saturating_sub(started));
     }
 
-    /// Returns when the oldest running disk job started, or `None` if the disk is idle.
-    pub(super) fn busy_since_micros(&self) -> Option<u64> {
+    /// Returns how long the oldest running disk job has taken, or `None` if the disk is idle.
+    ///
+    /// A job counts as no faster than the last sync until it has ended. Otherwise a disk with slow syncs
+    /// would look healthy at the start of each, and its node would never be replaced.
+    pub(super) fn busy_micros(&self, now_micros: u64) -> Option<u64> {
         let started = [self.write_started_micros, self.sync_started_micros];
-        started.into_iter().flatten().min()
+        let started = started.into_iter().flatten().min()?;
+        Some(now_micros.saturating_sub(started).max(self.last_sync_micros))
     }
 }
 
@@ -131,10 +139,10 @@ mod tests {
         assert!(!schedule.is_sync_due(119));
         assert!(schedule.is_sync_due(120), "the oldest batch decides");
         schedule.start_sync(120);
-        assert_eq!(schedule.busy_since_micros(), Some(120));
+        assert_eq!(schedule.busy_micros(125), Some(5));
         schedule.finish_write(10, 130);
         assert!(!schedule.is_sync_due(500), "one sync at a time");
-        schedule.finish_sync();
+        schedule.finish_sync(500);
         assert!(schedule.is_sync_due(500));
     }
 
@@ -148,7 +156,7 @@ mod tests {
         assert!(schedule.can_write(), "999 bytes are unsynced, including a running sync of 500");
         schedule.finish_write(1, 2);
         assert!(!schedule.can_write());
-        schedule.finish_sync();
+        schedule.finish_sync(500);
         assert!(schedule.can_write() && schedule.is_sync_due(2));
     }
 
@@ -156,9 +164,21 @@ mod tests {
     fn each_batch_policy_writes_and_syncs_in_one_job() {
         let mut schedule = DiskSchedule::new(SyncPolicy::EachBatch);
         schedule.start_write(7);
-        assert!(!schedule.can_write() && schedule.busy_since_micros() == Some(7));
-        schedule.finish_sync();
-        assert!(schedule.can_write() && schedule.busy_since_micros().is_none());
+        assert!(!schedule.can_write() && schedule.busy_micros(9) == Some(2));
+        schedule.finish_sync(500);
+        assert!(schedule.can_write() && schedule.busy_micros(500).is_none());
         assert!(!schedule.is_sync_due(1_000_000));
+    }
+
+    #[test]
+    fn disk_with_slow_syncs_is_slow_until_one_is_fast() {
+        let mut schedule = DiskSchedule::new(SyncPolicy::EachBatch);
+        schedule.start_write(0);
+        schedule.finish_sync(2_000);
+        schedule.start_write(2_000);
+        assert_eq!([2_001, 4_500].map(|now| schedule.busy_micros(now)), [Some(2_000), Some(2_500)]);
+        schedule.finish_sync(2_010);
+        schedule.start_write(2_010);
+        assert_eq!(schedule.busy_micros(2_011), Some(10));
     }
 }

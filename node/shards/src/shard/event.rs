@@ -135,7 +135,7 @@ impl PartWriteRequest {
 #[derive(Debug, Clone)]
 pub struct NodeReport {
     pub shards: Vec<ShardReport>,
-    /// How long the disk has worked on its current job.
+    /// How long the disk has worked on its current job, or on the sync before it if that took longer.
     pub disk_busy_for: Duration,
     pub disk_space: DiskSpace,
     /// Whether the store still loads indexes.

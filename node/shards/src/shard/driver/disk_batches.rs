@@ -78,7 +78,7 @@ impl ShardDriver {
     }
 
     pub(in crate::shard) fn handle_sync(&mut self, receipt: SyncReceipt) {
-        self.disk_schedule.finish_sync();
+        self.disk_schedule.finish_sync(self.now.monotonic_micros());
         self.writer.note_synced(receipt);
         for (shard, through) in
             take_newest_writes(&mut self.unsynced_log_writes, receipt.last_group)

@@ -82,9 +82,9 @@ impl ShardDriver {
             outboxes: Vec::new(),
         };
         let now_micros = self.now.monotonic_micros();
-        let jobs_since = [self.disk_schedule.busy_since_micros(), self.bound.busy_since_micros()];
-        let disk_busy_micros =
-            jobs_since.into_iter().flatten().map(|since| now_micros.saturating_sub(since)).max();
+        let bound_micros =
+            self.bound.busy_since_micros().map(|since| now_micros.saturating_sub(since));
+        let disk_busy_micros = self.disk_schedule.busy_micros(now_micros).max(bound_micros);
         NodeReport {
             is_loading: self.is_loading,
             shards: self.replicas.iter().map(report).collect(),
