@@ -8,6 +8,7 @@ mod machine;
 mod results;
 mod server_process;
 
+mod aggregates;
 mod ingest;
 mod links;
 mod load;
@@ -58,6 +59,9 @@ enum BenchmarkName {
     /// Loads `--rows` rows of `--shape`, overwrites them twice under lookups, kills, restarts and verifies the node.
     /// Saves a table and a plot over time in benches/results (can take hours)
     LongRun,
+    /// What aggregate views write to the log and to other regions at 100,000 events a second, with and without
+    /// overlays. No node runs
+    Aggregates,
     /// `store`, `lookup` and `overload`
     All,
 }
@@ -171,6 +175,9 @@ fn main() -> anyhow::Result<()> {
     }
     if arguments.benchmark == BenchmarkName::Ingest {
         result_rows.extend(ingest::measure(arguments.rows, window, baseline)?);
+    }
+    if arguments.benchmark == BenchmarkName::Aggregates {
+        result_rows.extend(aggregates::measure()?);
     }
     let rows = arguments.rows;
     if arguments.benchmark == BenchmarkName::Scale {

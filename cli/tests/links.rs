@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod links {
+    mod aggregates;
     mod backups;
     mod concurrent_faults;
     mod consistency_check;

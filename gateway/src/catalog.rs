@@ -20,6 +20,7 @@ use proto::{
     types::{FeatureType, ScalarType},
 };
 use registry::{
+    aggregation::ViewAggregates,
     generation::{being_replaced_error, ended_replacement_error},
     percentage::Percentage,
     quota::Quota,
@@ -107,7 +108,8 @@ pub struct GatewayView {
     pub ttl: Option<Duration>,
     /// The regions that hold the view.
     pub residency: ResidencyId,
-    /// The newest schema of its rows.
+    pub kind: ViewKind,
+    /// The newest schema of its features.
     pub schema: Arc<RowSchema>,
     /// The features; the feature with id *i* has index *i*.
     pub features: Vec<GatewayFeature>,
@@ -115,6 +117,18 @@ pub struct GatewayView {
     pub feature_ids_by_name: BTreeMap<Name, FeatureId>,
     /// The ids of renamed features, by the names that they had.
     pub feature_ids_by_former_name: BTreeMap<Name, FeatureId>,
+}
+
+/// Where the values of a view come from.
+#[derive(Debug, Default)]
+pub enum ViewKind {
+    /// They are written and stored.
+    #[default]
+    Stored,
+    /// They are computed from events. Writes see the view as `events`.
+    Aggregate { aggregates: ViewAggregates, events: Arc<GatewayView> },
+    /// The events of an aggregate view. Their fields take the place of the features.
+    Events,
 }
 
 /// What the current generation of a view knows about the others; see [`registry::generation`].
@@ -171,6 +185,41 @@ impl GatewayView {
         self.id == REQUEST_VIEW
     }
 
+    /// The view as writes see it.
+    pub fn as_written(self: &Arc<Self>) -> &Arc<Self> {
+        match &self.kind {
+            ViewKind::Aggregate { events, .. } => events,
+            ViewKind::Stored | ViewKind::Events => self,
+        }
+    }
+
+    /// What messages call one of its [`Self::features`].
+    pub const fn column_kind(&self) -> &'static str {
+        match self.kind {
+            ViewKind::Events => "event field",
+            ViewKind::Stored | ViewKind::Aggregate { .. } => "feature",
+        }
+    }
+
+    pub const fn aggregates(&self) -> Option<&ViewAggregates> {
+        match &self.kind {
+            ViewKind::Aggregate { aggregates, .. } => Some(aggregates),
+            ViewKind::Stored | ViewKind::Events => None,
+        }
+    }
+
+    /// Refuses an aggregate view, for a call that reads stored features. `action` is what the call does.
+    pub fn check_is_stored(&self, action: &str) -> Result<(), ApiError> {
+        if self.aggregates().is_none() {
+            return Ok(());
+        }
+        let message = format!(
+            "view {} computes its features from events, and cannot be {action}; look its keys up instead",
+            self.name
+        );
+        Err(ApiError::for_field(ErrorReason::InvalidRequest, "view", message))
+    }
+
     /// Whether a lookup reads both with the same keys.
     pub fn is_same_read(&self, other: &Self) -> bool {
         (self.id, &self.role) == (other.id, &other.role)
@@ -214,15 +263,16 @@ impl GatewayView {
     /// Like [`Self::find_feature`], with an error that suggests names.
     pub fn feature(&self, name: &str) -> Result<FeatureId, ApiError> {
         self.find_feature(name).ok_or_else(|| {
+            let kind = self.column_kind();
             let hint = suggestion::suggest_names(
                 name,
                 self.feature_ids_by_name.keys().map(Name::as_str),
-                "features of the view",
+                &format!("{kind}s of the view"),
             );
             ApiError::for_field(
                 ErrorReason::UnknownFeature,
                 format!("{}:{name}", self.name),
-                format!("view {} has no feature {name:?}; {hint}", self.name),
+                format!("view {} has no {kind} {name:?}; {hint}", self.name),
             )
         })
     }

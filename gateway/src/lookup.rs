@@ -156,6 +156,7 @@ impl LookupExecutor {
             revision: selection.revision,
             shards: std::mem::take(&mut plan.shards),
             groups: std::mem::take(&mut plan.groups),
+            time: EventTime::saturating(before_plan.wall_micros),
             token: request.token.clone(),
             max_staleness: request.max_staleness_us.map(Duration::from_micros),
             replacement_age: selection.complete_at_millis.map(age_of),

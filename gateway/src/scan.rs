@@ -83,6 +83,7 @@ impl ShardScan {
     ) -> Result<Self, ApiError> {
         let project = catalog.project(&request.project)?;
         let view = project.view(&request.view)?;
+        view.check_is_stored("exported")?;
         let shards = find_shards(&catalog.sharding, view.entity.distribution);
         let shard = shards.get(request.part as usize).ok_or_else(|| {
             let message = format!("the scan has parts 0 to {}", shards.len() - 1);

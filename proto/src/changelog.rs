@@ -114,6 +114,7 @@ fn set_event_times(row: &mut Row, event_time: EventTime) {
                     value.version.event_time = event_time;
                 }
             }
+            Cell::Aggregates(_) => unreachable!("no changelog feeds an aggregate view"),
         }
     }
 }

@@ -19,6 +19,8 @@ impl ClusterFormat {
     /// Packs rows on disk, and hashes keys without their entity. No release wrote the formats before
     /// it, and there is no upgrade from them.
     pub const PACKED_ROWS: Self = Self(3);
+    /// Adds aggregate views.
+    pub const AGGREGATES: Self = Self(4);
 
     /// For `skip_serializing_if`: releases that read only the first format know no such field.
     pub fn is_first(&self) -> bool {
@@ -68,7 +70,7 @@ pub enum FormatError {
 impl FormatRange {
     /// The formats of this release. `oldest` is at most the `newest` of the previous release.
     pub const SUPPORTED: Self =
-        Self { oldest: ClusterFormat::PACKED_ROWS, newest: ClusterFormat::PACKED_ROWS };
+        Self { oldest: ClusterFormat::PACKED_ROWS, newest: ClusterFormat::AGGREGATES };
 
     /// Fails unless a release with this range can work in a cluster that uses the format `used`.
     pub fn check(self, used: ClusterFormat) -> Result<(), FormatError> {

@@ -8,7 +8,7 @@
 
 use crate::{
     id::RegionId,
-    row::{Cell, CellValue, RegionalValue, Row},
+    row::{Cell, CellValue, PartialAggregate, RegionalValue, Row},
     schema::{Column, RowSchema},
     value::canonical_order,
     version::CellVersion,
@@ -30,7 +30,7 @@ pub fn merge(left: Row, right: Row, schema: &RowSchema) -> Row {
         longer[index] = merge_optional_cells(longer[index].take(), other, column);
     }
     let mut merged = Row { deletion, deletion_mark, cells: longer };
-    merged.retain(|version| deletion.is_none_or(|deletion| *version > deletion));
+    merged.drop_deleted();
     merged
 }
 
@@ -49,6 +49,8 @@ pub fn count_conflicts(left: &Row, right: &Row) -> usize {
                     .map(|other| count_conflict(&value.version, &other.version))
             })
             .sum(),
+        // Only one region at a time writes a partial aggregate.
+        (Cell::Aggregates(_), _) => 0,
         (left, right) => count_conflict(&left.version(), &right.version()),
     };
     left.cells
@@ -75,10 +77,15 @@ pub fn changes_from_region(before: &Row, merged: &Row, origin: RegionId) -> Row 
                     Some(Cell::Regional(old)) => {
                         old.iter().find(|value| value.region == region).map(|value| value.version)
                     }
-                    Some(Cell::Latest { .. }) | None => None,
+                    Some(Cell::Latest { .. } | Cell::Aggregates(_)) | None => None,
                 };
                 values.retain(|value| is_new(&value.version, old_version(value.region)));
                 !values.is_empty()
+            }
+            Some(Cell::Aggregates(partials)) => {
+                partials
+                    .retain(|it| it.version.origin == origin && !before.partials().contains(it));
+                !partials.is_empty()
             }
             None => false,
         };
@@ -114,11 +121,30 @@ fn merge_cells(left: Cell, right: Cell, column: &Column) -> Cell {
         (Cell::Regional(a), Cell::Regional(b)) => {
             Cell::Regional(merge_regional_values(a, b, column))
         }
-        // The registry fixes whether a feature combines regions for all schema versions of a view.
-        (Cell::Latest { .. }, Cell::Regional(_)) | (Cell::Regional(_), Cell::Latest { .. }) => {
-            unreachable!("a feature's combine never changes within a view version")
+        (Cell::Aggregates(a), Cell::Aggregates(b)) => Cell::Aggregates(merge_partials(a, b)),
+        (Cell::Latest { .. } | Cell::Regional(_) | Cell::Aggregates(_), _) => {
+            unreachable!("the kind of a cell never changes within a view version")
         }
     }
+}
+
+/// Keeps the newest partial aggregate of each writer. It contains the earlier ones, so nothing is added up.
+fn merge_partials(
+    mut left: Vec<PartialAggregate>,
+    right: Vec<PartialAggregate>,
+) -> Vec<PartialAggregate> {
+    for other in right {
+        match left.binary_search_by_key(&other.writer, |partial| partial.writer) {
+            Err(index) => left.insert(index, other),
+            Ok(index) => {
+                let partial = &mut left[index];
+                if (partial.version, &partial.bytes) < (other.version, &other.bytes) {
+                    *partial = other;
+                }
+            }
+        }
+    }
+    left
 }
 
 fn merge_regional_values(
@@ -169,7 +195,8 @@ mod tests {
     use super::*;
     use crate::{
         hlc::Hlc,
-        id::{FeatureId, SchemaVersion, ViewId},
+        id::{FeatureId, SchemaVersion, SourceId, ViewId},
+        row::EventWriter,
         schema::Combine,
         time::EventTime,
     };
@@ -273,6 +300,38 @@ mod tests {
         );
     }
 
+    /// A row with a partial aggregate that was written at `time`.
+    fn partial(source: u32, time: u64, deleted_through: u64) -> Row {
+        Row::from_partial(PartialAggregate {
+            writer: EventWriter::Source(SourceId(source)),
+            version: version(time, time, 1),
+            deleted_through: EventTime::saturating(deleted_through),
+            bytes: vec![time as u8].into(),
+        })
+    }
+
+    fn aggregate_schema() -> RowSchema {
+        RowSchema::for_aggregates(ViewId(1), SchemaVersion(1))
+    }
+
+    #[test]
+    fn deletion_hides_a_later_partial_aggregate_that_began_before_it() {
+        let deleted = Row::deleted(version(100, 90, 2));
+        let rows = [partial(1, 120, 0), partial(2, 120, 100), deleted.clone()];
+        let expected = Row { deletion: deleted.deletion, ..partial(2, 120, 100) };
+        assert_eq!(merge_all(&rows, &aggregate_schema()), expected);
+    }
+
+    /// Partial aggregates whose `deleted_through` grows with their versions, and deletions.
+    fn aggregate_rows() -> impl Strategy<Value = Row> {
+        prop_oneof![
+            4 => (0..3_u32, 1..12_u64).prop_map(|(source, time)| {
+                partial(source, time, (time - 1) / (2 + u64::from(source)) * 2)
+            }),
+            1 => (0..9_u64).prop_map(|time| Row::deleted(version(time, 0, 2))),
+        ]
+    }
+
     fn versions() -> impl Strategy<Value = CellVersion> {
         (0..4_u64, 0..3_u64, 0..3_u16)
             .prop_map(|(event, write, origin)| version(event, write, origin))
@@ -339,6 +398,18 @@ mod tests {
             let grouped = merge(merge_all(tail, &schema), merge_all(head, &schema), &schema);
             prop_assert_eq!(&grouped, &expected);
             prop_assert_eq!(&merge(expected.clone(), expected.clone(), &schema), &expected);
+        }
+
+        #[test]
+        fn merging_partial_aggregates_does_not_depend_on_order_grouping_or_repetition(
+            (rows, shuffled) in prop::collection::vec(aggregate_rows(), 1..8)
+                .prop_flat_map(|rows| (Just(rows.clone()), Just([&rows[..], &rows].concat()).prop_shuffle())),
+            split in any::<prop::sample::Index>(),
+        ) {
+            let schema = aggregate_schema();
+            let (head, tail) = shuffled.split_at(split.index(shuffled.len()));
+            let grouped = merge(merge_all(tail, &schema), merge_all(head, &schema), &schema);
+            prop_assert_eq!(grouped, merge_all(&rows, &schema));
         }
 
         #[test]

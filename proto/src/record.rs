@@ -17,8 +17,14 @@
 //!
 //! A variable-length column has the end offset of its bytes in the fixed area; the bytes begin
 //! where those of the previous variable-length column end. A column that combines regions stores
-//! its regional values there, 32 bytes each. The CRC covers everything after itself. A record
-//! contains neither an epoch nor its own location, so it can be copied unchanged.
+//! its regional values there, 32 bytes each. The one column of an aggregate view has for each writer:
+//!
+//! ```text
+//! version 18 | writer 4 (a region, or 65,536 + a source) | deleted through 8 | length 4 | bytes
+//! ```
+//!
+//! The CRC covers everything after itself. A record contains neither an epoch nor its own location,
+//! so it can be copied unchanged.
 
 mod decode;
 mod encode;
@@ -40,6 +46,8 @@ pub(crate) const VERSION_BYTES: usize = 18;
 pub(crate) const MARK_BYTES: usize = 24;
 /// The size of a regional value in bytes.
 pub(crate) const REGIONAL_VALUE_BYTES: usize = 32;
+/// Stored writers from this number on are sources, and those below it are regions.
+pub(crate) const FIRST_SOURCE_WRITER: u32 = 1 << u16::BITS;
 
 /// All columns have values, so the record leaves out their states.
 pub(crate) const FLAG_ALL_VALUES: u8 = 1;

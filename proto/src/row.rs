@@ -5,7 +5,7 @@
 
 use crate::{
     hlc::Hlc,
-    id::{FeatureId, RegionId},
+    id::{FeatureId, RegionId, SourceId},
     schema::{Combine, RowSchema},
     time::EventTime,
     value,
@@ -33,6 +33,26 @@ pub struct RegionalValue {
     pub content: CellValue,
 }
 
+/// Who adds events to a partial aggregate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum EventWriter {
+    /// The write API of the region that accepts the events.
+    Region(RegionId),
+    /// A Kafka topic, whichever region reads it.
+    Source(SourceId),
+}
+
+/// What one writer's events add up to. Only the crate `aggregate` interprets the bytes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PartialAggregate<B = Bytes> {
+    pub writer: EventWriter,
+    /// Its event time is the write time.
+    pub version: CellVersion,
+    /// It has no event of this time or an earlier one. The time never falls as versions grow.
+    pub deleted_through: EventTime,
+    pub bytes: B,
+}
+
 /// One feature in a row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Cell {
@@ -46,6 +66,9 @@ pub enum Cell {
     /// One value per region, ordered by region. Each region occurs once, and the list is never
     /// empty.
     Regional(SmallVec<[RegionalValue; 1]>),
+    /// The only cell in a row of an aggregate view: one partial aggregate per writer, ordered by
+    /// writer. The list is never empty.
+    Aggregates(Vec<PartialAggregate>),
 }
 
 /// The latest values of one view for one entity key, and the version of its last deletion.
@@ -84,6 +107,10 @@ impl Cell {
                 .map(|value| value.version)
                 .max()
                 .expect("a cell with regional values has at least one"),
+            Self::Aggregates(partials) => {
+                let versions = partials.iter().map(|partial| partial.version);
+                versions.max().expect("a cell with partial aggregates has at least one")
+            }
         }
     }
 
@@ -93,6 +120,7 @@ impl Cell {
             Self::Regional(values) => {
                 values.iter().map(|value| value.version.write_time).max().unwrap_or_default()
             }
+            Self::Aggregates(_) => self.version().write_time,
         }
     }
 }
@@ -115,6 +143,19 @@ impl Row {
     /// The cell of a feature, if it was ever set.
     pub fn cell(&self, feature: FeatureId) -> Option<&Cell> {
         self.cells.get(usize::from(feature.0))?.as_ref()
+    }
+
+    /// A row of an aggregate view with one partial aggregate.
+    pub fn from_partial(partial: PartialAggregate) -> Self {
+        Self { cells: vec![Some(Cell::Aggregates(vec![partial]))], ..Self::default() }
+    }
+
+    /// The partial aggregates of a row of an aggregate view.
+    pub fn partials(&self) -> &[PartialAggregate] {
+        match self.cells.first() {
+            Some(Some(Cell::Aggregates(partials))) => partials,
+            Some(Some(Cell::Latest { .. } | Cell::Regional(_)) | None) | None => &[],
+        }
     }
 
     /// Whether the row has neither a cell nor a deletion.
@@ -182,6 +223,15 @@ impl Row {
                     }
                     values.sort_unstable_by_key(|value| value.region);
                 }
+                Cell::Aggregates(partials) => {
+                    for partial in partials.iter_mut() {
+                        update_origin(&mut partial.version);
+                        if let EventWriter::Region(region) = &mut partial.writer {
+                            *region = new_region_id(*region);
+                        }
+                    }
+                    partials.sort_unstable_by_key(|partial| partial.writer);
+                }
             }
         }
         self
@@ -195,6 +245,9 @@ impl Row {
                 Cell::Latest { version, .. } => version.write_time = write_time,
                 Cell::Regional(values) => {
                     values.iter_mut().for_each(|it| it.version.write_time = write_time);
+                }
+                Cell::Aggregates(partials) => {
+                    partials.iter_mut().for_each(|it| it.version.write_time = write_time);
                 }
             }
         }
@@ -220,7 +273,19 @@ impl Row {
         self.retain(|_| true);
     }
 
-    /// Retains the cells and regional values for whose version `keep` returns true.
+    /// Drops what the row's deletion hides. It hides a partial aggregate that began before it whatever
+    /// its version, since a region that had not heard of the deletion has kept the deleted events.
+    pub(crate) fn drop_deleted(&mut self) {
+        let deletion = self.deletion;
+        if let (Some(deletion), Some(Some(Cell::Aggregates(partials)))) =
+            (deletion, self.cells.first_mut())
+        {
+            partials.retain(|partial| partial.deleted_through >= deletion.event_time);
+        }
+        self.retain(|version| deletion.is_none_or(|deletion| *version > deletion));
+    }
+
+    /// Retains the cells, regional values and partial aggregates for whose version `keep` returns true.
     pub(crate) fn retain(&mut self, keep: impl Fn(&CellVersion) -> bool) {
         for cell in &mut self.cells {
             let is_empty = match cell {
@@ -228,6 +293,10 @@ impl Row {
                 Some(Cell::Regional(values)) => {
                     values.retain(|value| keep(&value.version));
                     values.is_empty()
+                }
+                Some(Cell::Aggregates(partials)) => {
+                    partials.retain(|partial| keep(&partial.version));
+                    partials.is_empty()
                 }
                 None => false,
             };
@@ -245,6 +314,7 @@ fn cell_values(cell: &mut Cell) -> impl Iterator<Item = &mut CellValue> {
     let (latest, values) = match cell {
         Cell::Latest { content, .. } => (Some(content), None),
         Cell::Regional(values) => (None, Some(values)),
+        Cell::Aggregates(_) => (None, None),
     };
     latest.into_iter().chain(values.into_iter().flatten().map(|value| &mut value.content))
 }

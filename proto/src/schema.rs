@@ -10,7 +10,7 @@
 
 use crate::{
     id::{FeatureId, SchemaVersion, ViewId},
-    types::FeatureType,
+    types::{FeatureType, ScalarType},
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -75,6 +75,7 @@ pub struct RowSchema {
     fixed_bytes: usize,
     combines_regions: bool,
     has_variable_columns: bool,
+    has_aggregates: bool,
 }
 
 impl RowSchema {
@@ -95,10 +96,23 @@ impl RowSchema {
             version,
             combines_regions: columns.iter().any(|column| column.combine != Combine::Latest),
             has_variable_columns: columns.iter().any(Column::is_variable),
+            has_aggregates: false,
             columns,
             offsets,
             fixed_bytes,
         }
+    }
+
+    /// Creates the schema in which an aggregate view stores its rows: one column with the partial
+    /// aggregates, whatever features are computed from them.
+    pub fn for_aggregates(view: ViewId, version: SchemaVersion) -> Self {
+        let column = Column::new(FeatureType::Scalar(ScalarType::Bytes));
+        Self { has_aggregates: true, ..Self::new(view, version, vec![column]) }
+    }
+
+    /// Whether it is a schema of [`Self::for_aggregates`].
+    pub const fn has_aggregates(&self) -> bool {
+        self.has_aggregates
     }
 
     pub const fn view(&self) -> ViewId {

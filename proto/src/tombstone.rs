@@ -68,11 +68,12 @@ impl Row {
 fn missing_versions(cell: &Cell, replica_cell: Option<&Cell>) -> SmallVec<[CellVersion; 1]> {
     match (cell, replica_cell) {
         (Cell::Latest { version, .. }, None) => smallvec![*version],
-        (Cell::Latest { .. }, Some(_)) => SmallVec::new(),
+        // The tombstones of an aggregate view are never collected, so no deletion needs to be inferred.
+        (Cell::Latest { .. }, Some(_)) | (Cell::Aggregates(_), _) => SmallVec::new(),
         (Cell::Regional(values), replica_cell) => {
             let has = |region| match replica_cell {
                 Some(Cell::Regional(others)) => others.iter().any(|other| other.region == region),
-                Some(Cell::Latest { .. }) | None => false,
+                Some(Cell::Latest { .. } | Cell::Aggregates(_)) | None => false,
             };
             values.iter().filter(|value| !has(value.region)).map(|value| value.version).collect()
         }

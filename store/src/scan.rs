@@ -55,6 +55,7 @@ pub struct ViewScan {
     rows: Vec<IndexEntry>,
     ranges: HashRangeSet,
     includes_tombstones: bool,
+    is_view_by_view: bool,
     sample: Option<Sample>,
 }
 
@@ -116,6 +117,7 @@ impl Store {
             rows: Vec::new(),
             ranges: HashRangeSet::ALL,
             includes_tombstones: false,
+            is_view_by_view: false,
             sample: None,
         })
     }
@@ -137,6 +139,12 @@ impl ViewScan {
     #[must_use]
     pub fn with_tombstones(self) -> Self {
         Self { includes_tombstones: true, ..self }
+    }
+
+    /// Returns all rows of a view before those of the next larger id, and not all in the order of the disk.
+    #[must_use]
+    pub fn view_by_view(self) -> Self {
+        Self { is_view_by_view: true, ..self }
     }
 
     /// Limits the scan to some of the shard's hash ranges.
@@ -172,18 +180,26 @@ impl ViewScan {
     /// Lists the rows, and lets go of the indexes and of the segments without any of them.
     fn list_rows(&mut self) {
         let indexes = std::mem::take(&mut self.indexes);
-        let selected = indexes.iter().flat_map(ViewIndex::iter).filter(|row| {
+        let is_selected = |row: &IndexEntry| {
             self.ranges.contains(hash_range_of(row.hash))
                 && (self.includes_tombstones || !row.location.is_tombstone())
-        });
+        };
         let mut rows = Vec::new();
         if let Some(Sample { view, since, remaining_rows }) = self.sample {
+            let selected = indexes.iter().flat_map(ViewIndex::iter).filter(is_selected);
             let recent = selected.filter(|row| self.segment(row).newest_event_time(view) >= since);
             rows.extend(recent.take(remaining_rows.saturating_mul(SAMPLE_CANDIDATES)));
         } else {
             rows.reserve(indexes.iter().map(ViewIndex::len).sum());
-            selected.for_each(|row| rows.push(row));
-            rows.sort_unstable_by_key(|row| row.location.disk_order());
+            for indexes in indexes.chunks(if self.is_view_by_view { 1 } else { usize::MAX }) {
+                let first = rows.len();
+                indexes
+                    .iter()
+                    .flat_map(ViewIndex::iter)
+                    .filter(is_selected)
+                    .for_each(|row| rows.push(row));
+                rows[first..].sort_unstable_by_key(|row| row.location.disk_order());
+            }
         }
         rows.reverse();
         let mut is_needed = vec![false; self.segments.len()];

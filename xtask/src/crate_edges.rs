@@ -9,9 +9,10 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("proto", &[]),
     ("net", &[]),
     ("wire", &["proto"]),
+    ("aggregate", &["proto"]),
     ("store", &["proto"]),
     ("replication", &["proto"]),
-    ("registry", &["proto"]),
+    ("registry", &["aggregate"]),
     ("raft", &["store"]),
     ("peer", &["net", "registry", "replication"]),
     ("kafka", &["registry"]),
@@ -34,7 +35,7 @@ const LAYERS: &[(&str, &[&str])] = &[
 ];
 
 /// The crates without an async runtime: production and simulation step through the same synchronous code.
-const SYNCHRONOUS: [&str; 4] = ["proto", "store", "replication", "registry"];
+const SYNCHRONOUS: [&str; 5] = ["proto", "aggregate", "store", "replication", "registry"];
 
 pub fn check(root: &Path) -> Result<()> {
     let metadata = MetadataCommand::new().current_dir(root).no_deps().exec()?;

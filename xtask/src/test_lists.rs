@@ -49,6 +49,7 @@ pub const LONG_TESTS: TestList = &[
     (
         "cli links",
         &[
+            "aggregates::region_that_lost_data",
             "concurrent_faults::",
             "consistency_check::",
             "deletions::",
@@ -123,7 +124,7 @@ pub const LONG_TESTS: TestList = &[
 
 /// The packages whose tests do not depend on real time, except for [`REAL_TIME_TESTS`].
 pub const BACKGROUND_PACKAGES: &[&str] =
-    &["proto", "raft", "registry", "replication", "sim", "store", "wire", "xtask"];
+    &["aggregate", "proto", "raft", "registry", "replication", "sim", "store", "wire", "xtask"];
 
 /// The tests of [`BACKGROUND_PACKAGES`] that wait for real timers or for other threads.
 pub const REAL_TIME_TESTS: TestList =

@@ -13,13 +13,13 @@ use test_harness::{multi_region::MultiRegionCluster, process::wait_for};
 
 const REGION_B: usize = 1;
 /// The number of nodes in a region that store rows.
-const DATA_NODES: usize = 2;
+pub const DATA_NODES: usize = 2;
 /// The number of bytes at the end of each log that are overwritten with zeros.
 const UNSYNCED_BYTES: usize = 24 << 10;
 
 /// Overwrites the end of a stopped node's log with zeros, as if these bytes had never reached the
 /// disk. Returns the number of overwritten bytes.
-fn zero_log_end(cluster: &MultiRegionCluster, node: usize) -> usize {
+pub fn zero_log_end(cluster: &MultiRegionCluster, node: usize) -> usize {
     let mut logs = cluster.store_files(REGION_B, node, "log");
     logs.sort();
     let newest = logs.pop().expect("a store has a log");

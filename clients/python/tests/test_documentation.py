@@ -23,6 +23,7 @@ PAGES = [
     "docs/how-to/your-own-data.md",
     "docs/how-to/test-a-model-server.md",
     "docs/how-to/real-requests.md",
+    "docs/how-to/count-events.md",
 ]
 
 

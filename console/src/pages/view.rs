@@ -145,7 +145,7 @@ impl Histogram {
         let bins = &stats.histogram;
         let first = bins.first()?;
         let ranges = &bins[..bins.partition_point(|it| it.from.is_some())];
-        let format_bound = choose_format(feature.ty, ranges);
+        let format_bound = choose_format(feature.ty?, ranges);
         let describe = |bin: &v1::HistogramBin| match (bin.from, bin.to, &bin.value) {
             (Some(from), Some(to), _) if from == to => format_bound(from),
             (Some(from), Some(to), _) => format!("{} to {}", format_bound(from), format_bound(to)),

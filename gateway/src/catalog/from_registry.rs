@@ -3,7 +3,7 @@
 
 use super::{
     GatewayCatalog, GatewayEntity, GatewayFeature, GatewayJoinKey, GatewayProject,
-    GatewayServiceColumn, GatewayView, REQUEST_VIEW, ViewGenerations,
+    GatewayServiceColumn, GatewayView, REQUEST_VIEW, ViewGenerations, ViewKind,
 };
 use crate::error::ApiError;
 use proto::{
@@ -15,6 +15,7 @@ use proto::{
     types::FeatureType,
 };
 use registry::{
+    aggregation::EventField,
     catalog::{CatalogProject, CatalogView},
     definition::RequestFeature,
     duration::HumanDuration,
@@ -90,6 +91,49 @@ fn new_view(
     source_view: &CatalogView,
     entities: &BTreeMap<EntityId, Arc<GatewayEntity>>,
 ) -> GatewayView {
+    let (view, stored) = (&source_view.view, new_stored_view(source_view, entities));
+    let (Some(aggregates), Some(aggregation)) = (&source_view.aggregates, &view.aggregation) else {
+        return stored;
+    };
+    let events = Arc::new(with_event_fields(
+        new_stored_view(source_view, entities),
+        &aggregation.events.fields,
+    ));
+    GatewayView {
+        schema: Arc::new(aggregates.schema.feature_schema(view.id, view.schema)),
+        kind: ViewKind::Aggregate { aggregates: aggregates.clone(), events },
+        ..stored
+    }
+}
+
+/// Replaces the features of a view by the fields of its events.
+fn with_event_fields(view: GatewayView, fields: &[EventField]) -> GatewayView {
+    let columns = fields.iter().map(|field| Column::new(FeatureType::Scalar(field.ty)));
+    let new_feature = |field: &EventField| GatewayFeature {
+        name: field.name.clone(),
+        default: None,
+        has_default_for_null: false,
+        is_deprecated: false,
+        categories: Vec::new(),
+    };
+    GatewayView {
+        kind: ViewKind::Events,
+        schema: Arc::new(RowSchema::new(view.id, view.schema.version(), columns.collect())),
+        features: fields.iter().map(new_feature).collect(),
+        feature_ids_by_name: fields
+            .iter()
+            .map(|it| it.name.clone())
+            .zip((0..).map(FeatureId))
+            .collect(),
+        feature_ids_by_former_name: BTreeMap::new(),
+        ..view
+    }
+}
+
+fn new_stored_view(
+    source_view: &CatalogView,
+    entities: &BTreeMap<EntityId, Arc<GatewayEntity>>,
+) -> GatewayView {
     let view = &source_view.view;
     let feature_ids = || (0..).map(FeatureId);
     let features = view.features.iter().zip(feature_ids()).map(|(feature, id)| GatewayFeature {
@@ -109,6 +153,7 @@ fn new_view(
         entity: Arc::clone(&entities[&view.entity]),
         ttl: view.settings.ttl.span().map(HumanDuration::duration),
         residency: view.residency,
+        kind: ViewKind::Stored,
         schema: Arc::new(source_view.newest_schema().clone()),
         features: features.collect(),
         feature_ids_by_name: view
@@ -168,6 +213,7 @@ fn new_request_columns(features: &[RequestFeature]) -> impl Iterator<Item = Gate
         }),
         ttl: None,
         residency: ALL_REGIONS,
+        kind: ViewKind::Stored,
         schema: Arc::new(RowSchema::new(REQUEST_VIEW, SchemaVersion(1), columns.collect())),
         features: features.iter().map(new_feature).collect(),
         feature_ids_by_name: BTreeMap::new(),
@@ -234,6 +280,7 @@ fn new_project(
     };
     let removed_views = catalog.views().filter(|it| {
         it.view.project == source_project.id
+            && !it.is_overlay()
             && catalog.registry().removed_views.contains_key(&it.definition.id)
     });
     GatewayProject {

@@ -15,6 +15,7 @@ use proto::{
     id::{EntityId, NodeId, ProjectId, Revision, ShardId},
     key::{EntityKey, KeyHash},
     reason::RequestError,
+    time::EventTime,
 };
 use std::{sync::Arc, time::Duration};
 
@@ -37,6 +38,8 @@ pub struct FetchRequest {
     pub shards: Vec<ShardId>,
     /// The rows to read, grouped by entity and residency.
     pub groups: Vec<EntityRead>,
+    /// The gateway's clock: where the windows of aggregate views end.
+    pub time: EventTime,
     /// The consistency token that the response must satisfy; empty if there is none.
     pub token: Bytes,
     /// The staleness limit.
@@ -59,8 +62,12 @@ impl FetchRequest {
     /// once encoded.
     pub fn planned_bytes(&self) -> usize {
         let group_bytes = |group: &EntityRead| {
-            let row_bytes =
-                group.views.iter().map(|layout| 2 * layout.row_bytes() + READ_BYTES_PER_ROW);
+            let row_bytes = group.views.iter().map(|layout| {
+                let aggregate_bytes = layout
+                    .aggregates()
+                    .map_or(0, |it| READ_BYTES_PER_ROW + it.query.bytes_per_key());
+                2 * layout.row_bytes() + READ_BYTES_PER_ROW + aggregate_bytes
+            });
             group.keys.len() * row_bytes.sum::<usize>()
         };
         self.groups.iter().map(group_bytes).sum()

@@ -275,7 +275,8 @@ impl FeatureSelection {
             .iter()
             .filter(|column| column.view.is_same_read(view))
             .map(|column| column.feature);
-        let layout = Arc::new(RowLayout::new(Arc::clone(&view.schema), features));
+        let layout = RowLayout::new(Arc::clone(&view.schema), features);
+        let layout = Arc::new(layout.with_aggregates(view.aggregates()));
         let index = self.views.len();
         let has_view = |group: &EntityGroup| {
             (group.entity.id, &group.entity.keys, group.residency)

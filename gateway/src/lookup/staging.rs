@@ -9,6 +9,7 @@ mod cells;
 mod codec;
 mod copy;
 
+use aggregate::{AggregateQuery, AggregateReader, ReadError};
 use proto::{
     codec::DecodeError,
     id::{FeatureId, ViewId},
@@ -20,6 +21,7 @@ use proto::{
     types::FeatureType,
     value::{TypeMismatchError, TypedValue},
 };
+use registry::aggregation::ViewAggregates;
 use smallvec::SmallVec;
 use std::{ops::Range, sync::Arc};
 
@@ -68,6 +70,16 @@ pub struct RowLayout {
     row_bytes: usize,
     has_regional_values: bool,
     has_only_runs: bool,
+    aggregates: Option<AggregateLayout>,
+}
+
+/// How the columns of an aggregate view are computed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AggregateLayout {
+    /// It has the features of the columns, in their order.
+    pub query: AggregateQuery,
+    /// The id under which the view's overlays are stored.
+    pub overlay: ViewId,
 }
 
 /// The bytes that a value of variable length takes in a staged row: its start and end in the
@@ -94,7 +106,31 @@ impl RowLayout {
         let has_regional_values = columns.iter().any(|column| column.combine != Combine::Latest);
         let runs = find_runs(&schema, &columns);
         let has_only_runs = !has_regional_values && !columns.iter().any(StagedColumn::is_variable);
-        Self { schema, columns, runs, row_bytes, has_regional_values, has_only_runs }
+        Self {
+            schema,
+            columns,
+            runs,
+            row_bytes,
+            has_regional_values,
+            has_only_runs,
+            aggregates: None,
+        }
+    }
+
+    /// Lets replicas compute the columns, if the view is an aggregate view.
+    pub fn with_aggregates(self, aggregates: Option<&ViewAggregates>) -> Self {
+        let aggregates = aggregates.map(|ViewAggregates { schema, overlay }| {
+            let features = self.columns.iter().map(|column| column.feature);
+            AggregateLayout {
+                query: AggregateQuery::new(Arc::clone(schema), features),
+                overlay: *overlay,
+            }
+        });
+        Self { aggregates, ..self }
+    }
+
+    pub const fn aggregates(&self) -> Option<&AggregateLayout> {
+        self.aggregates.as_ref()
     }
 
     pub fn view(&self) -> ViewId {
@@ -465,6 +501,31 @@ impl StagedRows {
             }
         }
         self.times[row] = record.version().event_time;
+        Ok(())
+    }
+
+    /// Fills a row of an aggregate view from the key with the same index. Its values have the time at
+    /// which their windows end. After an error, the row must be [unavailable](Self::set_unavailable).
+    pub fn set_aggregates(
+        &mut self,
+        row: usize,
+        reader: &mut AggregateReader<'_>,
+    ) -> Result<(), ReadError> {
+        let (layout, now) = (Arc::clone(&self.layout), reader.now());
+        let mut cells = Vec::new();
+        reader.finish_key(row, |index, value| match value {
+            Some(bytes) => {
+                self.write_value(row * layout.row_bytes(), &layout.columns()[index], bytes)
+            }
+            None => {
+                cells.resize(layout.columns().len(), StagedCell::Value(now));
+                cells[index] = StagedCell::NotSet;
+            }
+        })?;
+        self.times[row] = now;
+        if !cells.is_empty() {
+            self.exceptional_rows.push((to_row_number(row), ExceptionalRow::Cells(cells)));
+        }
         Ok(())
     }
 

@@ -19,7 +19,7 @@ const ENTRY_OVERHEAD_BYTES: usize = 16 << 10;
 ///
 /// A part never has two rows with the same key and view: each row gets its own HLC timestamp, and
 /// the second row must be merged with the stored result of the first, which exists only after the
-/// first part is appended.
+/// first part is appended. Adjacent events of a key count as one row.
 pub fn group(rows: Vec<RoutedRow>) -> Vec<WritePart> {
     // Rows are large, so each is moved once: first its part is determined, in the order of the rows.
     let mut drafts: Vec<PartDraft> = Vec::new();
@@ -28,7 +28,8 @@ pub fn group(rows: Vec<RoutedRow>) -> Vec<WritePart> {
     let mut open_parts = HashTable::<(u64, usize)>::new();
     let mut parts_by_hash = HashTable::<(u64, usize)>::with_capacity(rows.len());
     let mut part_of_row = Vec::with_capacity(rows.len());
-    for row in &rows {
+    for (index, row) in rows.iter().enumerate() {
+        let continues_events = index > 0 && rows[index - 1].row.is_event_of_same_key(&row.row);
         let shard_and_residency = u64::from(row.shard.0) << 16 | u64::from(row.residency.0);
         // The factor is odd, so different numbers stay different.
         let open = find_or_insert(
@@ -37,7 +38,8 @@ pub fn group(rows: Vec<RoutedRow>) -> Vec<WritePart> {
         );
         let hash = row.row.hash.with_view(row.row.view) ^ shard_and_residency;
         let with_same_key = find_or_insert(&mut parts_by_hash, hash);
-        if *open == *with_same_key || !drafts.get(*open).is_some_and(|part| part.has_space_for(row))
+        if *open == *with_same_key && !continues_events
+            || !drafts.get(*open).is_some_and(|part| part.has_space_for(row))
         {
             *open = drafts.len();
             drafts.push(PartDraft {

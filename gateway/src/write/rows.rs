@@ -6,7 +6,7 @@ use super::{
     writer::{RowChange, WriteRow},
 };
 use crate::{
-    catalog::{GatewayCatalog, GatewayProject, GatewayView},
+    catalog::{GatewayCatalog, GatewayProject, GatewayView, ViewKind},
     error::ApiError,
     keys::{self, KeyValues, ShardLocator},
     suggestion,
@@ -67,6 +67,8 @@ pub struct RowParser<'a> {
 enum RowChanges {
     /// Sets features, in the order of their ids, in this number of rows.
     Set(Vec<FeatureValues>, usize),
+    /// Adds this number of events, with fields in the order of their ids.
+    Add(Vec<FeatureValues>, usize),
     /// Deletes the rows.
     Delete,
     /// Deletes the rows regardless of their event times.
@@ -89,7 +91,7 @@ impl RowParser<'_> {
         rows: &packed::ViewRows,
         out: &mut ParsedRows,
     ) -> Result<(), ApiError> {
-        let view = self.project.view_to_write(&rows.view)?;
+        let view = self.project.view_to_write(&rows.view)?.as_written();
         let count = count_written_rows(self.project, rows)?;
         let mut columns = rows
             .features
@@ -99,8 +101,16 @@ impl RowParser<'_> {
         columns.sort_unstable_by_key(|column| column.feature);
         check_no_duplicates(&columns, view)?;
         let times = self.parse_event_times(&concat_pieces(&rows.event_times_us), count)?;
-        let changes = RowChanges::Set(columns, count);
-        self.parse_rows(write, view, &rows.keys, &times, &changes, out).await
+        if !matches!(view.kind, ViewKind::Events) {
+            return self
+                .parse_rows(write, view, &rows.keys, &times, &RowChanges::Set(columns, count), out)
+                .await;
+        }
+        let first = out.rows.len();
+        self.parse_rows(write, view, &rows.keys, &times, &RowChanges::Add(columns, count), out)
+            .await?;
+        out.rows[first..].sort_by_key(|routed| routed.row.hash.0);
+        Ok(())
     }
 
     /// Parses the keys of rows to delete from one view.
@@ -163,7 +173,7 @@ impl RowParser<'_> {
         out: &mut ParsedRows,
     ) -> Result<(), ApiError> {
         let count = match changes {
-            RowChanges::Set(_, count) => *count,
+            RowChanges::Set(_, count) | RowChanges::Add(_, count) => *count,
             RowChanges::Delete | RowChanges::Erase => count_deleted_rows(view, columns)?,
         };
         let keys = parse_join_keys(view, columns)?;
@@ -222,7 +232,7 @@ pub fn count_written_rows(
     if !rows.keys.is_empty() {
         return count_rows(&rows.keys);
     }
-    let view = project.view(&rows.view)?;
+    let view = project.view(&rows.view)?.as_written();
     parse_join_keys(view, &rows.keys)?;
     match rows.features.iter().find(|column| column.feature != KNOWN_TIME) {
         Some(column) => Ok(column::count_rows(column, view)?),
@@ -354,7 +364,7 @@ impl RowEventTimes {
 impl RowChanges {
     fn column_count(&self) -> usize {
         match self {
-            Self::Set(columns, _) => columns.len(),
+            Self::Set(columns, _) | Self::Add(columns, _) => columns.len(),
             Self::Delete | Self::Erase => 0,
         }
     }
@@ -362,7 +372,7 @@ impl RowChanges {
     /// Returns the change of a row. `cells` is where its cells are collected.
     fn for_row(&self, row: usize, cells: &mut CellListBuilder) -> Result<RowChange, RequestError> {
         let columns = match self {
-            Self::Set(columns, _) => columns,
+            Self::Set(columns, _) | Self::Add(columns, _) => columns,
             Self::Delete => return Ok(RowChange::Delete),
             Self::Erase => return Ok(RowChange::Erase),
         };
@@ -372,6 +382,9 @@ impl RowChanges {
             return Err(error);
         }
         let cells = cells.finish_row();
+        if matches!(self, Self::Add(..)) {
+            return Ok(RowChange::Event(cells));
+        }
         if cells.count() == 0 {
             let message = "the row sets no feature; name one, or delete the row";
             return Err(RequestError::new(ErrorReason::InvalidRequest, message));

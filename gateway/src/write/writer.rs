@@ -84,7 +84,7 @@ pub struct WritePart {
     pub residency: ResidencyId,
     /// The number of this part among the request's parts for this shard, from 0.
     pub number: RequestPartNumber,
-    /// The rows, in the request's order.
+    /// The rows, in the request's order, except that the events of a key are adjacent.
     pub rows: Vec<WriteRow>,
 }
 
@@ -110,6 +110,14 @@ pub struct WriteRow {
     pub change: RowChange,
 }
 
+impl WriteRow {
+    /// Whether both are events of one key. Adjacent ones are added together.
+    pub fn is_event_of_same_key(&self, other: &Self) -> bool {
+        matches!((&self.change, &other.change), (RowChange::Event(_), RowChange::Event(_)))
+            && (self.view, self.hash, &self.key) == (other.view, other.hash, &other.key)
+    }
+}
+
 /// What a write does to a row.
 #[derive(Debug, Clone, PartialEq)]
 pub enum RowChange {
@@ -125,13 +133,15 @@ pub enum RowChange {
     /// Deletes the row regardless of event times, and also discards writes to it that have not
     /// arrived yet.
     Erase,
+    /// Adds an event with these fields to a key of an aggregate view.
+    Event(CellList),
 }
 
 impl RowChange {
-    /// The features that the change sets.
+    /// The features that the change sets, or the fields of its event.
     pub const fn cells(&self) -> Option<&CellList> {
         match self {
-            Self::Set(cells) | Self::Replace(cells) => Some(cells),
+            Self::Set(cells) | Self::Replace(cells) | Self::Event(cells) => Some(cells),
             Self::Delete | Self::Restore(_) | Self::Erase => None,
         }
     }
@@ -139,7 +149,7 @@ impl RowChange {
     /// The size of the encoded values.
     pub fn value_bytes(&self) -> usize {
         match self {
-            Self::Set(cells) | Self::Replace(cells) => cells.as_bytes().len(),
+            Self::Set(cells) | Self::Replace(cells) | Self::Event(cells) => cells.as_bytes().len(),
             Self::Restore(record) => record.len(),
             Self::Delete | Self::Erase => 0,
         }

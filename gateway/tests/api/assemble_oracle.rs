@@ -77,6 +77,7 @@ fn random_view(ttl: Option<u64>) -> GatewayView {
     });
     let customer = entity(1, "customer", &[("customer_id", "int64")], &[0]);
     GatewayView {
+        kind: Default::default(),
         ttl: ttl.map(Duration::from_micros),
         ..view(1, "v", &customer, 2, definitions.collect())
     }
@@ -271,6 +272,7 @@ fn timed_values(cell: &Cell, stored_type: FeatureType, ty: FeatureType) -> Timed
             };
             regional_values.iter().map(timed_value).collect()
         }
+        Cell::Aggregates(_) => unreachable!("the random views store their features"),
     }
 }
 

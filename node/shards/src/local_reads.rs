@@ -13,6 +13,7 @@ use gateway::lookup::{
         },
         replica_status::ReplicaStatusMap,
     },
+    staging::RowLayout,
 };
 use proto::{
     environment::Clock,
@@ -297,7 +298,8 @@ fn read_rows(
     sink.finish(fetch, selection)
 }
 
-/// Creates the reads for one fetch, ordered by group, view and key, and the list of their views.
+/// Creates the reads for one fetch, ordered by group, view and key, and the list of their views. The
+/// overlays of an aggregate view follow its bases.
 fn new_requests<'a>(
     fetch: &'a FetchRequest,
     selection: &KeySelection,
@@ -307,8 +309,10 @@ fn new_requests<'a>(
     let mut requests = Vec::with_capacity(request_count.sum());
     let mut views = Vec::new();
     for (group, keys) in groups() {
-        for layout in &group.views {
-            let view = layout.view();
+        let with_overlay = |layout: &RowLayout| {
+            [layout.view()].into_iter().chain(layout.aggregates().map(|it| it.overlay))
+        };
+        for view in group.views.iter().flat_map(|layout| with_overlay(layout)) {
             let view_index =
                 u16::try_from(views.len()).expect("a lookup names at most 4,096 features");
             views.push(view);

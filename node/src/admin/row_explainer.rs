@@ -188,6 +188,7 @@ impl AdminHandler {
             keys.map_err(|error| ApiError::new(ErrorReason::InvalidRequest, error.to_string()))?;
         let mut rows = ParsedRows::default();
         let view = project.view(&request.view)?;
+        view.check_is_stored("explained")?;
         reader.parse_deletions(0, view, &keys, None, &mut rows).await?;
         if let Some(rejected) = rows.rejected.pop() {
             return Err(rejected.error.into());

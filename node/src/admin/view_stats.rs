@@ -144,6 +144,7 @@ impl AdminHandler {
         let (gateway_catalog, catalog) = (self.catalog_feed.current(), self.node.global.catalog());
         let project = gateway_catalog.project(&request.project)?;
         let view = project.view(&request.view)?;
+        view.check_is_stored("sampled")?;
         let changed =
             || ApiError::new(ErrorReason::RevisionChanged, "the view has just changed; try again");
         let stored = catalog.view(view.id).ok_or_else(changed)?;

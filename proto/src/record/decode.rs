@@ -1,11 +1,14 @@
 //! Decodes single cells of a record, and complete rows for the merge rule.
 
-use super::{REGIONAL_VALUE_BYTES, RecordCells, RecordView};
+use super::{
+    FIRST_SOURCE_WRITER, REGIONAL_VALUE_BYTES, RecordCells, RecordView, VERSION_BYTES,
+    view::read_version,
+};
 use crate::{
     codec::{ByteReader, DecodeError},
     hlc::Hlc,
-    id::{FeatureId, RegionId},
-    row::{Cell, CellValue, RegionalValue, Row},
+    id::{FeatureId, RegionId, SourceId},
+    row::{Cell, CellValue, EventWriter, PartialAggregate, RegionalValue, Row},
     schema::{Column, Combine, RowSchema},
     time::EventTime,
     version::CellVersion,
@@ -120,6 +123,20 @@ impl<'a> RecordCells<'a> {
         if state == CellState::NotSet {
             return Ok(None);
         }
+        if self.schema.has_aggregates() {
+            let own = |partial: PartialAggregate<&[u8]>| {
+                let PartialAggregate { writer, version, deleted_through, bytes } = partial;
+                PartialAggregate {
+                    writer,
+                    version,
+                    deleted_through,
+                    bytes: record_bytes.slice_ref(bytes),
+                }
+            };
+            return Ok(Some(Cell::Aggregates(
+                self.record.partials()?.into_iter().map(own).collect(),
+            )));
+        }
         if self.schema.columns()[usize::from(feature.0)].combine != Combine::Latest {
             let values = self.regional_values(feature)?;
             return if values.is_empty() {
@@ -151,7 +168,42 @@ fn decode_regional_value(bytes: &[u8], width: usize) -> Result<RegionalValue, De
     Ok(RegionalValue { region, version: CellVersion { event_time, write_time, origin }, content })
 }
 
-impl RecordView<'_> {
+impl<'a> RecordView<'a> {
+    /// The partial aggregates of a record of an aggregate view, ordered by writer.
+    pub fn partials(&self) -> Result<SmallVec<[PartialAggregate<&'a [u8]>; 4]>, DecodeError> {
+        let mut partials = SmallVec::new();
+        if self.kind().is_tombstone() {
+            return Ok(partials);
+        }
+        let cells = self.bytes().get(self.fixed_area_offset()..).unwrap_or_default();
+        let mut reader = ByteReader::new(cells, "record");
+        let length = reader.u32()? as usize;
+        let mut reader = ByteReader::new(reader.take(length)?, "record");
+        while !reader.rest().is_empty() {
+            let version = read_version(reader.take(VERSION_BYTES)?, 0);
+            let writer = match reader.u32()? {
+                source @ FIRST_SOURCE_WRITER.. => {
+                    EventWriter::Source(SourceId(source - FIRST_SOURCE_WRITER))
+                }
+                region => EventWriter::Region(RegionId(region as u16)),
+            };
+            let deleted_through = EventTime::saturating(reader.u64()?);
+            let length = reader.u32()? as usize;
+            partials.push(PartialAggregate {
+                writer,
+                version,
+                deleted_through,
+                bytes: reader.take(length)?,
+            });
+        }
+        if partials.is_empty() || !partials.is_sorted_by(|one, next| one.writer < next.writer) {
+            return Err(malformed(
+                "its partial aggregates are missing or not in the order of their writers",
+            ));
+        }
+        Ok(partials)
+    }
+
     /// Decodes the row. `schema` is the record's own schema.
     pub fn to_row(&self, schema: &RowSchema) -> Result<Row, DecodeError> {
         if self.kind().is_tombstone() {

@@ -5,8 +5,8 @@
 //! So rows are encoded outside the log thread, which only sets the write time and seals the record.
 
 use super::{
-    FLAG_ALL_VALUES, FLAG_DELETION, FLAG_ERASURE, FLAG_FULL, FLAG_MARK, HEADER_BYTES, MARK_BYTES,
-    REGIONAL_VALUE_BYTES, RecordKind, RecordView, VERSION_BYTES,
+    FIRST_SOURCE_WRITER, FLAG_ALL_VALUES, FLAG_DELETION, FLAG_ERASURE, FLAG_FULL, FLAG_MARK,
+    HEADER_BYTES, MARK_BYTES, REGIONAL_VALUE_BYTES, RecordKind, RecordView, VERSION_BYTES,
 };
 use crate::{
     cell_list::CellList,
@@ -14,7 +14,7 @@ use crate::{
     hlc::Hlc,
     id::{FeatureId, Position},
     limits::ROW_BYTES,
-    row::{Cell, CellValue, RegionalValue, Row},
+    row::{Cell, CellValue, EventWriter, PartialAggregate, RegionalValue, Row},
     schema::{Column, RowSchema},
     time::EventTime,
     version::{CellVersion, DeletionMark},
@@ -86,12 +86,11 @@ pub fn encode(
     layout.deletion = row.deletion;
     let mut states = CellStateSummary::default();
     let cells = encode_row_cells(row, schema, &versions, &mut states, &mut layout);
-    let has_regional_values =
-        row.cells.iter().flatten().any(|cell| matches!(cell, Cell::Regional(_)));
+    let is_latest = row.cells.iter().flatten().all(|cell| matches!(cell, Cell::Latest { .. }));
     if states.all_values {
         layout.flags |= FLAG_ALL_VALUES;
     }
-    if states.all_set && versions.0.len() == 1 && row.deletion.is_none() && !has_regional_values {
+    if states.all_set && versions.0.len() == 1 && row.deletion.is_none() && is_latest {
         layout.flags |= FLAG_FULL;
     }
     write_record(layout, row.deletion_mark, key, schema, &cells)
@@ -251,13 +250,13 @@ struct RecordLayout {
     column_count: usize,
     extra_versions: SmallVec<[CellVersion; 4]>,
     deletion: Option<CellVersion>,
-    /// Offsets of the regional values' versions without write time, from the start of the cells.
-    regional_offsets: SmallVec<[u32; 2]>,
+    /// Offsets of the versions within cells that have no write time, from the start of the cells.
+    inner_offsets: SmallVec<[u32; 2]>,
 }
 
 impl RecordLayout {
     fn new(version: CellVersion, kind: RecordKind, column_count: usize) -> Self {
-        let (extra_versions, regional_offsets) = (SmallVec::new(), SmallVec::new());
+        let (extra_versions, inner_offsets) = (SmallVec::new(), SmallVec::new());
         Self {
             version,
             kind,
@@ -265,7 +264,7 @@ impl RecordLayout {
             column_count,
             extra_versions,
             deletion: None,
-            regional_offsets,
+            inner_offsets,
         }
     }
 }
@@ -305,7 +304,7 @@ fn encode_row_cells(
     cells.extend(indexes);
     cells.extend(fixed);
     let before_variable = cells.len() as u32;
-    layout.regional_offsets =
+    layout.inner_offsets =
         unknown_time_offsets.iter().map(|offset| offset + before_variable).collect();
     cells.extend(variable);
     cells
@@ -316,7 +315,11 @@ fn cell_state(cell: Option<&Cell>) -> u8 {
     match cell {
         None => 0,
         Some(Cell::Latest { content: CellValue::Null, .. }) => 2,
-        Some(Cell::Latest { content: CellValue::Value(_), .. } | Cell::Regional(_)) => 1,
+        Some(
+            Cell::Latest { content: CellValue::Value(_), .. }
+            | Cell::Regional(_)
+            | Cell::Aggregates(_),
+        ) => 1,
     }
 }
 
@@ -337,6 +340,9 @@ fn encode_cell(
         Some(Cell::Regional(values)) => values
             .iter()
             .for_each(|value| encode_regional_value(value, variable, unknown_time_offsets)),
+        Some(Cell::Aggregates(partials)) => {
+            partials.iter().for_each(|it| encode_partial(it, variable, unknown_time_offsets));
+        }
         Some(Cell::Latest { content: CellValue::Null, .. }) | None => {}
     }
     if column.is_variable() {
@@ -366,6 +372,22 @@ fn encode_regional_value(
     out.resize(start + REGIONAL_VALUE_BYTES, 0);
 }
 
+fn encode_partial(
+    partial: &PartialAggregate,
+    out: &mut Vec<u8>,
+    unknown_time_offsets: &mut SmallVec<[u32; 2]>,
+) {
+    let writer = match partial.writer {
+        EventWriter::Region(region) => region.0.into(),
+        EventWriter::Source(source) => FIRST_SOURCE_WRITER + source.0,
+    };
+    write_version(partial.version, out, unknown_time_offsets);
+    out.extend(writer.to_le_bytes());
+    out.extend(partial.deleted_through.micros().to_le_bytes());
+    out.extend((partial.bytes.len() as u32).to_le_bytes());
+    out.extend_from_slice(&partial.bytes);
+}
+
 fn write_record(
     mut layout: RecordLayout,
     mark: Option<DeletionMark>,
@@ -389,15 +411,14 @@ fn write_record(
     write_header(&mut out, &layout, key.len(), start, length, schema);
     out.bytes.extend_from_slice(key);
     for version in layout.extra_versions.iter().chain(&layout.deletion) {
-        write_version(&mut out, *version);
+        write_version(*version, &mut out.bytes, &mut out.unknown_time_offsets);
     }
     if let Some(mark) = mark {
         let position = mark.position;
         let words = [position.changelog, position.offset, mark.newest_raised.micros()];
         out.bytes.extend(words.into_iter().flat_map(u64::to_le_bytes));
     }
-    out.unknown_time_offsets
-        .extend(layout.regional_offsets.iter().map(|index| index + start as u32));
+    out.unknown_time_offsets.extend(layout.inner_offsets.iter().map(|index| index + start as u32));
     out.bytes.extend_from_slice(cells);
     out.bytes.resize(length, 0);
     Ok(out)
@@ -433,13 +454,14 @@ fn write_header(
 }
 
 fn write_version(
-    out: &mut UnsealedRecord,
     CellVersion { event_time, write_time, origin }: CellVersion,
+    out: &mut Vec<u8>,
+    unknown_time_offsets: &mut SmallVec<[u32; 2]>,
 ) {
     if write_time == UNKNOWN_WRITE_TIME {
-        out.unknown_time_offsets.push(out.bytes.len() as u32);
+        unknown_time_offsets.push(out.len() as u32);
     }
-    out.bytes.extend(event_time.micros().to_le_bytes());
-    out.bytes.extend(write_time.0.to_le_bytes());
-    out.bytes.extend(origin.0.to_le_bytes());
+    out.extend(event_time.micros().to_le_bytes());
+    out.extend(write_time.0.to_le_bytes());
+    out.extend(origin.0.to_le_bytes());
 }

@@ -7,8 +7,8 @@ use super::{
 use crate::{
     codec::ByteReader,
     hlc::Hlc,
-    id::{FeatureId, Position, RegionId, SchemaVersion, ViewId},
-    row::{Cell, CellValue, RegionalValue, Row},
+    id::{FeatureId, Position, RegionId, SchemaVersion, SourceId, ViewId},
+    row::{Cell, CellValue, EventWriter, PartialAggregate, RegionalValue, Row},
     schema::{Column, Combine, RowSchema},
     time::EventTime,
     types::FeatureType,
@@ -108,6 +108,30 @@ fn record_format_matches_the_golden_file() {
     assert_eq!(sealed(&row_with_all_cell_kinds(), RecordKind::Image), golden);
     let view = RecordView::parse(golden).unwrap();
     assert_eq!(view.to_row(&schema()).unwrap(), row_with_all_cell_kinds());
+}
+
+#[test]
+fn partial_aggregates_survive_a_round_trip_and_only_a_new_one_gets_the_write_time() {
+    let schema = RowSchema::for_aggregates(ViewId(1), SchemaVersion(1));
+    let row = |newest| {
+        let partial = |writer, version, bytes: &'static [u8]| PartialAggregate {
+            writer,
+            version,
+            deleted_through: EventTime::saturating(3),
+            bytes: bytes.into(),
+        };
+        let partials = vec![
+            partial(EventWriter::Region(RegionId(u16::MAX)), version(5, 5, 2), b"old"),
+            partial(EventWriter::Source(SourceId(0)), newest, b"new"),
+        ];
+        Row { cells: vec![Some(Cell::Aggregates(partials))], ..Row::deleted(version(3, 1, 1)) }
+    };
+    let undated = row(version(u64::MAX, UNKNOWN_WRITE_TIME.0, 1));
+    let mut record = encode(&undated, RecordKind::Image, b"key", &schema).unwrap();
+    set_write_time(&mut record, Hlc(9), Some(EventTime::saturating(8)));
+    let record = RecordView::parse(&record.bytes).unwrap();
+    assert_eq!(record.to_row(&schema).unwrap(), row(version(8, 9, 1)));
+    assert!(record.version() == version(8, 9, 1) && !record.is_full());
 }
 
 #[test]

@@ -252,7 +252,7 @@ impl<'a> RecordView<'a> {
     }
 }
 
-fn read_version(bytes: &[u8], offset: usize) -> CellVersion {
+pub(super) fn read_version(bytes: &[u8], offset: usize) -> CellVersion {
     CellVersion {
         event_time: EventTime::saturating(u64::from_le_bytes(array_at(bytes, offset))),
         write_time: Hlc(u64::from_le_bytes(array_at(bytes, offset + 8))),

@@ -138,6 +138,7 @@ impl Registry {
                 && *id == view.id
                 && entity.is_some_and(|entity| entity.project == view.project)
                 && view.schema > SchemaVersion(0)
+                && view.aggregate_schema().is_ok()
                 && view
                     .settings
                     .source

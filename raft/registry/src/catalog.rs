@@ -4,6 +4,7 @@
 //! The catalog of a new revision shares all unchanged objects with the previous one.
 
 use super::{
+    aggregation::{Aggregation, ViewAggregates},
     definition::RequestFeature,
     percentage::Percentage,
     quota::Quota,
@@ -30,7 +31,7 @@ use std::{
 pub struct Catalog {
     registry: Registry,
     projects: BTreeMap<Name, Arc<CatalogProject>>,
-    /// Each stored generation of each view, by its id.
+    /// Each stored generation of each view, and the overlays of aggregate views, by their ids.
     views: BTreeMap<ViewId, Arc<CatalogView>>,
     /// The view of each generation that was served earlier.
     owners: BTreeMap<ViewId, ViewId>,
@@ -58,7 +59,9 @@ pub struct CatalogView {
     pub entity: Arc<Entity>,
     /// The regions that hold the view.
     pub regions: BTreeSet<RegionId>,
-    /// The schemas of all versions; version 1 has index 0.
+    /// Set for an aggregate view, and for its overlays.
+    pub aggregates: Option<ViewAggregates>,
+    /// The stored schemas of all versions; version 1 has index 0.
     schemas: Vec<RowSchema>,
     /// The default of each feature, encoded in its newest type.
     defaults: Vec<Option<Bytes>>,
@@ -103,7 +106,10 @@ impl Catalog {
         {
             let regions = registry.residency_regions(view.residency);
             let generations = registry.generations.get(id);
-            for generation in generations.map_or(vec![*id], |it| it.stored().collect()) {
+            let stored = generations.map_or(vec![*id], |it| it.stored().collect());
+            for generation in
+                stored.into_iter().chain(view.aggregation.as_ref().map(|it| it.overlay))
+            {
                 let present = previous.views.get(&generation);
                 let unchanged = present
                     .filter(|old| Arc::ptr_eq(&old.definition, view) && old.regions == regions);
@@ -260,6 +266,11 @@ impl CatalogView {
         self.schemas.last().expect("a view is created with its first schema")
     }
 
+    /// Whether its rows are the overlays of an aggregate view.
+    pub fn is_overlay(&self) -> bool {
+        self.aggregates.as_ref().is_some_and(|it| it.overlay == self.view.id)
+    }
+
     /// Finds a feature by name.
     pub fn feature(&self, name: &str) -> Result<(FeatureId, &Feature), RequestError> {
         self.features.get(name).map(|id| (*id, &self.view.features[usize::from(id.0)])).ok_or_else(
@@ -292,7 +303,12 @@ fn catalog_view(
         value.encode(feature.ty()).ok().map(Bytes::from)
     };
     let names = view.features.iter().enumerate();
+    let aggregates = |aggregation: &Aggregation| {
+        let schema = view.aggregate_schema().ok().flatten().expect("the planner has checked it");
+        ViewAggregates { schema: Arc::new(schema), overlay: aggregation.overlay }
+    };
     CatalogView {
+        aggregates: view.aggregation.as_ref().map(aggregates),
         entity: Arc::clone(entity),
         regions,
         schemas: view.row_schemas().collect(),

@@ -261,6 +261,22 @@ impl state_machine::VersionedCommand for RegistryCommand {
             | RegistryRequest::CreateToken {
                 token: AccessToken { purpose: TokenPurpose::JoinMany(_), .. },
             } => ClusterFormat::KUBERNETES,
+            RegistryRequest::Apply { definitions, .. }
+            | RegistryRequest::ReviewProposal {
+                decision: ReviewDecision::Approve { definitions, .. },
+                ..
+            } if definitions
+                .iter()
+                .flat_map(|file| &file.views)
+                .any(|view| view.events.is_some()) =>
+            {
+                ClusterFormat::AGGREGATES
+            }
+            RegistryRequest::Restore { registry, .. }
+                if registry.views.values().any(|view| view.aggregation.is_some()) =>
+            {
+                ClusterFormat::AGGREGATES
+            }
             _ => ClusterFormat::FIRST,
         }
     }

@@ -5,6 +5,7 @@
 //! setting.
 
 use super::{
+    aggregation::EventsDefinition,
     duration::{DurationLimit, HumanDuration},
     literal::Literal,
     percentage::Percentage,
@@ -12,11 +13,13 @@ use super::{
     schema,
     source::{SourceDefinition, ViewSourceDefinition},
 };
+use aggregate::AggregateFunction;
 use proto::{
     limits::{FEATURES_PER_VIEW, KEYS_PER_ENTITY},
     name::{InvalidNameError, Name, one_or_many},
     schema::Combine,
     shard::EntityDistribution,
+    source::FieldFilter,
     types::{FeatureType, ScalarType},
     version::OrderBy,
 };
@@ -145,6 +148,9 @@ pub struct ViewDefinition {
     /// The source that feeds the view, and the fields that it takes; none by default.
     #[serde(default, rename = "from", skip_serializing_if = "Option::is_none")]
     pub source: Option<ViewSourceDefinition>,
+    /// The events from which all features are computed. They make the view an aggregate view.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub events: Option<EventsDefinition>,
     /// The features of the view.
     #[schemars(schema_with = "features_schema")]
     pub features: Vec<FeatureDefinition>,
@@ -153,6 +159,7 @@ pub struct ViewDefinition {
 /// One feature of a view.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(extend("anyOf" = [{ "required": ["type"] }, { "required": ["aggregate", "window"] }, { "required": ["ratio"] }]))]
 pub struct FeatureDefinition {
     /// The name of the feature.
     #[schemars(schema_with = "schema::name")]
@@ -162,10 +169,31 @@ pub struct FeatureDefinition {
     #[serde(default, with = "one_or_many", skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "schema::former_names")]
     pub renamed_from: Vec<Name>,
-    /// The type, such as `int64`, `list<string>` or `vector<float32, 64>`.
-    #[serde(rename = "type")]
+    /// The type, such as `int64`, `list<string>` or `vector<float32, 64>`. A computed feature needs none.
+    #[serde(default, rename = "type", skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::feature_type")]
-    pub ty: FeatureType,
+    pub ty: Option<FeatureType>,
+    /// In an aggregate view: what is computed from the events in the window.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "schema::aggregate_function")]
+    pub aggregate: Option<AggregateFunction>,
+    /// The field that is aggregated, or `event_time`. Events in which it is null do not count.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub of: Option<String>,
+    /// The length of the window, from `2m` to `366d`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub window: Option<HumanDuration>,
+    /// Only the events count in which each of these fields has the value, or one of the listed values.
+    #[serde(default, rename = "where", skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(schema_with = "schema::filters")]
+    pub filters: BTreeMap<Name, FieldFilter>,
+    /// The largest length of the list of `last_n`, up to 256.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub n: Option<usize>,
+    /// In an aggregate view: two of its features, of which the first is divided by the second.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "schema::ratio")]
+    pub ratio: Option<[Name; 2]>,
     /// The value that is served if there is no value or it is older than the ttl; `null` removes the
     /// default.
     #[serde(

@@ -14,6 +14,7 @@ use super::{
     state::{ALL_REGIONS, Entity, Feature, Registry, Service, View, ViewOptions},
 };
 use proto::{id::ProjectId, name::Name, schema::Combine};
+use std::collections::BTreeMap;
 
 impl Registry {
     /// Exports the definitions of one project, with the objects in the order of their ids.
@@ -86,7 +87,8 @@ impl Registry {
             ttl: unless_default(&options.ttl, &defaults.ttl),
             purge_after: unless_default(&options.purge_after, &defaults.purge_after),
             history: unless_default(&options.history, &defaults.history),
-            order_by: unless_default(&view.order_by, &Default::default()),
+            order_by: unless_default(&view.order_by, &Default::default())
+                .filter(|_| view.aggregation.is_none()),
             max_late: unless_default(&view.max_late, &DurationLimit::Unlimited),
             regions: (view.residency != ALL_REGIONS).then(|| self.view_regions(view)),
             remote_reads: unless_default(&options.remote_reads, &defaults.remote_reads),
@@ -95,6 +97,7 @@ impl Registry {
             tags: unless_default(&options.tags, &defaults.tags),
             freshness: unless_default(&options.freshness, &defaults.freshness),
             source: options.source.as_ref().map(|source| source.definition.clone()),
+            events: view.aggregation.as_ref().map(|aggregation| aggregation.events.clone()),
             features: view.features.iter().map(feature_definition).collect(),
         }
     }
@@ -164,7 +167,13 @@ fn feature_definition(feature: &Feature) -> FeatureDefinition {
     FeatureDefinition {
         name: feature.name.clone(),
         renamed_from: feature.former_names().cloned().collect(),
-        ty: feature.ty(),
+        ty: Some(feature.ty()),
+        aggregate: None,
+        of: None,
+        window: None,
+        filters: BTreeMap::new(),
+        n: None,
+        ratio: None,
         default: feature.default.clone(),
         default_for_null: feature.default_for_null.then_some(true),
         categories: unless_default(&feature.categories, &Vec::new()),
@@ -172,4 +181,5 @@ fn feature_definition(feature: &Feature) -> FeatureDefinition {
         deprecated: feature.deprecated.then_some(true),
         description: unless_default(&feature.description, &String::new()),
     }
+    .with_computation(feature.computation.clone())
 }

@@ -312,6 +312,8 @@ impl Registry {
         let is_combined = view.features.iter().any(|feature| feature.combine != Combine::Latest);
         let reason = if view.settings.source.is_some() {
             "a source writes to it, and would not repeat its records"
+        } else if view.aggregation.is_some() {
+            "its features are computed from events"
         } else if is_combined && self.residency_regions(view.residency).len() > 1 {
             "it has features with `combine`, and would lose the values of the other regions"
         } else {

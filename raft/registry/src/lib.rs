@@ -11,6 +11,7 @@ pub mod percentage;
 pub mod reference;
 pub mod regions;
 
+pub mod aggregation;
 pub mod definition;
 mod schema;
 pub mod validate;

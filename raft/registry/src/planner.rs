@@ -3,6 +3,7 @@
 //! Planning makes the changes in a copy of the registry. Applying the plan replaces the registry by
 //! that copy, so a plan shows exactly what will happen. Nothing here writes to the registry itself.
 
+mod aggregation;
 mod draft;
 mod entity;
 mod feature;

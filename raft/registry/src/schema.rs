@@ -75,6 +75,14 @@ pub(super) fn combine(_: &mut SchemaGenerator) -> Schema {
     json_schema!({ "enum": ["latest", "sum", "min", "max", null] })
 }
 
+pub(super) fn aggregate_function(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({ "enum": ["count", "sum", "avg", "min", "max", "last_n", null] })
+}
+
+pub(super) fn ratio(generator: &mut SchemaGenerator) -> Schema {
+    or_null(&list(&name(generator), 2, 2))
+}
+
 pub(super) fn feature_type(_: &mut SchemaGenerator) -> Schema {
     let pattern = format!(
         "^({SCALARS}|list< *({SCALARS}) *>|vector< *(float32|float16|int8) *, *[1-9][0-9]{{0,4}} *>)$"

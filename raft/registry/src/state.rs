@@ -7,6 +7,7 @@
 
 use super::{
     access::AccessControl,
+    aggregation::{Aggregation, Computation},
     definition::{RemoteReads, RequestFeature},
     duration::{DurationLimit, HumanDuration},
     generation::Generations,
@@ -176,6 +177,9 @@ pub struct View {
     pub schema: SchemaVersion,
     /// The features; the id of a feature is its index here.
     pub features: Vec<Feature>,
+    /// Set if its features are computed from events.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub aggregation: Option<Aggregation>,
     /// Decides which of two writes wins.
     pub order_by: OrderBy,
     /// The regions that hold the view.
@@ -232,13 +236,16 @@ fn is_default_history(history: &DurationLimit) -> bool {
 impl View {
     /// How long changes are kept for training sets. `None` if the view has no history.
     pub fn history(&self) -> Option<Duration> {
-        self.settings.history.span().map(HumanDuration::duration)
+        let span = self.settings.history.span().filter(|_| self.aggregation.is_none());
+        span.map(HumanDuration::duration)
     }
 
     /// The longest time after its event time at which a row may still arrive, by any limit that the
     /// view ever had. Tombstones must exist for that long. `None` if there is no limit.
     pub fn longest_lateness(&self) -> Option<Duration> {
         match self.order_by {
+            // A tombstone must hide the events of a replay until they are older than all windows.
+            _ if self.aggregation.is_some() => None,
             // The write time is the event time.
             OrderBy::WriteTime => Some(Duration::ZERO),
             OrderBy::EventTime => self.longest_max_late.span().map(HumanDuration::duration),
@@ -272,6 +279,9 @@ pub struct Feature {
     /// The types, each with the schema version from which it applies. The first entry is the
     /// version that added the feature.
     pub types: Vec<(SchemaVersion, FeatureType)>,
+    /// Set in an aggregate view.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub computation: Option<Computation>,
     /// How the values of several regions are combined.
     pub combine: Combine,
     /// The value that is served if nothing is stored.
@@ -421,9 +431,12 @@ impl View {
         Some((feature_id(index), &self.features[index]))
     }
 
-    /// The columns of a schema version. New features are added at the end, so these are the first
-    /// ones.
+    /// The stored columns of a schema version. New features are added at the end, so these are the
+    /// first ones.
     pub fn row_schema(&self, version: SchemaVersion) -> RowSchema {
+        if self.aggregation.is_some() {
+            return RowSchema::for_aggregates(self.id, version);
+        }
         let columns = self.features.iter().map_while(|feature| {
             feature.type_at(version).map(|ty| Column { ty, combine: feature.combine })
         });
@@ -438,6 +451,9 @@ impl View {
     /// How long the view keeps rows after their event time: its TTL plus `purge_after`. None if it
     /// keeps them for ever.
     pub(super) fn retention(&self) -> Option<Duration> {
+        if let Some(aggregation) = &self.aggregation {
+            return Some(aggregation.retention);
+        }
         let ttl = self.settings.ttl.span()?.duration();
         Some(ttl.saturating_add(self.settings.purge_after.duration()))
     }

@@ -2,6 +2,7 @@
 //! catalogs the output.
 
 mod access;
+mod aggregates;
 mod definitions;
 mod export;
 mod generations;

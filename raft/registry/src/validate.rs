@@ -3,16 +3,19 @@
 //! It does not know the registry. `planner` checks everything that depends on existing objects.
 
 use super::{
+    aggregation::EventsDefinition,
     definition::{
-        DefinitionFile, EntityDefinition, FeatureDefinition, ServiceDefinition, ViewDefinition,
-        ViewResidency,
+        DefinitionFile, EntityDefinition, FeatureDefinition, RemoteReads, ServiceDefinition,
+        ViewDefinition, ViewResidency,
     },
+    duration::DurationLimit,
     literal::Literal,
     reference::FeatureReference,
     schema::{MAX_CATEGORIES, MAX_FORMER_NAMES, MAX_LABEL_BYTES, MAX_TAGS, TOPIC_BYTES},
     source::SourceDefinition,
     state::NO_ENTITY,
 };
+use aggregate::limits::FIELDS;
 use proto::{
     limits::{FEATURES_PER_LOOKUP, FEATURES_PER_VIEW, KEYS_PER_ENTITY, REGIONS, ROW_BYTES},
     name::Name,
@@ -146,7 +149,7 @@ impl DefinitionValidator {
         field: &'static str,
         items: &[T],
         limit: usize,
-        validate_item: fn(&mut Self, &T),
+        validate_item: impl Fn(&mut Self, &T),
     ) {
         if items.len() > limit {
             self.add_error_at(
@@ -262,7 +265,15 @@ impl DefinitionValidator {
             }
             self.check_unique("regions", "region", names.iter().map(Name::to_string));
         }
-        self.validate_list("features", &view.features, FEATURES_PER_VIEW, Self::validate_feature);
+        if let Some(events) = &view.events {
+            self.validate_aggregate_view(view, events);
+        }
+        self.validate_list("features", &view.features, FEATURES_PER_VIEW, |validator, feature| {
+            match view.type_of(feature) {
+                Ok(ty) => validator.validate_feature(feature, ty),
+                Err(error) => validator.add_error(error.to_string()),
+            }
+        });
         self.check_unique(
             "features",
             "feature",
@@ -274,10 +285,47 @@ impl DefinitionValidator {
         if let Some(name) = former_names.find(|name| !names.insert(name)) {
             self.add_error_at("features", format!("{name} is in renamed_from, and stays a name of that feature; do not use it a second time"));
         }
-        let fixed = fixed_bytes(view.features.iter().map(|feature| (feature.ty, feature.combine)));
+        let fixed = fixed_bytes(
+            view.features.iter().filter_map(|feature| Some((feature.ty?, feature.combine))),
+        );
         if !fits_in_row(fixed) {
             self.add_error_at("features", row_too_large_message(fixed));
         }
+    }
+
+    fn validate_aggregate_view(&mut self, view: &ViewDefinition, events: &EventsDefinition) {
+        const BY_WINDOWS: &str = "its windows decide which events count";
+        let has_span = |limit: Option<DurationLimit>| limit.is_some_and(|it| it.span().is_some());
+        let refused = [
+            ("ttl", has_span(view.ttl), BY_WINDOWS),
+            ("purge_after", view.purge_after.is_some(), BY_WINDOWS),
+            ("max_late", has_span(view.max_late), BY_WINDOWS),
+            ("order_by", view.order_by.is_some(), "no event replaces another"),
+            ("from", view.source.is_some(), "it takes events, and no rows"),
+            ("freshness", has_span(view.freshness), "its values have the time of their lookup"),
+            ("history", has_span(view.history), "its events are not archived"),
+            (
+                "remote_reads",
+                view.remote_reads == Some(RemoteReads::Cache),
+                "its values change without a write, so use `fetch`",
+            ),
+            (
+                "combine",
+                view.features.iter().any(|it| it.combine.is_some()),
+                "it always adds up all regions",
+            ),
+        ];
+        for (setting, _, reason) in refused.into_iter().filter(|(_, is_set, _)| *is_set) {
+            let field = if setting == "combine" { "features" } else { setting };
+            self.add_error_at(
+                field,
+                format!("a view with `events` cannot have this `{setting}`: {reason}"),
+            );
+        }
+        self.path.push(PathSegment::Field("events"));
+        self.validate_list("fields", &events.fields, FIELDS, |_, _| {});
+        self.check_unique("fields", "field", events.fields.iter().map(|it| it.name.to_string()));
+        self.path.pop();
     }
 
     fn validate_object_info(
@@ -310,17 +358,16 @@ impl DefinitionValidator {
         }
     }
 
-    fn validate_feature(&mut self, feature: &FeatureDefinition) {
+    fn validate_feature(&mut self, feature: &FeatureDefinition, ty: FeatureType) {
         let combine = feature.combine.unwrap_or_default();
-        if !can_combine(combine, feature.ty) {
+        if !can_combine(combine, ty) {
             self.add_error_at(
                 "combine",
-                format!("values of type {} cannot be combined by {combine:?}", feature.ty)
-                    .to_lowercase(),
+                format!("values of type {ty} cannot be combined by {combine:?}").to_lowercase(),
             );
         }
         self.validate_description(&feature.description);
-        self.validate_categories(feature.categories.as_deref(), feature.ty);
+        self.validate_categories(feature.categories.as_deref(), ty);
         if feature.renamed_from.len() > MAX_FORMER_NAMES {
             self.add_error_at(
                 "renamed_from",
@@ -335,7 +382,7 @@ impl DefinitionValidator {
         let Some(default) = &feature.default else {
             return;
         };
-        match default.value(feature.ty).map(|value| value.encode(feature.ty)) {
+        match default.value(ty).map(|value| value.encode(ty)) {
             Err(error) => self.add_error_at("default", error.to_string()),
             Ok(Ok(bytes)) if bytes.len() > DEFAULT_BYTES => {
                 self.add_error_at(

@@ -227,6 +227,20 @@ fn scan_shows_one_position_even_if_it_first_reads_after_its_shard_was_dropped() 
 }
 
 #[test]
+fn scan_can_return_one_view_before_the_next_whatever_was_written_first() {
+    let (store, mut writer, _) = open(&FaultDisk::new(1));
+    let rows = [TestRow { view: OTHER_VIEW, ..put(1, 1) }, put(2, 2)];
+    write(&mut writer, SHARD, &rows);
+    let scan = || store.scan_views(SHARD, [VIEW, OTHER_VIEW].into()).unwrap();
+    let [first, second] = rows.each_ref().map(|row| record(row, Position(1)));
+    assert_eq!(scan().next_records(10_000).unwrap().unwrap(), [&first[..], &second].concat());
+    assert_eq!(
+        scan().view_by_view().next_records(10_000).unwrap().unwrap(),
+        [second, first].concat()
+    );
+}
+
+#[test]
 fn keys_with_the_same_hash_are_separate_rows_after_a_read_detected_it() {
     let disk = FaultDisk::new(1);
     let (store, mut writer, _) = open(&disk);

@@ -157,6 +157,9 @@ class Client:
         is a value for a feature of floats, and null for other features. Elements of lists and vectors
         cannot be null. A date is its first moment in UTC.
 
+        The rows of an aggregate view are events: the join keys, any of its fields, and an event time.
+        An event that you write again counts again.
+
         Args:
             view: "view" or "view@version".
             data: A pandas or polars DataFrame, an Arrow table, a dict of columns, a list of dicts, or a
@@ -184,7 +187,7 @@ class Client:
                 requests remain written.
             RowsRejected: Atoll rejected all rows.
             DeadlineExceeded, Overloaded, Unavailable: Some rows may be written. It is safe to write the
-                same rows with the same event times again.
+                same rows with the same event times again, except to an aggregate view.
         """
         options = WriteOptions(event_time, ack, nulls, token, value_region)
         return self._run(self._core.write(view, data, options, timeout))
@@ -283,6 +286,11 @@ class Client:
             return self._run(self._core.delete(view, keys, time, ack, timeout))
 
         schema = self._read_schema(view, timeout)
+        if schema.takes_events:
+            raise InvalidArgument(
+                f"view {view} counts events, so a load that is repeated would count them twice; use write",
+                argument="view",
+            )
         if after is None:
             return Loader(schema, write, event_time, columns).load(source)
         return ChangeLoader(schema, write, event_time, columns, delete=delete).load_changes(source, after)

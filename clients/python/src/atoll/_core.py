@@ -560,9 +560,9 @@ def _check_columns(table: Table, schema: ViewSchema, options: WriteOptions) -> N
         advice = "Remove or rename the column, or name it as event_time"
         if schema.version > 1 and "@" not in schema.name:
             advice += f". The name means version {schema.version}; for another one, write {schema.name}@1"
+        kind = "event field" if schema.takes_events else "feature"
         raise InvalidArgument(
-            f"view {schema.name} has no feature {unknown[0]!r}; it has {', '.join(schema.features)}."
-            f" {advice}",
+            f"view {schema.name} has no {kind} {unknown[0]!r}; it has {', '.join(schema.features)}. {advice}",
             reason="UNKNOWN_FEATURE",
             argument=unknown[0],
         )

@@ -134,9 +134,10 @@ class ViewSchema:
 
     Attributes:
         keys: The type of each join key.
-        features: The type of each feature, also by the names that it had.
+        features: The type of each feature, also by the names that it had; or of each field of an event.
         combined: The features that have a value for each region (`combine: sum`, `min` or `max`).
         active_names: For each feature that is not deprecated, its name and those that it had.
+        takes_events: Whether it is an aggregate view.
     """
 
     name: str
@@ -146,6 +147,7 @@ class ViewSchema:
     version: int = 1
     max_late: str | None = None
     active_names: tuple[tuple[str, ...], ...] = ()
+    takes_events: bool = False
 
     @staticmethod
     def entity_of(view: str) -> str | None:
@@ -159,7 +161,8 @@ class ViewSchema:
         def types(items: list[dict[str, str]]) -> dict[str, FeatureType]:
             return {item["name"]: FeatureType.parse(item["type"]) for item in items}
 
-        features = json.loads(view)["features"]
+        events = json.loads(view).get("events")
+        features = json.loads(view)["features"] if events is None else events.get("fields", [])
         active_names = []
         for item in list(features):
             former = item.get("renamed_from", [])
@@ -171,7 +174,9 @@ class ViewSchema:
         combined = {item["name"] for item in features if item.get("combine") not in (None, "latest")}
         keys = types(json.loads(entity)["keys"]) if entity else {}
         max_late = json.loads(view).get("max_late")
-        return cls(name, keys, types(features), combined, version, max_late, tuple(active_names))
+        return cls(
+            name, keys, types(features), combined, version, max_late, tuple(active_names), events is not None
+        )
 
 
 def wrong_type(argument: str, expected: object, found: str, advice: str = "") -> InvalidArgument:

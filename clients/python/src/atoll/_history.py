@@ -55,8 +55,8 @@ def select_regions(
     """
     if not view.path:
         raise InvalidArgument(
-            f"view {view.name} has `history: none`; remove that from its definition, or leave its"
-            " features out"
+            f"view {view.name} has no history, because of `history: none` or `events` in its definition;"
+            " remove `history: none`, or leave its features out"
         )
     regions = [region for region in status.regions if region.name in view.regions]
     regions = [it for it in regions if not it.is_removed or _has_table(it, view.path, storage_options)]

@@ -102,7 +102,7 @@ fn find_view(
     if !name.contains('@') {
         project.view_to_write(view.name.as_str())?;
     }
-    Ok(Arc::clone(view))
+    Ok(Arc::clone(view.as_written()))
 }
 
 async fn write_frame(

@@ -222,7 +222,8 @@ impl<'a> ViewRowsBuilder<'a> {
                 .chain(keys)
                 .chain([EVENT_TIME]);
             let hint = suggestion::suggest_names(name, names, "fields of a row");
-            let message = format!("view {} has no feature {name:?}; {hint}", self.view.name);
+            let (view, kind) = (&self.view.name, self.view.column_kind());
+            let message = format!("view {view} has no {kind} {name:?}; {hint}");
             RequestError::for_field(ErrorReason::UnknownFeature, name, message)
         })
     }

@@ -38,6 +38,7 @@ fn fetch() -> FetchRequest {
         memory: LookupMemory::default(),
         trace: None,
         replacement_age: None,
+        time: Default::default(),
     }
 }
 

@@ -5,6 +5,7 @@
 //! request:  project 4 | revision 8 | wait 8 (µs)
 //!           | trace 1 (0 no, 1 yes, followed by 25 bytes) | token: length 4, bytes | shards 2, each 2
 //!           | groups 2, each: entity 4 | views 2 | keys 4
+//!           | only with an aggregate view: the end of the windows 8 (µs)
 //!   view:   view 4 | schema 2 | features 2, each 2, ascending
 //!   key:    index of its shard 2 | length 2 | canonical bytes
 //! response: kind 1 (0 rows, 1 if the rows are too large for a message)
@@ -44,9 +45,11 @@ use proto::{
     },
     key::KeyHash,
     limits::{KEY_BYTES, MESSAGE_BYTES, ROWS_PER_LOOKUP},
-    schema::SchemaProvider,
+    schema::{SchemaMap, SchemaProvider},
+    time::EventTime,
     token::ConsistencyToken,
 };
+use registry::{Catalog, aggregation::ViewAggregates};
 use replication::token::TokenCoverage;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -130,6 +133,9 @@ pub fn encode_request(
             out.extend_from_slice(bytes);
         }
     }
+    if fetch.groups.iter().flat_map(|group| &group.views).any(|it| it.aggregates().is_some()) {
+        out.extend(fetch.time.micros().to_le_bytes());
+    }
     finish_message(out)
 }
 
@@ -151,7 +157,7 @@ fn put_layout(layout: &RowLayout, out: &mut Vec<u8>) {
 pub fn decode_request(
     bytes: &[u8],
     cluster: ClusterId,
-    layouts: &LayoutCache<impl SchemaProvider>,
+    layouts: &LayoutCache<impl LayoutSchemas>,
 ) -> Result<DecodedRequest, DecodeError> {
     let (version, mut reader) = FetchVersion::read_version(bytes, "request for rows")?;
     let project = ProjectId(reader.u32()?);
@@ -160,14 +166,19 @@ pub fn decode_request(
     let trace = decode_trace(&mut reader)?;
     let token = read_token(&mut reader, cluster)?;
     let shards: Vec<ShardId> = read_numbers(&mut reader)?.map(ShardId).collect();
-    let (mut groups, mut known_views) = (Vec::new(), Vec::new());
+    let (mut groups, mut known_views) = (Vec::<EntityRead>::new(), Vec::<Vec<bool>>::new());
     for _ in 0..reader.u16()? {
         let (group, known_views_of_group) = read_entity_read(&mut reader, shards.len(), layouts)?;
         groups.push(group);
         known_views.push(known_views_of_group);
     }
+    // A view that is unknown here may be an aggregate view.
+    let has_time = groups.iter().flat_map(|it| &it.views).any(|it| it.aggregates().is_some())
+        || !reader.rest().is_empty() && known_views.iter().flatten().any(|is_known| !is_known);
+    let time = EventTime::saturating(if has_time { reader.u64()? } else { 0 });
     reader.finish()?;
     let fetch = Arc::new(FetchRequest {
+        time,
         project,
         revision,
         shards,
@@ -191,7 +202,7 @@ pub fn decode_request(
 fn read_entity_read(
     reader: &mut ByteReader<'_>,
     shard_count: usize,
-    layouts: &LayoutCache<impl SchemaProvider>,
+    layouts: &LayoutCache<impl LayoutSchemas>,
 ) -> Result<(EntityRead, Vec<bool>), DecodeError> {
     let entity = EntityId(reader.u32()?);
     let view_count = reader.u16()?;
@@ -229,7 +240,7 @@ fn read_entity_read(
 /// Reads the columns of a view; `None` if this node does not know the schema.
 fn read_layout(
     reader: &mut ByteReader<'_>,
-    layouts: &LayoutCache<impl SchemaProvider>,
+    layouts: &LayoutCache<impl LayoutSchemas>,
 ) -> Result<Option<Arc<RowLayout>>, DecodeError> {
     let (view, version) = (ViewId(reader.u32()?), SchemaVersion(reader.u16()?));
     let features: Vec<FeatureId> = read_numbers(reader)?.map(FeatureId).collect();
@@ -469,7 +480,24 @@ pub struct LayoutCache<S> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UnknownFeatureError;
 
-impl<S: SchemaProvider> LayoutCache<S> {
+/// The definitions from which layouts are made.
+pub trait LayoutSchemas: SchemaProvider {
+    fn aggregates(&self, view: ViewId) -> Option<&ViewAggregates>;
+}
+
+impl LayoutSchemas for Catalog {
+    fn aggregates(&self, view: ViewId) -> Option<&ViewAggregates> {
+        self.view(view)?.aggregates.as_ref()
+    }
+}
+
+impl LayoutSchemas for SchemaMap {
+    fn aggregates(&self, _: ViewId) -> Option<&ViewAggregates> {
+        None
+    }
+}
+
+impl<S: LayoutSchemas> LayoutCache<S> {
     /// An empty cache for these definitions.
     pub fn new(schemas: Arc<S>) -> Self {
         Self { schemas, layouts: RwLock::default() }
@@ -484,11 +512,15 @@ impl<S: SchemaProvider> LayoutCache<S> {
         let Some(schema) = self.schemas.schema(*view, *version) else {
             return Ok(None);
         };
+        let aggregates = self.schemas.aggregates(*view);
+        let schema = aggregates
+            .map_or_else(|| schema.clone(), |it| it.schema.feature_schema(*view, *version));
         if features.iter().any(|feature| schema.column(*feature).is_none()) {
             return Err(UnknownFeatureError);
         }
         let columns = features.iter().copied();
-        let layout = Arc::new(RowLayout::new(Arc::new(schema.clone()), columns));
+        let layout =
+            Arc::new(RowLayout::new(Arc::new(schema), columns).with_aggregates(aggregates));
         let mut layouts = self.layouts.write();
         if layouts.len() < MAX_LAYOUTS {
             layouts.insert(key, Arc::clone(&layout));

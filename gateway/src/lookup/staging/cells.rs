@@ -56,6 +56,9 @@ impl StagedRows {
         for column in layout.columns() {
             let cell = match find_cell(column)? {
                 None => StagedCell::NotSet,
+                Some(Cell::Aggregates(_)) => {
+                    return Err(DecodeError { format: "cell", fault: "it is no feature" });
+                }
                 Some(Cell::Regional(regional_values)) => {
                     StagedCell::Regional(stage_regional_values(&regional_values, column, schema)?)
                 }

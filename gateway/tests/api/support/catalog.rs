@@ -80,6 +80,7 @@ pub fn view(
         })
         .collect();
     GatewayView {
+        kind: Default::default(),
         definition: ViewId(id),
         id: ViewId(id),
         generations: Default::default(),

@@ -1,6 +1,7 @@
 //! Stages the rows of a lookup as the store reads them, and counts their memory.
 
 use super::{ReadWatermark, StoreRows};
+use aggregate::{AggregateReader, Layer};
 use gateway::{
     admission::LookupMemory,
     lookup::{
@@ -46,6 +47,43 @@ struct ViewSink<'a> {
     first_request: usize,
     schema: &'a RowSchema,
     rows: StagedRows,
+    /// Set for an aggregate view, which has two requests for each row.
+    aggregates: Option<AggregateSink<'a>>,
+}
+
+/// Collects the records of an aggregate view. Its rows are staged once all have arrived.
+struct AggregateSink<'a> {
+    reader: AggregateReader<'a>,
+    /// For each row, whether one of its records could not be read.
+    is_unavailable: Vec<bool>,
+}
+
+impl AggregateSink<'_> {
+    /// Adds the record for the request with this index in the view; `None` if it is damaged.
+    fn add(&mut self, request: usize, record: Option<&RecordView<'_>>) {
+        let (layer, row) = match request.checked_sub(self.is_unavailable.len()) {
+            None => (Layer::Base, request),
+            Some(row) => (Layer::Overlay, row),
+        };
+        let added = record.map(|record| {
+            self.reader.add_record(row, layer, record).inspect_err(|error| {
+                tracing::error!(view = %record.view(), %error, "a row does not match its schema and is unavailable");
+            })
+        });
+        self.is_unavailable[row] |= added != Some(Ok(()));
+    }
+
+    /// Stages all rows. A key without records has no events, so it is not absent.
+    fn finish(mut self, rows: &mut StagedRows) {
+        for (row, is_unavailable) in self.is_unavailable.into_iter().enumerate() {
+            if is_unavailable {
+                rows.set_unavailable(row);
+            } else if let Err(error) = rows.set_aggregates(row, &mut self.reader) {
+                tracing::debug!(view = %rows.layout().view(), %error, "a row of an aggregate view is unavailable");
+                rows.set_unavailable(row);
+            }
+        }
+    }
 }
 
 impl<'a> LookupSink<'a> {
@@ -58,12 +96,18 @@ impl<'a> LookupSink<'a> {
         let mut first_request = 0;
         for (group, keys) in fetch.groups.iter().zip(selection.key_indexes()) {
             for layout in &group.views {
+                let aggregates = layout.aggregates().map(|it| AggregateSink {
+                    reader: AggregateReader::new(&it.query, keys.len(), fetch.time),
+                    is_unavailable: vec![false; keys.len()],
+                });
+                let request_count = keys.len() * (1 + usize::from(aggregates.is_some()));
                 views.push(ViewSink {
+                    aggregates,
                     first_request,
                     schema: layout.schema(),
                     rows: StagedRows::unfilled(Arc::clone(layout), keys.len()),
                 });
-                first_request += keys.len();
+                first_request += request_count;
             }
         }
         Self {
@@ -86,7 +130,12 @@ impl<'a> LookupSink<'a> {
 
     /// Adds the growth of the staged rows to the memory of the lookup.
     fn count_memory(&mut self) {
-        let bytes: usize = self.views.iter().map(|view| view.rows.unplanned_bytes()).sum();
+        let count = |view: &ViewSink<'_>| {
+            view.rows.unplanned_bytes()
+                + view.aggregates.as_ref().map_or(0, |it| it.reader.buffered_bytes())
+        };
+        // The buffers of aggregate views are freed at the end, but stay counted.
+        let bytes = self.views.iter().map(count).sum::<usize>().max(self.counted_bytes);
         match self.memory.add(bytes - self.counted_bytes) {
             Ok(()) => (self.counted_bytes, self.uncounted_bytes) = (bytes, 0),
             Err(_) => self.is_refused = true,
@@ -103,8 +152,11 @@ impl<'a> LookupSink<'a> {
     }
 
     pub(super) fn finish(mut self, fetch: &FetchRequest, selection: &KeySelection) -> StoreRows {
-        self.count_memory();
-        for ViewSink { first_request, rows, .. } in &mut self.views {
+        for ViewSink { first_request, rows, aggregates, .. } in &mut self.views {
+            if let Some(aggregates) = aggregates.take() {
+                aggregates.finish(rows);
+                continue;
+            }
             for row in 0..rows.row_count() {
                 if !self.is_staged[*first_request + row] {
                     rows.set_absent(row);
@@ -112,6 +164,7 @@ impl<'a> LookupSink<'a> {
             }
             rows.sort_exceptional_rows();
         }
+        self.count_memory();
         let mut views = self.views.into_iter().map(|view| view.rows);
         let groups =
             fetch.groups.iter().zip(selection.key_indexes()).map(|(group, keys)| EntityRows {
@@ -155,6 +208,12 @@ impl RowSink for LookupSink<'_> {
         }
         let catalog = self.catalog;
         let (view, row) = self.find_row(request_index);
+        if let Some(aggregates) = &mut view.aggregates {
+            aggregates.add(row, Some(record));
+            // An entry of a list takes up to this many times its encoded size.
+            self.uncounted_bytes += 32 * record.bytes().len();
+            return;
+        }
         if record.kind().is_tombstone() {
             view.rows.set_absent(row);
             return;
@@ -179,6 +238,9 @@ impl RowSink for LookupSink<'_> {
 
     fn add_damaged(&mut self, request_index: usize) {
         let (view, row) = self.find_row(request_index);
-        view.rows.set_unavailable(row);
+        match &mut view.aggregates {
+            Some(aggregates) => aggregates.add(row, None),
+            None => view.rows.set_unavailable(row),
+        }
     }
 }

@@ -189,6 +189,7 @@ fn response_has_the_staleness_relative_to_each_region() {
         memory: LookupMemory::default(),
         trace: None,
         replacement_age: None,
+        time: Default::default(),
     });
     let request = NodeFetchRequest::all(&fetch, &ConsistencyToken::default(), Duration::ZERO);
     let response = test.reader.fetch_cached(&request).unwrap();

@@ -24,7 +24,8 @@ pub enum ShardScanRequest {
     /// Opens a session that returns the rows of a view without tombstones.
     Open { view: ViewId, shard: ShardId },
     /// Opens a session that returns the rows of a view with tombstones, because the caller merges
-    /// them with its own rows.
+    /// them with its own rows. The overlays of an aggregate view follow its bases and are of the same
+    /// moment, so the caller never has an overlay without its base.
     OpenCopy { view: ViewId, shard: ShardId },
     /// Asks for the applied watermarks of all streams of a shard, and for the revision of the
     /// node's definitions.

@@ -19,7 +19,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use store::{ScanError, Store, StoredWatermark, ViewScan};
+use store::{Store, StoredWatermark, ViewScan};
 
 /// The limit on open sessions of all other nodes together. Each pins segments and has the locations
 /// of a shard's rows in memory.
@@ -41,13 +41,6 @@ struct ScanSessions {
     /// The number of the session that was opened last.
     last_number: u64,
     by_number: BTreeMap<u64, ScanSession>,
-}
-
-/// Whether a scan returns tombstones. A caller that merges the rows with its own needs them.
-#[derive(Clone, Copy)]
-enum TombstoneMode {
-    Included,
-    Omitted,
 }
 
 struct ScanSession {
@@ -81,12 +74,15 @@ impl ScanHandler {
         match request {
             ShardScanRequest::Watermarks { shard } => self.watermarks(shard).await,
             ShardScanRequest::Open { view, shard } => {
-                let views = BTreeSet::from([view]);
-                self.open_scan(from, shard, views, TombstoneMode::Omitted).await
+                self.open_scan(from, shard, BTreeSet::from([view]), |scan| scan).await
             }
             ShardScanRequest::OpenCopy { view, shard } => {
-                let views = BTreeSet::from([view]);
-                self.open_scan(from, shard, views, TombstoneMode::Included).await
+                let catalog = self.reader.catalog();
+                let overlay =
+                    catalog.view(view).and_then(|it| it.aggregates.as_ref()).map(|it| it.overlay);
+                let views = [view].into_iter().chain(overlay).collect();
+                self.open_scan(from, shard, views, |scan| scan.with_tombstones().view_by_view())
+                    .await
             }
             ShardScanRequest::OpenResidency { residency, shard } => {
                 let catalog = self.reader.catalog();
@@ -96,7 +92,7 @@ impl ScanHandler {
                     .filter(|view| view.residency == residency)
                     .map(|view| view.id)
                     .collect();
-                self.open_scan(from, shard, views, TombstoneMode::Included).await
+                self.open_scan(from, shard, views, ViewScan::with_tombstones).await
             }
             ShardScanRequest::Next { session } => self.read_page(from, session).await,
             ShardScanRequest::Close { session } => {
@@ -114,7 +110,7 @@ impl ScanHandler {
         from: NodeId,
         shard: ShardId,
         views: BTreeSet<ViewId>,
-        tombstones: TombstoneMode,
+        configure: fn(ViewScan) -> ViewScan,
     ) -> ShardScanResponse {
         let Some(readable) = self.reader.begin_read(shard) else {
             return unreadable(shard);
@@ -125,13 +121,7 @@ impl ScanHandler {
             );
         }
         let store = Arc::clone(&self.store);
-        let scan = move || {
-            let scan = store.scan_views(shard, views)?;
-            Ok::<_, ScanError>(match tombstones {
-                TombstoneMode::Included => scan.with_tombstones(),
-                TombstoneMode::Omitted => scan,
-            })
-        };
+        let scan = move || store.scan_views(shard, views).map(configure);
         match self.blocking.run(scan).await {
             Ok(_) if !readable.is_unchanged() => unreadable(shard),
             Ok(scan) => self.add_session(from, scan),

@@ -229,7 +229,7 @@ impl RegionCopyFetcher {
         }
         let views: Vec<ViewId> = catalog
             .views()
-            .filter(|view| view.view.residency == command.residency)
+            .filter(|view| view.view.residency == command.residency && !view.is_overlay())
             .map(|view| view.view.id)
             .collect();
         let mut rows = 0;

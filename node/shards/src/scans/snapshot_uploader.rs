@@ -172,6 +172,7 @@ impl SnapshotUploader {
         let catalog = Arc::clone(&self.catalogs.borrow());
         let views_in_residency = catalog
             .views()
+            .filter(|catalog_view| !catalog_view.is_overlay())
             .map(|catalog_view| &catalog_view.view)
             .filter(|view| view.residency == residency);
         let mut snapshot_views = Vec::new();

@@ -124,7 +124,7 @@ fn hash_row(row: &WriteRow, hasher: &mut Xxh3) {
     let cells = match &row.change {
         RowChange::Delete => return hasher.update(&DELETED.to_le_bytes()),
         RowChange::Erase => return hasher.update(&ERASED.to_le_bytes()),
-        RowChange::Set(cells) | RowChange::Replace(cells) => cells,
+        RowChange::Set(cells) | RowChange::Replace(cells) | RowChange::Event(cells) => cells,
         RowChange::Restore(record) => {
             hasher.update(&RESTORED.to_le_bytes());
             return hasher.update(record);

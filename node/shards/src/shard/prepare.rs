@@ -5,6 +5,8 @@
 //! unknown schemas. It merges each row with the newest appended version of the row. A region does
 //! this once: secondaries and restarted nodes never merge.
 
+mod events;
+
 use gateway::write::{
     event_time_limits::{check_event_time, check_lateness, is_too_old},
     writer::{RowChange, WriteRow},
@@ -30,6 +32,7 @@ use proto::{
 use registry::catalog::{Catalog, CatalogView};
 use replication::write::{EntryCapacity, PreparedRow, WriteOrder};
 use smallvec::{SmallVec, smallvec};
+use std::ops::ControlFlow;
 
 /// How many rows ahead of the current one the cells are prefetched.
 pub(super) const PREFETCH_DISTANCE: usize = 3;
@@ -71,7 +74,24 @@ impl<'a> IndexedRowKey<'a> {
     }
 
     pub(super) fn from_write(row: &'a WriteRow) -> Self {
-        Self { view: row.view, hash: row.hash.with_view(row.view), key: row.key.as_bytes() }
+        Self::in_view(row, row.view)
+    }
+
+    /// The row with the same entity key in another view.
+    fn in_view(row: &'a WriteRow, view: ViewId) -> Self {
+        Self { view, hash: row.hash.with_view(view), key: row.key.as_bytes() }
+    }
+
+    /// The stored rows that a write depends on: its own, and for an event the overlay too.
+    pub(super) fn read_by(
+        row: &'a WriteRow,
+        catalog: &Catalog,
+    ) -> impl Iterator<Item = Self> + use<'a> {
+        let overlay = match row.change {
+            RowChange::Event(_) => catalog.view(row.view).and_then(|view| view.aggregates.as_ref()),
+            _ => None,
+        };
+        [Self::from_write(row)].into_iter().chain(overlay.map(|it| Self::in_view(row, it.overlay)))
     }
 }
 
@@ -118,7 +138,7 @@ pub struct PreparedPart {
 }
 
 /// Prepares the first rows of a part, as many as fit one entry. No two of the rows may have the
-/// same key.
+/// same key, except for adjacent events.
 pub fn prepare(
     rows: &[WriteRow],
     context: &ValidationContext<'_>,
@@ -126,8 +146,14 @@ pub fn prepare(
 ) -> PreparedPart {
     let (mut prepared, mut capacity) = (PreparedPart::default(), EntryCapacity::default());
     prepared.rows.reserve(rows.len());
-    for (index, row) in rows.iter().enumerate() {
-        rows.get(index + PREFETCH_DISTANCE).inspect(|later| prefetch_cells(later));
+    while let Some(row) = rows.get(prepared.row_count) {
+        if matches!(row.change, RowChange::Event(_)) {
+            match events::prepare_key(rows, context, current_rows, &mut prepared, &mut capacity) {
+                ControlFlow::Continue(()) => continue,
+                ControlFlow::Break(()) => break,
+            }
+        }
+        rows.get(prepared.row_count + PREFETCH_DISTANCE).inspect(|later| prefetch_cells(later));
         let is_first = capacity.is_empty();
         let admitted = match admit_row(row, context, current_rows) {
             Ok(admitted) if capacity.reserve_row(&admitted.row) => Ok(admitted),
@@ -208,20 +234,26 @@ impl AdmittedRow {
     }
 }
 
+fn find_view(id: ViewId, catalog: &Catalog) -> Result<&CatalogView, RequestError> {
+    catalog.view(id).map(|view| &**view).ok_or_else(|| {
+        let message = format!("view {id} does not exist any more; refresh the definitions");
+        RequestError::new(ErrorReason::UnknownView, message)
+    })
+}
+
 fn admit_row(
     row: &WriteRow,
     context: &ValidationContext<'_>,
     current_rows: &impl CurrentRows,
 ) -> Result<AdmittedRow, RequestError> {
-    let view = context.catalog.view(row.view).ok_or_else(|| {
-        RequestError::new(
-            ErrorReason::UnknownView,
-            format!("view {} does not exist any more; refresh the definitions", row.view),
-        )
-    })?;
+    let view = find_view(row.view, context.catalog)?;
+    if view.aggregates.is_some() && !matches!(row.change, RowChange::Restore(_)) {
+        return events::admit_deletion(row, view, context);
+    }
     let order = match (view.view.order_by, &row.change) {
         // The margin includes the clock offset, because another region may have admitted an event
         // that is dated this far ahead of this region's clock.
+        (_, RowChange::Event(_)) => unreachable!("events are prepared key by key"),
         (OrderBy::EventTime, RowChange::Erase) => {
             WriteOrder::AfterWriteTime(context.catalog.max_future() + context.catalog.max_offset())
         }
@@ -299,11 +331,7 @@ fn remove_erased_cells(
 ) -> Result<Row, RequestError> {
     let generations = catalog.registry().generations.get(&view.definition.id);
     for generation in generations.into_iter().flat_map(|it| it.stored()) {
-        let key = IndexedRowKey {
-            view: generation,
-            hash: row.hash.with_view(generation),
-            key: row.key.as_bytes(),
-        };
+        let key = IndexedRowKey::in_view(row, generation);
         if matches!(current_rows.known_state(key), KnownRowState::Other)
             && let Some(record) = current_rows.read(key)?
             && let Ok(record) = RecordView::parse(&record)
@@ -419,7 +447,7 @@ fn to_row(
 ) -> Result<Row, RequestError> {
     let cells = match &row.change {
         RowChange::Delete | RowChange::Erase => return Ok(Row::deleted(version)),
-        RowChange::Set(cells) | RowChange::Replace(cells) => cells,
+        RowChange::Set(cells) | RowChange::Replace(cells) | RowChange::Event(cells) => cells,
         RowChange::Restore(record) => {
             return decode_restored_row(record, find_schema(row, view)?, view);
         }
@@ -586,7 +614,7 @@ pub(super) fn current_row(
 fn replaces_full_row(row: &Row, schema: &RowSchema, event_time: EventTime) -> bool {
     let is_newer = |cell: &Option<Cell>| match cell {
         Some(Cell::Latest { version, .. }) => version.event_time > event_time,
-        Some(Cell::Regional(_)) | None => false,
+        Some(Cell::Regional(_) | Cell::Aggregates(_)) | None => false,
     };
     row.cells.len() == schema.columns().len() && row.cells.iter().all(is_newer)
 }

@@ -144,7 +144,7 @@ impl PrepareTask {
         let part = &self.batch.parts[self.part_index];
         part.rows.iter().take(PREFETCH_DISTANCE).for_each(prefetch_cells);
         // A row that changes after this has another location when the log thread looks.
-        let stored_rows = locate_rows(&self.store, part);
+        let stored_rows = locate_rows(&self.store, part, &self.catalog);
         let stored_rows = stored_rows.ok_or(PrepareError::NeedsLogThread)?;
         let min_write_time = Hlc::from_millis(self.wall_millis);
         let context = ValidationContext {
@@ -180,9 +180,15 @@ impl PrepareTask {
     }
 }
 
-pub(super) fn locate_rows(store: &Store, part: &WritePart) -> Option<Vec<RowLocation>> {
-    let rows: Vec<_> =
-        part.rows.iter().map(IndexedRowKey::from_write).map(|key| (key.view, key.hash)).collect();
+/// The locations of the stored rows that a part depends on.
+pub(super) fn locate_rows(
+    store: &Store,
+    part: &WritePart,
+    catalog: &Catalog,
+) -> Option<Vec<RowLocation>> {
+    let mut rows = Vec::with_capacity(part.rows.len());
+    let keys = part.rows.iter().flat_map(|row| IndexedRowKey::read_by(row, catalog));
+    keys.for_each(|key| rows.push((key.view, key.hash)));
     store.locate_rows(part.shard, &rows)
 }
 

@@ -124,7 +124,7 @@ fn explain_cells(
                     );
                 }
             }
-            None => {}
+            Some(Cell::Aggregates(_)) | None => {}
         }
     }
     cells

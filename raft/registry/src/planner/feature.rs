@@ -183,7 +183,9 @@ impl PlanDraft {
             .default
             .as_ref()
             .map_or(String::new(), |default| format!(", default {default}"));
-        let summary = format!("{}{default}", added_feature.ty());
+        let computation =
+            added_feature.computation.as_ref().map_or(String::new(), |it| format!(", {it}"));
+        let summary = format!("{}{computation}{default}", added_feature.ty());
         let label = feature_label(object, &added_feature.name);
         self.add_change(view.project, DefinitionAction::Create, label).to = Some(summary);
         view.features.push(added_feature);
@@ -212,25 +214,20 @@ impl PlanDraft {
                 format!("combine of {} cannot change", feature.name),
             );
         }
-        if definition.ty != feature.ty() {
-            if self.omitted_objects == OmittedObjects::Deprecate
-                && definition.ty.widens_to(feature.ty())
-            {
+        let ty = type_of(definition);
+        if ty != feature.ty() {
+            if self.omitted_objects == OmittedObjects::Deprecate && ty.widens_to(feature.ty()) {
                 let reason = format!(
                     "{} was widened from {} to {} since then, and rows may hold values that do not fit the old type",
                     feature.name,
-                    definition.ty,
+                    ty,
                     feature.ty()
                 );
                 return self.require_new_version(view, object, reason);
             }
-            if !feature.ty().widens_to(definition.ty) {
-                let reason = format!(
-                    "{} is {} and cannot become {}",
-                    feature.name,
-                    feature.ty(),
-                    definition.ty
-                );
+            if !feature.ty().widens_to(ty) {
+                let reason =
+                    format!("{} is {} and cannot become {}", feature.name, feature.ty(), ty);
                 return self.require_new_version(view, object, reason);
             }
             self.add_setting_change(
@@ -238,9 +235,9 @@ impl PlanDraft {
                 &label,
                 "type",
                 feature.ty().to_string(),
-                definition.ty.to_string(),
+                ty.to_string(),
             );
-            feature.types.push((next_schema, definition.ty));
+            feature.types.push((next_schema, ty));
         }
         self.alter_default(view.project, &mut feature, definition, &label);
         self.alter_categories(view, &mut feature, definition, object);
@@ -388,7 +385,8 @@ pub(super) fn new_feature(definition: &FeatureDefinition, schema: SchemaVersion)
     Feature {
         name: definition.name.clone(),
         names,
-        types: vec![(schema, definition.ty)],
+        types: vec![(schema, type_of(definition))],
+        computation: definition.computation().expect("the file was validated"),
         combine: definition.combine.unwrap_or_default(),
         default: definition.default.clone().filter(|default| *default != Literal::Null),
         default_for_null: definition.default_for_null.unwrap_or_default(),
@@ -397,6 +395,10 @@ pub(super) fn new_feature(definition: &FeatureDefinition, schema: SchemaVersion)
         is_omitted: false,
         description: definition.description.clone().unwrap_or_default(),
     }
+}
+
+fn type_of(definition: &FeatureDefinition) -> FeatureType {
+    definition.ty.expect("the file was validated, and the types of computed features were added")
 }
 
 /// Whether a definition has one of a feature's names.

@@ -31,6 +31,7 @@ impl PlanDraft {
     pub(super) fn plan_views(&mut self, file: &DefinitionFile) {
         let project = self.find_or_create_project(&file.project);
         for definition in &file.views {
+            let definition = &definition.with_types();
             let object = format!("view {}@{}", definition.name, definition.version);
             if !self.register_object(project, &object) {
                 continue;
@@ -41,11 +42,12 @@ impl PlanDraft {
             let mut names = definition
                 .features
                 .iter()
-                .flat_map(|feature| feature.renamed_from.iter().chain([&feature.name]));
+                .flat_map(|feature| feature.renamed_from.iter().chain([&feature.name]))
+                .chain(definition.events.iter().flat_map(|it| &it.fields).map(|field| &field.name));
             if let Some(name) = names.find(|name| entity.keys.iter().any(|key| key.name == **name))
             {
                 let message = format!(
-                    "feature {name} has the name of a join key of {}; rename it",
+                    "feature or field {name} has the name of a join key of {}; rename it",
                     entity.name
                 );
                 self.refuse(ErrorReason::InvalidDefinition, &object, message);
@@ -129,7 +131,7 @@ impl PlanDraft {
         let max_late = definition.max_late.unwrap_or(DurationLimit::Unlimited);
         let mut settings = self.resolve_settings(definition, &ViewOptions::default());
         settings.source = self.resolve_view_source(entity.project, definition, None, &object);
-        let view = View {
+        let mut view = View {
             id,
             project: entity.project,
             name: definition.name.clone(),
@@ -141,6 +143,7 @@ impl PlanDraft {
                 .iter()
                 .map(|feature| new_feature(feature, schema))
                 .collect(),
+            aggregation: None,
             order_by: definition.order_by.unwrap_or_default(),
             residency,
             max_late,
@@ -150,6 +153,7 @@ impl PlanDraft {
             settings,
             revisions: Default::default(),
         };
+        self.add_aggregation(&mut view, definition, &object);
         // A rollback has brought back the views that still had their rows.
         let mut removed = self.registry.removed_views.values();
         let has_kept_rows =
@@ -161,11 +165,14 @@ impl PlanDraft {
             }
             OmittedObjects::Keep | OmittedObjects::Remove => "",
         };
+        let kind = match view.aggregation {
+            Some(_) => "computed from events".to_owned(),
+            None => format!("ttl {}", view.settings.ttl),
+        };
         let summary = format!(
-            "{} features of {}, ttl {}{rows_note}",
+            "{} features of {}, {kind}{rows_note}",
             view.features.len(),
-            describe_entity(entity),
-            view.settings.ttl
+            describe_entity(entity)
         );
         self.add_change(entity.project, DefinitionAction::Create, object).to = Some(summary);
         self.registry.views.insert(id, Arc::new(view));
@@ -179,6 +186,9 @@ impl PlanDraft {
         residency: Option<ResidencyId>,
         object: &str,
     ) {
+        if !self.check_same_computations(present, definition, object) {
+            return;
+        }
         let mut view = View::clone(present);
         self.check_fixed_settings(present, definition, entity, residency, object);
         let mut settings = self.resolve_settings(definition, &present.settings);
@@ -204,6 +214,7 @@ impl PlanDraft {
         );
         view.max_late = max_late;
         self.alter_features(&mut view, definition, object);
+        self.check_same_state(present, &view, object);
         if view != **present {
             self.registry.views.insert(view.id, Arc::new(view));
         }
@@ -234,7 +245,7 @@ impl PlanDraft {
             &present.order_by,
             Default::default(),
         );
-        if order_by != present.order_by {
+        if order_by != present.order_by && present.aggregation.is_none() {
             self.require_new_version(
                 present,
                 object,

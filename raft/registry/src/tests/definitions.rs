@@ -131,7 +131,7 @@ fn errors_name_the_column_and_suggest_a_correction() {
     );
     check(
         SHOP.replace("name: orders, type: int32", "name: orders"),
-        (19, 37),
+        (19, 9),
         "field type is missing",
     );
     check(

@@ -276,8 +276,8 @@ fn rollback_of_a_widened_type_is_refused_with_a_workaround() {
     // The workaround: the earlier definitions with the present type.
     let past = registry.at_revision(Revision(2)).unwrap();
     let mut file = past.export(past.project("shop").unwrap()).unwrap();
-    assert_eq!(file.views[0].features[0].ty.to_string(), "int32");
-    file.views[0].features[0].ty = "int64".parse().unwrap();
+    assert_eq!(file.views[0].features[0].ty, Some("int32".parse().unwrap()));
+    file.views[0].features[0].ty = Some("int64".parse().unwrap());
     assert!(registry.plan(&[file], OmittedObjects::Keep).is_possible());
 }
 

@@ -74,6 +74,7 @@ fn fetch() -> Arc<FetchRequest> {
         memory: LookupMemory::default(),
         trace: Some(TraceContext::from_bytes(*b"0123456789abcdefghijklmno")),
         replacement_age: None,
+        time: Default::default(),
     })
 }
 

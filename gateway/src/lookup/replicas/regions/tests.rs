@@ -119,6 +119,7 @@ fn fetch(views: &[ViewId]) -> FetchRequest {
         memory: crate::admission::LookupMemory::default(),
         trace: None,
         replacement_age: None,
+        time: Default::default(),
     }
 }
 

@@ -91,6 +91,7 @@ fn fetch(customers: std::ops::Range<i64>) -> Arc<FetchRequest> {
         memory: crate::admission::LookupMemory::default(),
         trace: None,
         replacement_age: None,
+        time: Default::default(),
     })
 }
 

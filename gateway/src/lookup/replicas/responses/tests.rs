@@ -52,6 +52,7 @@ fn fetch(max_staleness_micros: Option<u64>) -> Arc<FetchRequest> {
         memory: crate::admission::LookupMemory::default(),
         trace: None,
         replacement_age: None,
+        time: Default::default(),
     })
 }
 

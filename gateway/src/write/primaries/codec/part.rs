@@ -37,11 +37,13 @@ const RESTORE_RECORD: u16 = u16::MAX - 1;
 const ERASE_ROW: u16 = u16::MAX - 2;
 /// Precedes the number of cells if the row is deleted before they are set.
 const REPLACE_ROW: u16 = u16::MAX - 3;
+/// Precedes the number of cells of an event.
+const EVENT: u16 = u16::MAX - 4;
 const NULL: u32 = u32::MAX;
 /// Stands for a row without an event time.
 const NO_EVENT_TIME: u64 = u64::MAX;
 const FORMAT: &str = "part of a write";
-const _: () = assert!(FEATURES_PER_VIEW < REPLACE_ROW as usize && CELL_BYTES < NULL as usize);
+const _: () = assert!(FEATURES_PER_VIEW < EVENT as usize && CELL_BYTES < NULL as usize);
 
 /// A part of a write as it is sent between nodes.
 #[derive(Debug, Clone, PartialEq)]
@@ -150,6 +152,10 @@ fn encode_row(row: &WriteRow, out: &mut Vec<u8>) {
         RowChange::Set(cells) => cells,
         RowChange::Replace(cells) => {
             out.extend(REPLACE_ROW.to_le_bytes());
+            cells
+        }
+        RowChange::Event(cells) => {
+            out.extend(EVENT.to_le_bytes());
             cells
         }
         RowChange::Restore(record) => {
@@ -263,6 +269,10 @@ fn decode_change(reader: &mut ByteReader<'_>, bytes: &Bytes) -> Result<RowChange
     if count == REPLACE_ROW {
         let count = reader.u16()?;
         return decode_cells(count, reader, bytes).map(RowChange::Replace);
+    }
+    if count == EVENT {
+        let count = reader.u16()?;
+        return decode_cells(count, reader, bytes).map(RowChange::Event);
     }
     decode_cells(count, reader, bytes).map(RowChange::Set)
 }

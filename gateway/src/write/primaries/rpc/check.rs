@@ -53,6 +53,8 @@ fn matches_schema(row: &WriteRow, schema: &RowSchema) -> bool {
     let cells = match &row.change {
         RowChange::Set(cells) | RowChange::Replace(cells) => cells,
         RowChange::Delete | RowChange::Erase => return true,
+        // The primary checks its fields.
+        RowChange::Event(_) => return schema.has_aggregates(),
         RowChange::Restore(record) => return is_valid_record(record, row),
     };
     cells.iter().all(|(feature, value)| {

@@ -36,6 +36,9 @@ impl BackedUpView {
         mut records: &[u8],
         target: &CatalogView,
     ) -> Result<Vec<(EntityKey, Row)>, ApiError> {
+        if self.view.aggregation.is_some() {
+            return Err(refuse(target, "in the backup, its features are computed from events"));
+        }
         let features = self.match_features(target)?;
         let (schemas, schema) = (Vec::from_iter(self.view.row_schemas()), target.newest_schema());
         // The features of the backup in their order, with the types of the target.

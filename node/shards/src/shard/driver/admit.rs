@@ -8,10 +8,10 @@ use crate::shard::{
     prepare::{IndexedRowKey, PreparedPart, ValidationContext, prepare},
     write_preparer::{PreparedWrite, PrimaryRows, locate_rows},
 };
-use gateway::write::writer::{ReaderToken, WritePart, WritePartOutcome, WriteRow};
+use gateway::write::writer::{ReaderToken, RowChange, WritePart, WritePartOutcome, WriteRow};
 use proto::{
     hlc::{Hlc, HybridClock},
-    id::ShardId,
+    id::{Incarnation, ShardId},
     reason::{ErrorReason, RequestError},
     request::{RequestFingerprint, RequestId, RequestPartNumber, RowRejection},
     schema::SchemaProvider,
@@ -84,6 +84,14 @@ impl ShardDriver {
                 retry_after: Some(RETRY_AFTER),
             });
         }
+        if self.has_events_before_recovery(part) {
+            let message = "the shard has lost data, and takes events once it has the rows of all other regions; \
+                           try again, or send them to another region";
+            return Err(WritePartOutcome::Refused {
+                error: RequestError::new(ErrorReason::NotReady, message),
+                retry_after: Some(RETRY_AFTER),
+            });
+        }
         let rows = || part.rows.iter().map(|row| (row.view, row.hash.with_view(row.view)));
         let own_disk_check = self.writer.store().check_write(part.shard, rows());
         let configuration = self.replicas.get(&part.shard).and_then(ReplicaProtocol::configuration);
@@ -123,6 +131,24 @@ impl ShardDriver {
     fn is_resident(&self, part: &WritePart) -> bool {
         let view = part.rows.first().and_then(|row| self.catalog.view(row.view));
         view.is_none_or(|view| view.regions.contains(&self.host.region))
+    }
+
+    /// Whether a part has events while other regions may have a newer partial aggregate of this region.
+    /// One that is built on the older one would replace that, and its events would be lost everywhere.
+    fn has_events_before_recovery(&self, part: &WritePart) -> bool {
+        let may_lack_own_writes = |replica: &ReplicaProtocol| {
+            let incarnation = replica.fence().incarnation;
+            incarnation > Incarnation(1)
+                && replica
+                    .head(part.residency)
+                    .is_none_or(|head| head.incarnation != incarnation || head.needs_recovery())
+        };
+        let is_replicated_event = |row: &WriteRow| {
+            matches!(row.change, RowChange::Event(_))
+                && self.catalog.view(row.view).is_some_and(|view| view.regions.len() > 1)
+        };
+        self.replicas.get(&part.shard).is_some_and(may_lack_own_writes)
+            && part.rows.iter().any(is_replicated_event)
     }
 
     /// Submits all pieces of a part in order, until one is refused.
@@ -224,14 +250,16 @@ impl ShardDriver {
             .default_event_time
             .is_none_or(|event_time| event_time >= last_write_time.event_time());
         let is_committed = |row: &WriteRow| {
-            let IndexedRowKey { view, hash, key } = IndexedRowKey::from_write(row);
-            self.writer.newest_uncommitted(shard, view, hash, key).is_none()
+            IndexedRowKey::read_by(row, &self.catalog).all(|IndexedRowKey { view, hash, key }| {
+                self.writer.newest_uncommitted(shard, view, hash, key).is_none()
+            })
         };
         let is_current = prepared.revision == self.catalog.revision()
             && is_within_max_late
             && is_not_before_last_write
             && write.part().rows.iter().all(is_committed)
-            && locate_rows(self.writer.store(), write.part()) == Some(prepared.stored_rows);
+            && locate_rows(self.writer.store(), write.part(), &self.catalog)
+                == Some(prepared.stored_rows);
         is_current.then_some(prepared.part)
     }
 

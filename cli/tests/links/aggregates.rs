@@ -1,0 +1,208 @@
+//! Aggregate views in three regions: each region takes events, and every lookup adds up all of them.
+
+use super::{
+    power::{DATA_NODES, zero_log_end},
+    streams::{IDS, apply_definitions, build_rows, direct_settings, wait_for_values, write_rows},
+};
+use jiff::{SignedDuration, Timestamp};
+use serde_json::{Value as Json, json};
+use test_harness::{
+    multi_region::{MultiRegionCluster, REGIONS},
+    process::wait_for,
+};
+
+const DEFINITIONS: &str = "
+project: lab
+entities:
+  - { name: thing, keys: [{ name: id, type: int64 }] }
+views:
+  - name: engagement
+    entity: thing
+    events:
+      fields: [{ name: action, type: string }, { name: dwell, type: float64 }, { name: item, type: string }]
+    features:
+      - { name: views_1h, aggregate: count, window: 1h, where: { action: view } }
+      - { name: views_30d, aggregate: count, window: 30d, where: { action: view } }
+      - { name: clicks_1h, aggregate: count, window: 1h, where: { action: [click, share] } }
+      - { name: dwell_30d, aggregate: avg, of: dwell, window: 30d, default: -1.0 }
+      - { name: ctr_1h, ratio: [clicks_1h, views_1h] }
+      - { name: recent, aggregate: last_n, of: item, n: 3, window: 30d }
+";
+/// The keys from this one on get no events.
+const QUIET: i64 = 50;
+
+fn minutes_ago(minutes: i64) -> String {
+    (Timestamp::now() - SignedDuration::from_mins(minutes)).to_string()
+}
+
+fn write(cluster: &MultiRegionCluster, region: usize, rows: Vec<Json>) {
+    write_rows(cluster, region, "engagement", rows);
+}
+
+/// Each region gets a view of each key on each of the last 20 days, which is enough for a key to get overlays.
+fn write_past_views(cluster: &MultiRegionCluster) {
+    for region in 0..REGIONS.len() {
+        let views_of = |day: i64| {
+            build_rows(
+                0..QUIET,
+                move |id| json!({ "action": "view", "dwell": id, "event_time": minutes_ago(day * 1_440) }),
+            )
+        };
+        write(cluster, region, (1..=20).flat_map(views_of).collect());
+    }
+}
+
+fn write_present_views(cluster: &MultiRegionCluster, region: usize) {
+    write(
+        cluster,
+        region,
+        build_rows(0..QUIET, |_| json!({ "action": "view", "event_time": minutes_ago(0) })),
+    );
+}
+
+fn wait_for_count(cluster: &MultiRegionCluster, feature: &str, count: i64) {
+    wait_for_values(cluster, &format!("engagement:{feature}"), |id| {
+        json!(if id < QUIET { count } else { 0 })
+    });
+}
+
+fn wait_until_equal(cluster: &MultiRegionCluster) {
+    wait_for("all regions to be equal", || cluster.verify(0).0.then_some(()));
+}
+
+#[test]
+fn events_of_all_regions_count_once_through_repeats_restarts_and_deletions() {
+    let mut cluster = MultiRegionCluster::start_with_settings(&direct_settings());
+    apply_definitions(&cluster, DEFINITIONS, "engagement:ctr_1h");
+    wait_for_count(&cluster, "views_30d", 0);
+    write_past_views(&cluster);
+    for round in 0..12 {
+        write_present_views(&cluster, round % REGIONS.len());
+    }
+    wait_until_equal(&cluster);
+    let shards = cluster.run_json(0, &["verify"]);
+    let rows: i64 = shards.iter().map(|shard| shard["replicas"][0]["rows"].as_i64().unwrap()).sum();
+    assert_eq!(rows, 2 * QUIET, "each key has a base and an overlay: {shards:?}");
+
+    let click = |item: i64| json!({ "action": "click", "item": format!("item {item}"), "event_time": minutes_ago(10 - item) });
+    let clicks: Vec<Json> = [3, 1, 4, 2, 0, 5]
+        .into_iter()
+        .flat_map(|item| build_rows(0..QUIET, |_| click(item)))
+        .collect();
+    let mut body =
+        json!({ "project": "lab", "view": "engagement", "rows": clicks, "deadline": "30s" });
+    body["request_id"] = cluster.post(1, "/v1/write", &body).1["request_id"].take();
+    cluster.kill_region(1);
+    cluster.restart_region(1);
+    wait_for("the repeated request", || {
+        (cluster.try_post(1, "/v1/write", &body)?.1["accepted"] == 6 * QUIET).then_some(())
+    });
+
+    wait_for_count(&cluster, "views_1h", 12);
+    wait_for_count(&cluster, "views_30d", 3 * 20 + 12);
+    wait_for_count(&cluster, "clicks_1h", 6);
+    let unless_quiet =
+        |id, value: Json, otherwise: Json| if id < QUIET { value } else { otherwise };
+    wait_for_values(&cluster, "engagement:dwell_30d", |id| {
+        unless_quiet(id, json!(id as f64), json!(-1.0))
+    });
+    wait_for_values(&cluster, "engagement:ctr_1h", |id| unless_quiet(id, json!(0.5), Json::Null));
+    wait_for_values(&cluster, "engagement:recent", |id| {
+        unless_quiet(id, json!(["item 5", "item 4", "item 3"]), json!([]))
+    });
+
+    check_hot_key_and_bad_events(&cluster);
+    let keys = build_rows(0..IDS, |_| json!({}));
+    let (status, response) = cluster.post(
+        2,
+        "/v1/delete",
+        &json!({ "project": "lab", "view": "engagement", "keys": keys }),
+    );
+    assert_eq!((status, &response["accepted"]), (200, &json!(IDS)), "{response}");
+    wait_for_count(&cluster, "views_30d", 0);
+    let again = build_rows(0..QUIET, |_| json!({ "action": "view", "event_time": minutes_ago(1) }));
+    let (_, response) = cluster.post(
+        0,
+        "/v1/write",
+        &json!({ "project": "lab", "view": "engagement", "rows": again }),
+    );
+    assert_eq!(response["superseded"], QUIET, "{response}");
+    wait_for_count(&cluster, "views_30d", 0);
+    wait_until_equal(&cluster);
+}
+
+/// One request has more events of one key than an entry takes, and bad ones among them.
+fn check_hot_key_and_bad_events(cluster: &MultiRegionCluster) {
+    let event = |changes: Json| {
+        let mut event = json!({ "id": 1_000, "action": "view", "event_time": minutes_ago(1) });
+        event.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+        event
+    };
+    let bad_events = [
+        (json!({ "event_time": null }), "needs an event_time"),
+        (json!({ "event_time": minutes_ago(-60) }), "ahead"),
+        (json!({ "dwell": "NaN" }), "field dwell is NaN"),
+        (json!({ "item": "x".repeat(65) }), "field item has more than the 64 bytes"),
+        (json!({ "views_1h": 3 }), "no event field \"views_1h\""),
+    ];
+    let mut rows = Vec::from_iter(bad_events.iter().map(|(changes, _)| event(changes.clone())));
+    rows.push(event(json!({ "event_time": minutes_ago(40 * 1_440) })));
+    rows.resize(rows.len() + 9_000, event(json!({})));
+    let body = json!({ "project": "lab", "view": "engagement", "rows": rows, "deadline": "30s" });
+    let (_, response) = cluster.post(0, "/v1/write", &body);
+    assert_eq!(
+        (&response["accepted"], &response["expired"]),
+        (&json!(9_001), &json!(1)),
+        "{response}"
+    );
+    for (index, (_, words)) in bad_events.iter().enumerate() {
+        assert!(
+            response["rejected"][index]["message"].as_str().unwrap().contains(words),
+            "{response}"
+        );
+    }
+    let lookup = json!({
+        "project": "lab", "features": ["engagement:views_30d", "engagement:dwell_30d"], "rows": { "id": [1_000] },
+        "token": response["token"], "deadline": "30s",
+    });
+    let (_, found) = cluster.post(2, "/v1/lookup", &lookup);
+    assert_eq!(found["features"][0]["values"], json!([9_000]), "{found}");
+    assert_eq!(found["features"][1]["statuses"], json!(["NOT_FOUND"]), "{found}");
+    let (succeeded, output) = cluster.run(0, &["view", "stats", "engagement", "--project", "lab"]);
+    assert!(!succeeded && output.contains("computes its features from events"), "{output}");
+}
+
+/// New events must be added to the partial aggregates that the other regions still have.
+#[test]
+fn region_that_lost_data_adds_events_only_to_what_it_has_recovered() {
+    let mut cluster = MultiRegionCluster::start_with(&direct_settings(), |node| {
+        node.configure("store.durability = 'replicated'");
+    });
+    apply_definitions(&cluster, DEFINITIONS, "engagement:ctr_1h");
+    write_past_views(&cluster);
+    (0..10).for_each(|_| write_present_views(&cluster, 1));
+    wait_for_count(&cluster, "views_1h", 10);
+
+    cluster.kill_region(1);
+    (0..DATA_NODES).for_each(|node| assert!(zero_log_end(&cluster, node) > 0));
+    // Region b cannot complete its recovery without this one.
+    (0..cluster.region(2).len()).for_each(|node| cluster.node_mut(2, node).pause());
+    cluster.restart_region(1);
+    cluster.accept_loss(1);
+    cluster.wait_until_fully_replicated(1);
+    let rows = build_rows(0..QUIET, |_| json!({ "action": "view", "event_time": minutes_ago(0) }));
+    let (_, refusal) = cluster.post(
+        1,
+        "/v1/write",
+        &json!({ "project": "lab", "view": "engagement", "rows": rows }),
+    );
+    assert!(refusal.to_string().contains("the shard has lost data"), "{refusal}");
+    let accepted = refusal["accepted"].as_i64().unwrap_or(0);
+    assert_eq!(accepted, 0, "{refusal}");
+
+    (0..cluster.region(2).len()).for_each(|node| cluster.node_mut(2, node).resume());
+    write_present_views(&cluster, 1);
+    wait_for_count(&cluster, "views_1h", 11);
+    wait_for_count(&cluster, "views_30d", 3 * 20 + 11);
+    wait_until_equal(&cluster);
+}

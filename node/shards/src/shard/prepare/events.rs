@@ -1,0 +1,206 @@
+//! Prepares the events and deletions of aggregate views. All adjacent events of a key become one change.
+
+use super::{
+    AdmittedRow, CurrentRows, IndexedRowKey, PreparedPart, SERVED, ValidationContext, current_row,
+    encode_row, find_view, new_version, too_large,
+};
+use aggregate::{
+    Event, EventCounts, KeyRows, Layer, UpdateContext, add_events, limits::SMALL_PARTIAL_BYTES,
+};
+use gateway::write::{
+    event_time_limits::check_event_time,
+    writer::{RowChange, WriteRow},
+};
+use proto::{
+    merge::merge,
+    reason::{ErrorReason, RequestError},
+    record::RecordKind,
+    request::{RowRejection, WriteOutcome},
+    row::{EventWriter, Row},
+};
+use registry::{aggregation::ViewAggregates, catalog::CatalogView};
+use replication::write::{EntryCapacity, PreparedRow, WriteOrder};
+use smallvec::SmallVec;
+use std::ops::ControlFlow;
+
+/// The most events of one key in one entry. The rejections of so many always fit it.
+const MAX_EVENTS_PER_KEY: usize = 1_024;
+
+/// What adjacent events of one key do.
+struct KeyChange {
+    row: PreparedRow,
+    outcome: WriteOutcome,
+}
+
+/// Adds the next rows to `prepared` that are events of one key. Breaks if the entry must end.
+pub(super) fn prepare_key(
+    rows: &[WriteRow],
+    context: &ValidationContext<'_>,
+    current_rows: &impl CurrentRows,
+    prepared: &mut PreparedPart,
+    capacity: &mut EntryCapacity,
+) -> ControlFlow<()> {
+    let rows = &rows[prepared.row_count..];
+    let count = rows
+        .iter()
+        .take(MAX_EVENTS_PER_KEY + 1)
+        .take_while(|row| row.is_event_of_same_key(&rows[0]))
+        .count();
+    let rows = &rows[..count.min(MAX_EVENTS_PER_KEY)];
+    let mut change =
+        change_key(rows, context, current_rows).unwrap_or_else(|error| reject_all(rows, &error));
+    if !reserve(&change, capacity) {
+        if prepared.row_count > 0 {
+            return ControlFlow::Break(());
+        }
+        change = reject_all(rows, &too_large(&change.row));
+        reserve(&change, capacity);
+    }
+    prepared.row_count += rows.len();
+    prepared.outcome.add(change.outcome);
+    prepared.rows.extend(Some(change.row).filter(|row| !row.records.is_empty()));
+    // Further events of the key must be added to the row that this entry writes.
+    if count > rows.len() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+}
+
+/// Reserves the space for all of a change, or nothing.
+fn reserve(change: &KeyChange, capacity: &mut EntryCapacity) -> bool {
+    let mut rest = *capacity;
+    let fits = rest.reserve_row(&change.row)
+        && change.outcome.rejected.iter().all(|it| rest.reserve_rejection(it));
+    if fits {
+        *capacity = rest;
+    }
+    fits
+}
+
+fn reject(row: &WriteRow, error: RequestError) -> RowRejection {
+    RowRejection { write: row.write, row: row.row, error }
+}
+
+fn reject_all(rows: &[WriteRow], error: &RequestError) -> KeyChange {
+    let rejected = rows.iter().map(|row| reject(row, error.clone())).collect();
+    KeyChange {
+        row: PreparedRow { records: SmallVec::new(), order: WriteOrder::WriteTime },
+        outcome: WriteOutcome { rejected, ..WriteOutcome::default() },
+    }
+}
+
+fn change_key(
+    rows: &[WriteRow],
+    context: &ValidationContext<'_>,
+    current_rows: &impl CurrentRows,
+) -> Result<KeyChange, RequestError> {
+    let (first, view) = (&rows[0], find_view(rows[0].view, context.catalog)?);
+    let aggregates = view.aggregates.as_ref().ok_or_else(|| wrong_kind(view))?;
+    let (mut events, mut rejected) = (Vec::with_capacity(rows.len()), Vec::new());
+    for row in rows {
+        match check_event(row, view, aggregates, context) {
+            Ok(event) => events.push(event),
+            Err(error) => rejected.push(reject(row, error)),
+        }
+    }
+    let overlay_view = find_view(aggregates.overlay, context.catalog)?;
+    let read = |view: &CatalogView| {
+        let key = IndexedRowKey::in_view(first, view.view.id);
+        current_row(key, view, &Row::default(), current_rows).map(Option::unwrap_or_default)
+    };
+    let (base, overlay) = (read(view)?, read(overlay_view)?);
+    let update_context = UpdateContext {
+        schema: &aggregates.schema,
+        writer: EventWriter::Region(context.region),
+        version: new_version(first, WriteOrder::WriteTime, context),
+        // The write time is no earlier than this, even if the clock of an earlier primary was ahead.
+        now: context.min_write_time.event_time().minus(context.catalog.max_offset()),
+        expiry_watermark: view.view.expiry_watermark,
+        small_partial_bytes: SMALL_PARTIAL_BYTES,
+    };
+    let update = add_events(&events, KeyRows { base: &base, overlay: &overlay }, &update_context)
+        .map_err(|error| RequestError::new(ErrorReason::Damaged, error.to_string()))?;
+    let mut records = SmallVec::new();
+    if let Some((layer, sent)) = update.change {
+        let (schema, current) = match layer {
+            Layer::Base => (view.newest_schema(), base),
+            Layer::Overlay => (overlay_view.newest_schema(), overlay),
+        };
+        let to_record = |row: &Row, kind| encode_row(row, kind, first.key.as_bytes(), schema);
+        let merged = merge(current, sent.clone(), schema);
+        if merged == sent {
+            records.push(to_record(&sent, RecordKind::ImageAndDelta)?);
+        } else {
+            records.extend([
+                to_record(&sent, RecordKind::Delta)?,
+                to_record(&merged, RecordKind::Image)?,
+            ]);
+        }
+    }
+    let EventCounts { repeated, deleted, expired } = update.skipped;
+    let outcome = WriteOutcome {
+        accepted: events.len() as u32,
+        superseded: repeated + deleted,
+        expired,
+        rejected,
+        ..WriteOutcome::default()
+    };
+    Ok(KeyChange { row: PreparedRow { records, order: WriteOrder::WriteTime }, outcome })
+}
+
+fn check_event<'a>(
+    row: &'a WriteRow,
+    view: &CatalogView,
+    aggregates: &ViewAggregates,
+    context: &ValidationContext<'_>,
+) -> Result<Event<'a>, RequestError> {
+    let time = row.event_time.ok_or_else(|| {
+        let message = "an event needs an event_time, which decides the windows that it counts in";
+        RequestError::for_field(ErrorReason::InvalidRequest, "event_time", message)
+    })?;
+    check_event_time(time, view, context.catalog, context.min_write_time)?;
+    let cells = row.change.cells().expect("the row is an event");
+    Event::new(&aggregates.schema, time, cells, None).map_err(|error| {
+        let fields = view.view.aggregation.iter().flat_map(|it| &it.events.fields);
+        match error.field().and_then(|id| { fields }.nth(id.0.into())) {
+            Some(field) => {
+                let message = format!("field {} {error}", field.name);
+                RequestError::for_field(ErrorReason::InvalidRequest, field.name.as_str(), message)
+            }
+            None => RequestError::new(ErrorReason::InvalidRequest, error.to_string()),
+        }
+    })
+}
+
+/// Deletes both rows of a key. Every deletion is dated like an erasure, because no event can be taken out
+/// of a total, not even one from the near future.
+pub(super) fn admit_deletion(
+    row: &WriteRow,
+    view: &CatalogView,
+    context: &ValidationContext<'_>,
+) -> Result<AdmittedRow, RequestError> {
+    let is_deletion = matches!(row.change, RowChange::Delete | RowChange::Erase);
+    let aggregates =
+        view.aggregates.as_ref().filter(|_| is_deletion).ok_or_else(|| wrong_kind(view))?;
+    if row.event_time.is_some() {
+        let message = format!(
+            "view {} can only delete all events of a key; leave out the event time",
+            view.view.label()
+        );
+        return Err(RequestError::for_field(ErrorReason::InvalidRequest, "event_time", message));
+    }
+    let order =
+        WriteOrder::AfterWriteTime(context.catalog.max_future() + context.catalog.max_offset());
+    let deletion = Row::deleted(new_version(row, order, context));
+    let records = [view, find_view(aggregates.overlay, context.catalog)?].into_iter().map(|view| {
+        encode_row(&deletion, RecordKind::Tombstone, row.key.as_bytes(), view.newest_schema())
+    });
+    let row = PreparedRow { records: records.collect::<Result<_, _>>()?, order };
+    Ok(AdmittedRow { row, effect: SERVED, max_write_time: None })
+}
+
+fn wrong_kind(view: &CatalogView) -> RequestError {
+    let takes =
+        if view.aggregates.is_some() { "events, and no rows" } else { "rows, and no events" };
+    RequestError::new(
+        ErrorReason::InvalidRequest,
+        format!("view {} takes {takes}", view.view.label()),
+    )
+}

@@ -1,0 +1,112 @@
+//! An event whose fields were checked.
+
+use crate::{
+    limits::{LIST_STRING_BYTES, PARTITIONS},
+    number::{to_float, to_ordered},
+    schema::{AggregateSchema, EventFilter, Operand},
+};
+use proto::{
+    cell_list::CellList,
+    id::{FeatureId, SourcePartition},
+    time::EventTime,
+    types::ScalarType,
+};
+use smallvec::{SmallVec, smallvec};
+
+/// The place of an event in a Kafka topic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TopicOffset {
+    /// A hash of the topic's id. A topic that is created again has another one, and other offsets.
+    pub topic: u32,
+    pub partition: SourcePartition,
+    pub offset: u64,
+}
+
+/// An event that fits its view.
+#[derive(Debug, Clone)]
+pub struct Event<'a> {
+    pub(crate) time: EventTime,
+    pub(crate) offset: Option<TopicOffset>,
+    /// The stored bytes of each field; `None` if it is null or missing.
+    fields: SmallVec<[Option<&'a [u8]>; 6]>,
+}
+
+/// Why an event does not fit its view. The text follows the name of [the field](Self::field).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum EventError {
+    #[error("does not have the type that the view defines; refresh the definitions")]
+    WrongType(FeatureId),
+    #[error("is NaN or infinite, which would spoil the whole window; send null instead")]
+    NotFinite(FeatureId),
+    #[error("has more than the {LIST_STRING_BYTES} bytes that a list keeps; send a shorter id")]
+    TooLong(FeatureId),
+    #[error("an aggregate view reads topics with at most {PARTITIONS} partitions")]
+    TooManyPartitions,
+}
+
+impl EventError {
+    /// The field at fault.
+    pub const fn field(self) -> Option<FeatureId> {
+        match self {
+            Self::WrongType(field) | Self::NotFinite(field) | Self::TooLong(field) => Some(field),
+            Self::TooManyPartitions => None,
+        }
+    }
+}
+
+impl<'a> Event<'a> {
+    /// Checks an event. The ids of its cells are the indexes of the schema's fields. An event with an
+    /// offset counts once, however often it is added.
+    pub fn new(
+        schema: &AggregateSchema,
+        time: EventTime,
+        cells: &'a CellList,
+        offset: Option<TopicOffset>,
+    ) -> Result<Self, EventError> {
+        if offset.is_some_and(|offset| offset.partition.0 as usize >= PARTITIONS) {
+            return Err(EventError::TooManyPartitions);
+        }
+        let mut fields = smallvec![None; schema.fields.len()];
+        for (field, value) in cells.iter().filter_map(|(field, value)| Some((field, value?))) {
+            check_field(schema, field, value)?;
+            fields[usize::from(field.0)] = Some(value);
+        }
+        Ok(Self { time, offset, fields })
+    }
+
+    pub(crate) fn field(&self, field: FeatureId) -> Option<&'a [u8]> {
+        self.fields[usize::from(field.0)]
+    }
+
+    /// A value of fixed width, as an [ordered](to_ordered) integer.
+    pub(crate) fn number(&self, operand: Operand, ty: ScalarType) -> Option<i64> {
+        match operand {
+            Operand::EventTime => Some(self.time.micros().cast_signed()),
+            Operand::Field(field) => self.field(field).map(|bytes| to_ordered(ty, bytes)),
+        }
+    }
+
+    pub(crate) fn matches(&self, filter: &EventFilter) -> bool {
+        filter
+            .iter()
+            .all(|(field, values)| self.field(*field).is_some_and(|it| values.contains(it)))
+    }
+}
+
+fn check_field(schema: &AggregateSchema, field: FeatureId, value: &[u8]) -> Result<(), EventError> {
+    let ty = schema.fields.get(usize::from(field.0)).copied();
+    let ty = ty.filter(|ty| ty.width().is_none_or(|width| width == value.len()));
+    let is_listed = || {
+        let mut columns = schema.lists.iter().flat_map(|list| &list.columns);
+        columns.any(|(operand, _)| *operand == Operand::Field(field))
+    };
+    match ty.ok_or(EventError::WrongType(field))? {
+        ty @ (ScalarType::Float32 | ScalarType::Float64)
+            if !to_float(ty, to_ordered(ty, value)).is_finite() =>
+        {
+            Err(EventError::NotFinite(field))
+        }
+        _ if value.len() > LIST_STRING_BYTES && is_listed() => Err(EventError::TooLong(field)),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,53 @@
+//! Aggregates over windows of events: how they are stored, updated and read. The crate is pure.
+//!
+//! An increment never leaves its primary. The primary [adds events](add_events) to a *partial
+//! aggregate* that only it writes, and the result is replicated as a value with a version. A
+//! [lookup](AggregateReader) combines the partial aggregates of all writers.
+//!
+//! A key has up to two rows. Its *base* has the complete partial aggregates. Its *overlay* has what
+//! was added since, so that most writes are small. `docs/explanation/aggregates.md` has the design.
+
+mod event;
+mod list;
+mod number;
+mod offsets;
+mod partial;
+mod read;
+mod schema;
+mod tiles;
+mod update;
+mod window;
+
+pub use event::{Event, EventError, TopicOffset};
+pub use read::{AggregateQuery, AggregateReader, ReadError};
+pub use schema::{
+    Aggregate, AggregateError, AggregateFunction, AggregateSchema, EventFilter, Operand,
+    WindowAggregate,
+};
+pub use update::{EventCounts, KeyRows, Layer, Update, UpdateContext, add_events};
+pub use window::{InvalidWindowError, Window};
+
+/// The limits of aggregate views.
+pub mod limits {
+    use std::time::Duration;
+
+    /// The shortest window. It has 12 of the shortest hops.
+    pub const MIN_WINDOW: Duration = Duration::from_mins(2);
+    /// The longest window. Tombstones stay that long.
+    pub const MAX_WINDOW: Duration = Duration::from_hours(366 * 24);
+    /// Elements of a list.
+    pub const LIST_LENGTH: usize = 256;
+    /// Bytes of a string in a list.
+    pub const LIST_STRING_BYTES: usize = 64;
+    /// Fields of an event.
+    pub const FIELDS: usize = 64;
+    /// Partitions of a topic. A partial aggregate has an offset for each.
+    pub const PARTITIONS: usize = 256;
+    /// Bytes of a partial aggregate. A lookup reads them all.
+    pub const PARTIAL_BYTES: usize = 32 << 10;
+    /// How far the clock of a lookup may be behind that of a primary.
+    pub const CLOCK_MARGIN: Duration = Duration::from_mins(1);
+    /// The size up to which a partial aggregate gets no overlay, which would need a second record
+    /// and a second read.
+    pub const SMALL_PARTIAL_BYTES: usize = 96;
+}

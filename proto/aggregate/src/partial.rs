@@ -1,0 +1,139 @@
+//! The bytes of a partial aggregate, which are the same in a base and in an overlay.
+//!
+//! ```text
+//! base id, a varint | rewritten bytes, a varint | tiles | length of the offsets 2 | offsets | lists
+//! ```
+
+use crate::{
+    list::ListEntry,
+    offsets::Offsets,
+    schema::AggregateSchema,
+    tiles::{TileGrid, Tiles, TilesView},
+};
+use proto::{
+    codec::{ByteReader, DecodeError, put_varint},
+    time::EventTime,
+};
+use std::time::Duration;
+
+/// Identifies a base among those of one key and writer: when it was made, in milliseconds since 1970.
+///
+/// A counter would repeat after a data loss, and an overlay could then meet a base that is not its
+/// own. The version cannot serve, because it is not known when the bytes are encoded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct BaseId(u64);
+
+impl BaseId {
+    /// The id of a base that is made at `now`, and follows the bases up to `previous`.
+    pub(crate) fn new(now: EventTime, previous: Option<Self>) -> Self {
+        Self((now.micros() / 1_000).max(previous.map_or(0, |id| id.0.saturating_add(1))))
+    }
+
+    pub(crate) fn time(self) -> EventTime {
+        EventTime::default().plus(Duration::from_millis(self.0))
+    }
+}
+
+/// What precedes the content of a partial aggregate.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PartialHeader {
+    /// The id of a base, or of the base that an overlay belongs to.
+    pub(crate) base: BaseId,
+    /// The size of the earlier overlays of the same base, all together.
+    pub(crate) rewritten_bytes: usize,
+}
+
+/// The decoded content of a partial aggregate.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Partial {
+    pub(crate) tiles: Tiles,
+    pub(crate) offsets: Offsets,
+    /// The entries of each list of the schema.
+    pub(crate) lists: Vec<Vec<ListEntry>>,
+}
+
+impl Partial {
+    pub(crate) fn has_events(&self) -> bool {
+        !self.tiles.is_empty() || self.lists.iter().any(|entries| !entries.is_empty())
+    }
+
+    /// Adds the events of an earlier partial aggregate, and drops what no lookup at `time` or later needs.
+    pub(crate) fn add_earlier(
+        &mut self,
+        earlier: &PartialView<'_>,
+        schema: &AggregateSchema,
+        time: EventTime,
+    ) -> Result<(), DecodeError> {
+        self.tiles = earlier.tiles.decode().merge(&self.tiles, &TileGrid::new(schema, time));
+        let later_offsets = std::mem::replace(&mut self.offsets, earlier.offsets()?);
+        self.offsets.set_all(&later_offsets);
+        earlier.append_lists(schema, &mut self.lists)?;
+        for (list, entries) in schema.lists.iter().zip(&mut self.lists) {
+            list.keep_newest(entries, time);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn encode(&self, header: PartialHeader, schema: &AggregateSchema) -> Vec<u8> {
+        let mut out = Vec::with_capacity(256);
+        put_varint(header.base.0, &mut out);
+        put_varint(header.rewritten_bytes as u64, &mut out);
+        self.tiles.encode(&mut out);
+        out.extend([0; 2]);
+        let start = out.len();
+        self.offsets.encode(&mut out);
+        let length = u16::try_from(out.len() - start).expect("partitions are limited");
+        out[start - 2..start].copy_from_slice(&length.to_le_bytes());
+        for (list, entries) in schema.lists.iter().zip(&self.lists) {
+            list.encode(entries, &mut out);
+        }
+        out
+    }
+}
+
+/// An encoded partial aggregate, of which only the start was parsed.
+#[derive(Debug)]
+pub(crate) struct PartialView<'a> {
+    pub(crate) header: PartialHeader,
+    pub(crate) tiles: TilesView<'a>,
+    /// At the offsets.
+    rest: ByteReader<'a>,
+}
+
+impl<'a> PartialView<'a> {
+    #[inline]
+    pub(crate) fn parse(bytes: &'a [u8], schema: &AggregateSchema) -> Result<Self, DecodeError> {
+        let mut reader = ByteReader::new(bytes, "partial aggregate");
+        let header = PartialHeader {
+            base: BaseId(reader.varint()?),
+            rewritten_bytes: reader.varint_as::<u32>()? as usize,
+        };
+        Ok(Self { header, tiles: TilesView::parse(&mut reader, schema)?, rest: reader })
+    }
+
+    /// The bytes of the offsets, and a reader of the lists.
+    fn split_rest(&self) -> Result<(&'a [u8], ByteReader<'a>), DecodeError> {
+        let mut reader = self.rest;
+        let length = reader.u16()?;
+        Ok((reader.take(length.into())?, reader))
+    }
+
+    pub(crate) fn offsets(&self) -> Result<Offsets, DecodeError> {
+        Offsets::decode(self.split_rest()?.0)
+    }
+
+    /// Appends the entries of each list of the schema to the list with the same index.
+    pub(crate) fn append_lists(
+        &self,
+        schema: &AggregateSchema,
+        lists: &mut [Vec<ListEntry>],
+    ) -> Result<(), DecodeError> {
+        let (_, mut reader) = self.split_rest()?;
+        schema
+            .lists
+            .iter()
+            .zip(lists)
+            .try_for_each(|(list, entries)| list.decode(&mut reader, entries))?;
+        reader.finish()
+    }
+}

@@ -1,0 +1,298 @@
+//! Computes features from the rows of keys, at a replica.
+
+use crate::{
+    list::ListEntry,
+    number::{from_ordered, to_float},
+    partial::{BaseId, PartialView},
+    schema::{AggregateSchema, Formula, Number},
+    tiles::{Total, TotalKind, to_extreme, to_float_sum, to_hops},
+    update::Layer,
+    window::Window,
+};
+use proto::{
+    codec::DecodeError, id::FeatureId, record::RecordView, row::EventWriter, time::EventTime,
+    types::ScalarType,
+};
+use smallvec::SmallVec;
+use std::{ops::Range, sync::Arc};
+
+/// Some features of an aggregate view, and what must be read for them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AggregateQuery {
+    schema: Arc<AggregateSchema>,
+    formulas: Vec<Formula>,
+    /// The windows that are read, each with its range in `reads`.
+    windows: Vec<(Window, Range<usize>)>,
+    /// The totals that are read, with their indexes in a tile.
+    reads: Vec<(usize, TotalKind)>,
+    /// For each of the schema's totals over a window that is read, its index in `reads`.
+    read_indexes: Vec<usize>,
+    /// The number of the schema's lists, or 0 if none is read.
+    list_count: usize,
+}
+
+impl AggregateQuery {
+    /// # Panics
+    /// If the schema lacks one of the features.
+    pub fn new(
+        schema: Arc<AggregateSchema>,
+        features: impl IntoIterator<Item = FeatureId>,
+    ) -> Self {
+        let formulas =
+            Vec::from_iter(features.into_iter().map(|id| schema.features[usize::from(id.0)].0));
+        let numbers = formulas.iter().flat_map(|formula| match formula {
+            Formula::Number(number) => std::slice::from_ref(number),
+            Formula::Ratio(numbers) => numbers,
+            Formula::List { .. } => &[],
+        });
+        let mut needed = Vec::from_iter(numbers.flat_map(|number| match *number {
+            Number::Total(total) => [total, total],
+            Number::Mean { sum, count } => [sum, count],
+        }));
+        needed.sort_unstable_by_key(|index| (schema.window_totals[*index].window, *index));
+        needed.dedup();
+        let (mut windows, mut reads) = (Vec::<(Window, Range<usize>)>::new(), Vec::new());
+        let mut read_indexes = vec![usize::MAX; schema.window_totals.len()];
+        for (position, index) in needed.into_iter().enumerate() {
+            let read = schema.window_totals[index];
+            match windows.last_mut().filter(|(window, _)| *window == read.window) {
+                Some((_, range)) => range.end += 1,
+                None => windows.push((read.window, position..position + 1)),
+            }
+            reads.push((read.total, schema.totals[read.total].kind));
+            read_indexes[index] = position;
+        }
+        let has_lists = formulas.iter().any(|formula| matches!(formula, Formula::List { .. }));
+        let list_count = if has_lists { schema.lists.len() } else { 0 };
+        Self { schema, formulas, windows, reads, read_indexes, list_count }
+    }
+
+    /// About how much memory a reader needs for each key, without its lists and its overlay.
+    pub fn bytes_per_key(&self) -> usize {
+        size_of::<KeyState>() + self.reads.len() * size_of::<i128>()
+    }
+}
+
+/// Why the features of a key cannot be computed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum ReadError {
+    #[error(transparent)]
+    Malformed(#[from] DecodeError),
+    #[error("the overlay of a key has arrived before its base")]
+    MissingBase,
+}
+
+/// What a key's rows have shown besides their totals.
+#[derive(Debug, Clone, Default)]
+struct KeyState {
+    bases: SmallVec<[(EventWriter, BaseId); 4]>,
+    deletion: EventTime,
+    /// Where the record of its overlay is in [`AggregateReader::overlays`].
+    overlay: Option<usize>,
+}
+
+/// Computes the features of several keys, whose records arrive in any order. Keys are numbered from 0.
+#[derive(Debug)]
+pub struct AggregateReader<'a> {
+    query: &'a AggregateQuery,
+    now: EventTime,
+    /// The start of each window of the query, in hops.
+    starts: SmallVec<[u32; 8]>,
+    keys: Vec<KeyState>,
+    /// The totals of one key after the other.
+    totals: Vec<i128>,
+    /// The lists of one key after the other.
+    lists: Vec<Vec<ListEntry>>,
+    /// Overlays are small. They are copied, and wait here until it is known which of them count.
+    overlays: Vec<u8>,
+}
+
+impl<'a> AggregateReader<'a> {
+    /// Creates a reader for windows that end at `now`.
+    pub fn new(query: &'a AggregateQuery, key_count: usize, now: EventTime) -> Self {
+        let start = |(window, _): &(Window, _)| to_hops(window.start(now), &query.schema);
+        Self {
+            query,
+            now,
+            starts: query.windows.iter().map(start).collect(),
+            keys: vec![KeyState::default(); key_count],
+            totals: vec![0; key_count * query.reads.len()],
+            lists: vec![Vec::new(); key_count * query.list_count],
+            overlays: Vec::new(),
+        }
+    }
+
+    /// Where the windows end.
+    pub const fn now(&self) -> EventTime {
+        self.now
+    }
+
+    /// The memory of the records and lists that wait for [`Self::finish_key`].
+    pub fn buffered_bytes(&self) -> usize {
+        let entries: usize = self.lists.iter().map(Vec::capacity).sum();
+        self.overlays.len() + entries * size_of::<ListEntry>()
+    }
+
+    /// Adds one of the two records of a key. After an error, the key's features are unknown.
+    pub fn add_record(
+        &mut self,
+        key: usize,
+        layer: Layer,
+        record: &RecordView<'_>,
+    ) -> Result<(), DecodeError> {
+        if layer == Layer::Overlay {
+            self.keys[key].overlay = Some(self.overlays.len());
+            self.overlays.extend_from_slice(record.bytes());
+            return Ok(());
+        }
+        self.keys[key].deletion = record.deletion().map(|it| it.event_time).unwrap_or_default();
+        for partial in record.partials()? {
+            let view = PartialView::parse(partial.bytes, &self.query.schema)?;
+            self.keys[key].bases.push((partial.writer, view.header.base));
+            self.add_partial(key, &view)?;
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn add_partial(&mut self, key: usize, partial: &PartialView<'_>) -> Result<(), DecodeError> {
+        let AggregateQuery { schema, windows, reads, list_count, .. } = self.query;
+        let totals = &mut self.totals[key * reads.len()..][..reads.len()];
+        for ((_, range), start) in windows.iter().zip(&self.starts) {
+            let Some(tile) = partial.tiles.find(*start) else { continue };
+            for (total, (index, kind)) in
+                totals[range.clone()].iter_mut().zip(&reads[range.clone()])
+            {
+                *total = kind.combine(*total, partial.tiles.total(tile, *index));
+            }
+        }
+        if *list_count > 0 {
+            partial.append_lists(schema, &mut self.lists[key * list_count..][..*list_count])?;
+        }
+        Ok(())
+    }
+
+    fn add_overlay(&mut self, key: usize, record: &[u8]) -> Result<(), ReadError> {
+        let schema = &*self.query.schema;
+        for partial in RecordView::parse(record)?.partials()? {
+            let (view, state) = (PartialView::parse(partial.bytes, schema)?, &self.keys[key]);
+            let base = state.bases.iter().find(|(writer, _)| *writer == partial.writer);
+            let (base, own_base) = (base.map(|(_, id)| *id), view.header.base);
+            if base == Some(own_base) {
+                self.add_partial(key, &view)?;
+                continue;
+            }
+            // Its base was replaced by one that contains it, or was deleted, or has expired.
+            let is_obsolete = base > Some(own_base)
+                || partial.deleted_through < state.deletion
+                || own_base.time().plus(schema.max_base_age())
+                    < schema.longest_window().start(self.now);
+            if !is_obsolete {
+                return Err(ReadError::MissingBase);
+            }
+        }
+        Ok(())
+    }
+
+    /// Computes the features of a key, once, after all its records were added. A key without records has
+    /// no events. `emit` receives the index of each feature in the query, and its stored bytes; `None` if
+    /// the feature has no value, like the average of no events.
+    pub fn finish_key(
+        &mut self,
+        key: usize,
+        mut emit: impl FnMut(usize, Option<&[u8]>),
+    ) -> Result<(), ReadError> {
+        if let Some(start) = self.keys[key].overlay {
+            let overlays = std::mem::take(&mut self.overlays);
+            let added = self.add_overlay(key, &overlays[start..]);
+            self.overlays = overlays;
+            added?;
+        }
+        let query = self.query;
+        let lists = &mut self.lists[key * query.list_count..][..query.list_count];
+        for (list, entries) in query.schema.lists.iter().zip(&mut *lists) {
+            list.keep_newest(entries, self.now);
+        }
+        let totals = KeyTotals { query, totals: &self.totals[key * query.reads.len()..] };
+        let mut list_bytes = Vec::new();
+        for (index, formula) in query.formulas.iter().enumerate() {
+            match *formula {
+                Formula::Number(number) => match totals.evaluate(number) {
+                    Some((bytes, width)) => emit(index, Some(&bytes[..width])),
+                    None => emit(index, None),
+                },
+                Formula::Ratio([dividend, divisor]) => {
+                    let ratio = divide(totals.to_float(dividend), totals.to_float(divisor));
+                    emit(index, ratio.map(f64::to_le_bytes).as_ref().map(|bytes| &bytes[..]));
+                }
+                Formula::List { list, column } => {
+                    list_bytes.clear();
+                    query.schema.lists[list].write_column(&lists[list], column, &mut list_bytes);
+                    emit(index, Some(&list_bytes));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The totals that a query has read for one key.
+struct KeyTotals<'a> {
+    query: &'a AggregateQuery,
+    totals: &'a [i128],
+}
+
+impl KeyTotals<'_> {
+    /// A total over a window, and its definition.
+    #[inline]
+    fn get(&self, index: usize) -> (i128, &Total) {
+        let schema = &self.query.schema;
+        (
+            self.totals[self.query.read_indexes[index]],
+            &schema.totals[schema.window_totals[index].total],
+        )
+    }
+
+    /// The stored bytes of a number, and how many of them count.
+    #[inline]
+    fn evaluate(&self, number: Number) -> Option<([u8; 8], usize)> {
+        let Number::Total(index) = number else {
+            return self.to_float(number).map(|mean| (mean.to_le_bytes(), 8));
+        };
+        let (total, Total { kind, ty, .. }) = self.get(index);
+        Some(match kind {
+            TotalKind::Count | TotalKind::IntegerSum => (saturate(total).to_le_bytes(), 8),
+            TotalKind::FloatSum => (to_float_sum(total).to_le_bytes(), 8),
+            TotalKind::Min | TotalKind::Max => (from_ordered(*ty, to_extreme(total)?), ty.width()?),
+        })
+    }
+
+    /// The value of a number. A sum does not saturate here.
+    fn to_float(&self, number: Number) -> Option<f64> {
+        let total_to_float = |index| {
+            let (total, Total { kind, ty, .. }) = self.get(index);
+            match kind {
+                TotalKind::Count | TotalKind::IntegerSum => Some(integer_to_float(total)),
+                TotalKind::FloatSum => Some(to_float_sum(total)),
+                TotalKind::Min | TotalKind::Max => to_extreme(total).map(|it| to_float(*ty, it)),
+            }
+        };
+        match number {
+            Number::Total(index) => total_to_float(index),
+            Number::Mean { sum, count } => divide(total_to_float(sum), total_to_float(count)),
+        }
+    }
+}
+
+fn saturate(total: i128) -> i64 {
+    total.clamp(i64::MIN.into(), i64::MAX.into()) as i64
+}
+
+/// Processors convert only 64 bits in one instruction.
+fn integer_to_float(total: i128) -> f64 {
+    i64::try_from(total).map_or_else(|_| total as f64, |small| to_float(ScalarType::Int64, small))
+}
+
+fn divide(dividend: Option<f64>, divisor: Option<f64>) -> Option<f64> {
+    Some(dividend? / divisor.filter(|divisor| *divisor != 0.0)?)
+}

@@ -1,0 +1,307 @@
+//! What an aggregate view stores for its features, and how each feature follows from that.
+//!
+//! Features share what they can. All windows have the same *totals*, and `last_n` features with the
+//! same filter, window and length share one list, so that their elements line up.
+
+use crate::{
+    limits::{CLOCK_MARGIN, LIST_LENGTH},
+    list::List,
+    offsets,
+    tiles::{Total, TotalKind},
+    window::Window,
+};
+use proto::{
+    id::{FeatureId, SchemaVersion, ViewId},
+    schema::{Column, RowSchema},
+    types::{FeatureType, ScalarType},
+};
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+/// What is computed from the events in a window.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum AggregateFunction {
+    Count,
+    Sum,
+    Avg,
+    Min,
+    Max,
+    LastN,
+}
+
+impl AggregateFunction {
+    /// The name in definition files.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Count => "count",
+            Self::Sum => "sum",
+            Self::Avg => "avg",
+            Self::Min => "min",
+            Self::Max => "max",
+            Self::LastN => "last_n",
+        }
+    }
+}
+
+/// A value of an event.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Operand {
+    EventTime,
+    /// The field with this index.
+    Field(FeatureId),
+}
+
+/// Selects the events in which each of these fields has one of these values, as stored bytes.
+pub type EventFilter = BTreeMap<FeatureId, BTreeSet<Vec<u8>>>;
+
+/// A function over the events in a window.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WindowAggregate {
+    pub function: AggregateFunction,
+    /// Events without this value do not count. Only `count` needs none.
+    pub operand: Option<Operand>,
+    pub filter: EventFilter,
+    pub window: Window,
+    /// The largest length of the list of `last_n`.
+    pub n: Option<usize>,
+}
+
+/// The definition of a feature of an aggregate view.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Aggregate {
+    Window(WindowAggregate),
+    /// The dividend and the divisor.
+    Ratio([WindowAggregate; 2]),
+}
+
+/// Why a feature cannot be computed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum AggregateError {
+    #[error("{} needs `of`: the name of a field", .0.as_str())]
+    MissingOperand(AggregateFunction),
+    #[error("{} takes numbers, and this field has the type {}", .0.as_str(), .1.as_str())]
+    WrongType(AggregateFunction, ScalarType),
+    #[error("last_n needs `n`, from 1 to {LIST_LENGTH}")]
+    InvalidLength,
+    #[error("only last_n has `n`; remove it")]
+    UnusedLength,
+    #[error("a ratio divides numbers, and one of its features has the type {0}")]
+    RatioOfOtherType(FeatureType),
+}
+
+/// One total over one window.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct WindowTotal {
+    pub(crate) window: Window,
+    /// The index in [`AggregateSchema::totals`].
+    pub(crate) total: usize,
+}
+
+/// A number that follows from [`AggregateSchema::window_totals`] with these indexes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Number {
+    Total(usize),
+    Mean { sum: usize, count: usize },
+}
+
+/// How a feature follows from the partial aggregates.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Formula {
+    Number(Number),
+    Ratio([Number; 2]),
+    List { list: usize, column: usize },
+}
+
+/// The features of an aggregate view, and the content of its partial aggregates.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AggregateSchema {
+    pub(crate) fields: Vec<ScalarType>,
+    pub(crate) totals: Vec<Total>,
+    /// The windows that have totals, from the shortest to the longest.
+    pub(crate) windows: Vec<Window>,
+    pub(crate) lists: Vec<List>,
+    pub(crate) window_totals: Vec<WindowTotal>,
+    /// The formula and the type of each feature.
+    pub(crate) features: Vec<(Formula, FeatureType)>,
+}
+
+impl AggregateSchema {
+    /// Creates a schema without features, for events whose fields have these types.
+    pub const fn new(fields: Vec<ScalarType>) -> Self {
+        Self {
+            fields,
+            totals: Vec::new(),
+            windows: Vec::new(),
+            lists: Vec::new(),
+            window_totals: Vec::new(),
+            features: Vec::new(),
+        }
+    }
+
+    /// Adds the next feature, and returns its type.
+    ///
+    /// # Panics
+    /// If it names a field that the events do not have.
+    pub fn add_feature(&mut self, aggregate: &Aggregate) -> Result<FeatureType, AggregateError> {
+        let (formula, ty) = match aggregate {
+            Aggregate::Window(aggregate) => self.add_aggregate(aggregate)?,
+            Aggregate::Ratio([dividend, divisor]) => {
+                let numbers = [self.add_number(dividend)?, self.add_number(divisor)?];
+                (Formula::Ratio(numbers), FeatureType::Scalar(ScalarType::Float64))
+            }
+        };
+        self.features.push((formula, ty));
+        Ok(ty)
+    }
+
+    fn add_number(&mut self, aggregate: &WindowAggregate) -> Result<Number, AggregateError> {
+        match self.add_aggregate(aggregate)? {
+            (Formula::Number(number), FeatureType::Scalar(ty)) if is_number(ty) => Ok(number),
+            (_, ty) => Err(AggregateError::RatioOfOtherType(ty)),
+        }
+    }
+
+    fn add_aggregate(
+        &mut self,
+        aggregate: &WindowAggregate,
+    ) -> Result<(Formula, FeatureType), AggregateError> {
+        use AggregateFunction::{Avg, Count, LastN, Max, Min, Sum};
+        let function = aggregate.function;
+        if aggregate.n.is_some() && function != LastN {
+            return Err(AggregateError::UnusedLength);
+        }
+        let Some(operand) = aggregate.operand.or((function == Count).then_some(Operand::EventTime))
+        else {
+            return Err(AggregateError::MissingOperand(function));
+        };
+        let ty = self.type_of(operand);
+        let is_ordered = is_number(ty) || ty == ScalarType::Timestamp;
+        let (sum, sum_type) = match ty {
+            ScalarType::Float32 | ScalarType::Float64 => (TotalKind::FloatSum, ScalarType::Float64),
+            _ => (TotalKind::IntegerSum, ScalarType::Int64),
+        };
+        let mut add = |kind| {
+            self.add_total(
+                Total { kind, operand, ty, filter: aggregate.filter.clone() },
+                aggregate.window,
+            )
+        };
+        let (number, result_type) = match function {
+            Count => (Number::Total(add(TotalKind::Count)), ScalarType::Int64),
+            Sum if is_number(ty) => (Number::Total(add(sum)), sum_type),
+            Avg if is_number(ty) => {
+                (Number::Mean { sum: add(sum), count: add(TotalKind::Count) }, ScalarType::Float64)
+            }
+            Min if is_ordered => (Number::Total(add(TotalKind::Min)), ty),
+            Max if is_ordered => (Number::Total(add(TotalKind::Max)), ty),
+            Sum | Avg | Min | Max => return Err(AggregateError::WrongType(function, ty)),
+            LastN => return Ok((self.add_list(aggregate, operand)?, FeatureType::List(ty))),
+        };
+        Ok((Formula::Number(number), FeatureType::Scalar(result_type)))
+    }
+
+    fn add_total(&mut self, total: Total, window: Window) -> usize {
+        if let Err(index) = self.windows.binary_search(&window) {
+            self.windows.insert(index, window);
+        }
+        let total = find_or_push(&mut self.totals, total, PartialEq::eq);
+        find_or_push(&mut self.window_totals, WindowTotal { window, total }, PartialEq::eq)
+    }
+
+    fn add_list(
+        &mut self,
+        aggregate: &WindowAggregate,
+        operand: Operand,
+    ) -> Result<Formula, AggregateError> {
+        let n = aggregate.n.filter(|n| (1..=LIST_LENGTH).contains(n));
+        let (n, ty) = (n.ok_or(AggregateError::InvalidLength)?, self.type_of(operand));
+        let new = List {
+            filter: aggregate.filter.clone(),
+            window: aggregate.window,
+            n,
+            columns: Vec::new(),
+        };
+        let has_same_events = |one: &List, other: &List| {
+            (&one.filter, one.window, one.n) == (&other.filter, other.window, other.n)
+        };
+        let list = find_or_push(&mut self.lists, new, has_same_events);
+        let column = find_or_push(&mut self.lists[list].columns, (operand, ty), PartialEq::eq);
+        Ok(Formula::List { list, column })
+    }
+
+    fn type_of(&self, operand: Operand) -> ScalarType {
+        match operand {
+            Operand::EventTime => ScalarType::Timestamp,
+            Operand::Field(field) => self.fields[usize::from(field.0)],
+        }
+    }
+
+    /// The schema of the computed features. No row is stored in it.
+    pub fn feature_schema(&self, view: ViewId, version: SchemaVersion) -> RowSchema {
+        RowSchema::new(
+            view,
+            version,
+            self.features.iter().map(|(_, ty)| Column::new(*ty)).collect(),
+        )
+    }
+
+    /// Whether both schemas store the same, so that the rows of one have all features of the other.
+    pub fn has_same_state(&self, other: &Self) -> bool {
+        (&self.fields, &self.totals, &self.windows, &self.lists)
+            == (&other.fields, &other.totals, &other.windows, &other.lists)
+    }
+
+    /// # Panics
+    /// If the schema has no feature.
+    pub(crate) fn longest_window(&self) -> Window {
+        let windows = self.lists.iter().map(|list| list.window).chain(self.windows.last().copied());
+        windows.max().expect("an aggregate view has a feature")
+    }
+
+    /// How long after a base was written its overlay may still be written.
+    pub(crate) fn max_base_age(&self) -> Duration {
+        self.longest_window().hop()
+    }
+
+    /// How long a row is needed after it was written, if events may be `max_future` ahead. For a base
+    /// that includes the time for which its overlay is needed.
+    pub fn retention(&self, max_future: Duration) -> Duration {
+        let longest = self.longest_window();
+        longest.length() + longest.hop() + self.max_base_age() + max_future + 2 * CLOCK_MARGIN
+    }
+
+    /// An upper bound for the size of a partial aggregate, if events may be `max_future` ahead.
+    pub fn max_partial_bytes(&self, max_future: Duration) -> usize {
+        const HEADER_BYTES: usize = 32;
+        const START_BYTES: usize = 4;
+        let (mut tile_count, mut covered) = (0, Duration::ZERO);
+        for window in &self.windows {
+            let reach = window.length() + max_future + CLOCK_MARGIN;
+            tile_count += (reach - covered).div_duration_f64(window.hop()) as usize + 2;
+            covered = reach;
+        }
+        let totals: usize = self.totals.iter().map(|total| total.kind.max_width()).sum();
+        let lists: usize = self.lists.iter().map(List::max_bytes).sum();
+        HEADER_BYTES
+            + self.totals.len()
+            + tile_count * (START_BYTES + totals)
+            + offsets::MAX_BYTES
+            + lists
+    }
+}
+
+const fn is_number(ty: ScalarType) -> bool {
+    matches!(ty, ScalarType::Int32 | ScalarType::Int64 | ScalarType::Float32 | ScalarType::Float64)
+}
+
+/// Returns the index of the item that is the same as `new`, and adds `new` if there is none.
+fn find_or_push<T>(items: &mut Vec<T>, new: T, is_same: impl Fn(&T, &T) -> bool) -> usize {
+    items.iter().position(|item| is_same(item, &new)).unwrap_or_else(|| {
+        items.push(new);
+        items.len() - 1
+    })
+}

@@ -1,0 +1,204 @@
+//! Adds events to a key, at the primary of its shard.
+//!
+//! Each update writes one row: the overlay, or a new base that contains the overlay. An overlay names
+//! its base, and counts only beside that one. So the two rows never need to change together.
+
+use crate::{
+    event::{Event, TopicOffset},
+    limits::CLOCK_MARGIN,
+    offsets::Offsets,
+    partial::{BaseId, Partial, PartialHeader, PartialView},
+    schema::AggregateSchema,
+    tiles::{TileGrid, Tiles},
+};
+use proto::{
+    codec::DecodeError,
+    row::{EventWriter, PartialAggregate, Row},
+    time::EventTime,
+    version::CellVersion,
+};
+
+/// One of the two rows of a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Layer {
+    Base,
+    Overlay,
+}
+
+/// The newest rows of a key, also if they are not committed. A row that does not exist is empty.
+#[derive(Debug, Clone, Copy)]
+pub struct KeyRows<'a> {
+    pub base: &'a Row,
+    pub overlay: &'a Row,
+}
+
+/// The circumstances of an update.
+#[derive(Debug, Clone, Copy)]
+pub struct UpdateContext<'a> {
+    pub schema: &'a AggregateSchema,
+    pub writer: EventWriter,
+    /// The version of the new partial aggregate. Its event time is `now` or later.
+    pub version: CellVersion,
+    /// The primary's clock.
+    pub now: EventTime,
+    /// The view's expiry watermark. Deletions below it may be gone here, and still exist elsewhere.
+    pub expiry_watermark: EventTime,
+    /// The size up to which a base gets no overlay; see [`SMALL_PARTIAL_BYTES`](crate::limits::SMALL_PARTIAL_BYTES).
+    pub small_partial_bytes: usize,
+}
+
+/// How many events were skipped, and why.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct EventCounts {
+    /// Their offsets show that they were added before.
+    pub repeated: u32,
+    /// A deletion of the key covers them.
+    pub deleted: u32,
+    /// They are older than all windows.
+    pub expired: u32,
+}
+
+/// The result of [`add_events`].
+#[derive(Debug)]
+pub struct Update {
+    /// The row to merge into one of the key's rows, and to ship. `None` if no feature changes.
+    pub change: Option<(Layer, Row)>,
+    pub skipped: EventCounts,
+}
+
+/// A writer's partial aggregate in one row.
+struct StoredPartial<'a> {
+    view: PartialView<'a>,
+    deleted_through: EventTime,
+    bytes: usize,
+}
+
+/// Adds the events of one writer to a key. Those of one partition are in the order of their offsets.
+/// Fails if a stored partial aggregate is malformed.
+pub fn add_events(
+    events: &[Event<'_>],
+    rows: KeyRows<'_>,
+    context: &UpdateContext<'_>,
+) -> Result<Update, DecodeError> {
+    let deletion = rows.base.deletion.max(rows.overlay.deletion).map(|it| it.event_time);
+    let deletion = deletion.unwrap_or_default();
+    if context.now <= deletion {
+        // A deletion is dated ahead, and would hide what is written before that time.
+        let skipped = EventCounts { deleted: events.len() as u32, ..EventCounts::default() };
+        return Ok(Update { change: None, skipped });
+    }
+    let (base, overlay) = (find_partial(rows.base, context)?, find_partial(rows.overlay, context)?);
+    let newest_id = base.iter().chain(&overlay).map(|it| it.view.header.base).max();
+    let base = base.filter(|base| base.deleted_through >= deletion);
+    let base_id = base.as_ref().map(|base| base.view.header.base);
+    let overlay = overlay.filter(|overlay| Some(overlay.view.header.base) == base_id);
+    let deleted_through =
+        base.as_ref().map_or(deletion.max(context.expiry_watermark), |base| base.deleted_through);
+
+    let (schema, time) = (context.schema, context.now.minus(CLOCK_MARGIN));
+    let stored_offsets = overlay.iter().chain(&base).map(|stored| stored.view.offsets());
+    let stored_offsets = stored_offsets.collect::<Result<Vec<_>, _>>()?;
+    let (mut partial, skipped) =
+        collect_events(events, &stored_offsets, deleted_through, schema, time);
+    if !partial.has_events() {
+        return Ok(Update { change: None, skipped });
+    }
+    let to_update = |layer, bytes: Vec<u8>| {
+        let (writer, version) = (context.writer, context.version);
+        let row = Row::from_partial(PartialAggregate {
+            writer,
+            version,
+            deleted_through,
+            bytes: bytes.into(),
+        });
+        Ok(Update { change: Some((layer, row)), skipped })
+    };
+    if let Some(overlay) = &overlay {
+        partial.add_earlier(&overlay.view, schema, time)?;
+    }
+    if let Some(base) = &base {
+        // An overlay that names a later base would stay in the way of a new overlay of this one.
+        if let Some(bytes) = encode_overlay(&partial, base, overlay.as_ref(), context)
+            .filter(|_| newest_id == base_id)
+        {
+            return to_update(Layer::Overlay, bytes);
+        }
+        partial.add_earlier(&base.view, schema, time)?;
+    }
+    let header = PartialHeader { base: BaseId::new(context.now, newest_id), rewritten_bytes: 0 };
+    to_update(Layer::Base, partial.encode(header, schema))
+}
+
+fn find_partial<'a>(
+    row: &'a Row,
+    context: &UpdateContext<'_>,
+) -> Result<Option<StoredPartial<'a>>, DecodeError> {
+    let Some(partial) = row.partials().iter().find(|it| it.writer == context.writer) else {
+        return Ok(None);
+    };
+    let view = PartialView::parse(&partial.bytes, context.schema)?;
+    Ok(Some(StoredPartial {
+        view,
+        deleted_through: partial.deleted_through,
+        bytes: partial.bytes.len(),
+    }))
+}
+
+/// Makes a partial aggregate of the events that count. `stored_offsets` begins with the newest ones.
+fn collect_events(
+    events: &[Event<'_>],
+    stored_offsets: &[Offsets],
+    deleted_through: EventTime,
+    schema: &AggregateSchema,
+    time: EventTime,
+) -> (Partial, EventCounts) {
+    let (mut offsets, mut skipped) = (Offsets::default(), EventCounts::default());
+    let (earliest, mut added) =
+        (schema.longest_window().start(time), Vec::with_capacity(events.len()));
+    for event in events {
+        let is_repeated = |TopicOffset { topic, partition, offset }| {
+            let last =
+                [&offsets].into_iter().chain(stored_offsets).find_map(|it| it.last_of(partition));
+            last.is_some_and(|last| last.topic == topic && last.offset >= offset)
+        };
+        if event.offset.is_some_and(is_repeated) {
+            skipped.repeated += 1;
+        } else if event.time < earliest {
+            skipped.expired += 1;
+        } else if event.time <= deleted_through {
+            skipped.deleted += 1;
+        } else {
+            event.offset.into_iter().for_each(|offset| offsets.set(offset));
+            added.push(event);
+        }
+    }
+    let lists = schema.lists.iter().map(|list| {
+        let mut entries = Vec::from_iter(added.iter().filter_map(|event| list.entry_of(event)));
+        list.keep_newest(&mut entries, time);
+        entries
+    });
+    let tiles = Tiles::from_events(&added, &TileGrid::new(schema, time));
+    (Partial { tiles, offsets, lists: lists.collect() }, skipped)
+}
+
+/// Encodes the next overlay of a base, unless it is time for a new base.
+///
+/// An overlay grows, and each update writes all of it again. Once that has cost as much as the base,
+/// the base is written. So a key's updates never cost more than about twice what rewriting its base
+/// each time would, and usually a small part of that.
+fn encode_overlay(
+    partial: &Partial,
+    base: &StoredPartial<'_>,
+    overlay: Option<&StoredPartial<'_>>,
+    context: &UpdateContext<'_>,
+) -> Option<Vec<u8>> {
+    let id = base.view.header.base;
+    // The base must not expire before its overlay's events do.
+    let is_young = context.now < id.time().plus(context.schema.max_base_age());
+    if base.bytes <= context.small_partial_bytes || !is_young {
+        return None;
+    }
+    let rewritten_bytes = overlay.map_or(0, |it| it.view.header.rewritten_bytes + it.bytes);
+    let bytes = partial.encode(PartialHeader { base: id, rewritten_bytes }, context.schema);
+    (rewritten_bytes + bytes.len() < base.bytes).then_some(bytes)
+}

@@ -1,0 +1,67 @@
+//! Sawtooth windows: the head is current, and the tail moves in hops.
+
+use crate::limits::{MAX_WINDOW, MIN_WINDOW};
+use proto::time::EventTime;
+use std::time::Duration;
+
+/// Each hop divides the next one, so a tile of a short window is part of one tile of a longer window.
+const HOP_SECONDS: [u64; 7] = [10, 60, 300, 900, 3_600, 21_600, 86_400];
+/// A window has at least this many hops, so it is at most a tenth too long.
+const MIN_HOPS: u64 = 10;
+
+/// A span of time that ends now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Window {
+    length: Duration,
+    pub(crate) hop_micros: u64,
+}
+
+/// A window is too short or too long.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("a window is 2m to 366d long")]
+pub struct InvalidWindowError;
+
+impl Window {
+    pub fn new(length: Duration) -> Result<Self, InvalidWindowError> {
+        let fits = |hop: &u64| hop * MIN_HOPS <= length.as_secs();
+        let hop = HOP_SECONDS.into_iter().rfind(fits);
+        let hop = hop.filter(|_| (MIN_WINDOW..=MAX_WINDOW).contains(&length));
+        Ok(Self { length, hop_micros: hop.ok_or(InvalidWindowError)? * 1_000_000 })
+    }
+
+    pub const fn length(self) -> Duration {
+        self.length
+    }
+
+    /// The step in which the start moves.
+    pub const fn hop(self) -> Duration {
+        Duration::from_micros(self.hop_micros)
+    }
+
+    /// The earliest event time that the window contains at `now`.
+    pub fn start(self, now: EventTime) -> EventTime {
+        let micros = now.minus(self.length).micros();
+        EventTime::saturating(micros - micros % self.hop_micros)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hop_is_the_largest_that_is_at_most_a_tenth_of_the_window() {
+        let hop = |minutes| Window::new(Duration::from_mins(minutes)).map(|it| it.hop().as_secs());
+        let minutes = [2, 9, 10, 60, 24 * 60, 7 * 24 * 60, 30 * 24 * 60, 366 * 24 * 60];
+        assert_eq!(minutes.map(hop), [10, 10, 60, 300, 3_600, 21_600, 86_400, 86_400].map(Ok));
+        assert_eq!([0, 1, 366 * 24 * 60 + 1].map(hop), [Err(InvalidWindowError); 3]);
+    }
+
+    #[test]
+    fn start_moves_in_hops() {
+        let window = Window::new(Duration::from_mins(10)).unwrap();
+        let start =
+            |seconds: u64| window.start(EventTime::saturating(seconds * 1_000_000)).micros();
+        assert_eq!([660, 719, 720].map(start), [60_000_000, 60_000_000, 120_000_000]);
+    }
+}

@@ -1,0 +1,8 @@
+//! Tests aggregates through the real records and the real merge rule, against brute force over the events.
+
+#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
+
+mod features;
+mod model;
+mod rules;
+mod support;

@@ -1,0 +1,171 @@
+//! A view, and the two rows of a key as a replica holds them.
+
+use aggregate::{
+    Aggregate, AggregateFunction, AggregateQuery, AggregateReader, AggregateSchema, Event,
+    EventFilter, KeyRows, Layer, Operand, ReadError, TopicOffset, Update, UpdateContext, Window,
+    WindowAggregate, add_events,
+};
+use proto::{
+    cell_list::CellList,
+    hlc::Hlc,
+    id::{FeatureId, RegionId, SchemaVersion, ViewId},
+    merge::merge,
+    record::{RecordKind, RecordView, encode},
+    row::{CellValue, EventWriter, Row},
+    schema::RowSchema,
+    time::EventTime,
+    types::{FeatureType, ScalarType},
+    value::TypedValue,
+    version::CellVersion,
+};
+use std::{sync::Arc, time::Duration};
+
+/// A time this many seconds after a midnight in 2026.
+pub fn at(seconds: i64) -> EventTime {
+    EventTime::from_micros((1_795_996_800 + seconds) * 1_000_000).unwrap()
+}
+
+pub fn version(time: EventTime, region: usize) -> CellVersion {
+    CellVersion {
+        event_time: time,
+        write_time: Hlc(time.micros()),
+        origin: RegionId(region as u16),
+    }
+}
+
+/// A function of the field with this index, over this many minutes.
+pub fn aggregate(function: AggregateFunction, field: Option<u16>, minutes: u64) -> WindowAggregate {
+    WindowAggregate {
+        function,
+        operand: field.map(|index| Operand::Field(FeatureId(index))),
+        filter: EventFilter::new(),
+        window: Window::new(Duration::from_mins(minutes)).unwrap(),
+        n: None,
+    }
+}
+
+pub fn last_n(field: u16, n: usize, minutes: u64) -> WindowAggregate {
+    WindowAggregate { n: Some(n), ..aggregate(AggregateFunction::LastN, Some(field), minutes) }
+}
+
+#[derive(Debug, Clone)]
+pub struct TestEvent {
+    pub time: EventTime,
+    pub fields: Vec<TypedValue>,
+    pub offset: Option<TopicOffset>,
+}
+
+pub struct TestView {
+    pub schema: Arc<AggregateSchema>,
+    pub query: AggregateQuery,
+    fields: Vec<ScalarType>,
+    types: Vec<FeatureType>,
+}
+
+/// The base and the overlay of a key.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct TestKey(pub [Row; 2]);
+
+fn row_schema() -> RowSchema {
+    RowSchema::for_aggregates(ViewId(1), SchemaVersion(1))
+}
+
+impl TestKey {
+    pub fn apply(&mut self, layer: Layer, row: &Row) {
+        let stored = &mut self.0[layer as usize];
+        *stored = merge(std::mem::take(stored), row.clone(), &row_schema());
+    }
+
+    pub fn apply_all(&mut self, other: &Self) {
+        self.apply(Layer::Base, &other.0[0]);
+        self.apply(Layer::Overlay, &other.0[1]);
+    }
+
+    pub fn record(&self, layer: Layer) -> Option<Vec<u8>> {
+        encode(&self.0[layer as usize], RecordKind::Image, b"key", &row_schema())
+            .ok()
+            .map(|it| it.bytes)
+    }
+}
+
+impl TestView {
+    pub fn new(fields: &[ScalarType], features: impl IntoIterator<Item = Aggregate>) -> Self {
+        let mut schema = AggregateSchema::new(fields.to_vec());
+        let types = Vec::from_iter(features.into_iter().map(|it| schema.add_feature(&it).unwrap()));
+        let schema = Arc::new(schema);
+        let query =
+            AggregateQuery::new(Arc::clone(&schema), (0..types.len() as u16).map(FeatureId));
+        Self { schema, query, fields: fields.to_vec(), types }
+    }
+
+    /// A context in which even a small base gets an overlay.
+    pub fn context(&self, writer: EventWriter, now: EventTime) -> UpdateContext<'_> {
+        UpdateContext {
+            schema: &self.schema,
+            writer,
+            version: version(now, 1),
+            now,
+            expiry_watermark: EventTime::default(),
+            small_partial_bytes: 0,
+        }
+    }
+
+    pub fn encode_fields(&self, values: &[TypedValue]) -> CellList {
+        let encode = |(value, ty): (&TypedValue, &ScalarType)| match value {
+            TypedValue::Null => CellValue::Null,
+            value => CellValue::Value(value.encode(FeatureType::Scalar(*ty)).unwrap().into()),
+        };
+        (0..).map(FeatureId).zip(values.iter().zip(&self.fields).map(encode)).collect()
+    }
+
+    pub fn update(
+        &self,
+        key: &TestKey,
+        events: &[TestEvent],
+        context: &UpdateContext<'_>,
+    ) -> Update {
+        let cells = Vec::from_iter(events.iter().map(|event| self.encode_fields(&event.fields)));
+        let checked = events
+            .iter()
+            .zip(&cells)
+            .map(|(it, cells)| Event::new(&self.schema, it.time, cells, it.offset));
+        let [base, overlay] = &key.0;
+        add_events(
+            &checked.collect::<Result<Vec<_>, _>>().unwrap(),
+            KeyRows { base, overlay },
+            context,
+        )
+        .unwrap()
+    }
+
+    /// Adds events to a key, and returns the update.
+    pub fn add(
+        &self,
+        key: &mut TestKey,
+        events: &[TestEvent],
+        context: &UpdateContext<'_>,
+    ) -> Update {
+        let update = self.update(key, events, context);
+        update.change.iter().for_each(|(layer, row)| key.apply(*layer, row));
+        update
+    }
+
+    /// All features of a key; null for one without a value.
+    pub fn read(&self, key: &TestKey, now: EventTime) -> Result<Vec<TypedValue>, ReadError> {
+        let mut reader = AggregateReader::new(&self.query, 2, now);
+        for layer in [Layer::Overlay, Layer::Base] {
+            if let Some(record) = key.record(layer) {
+                reader.add_record(1, layer, &RecordView::parse(&record).unwrap())?;
+            }
+        }
+        let mut values = Vec::new();
+        reader.finish_key(1, |index, bytes| {
+            values.push(
+                bytes.map_or(TypedValue::Null, |it| {
+                    TypedValue::decode(self.types[index], it).unwrap()
+                }),
+            );
+        })?;
+        Ok(values)
+    }
+}

@@ -1,0 +1,315 @@
+//! Aggregate views: their features are computed from events over windows of time.
+//!
+//! This file has their part of a definition file and of the registry, and translates it to an
+//! [`AggregateSchema`]. What such a view stores is fixed when it is created.
+
+use super::{
+    definition::{FeatureDefinition, ViewDefinition},
+    duration::HumanDuration,
+    schema,
+    state::View,
+};
+use aggregate::{
+    Aggregate, AggregateError, AggregateFunction, AggregateSchema, EventFilter, InvalidWindowError,
+    Operand, Window, WindowAggregate, limits::FIELDS,
+};
+use proto::{
+    id::{FeatureId, ViewId},
+    name::{EVENT_TIME, Name},
+    source::{FieldFilter, FilterValue},
+    suggestion::suggest_names,
+    types::{FeatureType, ScalarType},
+};
+use schemars::{JsonSchema, Schema, SchemaGenerator};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+
+/// The events of an aggregate view.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct EventsDefinition {
+    /// What an event has besides its join keys and its time. Each field may be null or missing.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(schema_with = "fields_schema")]
+    pub fields: Vec<EventField>,
+}
+
+/// One field of events.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct EventField {
+    /// The name of the field.
+    #[schemars(schema_with = "schema::name")]
+    pub name: Name,
+    /// The type, such as `int64` or `string`. Lists and vectors are not possible.
+    #[serde(rename = "type")]
+    #[schemars(schema_with = "schema::scalar_type")]
+    pub ty: ScalarType,
+}
+
+fn fields_schema(generator: &mut SchemaGenerator) -> Schema {
+    schema::list(&generator.subschema_for::<EventField>(), 0, FIELDS)
+}
+
+/// What makes a view an aggregate view.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Aggregation {
+    pub events: EventsDefinition,
+    /// The id under which the overlays are stored. The bases have the id of the view, which is smaller.
+    pub overlay: ViewId,
+    /// How long a row is stored after it was written.
+    pub retention: Duration,
+}
+
+/// What lookups and writes need of an aggregate view.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ViewAggregates {
+    pub schema: Arc<AggregateSchema>,
+    /// See [`Aggregation::overlay`].
+    pub overlay: ViewId,
+}
+
+/// How a feature of an aggregate view is computed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Computation {
+    Window(WindowComputation),
+    /// The features that are the dividend and the divisor, by any of their names.
+    Ratio([Name; 2]),
+}
+
+/// A function over the events in a window, with the names of a definition file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WindowComputation {
+    pub function: AggregateFunction,
+    pub of: Option<String>,
+    pub window: HumanDuration,
+    pub filters: BTreeMap<Name, FieldFilter>,
+    pub n: Option<usize>,
+}
+
+/// Why the type of a feature is unknown, or the feature cannot be computed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ComputationError {
+    #[error("field type is missing")]
+    MissingType,
+    #[error(
+        "only a view with `events` computes features; add `events` to the view, or remove these settings"
+    )]
+    WithoutEvents,
+    #[error(
+        "a view with `events` computes all its features; add `aggregate` or `ratio`, or move this one to another view"
+    )]
+    NotComputed,
+    #[error("a feature has either `ratio`, or `aggregate` with `window`, `of`, `where` and `n`")]
+    MixedSettings,
+    #[error("an aggregate needs a `window`, such as 1h")]
+    MissingWindow,
+    #[error("{error}, and this one is {window}")]
+    Window { window: HumanDuration, error: InvalidWindowError },
+    #[error("the events have no field {name:?}; {suggestion}")]
+    UnknownField { name: String, suggestion: String },
+    #[error("`where` needs one or more values that the field {name} can have; its type is {}, and only strings, integers and booleans are compared", .ty.as_str())]
+    InvalidFilter { name: Name, ty: ScalarType },
+    #[error("a ratio divides two features of its view that have `aggregate`, and {0} is none")]
+    InvalidOperand(Name),
+    #[error("this feature has the type {0}; remove `type`")]
+    OtherType(FeatureType),
+    #[error(transparent)]
+    Aggregate(#[from] AggregateError),
+}
+
+impl fmt::Display for Computation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let WindowComputation { function, of, window, filters, n } = match self {
+            Self::Window(computation) => computation,
+            Self::Ratio([dividend, divisor]) => return write!(f, "{dividend} / {divisor}"),
+        };
+        f.write_str(function.as_str())?;
+        n.iter().try_for_each(|n| write!(f, " ({n})"))?;
+        of.iter().try_for_each(|of| write!(f, " of {of}"))?;
+        write!(f, " in {window}")?;
+        for (index, (name, filter)) in filters.iter().enumerate() {
+            let values = serde_json::to_string(filter).expect("a filter is valid JSON");
+            write!(f, " {} {name} is {values}", if index == 0 { "where" } else { "and" })?;
+        }
+        Ok(())
+    }
+}
+
+impl FeatureDefinition {
+    /// How the feature is computed; `None` for a stored feature.
+    pub fn computation(&self) -> Result<Option<Computation>, ComputationError> {
+        let has_window_settings = self.window.is_some()
+            || self.of.is_some()
+            || !self.filters.is_empty()
+            || self.n.is_some();
+        match (self.aggregate, &self.ratio) {
+            (Some(function), None) => Ok(Some(Computation::Window(WindowComputation {
+                function,
+                of: self.of.clone(),
+                window: self.window.ok_or(ComputationError::MissingWindow)?,
+                filters: self.filters.clone(),
+                n: self.n,
+            }))),
+            (None, ratio) if !has_window_settings => Ok(ratio.clone().map(Computation::Ratio)),
+            _ => Err(ComputationError::MixedSettings),
+        }
+    }
+
+    /// The reverse of [`Self::computation`].
+    pub(super) fn with_computation(self, computation: Option<Computation>) -> Self {
+        match computation {
+            None => self,
+            Some(Computation::Ratio(ratio)) => Self { ratio: Some(ratio), ..self },
+            Some(Computation::Window(WindowComputation { function, of, window, filters, n })) => {
+                Self { aggregate: Some(function), of, window: Some(window), filters, n, ..self }
+            }
+        }
+    }
+}
+
+impl ViewDefinition {
+    /// The type of one of its features: the one in the file, or the result of its computation.
+    pub(super) fn type_of(
+        &self,
+        feature: &FeatureDefinition,
+    ) -> Result<FeatureType, ComputationError> {
+        match (&self.events, feature.computation()?) {
+            (None, None) => feature.ty.ok_or(ComputationError::MissingType),
+            (None, Some(_)) => Err(ComputationError::WithoutEvents),
+            (Some(_), None) => Err(ComputationError::NotComputed),
+            (Some(events), Some(computation)) => {
+                let aggregate = events.resolve(&computation, |name| self.find_computation(name))?;
+                let ty = events.empty_schema().add_feature(&aggregate)?;
+                feature
+                    .ty
+                    .is_none_or(|given| given == ty)
+                    .then_some(ty)
+                    .ok_or(ComputationError::OtherType(ty))
+            }
+        }
+    }
+
+    pub(super) fn find_computation(&self, name: &Name) -> Option<Computation> {
+        let feature =
+            self.features.iter().find(|it| it.name == *name || it.renamed_from.contains(name));
+        feature?.computation().ok()?
+    }
+
+    /// The definition with a type for each feature that has a valid one.
+    pub(super) fn with_types(&self) -> Self {
+        let with_type = |feature: &FeatureDefinition| FeatureDefinition {
+            ty: self.type_of(feature).ok(),
+            ..feature.clone()
+        };
+        Self { features: self.features.iter().map(with_type).collect(), ..self.clone() }
+    }
+}
+
+impl View {
+    /// What the view stores and computes, if it is an aggregate view.
+    pub fn aggregate_schema(&self) -> Result<Option<AggregateSchema>, ComputationError> {
+        let Some(Aggregation { events, .. }) = &self.aggregation else {
+            return Ok(None);
+        };
+        let mut schema = events.empty_schema();
+        for feature in &self.features {
+            let computation = feature.computation.as_ref().ok_or(ComputationError::NotComputed)?;
+            schema
+                .add_feature(&events.resolve(computation, |name| self.find_computation(name))?)?;
+        }
+        Ok(Some(schema))
+    }
+
+    pub(super) fn find_computation(&self, name: &Name) -> Option<Computation> {
+        self.feature(name)?.1.computation.clone()
+    }
+}
+
+impl EventsDefinition {
+    fn empty_schema(&self) -> AggregateSchema {
+        AggregateSchema::new(self.fields.iter().map(|field| field.ty).collect())
+    }
+
+    /// Replaces the names in a computation. `find` returns the computation of another feature.
+    pub(super) fn resolve(
+        &self,
+        computation: &Computation,
+        find: impl Fn(&Name) -> Option<Computation>,
+    ) -> Result<Aggregate, ComputationError> {
+        let resolve_operand = |name: &Name| match find(name) {
+            Some(Computation::Window(computation)) => self.resolve_window(&computation),
+            Some(Computation::Ratio(_)) | None => {
+                Err(ComputationError::InvalidOperand(name.clone()))
+            }
+        };
+        Ok(match computation {
+            Computation::Window(computation) => {
+                Aggregate::Window(self.resolve_window(computation)?)
+            }
+            Computation::Ratio([dividend, divisor]) => {
+                Aggregate::Ratio([resolve_operand(dividend)?, resolve_operand(divisor)?])
+            }
+        })
+    }
+
+    fn resolve_window(
+        &self,
+        computation: &WindowComputation,
+    ) -> Result<WindowAggregate, ComputationError> {
+        let WindowComputation { function, of, window, filters, n } = computation;
+        let operand = of.as_deref().map(|name| match name {
+            EVENT_TIME => Ok(Operand::EventTime),
+            _ => self.find_field(name).map(|(id, _)| Operand::Field(id)),
+        });
+        Ok(WindowAggregate {
+            function: *function,
+            operand: operand.transpose()?,
+            filter: self.resolve_filters(filters)?,
+            window: Window::new(window.duration())
+                .map_err(|error| ComputationError::Window { window: *window, error })?,
+            n: *n,
+        })
+    }
+
+    fn resolve_filters(
+        &self,
+        filters: &BTreeMap<Name, FieldFilter>,
+    ) -> Result<EventFilter, ComputationError> {
+        let resolve = |(name, filter): (&Name, &FieldFilter)| {
+            let (id, ty) = self.find_field(name.as_str())?;
+            let values = filter.values().iter().map(|value| encode_filter_value(value, ty));
+            let values = values.collect::<Option<_>>().filter(|_| !filter.values().is_empty());
+            Ok((
+                id,
+                values.ok_or_else(|| ComputationError::InvalidFilter { name: name.clone(), ty })?,
+            ))
+        };
+        filters.iter().map(resolve).collect()
+    }
+
+    fn find_field(&self, name: &str) -> Result<(FeatureId, ScalarType), ComputationError> {
+        let found = (0..=u16::MAX).zip(&self.fields).find(|(_, field)| field.name.as_str() == name);
+        found.map(|(index, field)| (FeatureId(index), field.ty)).ok_or_else(|| {
+            let names = self.fields.iter().map(|field| field.name.as_str());
+            ComputationError::UnknownField {
+                name: name.to_owned(),
+                suggestion: suggest_names(name, names, "fields"),
+            }
+        })
+    }
+}
+
+/// The stored bytes of a value, if a field of this type can have it.
+fn encode_filter_value(value: &FilterValue, ty: ScalarType) -> Option<Vec<u8>> {
+    Some(match (value, ty) {
+        (FilterValue::Bool(value), ScalarType::Bool) => vec![u8::from(*value)],
+        (FilterValue::Integer(value), ScalarType::Int32) => {
+            i32::try_from(*value).ok()?.to_le_bytes().into()
+        }
+        (FilterValue::Integer(value), ScalarType::Int64) => value.to_le_bytes().into(),
+        (FilterValue::Text(value), ScalarType::String) => value.clone().into_bytes(),
+        _ => return None,
+    })
+}

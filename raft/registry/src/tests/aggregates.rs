@@ -1,0 +1,157 @@
+//! Aggregate views: their definitions, and which changes a version accepts.
+
+use super::{apply, check_refused, command, empty_registry, rollback};
+use crate::{
+    Catalog, OmittedObjects, RegistryOutcome, RegistryRequest, command::BreakingChanges,
+    parse_yaml, state::Registry,
+};
+use proto::{format::ClusterFormat, reason::ErrorReason, state_machine::VersionedCommand as _};
+
+const FEED: &str = "
+project: feed
+entities: [{ name: article, keys: [{ name: article_id, type: int64 }] }]
+views:
+  - name: engagement
+    entity: article
+    events:
+      fields: [{ name: action, type: string }, { name: dwell, type: int32 }]
+    features:
+      - { name: ctr_1h, ratio: [clicks_1h, views_1h], default: 0.0 }
+      - { name: views_1h, aggregate: count, window: 1h, where: { action: view } }
+      - { name: clicks_1h, aggregate: count, window: 1h, where: { action: [click, share] } }
+      - { name: dwell_7d, aggregate: avg, of: dwell, window: 7d }
+      - { name: longest_7d, aggregate: max, of: dwell, window: 7d }
+      - { name: recent, aggregate: last_n, of: event_time, n: 50, window: 30d }
+";
+
+fn with_feature(feature: &str) -> String {
+    format!("{FEED}      - {{ name: new, {feature} }}\n")
+}
+
+fn feed_registry() -> Registry {
+    let mut registry = empty_registry();
+    apply(&mut registry, FEED).unwrap();
+    registry
+}
+
+#[test]
+fn features_get_their_types_and_the_overlays_an_id_of_their_own() {
+    let catalog = Catalog::from_registry(&feed_registry(), &Catalog::default());
+    let [base, overlay] = &Vec::from_iter(catalog.views())[..] else {
+        panic!("there are two stored views")
+    };
+    assert_eq!(
+        (base.is_overlay(), overlay.is_overlay(), catalog.current_views().count()),
+        (false, true, 1)
+    );
+    let types = Vec::from_iter(base.view.features.iter().map(|feature| feature.ty().to_string()));
+    assert_eq!(types, ["float64", "int64", "int64", "float64", "int32", "list<timestamp>"]);
+    assert!(overlay.newest_schema().has_aggregates() && overlay.view.longest_lateness().is_none());
+    // The longest window, two of its hops, `max_future`, and margins for clocks.
+    assert_eq!(base.view.retention().unwrap().as_secs(), 32 * 86_400 + 7 * 60);
+}
+
+#[test]
+fn export_describes_the_same_view_and_needs_the_cluster_format() {
+    let mut registry = feed_registry();
+    let file = registry.export(registry.project("feed").unwrap()).unwrap();
+    let text = serde_json::to_string(&file).unwrap();
+    let definitions = parse_yaml("export.json", &text).unwrap();
+    assert_eq!(registry.plan(&definitions, OmittedObjects::Remove).changes, []);
+    assert_eq!(
+        empty_registry()
+            .draft(&definitions, OmittedObjects::Keep)
+            .1
+            .export(registry.project("feed").unwrap()),
+        Some(file)
+    );
+    let request = RegistryRequest::Apply {
+        definitions,
+        prune: false,
+        expect_revision: None,
+        breaking_changes: BreakingChanges::Allowed,
+        keeps_removed_rows: true,
+    };
+    assert_eq!(command(request).required_format(), ClusterFormat::AGGREGATES);
+    let revision = registry.revision.0;
+    apply(&mut registry, &with_feature("ratio: [views_1h, dwell_7d]")).unwrap();
+    assert!(matches!(rollback(&mut registry, revision), RegistryOutcome::Done { .. }));
+}
+
+#[test]
+fn version_accepts_features_that_follow_from_what_it_has_kept() {
+    let added =
+        apply(&mut feed_registry(), &with_feature("aggregate: sum, of: dwell, window: 60m"))
+            .unwrap();
+    assert!(added[0].contains("int64, sum of dwell in 1h"), "{added:?}");
+    let renamed = FEED.replace("name: views_1h,", "name: seen_1h, renamed_from: views_1h,");
+    apply(&mut feed_registry(), &renamed.replace("views_1h]", "seen_1h]")).unwrap();
+    for (file, words) in [
+        (with_feature("aggregate: count, window: 2h, where: { action: view }"), "has not kept"),
+        (with_feature("aggregate: min, of: dwell, window: 7d"), "has not kept"),
+        (with_feature("aggregate: last_n, of: dwell, n: 50, window: 30d"), "has not kept"),
+        (FEED.replace("[click, share]", "click"), "cannot become"),
+        (FEED.replace("type: int32", "type: int64"), "`events` cannot change"),
+    ] {
+        check_refused(
+            &mut feed_registry(),
+            &file,
+            ErrorReason::IncompatibleChange,
+            &[words, "define version 2"],
+        );
+    }
+}
+
+#[test]
+fn wrong_definitions_say_what_to_change() {
+    let with_setting =
+        |setting: &str| FEED.replace("    events:", &format!("    {setting}\n    events:"));
+    for (file, words) in [
+        (with_feature("aggregate: count, window: 119s"), "a window is 2m to 366d long"),
+        (with_feature("aggregate: count, window: 367d"), "a window is 2m to 366d long"),
+        (with_feature("aggregate: count"), "needs a `window`"),
+        (with_feature("aggregate: sum, window: 1h"), "sum needs `of`"),
+        (with_feature("aggregate: sum, of: action, window: 1h"), "sum takes numbers"),
+        (with_feature("aggregate: sum, of: dwel, window: 1h"), "dwell"),
+        (with_feature("aggregate: sum, of: dwell, window: 1h, n: 3"), "only last_n"),
+        (with_feature("aggregate: last_n, of: dwell, window: 1h"), "needs `n`"),
+        (
+            with_feature("aggregate: count, window: 1h, where: { dwell: \"3\" }"),
+            "its type is int32",
+        ),
+        (with_feature("aggregate: count, window: 1h, where: { action: [] }"), "one or more values"),
+        (with_feature("aggregate: count, window: 1h, type: int32"), "has the type int64"),
+        (with_feature("aggregate: count, window: 1h, default: x"), "default"),
+        (with_feature("ratio: [ctr_1h, views_1h]"), "ctr_1h is none"),
+        (with_feature("ratio: [recent, views_1h]"), "a ratio divides numbers"),
+        (with_feature("ratio: [clicks_1h, views_1h], window: 1h"), "either `ratio`"),
+        (with_feature("type: int64"), "computes all its features"),
+        (with_setting("ttl: 1h"), "its windows decide"),
+        (with_setting("remote_reads: cache"), "use `fetch`"),
+        (FEED.replace("    events:\n      fields:", "    #"), "add `events`"),
+    ] {
+        let errors =
+            format!("{:?}", parse_yaml("feed.yaml", &file).unwrap_err()).replace("\\\"", "\"");
+        assert!(errors.contains(words), "{words:?} is not in {errors}");
+    }
+    let lists = ["1h", "2h"].map(|it| {
+        format!(
+            "      - {{ name: last_{it}, aggregate: last_n, of: action, n: 256, window: {it} }}\n"
+        )
+    });
+    check_refused(
+        &mut empty_registry(),
+        &(FEED.to_owned() + &lists.concat()),
+        ErrorReason::InvalidDefinition,
+        &["could grow to", "lower `n`"],
+    );
+    let field_as_key = FEED
+        .replace("name: dwell, type", "name: article_id, type")
+        .replace("of: dwell", "of: article_id");
+    check_refused(
+        &mut empty_registry(),
+        &field_as_key,
+        ErrorReason::InvalidDefinition,
+        &["name of a join key"],
+    );
+}
