@@ -9,25 +9,26 @@ import pandas as pd
 import pytest
 
 import atoll
+from atoll.definitions import Entity, EventField, Events, Feature, Key, Project, View
 
-ARTICLE = {"name": "article", "keys": [{"name": "article_id", "type": "int64"}]}
-ENGAGEMENT = {
-    "name": "engagement",
-    "entity": "article",
-    "events": {"fields": [{"name": "action", "type": "string"}, {"name": "dwell", "type": "int64"}]},
-    "features": [
-        {"name": "views_1h", "aggregate": "count", "window": "1h", "where": {"action": "view"}},
-        {"name": "clicks_1h", "aggregate": "count", "window": "1h", "where": {"action": "click"}},
-        {"name": "ctr_1h", "ratio": ["clicks_1h", "views_1h"], "default": 0.0},
-        {"name": "dwell_7d", "aggregate": "avg", "of": "dwell", "window": "7d"},
+ARTICLE = Entity("article", [Key("article_id", "int64")])
+ENGAGEMENT = View(
+    "engagement",
+    ARTICLE,
+    events=Events([EventField("action", "string"), EventField("dwell", "int64")]),
+    features=[
+        Feature("views_1h", aggregate="count", window="1h", where={"action": "view"}),
+        Feature("clicks_1h", aggregate="count", window="1h", where={"action": "click"}),
+        Feature("ctr_1h", ratio=("clicks_1h", "views_1h"), default=0.0),
+        Feature("dwell_7d", aggregate="avg", of="dwell", window=timedelta(days=7)),
     ],
-}
+)
 
 
 @pytest.fixture
 def feed(address: str, request: pytest.FixtureRequest) -> Iterator[atoll.Client]:
     with atoll.Client(address, project=request.node.name[:40]) as client:
-        client.apply({"entities": [ARTICLE], "views": [ENGAGEMENT]})
+        client.apply(Project(entities=[ARTICLE], views=[ENGAGEMENT]))
         yield client
 
 

@@ -37,7 +37,7 @@ def test_class_has_the_fields_of_the_schema(name: str, schema: dict[str, Any]) -
     own = {field.name.rstrip("_"): field for field in fields(kind)}
     assert own.keys() == schema["properties"].keys() - WITHOUT_FIELD
     # A view without an entity says so with None.
-    required = set(schema["required"]) | ({"entity"} if name == "View" else set())
+    required = set(schema.get("required", [])) | ({"entity"} if name == "View" else set())
     assert {name for name, field in own.items() if field.default is MISSING} == required
     hints = get_type_hints(kind)
     for key, field in own.items():

@@ -515,7 +515,7 @@ impl StagedRows {
         let mut cells = Vec::new();
         reader.finish_key(row, |index, value| match value {
             Some(bytes) => {
-                self.write_value(row * layout.row_bytes(), &layout.columns()[index], bytes)
+                self.write_value(row * layout.row_bytes(), &layout.columns()[index], bytes);
             }
             None => {
                 cells.resize(layout.columns().len(), StagedCell::Value(now));

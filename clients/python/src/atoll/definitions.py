@@ -58,10 +58,13 @@ class Entity(_Described):
 
 @dataclass(frozen=True)
 class Feature:
-    """A column of a view. Its `type` is a text such as "int64", "list<string>" or "vector<float32, 64>"."""
+    """A column of a view. Its `type` is a text such as "int64", "list<string>" or "vector<float32, 64>".
+
+    In a view with `events`, it has `aggregate` and `window`, or `ratio`, and needs no type.
+    """
 
     name: str
-    type: str
+    type: str | None = None
     default: Scalar | Sequence[Scalar] | _Null | None = None
     default_for_null: bool | None = None
     combine: Literal["latest", "sum", "min", "max"] | None = None
@@ -69,6 +72,27 @@ class Feature:
     renamed_from: str | Sequence[str] | None = None
     description: str | None = None
     categories: Sequence[str] | None = None
+    aggregate: Literal["count", "sum", "avg", "min", "max", "last_n"] | None = None
+    of: str | None = None
+    window: Duration | None = None
+    where: Mapping[str, str | int | bool | Sequence[str | int | bool]] | None = None
+    n: int | None = None
+    ratio: tuple[str, str] | None = None
+
+
+@dataclass(frozen=True)
+class EventField:
+    """A value that an event may have besides its join keys and its time."""
+
+    name: str
+    type: Literal["bool", "int32", "int64", "float32", "float64", "string", "bytes", "timestamp"]
+
+
+@dataclass(frozen=True)
+class Events:
+    """The events from which an aggregate view computes its features."""
+
+    fields: Sequence[EventField] | None = None
 
 
 @dataclass(frozen=True)
@@ -142,6 +166,7 @@ class View(_Described):
     regions: Literal["all"] | Sequence[str] | None = None
     remote_reads: Literal["refuse", "fetch", "cache"] | None = None
     from_: ViewSource | _Null | None = None
+    events: Events | None = None
 
     def _repr_html_(self) -> str:
         return describe_view(_to_content(self))._repr_html_()
