@@ -6,6 +6,7 @@
 
 mod ingest {
     mod dead_letters;
+    mod events;
     mod failures;
     mod flink;
     mod formats;

@@ -192,6 +192,35 @@ func TestValuesOfAllTypesComeBackUnchanged(t *testing.T) {
 	expectValues(t, result, "profile:embedding", []float32{1, 2, 3, 4.5})
 }
 
+func TestEventsBecomeCountsAndPaddedLists(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "view.yaml")
+	view := `{ name: reading, entity: user, events: { fields: [{ name: page, type: int32 }] }, features: [` +
+		`{ name: pages, aggregate: count, window: 1h }, { name: last, aggregate: last_n, of: page, n: 3, window: 1h }] }`
+	if err := os.WriteFile(path, []byte("project: lab\nviews: ["+view+"]"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	apply(path)
+	client, ctx := newClient(t)
+	written := write(t, client, ctx, atoll.WriteRequest{
+		View:       "reading",
+		Keys:       atoll.Columns{"user_id": []int64{1, 2, 1}},
+		Features:   atoll.Columns{"page": []int32{5, 6, 7}},
+		EventTimes: []time.Time{time.Now()},
+	})
+	result, err := client.Lookup(ctx, atoll.LookupRequest{
+		Features: []string{"reading:*"},
+		Rows:     atoll.Columns{"user_id": []int64{1, 2, 3}},
+		Token:    written.Token,
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	matrix, width, err := result.Matrix()
+	if text := fmt.Sprint(matrix, width, err); text != "[2 7 5 NaN 1 6 NaN NaN 0 NaN NaN NaN] 4 <nil>" {
+		t.Fatal(text)
+	}
+}
+
 func TestMatrixHasOneRowForEachCandidate(t *testing.T) {
 	client, ctx := newClient(t)
 	user := write(t, client, ctx, atoll.WriteRequest{

@@ -151,11 +151,12 @@ func (r *LookupResult) Statuses(feature string) ([]Status, error) {
 
 // Matrix returns all features as rows of equal width, one after the other, as models expect them.
 //
-// A vector takes as many elements as it has. Bools are 0 and 1, times are seconds since 1970, a string is its index
-// among the feature's categories, and missing values and other strings are NaN. Other types are an error.
+// A vector takes as many elements as it has, and a last_n list is filled up to its n with NaN. Bools are 0 and 1, times
+// are seconds since 1970, a string is its index among the feature's categories, and missing values and other strings
+// are NaN. Other types are an error.
 func (r *LookupResult) Matrix() (matrix []float32, width int, err error) {
 	for _, column := range r.response.Columns {
-		width += max(int(column.Dimension), 1)
+		width += matrixWidth(column)
 	}
 	matrix = make([]float32, r.Rows*width)
 	start := 0
@@ -164,7 +165,10 @@ func (r *LookupResult) Matrix() (matrix []float32, width int, err error) {
 		if err != nil {
 			return nil, 0, err
 		}
-		size := max(int(column.Dimension), 1)
+		size := matrixWidth(column)
+		if column.List {
+			values = padLists(values, column.Ends, size)
+		}
 		for row := range r.Rows {
 			cells := matrix[row*width+start:][:size]
 			if status := r.status(column, row); status != uint8(Present) && status < defaulted {
@@ -180,6 +184,21 @@ func (r *LookupResult) Matrix() (matrix []float32, width int, err error) {
 		start += size
 	}
 	return matrix, width, nil
+}
+
+func matrixWidth(column *wire.Column) int {
+	return int(max(column.Dimension, column.MaxLength, 1))
+}
+
+// padLists gives each list the same length.
+func padLists(elements []float32, ends []uint32, length int) []float32 {
+	padded := slices.Repeat([]float32{float32(math.NaN())}, len(ends)*length)
+	var start uint32
+	for row, end := range ends {
+		copy(padded[row*length:][:length], elements[start:end])
+		start = end
+	}
+	return padded
 }
 
 func (r *LookupResult) column(feature string) (*wire.Column, error) {
@@ -204,7 +223,7 @@ func (r *LookupResult) status(column *wire.Column, row int) uint8 {
 
 // floats returns all elements of a numeric column.
 func floats(column *wire.Column) ([]float32, error) {
-	if !column.List {
+	if !column.List || column.MaxLength > 0 {
 		switch column.Type {
 		case wire.Type_TYPE_BOOL:
 			return convert(unpack[uint8](column.Bools), func(v uint8) float32 { return float32(v) }), nil

@@ -11,7 +11,7 @@ mod from_registry;
 
 use crate::{admission::quota::ProjectQuota, error::ApiError, suggestion};
 use proto::{
-    id::{EntityId, FeatureId, ProjectId, RegionId, ResidencyId, Revision, ViewId},
+    id::{EntityId, FeatureId, ProjectId, RegionId, ResidencyId, Revision, SourceId, ViewId},
     name::Name,
     reason::ErrorReason,
     schema::RowSchema,
@@ -125,8 +125,12 @@ pub enum ViewKind {
     /// They are written and stored.
     #[default]
     Stored,
-    /// They are computed from events. Writes see the view as `events`.
-    Aggregate { aggregates: ViewAggregates, events: Arc<GatewayView> },
+    /// They are computed from events. Writes see the view as `events`. Each source has the region that reads it.
+    Aggregate {
+        aggregates: ViewAggregates,
+        events: Arc<GatewayView>,
+        sources: Vec<(SourceId, Name)>,
+    },
     /// The events of an aggregate view. Their fields take the place of the features.
     Events,
 }
@@ -208,16 +212,17 @@ impl GatewayView {
         }
     }
 
-    /// Refuses an aggregate view, for a call that reads stored features. `action` is what the call does.
-    pub fn check_is_stored(&self, action: &str) -> Result<(), ApiError> {
-        if self.aggregates().is_none() {
-            return Ok(());
+    /// The largest length of a list, if the feature has one.
+    pub fn max_length_of(&self, feature: FeatureId) -> Option<usize> {
+        self.aggregates()?.schema.list_length(feature)
+    }
+
+    /// The sources of an aggregate view, each with the region that reads it.
+    pub fn event_sources(&self) -> &[(SourceId, Name)] {
+        match &self.kind {
+            ViewKind::Aggregate { sources, .. } => sources,
+            ViewKind::Stored | ViewKind::Events => &[],
         }
-        let message = format!(
-            "view {} computes its features from events, and cannot be {action}; look its keys up instead",
-            self.name
-        );
-        Err(ApiError::for_field(ErrorReason::InvalidRequest, "view", message))
     }
 
     /// Whether a lookup reads both with the same keys.

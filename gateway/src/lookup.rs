@@ -8,6 +8,7 @@ pub mod log;
 pub mod plan;
 pub mod replicas;
 mod select;
+pub mod source_watermarks;
 pub mod staging;
 
 pub use select::{
@@ -37,6 +38,7 @@ use proto::{
     reason::{ErrorReason, RequestError},
     time::EventTime,
 };
+use source_watermarks::SourceWatermarks;
 use std::{
     sync::{
         Arc,
@@ -90,6 +92,7 @@ pub struct LookupExecutor {
     pending_responses: Arc<PendingResponses>,
     lookup_count: AtomicUsize,
     log: Option<Arc<LookupLog>>,
+    source_watermarks: Arc<SourceWatermarks>,
 }
 
 /// One in this many lookups records the age of its rows.
@@ -112,6 +115,25 @@ impl LookupExecutor {
             pending_responses,
             lookup_count: AtomicUsize::new(0),
             log: None,
+            source_watermarks: Arc::default(),
+        }
+    }
+
+    /// Takes the lag of the sources of aggregate views from there.
+    pub fn with_source_watermarks(self, source_watermarks: Arc<SourceWatermarks>) -> Self {
+        Self { source_watermarks, ..self }
+    }
+
+    /// Makes each origin as stale as the sources that it reads for the views of a lookup.
+    fn add_lag_of_sources(&self, selection: &FeatureSelection, response: &mut FetchResponse) {
+        for (origin, moment) in &mut response.complete_as_of {
+            let sources = selection.views.iter().flat_map(|selected| selected.view.event_sources());
+            let writes_as_of = *moment;
+            for (source, _) in sources.filter(|(_, region)| region.as_str() == origin) {
+                *moment = writes_as_of
+                    .and_then(|it| self.source_watermarks.complete_as_of(*source, it))
+                    .min(*moment);
+            }
         }
     }
 
@@ -172,6 +194,7 @@ impl LookupExecutor {
         let fetch_response = self.replicas.request(Arc::clone(&fetch_request)).await;
         fetch_request.memory.check()?;
         let mut fetch_response = fetch_response?;
+        self.add_lag_of_sources(&selection, &mut fetch_response);
         let after_fetch = self.clock.now();
         let fetch_ended = after_fetch.monotonic_micros();
         profile.attempts = std::mem::take(&mut fetch_response.attempts);
@@ -209,6 +232,7 @@ impl LookupExecutor {
             revision: selection.revision,
             row_count: plan.row_count,
             max_staleness: fetch_request.max_staleness,
+            has_event_sources: selection.views.iter().any(|it| !it.view.event_sources().is_empty()),
             now_micros: assemble_ended,
         };
         let response = respond(request.on_stale(), columns, fetch_response, context)?;
@@ -301,6 +325,8 @@ struct ResponseContext<'a> {
     row_count: usize,
     /// The staleness limit of the request.
     max_staleness: Option<Duration>,
+    /// Whether the staleness includes the lag of sources.
+    has_event_sources: bool,
     /// The current time of the monotonic clock, to which the instants in [`FetchResponse`] refer.
     now_micros: u64,
 }
@@ -327,7 +353,11 @@ fn respond(
         .collect();
     let is_stale = fetch_response.is_stale || !stale_origins.is_empty();
     if is_stale && on_stale == packed::OnStale::Fail {
-        return Err(stale_error(&stale_origins, &fetch_response.failed_shards));
+        let mut error = stale_error(&stale_origins, &fetch_response.failed_shards);
+        if context.has_event_sources && fetch_response.failed_shards.is_empty() {
+            error.message.push_str("; if a source of events lags, `atoll ingest status` says why");
+        }
+        return Err(error);
     }
     let staleness = fetch_response.complete_as_of.into_iter().map(|(origin, moment)| {
         let micros =

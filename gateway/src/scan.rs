@@ -36,7 +36,7 @@ use wire::packed;
 /// Scans the rows of a view.
 #[async_trait]
 pub trait ViewScanner: Send + Sync {
-    /// Starts a scan of all rows of a view in a shard.
+    /// Starts a scan of all rows of a view in a shard. Those of an aggregate view have its computed features.
     async fn scan(&self, view: ViewId, shard: ShardId) -> Result<Box<dyn RecordStream>, ApiError>;
     /// Provides the schemas with which records were written.
     fn schemas(&self) -> Arc<dyn SchemaProvider + Send + Sync>;
@@ -83,7 +83,6 @@ impl ShardScan {
     ) -> Result<Self, ApiError> {
         let project = catalog.project(&request.project)?;
         let view = project.view(&request.view)?;
-        view.check_is_stored("exported")?;
         let shards = find_shards(&catalog.sharding, view.entity.distribution);
         let shard = shards.get(request.part as usize).ok_or_else(|| {
             let message = format!("the scan has parts 0 to {}", shards.len() - 1);
@@ -205,7 +204,12 @@ fn read_rows(
         if record.kind().is_tombstone() || time < earliest_time {
             continue;
         }
-        let schema = schemas.schema(view.id, record.schema_version());
+        let schema = match view.aggregates() {
+            Some(_) => {
+                Some(&*view.schema).filter(|schema| schema.version() == record.schema_version())
+            }
+            None => schemas.schema(view.id, record.schema_version()),
+        };
         let schema = schema.ok_or_else(|| unreadable_row("its schema is not known here yet"))?;
         staging.push_record(&record, schema).map_err(unreadable_row)?;
         read_values(record.key(), &scalars, |index, value| keys[index].push(value))

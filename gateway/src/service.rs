@@ -15,6 +15,7 @@ use crate::{
     deadline::Deadline,
     erase,
     error::ApiError,
+    lookup::source_watermarks::SourceWatermarks,
     lookup::{
         CompletedLookup, EncodedResponse, FeatureSelection, LookupCounts, LookupExecutor,
         fetch::ReplicaReader, log::LookupLog,
@@ -156,6 +157,8 @@ pub struct GatewayDependencies {
     pub lookup_log: Option<Arc<LookupLog>>,
     /// Takes the number of lookups of each view.
     pub lookup_counts: Arc<LookupCounts>,
+    /// Says as of when the sources of aggregate views are written.
+    pub source_watermarks: Arc<SourceWatermarks>,
     /// Takes the rates and latencies of all lookups and writes.
     pub traffic: Arc<TrafficLog>,
     /// The name of the gateway's region.
@@ -242,7 +245,8 @@ impl Gateway {
             Arc::clone(admission.pending_responses()),
         )
         .with_log(dependencies.lookup_log)
-        .with_counts(dependencies.lookup_counts);
+        .with_counts(dependencies.lookup_counts)
+        .with_source_watermarks(dependencies.source_watermarks);
         Self {
             catalogs,
             lookups,

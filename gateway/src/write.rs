@@ -20,16 +20,20 @@ use crate::{
 use bytes::Bytes;
 use proto::{
     environment::{Clock, Entropy},
-    id::{RegionId, ResidencyId, Revision},
+    id::{RegionId, ResidencyId, Revision, SourcePartition},
     limits::{ROWS_PER_WRITE, TOKEN_BYTES},
     panic_guard::catch_async_decoder_panic,
     reason::ErrorReason,
     request::{RequestId, RowRejection},
+    row::EventWriter,
+    version::ChangelogPosition,
 };
 use rows::{ParsedRows, RowParser, count_deleted_rows, count_rows, count_written_rows};
 use std::{collections::BTreeSet, sync::Arc};
 use wire::packed::{self, delete_request::What as DeleteTarget};
-use writer::{AckLevel, ShardWriter, SlowestShard, WriteBatch, WriteBatchOutcome};
+use writer::{
+    AckLevel, EventOrigin, RowChange, ShardWriter, SlowestShard, WriteBatch, WriteBatchOutcome,
+};
 
 /// Executes writes.
 pub struct WriteExecutor {
@@ -49,6 +53,7 @@ struct WriteContext {
     deadline: Deadline,
     trace: Option<TraceContext>,
     row_counts: Vec<usize>,
+    events: Option<EventOrigin>,
 }
 
 /// The result of a write.
@@ -93,13 +98,14 @@ impl WriteExecutor {
     ) -> Result<CompletedWrite, ApiError> {
         check_token(&request.token)?;
         let project = catalog.project(&request.project)?;
-        let context = WriteContext {
+        let mut context = WriteContext {
             id: parse_request_id(&request.request_id, &*self.clock, &*self.entropy)?,
             ack: parse_ack(request.ack)?,
             token: request.token.clone(),
             value_region: self.value_region(catalog, &request.value_region)?,
             deadline,
             trace,
+            events: None,
             row_counts: count_rows_of_writes(
                 request.writes.iter().map(|rows| count_written_rows(project, rows)),
             )?,
@@ -109,6 +115,9 @@ impl WriteExecutor {
         for (write_index, view_rows) in (0..).zip(&request.writes) {
             let parse = parser.parse_writes(write_index, view_rows, &mut rows);
             catch_async_decoder_panic(parse).await??;
+        }
+        if let Some(past_events) = &request.past_events {
+            context.events = Some(place_events(past_events, &context.row_counts, &mut rows)?);
         }
         self.execute(catalog, project, rows, context).await
     }
@@ -133,6 +142,7 @@ impl WriteExecutor {
             value_region: self.value_region(catalog, "")?,
             deadline,
             trace,
+            events: None,
             row_counts: count_rows_of_writes(
                 views.iter().map(|view| count_deleted_rows(view, &request.keys)),
             )?,
@@ -181,6 +191,7 @@ impl WriteExecutor {
             value_region: self.value_region(catalog, "")?,
             deadline,
             trace: None,
+            events: None,
             row_counts: vec![1; views.len()],
         };
         let (parser, mut rows) = (RowParser { catalog, project }, ParsedRows::default());
@@ -212,7 +223,8 @@ impl WriteExecutor {
         context: WriteContext,
     ) -> Result<CompletedWrite, ApiError> {
         let ParsedRows { rows: routed_rows, rejected, .. } = rows;
-        let WriteContext { id, ack, token, value_region, deadline, trace, row_counts } = context;
+        let WriteContext { id, ack, token, value_region, deadline, trace, row_counts, events } =
+            context;
         let parts = group::group(routed_rows);
         let batch = Arc::new(WriteBatch {
             project: project.id,
@@ -224,6 +236,7 @@ impl WriteExecutor {
             deadline,
             trace,
             reader: None,
+            events,
             parts,
         });
         let outcome = if batch.parts.is_empty() {
@@ -242,6 +255,32 @@ impl WriteExecutor {
         let response = merge::build_response(request, outcome)?;
         Ok(CompletedWrite { response, slowest })
     }
+}
+
+/// Gives the events of a backfill their offsets.
+fn place_events(
+    past: &packed::PastEvents,
+    row_counts: &[usize],
+    rows: &mut ParsedRows,
+) -> Result<EventOrigin, ApiError> {
+    let are_events = rows.rows.iter().all(|it| matches!(it.row.change, RowChange::Event(_)));
+    if !are_events
+        || row_counts != [past.offsets.len()]
+        || !past.offsets.is_sorted_by(|one, next| one < next)
+    {
+        let message = "past_events needs one write to an aggregate view, and an offset for each row, in ascending order";
+        return Err(ApiError::for_field(ErrorReason::InvalidRequest, "past_events", message));
+    }
+    for routed in &mut rows.rows {
+        routed.row.position =
+            Some(ChangelogPosition { changelog: 0, offset: past.offsets[routed.row.row as usize] });
+    }
+    Ok(EventOrigin {
+        writer: EventWriter::Backfill,
+        topic: past.fingerprint,
+        partition: SourcePartition(0),
+        incarnations: past.incarnations,
+    })
 }
 
 fn empty_outcome() -> WriteBatchOutcome {

@@ -5,6 +5,7 @@ mod backups;
 mod calls;
 mod cluster_backend;
 pub mod debug_bundle;
+mod event_backfill;
 mod failure_impact;
 mod failure_tolerance;
 pub mod freshness;

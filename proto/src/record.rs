@@ -20,7 +20,7 @@
 //! its regional values there, 32 bytes each. The one column of an aggregate view has for each writer:
 //!
 //! ```text
-//! version 18 | writer 4 (a region, or 65,536 + a source) | deleted through 8 | length 4 | bytes
+//! version 18 | writer 4 (a region, 65,536 + a source, or all ones) | deleted through 8 | length 4 | bytes
 //! ```
 //!
 //! The CRC covers everything after itself. A record contains neither an epoch nor its own location,
@@ -46,8 +46,6 @@ pub(crate) const VERSION_BYTES: usize = 18;
 pub(crate) const MARK_BYTES: usize = 24;
 /// The size of a regional value in bytes.
 pub(crate) const REGIONAL_VALUE_BYTES: usize = 32;
-/// Stored writers from this number on are sources, and those below it are regions.
-pub(crate) const FIRST_SOURCE_WRITER: u32 = 1 << u16::BITS;
 
 /// All columns have values, so the record leaves out their states.
 pub(crate) const FLAG_ALL_VALUES: u8 = 1;
@@ -77,6 +75,9 @@ pub enum RecordKind {
     /// A deletion as it was written, if the row still has cells or a newer deletion. It is shipped
     /// and never indexed.
     DeltaTombstone = 5,
+    /// The events that an entry adds to a key of an aggregate view, in place of the bytes of their writer's
+    /// partial aggregate. Only the history reads it.
+    Events = 6,
 }
 
 impl RecordKind {
@@ -88,6 +89,7 @@ impl RecordKind {
             3 => Some(Self::Delta),
             4 => Some(Self::Tombstone),
             5 => Some(Self::DeltaTombstone),
+            6 => Some(Self::Events),
             _ => None,
         }
     }
@@ -99,7 +101,7 @@ impl RecordKind {
 
     /// Whether such records are sent to other regions.
     pub const fn is_shipped(self) -> bool {
-        !matches!(self, Self::Image)
+        !matches!(self, Self::Image | Self::Events)
     }
 
     /// Whether records of this kind never have cells.

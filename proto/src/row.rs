@@ -40,6 +40,29 @@ pub enum EventWriter {
     Region(RegionId),
     /// A Kafka topic, whichever region reads it.
     Source(SourceId),
+    /// The one load of past events that a view can have.
+    Backfill,
+}
+
+impl EventWriter {
+    const FIRST_SOURCE: u32 = 1 << u16::BITS;
+
+    /// The number that stands for the writer in records and messages.
+    pub fn to_number(self) -> u32 {
+        match self {
+            Self::Region(region) => region.0.into(),
+            Self::Source(source) => Self::FIRST_SOURCE + source.0,
+            Self::Backfill => u32::MAX,
+        }
+    }
+
+    pub const fn from_number(number: u32) -> Self {
+        match number {
+            u32::MAX => Self::Backfill,
+            Self::FIRST_SOURCE.. => Self::Source(SourceId(number - Self::FIRST_SOURCE)),
+            region => Self::Region(RegionId(region as u16)),
+        }
+    }
 }
 
 /// What one writer's events add up to. Only the crate `aggregate` interprets the bytes.

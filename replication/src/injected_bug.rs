@@ -76,6 +76,12 @@ pub enum InjectedBug {
     BatchPublishedAgain,
     /// A replacement is served although other regions may lack its rows.
     SwitchBeforeArrival,
+    /// The reader of a topic writes events without their offsets.
+    EventsWithoutOffsets,
+    /// The sources of all regions add their events to the same partial aggregate.
+    SourcesShareOnePartial,
+    /// A source of events counts as complete however far its reader is behind.
+    SourceLagIgnored,
 }
 
 /// The injected bugs, if any.

@@ -177,7 +177,7 @@ impl ConflictWorkload {
         Random::for_purpose(self.config.seed, purpose)
     }
 
-    fn next_request_id(&self, random: &mut Random) -> Vec<u8> {
+    pub(crate) fn next_request_id(&self, random: &mut Random) -> Vec<u8> {
         let offset = REQUEST_ID_OFFSET.as_micros() as u64;
         let millis = (self.wall_micros() - offset) / 1_000;
         RequestId::from_parts(millis, random.next_u128()).as_bytes().to_vec()

@@ -208,6 +208,9 @@ enum LinkBugArgument {
     DeletionNotDelayed,
     /// A replacement is served although other regions may lack its rows
     SwitchBeforeArrival,
+    EventsWithoutOffsets,
+    SourcesShareOnePartial,
+    SourceLagIgnored,
 }
 
 impl LinkBugArgument {
@@ -221,6 +224,9 @@ impl LinkBugArgument {
             Self::EchoOfAnotherProcessRun => InjectedBug::EchoOfAnotherProcessRun,
             Self::SwitchBeforeArrival => InjectedBug::SwitchBeforeArrival,
             Self::DeletionNotDelayed => InjectedBug::DeletionNotDelayed,
+            Self::EventsWithoutOffsets => InjectedBug::EventsWithoutOffsets,
+            Self::SourcesShareOnePartial => InjectedBug::SourcesShareOnePartial,
+            Self::SourceLagIgnored => InjectedBug::SourceLagIgnored,
         }
     }
 }

@@ -4,6 +4,7 @@
 
 mod changelog;
 mod coverage;
+mod events;
 mod faults;
 mod operator;
 mod replacement;
@@ -25,6 +26,7 @@ use crate::{
     },
 };
 use changelog::Changelog;
+use events::EventFeed;
 use operator::MultiRegionOperator;
 use peer::links::PlainLinkNetwork;
 use replication::injected_bug::{BugInjection, InjectedBug};
@@ -146,9 +148,10 @@ fn simulate(
     let clocks: Vec<HostClock> = (0..HOST_COUNT).map(|_| HostClock::default()).collect();
     let inspector = residency::traffic_inspector();
     let changelog = Changelog::new();
+    let events = EventFeed::new(&changelog.topics);
     add_nodes(scenario, &mut simulation, &machines, &clocks, &inspector, &changelog);
     let switches = Arc::<AtomicUsize>::default();
-    let workload = add_clients(scenario, &mut simulation, &changelog, &switches);
+    let workload = add_clients(scenario, &mut simulation, &changelog, &events, &switches);
     let schedule = scenario.schedule();
     let result = simulation.run(&schedule, |fault| match fault {
         HostFault::Crash(host) => drop(machines[host.0].crash()),
@@ -171,7 +174,7 @@ fn simulate(
     }
     let coverage = MultiRegionCoverage {
         switches: switches.load(Ordering::Relaxed),
-        ..MultiRegionCoverage::from_run(&workload, changelog.coverage(), &lines)
+        ..MultiRegionCoverage::from_run(&workload, changelog.coverage(), events.coverage(), &lines)
     };
     coverage.add_to_trace(&workload, &trace);
     Ok(MultiRegionOutcome { hash: trace.hash(), coverage })
@@ -226,6 +229,7 @@ fn add_clients(
     scenario: &MultiRegionScenario,
     simulation: &mut Simulation,
     changelog: &Arc<Changelog>,
+    events: &Arc<EventFeed>,
     switches: &Arc<AtomicUsize>,
 ) -> Arc<ConflictWorkload> {
     let (start, started) = watch::channel(false);
@@ -245,12 +249,15 @@ fn add_clients(
     };
     let workload = ConflictWorkload::new(scenario.workload_config(), environment);
     let running_clients = Rc::<Cell<usize>>::default();
-    let other_clients: [ConflictClient; 5] = [
+    let other_clients: [ConflictClient; 8] = [
         Box::pin(residency::run_client(Arc::clone(&workload))),
         Box::pin(Arc::clone(changelog).run_producer(Arc::clone(&workload))),
         Box::pin(Arc::clone(changelog).run_reader(Arc::clone(&workload))),
         Box::pin(replacement::run_job(Arc::clone(&workload), Arc::clone(switches))),
         Box::pin(replacement::run_reader(Arc::clone(&workload))),
+        Box::pin(Arc::clone(events).run_producer(Arc::clone(&workload))),
+        Box::pin(Arc::clone(events).run_client(Arc::clone(&workload))),
+        Box::pin(Arc::clone(events).run_reader(Arc::clone(&workload))),
     ];
     let clients = workload.clients().into_iter().chain(other_clients);
     for (number, client) in clients.enumerate() {
@@ -263,6 +270,7 @@ fn add_clients(
         load_end: scenario.fault_period().end + LOAD_AFTER_FAULTS,
         workload: Arc::clone(&workload),
         changelog: Arc::clone(changelog),
+        events: Arc::clone(events),
         start_load: start,
         stop_load: stop,
         running_clients,

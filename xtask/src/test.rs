@@ -52,6 +52,10 @@ pub fn run(root: &Path, scope: TestScope) -> Result<()> {
     for (client, tool) in CLIENTS {
         let name = format!("clients/{client}");
         let mut tests = program(root, &format!("{name}/check.sh"), &["test"]);
+        if scope == TestScope::Full && client == "python" {
+            // An empty selection includes the tests that are marked as long.
+            tests.args(["-m", ""]);
+        }
         match find_missing(&[tool]) {
             Some(remedy) => steps.skip(&name, remedy),
             None => steps.run(&name, || steps::run(tests.env("ATOLL_BINARY", &build.atoll))),

@@ -12,7 +12,8 @@ use clap::Args;
 use client::{calls::COMMAND_DEADLINE, definition, value_text::format_micros};
 use serde_json::{Value as Json, json};
 use wire::v1::{
-    ExplainRequest, ExplainResponse, ExplainedCell, ExplainedReplica, ExplainedVersion,
+    ExplainRequest, ExplainResponse, ExplainedCell, ExplainedReplica, ExplainedTiles,
+    ExplainedVersion,
 };
 
 /// The arguments of `atoll explain`.
@@ -120,9 +121,10 @@ fn format_write_time(version: &ExplainedVersion) -> String {
 
 fn format_row(cell: &ExplainedCell) -> [String; 6] {
     let version = cell.version.clone().unwrap_or_default();
-    let feature = match cell.value_region.as_str() {
-        "" => cell.feature.clone(),
-        region => format!("{} (region {region})", cell.feature),
+    let feature = match (cell.value_region.as_str(), cell.writer.as_str()) {
+        ("", "") => cell.feature.clone(),
+        ("", writer) => format!("{} ({writer})", cell.feature),
+        (region, _) => format!("{} (region {region})", cell.feature),
     };
     [
         feature,
@@ -144,13 +146,17 @@ fn to_json(response: &ExplainResponse) -> Json {
     };
     let cell = |cell: &ExplainedCell| {
         let cell_version = cell.version.clone().unwrap_or_default();
-        json!({
+        let mut json = json!({
             "feature": cell.feature,
             "value_region": Some(&cell.value_region).filter(|region| !region.is_empty()),
             "value": serde_json::from_str::<Json>(&cell.value).unwrap_or_default(),
             "status": cell.status,
             "version": version(&cell_version),
-        })
+        });
+        if !cell.writer.is_empty() {
+            json["writer"] = cell.writer.as_str().into();
+        }
+        json
     };
     let replica = |replica: &ExplainedReplica| {
         json!({
@@ -161,11 +167,16 @@ fn to_json(response: &ExplainResponse) -> Json {
             "cells": replica.cells.iter().map(cell).collect::<Vec<_>>(),
         })
     };
-    json!({
+    let tiles = |tiles: &ExplainedTiles| json!({ "feature": tiles.feature, "start": format_micros(tiles.start_us), "hop_seconds": tiles.hop_us / 1_000_000, "values": tiles.values });
+    let mut json = json!({
         "view": response.view,
         "shard": response.shard,
         "replicas": response.replicas.iter().map(replica).collect::<Vec<_>>(),
-    })
+    });
+    if !response.tiles.is_empty() {
+        json["tiles"] = response.tiles.iter().map(tiles).collect();
+    }
+    json
 }
 
 #[cfg(test)]

@@ -9,14 +9,14 @@ use anstream::eprintln;
 use anyhow::{Context as _, bail};
 use clap::Args;
 use client::{
-    calls::COMMAND_DEADLINE,
+    calls::{CHANGE_DEADLINE, COMMAND_DEADLINE},
     definition::{self, ClientFeature},
     duration,
     load::{
         column_binding::{ColumnBinding, ColumnMapping, PartitionColumn},
         event_time::EventTimeColumn,
         input_files::{self, InputFile, LocalInputFile},
-        load_run::{LoadOptions, LoadSummary, load as run_load},
+        load_run::{EventFile, LoadOptions, LoadSummary, load as run_load},
         send::RetryLimits,
         source_row::BatchLimits,
         state::{self, LoadIdentity, RowCounts},
@@ -37,7 +37,7 @@ use std::{
 };
 use wire::{
     packed::Backfill,
-    v1::{CompleteReplacementResponse, GetClusterRequest},
+    v1::{BackfillEventsRequest, CompleteReplacementResponse, GetClusterRequest},
 };
 
 /// Approximate limit of a request in bytes. It is far below the limit of a message, so that several
@@ -89,6 +89,10 @@ pub struct LoadArguments {
     /// The replacement that gets the rows instead of the view.
     #[arg(skip)]
     pub target: Option<String>,
+
+    /// Set if the view is an aggregate view.
+    #[arg(skip)]
+    pub past_events: Option<EventFile>,
 
     /// Add the rows to the history only, as past changes for training sets; lookups never return them
     #[arg(long, requires = "known")]
@@ -146,7 +150,7 @@ fn parse_up_to(text: &str, limit: usize) -> anyhow::Result<usize> {
 }
 
 /// Loads the files and prints a summary.
-pub async fn run(context: &CommandContext, arguments: LoadArguments) -> anyhow::Result<()> {
+pub async fn run(context: &CommandContext, mut arguments: LoadArguments) -> anyhow::Result<()> {
     let files = input_files::find(&arguments.file).await?;
     if files.len() != 1 && (arguments.rejects.is_some() || arguments.state.is_some()) {
         let message = "--rejects and --state apply to a single file; leave them out for a folder";
@@ -155,6 +159,7 @@ pub async fn run(context: &CommandContext, arguments: LoadArguments) -> anyhow::
     if arguments.replace {
         return replace(context, arguments, &files).await;
     }
+    let backfill = begin_event_backfill(context, &mut arguments, &files).await?;
     let load = load_all(context, arguments.clone(), &files).await?;
     print_summary(context, &load, None)?;
     if load.summary.interrupted {
@@ -163,11 +168,57 @@ pub async fn run(context: &CommandContext, arguments: LoadArguments) -> anyhow::
             load.summary.completed_rows
         );
     }
+    if let Some(completion) = backfill {
+        context.gateways.backfill_events(completion, CHANGE_DEADLINE).await?;
+    }
     load.remove_progress()?;
     if load.summary.counts.rejected > 0 {
         return Err(PartialFailureError.into());
     }
     Ok(())
+}
+
+/// Records the files as the backfill of an aggregate view, and returns the request that completes it.
+/// `None` for any other view.
+async fn begin_event_backfill(
+    context: &CommandContext,
+    arguments: &mut LoadArguments,
+    files: &[InputFile],
+) -> anyhow::Result<Option<BackfillEventsRequest>> {
+    let (project, view) = (arguments.project.clone(), arguments.view.clone());
+    let schema = definition::load_view_schema(&context.gateways, &project, &view).await?;
+    let Some(events) = schema.view.events.filter(|_| !arguments.backfill) else {
+        return Ok(None);
+    };
+    let (mut descriptions, mut oldest) = (Vec::new(), i64::MAX);
+    for file in files {
+        let local_file = file.fetch().await?;
+        // A view has only one backfill, so a mistake in the options must not begin it.
+        let options = build_load_options(
+            context,
+            LoadArguments { file: local_file.path.clone(), ..arguments.clone() },
+            &local_file,
+            file.partition.clone(),
+        )
+        .await?;
+        let time =
+            options.check_events().with_context(|| format!("load {}", file.display_name()))?;
+        oldest = oldest.min(time.unwrap_or(oldest));
+        descriptions.push(format!("{} {}", options.identity.fingerprint, options.identity.options));
+    }
+    if let Some(since) = events.since
+        && since.parse::<jiff::Timestamp>()?.as_microsecond() <= oldest
+    {
+        bail!(
+            "the files have no event before the view's `events.since`, {since}; check them and --event-time"
+        );
+    }
+    let fingerprint = state::combine_fingerprints(&descriptions);
+    let request = BackfillEventsRequest { project, view, fingerprint, sent_with: None };
+    let incarnations =
+        context.gateways.backfill_events(request.clone(), CHANGE_DEADLINE).await?.incarnations;
+    arguments.past_events = Some(EventFile { fingerprint, incarnations, index: 0 });
+    Ok(Some(BackfillEventsRequest { sent_with: Some(incarnations), ..request }))
 }
 
 /// Makes the files the whole view, or changes nothing.
@@ -247,6 +298,7 @@ async fn load_all(
             load.rejects.push(loaded.rejects_path.display().to_string());
         }
         load.state_paths.push(loaded.state_path);
+        arguments.past_events.iter_mut().for_each(|file| file.index += 1);
         arguments.restart |= !loaded.summary.is_resumed;
         load.summary = load.summary.combine(&loaded.summary);
         if load.summary.interrupted {
@@ -354,6 +406,7 @@ async fn build_load_options(
         retry_limits: RetryLimits::default(),
         value_region: cluster.region,
         backfill: arguments.backfill.then_some(Backfill { known_after_us, sequence: 0 }),
+        past_events: arguments.past_events,
         rows_per_second: arguments.rows_per_second.map(f64::from),
         restart: arguments.restart,
         keep_state: false,
@@ -376,7 +429,9 @@ fn rows_per_batch(rows: usize, per_second: Option<u32>) -> usize {
 fn format_value_options(arguments: &LoadArguments, partition: &[PartitionColumn]) -> String {
     let LoadArguments { map, event_time, known_time, known_after, .. } = arguments;
     let backfill = arguments.backfill.then(|| format!(" {known_time:?} {known_after:?}"));
-    format!("{map:?} {event_time:?} {partition:?}{}", backfill.unwrap_or_default())
+    // After a data loss, the progress of a backfill of events is void.
+    let past_events = arguments.past_events.map(|file| format!(" {}", file.incarnations));
+    format!("{map:?} {event_time:?} {partition:?}{}", backfill.or(past_events).unwrap_or_default())
 }
 
 /// Returns the path with a dot and `ending` appended.

@@ -87,6 +87,7 @@ pub fn format_plan(plan: &PlanResponse, flags: PlanFlags) -> String {
         parts.push(format!("kept, {reason}: {unlisted}"));
     }
     parts.extend(plan.mappings.iter().map(format_mapping));
+    parts.extend(plan.warnings.iter().map(|warning| format!("! {warning}")));
     parts.extend(plan.errors.iter().map(format_refusal));
     parts.push(match (plan.changes.len(), plan.errors.len()) {
         (0, 0) => format!("no changes: the files match revision {}", plan.base_revision),

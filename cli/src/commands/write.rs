@@ -204,7 +204,7 @@ impl BatchWriter<'_> {
         let rows = view_rows(
             &self.arguments.view,
             &self.view_schema.keys,
-            &self.view_schema.view.features,
+            self.view_schema.view.written_columns(),
             &rows,
         )?;
         let rows = codec::pack(&rows);

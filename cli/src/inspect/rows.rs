@@ -98,5 +98,6 @@ const fn record_kind_name(kind: RecordKind) -> &'static str {
         RecordKind::Delta => "delta",
         RecordKind::Tombstone => "tombstone",
         RecordKind::DeltaTombstone => "delta_tombstone",
+        RecordKind::Events => "events",
     }
 }

@@ -79,6 +79,7 @@ fn grpc_body(path: &str, project: &str) -> (ProjectScope, Vec<u8>) {
         | "CompleteReplacement"
         | "CancelReplacement"
         | "UndoReplacement"
+        | "BackfillEvents"
         | "PurgeView"
         | "RestoreViewFromHistory"
         | "ViewStats"

@@ -7,8 +7,10 @@ use super::{
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value as Json, json};
 use test_harness::{
+    broker::KafkaBroker,
     multi_region::{MultiRegionCluster, REGIONS},
     process::wait_for,
+    topic::UserTopic,
 };
 
 const DEFINITIONS: &str = "
@@ -111,6 +113,7 @@ fn events_of_all_regions_count_once_through_repeats_restarts_and_deletions() {
         unless_quiet(id, json!(["item 5", "item 4", "item 3"]), json!([]))
     });
 
+    check_inspection(&cluster);
     check_hot_key_and_bad_events(&cluster);
     let keys = build_rows(0..IDS, |_| json!({}));
     let (status, response) = cluster.post(
@@ -129,6 +132,28 @@ fn events_of_all_regions_count_once_through_repeats_restarts_and_deletions() {
     assert_eq!(response["superseded"], QUIET, "{response}");
     wait_for_count(&cluster, "views_30d", 0);
     wait_until_equal(&cluster);
+}
+
+/// The commands that read rows compute them, from the bases and the overlays on other nodes.
+fn check_inspection(cluster: &MultiRegionCluster) {
+    let run = |arguments: &[&str]| cluster.run_json(2, &[arguments, &["--project=lab"]].concat());
+    let stats = &run(&["view", "stats", "engagement"])[0];
+    assert_eq!(stats["rows"], QUIET, "{stats}");
+    let sample = run(&["view", "sample", "engagement"]);
+    assert!(!sample.is_empty() && sample.iter().all(|row| row["views_30d"] == 72), "{sample:?}");
+
+    let explained = &run(&["explain", "--view=engagement", "id=7"])[0];
+    let cells = explained["replicas"][0]["cells"].as_array().unwrap().iter();
+    let clicks = cells.filter(|cell| cell["feature"] == "clicks_1h");
+    let clicks = Json::from_iter(clicks.map(|cell| json!([cell["writer"], cell["value"]])));
+    assert_eq!(
+        clicks,
+        json!([[null, 6], ["region a", 0], ["region b", 6], ["region c", 0]]),
+        "{explained}"
+    );
+    let days = explained["tiles"][1]["values"].as_array().unwrap();
+    assert_eq!(days.iter().filter(|views| **views == 3.0).count(), 20, "{explained}");
+    assert_eq!(days.iter().filter_map(Json::as_f64).sum::<f64>(), 72.0, "{explained}");
 }
 
 /// One request has more events of one key than an entry takes, and bad ones among them.
@@ -168,8 +193,6 @@ fn check_hot_key_and_bad_events(cluster: &MultiRegionCluster) {
     let (_, found) = cluster.post(2, "/v1/lookup", &lookup);
     assert_eq!(found["features"][0]["values"], json!([9_000]), "{found}");
     assert_eq!(found["features"][1]["statuses"], json!(["NOT_FOUND"]), "{found}");
-    let (succeeded, output) = cluster.run(0, &["view", "stats", "engagement", "--project", "lab"]);
-    assert!(!succeeded && output.contains("computes its features from events"), "{output}");
 }
 
 /// New events must be added to the partial aggregates that the other regions still have.
@@ -205,4 +228,45 @@ fn region_that_lost_data_adds_events_only_to_what_it_has_recovered() {
     wait_for_count(&cluster, "views_1h", 11);
     wait_for_count(&cluster, "views_30d", 3 * 20 + 11);
     wait_until_equal(&cluster);
+}
+
+/// No other region has the lost events, and the checkpoint is behind them.
+#[test]
+fn region_that_lost_data_reads_its_events_again() {
+    const EVENTS: i64 = 20 * IDS;
+    let Some(broker) = KafkaBroker::start("lost-events") else {
+        return;
+    };
+    let settings =
+        format!("store.durability = 'replicated'\nkafka.lab.brokers = [{:?}]", broker.address());
+    let mut cluster =
+        MultiRegionCluster::start_with(&direct_settings(), |node| node.configure(&settings));
+    let topic = UserTopic::create(&broker, "feed", 1);
+    let definitions = DEFINITIONS
+        .replace(
+            "views:",
+            "sources: [{ name: feed, topic: feed, brokers: lab, region: b }]\nviews:",
+        )
+        .replace(
+            "    events:",
+            "    regions: [b]\n    remote_reads: fetch\n    events:\n      sources: [feed]",
+        );
+    apply_definitions(&cluster, &definitions, "engagement:ctr_1h");
+    let send = |count| {
+        topic.send((0..count).map(|number| (0, json!({ "id": number % IDS, "action": "view" }))));
+    };
+    send(EVENTS);
+    wait_for("the checkpoint", || {
+        // This is the record at the checkpoint, or the newest one.
+        let records = cluster.run_json(1, &["ingest", "peek", "feed", "--limit=1"]);
+        (records.first()?["offset"] == EVENTS - 1).then_some(())
+    });
+
+    cluster.kill_region(1);
+    (0..DATA_NODES).for_each(|node| assert!(zero_log_end(&cluster, node) > 0));
+    // Without a replay, these would hide the lost ones for ever.
+    send(IDS);
+    cluster.restart_region(1);
+    cluster.accept_loss(1);
+    wait_for_values(&cluster, "engagement:views_30d", |_| json!(EVENTS / IDS + 1));
 }

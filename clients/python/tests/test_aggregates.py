@@ -2,20 +2,29 @@
 
 from __future__ import annotations
 
+import io
+import json
+import subprocess
+import urllib.request
 from collections.abc import Iterator
+from dataclasses import replace
 from datetime import datetime, timedelta, timezone
+from pathlib import Path
 
+import numpy as np
 import pandas as pd
 import pytest
+from server import find_binary
 
 import atoll
-from atoll.definitions import Entity, EventField, Events, Feature, Key, Project, View
+from atoll.definitions import Entity, EventField, Events, Feature, Key, Project, Service, View
 
 ARTICLE = Entity("article", [Key("article_id", "int64")])
+FIELDS = [EventField("action", "string"), EventField("dwell", "int64")]
 ENGAGEMENT = View(
     "engagement",
     ARTICLE,
-    events=Events([EventField("action", "string"), EventField("dwell", "int64")]),
+    events=Events(FIELDS),
     features=[
         Feature("views_1h", aggregate="count", window="1h", where={"action": "view"}),
         Feature("clicks_1h", aggregate="count", window="1h", where={"action": "click"}),
@@ -23,12 +32,23 @@ ENGAGEMENT = View(
         Feature("dwell_7d", aggregate="avg", of="dwell", window=timedelta(days=7)),
     ],
 )
+RECENT = View(
+    "recent",
+    ARTICLE,
+    events=ENGAGEMENT.events,
+    features=[
+        Feature("dwells", aggregate="last_n", of="dwell", n=3, window="7d"),
+        Feature("times", aggregate="last_n", of="event_time", n=3, window="7d"),
+    ],
+)
+RANKING = Service("ranking", ["engagement:*", "recent:*"], log="100%")
+KEYS = {"article_id": [7, 8, 9]}
 
 
 @pytest.fixture
 def feed(address: str, request: pytest.FixtureRequest) -> Iterator[atoll.Client]:
     with atoll.Client(address, project=request.node.name[:40]) as client:
-        client.apply(Project(entities=[ARTICLE], views=[ENGAGEMENT]))
+        client.apply(Project(entities=[ARTICLE], views=[ENGAGEMENT, RECENT], services=[RANKING]))
         yield client
 
 
@@ -58,3 +78,127 @@ def test_features_and_loads_are_refused(feed: atoll.Client) -> None:
         feed.write("engagement", {"article_id": 7, "views_1h": 3})
     with pytest.raises(atoll.InvalidArgument, match="would count them twice"):
         feed.load("engagement", new_events())
+
+
+def write_events(feed: atoll.Client) -> None:
+    events = new_events()
+    for view in ("engagement", "recent"):
+        feed.write(view, events)
+
+
+def examples_of_now() -> pd.DataFrame:
+    return pd.DataFrame(KEYS | {"at": datetime.now(timezone.utc)})
+
+
+def run_atoll(address: str, client: atoll.Client, *arguments: str | Path, text: str = "") -> tuple[int, str]:
+    command = [
+        find_binary(),
+        *arguments,
+        "--project",
+        client.definitions().content["project"],
+        "--gateway",
+        address,
+    ]
+    result = subprocess.run(command, input=text, capture_output=True, text=True)
+    return result.returncode, result.stdout + result.stderr
+
+
+def test_lists_are_padded_alike_in_all_matrices(feed: atoll.Client, address: str) -> None:
+    write_events(feed)
+    found = feed.lookup("ranking", rows=KEYS)
+    matrix = found.to_numpy()
+    assert found.matrix_columns[4:7] == [f"recent:dwells[{index}]" for index in range(3)]
+    np.testing.assert_array_equal(matrix[:, 4:7], [[20, 10, 60], [np.nan] * 3, [np.nan] * 3])
+    feed.write("recent", {"article_id": 8, "dwell": 5}, event_time=datetime.now(timezone.utc))
+    matrix = feed.lookup("ranking", rows=KEYS).to_numpy()
+    np.testing.assert_array_equal(matrix[1, 4:7], [5, np.nan, np.nan])
+
+    from_gateway = feed.lookup("ranking", rows=KEYS, matrix="float64")
+    training_set = feed.training_set(examples_of_now(), "ranking", time="at")
+    for other in (from_gateway, training_set):
+        np.testing.assert_array_equal(other.to_numpy(), matrix)
+        np.testing.assert_array_equal(other.to_numpy(missing=-1), np.nan_to_num(matrix, nan=-1))
+        assert other.matrix_columns == found.matrix_columns
+    assert from_gateway.to_dict()["recent:dwells"] == [[20, 10, 60], [5], []]
+    host, port = address.split(":")
+    body = json.dumps(
+        {"project": feed.definitions().content["project"], "service": "ranking", "rows": KEYS}
+    ).encode()
+    headers = {"Accept": "application/x-npy", "Content-Type": "application/json"}
+    request = urllib.request.Request(f"http://{host}:{int(port) + 1}/v1/lookup", body, headers)
+    with urllib.request.urlopen(request) as response:
+        np.testing.assert_allclose(np.load(io.BytesIO(response.read())), matrix, rtol=1e-6)
+
+
+def test_training_set_equals_the_lookups_until_a_key_is_deleted(feed: atoll.Client) -> None:
+    examples, served = [], []
+    for _ in range(3):
+        write_events(feed)
+        served.append(feed.lookup("ranking", rows=KEYS).to_dict())
+        examples.append(examples_of_now())
+    training_set = feed.training_set(pd.concat(examples), "ranking", time="at").to_arrow().to_pydict()
+    for name in served[0]:
+        assert training_set[name] == [value for found in served for value in found[name]], name
+    reports = (feed.skew_report("ranking").to_pandas() for _ in range(20))
+    report = next(it for it in reports if it["values"].min() == 3 * 3)
+    assert report["unexplained"].sum() == 0
+
+    feed.delete("engagement", {"article_id": 7})
+    trained = feed.training_set(examples[-1], features=["engagement:views_1h"], time="at").to_pandas()
+    assert trained["engagement:views_1h"].tolist() == [0, 3, 0]
+
+
+def test_commands_write_and_export(feed: atoll.Client, address: str, tmp_path: Path) -> None:
+    now = datetime.now(timezone.utc).isoformat()
+    events = [{"article_id": 7, "action": "view", "event_time": now}, {"article_id": 8, "event_time": now}]
+    lines = "".join(json.dumps(event) + "\n" for event in events * 2)
+    status, output = run_atoll(address, feed, "write", "--view", "engagement", "-", text=lines)
+    assert status == 0, output
+    status, output = run_atoll(address, feed, "export", "--view", "engagement", "--to", tmp_path / "out")
+    assert status == 0, output
+    exported = pd.concat(map(pd.read_parquet, (tmp_path / "out").glob("*.parquet")))
+    assert exported[["article_id", "views_1h", "ctr_1h"]].values.tolist() == [[7, 2, 0]]
+
+
+def test_backfill_fills_the_windows_once(feed: atoll.Client, address: str, tmp_path: Path) -> None:
+    since = datetime.now(timezone.utc) - timedelta(minutes=10)
+    view = replace(ENGAGEMENT, name="filled", events=Events(FIELDS, since=since.isoformat()))
+    project = Project(entities=[ARTICLE], views=[view], services=[Service("filled", ["filled:*"])])
+    [warning] = feed.plan(project).warnings
+    assert "service filled reads a window of 7d in view filled@1" in warning
+    feed.apply(project)
+    feed.write("filled", {"article_id": 7, "action": "view", "dwell": 1_000}, event_time=since)
+    with pytest.raises(atoll.Error, match="older than the view's events"):
+        feed.write("filled", {"article_id": 7}, event_time=since - timedelta(seconds=1))
+
+    # One event is too new, and one too old.
+    minutes = [0, *range(1, 41), *range(120, 9_000, 30), 20_000]
+    past = pd.DataFrame({"article_id": 7, "action": "view", "dwell": range(len(minutes))})
+    past["ts"] = [since - timedelta(minutes=it) for it in minutes]
+    (tmp_path / "past").mkdir()
+    for number in range(2):
+        past[number::2].to_parquet(tmp_path / "past" / f"{number}.parquet", index=False)
+
+    def load(*options: str, files: Path = tmp_path / "past") -> str:
+        status, output = run_atoll(address, feed, "load", "--view", "filled", "--file", files, *options)
+        assert status != 0, output
+        return output
+
+    assert "row 1 is no event: it has no time" in load("--map", "ts=-")
+    past[:1].to_parquet(tmp_path / "new.parquet", index=False)
+    assert "no event before" in load("--event-time", "ts", files=tmp_path / "new.parquet")
+    expected = [41, (1_000 + past["dwell"][1:-1].sum()) / (len(past) - 1)]
+    for batch_rows in ("7", "100"):
+        assert "so a source or a write counts it" in load("--event-time", "ts", "--batch-rows", batch_rows)
+        found = feed.lookup(features=["filled:views_1h", "filled:dwell_7d"], rows={"article_id": [7]})
+        assert found.to_numpy().tolist() == [expected]
+    assert "from other files" in load("--event-time", "ts", files=tmp_path / "past" / "1.parquet")
+    assert feed.plan(project).warnings == []
+
+    times = [since - timedelta(minutes=19_990), since - timedelta(minutes=31), datetime.now(timezone.utc)]
+    examples = pd.DataFrame({"article_id": 7, "at": times})
+    available = feed.training_set(examples, "filled", time="at")
+    assert available.to_pandas()["filled:views_1h"].tolist() == [1, 10, 41]
+    with pytest.warns(atoll.HistoryWarning, match="precede all events"):
+        as_served = feed.training_set(examples, "filled", time="at", known="served")
+    assert as_served.to_pandas()["filled:views_1h"].tolist() == [0, 0, 41]

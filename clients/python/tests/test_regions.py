@@ -8,7 +8,7 @@ import signal
 import subprocess
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
 
@@ -32,12 +32,13 @@ KEYS = {"user_id": [0, 1, 2, 3], "code": ["a", "b", "a", "b"]}
 class Region:
     """One node, and a client that writes and looks up at random until it is stopped."""
 
-    def __init__(self, name: str, folder: Path, port: int, seeds: list[str]) -> None:
+    def __init__(self, name: str, folder: Path, port: int, seeds: list[str], settings: str) -> None:
         self.name, self._folder, self.port = name, folder, port
         listen = "".join(f'{it} = "127.0.0.1:{port + number}"\n' for number, it in enumerate(LISTENERS))
         node = f'name = "{name}-0"\nregion = "{name}"\ndata_dir = "{folder / name}"'
         (folder / f"{name}.toml").write_text(
             f'[node]\n{node}\n[cluster]\nseeds = {seeds}\n[listen]\n{listen}[history]\ninterval = "2s"\n'
+            + settings
         )
         self.client = atoll.Client(f"127.0.0.1:{port}", project="shop")
         self.steps = 0
@@ -67,8 +68,8 @@ class Region:
                 self.steps += 1
 
 
-@pytest.fixture
-def regions(tmp_path: Path) -> Iterator[list[Region]]:
+@contextmanager
+def run_regions(tmp_path: Path, settings: str = "") -> Iterator[list[Region]]:
     first = find_port(len(STORES) * len(LISTENERS))
     ports = [first + number * len(LISTENERS) for number in range(len(STORES))]
     seeds = [f"127.0.0.1:{port + LISTENERS.index('peer')}" for port in ports]
@@ -82,13 +83,19 @@ def regions(tmp_path: Path) -> Iterator[list[Region]]:
     with ExitStack() as cleanup:
         regions = []
         for name, port in zip(STORES, ports):
-            regions.append(Region(name, tmp_path, port, seeds))
+            regions.append(Region(name, tmp_path, port, seeds, settings))
             cleanup.callback(regions[-1].kill)
             cleanup.enter_context(regions[-1].client)
         init = [find_binary(), "init", "--at", seeds[0], "--config", tmp_path / "cluster.toml"]
         wait_for("the cluster", lambda: subprocess.run(init, capture_output=True).returncode == 0)
         for region in regions:
             wait_until_ready(region.process, region.port)
+        yield regions
+
+
+@pytest.fixture
+def regions(tmp_path: Path) -> Iterator[list[Region]]:
+    with run_regions(tmp_path) as regions:
         yield regions
 
 

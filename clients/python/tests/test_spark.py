@@ -15,6 +15,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pyspark
 import pytest
+import test_aggregate_sql
 import test_requests
 from deltalake import DeltaTable
 from pyspark.sql import SparkSession
@@ -66,6 +67,13 @@ def test_query_equals_the_replay(spark: SparkSession, tmp_path: Path) -> None:
     }
     engine = SparkEngine(spark.createDataFrame(histories.examples), new_query("served", 10 * SECOND), "at:us")
     histories.check(engine.to_frame(sources).toArrow(), "served", 10 * SECOND)
+
+
+def test_windows_equal_the_plain_count(spark: SparkSession, tmp_path: Path) -> None:
+    histories = test_aggregate_sql.EventHistories(tmp_path, 60)
+    query = test_aggregate_sql.new_query("available")
+    engine = SparkEngine(spark.createDataFrame(histories.examples), query, "at:us")
+    histories.check(engine.to_frame(histories.sources).toArrow(), "available")
 
 
 def test_training_set_equals_that_of_duckdb(spark: SparkSession, address: str) -> None:

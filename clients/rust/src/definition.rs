@@ -44,6 +44,25 @@ pub struct ClientView {
     #[serde(default)]
     pub order_by: OrderBy,
     pub features: Vec<ClientFeature>,
+    /// Set for an aggregate view.
+    #[serde(default)]
+    pub events: Option<ClientEvents>,
+}
+
+/// The events of an aggregate view.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub struct ClientEvents {
+    /// In RFC 3339.
+    pub since: Option<String>,
+    #[serde(default)]
+    pub fields: Vec<ClientFeature>,
+}
+
+impl ClientView {
+    /// The columns of a write, besides the join keys and the event time.
+    pub fn written_columns(&self) -> &[ClientFeature] {
+        self.events.as_ref().map_or(&self.features, |events| &events.fields)
+    }
 }
 
 /// One feature.
@@ -181,13 +200,20 @@ pub async fn describe_expired_rows(
     #[derive(Deserialize)]
     struct ViewTtl {
         ttl: Option<String>,
+        events: Option<ClientEvents>,
     }
     if count == 0 {
         return None;
     }
     // The rows are written, so the message must appear even if the registry does not answer.
     let loaded = load_definition::<ViewTtl>(gateways, project, "view", view).await;
-    let ttl = loaded.ok().and_then(|(view, _)| view.ttl);
+    let view = loaded.ok().map(|(view, _)| view);
+    if view.as_ref().is_some_and(|it| it.events.is_some()) {
+        return Some(format!(
+            "{count} events are older than all windows of the view and are not served"
+        ));
+    }
+    let ttl = view.and_then(|it| it.ttl);
     let ttl = ttl.map_or_else(String::new, |ttl| format!(" of {ttl}"));
     Some(format!("{count} rows are older than the view's ttl{ttl} and are not served"))
 }

@@ -25,6 +25,7 @@ struct ExplainPage<'a> {
     rows: Vec<FeatureRow<'a>>,
     do_replicas_differ: bool,
     combines_regions: bool,
+    has_events: bool,
     pager: Pager,
     now: Now,
 }
@@ -40,6 +41,41 @@ struct FeatureRow<'a> {
     /// For each group. A feature that combines regions has a cell for each of them.
     cells: Vec<Vec<&'a v1::ExplainedCell>>,
     is_different: bool,
+    tiles: Option<TilePlot>,
+}
+
+/// The tiles of a count or a sum, as bars above and below a line.
+struct TilePlot {
+    start_us: i64,
+    bars: Vec<TileBar>,
+}
+
+struct TileBar {
+    /// In the units of `templates/explain.html`.
+    path: String,
+    title: String,
+}
+
+impl TilePlot {
+    fn new(tiles: &v1::ExplainedTiles) -> Self {
+        let finite = || tiles.values.iter().copied().filter(|value| value.is_finite());
+        let (top, bottom) = (finite().fold(0.0, f64::max), finite().fold(0.0, f64::min));
+        let (scale, step) = (28.0 / (top - bottom), 170.0 / tiles.values.len() as f64);
+        let values = (0..).zip(&tiles.values).filter(|(_, value)| value.is_normal());
+        let bars = values.map(|(index, value): (u32, _)| {
+            let start = tiles.start_us + i64::from(index) * tiles.hop_us.cast_signed();
+            let (x, zero) = (f64::from(index) * step, top * scale);
+            TileBar {
+                path: format!(
+                    "M{x:.2} {zero:.1}v{:.1}h{:.2}V{zero:.1}",
+                    -value * scale,
+                    step * 0.8
+                ),
+                title: format!("{value} from {}", start.in_utc()),
+            }
+        });
+        Self { start_us: tiles.start_us, bars: bars.collect() }
+    }
 }
 
 pub async fn show(request: Arc<PageRequest>) -> PageResult {
@@ -83,6 +119,7 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
         let name = feature.name.as_str();
         FeatureRow {
             name,
+            tiles: response.tiles.iter().find(|it| it.feature == name).map(TilePlot::new),
             cells: groups.iter().map(|group| find_cells(group.replica, name)).collect(),
             is_different: readable
                 .windows(2)
@@ -102,6 +139,7 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
         rows: rows.collect(),
         do_replicas_differ: readable.windows(2).any(|pair| !have_same_row(pair[0], pair[1])),
         combines_regions: view.features.iter().any(|it| it.combine.is_some()),
+        has_events: view.events.is_some(),
         pager,
         now: request.now(),
     };

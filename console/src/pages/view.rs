@@ -35,7 +35,7 @@ struct ViewPage<'a> {
     has_ttl: bool,
     regions: String,
     keys: &'a [KeyDefinition],
-    source: Option<SourceDefinition>,
+    sources: Vec<SourceDefinition>,
     drawn_services: &'a [String],
     other_services: &'a [String],
     stats: &'a Result<v1::ViewStatsResponse, ApiError>,
@@ -84,10 +84,12 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
         }
         None => Vec::new(),
     };
-    let source = match &view.source {
-        Some(from) => Some(request.get_object(project, "source", from.source.as_str()).await?.1),
-        None => None,
-    };
+    let mut sources = Vec::new();
+    for name in
+        view.source.iter().map(|it| &it.source).chain(view.events.iter().flat_map(|it| &it.sources))
+    {
+        sources.push(request.get_object(project, "source", name.as_str()).await?.1);
+    }
     let pager = match view.features.iter().position(|it| it.name.as_str() == request.get("feature"))
     {
         Some(index) => Pager::around(&request, index, view.features.len()),
@@ -127,7 +129,7 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
             Some(ViewResidency::All) | None => "all".into(),
         },
         keys: &keys,
-        source,
+        sources,
         drawn_services,
         other_services,
         features: features.iter().enumerate().map(describe).collect(),

@@ -47,7 +47,10 @@ impl GatewayCatalog {
                 let generations = list_generations(source_view, catalog, &entities);
                 (
                     source_view.view.id,
-                    Arc::new(GatewayView { generations, ..new_view(source_view, &entities) }),
+                    Arc::new(GatewayView {
+                        generations,
+                        ..new_view(source_view, catalog, &entities)
+                    }),
                 )
             })
             .collect();
@@ -89,6 +92,7 @@ fn new_entity(source_entity: &registry::state::Entity) -> GatewayEntity {
 
 fn new_view(
     source_view: &CatalogView,
+    catalog: &registry::Catalog,
     entities: &BTreeMap<EntityId, Arc<GatewayEntity>>,
 ) -> GatewayView {
     let (view, stored) = (&source_view.view, new_stored_view(source_view, entities));
@@ -99,9 +103,13 @@ fn new_view(
         new_stored_view(source_view, entities),
         &aggregation.events.fields,
     ));
+    let registry = catalog.registry();
+    let with_region =
+        |id| (id, registry.regions[&registry.sources[&id].region].settings.name.clone());
+    let sources = view.sources().map(with_region).collect();
     GatewayView {
         schema: Arc::new(aggregates.schema.feature_schema(view.id, view.schema)),
-        kind: ViewKind::Aggregate { aggregates: aggregates.clone(), events },
+        kind: ViewKind::Aggregate { aggregates: aggregates.clone(), events, sources },
         ..stored
     }
 }
@@ -182,7 +190,7 @@ fn new_role(
         entity: Arc::new(entity),
         role: Some(role.name.clone()),
         generations: list_generations(view, catalog, entities),
-        ..new_view(view, entities)
+        ..new_view(view, catalog, entities)
     }
 }
 
@@ -236,7 +244,7 @@ fn list_generations(
     let Some(generations) = catalog.registry().generations.get(&current.definition.id) else {
         return ViewGenerations { next_id, ..ViewGenerations::default() };
     };
-    let convert = |id| catalog.view(id).map(|view| Arc::new(new_view(view, entities)));
+    let convert = |id| catalog.view(id).map(|view| Arc::new(new_view(view, catalog, entities)));
     ViewGenerations {
         complete_at_millis: generations.current.complete_at_millis,
         replacement: generations.replacement.and_then(|it| convert(it.generation)),
@@ -297,7 +305,7 @@ fn new_project(
             .iter()
             .map(|(name, versions)| (name.clone(), collect_versions(versions)))
             .collect(),
-        removed_views: removed_views.map(|it| Arc::new(new_view(it, entities))).collect(),
+        removed_views: removed_views.map(|it| Arc::new(new_view(it, catalog, entities))).collect(),
         logged_services: source_project
             .services
             .iter()

@@ -369,7 +369,7 @@ pub const PLAN_RESPONSES: &[&str] = &[r#"{
     "base_revision": 41, "breaks_readers": false,
     "changes": [{ "action": "create", "project": "shop", "object": "entity customer", "field": "",
         "from": null, "to": null, "breaks_readers": false, "read_by": [], "summary": "create entity customer" }],
-    "unlisted": [], "errors": [], "mappings": [] }"#];
+    "unlisted": [], "errors": [], "mappings": [], "warnings": [] }"#];
 pub const APPLY_RESPONSES: &[&str] = &[r#"{ "revision": 42, "changes": [] }"#];
 pub const HISTORIES: &[&str] =
     &[r#"{ "entries": [{ "revision": 42, "applied_at": "2026-11-20T10:00:00Z",

@@ -157,7 +157,8 @@ pub fn encode_npy(
     matrix_type: packed::MatrixType,
     row_count: usize,
 ) -> Vec<u8> {
-    let row_length: u32 = response.columns.iter().map(|column| column.dimension.max(1)).sum();
+    let row_length: u32 =
+        response.columns.iter().map(|column| column.dimension.max(column.max_length).max(1)).sum();
     let number_type = match matrix_type {
         packed::MatrixType::Float64 => "<f8",
         packed::MatrixType::Float32 | packed::MatrixType::NoMatrix => "<f4",

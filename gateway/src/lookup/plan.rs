@@ -510,22 +510,23 @@ pub(super) enum NumberFormat {
 impl MatrixColumn {
     /// Places a column at index `start` of the matrix. Returns `None` if its type is not numeric.
     fn new(selection: &FeatureSelection, column: &SelectedColumn, start: usize) -> Option<Self> {
-        let staged = &selection.views[column.view].layout.columns()[column.column];
+        let selected = &selection.views[column.view];
+        let staged = &selected.layout.columns()[column.column];
+        let format_of = |scalar| {
+            Some(match scalar {
+                ScalarType::Bool => NumberFormat::Bool,
+                ScalarType::Int32 => NumberFormat::Int32,
+                ScalarType::Int64 => NumberFormat::Int64,
+                ScalarType::Float32 => NumberFormat::Float32,
+                ScalarType::Float64 if column.ty != staged.ty => NumberFormat::Float64AsFloat32,
+                ScalarType::Float64 => NumberFormat::Float64,
+                ScalarType::Timestamp => NumberFormat::Timestamp,
+                ScalarType::String => NumberFormat::Category(column.category_codes.clone()?),
+                ScalarType::Bytes => return None,
+            })
+        };
         let (format, length) = match staged.ty {
-            FeatureType::Scalar(scalar) => {
-                let format = match scalar {
-                    ScalarType::Bool => NumberFormat::Bool,
-                    ScalarType::Int32 => NumberFormat::Int32,
-                    ScalarType::Int64 => NumberFormat::Int64,
-                    ScalarType::Float32 => NumberFormat::Float32,
-                    ScalarType::Float64 if column.ty != staged.ty => NumberFormat::Float64AsFloat32,
-                    ScalarType::Float64 => NumberFormat::Float64,
-                    ScalarType::Timestamp => NumberFormat::Timestamp,
-                    ScalarType::String => NumberFormat::Category(column.category_codes.clone()?),
-                    ScalarType::Bytes => return None,
-                };
-                (format, 1)
-            }
+            FeatureType::Scalar(scalar) => (format_of(scalar)?, 1),
             FeatureType::Vector(element, dimension) => {
                 let format = match element {
                     ElementType::Float32 => NumberFormat::Float32,
@@ -534,7 +535,9 @@ impl MatrixColumn {
                 };
                 (format, dimension as usize)
             }
-            FeatureType::List(_) => return None,
+            FeatureType::List(scalar) => {
+                (format_of(scalar)?, selected.view.max_length_of(staged.feature)?)
+            }
         };
         Some(Self {
             view: column.view,

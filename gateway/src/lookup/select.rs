@@ -313,7 +313,9 @@ impl FeatureSelection {
         let column_index = index.expect("a view's layout has all its columns");
         let staged = self.views[view].layout.columns()[column_index];
         let categories = &column.view.features[usize::from(column.feature.0)].categories;
-        let encoding = ColumnEncoding::new(&column.label, column.ty, staged.ty, categories);
+        let max_length = column.view.max_length_of(column.feature);
+        let encoding =
+            ColumnEncoding::new(&column.label, column.ty, staged.ty, categories, max_length);
         let codes = categories.iter().map(|it| it.as_bytes().to_vec()).zip(0..);
         if matches!(encoding.values, ValueEncoding::Copied(_)) {
             self.views[view].copied_columns.push(CopiedColumn {
@@ -483,6 +485,7 @@ impl ColumnEncoding {
         ty: FeatureType,
         staged_type: FeatureType,
         categories: &[String],
+        max_length: Option<usize>,
     ) -> Self {
         let named = packed::Column { feature: name.to_owned(), ..Default::default() };
         let mut head = named.encode_to_vec();
@@ -490,6 +493,7 @@ impl ColumnEncoding {
         let typed = packed::Column {
             r#type: type_number(ty),
             list: matches!(ty, FeatureType::List(_)),
+            max_length: max_length.unwrap_or(0) as u32,
             dimension: match ty {
                 FeatureType::Vector(_, dimension) => dimension,
                 FeatureType::Scalar(_) | FeatureType::List(_) => 0,

@@ -15,6 +15,7 @@ pub fn plan(plan: &v1::PlanResponse) -> Value {
         "unlisted": plan.unlisted,
         "errors": plan.errors.iter().map(convert_error).collect::<Vec<_>>(),
         "mappings": plan.mappings.iter().map(mapping).collect::<Vec<_>>(),
+        "warnings": plan.warnings,
     })
 }
 
@@ -128,6 +129,7 @@ mod tests {
             "unlisted": ["view kept@1"],
             "errors": [{ "reason": "INCOMPATIBLE_CHANGE", "field": "view old@1", "message": "no" }],
             "mappings": [],
+            "warnings": [],
         });
         assert_eq!(actual, expected);
     }

@@ -405,6 +405,9 @@ pub fn measure_row(
     let Some(cells) = change.cells() else {
         return Ok(OVERHEAD + key_bytes);
     };
+    if matches!(change, RowChange::Event(_)) {
+        return check_row_size(OVERHEAD + key_bytes + cells.as_bytes().len());
+    }
     let columns = schema.columns();
     let variable: usize = cells
         .iter()
@@ -413,12 +416,16 @@ pub fn measure_row(
         .map(|(_, value)| value.map_or(0, <[u8]>::len).max(32))
         .sum();
     let record = OVERHEAD + key_bytes + columns.len().div_ceil(4) + schema.fixed_bytes() + variable;
-    if record > ROW_BYTES {
-        let message = format!(
-            "a row may take {ROW_BYTES} bytes, and this one takes {record}; write fewer or smaller features"
-        );
-        return Err(RequestError::new(ErrorReason::TooLarge, message));
-    }
     let record_count = if usize::from(cells.count()) == columns.len() { 1 } else { 2 };
-    Ok(record * record_count)
+    Ok(check_row_size(record)? * record_count)
+}
+
+fn check_row_size(bytes: usize) -> Result<usize, RequestError> {
+    if bytes <= ROW_BYTES {
+        return Ok(bytes);
+    }
+    let message = format!(
+        "a row may take {ROW_BYTES} bytes, and this one takes {bytes}; write fewer or smaller features"
+    );
+    Err(RequestError::new(ErrorReason::TooLarge, message))
 }

@@ -10,11 +10,12 @@ use proto::{
     cell_list::CellList,
     id::{
         Epoch, Incarnation, NodeId, ProjectId, RegionId, ResidencyId, Revision, SchemaVersion,
-        ShardId, ViewId,
+        ShardId, SourcePartition, ViewId,
     },
     key::{EntityKey, KeyHash},
     reason::RequestError,
     request::{RequestId, RequestPartNumber},
+    row::EventWriter,
     time::EventTime,
     version::ChangelogPosition,
 };
@@ -61,8 +62,17 @@ pub struct WriteBatch {
     pub trace: Option<TraceContext>,
     /// Set if the rows come from a Kafka topic that this node reads.
     pub reader: Option<ReaderToken>,
+    /// Set if the rows are events with offsets.
+    pub events: Option<EventOrigin>,
     /// The rows, in parts that each become one log entry of their shard.
     pub parts: Vec<WritePart>,
+}
+
+impl WriteBatch {
+    /// Whether its sender repeats each refused part before it goes on, and skips none.
+    pub const fn is_sequential(&self) -> bool {
+        self.reader.is_some() || self.events.is_some()
+    }
 }
 
 /// The right to read a partition of a Kafka topic, which belongs to the primary of a shard. Shards
@@ -74,6 +84,18 @@ pub struct ReaderToken {
     /// The incarnation and epoch of that shard under which the node reads.
     pub incarnation: Incarnation,
     pub epoch: Epoch,
+}
+
+/// The partition of a topic, or the backfill, that events come from. Their offsets are in [`WriteRow::position`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct EventOrigin {
+    pub writer: EventWriter,
+    /// See [`aggregate::TopicOffset::topic`]. For a backfill, its fingerprint.
+    pub topic: u32,
+    pub partition: SourcePartition,
+    /// The sum of the incarnations of the region's shards when the sender began. After any data loss it is
+    /// larger, and senders start again: a later event would hide the lost ones of its key for ever.
+    pub incarnations: u64,
 }
 
 /// Rows with the same shard and residency that become one log entry and are therefore atomic.

@@ -28,6 +28,10 @@ pub enum BackfillError {
     #[error("view {0} has `history: none`; give it a history first")]
     NoHistory(String),
     #[error(
+        "view {0} computes its features from events, and has no rows to backfill; load its past events without --backfill"
+    )]
+    Computed(String),
+    #[error(
         "some rows are older than the `history` of view {0}, which has been replaced since; leave them out"
     )]
     BeforeHistory(String),
@@ -80,6 +84,9 @@ impl History {
         };
         let mut batch = BatchWriter::begin(self);
         let view = batch.catalog.view(first.row.view).cloned().context("the view was removed")?;
+        if view.aggregates.is_some() {
+            return Err(BackfillError::Computed(view.view.label()));
+        }
         if view.view.history().is_none() {
             return Err(BackfillError::NoHistory(view.view.label()));
         }

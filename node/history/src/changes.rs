@@ -1,6 +1,7 @@
 //! Turns stored records into the rows of a view's table: one row for each version that a record has.
 
 pub(crate) mod column;
+mod events;
 
 use crate::{
     data_file::{CHUNK_BYTES, DataFile, DataFileWriter, FileName, FileTag},
@@ -12,6 +13,7 @@ use bytes::Bytes;
 use column::ColumnBuilder;
 use proto::{
     codec::DecodeError,
+    hlc::Hlc,
     id::{FeatureId, RegionId, ShardId, ViewId},
     key::EntityKey,
     record::{CellState, RecordCells, RecordView},
@@ -47,6 +49,18 @@ pub(crate) enum ChangeSource {
     Backfill,
 }
 
+impl Change {
+    /// Since when a version of the record with this write time is known.
+    const fn known_millis(&self, write_time: Hlc) -> u64 {
+        match self.source {
+            ChangeSource::Log { known_millis } => known_millis,
+            ChangeSource::Baseline(_) | ChangeSource::Copy | ChangeSource::Backfill => {
+                write_time.millis()
+            }
+        }
+    }
+}
+
 /// Encodes changes of one generation as one file. They keep the order of the log, in which their three times take the least space.
 pub(crate) fn encode(
     changes: &[Change],
@@ -55,6 +69,9 @@ pub(crate) fn encode(
     catalog: &Catalog,
     name: FileName,
 ) -> anyhow::Result<Option<DataFile>> {
+    if let Some(aggregates) = &view.aggregates {
+        return events::encode(changes, view, &aggregates.schema, catalog, name);
+    }
     let table = TableDefinition::for_view(view, catalog);
     let mut writer = DataFileWriter::for_new_changes(&table);
     let generation = (generation != view.definition.id).then_some(generation);
@@ -213,12 +230,7 @@ impl<'a> RowBuilder<'a> {
     ) -> anyhow::Result<()> {
         self.keys.push(key)?;
         let CellVersion { event_time, write_time, origin } = head.version;
-        let known_millis = match change.source {
-            ChangeSource::Log { known_millis } => known_millis,
-            ChangeSource::Baseline(_) | ChangeSource::Copy | ChangeSource::Backfill => {
-                write_time.millis()
-            }
-        };
+        let known_millis = change.known_millis(write_time);
         let int32 = |number: u16| i32::from(number).to_le_bytes();
         let [
             event,

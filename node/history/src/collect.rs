@@ -2,21 +2,21 @@
 //! baseline. All of it may wait for the disk.
 
 use crate::{
-    batch::PendingRows,
+    batch::{Gap, PendingRows},
     changes::{Change, ChangeSource},
 };
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use proto::{
     entry::{EntryHeader, EntryKind, EntryView},
-    id::{LogPosition, RegionId, ShardId},
+    id::{LogPosition, RegionId, ShardId, ViewId},
     key::KeyHash,
     record::{RecordKind, RecordView},
     version::CellVersion,
 };
 use registry::{Catalog, catalog::CatalogView};
 use serde_json::json;
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 use store::{LogReadError, LogReader, ReadRequest, RowPresence, StagingBuffer, Store, ViewScan};
 
 const READ_BYTES: usize = 1 << 20;
@@ -90,18 +90,32 @@ impl Collector {
         rows.bytes += bytes.len();
         self.add_delay(header, rows);
         let mut records = entry.records().map(|(_, record)| record).peekable();
+        // The aggregate views whose events are in the entry, or that have their gap.
+        let mut explained_views = BTreeSet::new();
         while let Some(record) = records.next() {
-            let source = if is_own && record.kind().is_shipped() || record.is_erasure() {
-                ChangeSource::Log { known_millis: header.hlc.millis() }
-            } else if header.kind == EntryKind::Merged && self.erasure_of(&record).is_some() {
-                ChangeSource::Copy
-            } else {
-                continue;
-            };
+            let has_events = record.kind() == RecordKind::Events;
+            let source =
+                if is_own && (record.kind().is_shipped() || has_events) || record.is_erasure() {
+                    ChangeSource::Log { known_millis: header.hlc.millis() }
+                } else if header.kind == EntryKind::Merged && self.erasure_of(&record).is_some() {
+                    ChangeSource::Copy
+                } else {
+                    continue;
+                };
             let Some(view) = self.find_archived_view(&record)? else {
                 continue;
             };
-            let has_changed_row = record.kind().is_indexed()
+            if has_events {
+                explained_views.insert(record.view());
+            } else if view.aggregates.is_some() && record.deletion().is_none() {
+                // Events precede the partial aggregate that they change.
+                if explained_views.insert(record.view()) {
+                    rows.gaps.push(self.gap_before(record.view(), header).to_row());
+                }
+                continue;
+            }
+            let has_changed_row = has_events
+                || record.kind().is_indexed()
                 || records.peek().is_some_and(|next| next.kind() == RecordKind::Image);
             if !has_changed_row
                 && !record.is_erasure()
@@ -114,6 +128,17 @@ impl Collector {
             rows.changes.entry(record.view()).or_default().push(change);
         }
         Ok(())
+    }
+
+    fn gap_before(&self, view: ViewId, header: &EntryHeader) -> Gap {
+        Gap {
+            view,
+            origin: self.region,
+            shard: Some(self.shard),
+            start_millis: Some(0),
+            end_millis: header.hlc.millis(),
+            reason: "its totals were restored without their events",
+        }
     }
 
     /// `None` if the view was removed, or has no history.

@@ -192,8 +192,12 @@ struct TableWriter {
 impl TableWriter {
     fn new(view: &CatalogView, catalog: &Catalog) -> anyhow::Result<Self> {
         use ScalarType::{Int32, Int64, String, Timestamp};
-        let (definition, schema) =
-            (TableDefinition::for_lookups(view, catalog), view.newest_schema());
+        let definition = TableDefinition::for_lookups(view, catalog);
+        let computed = view
+            .aggregates
+            .as_ref()
+            .map(|it| it.schema.feature_schema(view.view.id, view.view.schema));
+        let schema = computed.as_ref().unwrap_or_else(|| view.newest_schema());
         Ok(Self {
             file: DataFileWriter::new(&definition),
             definition,

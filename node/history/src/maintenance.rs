@@ -97,7 +97,14 @@ async fn maintain_tables(history: &History) -> anyhow::Result<()> {
                     record_gap(history, gap).await
                 };
                 match retention {
-                    Some(retention) => maintenance.fold(retention, record_gap).await?,
+                    Some(retention) => match &view.view.aggregation {
+                        Some(aggregation) => {
+                            maintenance
+                                .drop_events(retention + aggregation.retention, record_gap)
+                                .await?;
+                        }
+                        None => maintenance.fold(retention, record_gap).await?,
+                    },
                     // Only the shards that have skipped the view get a gap when its history returns.
                     None if placement
                         .archive
@@ -275,6 +282,28 @@ impl TableMaintenance {
         let (name, mut new_files) = self.rewrite(&files, Some(&filter)).await?;
         new_files.iter_mut().for_each(|file| FileTag::Folded.set(file, 1));
         self.commit_replacement("DELETE", name, &files, new_files).await
+    }
+
+    /// Drops the files of events that are older than `retention`. `record_gap` gets the time of the newest one.
+    async fn drop_events(
+        &mut self,
+        retention: Duration,
+        record_gap: impl AsyncFnOnce(u64) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let (now, retention) = (self.now_millis(), to_millis(retention));
+        let mut files = self.own_files();
+        // A file with an erasure stays until that is carried out.
+        files.retain(|file| {
+            archived_at(file) + retention <= now && FileTag::ErasedAt.get(file).is_none()
+        });
+        // Each time adds a gap, so it waits for a tenth of the retention.
+        let is_due =
+            files.first().is_some_and(|oldest| archived_at(oldest) + retention / 10 * 11 <= now);
+        let Some(newest) = files.last().filter(|_| is_due) else {
+            return Ok(());
+        };
+        record_gap(archived_at(newest)).await?;
+        self.drop_files(&files).await
     }
 
     /// Drops the files that were archived before a time. Of a view with `history: none`, newer ones may be

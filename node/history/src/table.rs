@@ -6,7 +6,7 @@ use proto::{
     name::{EVENT_TIME, KNOWN_TIME, Name},
     types::{ElementType, FeatureType, ScalarType},
 };
-use registry::{Catalog, catalog::CatalogView, state::Feature};
+use registry::{Catalog, aggregation::EventField, catalog::CatalogView, state::Feature};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -16,8 +16,26 @@ pub(crate) const ORIGIN: &str = "_origin";
 pub(crate) const VALUE_REGION: &str = "_value_region";
 pub(crate) const NULLS: &str = "_nulls";
 pub(crate) const DELETED: &str = "_deleted";
+pub(crate) const DELETED_THROUGH: &str = "_deleted_through";
 pub(crate) const ERASED: &str = "_erased";
 pub(crate) const BACKFILL: &str = "_backfill";
+
+/// What a table of events has between its join keys and its fields.
+pub(crate) const EVENT_COLUMNS: [(&str, ScalarType); 13] = [
+    (EVENT_TIME, ScalarType::Timestamp),
+    (KNOWN_TIME, ScalarType::Timestamp),
+    (WRITE_TIME, ScalarType::Int64),
+    (ORIGIN, ScalarType::Int32),
+    ("_shard", ScalarType::Int32),
+    ("_source", ScalarType::Int64),
+    ("_topic", ScalarType::Int64),
+    ("_partition", ScalarType::Int32),
+    ("_offset", ScalarType::Int64),
+    (DELETED_THROUGH, ScalarType::Timestamp),
+    (DELETED, ScalarType::Bool),
+    (ERASED, ScalarType::Bool),
+    (BACKFILL, ScalarType::Bool),
+];
 
 /// Batches are published to the tables in this order, so a reader that sees a baseline also sees its gap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -76,6 +94,9 @@ impl TableDefinition {
     }
 
     pub fn for_view(view: &CatalogView, catalog: &Catalog) -> Self {
+        if let Some(aggregation) = &view.view.aggregation {
+            return Self::for_events(view, &aggregation.events.fields, catalog);
+        }
         let own = [
             (EVENT_TIME, time_type()),
             (KNOWN_TIME, time_type()),
@@ -90,6 +111,22 @@ impl TableDefinition {
             (NULLS, list_type(DataType::Utf8)),
         ];
         Self::with_features(TableId::View(view.definition.id), &view_path(view, catalog), view, own)
+    }
+
+    /// The table of an aggregate view has its events. Their fields never change.
+    fn for_events(view: &CatalogView, fields: &[EventField], catalog: &Catalog) -> Self {
+        let keys = view.entity.keys.iter().map(|key| (key.name.as_str(), key.ty));
+        let columns =
+            keys.chain(EVENT_COLUMNS).chain(fields.iter().map(|it| (it.name.as_str(), it.ty)));
+        let columns = columns.map(|(name, ty)| (name, scalar_type(ty)));
+        Self {
+            key_count: view.entity.keys.len(),
+            ..Self::with_columns(
+                TableId::View(view.definition.id),
+                &view_path(view, catalog),
+                columns,
+            )
+        }
     }
 
     pub fn for_lookups(view: &CatalogView, catalog: &Catalog) -> Self {

@@ -7,19 +7,25 @@ use gateway::write::writer::ReaderToken;
 use proto::{
     id::{RegionId, SchemaVersion, SourceId, SourcePartition, ViewId},
     name::Name,
-    types::ScalarType,
+    time::EventTime,
+    types::{FeatureType, ScalarType},
 };
 use raft::placement::{
     Placement,
-    source::{SourceCheckpoint, SourceState, TopicIdentity},
+    source::{EventPass, SourceCheckpoint, SourceState, TopicIdentity},
 };
 use registry::{
     Catalog,
+    aggregation::{EventField, EventsStart},
     catalog::CatalogView,
     source::{Source, ViewSourceDefinition},
+    state::Feature,
 };
 use replication::PrimaryId;
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// A source with the views that it feeds. If any of this changes, its readers start again.
 #[derive(Debug, Clone, PartialEq)]
@@ -40,26 +46,52 @@ pub struct FedView {
     /// The features, in the order of their ids.
     pub features: Vec<ViewFeature>,
     pub mapping: ViewSourceDefinition,
+    /// Set for an aggregate view: the time of its first events. Their fields take the place of `features`.
+    pub events_since: Option<EventTime>,
+}
+
+impl SourceReadPlan {
+    /// Whether the records are events. A source feeds only aggregate views, or none.
+    pub fn has_events(&self) -> bool {
+        self.views.iter().any(|view| view.events_since.is_some())
+    }
+
+    /// The aggregate views for which no record that has been read by `now` can be an event.
+    pub fn future_views(&self, now: EventTime, catalog: &Catalog) -> BTreeSet<ViewId> {
+        let latest = now.plus(catalog.max_future() + catalog.max_offset());
+        self.views
+            .iter()
+            .filter(|view| view.events_since > Some(latest))
+            .map(|view| view.id)
+            .collect()
+    }
 }
 
 impl FedView {
-    fn new(view: &CatalogView, mapping: &ViewSourceDefinition) -> Self {
+    fn new(view: &CatalogView, mapping: ViewSourceDefinition) -> Self {
         let keys = view.entity.keys.iter();
-        let features = view.view.features.iter();
+        let events = view.view.aggregation.as_ref().map(|it| &it.events);
+        let to_feature = |feature: &Feature| ViewFeature {
+            name: feature.name.to_string(),
+            ty: feature.ty(),
+            former_names: feature.former_names().map(Name::to_string).collect(),
+            is_deprecated: feature.deprecated,
+        };
+        let field_to_feature = |field: &EventField| {
+            ViewFeature::new(field.name.as_str(), FeatureType::Scalar(field.ty))
+        };
         Self {
             id: view.view.id,
             label: view.view.label(),
             schema: view.view.schema,
             keys: keys.map(|key| (key.name.to_string(), key.ty)).collect(),
-            features: features
-                .map(|feature| ViewFeature {
-                    name: feature.name.to_string(),
-                    ty: feature.ty(),
-                    former_names: feature.former_names().map(Name::to_string).collect(),
-                    is_deprecated: feature.deprecated,
-                })
-                .collect(),
-            mapping: mapping.clone(),
+            features: match events {
+                Some(events) => events.fields.iter().map(field_to_feature).collect(),
+                None => view.view.features.iter().map(to_feature).collect(),
+            },
+            mapping,
+            events_since: events
+                .map(|it| it.since.map(EventsStart::event_time).unwrap_or_default()),
         }
     }
 }
@@ -79,10 +111,7 @@ pub fn plan_sources(catalog: &Catalog, region: RegionId) -> BTreeMap<SourceId, S
 
 /// Finds the views that a source feeds.
 pub fn plan_source(catalog: &Catalog, source: &Arc<Source>) -> SourceReadPlan {
-    let fed_view = |view: &Arc<CatalogView>| {
-        let view_source = view.view.settings.source.as_ref()?;
-        (view_source.id == source.id).then(|| FedView::new(view, &view_source.definition))
-    };
+    let fed_view = |view: &Arc<CatalogView>| Some(FedView::new(view, view.view.mapping(source)?));
     SourceReadPlan {
         source: Arc::clone(source),
         project: catalog.registry().projects[&source.project].clone(),
@@ -98,15 +127,22 @@ pub struct PartitionAssignment {
     pub topic: TopicIdentity,
     /// The number of the newest replay that was requested; 0 for none.
     pub replay: u32,
+    /// Set if the records are events.
+    pub events: Option<EventPass>,
 }
 
 /// Lists the partitions that a primary reads, unless the source is paused.
 pub fn assign_partitions(
     placement: &Placement,
     own_id: PrimaryId,
-    source: SourceId,
+    plan: &SourceReadPlan,
     topic: &TopicDescription,
 ) -> BTreeMap<SourcePartition, PartitionAssignment> {
+    let source = plan.source.id;
+    let events = plan.has_events().then(|| EventPass {
+        views: plan.views.iter().map(|view| view.id).collect(),
+        incarnations: placement.incarnations(),
+    });
     let state = placement.sources.get(&source);
     let replay = state.and_then(|state| state.replay);
     let assign = |partition| {
@@ -114,6 +150,7 @@ pub fn assign_partitions(
         let is_own = (config.primary.node, config.process_run) == (own_id.node, own_id.process_run);
         let assignment = PartitionAssignment {
             token: ReaderToken { shard, incarnation: config.incarnation, epoch: config.epoch },
+            events: events.clone(),
             topic: topic.identity.clone(),
             replay: replay.map_or(0, |replay| replay.number),
         };
@@ -138,21 +175,38 @@ pub enum StartPosition {
 ///
 /// A topic that was deleted and created again has the same name and another id. Its records are all
 /// new, and an offset of the old topic would skip some of them without an error.
+///
+/// Events are read from the source's start after a data loss, and for a new view that is not among the
+/// `future_views`. The primaries skip those that they have. No replay of events begins earlier, because those records would count
+/// only for keys without later ones.
 pub fn start_position(
     state: &SourceState,
     partition: SourcePartition,
     assignment: &PartitionAssignment,
     start_millis: Option<u64>,
+    future_views: &BTreeSet<ViewId>,
 ) -> StartPosition {
     let same_name = |checkpoint: &&SourceCheckpoint| checkpoint.topic.name == assignment.topic.name;
     let checkpoint = state.checkpoints.get(&partition).filter(same_name);
     let resumable = checkpoint.filter(|checkpoint| checkpoint.topic.id == assignment.topic.id);
+    let first_millis = start_millis.filter(|_| assignment.events.is_some()).unwrap_or(0);
+    if let Some(checkpoint) = resumable
+        && let Some(pass) = &assignment.events
+        && !checkpoint.events.as_ref().is_some_and(|earlier| pass.continues(earlier, future_views))
+    {
+        let latest_offset = Some(checkpoint.next_offset);
+        return start_millis.map_or(StartPosition::Beginning, |millis| StartPosition::Time {
+            millis,
+            latest_offset,
+        });
+    }
+    let replay_millis = state.replay.map(|replay| replay.from_millis.max(first_millis));
     let began_replay = |checkpoint: &SourceCheckpoint| checkpoint.replay == assignment.replay;
-    if let Some(replay) = state.replay
+    if let Some(millis) = replay_millis
         && let Some(checkpoint) = checkpoint.filter(|checkpoint| !began_replay(checkpoint))
     {
         return StartPosition::Time {
-            millis: replay.from_millis,
+            millis,
             latest_offset: resumable.map(|_| checkpoint.next_offset),
         };
     }
@@ -167,7 +221,7 @@ pub fn start_position(
     match start_millis.filter(|_| checkpoint.is_none() && !was_added) {
         None => StartPosition::Beginning,
         Some(millis) => StartPosition::Time {
-            millis: state.replay.map_or(millis, |replay| replay.from_millis.min(millis)),
+            millis: replay_millis.map_or(millis, |replay_millis| replay_millis.min(millis)),
             latest_offset: None,
         },
     }
@@ -188,6 +242,14 @@ mod tests {
         checkpoints: &[(u32, SourceCheckpoint)],
         replay: Option<SourceReplay>,
     ) -> StartPosition {
+        start_of_pass(checkpoints, replay, None)
+    }
+
+    fn start_of_pass(
+        checkpoints: &[(u32, SourceCheckpoint)],
+        replay: Option<SourceReplay>,
+        events: Option<EventPass>,
+    ) -> StartPosition {
         let checkpoints = checkpoints.iter();
         let state = SourceState {
             replay,
@@ -198,10 +260,11 @@ mod tests {
         };
         let assignment = PartitionAssignment {
             token: ReaderToken { shard: ShardId(1), incarnation: Incarnation(1), epoch: Epoch(1) },
+            events,
             topic: topic("a"),
             replay: replay.map_or(0, |replay| replay.number),
         };
-        start_position(&state, SourcePartition(1), &assignment, Some(9_000))
+        start_position(&state, SourcePartition(1), &assignment, Some(9_000), &[ViewId(7)].into())
     }
 
     fn checkpoint(topic_id: &str, known_partitions: u32) -> SourceCheckpoint {
@@ -209,6 +272,7 @@ mod tests {
             key_checks: Default::default(),
             seen_features: Default::default(),
             whole_rows: Default::default(),
+            events: None,
             topic: topic(topic_id),
             next_offset: 70,
             replay: 0,
@@ -227,6 +291,23 @@ mod tests {
         assert_eq!(created_again, StartPosition::Beginning);
         let added_partition = start(&[(0, checkpoint("a", 1))], None);
         assert_eq!(added_partition, StartPosition::Beginning);
+    }
+
+    #[test]
+    fn events_are_read_from_the_start_after_a_data_loss_or_for_other_views_and_never_from_earlier()
+    {
+        let pass = |views: &[u32], incarnations| {
+            Some(EventPass { views: views.iter().copied().map(ViewId).collect(), incarnations })
+        };
+        let saved = [(1, SourceCheckpoint { events: pass(&[1, 3], 8), ..checkpoint("a", 2) })];
+        let from_start = StartPosition::Time { millis: 9_000, latest_offset: Some(70) };
+        assert_eq!(start_of_pass(&saved, None, pass(&[3, 7], 8)), StartPosition::Offset(70));
+        assert_eq!(start_of_pass(&saved, None, pass(&[3, 5], 8)), from_start);
+        assert_eq!(start_of_pass(&saved, None, pass(&[1, 3], 9)), from_start);
+        assert_eq!(start_of_pass(&saved, None, pass(&[5], 8)), from_start);
+        assert_eq!(start_of_pass(&[(1, checkpoint("a", 2))], None, pass(&[5], 8)), from_start);
+        let replay = Some(SourceReplay { number: 1, from_millis: 5_000 });
+        assert_eq!(start_of_pass(&saved, replay, pass(&[1, 3], 8)), from_start);
     }
 
     #[test]

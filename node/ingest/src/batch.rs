@@ -6,6 +6,9 @@
 //! A busy key has many records in one batch, and each row of a key needs a log entry of its own. So a
 //! row that another one hides completely is not written. If a row of such a key is refused, all rows
 //! of the key are written in their order.
+//!
+//! No event hides another. Those of a key become adjacent, so that its primary adds them together. They
+//! are never added up here: a batch that is read again has other bounds.
 
 use gateway::write::{
     group::group,
@@ -124,6 +127,11 @@ const REPEAT_AFTER: Duration = Duration::from_millis(100);
 impl PendingWrite {
     /// Prepares changes, in the order of their records.
     pub fn new(mut changes: Vec<RecordChange>) -> Self {
+        if changes.first().is_some_and(|first| matches!(first.row.row.change, RowChange::Event(_)))
+        {
+            changes.sort_by_cached_key(RecordChange::hash);
+            return Self::for_rows(changes);
+        }
         let hidden = hide_rows(&changes);
         let mut changes_with_hidden_rows = Vec::new();
         if !hidden.keys.is_empty() {

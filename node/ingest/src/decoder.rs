@@ -12,6 +12,7 @@ use crate::{
     },
     topic::TopicRecord,
 };
+use aggregate::Event;
 use anyhow::bail;
 use gateway::write::{
     event_time_limits::check_event_time,
@@ -21,7 +22,7 @@ use gateway::write::{
 };
 use parking_lot::RwLock;
 use proto::{
-    cell_list::CellListBuilder,
+    cell_list::{CellList, CellListBuilder},
     hlc::Hlc,
     id::{SchemaVersion, ViewId},
     key::EntityKey,
@@ -31,7 +32,7 @@ use proto::{
     version::{ChangelogPosition, OrderBy},
 };
 use raft::placement::source::SourceCheckpoint;
-use registry::{Catalog, catalog::CatalogView, source::ViewSourceDefinition};
+use registry::{Catalog, catalog::CatalogView};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -346,10 +347,11 @@ pub fn new_record_decoder(
         keys: view.keys.clone(),
         features: view.features.clone(),
     };
-    RecordDecoder::new(&settings, fields, &view_mapping(&view.mapping))
+    RecordDecoder::new(&settings, fields, &view_mapping(view))
 }
 
-fn view_mapping(definition: &ViewSourceDefinition) -> ViewMapping {
+fn view_mapping(view: &FedView) -> ViewMapping {
+    let definition = &view.mapping;
     let fields = |fields: &BTreeMap<proto::name::Name, String>| {
         fields.iter().map(|(name, field)| (name.to_string(), field.clone())).collect()
     };
@@ -364,6 +366,7 @@ fn view_mapping(definition: &ViewSourceDefinition) -> ViewMapping {
         missing: definition.missing,
         nulls: definition.nulls,
         tombstones: definition.tombstones,
+        events_since: view.events_since,
     }
 }
 
@@ -430,7 +433,7 @@ impl DecodedBatch {
         };
         match outcome {
             IngestOutcome::Write(row) => {
-                add(row.key, row.event_time, RowChange::Set(row.cells), RecordResult::Written)?;
+                add(row.key, row.event_time, to_change(view, row.cells), RecordResult::Written)?;
                 row.previous_key.map_or(Ok(()), |key| {
                     add(*key, row.event_time, RowChange::Delete, RecordResult::Deleted)
                 })
@@ -468,13 +471,24 @@ fn check_row(
     };
     let schema = view.schema(decoder.schema);
     let schema = schema.expect("a view keeps all its schemas");
-    route_row(view, schema, catalog, row.key, row.event_time, RowChange::Set(row.cells))?;
-    match row.event_time.filter(|_| view.view.order_by == OrderBy::EventTime) {
+    if let Some(aggregates) = &view.aggregates {
+        let event = Event::new(&aggregates.schema, now, &row.cells, None);
+        event.map_err(|error| view.view.describe_event_error(error))?;
+    }
+    route_row(view, schema, catalog, row.key, row.event_time, to_change(view, row.cells))?;
+    match row
+        .event_time
+        .filter(|_| view.view.order_by == OrderBy::EventTime || view.aggregates.is_some())
+    {
         Some(time) => {
             check_event_time(time, view, catalog, Hlc::from_millis(now.micros() / 1_000)).map(drop)
         }
         None => Ok(()),
     }
+}
+
+const fn to_change(view: &CatalogView, cells: CellList) -> RowChange {
+    if view.aggregates.is_some() { RowChange::Event(cells) } else { RowChange::Set(cells) }
 }
 
 fn route_row(

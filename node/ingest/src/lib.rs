@@ -20,6 +20,7 @@ pub mod record;
 mod sample;
 mod supervisor;
 pub mod topic;
+mod watermarks;
 
 #[cfg(test)]
 mod simulation;
@@ -30,6 +31,7 @@ pub use metrics::SourceMetrics;
 pub use operator::SourceOperator;
 pub use progress::SourceProgressTable;
 pub use reader::{MAX_IN_FLIGHT_KIB, ReaderEnvironment};
+pub use watermarks::{WatermarkPoller, WatermarkReporter};
 
 use assignment::{SourceReadPlan, plan_sources};
 use async_trait::async_trait;

@@ -26,7 +26,7 @@ use proto::{
     time::EventTime,
     version::OrderBy,
 };
-use registry::{Catalog, Registry};
+use registry::{Catalog, Registry, source::SourceStart};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -70,7 +70,8 @@ pub async fn check_mappings(
 ) -> CheckedMappings {
     let next = Catalog::from_registry(next, present);
     let deadline = Instant::now() + CHECK_TIMEOUT;
-    let mut checks = Vec::new();
+    let now = EventTime::saturating(connector.clock.now().wall_micros);
+    let (mut checks, mut checked) = (Vec::new(), CheckedMappings::default());
     // The views that join a source which is being read, each with its project.
     let mut late_views = BTreeSet::new();
     for source in next.registry().sources.values() {
@@ -83,17 +84,26 @@ pub async fn check_mappings(
             let is_late = |view: &&FedView| {
                 !fed_views.is_empty() && fed_views.iter().all(|fed| fed.id != view.id)
             };
-            late_views.extend(
-                plan.views
-                    .iter()
-                    .filter(is_late)
-                    .map(|view| (plan.project.to_string(), view.label.clone())),
-            );
+            let stays_read = plan.views.iter().any(|view| !is_late(&view));
+            for view in plan.views.iter().filter(is_late) {
+                match view.events_since {
+                    None => drop(late_views.insert((plan.project.to_string(), view.label.clone()))),
+                    Some(_) if stays_read && !plan.future_views(now, &next).contains(&view.id) => {
+                        let problem = format!(
+                            "may have read past `events.since`; choose a time more than {}s ahead, or define a second source \
+                             with the same topic",
+                            next.max_future().as_secs()
+                        );
+                        checked.refusals.push(refuse_since(view, &plan, &problem));
+                    }
+                    Some(_) => {}
+                }
+            }
+            checked.refusals.extend(check_start(&plan, &fed_views, now));
             checks.push(check_source(connector, &next, plan, reads_records, deadline));
         }
     }
     let mut results = stream::iter(checks).buffered(CONCURRENT_SOURCES);
-    let mut checked = CheckedMappings::default();
     while let Some(result) = results.next().await {
         checked.mappings.extend(result.mappings);
         checked.refusals.extend(result.refusals);
@@ -107,6 +117,27 @@ pub async fn check_mappings(
         }
     }
     checked
+}
+
+/// Refuses the new views that would lack the events between their `since` and the start of the source.
+fn check_start(plan: &SourceReadPlan, fed_views: &[FedView], now: EventTime) -> Vec<RequestError> {
+    if plan.source.settings.start == SourceStart::Earliest {
+        return Vec::new();
+    }
+    let start = plan.source.start_millis().map_or(now.micros(), |millis| millis * 1_000);
+    let has_gap = |view: &&FedView| {
+        let is_new = fed_views.iter().all(|fed| fed.id != view.id);
+        is_new && view.events_since.is_some_and(|since| (1..start).contains(&since.micros()))
+    };
+    let problem = "starts later than `events.since`, and nothing could add the events in between; choose a later \
+                   `since`, or an earlier `start`";
+    plan.views.iter().filter(has_gap).map(|view| refuse_since(view, plan, problem)).collect()
+}
+
+fn refuse_since(view: &FedView, plan: &SourceReadPlan, problem: &str) -> RequestError {
+    let object = format!("view {}", view.label);
+    let message = format!("{object}: source {} {problem}", plan.source.name);
+    RequestError::for_field(ErrorReason::InvalidDefinition, object, message)
 }
 
 async fn check_source(
@@ -293,8 +324,12 @@ fn check_mapping(
     }
     for field in &fields {
         if let Some(FieldProblem::Refused(problem)) = &field.problem {
-            let message =
-                format!("from: {} cannot be taken from {}: {problem}", field.name, field.field);
+            let message = format!(
+                "{}: {} cannot be taken from {}: {problem}",
+                decoder.mapping.section(),
+                field.name,
+                field.field
+            );
             let refusal =
                 RequestError::for_field(ErrorReason::InvalidDefinition, object.clone(), message);
             checked.refusals.push(refusal);

@@ -362,7 +362,8 @@ fn check_replay(
     request: &v1::OperateSourceRequest,
 ) -> Result<(), ApiError> {
     let mut views = catalog.registry().views_of_source(source.id);
-    let by_write_time = views.find(|view| view.order_by == OrderBy::WriteTime);
+    let by_write_time =
+        views.find(|view| view.order_by == OrderBy::WriteTime && view.aggregation.is_none());
     match by_write_time.filter(|_| !request.accept_old_values) {
         None => Ok(()),
         Some(view) => Err(ApiError::for_field(

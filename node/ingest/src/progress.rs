@@ -4,7 +4,9 @@ use super::{
     assignment::PartitionAssignment,
     batch::{RecordResult, UnservedRows},
     decoder::SourceDecoder,
+    watermarks::PartitionWatermark,
 };
+use gateway::deadline::MonotonicInstant;
 use parking_lot::Mutex;
 use proto::{
     id::{SourceId, SourcePartition, ViewId},
@@ -13,12 +15,15 @@ use proto::{
 use raft::placement::source::{CheckpointUpdate, SourceCheckpoint};
 use serde::{Deserialize, Serialize};
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
 };
 
 /// A transaction that is open for this long is reported. It is the default timeout of Kafka's producers.
 const LONG_TRANSACTION_MILLIS: u64 = 60_000;
+
+/// How many ends of a partition are kept while its reader is behind.
+const MAX_AWAITED_ENDS: usize = 64;
 
 /// How many of the last refused records of a source are reported.
 pub const REPORTED_REFUSALS: usize = 10;
@@ -140,6 +145,39 @@ struct PartitionProgress {
     /// The transaction at which the partition ends for readers.
     open_transaction: Option<OpenTransaction>,
     problem: Option<PartitionProblem>,
+    /// How many partitions the topic has now.
+    topic_partitions: u32,
+    ends: SeenEnds,
+}
+
+/// The ends that a partition had, each with a time before it was asked for.
+#[derive(Debug, Clone, Default)]
+struct SeenEnds {
+    /// Those that are not written yet, the oldest first.
+    awaited: VecDeque<(u64, MonotonicInstant)>,
+    /// All records before this offset are written.
+    written: Option<u64>,
+    /// All records that the partition had at this time are written.
+    complete_as_of: Option<MonotonicInstant>,
+}
+
+impl SeenEnds {
+    fn add(&mut self, end: u64, asked_at: MonotonicInstant) {
+        if self.awaited.len() == MAX_AWAITED_ENDS {
+            // Each of the others is a weaker claim than the next one, so any may go.
+            let mut keeps = [true, false].into_iter().cycle();
+            self.awaited.retain(|_| keeps.next() == Some(true));
+        }
+        self.awaited.push_back((end, asked_at));
+        self.written.into_iter().for_each(|offset| self.pass(offset));
+    }
+
+    fn pass(&mut self, offset: u64) {
+        self.written = self.written.max(Some(offset));
+        while let Some((_, asked_at)) = self.awaited.pop_front_if(|(end, _)| *end <= offset) {
+            self.complete_as_of = Some(asked_at);
+        }
+    }
 }
 
 /// A transaction that is neither committed nor aborted. No record after its first one can be read.
@@ -205,13 +243,14 @@ impl SourceProgress {
     pub fn set_assignments(
         &self,
         assignments: &BTreeMap<SourcePartition, PartitionAssignment>,
+        topic_partitions: u32,
         known_partitions: impl Fn(SourcePartition) -> u32,
     ) {
         let mut partitions = self.partitions.lock();
         partitions
             .retain(|partition, progress| assignments.get(partition) == Some(&progress.assignment));
         for (partition, assignment) in assignments {
-            partitions.entry(*partition).or_insert_with(|| PartitionProgress {
+            let progress = partitions.entry(*partition).or_insert_with(|| PartitionProgress {
                 assignment: assignment.clone(),
                 known_partitions: known_partitions(*partition),
                 next_offset: None,
@@ -223,7 +262,10 @@ impl SourceProgress {
                 behind_since_millis: None,
                 open_transaction: None,
                 problem: None,
+                topic_partitions,
+                ends: SeenEnds::default(),
             });
+            progress.topic_partitions = topic_partitions;
         }
     }
 
@@ -254,9 +296,15 @@ impl SourceProgress {
         });
     }
 
-    /// Records that the reader has written all records of a partition.
-    pub fn reach_end(&self, partition: SourcePartition, assignment: &PartitionAssignment) {
+    /// Records that the reader has written all records of a partition, which ends at `position`.
+    pub fn reach_end(
+        &self,
+        partition: SourcePartition,
+        assignment: &PartitionAssignment,
+        position: u64,
+    ) {
         self.update(partition, assignment, |progress| {
+            progress.ends.pass(position);
             progress.is_at_end = true;
             progress.reached_end = None;
             progress.behind_since_millis = None;
@@ -274,6 +322,7 @@ impl SourceProgress {
         self.update(partition, assignment, |progress| {
             progress.is_saved = false;
             progress.next_offset = Some(next_offset);
+            progress.ends.pass(next_offset);
             progress.writes_since_millis = None;
             progress.behind_since_millis = None;
             progress.problem = None;
@@ -366,6 +415,31 @@ impl SourceProgress {
             if is_behind { progress.behind_since_millis.or(Some(now_millis)) } else { None };
     }
 
+    /// Records the ends that partitions had at a time, or later. An open transaction hides the true end, and holds
+    /// back the records of other producers too.
+    pub fn await_ends(&self, ends: &BTreeMap<SourcePartition, u64>, asked_at: MonotonicInstant) {
+        for (partition, progress) in self.partitions.lock().iter_mut() {
+            let hidden_end = progress.open_transaction.map_or(0, |open| open.high_watermark);
+            ends.get(partition)
+                .into_iter()
+                .for_each(|end| progress.ends.add(hidden_end.max(*end), asked_at));
+        }
+    }
+
+    /// The partitions whose events are written as of some time.
+    pub fn watermarks(&self, now_micros: u64) -> Vec<PartitionWatermark> {
+        let partitions = self.partitions.lock();
+        let watermarks = partitions.iter().filter_map(|(partition, progress)| {
+            Some(PartitionWatermark {
+                partition: *partition,
+                topic_partitions: progress.topic_partitions,
+                incarnations: progress.assignment.events.as_ref()?.incarnations,
+                age: progress.ends.complete_as_of?.age(now_micros),
+            })
+        });
+        watermarks.collect()
+    }
+
     /// Measures the rate of records since the last call.
     pub fn measure_rate(&self, now_millis: u64) {
         let record_count: u64 = self.counts.lock().values().sum();
@@ -409,7 +483,7 @@ impl SourceProgress {
         let observations = self.observations.lock();
         let updates = partitions.iter().filter(|(_, progress)| !progress.is_saved).filter_map(
             |(number, progress)| {
-                let PartitionAssignment { token, topic, replay } = &progress.assignment;
+                let PartitionAssignment { token, topic, replay, events } = &progress.assignment;
                 Some(CheckpointUpdate {
                     source,
                     partition: *number,
@@ -422,6 +496,7 @@ impl SourceProgress {
                         key_checks: observations.key_checks.clone(),
                         seen_features: observations.seen_features.clone(),
                         whole_rows: observations.whole_rows.clone(),
+                        events: events.clone(),
                     },
                 })
             },
@@ -511,20 +586,41 @@ mod tests {
     const PARTITION: SourcePartition = SourcePartition(0);
 
     #[test]
+    fn partition_is_complete_as_of_the_last_end_that_is_written_however_far_it_is_behind() {
+        let mut ends = SeenEnds::default();
+        ends.add(0, MonotonicInstant(0));
+        assert_eq!(ends.complete_as_of, None, "the reader has not begun");
+        (1..=1_000).for_each(|second| ends.add(second * 10, MonotonicInstant(second)));
+        assert!(ends.awaited.len() <= MAX_AWAITED_ENDS);
+        for offset in 0..=10_000 {
+            ends.pass(offset);
+            assert!(ends.complete_as_of.unwrap().0 <= offset / 10);
+        }
+        assert_eq!(ends.complete_as_of, Some(MonotonicInstant(1_000)));
+        ends.add(10_000, MonotonicInstant(1_001));
+        assert_eq!(
+            ends.complete_as_of,
+            Some(MonotonicInstant(1_001)),
+            "a quiet partition is not behind"
+        );
+    }
+
+    #[test]
     fn lag_is_the_age_of_the_oldest_record_that_is_not_written() {
         let assignment = PartitionAssignment {
             token: ReaderToken { shard: ShardId(1), incarnation: Incarnation(1), epoch: Epoch(1) },
+            events: None,
             topic: TopicIdentity::default(),
             replay: 0,
         };
         let progress = SourceProgress::default();
-        progress.set_assignments(&[(PARTITION, assignment.clone())].into(), |_| 1);
+        progress.set_assignments(&[(PARTITION, assignment.clone())].into(), 1, |_| 1);
         let lag = |now_millis| {
             let report = progress.report(now_millis);
             (report.lag_records, report.lag_seconds)
         };
         progress.advance(PARTITION, &assignment, 5, &[]);
-        progress.reach_end(PARTITION, &assignment);
+        progress.reach_end(PARTITION, &assignment, 6);
         // Offset 5 is the marker of a transaction.
         progress.set_end_offset(PARTITION, Some(6), Some(6), 1_000);
         assert_eq!(lag(9_000), (Some(0), 0.0));
@@ -533,7 +629,7 @@ mod tests {
         progress.begin_batch(PARTITION, &assignment, Some(8_000));
         assert_eq!(lag(12_000), (Some(3), 4.0));
         progress.advance(PARTITION, &assignment, 8, &[]);
-        progress.reach_end(PARTITION, &assignment);
+        progress.reach_end(PARTITION, &assignment, 8);
         assert_eq!(lag(13_000), (Some(0), 0.0));
         progress.set_error("the brokers do not answer", 14_000);
         progress.set_error("the brokers do not answer", 15_000);

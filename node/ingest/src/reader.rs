@@ -15,20 +15,22 @@ use super::{
     progress::{PartitionProblem, REPORTED_REFUSALS, RefusedRecord, SourceProgress},
 };
 use crate::topic::{
-    DeadLetter, PartitionStream, SourceTopic, SourceTopicError, TopicPass, TopicRecord,
+    DeadLetter, MAX_BATCH_BYTES, MAX_BATCH_RECORDS, PartitionStream, SourceTopic, SourceTopicError,
+    TopicPass, TopicRecord,
 };
 use bytes::Bytes;
 use gateway::{
     admission::{AdmissionController, AdmissionPermit, RequestClass},
     deadline::Deadline,
     traffic::TrafficLog,
-    write::writer::{AckLevel, ShardWriter, WriteBatch, WritePart},
+    write::writer::{AckLevel, EventOrigin, ShardWriter, WriteBatch, WritePart},
 };
 use proto::{
     environment::{Clock, Entropy},
-    id::{Revision, SourcePartition},
+    id::{Revision, SourceId, SourcePartition},
     reason::{ErrorReason, RequestError},
     request::RequestId,
+    row::EventWriter,
     time::EventTime,
 };
 use raft::group::BlockingExecutor;
@@ -39,7 +41,7 @@ use tokio::{
     sync::{Semaphore, watch},
     time::{sleep, timeout},
 };
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// The maximum size, in KiB, of the records that a node writes at the same time.
 pub const MAX_IN_FLIGHT_KIB: usize = 32 << 10;
@@ -52,6 +54,8 @@ const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 /// Records that are older than this are written as a bulk load, which yields to lookups and to other
 /// writes.
 const CATCH_UP_AGE: Duration = Duration::from_secs(10);
+/// Events are written this often at most, unless a batch is full. Each write rewrites the overlays of its keys.
+const COLLECT_MICROS: u64 = 1_000_000;
 /// How many times an unknown schema is requested, since the schema registry's replicas may lag.
 /// Further unknown schemas of the batch are requested once.
 const SCHEMA_ATTEMPTS: usize = 5;
@@ -106,6 +110,8 @@ struct ReadPosition {
     /// Whether the stream has reported the end of the partition, and no record since.
     is_at_end: bool,
     delayed: DelayedDeletions,
+    /// The monotonic time until which events are collected.
+    next_write_micros: u64,
 }
 
 /// Records that are decoded and not written yet.
@@ -145,6 +151,7 @@ impl PartitionReader {
             stream: None,
             is_at_end: false,
             delayed: DelayedDeletions::default(),
+            next_write_micros: 0,
         };
         let mut rejections = ConsecutiveRejections::default();
         let mut checked_revision = None;
@@ -159,6 +166,9 @@ impl PartitionReader {
                 let _ = timeout(RETRY_BACKOFF, &mut stopped).await;
                 return ReaderExit::Stopped;
             }
+            if self.assignment.events.is_some() {
+                self.leave_out_events_after_stop(&mut batch, rejections);
+            }
             if let Err(end) = self.write(&mut batch, &stop).await {
                 return end;
             }
@@ -171,6 +181,39 @@ impl PartitionReader {
                 return end;
             }
         }
+    }
+
+    /// The records from a stop on are read again. If later ones were written, their offsets would hide them.
+    fn leave_out_events_after_stop(
+        &self,
+        batch: &mut PendingBatch,
+        mut rejections: ConsecutiveRejections,
+    ) {
+        if let Some(stop_before) =
+            self.find_stop(&batch.records, &mut batch.decoded, &mut rejections)
+        {
+            batch.decoded.changes.retain(|change| change.record < stop_before);
+            let later = batch.decoded.results[stop_before..].iter_mut();
+            later
+                .filter(|it| **it == RecordResult::Written)
+                .for_each(|it| *it = RecordResult::Skipped);
+        }
+    }
+
+    /// Marks the records that no view takes, and returns the index before which the source must stop.
+    fn find_stop(
+        &self,
+        records: &[TopicRecord],
+        decoded: &mut DecodedBatch,
+        rejections: &mut ConsecutiveRejections,
+    ) -> Option<usize> {
+        for index in decoded.refusals.keys().filter(|index| !decoded.partly_refused.contains(index))
+        {
+            decoded.results[*index] = RecordResult::Refused;
+        }
+        let exempt_count =
+            records.partition_point(|record| record.offset < self.error_limit_start_offset);
+        rejections.continue_with(&decoded.results[..records.len()], exempt_count)
     }
 
     /// Whether the newest definitions still lead to this reader's plan. The supervisor may be
@@ -188,10 +231,12 @@ impl PartitionReader {
     /// Reads and decodes the next records, or waits until a delayed deletion is due. Repeats what fails.
     async fn read_batch(&self, position: &mut ReadPosition) -> PendingBatch {
         let now = || self.environment.clock.now().monotonic_micros();
-        let records = loop {
+        let mut records = loop {
             let deadline = position.delayed.deadline_micros();
-            if position.is_at_end && deadline.is_none() {
-                self.progress.reach_end(self.partition, &self.assignment);
+            if let Some(stream) =
+                position.stream.as_ref().filter(|_| position.is_at_end && deadline.is_none())
+            {
+                self.progress.reach_end(self.partition, &self.assignment, stream.position());
             }
             // Opening a stream must not be interrupted.
             let read = match deadline.filter(|_| position.stream.is_some()) {
@@ -199,7 +244,7 @@ impl PartitionReader {
                     let rest = Duration::from_micros(deadline.saturating_sub(now()));
                     timeout(rest, self.read(position)).await
                 }
-                None => Ok(self.read(position).await),
+                None => Ok(self.read_first(position).await),
             };
             match read {
                 Ok(Ok(records)) => {
@@ -215,6 +260,9 @@ impl PartitionReader {
                 Err(_) => break Vec::new(),
             }
         };
+        if self.assignment.events.is_some() {
+            self.collect_events(position, &mut records).await;
+        }
         let records = Arc::new(records);
         self.progress.begin_batch(self.partition, &self.assignment, first_timestamp(&records));
         let offset = records.first().map_or(position.next_offset(), |first| first.offset);
@@ -238,6 +286,31 @@ impl PartitionReader {
         }
     }
 
+    /// Adds further records to a batch, until it is full or the last one is old enough.
+    async fn collect_events(&self, position: &mut ReadPosition, records: &mut Vec<TopicRecord>) {
+        let now = || self.environment.clock.now().monotonic_micros();
+        let size_of =
+            |records: &[TopicRecord]| records.iter().map(TopicRecord::bytes).sum::<usize>();
+        let mut bytes = size_of(records);
+        while records.len() < MAX_BATCH_RECORDS && bytes < MAX_BATCH_BYTES {
+            let rest = Duration::from_micros(position.next_write_micros.saturating_sub(now()));
+            match timeout(rest, self.read(position)).await {
+                Ok(Ok(more)) => {
+                    position.is_at_end = more.is_empty();
+                    bytes += size_of(&more);
+                    records.extend(more);
+                }
+                // The next batch opens the partition again, and reports what still fails.
+                Ok(Err(_)) => {
+                    (position.stream, position.is_at_end) = (None, false);
+                    break;
+                }
+                Err(_) => break,
+            }
+        }
+        position.next_write_micros = now() + COLLECT_MICROS;
+    }
+
     async fn read(
         &self,
         position: &mut ReadPosition,
@@ -252,6 +325,31 @@ impl PartitionReader {
         stream.expect("the stream was just opened").next().await
     }
 
+    /// Reads the first records of a batch. After a pause, they may be those of a new topic of the same name, whose
+    /// reader will count them again.
+    async fn read_first(
+        &self,
+        position: &mut ReadPosition,
+    ) -> Result<Vec<TopicRecord>, SourceTopicError> {
+        let records = self.read(position).await?;
+        let has_paused = || {
+            self.environment.clock.now().monotonic_micros()
+                > position.next_write_micros + COLLECT_MICROS
+        };
+        if self.assignment.events.is_some() && !records.is_empty() && has_paused() {
+            self.check_same_topic().await?;
+        }
+        Ok(records)
+    }
+
+    /// If this fails, nothing is missing: the next reader starts at the beginning of the new topic.
+    async fn check_same_topic(&self) -> Result<(), SourceTopicError> {
+        if self.topic.describe().await?.identity != self.assignment.topic {
+            return Err(SourceTopicError("the topic was deleted and created again".into()));
+        }
+        Ok(())
+    }
+
     /// Finds the offset at which to start. Kafka may have deleted records before they were read.
     async fn find_offset(&self, start: StartPosition) -> Result<u64, SourceTopicError> {
         let offsets = self.topic.offsets(self.partition).await?;
@@ -261,11 +359,7 @@ impl PartitionReader {
             }
             // Beyond the end, other records have taken the place of those that were read.
             StartPosition::Offset(offset) => {
-                if self.topic.describe().await?.identity != self.assignment.topic {
-                    // Nothing is missing: the next reader starts at the beginning of the new topic.
-                    let message = "the topic was deleted and created again";
-                    return Err(SourceTopicError(message.into()));
-                }
+                self.check_same_topic().await?;
                 let message = format!(
                     "the topic no longer has this offset, because its retention is too short or it lost data; \
                      reading continued at offset {}; load the missing rows with `atoll load`",
@@ -295,17 +389,18 @@ impl PartitionReader {
         rejections: &mut ConsecutiveRejections,
     ) -> Result<(), ReaderExit> {
         let PendingBatch { records, mut decoded, deletions, .. } = batch;
+        decoded.results.resize(records.len() + deletions.released.len(), RecordResult::Deleted);
+        let stop_before = self.find_stop(&records, &mut decoded, rejections);
         let mut results = std::mem::take(&mut decoded.results);
-        results.resize(records.len() + deletions.released.len(), RecordResult::Deleted);
-        let refused = || decoded.refusals.keys();
-        for index in refused().filter(|index| !decoded.partly_refused.contains(index)) {
-            results[*index] = RecordResult::Refused;
-        }
-        let exempt_count =
-            records.partition_point(|record| record.offset < self.error_limit_start_offset);
-        let stop_before = rejections.continue_with(&results[..records.len()], exempt_count);
-        refused().for_each(|index| results[*index] = RecordResult::Refused);
-        let processed_count = stop_before.unwrap_or(records.len());
+        // If the primaries refused the run, later events are written. It then goes to the dead letters.
+        let last_event = self
+            .assignment
+            .events
+            .as_ref()
+            .and_then(|_| results.iter().rposition(|it| *it == RecordResult::Written));
+        let processed_count =
+            stop_before.unwrap_or(records.len()).max(last_event.map_or(0, |index| index + 1));
+        decoded.refusals.keys().for_each(|index| results[*index] = RecordResult::Refused);
         let is_processed = |index: usize| {
             !(processed_count..records.len()).contains(&index)
                 && !deletions.delayed.contains(&index)
@@ -467,8 +562,29 @@ impl PartitionReader {
             deadline: Deadline(self.environment.clock.now().monotonic_micros() + timeout),
             trace: None,
             reader: Some(self.assignment.token),
+            events: self.event_origin(),
             parts,
         }
+    }
+
+    fn event_origin(&self) -> Option<EventOrigin> {
+        let bug = self.environment.injected_bug;
+        let pass = self
+            .assignment
+            .events
+            .as_ref()
+            .filter(|_| !bug.has(InjectedBug::EventsWithoutOffsets))?;
+        let source = if bug.has(InjectedBug::SourcesShareOnePartial) {
+            SourceId(1)
+        } else {
+            self.plan.source.id
+        };
+        Some(EventOrigin {
+            writer: EventWriter::Source(source),
+            topic: xxh3_64(self.assignment.topic.id.as_bytes()) as u32,
+            partition: self.partition,
+            incarnations: pass.incarnations,
+        })
     }
 
     /// Sends refused records to the dead-letter topic.

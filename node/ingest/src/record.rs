@@ -88,6 +88,8 @@ pub struct ViewMapping {
     pub missing: MissingHandling,
     pub nulls: NullHandling,
     pub tombstones: TombstoneHandling,
+    /// Set if records are events of an aggregate view. Those before this time are skipped.
+    pub events_since: Option<EventTime>,
 }
 
 /// The field with the event time.
@@ -163,7 +165,7 @@ pub struct RecordRow {
     pub previous_key: Option<Box<EntityKey>>,
     /// `None`: the primary uses the write time.
     pub event_time: Option<EventTime>,
-    /// At least one value, in the order of the features' ids. Each is within the limit for a cell; the
+    /// At least one value unless it is an event, in the order of the features' ids. Each is within the limit for a cell; the
     /// limit for a row depends on its schema and is not checked here.
     pub cells: CellList,
 }
@@ -181,6 +183,12 @@ pub enum SkipReason {
     OtherView,
     /// Its event is older than the view's `max_late`.
     TooLate,
+    /// Its event is older than the `events.since` of an aggregate view.
+    BeforeSince,
+    /// It is an event with null for a join key, like the purchase of a guest.
+    NullKey,
+    /// It deletes a row of a table, and no event can be taken back.
+    DeletedEvent,
     /// It follows a deletion that had its own record.
     AfterDeletion,
     /// It has no value for any feature of the view.
@@ -201,6 +209,9 @@ impl fmt::Display for SkipReason {
             Self::Filtered => "the record does not match from.where",
             Self::OtherView => "the record is for another view",
             Self::TooLate => "the event is older than the view's max_late",
+            Self::BeforeSince => "the event is older than the view's events.since",
+            Self::NullKey => "the event has null for a join key, so it counts for no key",
+            Self::DeletedEvent => "the record deletes a row, and no event can be taken back",
             Self::AfterDeletion => "the record follows a deletion that had its own record",
             Self::NoValue => "the record has no value for any feature of the view",
             Self::LogMessage => "the record is a message in the database's log",

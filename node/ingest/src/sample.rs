@@ -108,6 +108,7 @@ mod tests {
             key_checks: Default::default(),
             seen_features: Default::default(),
             whole_rows: Default::default(),
+            events: None,
             topic: identity.clone(),
             next_offset,
             replay: 0,

@@ -17,12 +17,17 @@ use super::{
     reader::{PartitionReader, ReaderExit},
 };
 use crate::topic::{SourceTopic, TopicDescription};
+use gateway::deadline::MonotonicInstant;
 use kafka::settings::CredentialsWatch;
-use proto::id::{SourceId, SourcePartition};
+use proto::{
+    id::{SourceId, SourcePartition},
+    time::EventTime,
+};
 use raft::placement::{
     Placement, PlacementCommand,
     source::{SourceCommand, SourceState},
 };
+use replication::injected_bug::InjectedBug;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{
     sync::watch,
@@ -32,6 +37,8 @@ use tokio::{
 
 /// How often to check whether the topic was recreated, and to fetch its end offsets.
 const TOPIC_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The same for events. Lookups report the age of the last end that was reached.
+const EVENT_TOPIC_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a failure.
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
@@ -133,7 +140,7 @@ impl SourceSupervisor {
                     if self.credentials.has_changed() || self.check_topic().await == TopicCheck::Recreated {
                         break;
                     }
-                    next_check = Instant::now() + TOPIC_CHECK_INTERVAL;
+                    next_check = Instant::now() + if self.plan.has_events() { EVENT_TOPIC_CHECK_INTERVAL } else { TOPIC_CHECK_INTERVAL };
                 }
                 Some(ended) = self.tasks.join_next() => {
                     // A reader that was aborted has no result. `update_readers` removes it once its
@@ -186,15 +193,28 @@ impl SourceSupervisor {
                 return TopicCheck::Unchanged;
             }
         }
-        let now = self.service.environment.clock.now().wall_millis();
-        self.progress.measure_rate(now);
-        for partition in self.progress.partitions() {
-            // In this order, records that arrive in between are not taken for those of a transaction.
-            let high_watermark = self.topic.high_watermark(partition);
-            let offsets = self.topic.offsets(partition).await.ok();
-            let end_offset = offsets.map(|offsets| offsets.end);
-            self.progress.set_end_offset(partition, end_offset, high_watermark, now);
+        let now = self.service.environment.clock.now();
+        self.progress.measure_rate(now.wall_millis());
+        let partitions = self.progress.partitions();
+        if partitions.is_empty() {
+            return TopicCheck::Unchanged;
         }
+        // In this order, records that arrive in between are not taken for those of a transaction.
+        let high_watermarks =
+            Vec::from_iter(partitions.iter().map(|it| (*it, self.topic.high_watermark(*it))));
+        let mut ends = self.topic.end_offsets(partitions).await.unwrap_or_default();
+        for (partition, high_watermark) in high_watermarks {
+            self.progress.set_end_offset(
+                partition,
+                ends.get(&partition).copied(),
+                high_watermark,
+                now.wall_millis(),
+            );
+        }
+        if self.service.environment.injected_bug.has(InjectedBug::SourceLagIgnored) {
+            ends.values_mut().for_each(|end| *end = 0);
+        }
+        self.progress.await_ends(&ends, MonotonicInstant(now.monotonic_micros()));
         let offsets = self.progress.consumer_offsets();
         if !offsets.is_empty() {
             self.topic.commit(&offsets);
@@ -210,10 +230,10 @@ impl SourceSupervisor {
         let placement = self.service.placement();
         let source = self.plan.source.id;
         let own_id = self.service.own_id;
-        let assignments = assign_partitions(&placement, own_id, source, description);
+        let assignments = assign_partitions(&placement, own_id, &self.plan, description);
         let state = placement.sources.get(&source).cloned().unwrap_or_default();
         let partitions = description.partitions;
-        self.progress.set_assignments(&assignments, |partition| {
+        self.progress.set_assignments(&assignments, partitions, |partition| {
             let checkpoint = state.checkpoints.get(&partition);
             checkpoint
                 .filter(|it| it.topic == description.identity)
@@ -251,7 +271,12 @@ impl SourceSupervisor {
         let start_millis = self.plan.source.start_millis();
         let start = match written {
             Some(offset) => StartPosition::Offset(offset),
-            None => start_position(state, partition, &assignment, start_millis),
+            None => {
+                let environment = &self.service.environment;
+                let now = EventTime::saturating(environment.clock.now().wall_micros);
+                let future_views = self.plan.future_views(now, &environment.catalogs.borrow());
+                start_position(state, partition, &assignment, start_millis, &future_views)
+            }
         };
         let checkpoints = state.checkpoints.values();
         for checkpoint in checkpoints.filter(|it| it.topic == assignment.topic) {

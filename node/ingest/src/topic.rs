@@ -54,6 +54,12 @@ pub trait SourceTopic: Send + Sync {
     /// The offset of the first record in a partition, and the one after the last that can be read.
     async fn offsets(&self, partition: SourcePartition) -> Result<Range<u64>, SourceTopicError>;
 
+    /// The ends of [`Self::offsets`] for several partitions, with one request to each broker.
+    async fn end_offsets(
+        &self,
+        partitions: Vec<SourcePartition>,
+    ) -> Result<BTreeMap<SourcePartition, u64>, SourceTopicError>;
+
     /// The offset after the last record of a partition that is being read, with those of open transactions,
     /// as the brokers last reported it.
     fn high_watermark(&self, partition: SourcePartition) -> Option<u64>;
@@ -95,6 +101,9 @@ pub trait PartitionStream: Send {
     /// limits of a batch. Returns none, once, when the end of the partition is reached. Offsets do not
     /// show that: the last ones may belong to the markers of transactions.
     async fn next(&mut self) -> Result<Vec<TopicRecord>, SourceTopicError>;
+
+    /// Right after the end was reached: the offset of that end, which follows such markers.
+    fn position(&self) -> u64;
 }
 
 /// One reading of a topic. A new one begins with each replay, and if the topic is created again.

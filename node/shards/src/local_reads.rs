@@ -19,6 +19,7 @@ use proto::{
     environment::Clock,
     hlc::Hlc,
     id::{ShardId, StreamId, StreamKey, ViewId},
+    time::EventTime,
     token::{ConsistencyToken, StreamPosition},
 };
 use raft::group::BlockingExecutor;
@@ -145,6 +146,11 @@ impl LocalShardReader {
         while request.shards().any(is_not_covered) && self.now_micros() < deadline {
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// The time at which windows end.
+    pub(crate) fn now(&self) -> EventTime {
+        EventTime::saturating(self.clock.now().wall_micros)
     }
 
     fn now_micros(&self) -> u64 {

@@ -7,6 +7,7 @@
 
 mod backup_reader;
 mod codec;
+mod computed_rows;
 mod handler;
 mod region_copy;
 mod snapshot_uploader;
@@ -17,6 +18,7 @@ use async_trait::async_trait;
 pub use backup_reader::{BackupPartReader, BackupReader};
 use bytes::Bytes;
 use codec::{ShardScanRequest, ShardScanResponse};
+pub use computed_rows::FeatureScan;
 use gateway::{
     error::ApiError,
     routing::region_view::RegionView,
@@ -33,7 +35,7 @@ use raft::group::BlockingExecutor;
 pub use region_copy::RegionCopyFetcher;
 pub use snapshot_uploader::SnapshotUploader;
 use std::{sync::Arc, time::Duration};
-use store::{Store, ViewScan};
+use store::Store;
 
 /// The approximate size of a page. Each export has a few pages in memory.
 const PAGE_BYTES: usize = 1 << 20;
@@ -79,6 +81,8 @@ impl ShardScanner {
         let store = Arc::clone(&self.store);
         let scan = move || store.scan_view(shard, view);
         let scan = self.blocking.run(scan).await.ok()?;
+        let (catalog, now) = (self.reader.catalog(), self.reader.now());
+        let scan = FeatureScan::new(scan, &self.store, shard, view, &catalog, now);
         readable.is_unchanged().then_some(LocalScan {
             scan: Some(scan),
             applied: Position(0),
@@ -132,7 +136,7 @@ impl ViewScanner for ShardScanner {
 /// A scan of this node's store.
 struct LocalScan {
     /// `None` while a page is being read, and after an error.
-    scan: Option<ViewScan>,
+    scan: Option<FeatureScan>,
     applied: Position,
     blocking: BlockingExecutor,
 }
@@ -140,7 +144,7 @@ struct LocalScan {
 #[async_trait]
 impl RecordStream for LocalScan {
     fn applied(&self) -> Position {
-        self.scan.as_ref().map_or(self.applied, ViewScan::applied_position)
+        self.scan.as_ref().map_or(self.applied, |scan| scan.rows.applied_position())
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>, ApiError> {

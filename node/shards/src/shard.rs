@@ -22,7 +22,10 @@ pub(crate) mod write_preparer;
 
 pub use disk_schedule::SyncPolicy;
 pub(crate) use driver::{Origins, PrimaryEvent, step_time};
-pub use driver::{ReplicaHost, ShardDriver, ShardDriverDependencies, ShardProposal, check_reader};
+pub use driver::{
+    ReplicaHost, ShardDriver, ShardDriverDependencies, ShardProposal, check_no_loss_since,
+    check_reader,
+};
 pub use event::{
     LinkReport, LogThreadEvent, NodeReport, OutboxReport, PartWriteRequest, ShardReport,
 };

@@ -475,6 +475,16 @@ impl AdminCallHandler<v1::CancelReplacementRequest> for AdminHandler {
     }
 }
 
+impl AdminCallHandler<v1::BackfillEventsRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::BackfillEventsRequest,
+    ) -> Result<v1::BackfillEventsResponse> {
+        self.backfill_events(context, &request).await
+    }
+}
+
 impl AdminCallHandler<v1::UndoReplacementRequest> for AdminHandler {
     async fn handle(
         &self,

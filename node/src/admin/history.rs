@@ -2,6 +2,7 @@
 
 use super::{AdminHandler, nodes_with_store};
 use crate::node::Node;
+use aggregate::{Operand, Window};
 use anyhow::Context as _;
 use async_trait::async_trait;
 use futures::future::join_all;
@@ -20,11 +21,15 @@ use net::object_location::ObjectLocation;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use proto::{
     conversion::value_json,
-    id::{NodeId, RegionId},
+    id::{FeatureId, NodeId, RegionId},
+    name::EVENT_TIME,
     reason::ErrorReason,
     time::EventTime,
 };
-use registry::{Catalog, catalog::CatalogView, generation::Switch, region::Region};
+use registry::{
+    Catalog, aggregation::WindowComputation, catalog::CatalogView, generation::Switch,
+    region::Region,
+};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Weak, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
@@ -369,9 +374,9 @@ impl AdminHandler {
         };
         result.map_err(|error| {
             let reason = match error {
-                BackfillError::NoHistory(_) | BackfillError::BeforeHistory(_) => {
-                    ErrorReason::InvalidRequest
-                }
+                BackfillError::NoHistory(_)
+                | BackfillError::Computed(_)
+                | BackfillError::BeforeHistory(_) => ErrorReason::InvalidRequest,
                 BackfillError::NotHeldHere(_) => ErrorReason::NotHeldHere,
                 BackfillError::DiskFull(_) => ErrorReason::NearlyFull,
                 BackfillError::Failed(_) => ErrorReason::NotReady,
@@ -490,6 +495,15 @@ fn describe_view(view: &CatalogView, read: &GatewayView, catalog: &Catalog) -> v
         residency: view.view.residency.0.into(),
         role: read.role.as_ref().map(ToString::to_string).unwrap_or_default(),
         switches: switches.map(describe_switch).collect(),
+        events: view.view.aggregation.as_ref().map(|aggregation| v1::TrainingEvents {
+            fields: aggregation
+                .events
+                .fields
+                .iter()
+                .map(|it| (it.name.to_string(), it.ty.as_str().into()))
+                .collect(),
+            max_future_us: (catalog.max_future() + catalog.max_offset()).as_micros() as u64,
+        }),
     }
 }
 
@@ -510,5 +524,36 @@ fn describe_column(column: &GatewayServiceColumn, view: &CatalogView) -> v1::Tra
         default_for_null: feature.default_for_null,
         categories: feature.categories.clone(),
         feature: feature.name.to_string(),
+        aggregates: describe_aggregates(view, column.feature),
     }
+}
+
+fn describe_aggregates(view: &CatalogView, feature: FeatureId) -> Vec<v1::TrainingAggregate> {
+    let (Some(aggregates), Some(aggregation)) = (&view.aggregates, &view.view.aggregation) else {
+        return Vec::new();
+    };
+    let name_of = |operand| match operand {
+        Operand::EventTime => EVENT_TIME.to_owned(),
+        Operand::Field(id) => aggregation.events.fields[usize::from(id.0)].name.to_string(),
+    };
+    let describe = |computation: WindowComputation| {
+        let window =
+            Window::new(computation.window.duration()).expect("the planner has checked it");
+        let filters = computation.filters.iter();
+        v1::TrainingAggregate {
+            function: computation.function.as_str().into(),
+            field: computation.of.unwrap_or_else(|| EVENT_TIME.into()),
+            window_us: window.length().as_micros() as u64,
+            hop_us: window.hop().as_micros() as u64,
+            filters: filters
+                .map(|(name, filter)| {
+                    (name.to_string(), serde_json::json!(filter.values()).to_string())
+                })
+                .collect(),
+            n: computation.n.unwrap_or(0) as u32,
+            list_fields: aggregates.schema.list_columns(feature).into_iter().map(name_of).collect(),
+        }
+    };
+    let name = &view.view.features[usize::from(feature.0)].name;
+    view.view.window_computations(name).into_iter().map(describe).collect()
 }

@@ -59,15 +59,24 @@ impl RegistryHandler {
         definitions: &[registry::DefinitionFile],
         omitted: OmittedObjects,
         reads_records: impl Fn(&str) -> bool,
-    ) -> (RegistryPlan, Vec<v1::SourceMapping>) {
+    ) -> (RegistryPlan, Vec<v1::SourceMapping>, Vec<String>) {
         let catalog = self.catalog();
         let (mut plan, next) = catalog.registry().draft(definitions, omitted);
         if !plan.is_possible() {
-            return (plan, Vec::new());
+            return (plan, Vec::new(), Vec::new());
         }
         let checked = check_mappings(&self.connector, &catalog, &next, reads_records).await;
         plan.refusals.extend(checked.refusals);
-        (plan, checked.mappings)
+        let projects = BTreeSet::from_iter(
+            definitions.iter().filter_map(|file| next.project(file.project.as_str())),
+        );
+        let services = next.services.values().filter(|service| projects.contains(&service.project));
+        let now = self.connector.clock.now().wall_millis();
+        (
+            plan,
+            checked.mappings,
+            services.flat_map(|it| next.warn_of_partial_windows(it, now)).collect(),
+        )
     }
 
     fn catalog(&self) -> Arc<Catalog> {
@@ -147,9 +156,11 @@ impl RegistryBackend for RegistryHandler {
             let is_allowed = |permission| caller.require_in_project(permission, project).is_ok();
             is_allowed(Permission::Define) && is_allowed(Permission::Read)
         };
-        let (plan, mappings) = self.plan_definitions(&definitions, omitted, reads_records).await;
+        let (plan, mappings, warnings) =
+            self.plan_definitions(&definitions, omitted, reads_records).await;
         let mut response = responses::plan_response(plan, &request.files, catalog.registry());
         response.mappings = mappings;
+        response.warnings = warnings;
         Ok(response)
     }
 
@@ -164,7 +175,7 @@ impl RegistryBackend for RegistryHandler {
             self.check_not_managed_by_files(definitions.iter().map(|file| &file.project))?;
         }
         let omitted = omitted_objects(request.prune);
-        let (plan, _) = self.plan_definitions(&definitions, omitted, |_| false).await;
+        let (plan, ..) = self.plan_definitions(&definitions, omitted, |_| false).await;
         if !plan.is_possible() {
             return Err(responses::refusals_to_error(plan.refusals, &request.files));
         }

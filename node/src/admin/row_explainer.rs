@@ -1,6 +1,7 @@
 //! Explains a row's values: compares the row's record on every replica in every region, with the
 //! versions that decide the merge.
 
+mod aggregates;
 mod report;
 
 use super::AdminHandler;
@@ -21,9 +22,9 @@ use proto::{
     id::{NodeId, ShardId, ViewId},
     reason::ErrorReason,
 };
-use report::{ExplainContext, ExplainReport};
+use report::{ExplainContext, ExplainReport, ReplicaRows};
 use serde::{Deserialize, Serialize};
-use shards::maintenance::consistency_check::{ConsistencyChecker, ReplicaNode};
+use shards::maintenance::consistency_check::ConsistencyChecker;
 use std::{sync::Arc, time::Duration};
 use store::{ReadRequest, RowState, StagingBuffer, Store};
 use wire::{packed, v1};
@@ -71,21 +72,30 @@ impl RowExplainer {
         timeout: Duration,
     ) -> v1::ExplainResponse {
         let RoutedRow { shard, row, .. } = row;
-        let request = ReplicaRowRequest {
+        let request_in = |view| ReplicaRowRequest {
             shard,
-            view: row.view,
-            hash: row.hash.with_view(row.view),
+            view,
+            hash: row.hash.with_view(view),
             key: Bytes::copy_from_slice(row.key.as_bytes()),
         };
+        let (request, catalog) = (request_in(row.view), self.0.reader.catalog());
+        let overlay =
+            catalog.view(row.view).and_then(|it| Some(request_in(it.aggregates.as_ref()?.overlay)));
         let mut replicas = self.0.list_replicas(shard);
         replicas.retain(|replica| region.is_empty() || replica.region == region);
-        let responses_by_replica = replicas.into_iter().map(|replica| async {
-            let response = self.fetch_row(replica.node, &request, timeout).await;
-            (replica, response)
+        let responses = replicas.into_iter().map(|replica| async {
+            // In this order, the overlay is never ahead of its base.
+            let overlay = match &overlay {
+                Some(overlay) => self.fetch_row(replica.node, overlay, timeout).await,
+                None => ReplicaRowResponse::Absent,
+            };
+            let row = match &overlay {
+                ReplicaRowResponse::Unreadable(_) => overlay.clone(),
+                _ => self.fetch_row(replica.node, &request, timeout).await,
+            };
+            ReplicaRows { replica, row, overlay }
         });
-        let responses: Vec<(ReplicaNode, ReplicaRowResponse)> =
-            join_all(responses_by_replica).await;
-        let catalog = self.0.reader.catalog();
+        let responses = join_all(responses).await;
         let context = ExplainContext { catalog: &catalog, now_micros };
         ExplainReport { request, responses }.into_response(&context)
     }
@@ -188,7 +198,6 @@ impl AdminHandler {
             keys.map_err(|error| ApiError::new(ErrorReason::InvalidRequest, error.to_string()))?;
         let mut rows = ParsedRows::default();
         let view = project.view(&request.view)?;
-        view.check_is_stored("explained")?;
         reader.parse_deletions(0, view, &keys, None, &mut rows).await?;
         if let Some(rejected) = rows.rejected.pop() {
             return Err(rejected.error.into());

@@ -97,6 +97,13 @@ async fn copy_past_rows(
         );
         ApiError::new(ErrorReason::InvalidRequest, message)
     };
+    if view.aggregates.is_some() {
+        let message = format!(
+            "view {} computes its features from events, so only a backup can restore it",
+            view.view.label()
+        );
+        return Err(ApiError::new(ErrorReason::InvalidRequest, message));
+    }
     view.view.history().ok_or_else(|| without_history("it has `history: none`"))?;
     let history = node.history.as_ref().ok_or_else(|| without_history(NO_OBJECT_STORE))?;
     let own = history.root.as_ref().map_err(|problem| without_history(problem))?;

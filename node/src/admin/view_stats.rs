@@ -19,6 +19,7 @@ use proto::{
 use registry::state::Feature;
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
+use shards::scans::FeatureScan;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use wire::v1;
 
@@ -144,7 +145,6 @@ impl AdminHandler {
         let (gateway_catalog, catalog) = (self.catalog_feed.current(), self.node.global.catalog());
         let project = gateway_catalog.project(&request.project)?;
         let view = project.view(&request.view)?;
-        view.check_is_stored("sampled")?;
         let changed =
             || ApiError::new(ErrorReason::RevisionChanged, "the view has just changed; try again");
         let stored = catalog.view(view.id).ok_or_else(changed)?;
@@ -286,8 +286,9 @@ impl AdminHandler {
             ..ViewActivity::default()
         };
         let current = catalog.registry().current_generation(view);
-        for generation in catalog.views().filter(|it| it.definition.id == view).map(|it| it.view.id)
-        {
+        for stored in catalog.views().filter(|it| it.definition.id == view) {
+            let generation = stored.view.id;
+            let is_served = generation == current || stored.is_overlay();
             for (shard, _) in self.node.reader.replica_statuses().iter() {
                 let Some((last, writes)) =
                     self.node.store.recent_writes(shard, generation, now_millis)
@@ -296,19 +297,27 @@ impl AdminHandler {
                 };
                 *activity.writes_last_hour.entry(shard).or_default() += writes;
                 activity.last_write_millis =
-                    activity.last_write_millis.max((generation == current).then(|| last.millis()));
+                    activity.last_write_millis.max(is_served.then(|| last.millis()));
             }
         }
         activity
     }
 
     fn count_local_rows(&self, view: ViewId) -> Vec<(ShardId, ShardCount)> {
-        let statuses = self.node.reader.replica_statuses();
+        let (statuses, catalog) = (self.node.reader.replica_statuses(), self.node.global.catalog());
+        let overlay = catalog.view(view).and_then(|it| Some(it.aggregates.as_ref()?.overlay));
         let count = |(shard, _)| {
             let contents = self.node.store.view_contents(shard, view);
-            let (rows, bytes) = (contents.usage.rows - contents.tombstones, contents.usage.bytes);
-            let newest_event_micros = contents.newest_event_time.map(EventTime::micros);
-            (shard, ShardCount { rows, bytes, newest_event_micros })
+            let (rows, mut bytes) =
+                (contents.usage.rows - contents.tombstones, contents.usage.bytes);
+            let mut newest = contents.newest_event_time;
+            if let Some(overlays) =
+                overlay.map(|overlay| self.node.store.view_contents(shard, overlay))
+            {
+                (bytes, newest) =
+                    (bytes + overlays.usage.bytes, newest.max(overlays.newest_event_time));
+            }
+            (shard, ShardCount { rows, bytes, newest_event_micros: newest.map(EventTime::micros) })
         };
         statuses.iter().filter(|(_, status)| status.is_readable).map(count).collect()
     }
@@ -357,7 +366,8 @@ impl AdminHandler {
     }
 
     async fn sample_local_rows(&self, request: SampleRows) -> anyhow::Result<Vec<u8>> {
-        let store = Arc::clone(&self.node.store);
+        let (store, catalog) = (Arc::clone(&self.node.store), self.node.global.catalog());
+        let now = EventTime::saturating(self.node.clock().now().wall_micros);
         let read = move || {
             let (since, mut records) = (EventTime::saturating(request.since_micros), Vec::new());
             let mut allowed_bytes = 0;
@@ -365,7 +375,9 @@ impl AdminHandler {
                 // A scan returns at least one record, so large rows use up the share of the next shards.
                 allowed_bytes += max_bytes;
                 if let Some(max_bytes @ 1..) = allowed_bytes.checked_sub(records.len()) {
-                    let mut scan = store.sample_view(shard, request.view, max_rows, since)?;
+                    let scan = store.sample_view(shard, request.view, max_rows, since)?;
+                    let mut scan =
+                        FeatureScan::new(scan, &store, shard, request.view, &catalog, now);
                     records.extend_from_slice(&scan.next_records(max_bytes)?.unwrap_or_default());
                 }
             }

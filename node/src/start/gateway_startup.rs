@@ -38,6 +38,7 @@ use gateway::{
         CrossRegionFetchHandler, FetchClient, HedgeMetrics, RemoteRowCache, RemoteRowCacheCapacity,
         ReplicaFetcher,
     },
+    lookup::source_watermarks::SourceWatermarks,
     write::primaries::{
         confirmations::ConfirmationWaiter,
         forwarding::ForwardedWriteHandler,
@@ -47,7 +48,7 @@ use gateway::{
 };
 use ingest::{
     IngestService, MAX_IN_FLIGHT_KIB, ReaderEnvironment, SourceConnector, SourceMetrics,
-    SourceOperator, SourceProgressTable,
+    SourceOperator, SourceProgressTable, WatermarkPoller, WatermarkReporter,
 };
 use raft::group::BlockingExecutor;
 use replication::PrimaryId;
@@ -90,6 +91,7 @@ pub(super) fn start(
     let gateway = Arc::new(Gateway::new(GatewayDependencies {
         lookup_log: node.history.as_ref().map(|history| Arc::clone(&history.lookup_log)),
         lookup_counts: Arc::clone(&admin.lookup_counts),
+        source_watermarks: start_source_watermarks(node, &admin, workers),
         traffic: Arc::clone(&admin.traffic),
         region: node.region.name(),
         catalogs: admin.catalog_feed.subscribe(),
@@ -350,6 +352,32 @@ fn gateway_settings(settings: &NodeConfig) -> GatewayConfig {
         slow_write: settings.log.slow_write(),
         ..GatewayConfig::default()
     }
+}
+
+/// Starts to follow how far the sources of events are written, in all regions.
+fn start_source_watermarks(
+    node: &Node,
+    admin: &AdminHandler,
+    workers: &Workers,
+) -> Arc<SourceWatermarks> {
+    let watermarks = Arc::<SourceWatermarks>::default();
+    let reporter = WatermarkReporter {
+        progress: admin.source_operator.table.clone(),
+        watermarks: Arc::clone(&watermarks),
+        clock: node.clock(),
+    };
+    node.peers.register(reporter.clone());
+    let poller = WatermarkPoller {
+        node: node.me().node,
+        region: node.region.id(),
+        reporter,
+        catalogs: node.global.catalogs(),
+        placements: node.regional.watch(),
+        regions: node.region_directory.clone(),
+        mesh: Arc::clone(&node.mesh),
+    };
+    workers.spawn("source-watermarks", Arc::new(poller), WatermarkPoller::run);
+    watermarks
 }
 
 /// Starts to read the sources of the region. Their rows are written like those of clients, but

@@ -22,13 +22,18 @@ pub struct TopicOffset {
     pub offset: u64,
 }
 
+impl TopicOffset {
+    /// What the first one of a sequence is encoded as a difference from.
+    pub(crate) const FIRST: Self = Self { topic: 0, partition: SourcePartition(0), offset: 0 };
+}
+
 /// An event that fits its view.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event<'a> {
     pub(crate) time: EventTime,
     pub(crate) offset: Option<TopicOffset>,
     /// The stored bytes of each field; `None` if it is null or missing.
-    fields: SmallVec<[Option<&'a [u8]>; 6]>,
+    pub(crate) fields: SmallVec<[Option<&'a [u8]>; 6]>,
 }
 
 /// Why an event does not fit its view. The text follows the name of [the field](Self::field).
@@ -72,6 +77,25 @@ impl<'a> Event<'a> {
             fields[usize::from(field.0)] = Some(value);
         }
         Ok(Self { time, offset, fields })
+    }
+
+    pub const fn time(&self) -> EventTime {
+        self.time
+    }
+
+    pub const fn offset(&self) -> Option<TopicOffset> {
+        self.offset
+    }
+
+    /// The stored bytes of each field; `None` if it is null or missing.
+    pub fn fields(&self) -> &[Option<&'a [u8]>] {
+        &self.fields
+    }
+
+    /// Whether the `where` of any feature selects it.
+    pub fn is_selected(&self, schema: &AggregateSchema) -> bool {
+        let of_lists = schema.lists.iter().map(|list| &list.filter);
+        schema.totals.iter().map(|total| &total.filter).chain(of_lists).any(|it| self.matches(it))
     }
 
     pub(crate) fn field(&self, field: FeatureId) -> Option<&'a [u8]> {

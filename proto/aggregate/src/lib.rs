@@ -8,6 +8,7 @@
 //! was added since, so that most writes are small. `docs/explanation/aggregates.md` has the design.
 
 mod event;
+mod event_log;
 mod list;
 mod number;
 mod offsets;
@@ -19,6 +20,7 @@ mod update;
 mod window;
 
 pub use event::{Event, EventError, TopicOffset};
+pub use event_log::{decode_events, encode_events};
 pub use read::{AggregateQuery, AggregateReader, ReadError};
 pub use schema::{
     Aggregate, AggregateError, AggregateFunction, AggregateSchema, EventFilter, Operand,
@@ -41,6 +43,8 @@ pub mod limits {
     pub const LIST_STRING_BYTES: usize = 64;
     /// Fields of an event.
     pub const FIELDS: usize = 64;
+    /// Sources of a view. Each has its own partial aggregates.
+    pub const SOURCES: usize = 8;
     /// Partitions of a topic. A partial aggregate has an offset for each.
     pub const PARTITIONS: usize = 256;
     /// Bytes of a partial aggregate. A lookup reads them all.

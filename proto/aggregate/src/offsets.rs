@@ -17,9 +17,6 @@ use proto::{
 /// The largest size of encoded offsets.
 pub(crate) const MAX_BYTES: usize = PARTITIONS * (2 + 4 + 10);
 
-const BEFORE_FIRST: TopicOffset =
-    TopicOffset { topic: 0, partition: SourcePartition(0), offset: 0 };
-
 /// The last offset of each partition, ordered by partition.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Offsets(Vec<TopicOffset>);
@@ -45,7 +42,8 @@ impl Offsets {
     }
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        for (last, previous) in self.0.iter().zip([&BEFORE_FIRST].into_iter().chain(&self.0)) {
+        for (last, previous) in self.0.iter().zip([&TopicOffset::FIRST].into_iter().chain(&self.0))
+        {
             let distance = u64::from(last.partition.0 - previous.partition.0);
             put_varint(distance << 1 | u64::from(last.topic != previous.topic), out);
             if last.topic != previous.topic {
@@ -56,7 +54,8 @@ impl Offsets {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let (mut reader, mut last) = (ByteReader::new(bytes, "offsets of events"), BEFORE_FIRST);
+        let (mut reader, mut last) =
+            (ByteReader::new(bytes, "offsets of events"), TopicOffset::FIRST);
         let mut offsets = Vec::with_capacity(bytes.len() / 2);
         while !reader.rest().is_empty() {
             let head: u16 = reader.varint_as()?;

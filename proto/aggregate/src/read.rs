@@ -67,6 +67,27 @@ impl AggregateQuery {
         Self { schema, formulas, windows, reads, read_indexes, list_count }
     }
 
+    /// Selects all features of a schema.
+    pub fn for_all(schema: Arc<AggregateSchema>) -> Self {
+        let features = (0..).map(FeatureId).take(schema.features.len());
+        Self::new(schema, features)
+    }
+
+    /// Computes the features of one key from its records: the stored bytes of each, if it has a value.
+    pub fn evaluate(
+        &self,
+        base: Option<&RecordView<'_>>,
+        overlay: Option<&RecordView<'_>>,
+        now: EventTime,
+    ) -> Result<Vec<Option<Vec<u8>>>, ReadError> {
+        let (mut reader, mut values) = (AggregateReader::new(self, 1, now), Vec::new());
+        for (layer, record) in [(Layer::Base, base), (Layer::Overlay, overlay)] {
+            record.map_or(Ok(()), |record| reader.add_record(0, layer, record))?;
+        }
+        reader.finish_key(0, |_, value| values.push(value.map(<[u8]>::to_vec)))?;
+        Ok(values)
+    }
+
     /// About how much memory a reader needs for each key, without its lists and its overlay.
     pub fn bytes_per_key(&self) -> usize {
         size_of::<KeyState>() + self.reads.len() * size_of::<i128>()

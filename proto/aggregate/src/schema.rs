@@ -249,6 +249,23 @@ impl AggregateSchema {
         )
     }
 
+    /// The `n` of a `last_n` feature.
+    pub fn list_length(&self, feature: FeatureId) -> Option<usize> {
+        match self.features[usize::from(feature.0)].0 {
+            Formula::List { list, .. } => Some(self.lists[list].n),
+            Formula::Number(_) | Formula::Ratio(_) => None,
+        }
+    }
+
+    /// For a `last_n` feature: the columns of its list. An event must have them all, and they order events
+    /// with equal times.
+    pub fn list_columns(&self, feature: FeatureId) -> Vec<Operand> {
+        match self.features[usize::from(feature.0)].0 {
+            Formula::List { list, .. } => self.lists[list].columns.iter().map(|it| it.0).collect(),
+            Formula::Number(_) | Formula::Ratio(_) => Vec::new(),
+        }
+    }
+
     /// Whether both schemas store the same, so that the rows of one have all features of the other.
     pub fn has_same_state(&self, other: &Self) -> bool {
         (&self.fields, &self.totals, &self.windows, &self.lists)

@@ -63,7 +63,23 @@ pub struct EventCounts {
 pub struct Update {
     /// The row to merge into one of the key's rows, and to ship. `None` if no feature changes.
     pub change: Option<(Layer, Row)>,
+    /// The indexes of the events that are in the change.
+    pub added: Vec<usize>,
     pub skipped: EventCounts,
+}
+
+impl KeyRows<'_> {
+    /// The time of the key's newest deletion; the earliest of all times if it has none.
+    pub fn deleted_through(&self) -> EventTime {
+        self.base.deletion.max(self.overlay.deletion).map(|it| it.event_time).unwrap_or_default()
+    }
+}
+
+impl UpdateContext<'_> {
+    /// Events before this time are older than all windows.
+    pub fn earliest_event_time(&self) -> EventTime {
+        self.schema.longest_window().start(self.now.minus(CLOCK_MARGIN))
+    }
 }
 
 /// A writer's partial aggregate in one row.
@@ -80,12 +96,11 @@ pub fn add_events(
     rows: KeyRows<'_>,
     context: &UpdateContext<'_>,
 ) -> Result<Update, DecodeError> {
-    let deletion = rows.base.deletion.max(rows.overlay.deletion).map(|it| it.event_time);
-    let deletion = deletion.unwrap_or_default();
+    let deletion = rows.deleted_through();
     if context.now <= deletion {
         // A deletion is dated ahead, and would hide what is written before that time.
         let skipped = EventCounts { deleted: events.len() as u32, ..EventCounts::default() };
-        return Ok(Update { change: None, skipped });
+        return Ok(Update { change: None, added: Vec::new(), skipped });
     }
     let (base, overlay) = (find_partial(rows.base, context)?, find_partial(rows.overlay, context)?);
     let newest_id = base.iter().chain(&overlay).map(|it| it.view.header.base).max();
@@ -98,10 +113,10 @@ pub fn add_events(
     let (schema, time) = (context.schema, context.now.minus(CLOCK_MARGIN));
     let stored_offsets = overlay.iter().chain(&base).map(|stored| stored.view.offsets());
     let stored_offsets = stored_offsets.collect::<Result<Vec<_>, _>>()?;
-    let (mut partial, skipped) =
-        collect_events(events, &stored_offsets, deleted_through, schema, time);
+    let (mut partial, added, skipped) =
+        collect_events(events, &stored_offsets, deleted_through, context);
     if !partial.has_events() {
-        return Ok(Update { change: None, skipped });
+        return Ok(Update { change: None, added: Vec::new(), skipped });
     }
     let to_update = |layer, bytes: Vec<u8>| {
         let (writer, version) = (context.writer, context.version);
@@ -111,7 +126,7 @@ pub fn add_events(
             deleted_through,
             bytes: bytes.into(),
         });
-        Ok(Update { change: Some((layer, row)), skipped })
+        Ok(Update { change: Some((layer, row)), added, skipped })
     };
     if let Some(overlay) = &overlay {
         partial.add_earlier(&overlay.view, schema, time)?;
@@ -144,18 +159,17 @@ fn find_partial<'a>(
     }))
 }
 
-/// Makes a partial aggregate of the events that count. `stored_offsets` begins with the newest ones.
+/// Makes a partial aggregate of the events that count, and lists those. `stored_offsets` begins with the newest ones.
 fn collect_events(
     events: &[Event<'_>],
     stored_offsets: &[Offsets],
     deleted_through: EventTime,
-    schema: &AggregateSchema,
-    time: EventTime,
-) -> (Partial, EventCounts) {
+    context: &UpdateContext<'_>,
+) -> (Partial, Vec<usize>, EventCounts) {
+    let (schema, time) = (context.schema, context.now.minus(CLOCK_MARGIN));
     let (mut offsets, mut skipped) = (Offsets::default(), EventCounts::default());
-    let (earliest, mut added) =
-        (schema.longest_window().start(time), Vec::with_capacity(events.len()));
-    for event in events {
+    let (earliest, mut indexes) = (context.earliest_event_time(), Vec::with_capacity(events.len()));
+    for (index, event) in events.iter().enumerate() {
         let is_repeated = |TopicOffset { topic, partition, offset }| {
             let last =
                 [&offsets].into_iter().chain(stored_offsets).find_map(|it| it.last_of(partition));
@@ -169,16 +183,17 @@ fn collect_events(
             skipped.deleted += 1;
         } else {
             event.offset.into_iter().for_each(|offset| offsets.set(offset));
-            added.push(event);
+            indexes.push(index);
         }
     }
+    let added = Vec::from_iter(indexes.iter().map(|index| &events[*index]));
     let lists = schema.lists.iter().map(|list| {
         let mut entries = Vec::from_iter(added.iter().filter_map(|event| list.entry_of(event)));
         list.keep_newest(&mut entries, time);
         entries
     });
     let tiles = Tiles::from_events(&added, &TileGrid::new(schema, time));
-    (Partial { tiles, offsets, lists: lists.collect() }, skipped)
+    (Partial { tiles, offsets, lists: lists.collect() }, indexes, skipped)
 }
 
 /// Encodes the next overlay of a base, unless it is time for a new base.

@@ -1,13 +1,10 @@
 //! Decodes single cells of a record, and complete rows for the merge rule.
 
-use super::{
-    FIRST_SOURCE_WRITER, REGIONAL_VALUE_BYTES, RecordCells, RecordView, VERSION_BYTES,
-    view::read_version,
-};
+use super::{REGIONAL_VALUE_BYTES, RecordCells, RecordView, VERSION_BYTES, view::read_version};
 use crate::{
     codec::{ByteReader, DecodeError},
     hlc::Hlc,
-    id::{FeatureId, RegionId, SourceId},
+    id::{FeatureId, RegionId},
     row::{Cell, CellValue, EventWriter, PartialAggregate, RegionalValue, Row},
     schema::{Column, Combine, RowSchema},
     time::EventTime,
@@ -181,12 +178,7 @@ impl<'a> RecordView<'a> {
         let mut reader = ByteReader::new(reader.take(length)?, "record");
         while !reader.rest().is_empty() {
             let version = read_version(reader.take(VERSION_BYTES)?, 0);
-            let writer = match reader.u32()? {
-                source @ FIRST_SOURCE_WRITER.. => {
-                    EventWriter::Source(SourceId(source - FIRST_SOURCE_WRITER))
-                }
-                region => EventWriter::Region(RegionId(region as u16)),
-            };
+            let writer = EventWriter::from_number(reader.u32()?);
             let deleted_through = EventTime::saturating(reader.u64()?);
             let length = reader.u32()? as usize;
             partials.push(PartialAggregate {

@@ -5,8 +5,8 @@
 //! So rows are encoded outside the log thread, which only sets the write time and seals the record.
 
 use super::{
-    FIRST_SOURCE_WRITER, FLAG_ALL_VALUES, FLAG_DELETION, FLAG_ERASURE, FLAG_FULL, FLAG_MARK,
-    HEADER_BYTES, MARK_BYTES, REGIONAL_VALUE_BYTES, RecordKind, RecordView, VERSION_BYTES,
+    FLAG_ALL_VALUES, FLAG_DELETION, FLAG_ERASURE, FLAG_FULL, FLAG_MARK, HEADER_BYTES, MARK_BYTES,
+    REGIONAL_VALUE_BYTES, RecordKind, RecordView, VERSION_BYTES,
 };
 use crate::{
     cell_list::CellList,
@@ -14,7 +14,7 @@ use crate::{
     hlc::Hlc,
     id::{FeatureId, Position},
     limits::ROW_BYTES,
-    row::{Cell, CellValue, EventWriter, PartialAggregate, RegionalValue, Row},
+    row::{Cell, CellValue, PartialAggregate, RegionalValue, Row},
     schema::{Column, RowSchema},
     time::EventTime,
     version::{CellVersion, DeletionMark},
@@ -72,7 +72,9 @@ pub fn encode(
     let version = row.version().ok_or(EncodeError::Empty)?;
     if !row.has_cells() {
         let kind = match kind {
-            RecordKind::Delta | RecordKind::DeltaTombstone => RecordKind::DeltaTombstone,
+            RecordKind::Delta | RecordKind::DeltaTombstone | RecordKind::Events => {
+                RecordKind::DeltaTombstone
+            }
             RecordKind::Image | RecordKind::ImageAndDelta | RecordKind::Tombstone => {
                 RecordKind::Tombstone
             }
@@ -377,12 +379,8 @@ fn encode_partial(
     out: &mut Vec<u8>,
     unknown_time_offsets: &mut SmallVec<[u32; 2]>,
 ) {
-    let writer = match partial.writer {
-        EventWriter::Region(region) => region.0.into(),
-        EventWriter::Source(source) => FIRST_SOURCE_WRITER + source.0,
-    };
     write_version(partial.version, out, unknown_time_offsets);
-    out.extend(writer.to_le_bytes());
+    out.extend(partial.writer.to_number().to_le_bytes());
     out.extend(partial.deleted_through.micros().to_le_bytes());
     out.extend((partial.bytes.len() as u32).to_le_bytes());
     out.extend_from_slice(&partial.bytes);

@@ -71,6 +71,7 @@ fn columns() -> impl Strategy<Value = Vec<v1::Column>> {
                 r#type,
                 list: !flag,
                 dimension: number,
+                max_length: number / 4,
                 statuses: number / 2,
                 times: number / 3,
                 f64,
@@ -122,6 +123,7 @@ proptest! {
         let rows = v1::ViewRows { view: "v".into(), keys, features, event_times_us: times };
         check_wire_format::<packed::WriteRequest>(&v1::WriteRequest {
         backfill: Some(v1::Backfill { known_after_us: Some(7), sequence: 2 }),
+            past_events: Some(v1::PastEvents { fingerprint: 3, incarnations: 4, offsets: vec![5, 6] }),
             project: "p".into(), request_id: Bytes::from_static(&[1; 16]), writes: vec![rows.clone(), rows],
             ack: 1, token: Bytes::new(), value_region: "eu".into(),
         });

@@ -4,34 +4,89 @@
 //! [`AggregateSchema`]. What such a view stores is fixed when it is created.
 
 use super::{
+    backfill::EventBackfill,
     definition::{FeatureDefinition, ViewDefinition},
     duration::HumanDuration,
     schema,
+    source::{EventTimeDefinition, ViewSourceDefinition},
     state::View,
 };
 use aggregate::{
-    Aggregate, AggregateError, AggregateFunction, AggregateSchema, EventFilter, InvalidWindowError,
-    Operand, Window, WindowAggregate, limits::FIELDS,
+    Aggregate, AggregateError, AggregateFunction, AggregateSchema, EventError, EventFilter,
+    InvalidWindowError, Operand, Window, WindowAggregate,
+    limits::{FIELDS, SOURCES},
 };
+use jiff::Timestamp;
 use proto::{
-    id::{FeatureId, ViewId},
+    id::{FeatureId, SourceId, ViewId},
     name::{EVENT_TIME, Name},
-    source::{FieldFilter, FilterValue},
+    reason::{ErrorReason, RequestError},
+    source::{FieldFilter, FilterValue, MissingHandling, NullHandling, TombstoneHandling},
     suggestion::suggest_names,
+    time::EventTime,
     types::{FeatureType, ScalarType},
 };
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    sync::Arc,
+    time::Duration,
+};
 
 /// The events of an aggregate view.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EventsDefinition {
+    /// The sources whose records are events, usually one in each region. The write API takes events too.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(schema_with = "sources_schema")]
+    pub sources: Vec<Name>,
+    /// The field of a record with the event time; the timestamp of the Kafka record by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub event_time: Option<EventTimeDefinition>,
+    /// The field of a record for each join key, such as `user.id`; the field of the same name by default.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(schema_with = "schema::fields")]
+    pub keys: BTreeMap<Name, String>,
+    /// Sources and writes add the events from this time on, and `atoll load` those before it. A view that joins
+    /// a source which is being read needs a time in the future.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub since: Option<EventsStart>,
     /// What an event has besides its join keys and its time. Each field may be null or missing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "fields_schema")]
     pub fields: Vec<EventField>,
+}
+
+/// The time that divides the events of the backfill from all others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct EventsStart(Timestamp);
+
+impl EventsStart {
+    pub fn event_time(self) -> EventTime {
+        EventTime::saturating(self.0.as_microsecond().max(0).cast_unsigned())
+    }
+}
+
+impl TryFrom<String> for EventsStart {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        let invalid = |_| {
+            format!("since is a time with its zone, such as 2027-01-10T12:00:00Z, not {text:?}")
+        };
+        text.parse().map(Self).map_err(invalid)
+    }
+}
+
+impl From<EventsStart> for String {
+    fn from(start: EventsStart) -> Self {
+        start.0.to_string()
+    }
 }
 
 /// One field of events.
@@ -45,6 +100,13 @@ pub struct EventField {
     #[serde(rename = "type")]
     #[schemars(schema_with = "schema::scalar_type")]
     pub ty: ScalarType,
+    /// The field of a record, such as `stats.dwell_ms`; the field of the same name by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub field: Option<String>,
+}
+
+fn sources_schema(generator: &mut SchemaGenerator) -> Schema {
+    schema::list(&schema::name(generator), 0, SOURCES)
 }
 
 fn fields_schema(generator: &mut SchemaGenerator) -> Schema {
@@ -59,6 +121,14 @@ pub struct Aggregation {
     pub overlay: ViewId,
     /// How long a row is stored after it was written.
     pub retention: Duration,
+    /// The ids of [`EventsDefinition::sources`].
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub sources: BTreeSet<SourceId>,
+    /// The source of each topic that has ever fed the view. Another one would count its records again.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub topics: BTreeMap<String, SourceId>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backfill: Option<EventBackfill>,
 }
 
 /// What lookups and writes need of an aggregate view.
@@ -225,9 +295,54 @@ impl View {
     pub(super) fn find_computation(&self, name: &Name) -> Option<Computation> {
         self.feature(name)?.1.computation.clone()
     }
+
+    /// Says why an event of this view is refused.
+    pub fn describe_event_error(&self, error: EventError) -> RequestError {
+        let mut fields = self.aggregation.iter().flat_map(|it| &it.events.fields);
+        match error.field().and_then(|id| fields.nth(id.0.into())) {
+            Some(field) => {
+                let message = format!("field {} {error}", field.name);
+                RequestError::for_field(ErrorReason::InvalidRequest, field.name.as_str(), message)
+            }
+            None => RequestError::new(ErrorReason::InvalidRequest, error.to_string()),
+        }
+    }
+
+    /// The computation of a feature, or the dividend and the divisor of a ratio. None for a stored feature.
+    pub fn window_computations(&self, feature: &Name) -> Vec<WindowComputation> {
+        match self.find_computation(feature) {
+            Some(Computation::Window(computation)) => vec![computation],
+            Some(Computation::Ratio(names)) => {
+                names.iter().flat_map(|name| self.window_computations(name)).collect()
+            }
+            None => Vec::new(),
+        }
+    }
 }
 
 impl EventsDefinition {
+    /// How a record of one of the sources becomes an event. The fields take the place of features.
+    pub fn mapping(&self, source: &Name) -> ViewSourceDefinition {
+        let paths = self.fields.iter().filter_map(|it| Some((it.name.clone(), it.field.clone()?)));
+        ViewSourceDefinition {
+            source: source.clone(),
+            event_time: self.event_time.clone(),
+            keys: self.keys.clone(),
+            features: paths.collect(),
+            filters: BTreeMap::new(),
+            missing: MissingHandling::Null,
+            nulls: NullHandling::Value,
+            tombstones: TombstoneHandling::Ignore,
+        }
+    }
+
+    /// Whether both mean the same events. They may come from other sources and fields of records.
+    pub(super) fn has_same_events(&self, other: &Self) -> bool {
+        let fields =
+            |events: &Self| Vec::from_iter(events.fields.iter().map(|it| (it.name.clone(), it.ty)));
+        self.since == other.since && fields(self) == fields(other)
+    }
+
     fn empty_schema(&self) -> AggregateSchema {
         AggregateSchema::new(self.fields.iter().map(|field| field.ty).collect())
     }

@@ -176,6 +176,9 @@ impl Registry {
             RegistryRequest::ChangeGeneration { view, change } => {
                 self.change_generation(view, change, at_millis)
             }
+            RegistryRequest::RecordBackfill { view, region, fingerprint, is_complete } => {
+                self.record_backfill(view, region, fingerprint, is_complete, at_millis)
+            }
             RegistryRequest::RecordNodeRemoval { node } => Ok(self.access.record_removal(node)),
             RegistryRequest::UseJoinToken { id, node } => {
                 self.access.use_join_token(id, node, at_millis)

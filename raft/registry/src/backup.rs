@@ -139,11 +139,7 @@ impl Registry {
                 && entity.is_some_and(|entity| entity.project == view.project)
                 && view.schema > SchemaVersion(0)
                 && view.aggregate_schema().is_ok()
-                && view
-                    .settings
-                    .source
-                    .as_ref()
-                    .is_none_or(|source| self.sources.contains_key(&source.id))
+                && view.sources().all(|source| self.sources.contains_key(&source))
                 && features.all(|feature| !feature.types.is_empty())
         });
         let sources = self.sources.iter().all(|(id, source)| {

@@ -6,6 +6,7 @@
 use super::{
     aggregation::{Aggregation, ViewAggregates},
     definition::RequestFeature,
+    duration::DurationLimit,
     percentage::Percentage,
     quota::Quota,
     region::ClusterSettings,
@@ -296,7 +297,12 @@ fn catalog_view(
     let view = &if id == definition.id {
         Arc::clone(definition)
     } else {
-        Arc::new(View { id, ..View::clone(definition) })
+        let mut view = View { id, ..View::clone(definition) };
+        if view.aggregation.is_some() {
+            // These are its overlays. Its events are archived under its own id.
+            view.settings.history = DurationLimit::Unlimited;
+        }
+        Arc::new(view)
     };
     let default = |feature: &Feature| {
         let value = feature.default.as_ref()?.value(feature.ty()).ok()?;

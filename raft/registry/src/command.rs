@@ -179,6 +179,8 @@ pub enum RegistryRequest {
     RaiseFormat { format: ClusterFormat },
     /// Takes a step in the rotation of the certificate authority. Since version 11.
     RotateAuthority { change: RotationChange },
+    /// Begins, continues or completes the backfill of an aggregate view. Since version 11.
+    RecordBackfill { view: ViewId, region: RegionId, fingerprint: u32, is_complete: bool },
 }
 
 impl RegistryRequest {
@@ -197,6 +199,7 @@ impl RegistryRequest {
             Self::CreateProposal { .. }
             | Self::ManageProject { .. }
             | Self::RaiseFormat { .. }
+            | Self::RecordBackfill { .. }
             | Self::RotateAuthority { .. }
             | Self::AddRegion { .. }
             | Self::SetRegionState { .. }
@@ -277,6 +280,7 @@ impl state_machine::VersionedCommand for RegistryCommand {
             {
                 ClusterFormat::AGGREGATES
             }
+            RegistryRequest::RecordBackfill { .. } => ClusterFormat::AGGREGATES,
             _ => ClusterFormat::FIRST,
         }
     }

@@ -42,6 +42,7 @@ mod planner;
 mod region_lifecycle;
 mod state_entries;
 
+pub mod backfill;
 pub mod catalog;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

@@ -188,6 +188,11 @@ impl RegionState {
         }
     }
 
+    /// Whether the other regions have all that they will ever get of its writes.
+    pub const fn has_handed_over(self) -> bool {
+        matches!(self, Self::Evacuated | Self::Removed)
+    }
+
     pub const fn accepts_writes(self) -> bool {
         matches!(self, Self::Active | Self::Recovering)
     }

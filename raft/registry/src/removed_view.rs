@@ -30,6 +30,10 @@ impl Registry {
         for (id, view) in previous.views.iter().filter(|(id, _)| !self.views.contains_key(id)) {
             let mut view = View::clone(view);
             view.settings.source = None;
+            if let Some(aggregation) = &mut view.aggregation {
+                aggregation.sources.clear();
+                aggregation.events.sources.clear();
+            }
             let entity = Arc::clone(&previous.entities[&view.entity]);
             let removed = RemovedView {
                 view: Arc::new(view),

@@ -4,7 +4,7 @@
 //! fields of the records it takes. Only nodes know brokers and passwords, by the names that are
 //! given here.
 
-use super::{object::ObjectRevisions, schema};
+use super::{object::ObjectRevisions, schema, state::View};
 use jiff::Timestamp;
 use proto::{
     id::{ProjectId, RegionId, SourceId},
@@ -240,6 +240,17 @@ pub struct SourceOptions {
 pub struct ViewSource {
     pub id: SourceId,
     pub definition: ViewSourceDefinition,
+}
+
+impl View {
+    /// How the view takes rows or events from a source; `None` if that does not feed it.
+    pub fn mapping(&self, source: &Source) -> Option<ViewSourceDefinition> {
+        self.sources().find(|id| *id == source.id)?;
+        match &self.aggregation {
+            Some(aggregation) => Some(aggregation.events.mapping(&source.name)),
+            None => self.settings.source.as_ref().map(|it| it.definition.clone()),
+        }
+    }
 }
 
 /// Whether the schema of a source is the path of a file, and not the text of the schema. Schemas in

@@ -236,8 +236,13 @@ fn is_default_history(history: &DurationLimit) -> bool {
 impl View {
     /// How long changes are kept for training sets. `None` if the view has no history.
     pub fn history(&self) -> Option<Duration> {
-        let span = self.settings.history.span().filter(|_| self.aggregation.is_none());
-        span.map(HumanDuration::duration)
+        self.settings.history.span().map(HumanDuration::duration)
+    }
+
+    /// The sources that feed the view.
+    pub fn sources(&self) -> impl Iterator<Item = SourceId> {
+        let of_events = self.aggregation.iter().flat_map(|it| it.sources.iter().copied());
+        self.settings.source.iter().map(|source| source.id).chain(of_events)
     }
 
     /// The longest time after its event time at which a row may still arrive, by any limit that the
@@ -516,11 +521,7 @@ impl Registry {
 
     /// The views that a source feeds.
     pub fn views_of_source(&self, id: SourceId) -> impl Iterator<Item = &Arc<View>> {
-        let is_fed = move |view: &&Arc<View>| {
-            let source = view.settings.source.as_ref();
-            source.is_some_and(|source| source.id == id)
-        };
-        self.views.values().filter(is_fed)
+        self.views.values().filter(move |view| view.sources().any(|source| source == id))
     }
 
     /// The request limits of a project.

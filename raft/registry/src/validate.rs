@@ -15,7 +15,7 @@ use super::{
     source::SourceDefinition,
     state::NO_ENTITY,
 };
-use aggregate::limits::FIELDS;
+use aggregate::limits::{FIELDS, SOURCES};
 use proto::{
     limits::{FEATURES_PER_LOOKUP, FEATURES_PER_VIEW, KEYS_PER_ENTITY, REGIONS, ROW_BYTES},
     name::Name,
@@ -301,9 +301,8 @@ impl DefinitionValidator {
             ("purge_after", view.purge_after.is_some(), BY_WINDOWS),
             ("max_late", has_span(view.max_late), BY_WINDOWS),
             ("order_by", view.order_by.is_some(), "no event replaces another"),
-            ("from", view.source.is_some(), "it takes events, and no rows"),
+            ("from", view.source.is_some(), "name its sources in `events.sources`"),
             ("freshness", has_span(view.freshness), "its values have the time of their lookup"),
-            ("history", has_span(view.history), "its events are not archived"),
             (
                 "remote_reads",
                 view.remote_reads == Some(RemoteReads::Cache),
@@ -323,6 +322,8 @@ impl DefinitionValidator {
             );
         }
         self.path.push(PathSegment::Field("events"));
+        self.validate_list("sources", &events.sources, SOURCES, |_, _| {});
+        self.check_unique("sources", "source", events.sources.iter().map(Name::to_string));
         self.validate_list("fields", &events.fields, FIELDS, |_, _| {});
         self.check_unique("fields", "field", events.fields.iter().map(|it| it.name.to_string()));
         self.path.pop();

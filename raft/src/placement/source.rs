@@ -73,6 +73,26 @@ pub struct SourceCheckpoint {
     /// The views whose change events have shown that their table logs all columns of a deleted row.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub whole_rows: BTreeSet<ViewId>,
+    /// Set if the records were read as events.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub events: Option<EventPass>,
+}
+
+/// For which aggregate views a partition is read, and since which data loss.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct EventPass {
+    pub views: BTreeSet<ViewId>,
+    /// See [`Placement::incarnations`](super::Placement::incarnations).
+    pub incarnations: u64,
+}
+
+impl EventPass {
+    /// Whether the views have all events that an earlier pass has read. Those of `future_views` all come later.
+    pub fn continues(&self, earlier: &Self, future_views: &BTreeSet<ViewId>) -> bool {
+        self.incarnations == earlier.incarnations
+            && self.views.difference(&earlier.views).all(|view| future_views.contains(view))
+    }
 }
 
 /// Identifies a topic. If a topic is deleted and created again, it has another id, and its offsets

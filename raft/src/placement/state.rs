@@ -218,4 +218,9 @@ impl Placement {
         let shard = self.shard_of_source(source, partition)?;
         Some((shard, self.shards.get(&shard)?))
     }
+
+    /// The sum of the shards' incarnations. It rises whenever the region may have lost writes.
+    pub fn incarnations(&self) -> u64 {
+        self.shards.values().map(|config| u64::from(config.incarnation.0)).sum()
+    }
 }

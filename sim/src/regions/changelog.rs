@@ -88,7 +88,7 @@ impl Changelog {
             }
             if random.next_below(ROUNDS_PER_REPLAY) == 0 {
                 let from_micros = random.next_in(start_micros..shared_history::wall_micros() + 1);
-                let is_accepted = request_replay(from_micros, &mut random).await?;
+                let is_accepted = request_replay(TOPIC, 0, from_micros, &mut random).await?;
                 self.state.lock().coverage.replays += usize::from(is_accepted);
             }
             workload.pause(PAUSE).await;
@@ -178,13 +178,18 @@ fn feature() -> String {
 }
 
 /// Returns whether the region accepted the request. Faults may prevent that.
-async fn request_replay(from_micros: u64, random: &mut Random) -> Result<bool> {
-    let hosts = Vec::from_iter(hosts_in_region(0));
+pub async fn request_replay(
+    source: &str,
+    region: usize,
+    from_micros: u64,
+    random: &mut Random,
+) -> Result<bool> {
+    let hosts = Vec::from_iter(hosts_in_region(region));
     let host = hosts[random.next_below(hosts.len() as u64) as usize];
     let mut admin =
         AdminServiceClient::new(shared_history::gateway_channel(&gateway_address(host))?);
     let request = OperateSourceRequest {
-        source: TOPIC.to_owned(),
+        source: source.to_owned(),
         operation: "replay".to_owned(),
         from_us: from_micros.cast_signed(),
         ..OperateSourceRequest::default()

@@ -1,6 +1,6 @@
 //! Counts how often runs of several regions reach the states that tests require.
 
-use super::{changelog::ChangelogCoverage, region_of_host};
+use super::{changelog::ChangelogCoverage, events::EventCoverage, region_of_host};
 use crate::{
     conflicts::{ConflictWorkload, REGIONS, TokenReadOutcome},
     faults::Host,
@@ -38,6 +38,10 @@ pub struct MultiRegionCoverage {
     pub live_reads: usize,
     /// The number of confirmed replacements of a view.
     pub switches: usize,
+    /// The number of replays of a topic of events.
+    pub event_replays: usize,
+    /// The number of counts that had to include some event.
+    pub claimed_counts: usize,
 }
 
 impl MultiRegionCoverage {
@@ -45,6 +49,7 @@ impl MultiRegionCoverage {
     pub(super) fn from_run(
         workload: &ConflictWorkload,
         changelog: ChangelogCoverage,
+        events: EventCoverage,
         lines: &[NodeLogLine],
     ) -> Self {
         let outcomes = workload.probe_outcomes(HistoryTime(0), HistoryTime(u64::MAX));
@@ -64,6 +69,8 @@ impl MultiRegionCoverage {
             replays: changelog.replays,
             live_reads: changelog.live_reads,
             switches: 0,
+            event_replays: events.replays,
+            claimed_counts: events.claimed_counts,
         }
     }
 
@@ -80,7 +87,7 @@ impl MultiRegionCoverage {
     }
 
     /// The counts with their names.
-    const fn counts(&self) -> [(usize, &'static str); 10] {
+    const fn counts(&self) -> [(usize, &'static str); 12] {
         [
             (self.acknowledged_rows, "rows"),
             (self.honoured_tokens, "tokens honoured"),
@@ -92,6 +99,8 @@ impl MultiRegionCoverage {
             (self.replays, "replays"),
             (self.live_reads, "live reads"),
             (self.switches, "switches"),
+            (self.event_replays, "replays of events"),
+            (self.claimed_counts, "claimed counts"),
         ]
     }
 
@@ -116,6 +125,8 @@ impl MultiRegionCoverage {
             replays,
             live_reads,
             switches,
+            event_replays,
+            claimed_counts,
         ] = counts[..]
         else {
             return None;
@@ -131,6 +142,8 @@ impl MultiRegionCoverage {
             replays,
             live_reads,
             switches,
+            event_replays,
+            claimed_counts,
         })
     }
 }
@@ -161,6 +174,8 @@ impl AddAssign for MultiRegionCoverage {
         self.replays += other.replays;
         self.live_reads += other.live_reads;
         self.switches += other.switches;
+        self.event_replays += other.event_replays;
+        self.claimed_counts += other.claimed_counts;
     }
 }
 
@@ -188,6 +203,8 @@ mod tests {
             replays: 7,
             live_reads: 8,
             switches: 9,
+            event_replays: 10,
+            claimed_counts: 11,
         };
         assert_eq!(
             MultiRegionCoverage::parse(&format!("seed 7, trace ab: {coverage}")),

@@ -5,6 +5,7 @@
 use super::{
     FORMATION_TIME, HOST_COUNT, REGION_SIZES,
     changelog::{self, Changelog},
+    events::{self, EventFeed},
     gateway_address, hosts_in_region, replacement, residency,
 };
 use crate::{
@@ -44,6 +45,7 @@ pub struct MultiRegionOperator {
     /// The workload, which also collects the violations.
     pub workload: Arc<ConflictWorkload>,
     pub changelog: Arc<Changelog>,
+    pub events: Arc<EventFeed>,
     /// Starts the load.
     pub start_load: watch::Sender<bool>,
     /// Stops the load.
@@ -63,6 +65,7 @@ impl MultiRegionOperator {
                 replacement::DEFINITIONS,
                 residency::DEFINITIONS,
                 changelog::DEFINITIONS,
+                events::DEFINITIONS,
             ] {
                 shared_history::apply_definitions(&gateway_address(Host(0)), definitions.into())
                     .await?;
@@ -87,16 +90,20 @@ impl MultiRegionOperator {
         timeout(CLIENTS_TIMEOUT, finish_clients)
             .await
             .map_err(|_| format!("{} clients did not finish", self.running_clients.get()))?;
-        // If the rows of the topic do not become right in time, the last check reports them.
-        let read_topic = retry(async || Ok(self.changelog.verify(&self.workload).await?));
-        let _ = timeout(CATCH_UP_TIMEOUT, read_topic).await;
+        // If the rows of the topics do not become right in time, the last check reports them.
+        let _ = timeout(CATCH_UP_TIMEOUT, retry(async || Ok(self.verify_topics().await?))).await;
         let load_ended_at = Instant::now();
         wait_until_current_since(load_ended_at).await?;
         self.check_final_state().await?;
-        if let Err(error) = self.changelog.verify(&self.workload).await {
-            self.workload.report_violation(error.to_string());
+        if let Err(error) = self.verify_topics().await {
+            self.workload.report_violation(format!("{error:#}"));
         }
         Ok(())
+    }
+
+    async fn verify_topics(&self) -> anyhow::Result<()> {
+        self.changelog.verify(&self.workload).await?;
+        self.events.verify(&self.workload).await
     }
 
     /// Checks the final data. Adds violations to those that the clients reported to the workload.
@@ -140,7 +147,8 @@ async fn retry<T>(work: impl AsyncFn() -> Result<T, BoxError>) -> T {
 
 /// Checks that a node's gateway knows all views of the workload.
 async fn check_views_defined(host: Host) -> Result<(), BoxError> {
-    let names = ["state:a", "counts:n", "probes:value", "changelog:number"].map(str::to_owned);
+    let names = ["state:a", "counts:n", "probes:value", "changelog:number", "events:of_a"]
+        .map(str::to_owned);
     let request = LookupRequest {
         project: PROJECT.into(),
         select: Some(Select::Features(Features { names: names.into() })),

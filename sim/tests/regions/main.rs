@@ -22,8 +22,11 @@ use std::{process::Child, time::Duration};
 const SEEDS: u64 = 8;
 /// The number of processes that run the seeds.
 const PROCESSES: u64 = 2;
-/// Bugs in the links between regions, in sources and in replacements, each with the number of seeds within which it is detected.
-const INJECTED_BUGS: [(&str, u64); 4] = [
+/// Bugs in the links between regions, in sources, in aggregate views and in replacements, each with the number of seeds within which it is detected.
+const INJECTED_BUGS: [(&str, u64); 7] = [
+    ("events_without_offsets", 16),
+    ("sources_share_one_partial", 16),
+    ("source_lag_ignored", 16),
     ("switch_before_arrival", 16),
     ("deletion_not_delayed", 16),
     ("close_before_commit", 16),

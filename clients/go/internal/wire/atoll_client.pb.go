@@ -474,7 +474,9 @@ type Column struct {
 	// to null. Empty: 1 for all rows.
 	Cells []byte `protobuf:"bytes,16,opt,name=cells,proto3" json:"cells,omitempty"`
 	// In responses without a matrix and with names: the declared categories of a string, in order.
-	Categories    []string `protobuf:"bytes,18,rep,name=categories,proto3" json:"categories,omitempty"`
+	Categories []string `protobuf:"bytes,18,rep,name=categories,proto3" json:"categories,omitempty"`
+	// In responses: the `n` of a `last_n` feature. A list takes so many numbers in a matrix.
+	MaxLength     uint32 `protobuf:"varint,19,opt,name=max_length,json=maxLength,proto3" json:"max_length,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -633,6 +635,13 @@ func (x *Column) GetCategories() []string {
 		return x.Categories
 	}
 	return nil
+}
+
+func (x *Column) GetMaxLength() uint32 {
+	if x != nil {
+		return x.MaxLength
+	}
+	return 0
 }
 
 type Features struct {
@@ -920,8 +929,9 @@ type LookupResponse struct {
 	// written some of these values.
 	ExcludedRegions []string `protobuf:"bytes,11,rep,name=excluded_regions,json=excludedRegions,proto3" json:"excluded_regions,omitempty"`
 	// Only with LookupRequest.matrix: the values of all rows, row by row, little endian. Shared
-	// features are repeated in each row, and a vector takes one number for each element. A missing
-	// value is NaN, booleans are 0 and 1, and timestamps are seconds since 1970. A string with
+	// features are repeated in each row, and a vector takes one number for each element. A list with
+	// `max_length` is filled up with NaN. A missing value is NaN,
+	// booleans are 0 and 1, and timestamps are seconds since 1970. A string with
 	// categories is its index among them, or NaN. If the request has no `rows`, the matrix has one row.
 	// `columns` describe the features as always, but have no values.
 	Matrix        []byte `protobuf:"bytes,12,opt,name=matrix,proto3" json:"matrix,omitempty"`
@@ -1187,7 +1197,9 @@ type WriteRequest struct {
 	// that first accepted the write.
 	ValueRegion string `protobuf:"bytes,6,opt,name=value_region,json=valueRegion,proto3" json:"value_region,omitempty"`
 	// If set, the rows are past changes. They are added to the history, and lookups never return them.
-	Backfill      *Backfill `protobuf:"bytes,7,opt,name=backfill,proto3" json:"backfill,omitempty"`
+	Backfill *Backfill `protobuf:"bytes,7,opt,name=backfill,proto3" json:"backfill,omitempty"`
+	// If set, the rows are past events of one aggregate view, and count once however often they are sent.
+	PastEvents    *PastEvents `protobuf:"bytes,8,opt,name=past_events,json=pastEvents,proto3" json:"past_events,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1271,6 +1283,77 @@ func (x *WriteRequest) GetBackfill() *Backfill {
 	return nil
 }
 
+func (x *WriteRequest) GetPastEvents() *PastEvents {
+	if x != nil {
+		return x.PastEvents
+	}
+	return nil
+}
+
+// Places the events of a request in the backfill that AdminService.BackfillEvents has begun. Send a
+// request only when each row of the previous one is accepted, or rejected for a fault of its own.
+type PastEvents struct {
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Fingerprint uint32                 `protobuf:"fixed32,1,opt,name=fingerprint,proto3" json:"fingerprint,omitempty"`
+	// From the response of BackfillEvents.
+	Incarnations uint64 `protobuf:"varint,2,opt,name=incarnations,proto3" json:"incarnations,omitempty"`
+	// The number of each row. They ascend through the whole backfill, and are the same in each attempt.
+	Offsets       []uint64 `protobuf:"varint,3,rep,packed,name=offsets,proto3" json:"offsets,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PastEvents) Reset() {
+	*x = PastEvents{}
+	mi := &file_atoll_client_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PastEvents) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PastEvents) ProtoMessage() {}
+
+func (x *PastEvents) ProtoReflect() protoreflect.Message {
+	mi := &file_atoll_client_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PastEvents.ProtoReflect.Descriptor instead.
+func (*PastEvents) Descriptor() ([]byte, []int) {
+	return file_atoll_client_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *PastEvents) GetFingerprint() uint32 {
+	if x != nil {
+		return x.Fingerprint
+	}
+	return 0
+}
+
+func (x *PastEvents) GetIncarnations() uint64 {
+	if x != nil {
+		return x.Incarnations
+	}
+	return 0
+}
+
+func (x *PastEvents) GetOffsets() []uint64 {
+	if x != nil {
+		return x.Offsets
+	}
+	return nil
+}
+
 // Says when the rows of a backfill became known, so that training sets do not see them earlier. Each
 // row needs an event time.
 type Backfill struct {
@@ -1287,7 +1370,7 @@ type Backfill struct {
 
 func (x *Backfill) Reset() {
 	*x = Backfill{}
-	mi := &file_atoll_client_proto_msgTypes[9]
+	mi := &file_atoll_client_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1299,7 +1382,7 @@ func (x *Backfill) String() string {
 func (*Backfill) ProtoMessage() {}
 
 func (x *Backfill) ProtoReflect() protoreflect.Message {
-	mi := &file_atoll_client_proto_msgTypes[9]
+	mi := &file_atoll_client_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1312,7 +1395,7 @@ func (x *Backfill) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Backfill.ProtoReflect.Descriptor instead.
 func (*Backfill) Descriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{9}
+	return file_atoll_client_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Backfill) GetKnownAfterUs() uint64 {
@@ -1366,7 +1449,7 @@ type WriteResponse struct {
 
 func (x *WriteResponse) Reset() {
 	*x = WriteResponse{}
-	mi := &file_atoll_client_proto_msgTypes[10]
+	mi := &file_atoll_client_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1378,7 +1461,7 @@ func (x *WriteResponse) String() string {
 func (*WriteResponse) ProtoMessage() {}
 
 func (x *WriteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_atoll_client_proto_msgTypes[10]
+	mi := &file_atoll_client_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1391,7 +1474,7 @@ func (x *WriteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteResponse.ProtoReflect.Descriptor instead.
 func (*WriteResponse) Descriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{10}
+	return file_atoll_client_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *WriteResponse) GetRequestId() []byte {
@@ -1501,7 +1584,7 @@ type RejectedRow struct {
 
 func (x *RejectedRow) Reset() {
 	*x = RejectedRow{}
-	mi := &file_atoll_client_proto_msgTypes[11]
+	mi := &file_atoll_client_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1513,7 +1596,7 @@ func (x *RejectedRow) String() string {
 func (*RejectedRow) ProtoMessage() {}
 
 func (x *RejectedRow) ProtoReflect() protoreflect.Message {
-	mi := &file_atoll_client_proto_msgTypes[11]
+	mi := &file_atoll_client_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1526,7 +1609,7 @@ func (x *RejectedRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RejectedRow.ProtoReflect.Descriptor instead.
 func (*RejectedRow) Descriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{11}
+	return file_atoll_client_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *RejectedRow) GetWrite() uint32 {
@@ -1579,7 +1662,7 @@ type WriteAck struct {
 
 func (x *WriteAck) Reset() {
 	*x = WriteAck{}
-	mi := &file_atoll_client_proto_msgTypes[12]
+	mi := &file_atoll_client_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1591,7 +1674,7 @@ func (x *WriteAck) String() string {
 func (*WriteAck) ProtoMessage() {}
 
 func (x *WriteAck) ProtoReflect() protoreflect.Message {
-	mi := &file_atoll_client_proto_msgTypes[12]
+	mi := &file_atoll_client_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1604,7 +1687,7 @@ func (x *WriteAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteAck.ProtoReflect.Descriptor instead.
 func (*WriteAck) Descriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{12}
+	return file_atoll_client_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *WriteAck) GetRequestId() []byte {
@@ -1671,7 +1754,7 @@ type WriteError struct {
 
 func (x *WriteError) Reset() {
 	*x = WriteError{}
-	mi := &file_atoll_client_proto_msgTypes[13]
+	mi := &file_atoll_client_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1683,7 +1766,7 @@ func (x *WriteError) String() string {
 func (*WriteError) ProtoMessage() {}
 
 func (x *WriteError) ProtoReflect() protoreflect.Message {
-	mi := &file_atoll_client_proto_msgTypes[13]
+	mi := &file_atoll_client_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1696,7 +1779,7 @@ func (x *WriteError) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteError.ProtoReflect.Descriptor instead.
 func (*WriteError) Descriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{13}
+	return file_atoll_client_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *WriteError) GetCode() int32 {
@@ -1747,7 +1830,7 @@ type EraseRequest struct {
 
 func (x *EraseRequest) Reset() {
 	*x = EraseRequest{}
-	mi := &file_atoll_client_proto_msgTypes[14]
+	mi := &file_atoll_client_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1759,7 +1842,7 @@ func (x *EraseRequest) String() string {
 func (*EraseRequest) ProtoMessage() {}
 
 func (x *EraseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_atoll_client_proto_msgTypes[14]
+	mi := &file_atoll_client_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1772,7 +1855,7 @@ func (x *EraseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseRequest.ProtoReflect.Descriptor instead.
 func (*EraseRequest) Descriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{14}
+	return file_atoll_client_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *EraseRequest) GetProject() string {
@@ -1817,7 +1900,7 @@ type EraseResponse struct {
 
 func (x *EraseResponse) Reset() {
 	*x = EraseResponse{}
-	mi := &file_atoll_client_proto_msgTypes[15]
+	mi := &file_atoll_client_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1829,7 +1912,7 @@ func (x *EraseResponse) String() string {
 func (*EraseResponse) ProtoMessage() {}
 
 func (x *EraseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_atoll_client_proto_msgTypes[15]
+	mi := &file_atoll_client_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1842,7 +1925,7 @@ func (x *EraseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseResponse.ProtoReflect.Descriptor instead.
 func (*EraseResponse) Descriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{15}
+	return file_atoll_client_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *EraseResponse) GetRequestId() []byte {
@@ -1893,7 +1976,7 @@ type ErasedRegion struct {
 
 func (x *ErasedRegion) Reset() {
 	*x = ErasedRegion{}
-	mi := &file_atoll_client_proto_msgTypes[16]
+	mi := &file_atoll_client_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1905,7 +1988,7 @@ func (x *ErasedRegion) String() string {
 func (*ErasedRegion) ProtoMessage() {}
 
 func (x *ErasedRegion) ProtoReflect() protoreflect.Message {
-	mi := &file_atoll_client_proto_msgTypes[16]
+	mi := &file_atoll_client_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1918,7 +2001,7 @@ func (x *ErasedRegion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErasedRegion.ProtoReflect.Descriptor instead.
 func (*ErasedRegion) Descriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{16}
+	return file_atoll_client_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ErasedRegion) GetRegion() string {
@@ -1975,7 +2058,7 @@ type DeleteRequest struct {
 
 func (x *DeleteRequest) Reset() {
 	*x = DeleteRequest{}
-	mi := &file_atoll_client_proto_msgTypes[17]
+	mi := &file_atoll_client_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1987,7 +2070,7 @@ func (x *DeleteRequest) String() string {
 func (*DeleteRequest) ProtoMessage() {}
 
 func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_atoll_client_proto_msgTypes[17]
+	mi := &file_atoll_client_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2000,7 +2083,7 @@ func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{17}
+	return file_atoll_client_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DeleteRequest) GetProject() string {
@@ -2096,7 +2179,7 @@ type ScanRequest struct {
 
 func (x *ScanRequest) Reset() {
 	*x = ScanRequest{}
-	mi := &file_atoll_client_proto_msgTypes[18]
+	mi := &file_atoll_client_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2108,7 +2191,7 @@ func (x *ScanRequest) String() string {
 func (*ScanRequest) ProtoMessage() {}
 
 func (x *ScanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_atoll_client_proto_msgTypes[18]
+	mi := &file_atoll_client_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2121,7 +2204,7 @@ func (x *ScanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanRequest.ProtoReflect.Descriptor instead.
 func (*ScanRequest) Descriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{18}
+	return file_atoll_client_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ScanRequest) GetProject() string {
@@ -2181,7 +2264,7 @@ type ScanPage struct {
 
 func (x *ScanPage) Reset() {
 	*x = ScanPage{}
-	mi := &file_atoll_client_proto_msgTypes[19]
+	mi := &file_atoll_client_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2193,7 +2276,7 @@ func (x *ScanPage) String() string {
 func (*ScanPage) ProtoMessage() {}
 
 func (x *ScanPage) ProtoReflect() protoreflect.Message {
-	mi := &file_atoll_client_proto_msgTypes[19]
+	mi := &file_atoll_client_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2206,7 +2289,7 @@ func (x *ScanPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanPage.ProtoReflect.Descriptor instead.
 func (*ScanPage) Descriptor() ([]byte, []int) {
-	return file_atoll_client_proto_rawDescGZIP(), []int{19}
+	return file_atoll_client_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ScanPage) GetPart() uint32 {
@@ -2313,7 +2396,7 @@ const file_atoll_client_proto_rawDesc = "" +
 	"\x06joined\x18\x05 \x01(\fR\x06joined\x12\x12\n" +
 	"\x04ends\x18\x06 \x03(\rR\x04ends\x12\x14\n" +
 	"\x05nulls\x18\a \x01(\fR\x05nulls\x12\x16\n" +
-	"\x06floats\x18\b \x03(\fR\x06floats\"\xb3\x03\n" +
+	"\x06floats\x18\b \x03(\fR\x06floats\"\xd2\x03\n" +
 	"\x06Column\x12\x18\n" +
 	"\afeature\x18\x01 \x01(\tR\afeature\x12\x16\n" +
 	"\x06shared\x18\x11 \x01(\bR\x06shared\x12)\n" +
@@ -2335,7 +2418,9 @@ const file_atoll_client_proto_rawDesc = "" +
 	"\x05cells\x18\x10 \x01(\fR\x05cells\x12\x1e\n" +
 	"\n" +
 	"categories\x18\x12 \x03(\tR\n" +
-	"categories\" \n" +
+	"categories\x12\x1d\n" +
+	"\n" +
+	"max_length\x18\x13 \x01(\rR\tmaxLength\" \n" +
 	"\bFeatures\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\"\x1f\n" +
 	"\x05Times\x12\x16\n" +
@@ -2381,7 +2466,7 @@ const file_atoll_client_proto_rawDesc = "" +
 	"\x04view\x18\x01 \x01(\tR\x04view\x12.\n" +
 	"\x04keys\x18\x02 \x03(\v2\x1a.atoll.client.v1.KeyColumnR\x04keys\x123\n" +
 	"\bfeatures\x18\x03 \x03(\v2\x17.atoll.client.v1.ColumnR\bfeatures\x12$\n" +
-	"\x0eevent_times_us\x18\x04 \x03(\fR\feventTimesUs\"\x92\x02\n" +
+	"\x0eevent_times_us\x18\x04 \x03(\fR\feventTimesUs\"\xd0\x02\n" +
 	"\fWriteRequest\x12\x18\n" +
 	"\aproject\x18\x01 \x01(\tR\aproject\x12\x1d\n" +
 	"\n" +
@@ -2390,7 +2475,14 @@ const file_atoll_client_proto_rawDesc = "" +
 	"\x03ack\x18\x04 \x01(\x0e2\x14.atoll.client.v1.AckR\x03ack\x12\x14\n" +
 	"\x05token\x18\x05 \x01(\fR\x05token\x12!\n" +
 	"\fvalue_region\x18\x06 \x01(\tR\vvalueRegion\x125\n" +
-	"\bbackfill\x18\a \x01(\v2\x19.atoll.client.v1.BackfillR\bbackfill\"d\n" +
+	"\bbackfill\x18\a \x01(\v2\x19.atoll.client.v1.BackfillR\bbackfill\x12<\n" +
+	"\vpast_events\x18\b \x01(\v2\x1b.atoll.client.v1.PastEventsR\n" +
+	"pastEvents\"l\n" +
+	"\n" +
+	"PastEvents\x12 \n" +
+	"\vfingerprint\x18\x01 \x01(\aR\vfingerprint\x12\"\n" +
+	"\fincarnations\x18\x02 \x01(\x04R\fincarnations\x12\x18\n" +
+	"\aoffsets\x18\x03 \x03(\x04R\aoffsets\"d\n" +
 	"\bBackfill\x12)\n" +
 	"\x0eknown_after_us\x18\x01 \x01(\x04H\x00R\fknownAfterUs\x88\x01\x01\x12\x1a\n" +
 	"\bsequence\x18\x02 \x01(\x04R\bsequenceB\x11\n" +
@@ -2542,7 +2634,7 @@ func file_atoll_client_proto_rawDescGZIP() []byte {
 }
 
 var file_atoll_client_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_atoll_client_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
+var file_atoll_client_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_atoll_client_proto_goTypes = []any{
 	(Type)(0),               // 0: atoll.client.v1.Type
 	(ValueStatus)(0),        // 1: atoll.client.v1.ValueStatus
@@ -2558,17 +2650,18 @@ var file_atoll_client_proto_goTypes = []any{
 	(*OriginStaleness)(nil), // 11: atoll.client.v1.OriginStaleness
 	(*ViewRows)(nil),        // 12: atoll.client.v1.ViewRows
 	(*WriteRequest)(nil),    // 13: atoll.client.v1.WriteRequest
-	(*Backfill)(nil),        // 14: atoll.client.v1.Backfill
-	(*WriteResponse)(nil),   // 15: atoll.client.v1.WriteResponse
-	(*RejectedRow)(nil),     // 16: atoll.client.v1.RejectedRow
-	(*WriteAck)(nil),        // 17: atoll.client.v1.WriteAck
-	(*WriteError)(nil),      // 18: atoll.client.v1.WriteError
-	(*EraseRequest)(nil),    // 19: atoll.client.v1.EraseRequest
-	(*EraseResponse)(nil),   // 20: atoll.client.v1.EraseResponse
-	(*ErasedRegion)(nil),    // 21: atoll.client.v1.ErasedRegion
-	(*DeleteRequest)(nil),   // 22: atoll.client.v1.DeleteRequest
-	(*ScanRequest)(nil),     // 23: atoll.client.v1.ScanRequest
-	(*ScanPage)(nil),        // 24: atoll.client.v1.ScanPage
+	(*PastEvents)(nil),      // 14: atoll.client.v1.PastEvents
+	(*Backfill)(nil),        // 15: atoll.client.v1.Backfill
+	(*WriteResponse)(nil),   // 16: atoll.client.v1.WriteResponse
+	(*RejectedRow)(nil),     // 17: atoll.client.v1.RejectedRow
+	(*WriteAck)(nil),        // 18: atoll.client.v1.WriteAck
+	(*WriteError)(nil),      // 19: atoll.client.v1.WriteError
+	(*EraseRequest)(nil),    // 20: atoll.client.v1.EraseRequest
+	(*EraseResponse)(nil),   // 21: atoll.client.v1.EraseResponse
+	(*ErasedRegion)(nil),    // 22: atoll.client.v1.ErasedRegion
+	(*DeleteRequest)(nil),   // 23: atoll.client.v1.DeleteRequest
+	(*ScanRequest)(nil),     // 24: atoll.client.v1.ScanRequest
+	(*ScanPage)(nil),        // 25: atoll.client.v1.ScanPage
 }
 var file_atoll_client_proto_depIdxs = []int32{
 	0,  // 0: atoll.client.v1.Column.type:type_name -> atoll.client.v1.Type
@@ -2584,22 +2677,23 @@ var file_atoll_client_proto_depIdxs = []int32{
 	6,  // 10: atoll.client.v1.ViewRows.features:type_name -> atoll.client.v1.Column
 	12, // 11: atoll.client.v1.WriteRequest.writes:type_name -> atoll.client.v1.ViewRows
 	4,  // 12: atoll.client.v1.WriteRequest.ack:type_name -> atoll.client.v1.Ack
-	14, // 13: atoll.client.v1.WriteRequest.backfill:type_name -> atoll.client.v1.Backfill
-	16, // 14: atoll.client.v1.WriteResponse.rejected:type_name -> atoll.client.v1.RejectedRow
-	15, // 15: atoll.client.v1.WriteAck.response:type_name -> atoll.client.v1.WriteResponse
-	18, // 16: atoll.client.v1.WriteAck.error:type_name -> atoll.client.v1.WriteError
-	5,  // 17: atoll.client.v1.EraseRequest.keys:type_name -> atoll.client.v1.KeyColumn
-	21, // 18: atoll.client.v1.EraseResponse.regions:type_name -> atoll.client.v1.ErasedRegion
-	5,  // 19: atoll.client.v1.DeleteRequest.keys:type_name -> atoll.client.v1.KeyColumn
-	4,  // 20: atoll.client.v1.DeleteRequest.ack:type_name -> atoll.client.v1.Ack
-	5,  // 21: atoll.client.v1.ScanPage.keys:type_name -> atoll.client.v1.KeyColumn
-	6,  // 22: atoll.client.v1.ScanPage.columns:type_name -> atoll.client.v1.Column
-	8,  // 23: atoll.client.v1.ScanPage.times:type_name -> atoll.client.v1.Times
-	24, // [24:24] is the sub-list for method output_type
-	24, // [24:24] is the sub-list for method input_type
-	24, // [24:24] is the sub-list for extension type_name
-	24, // [24:24] is the sub-list for extension extendee
-	0,  // [0:24] is the sub-list for field type_name
+	15, // 13: atoll.client.v1.WriteRequest.backfill:type_name -> atoll.client.v1.Backfill
+	14, // 14: atoll.client.v1.WriteRequest.past_events:type_name -> atoll.client.v1.PastEvents
+	17, // 15: atoll.client.v1.WriteResponse.rejected:type_name -> atoll.client.v1.RejectedRow
+	16, // 16: atoll.client.v1.WriteAck.response:type_name -> atoll.client.v1.WriteResponse
+	19, // 17: atoll.client.v1.WriteAck.error:type_name -> atoll.client.v1.WriteError
+	5,  // 18: atoll.client.v1.EraseRequest.keys:type_name -> atoll.client.v1.KeyColumn
+	22, // 19: atoll.client.v1.EraseResponse.regions:type_name -> atoll.client.v1.ErasedRegion
+	5,  // 20: atoll.client.v1.DeleteRequest.keys:type_name -> atoll.client.v1.KeyColumn
+	4,  // 21: atoll.client.v1.DeleteRequest.ack:type_name -> atoll.client.v1.Ack
+	5,  // 22: atoll.client.v1.ScanPage.keys:type_name -> atoll.client.v1.KeyColumn
+	6,  // 23: atoll.client.v1.ScanPage.columns:type_name -> atoll.client.v1.Column
+	8,  // 24: atoll.client.v1.ScanPage.times:type_name -> atoll.client.v1.Times
+	25, // [25:25] is the sub-list for method output_type
+	25, // [25:25] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_atoll_client_proto_init() }
@@ -2612,26 +2706,26 @@ func file_atoll_client_proto_init() {
 		(*LookupRequest_Features)(nil),
 	}
 	file_atoll_client_proto_msgTypes[6].OneofWrappers = []any{}
-	file_atoll_client_proto_msgTypes[9].OneofWrappers = []any{}
 	file_atoll_client_proto_msgTypes[10].OneofWrappers = []any{}
-	file_atoll_client_proto_msgTypes[12].OneofWrappers = []any{
+	file_atoll_client_proto_msgTypes[11].OneofWrappers = []any{}
+	file_atoll_client_proto_msgTypes[13].OneofWrappers = []any{
 		(*WriteAck_Response)(nil),
 		(*WriteAck_Error)(nil),
 	}
-	file_atoll_client_proto_msgTypes[13].OneofWrappers = []any{}
-	file_atoll_client_proto_msgTypes[16].OneofWrappers = []any{}
-	file_atoll_client_proto_msgTypes[17].OneofWrappers = []any{
+	file_atoll_client_proto_msgTypes[14].OneofWrappers = []any{}
+	file_atoll_client_proto_msgTypes[17].OneofWrappers = []any{}
+	file_atoll_client_proto_msgTypes[18].OneofWrappers = []any{
 		(*DeleteRequest_View)(nil),
 		(*DeleteRequest_Entity)(nil),
 	}
-	file_atoll_client_proto_msgTypes[18].OneofWrappers = []any{}
+	file_atoll_client_proto_msgTypes[19].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_atoll_client_proto_rawDesc), len(file_atoll_client_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   20,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -288,7 +288,8 @@ class Client:
         schema = self._read_schema(view, timeout)
         if schema.takes_events:
             raise InvalidArgument(
-                f"view {view} counts events, so a load that is repeated would count them twice; use write",
+                f"view {view} counts events, and this load would count them twice if it were repeated;"
+                " use write, or `atoll load` for past events",
                 argument="view",
             )
         if after is None:

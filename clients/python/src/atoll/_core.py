@@ -329,6 +329,7 @@ class Core:
             changes=new_changes(response.changes),
             errors=[name_places(paths, error.message) for error in response.errors],
             unlisted=list(response.unlisted),
+            warnings=list(response.warnings),
             breaks_readers=response.breaks_readers,
         )
 

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from . import _messages as messages
+from ._aggregate_sql import list_fields
 from ._features import (
     FeatureType,
     read_times,
@@ -58,12 +59,16 @@ def new_changes_schema(query: Query, view: int) -> pyarrow.Schema:
     time = pa.timestamp("us", tz="UTC")
     fields = {key.table_column: to_arrow_type(FeatureType(key.type)) for key in query.views[view].keys}
     fields |= {"event_time": time, "_known_time": time, "_write_time": pa.int64()}
-    fields |= dict.fromkeys(["_origin", "_shard", "_value_region"], pa.int32())
-    fields["_generation"] = pa.int64()
+    fields |= dict.fromkeys(["_origin", "_shard"], pa.int32())
     fields |= dict.fromkeys(["_deleted", "_erased", "_backfill"], pa.bool_())
-    fields["_nulls"] = pa.list_(pa.string())
-    fields |= {column.table_column: _to_stored_type(column) for column in query.columns_of(view).values()}
-    return pa.schema(fields)
+    columns = list(query.columns_of(view).values())
+    if query.views[view].HasField("events"):
+        fields |= dict.fromkeys(["_source", "_topic", "_offset"], pa.int64())
+        fields |= {"_partition": pa.int32(), "_deleted_through": time}
+        types = list_fields(query.views[view], columns)
+        return pa.schema(fields | {name: to_arrow_type(FeatureType(kind)) for name, kind in types.items()})
+    fields |= {"_value_region": pa.int32(), "_generation": pa.int64(), "_nulls": pa.list_(pa.string())}
+    return pa.schema(fields | {column.table_column: to_stored_type(column) for column in columns})
 
 
 def new_delays_schema() -> pyarrow.Schema:
@@ -74,7 +79,7 @@ def new_delays_schema() -> pyarrow.Schema:
     return pa.schema(integers | dict.fromkeys(times, pa.timestamp("us", tz="UTC")))
 
 
-def _to_stored_type(column: messages.TrainingColumn) -> pyarrow.DataType:
+def to_stored_type(column: messages.TrainingColumn) -> pyarrow.DataType:
     feature = FeatureType.parse(column.stored_type)
     element = "float32" if feature.element == "float16" else feature.element
     return to_arrow_type(FeatureType(element, feature.is_list or feature.dimension > 0))
@@ -95,7 +100,7 @@ def _new_defaults(query: Query) -> pyarrow.Table:
     defaults = {}
     for name, column in query.defaults.items():
         value = parse(json.loads(column.default_json), FeatureType.parse(column.stored_type).element)
-        defaults[name] = pa.array([value], _to_stored_type(column))
+        defaults[name] = pa.array([value], to_stored_type(column))
     return pa.table(defaults)
 
 
@@ -259,6 +264,7 @@ def _estimate_row_bytes(query: Query, sources: dict[str, Source]) -> int:
     """The memory of one example's features, each with its version. Only the files show how long texts are."""
     types = [FeatureType.parse(column.stored_type) for column in query.columns]
     row_bytes = sum(24 + 4 * it.dimension for it in types)
+    row_bytes += sum(24 * (1 + it.n) for column in query.columns for it in column.aggregates)
     for number in range(len(query.views)):
         tables = sources[f"changes_{number}"].tables
         if any(

@@ -58,20 +58,25 @@ NUMBER_TYPES = (int, float, Decimal, Fraction, np.integer, np.floating, np.bool_
 
 @dataclass(frozen=True)
 class FeatureType:
-    """The type of a feature: a scalar, a list of any length, or a vector of `dimension` elements."""
+    """The type of a feature: a scalar, a list, or a vector of `dimension` elements.
+
+    Attributes:
+        max_length: The `n` of a `last_n` feature. Other lists have any length.
+    """
 
     element: str
     is_list: bool = False
     dimension: int = 0
     categories: tuple[str, ...] = ()
+    max_length: int = 0
 
     @classmethod
-    def parse(cls, text: str, categories: Iterable[str] = ()) -> FeatureType:
+    def parse(cls, text: str, categories: Iterable[str] = (), max_length: int = 0) -> FeatureType:
         """Parses a type of a definition file, such as "vector<float32, 64>"."""
         match = re.fullmatch(r"(list|vector)< *(\w+) *(?:, *(\d+) *)?>", text)
         if match is None:
             return cls(text, categories=tuple(categories))
-        return cls(match[2], match[1] == "list", int(match[3] or 0))
+        return cls(match[2], match[1] == "list", int(match[3] or 0), max_length=max_length)
 
     @property
     def is_numeric(self) -> bool:
@@ -79,7 +84,13 @@ class FeatureType:
 
     @property
     def fits_matrix(self) -> bool:
-        return self.is_numeric or bool(self.categories) or (self.element == "timestamp" and not self.is_list)
+        is_number = self.element not in ("string", "bytes") or bool(self.categories)
+        return is_number and (not self.is_list or self.max_length > 0)
+
+    @property
+    def width(self) -> int:
+        """The number of columns in the matrix."""
+        return self.dimension or self.max_length or 1
 
     def __str__(self) -> str:
         if self.dimension:
@@ -107,22 +118,33 @@ class FeatureColumn:
     @property
     def width(self) -> int:
         """The number of columns in the matrix."""
-        return self.type.dimension or 1
+        return self.type.width
 
     def expand(self, row_count: int) -> tuple[npt.NDArray[Any], Mask | None]:
         """Returns the values and the mask of missing ones, with one entry for each row."""
         if not self.is_shared:
             return self.values, self.missing
-        missing = None if self.missing is None else np.repeat(self.missing, row_count)
+        missing = None if self.missing is None else np.repeat(self.missing, row_count, axis=0)
         return np.repeat(self.values, row_count, axis=0), missing
 
     def to_numbers(self) -> FeatureColumn:
-        """Returns the column as in a matrix: times as seconds since 1970, and categories as their index."""
+        """Returns the column as in a matrix: times as seconds since 1970, and categories as their index.
+
+        Lists get equal lengths. Then the mask of missing values has an entry for each element.
+        """
         values, missing = self.values, self.missing
         if self.type.categories:
             codes = {name: code for code, name in enumerate(self.type.categories)}
             values = np.fromiter((codes.get(value, -1) for value in values.tolist()), np.int32, len(values))
             missing = values < 0 if missing is None else missing | (values < 0)
+        elif self.type.max_length and self.type.fits_matrix:
+            values = np.full((len(values), self.width), np.nan)
+            for row in range(len(values)) if missing is None else np.flatnonzero(~missing):
+                items = self.values[row][: self.width]
+                if self.type.element == "timestamp":
+                    items = [time.timestamp() for time in items]
+                values[row, : len(items)] = items
+            missing = np.isnan(values)
         elif values.dtype.kind == "M":
             values = values.astype("datetime64[us]").astype(np.int64) / 1e6
         return FeatureColumn(self.name, self.type, values, missing, self.is_shared)

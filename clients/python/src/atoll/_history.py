@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from . import _messages as messages
+from ._aggregate_sql import reach_micros
 from ._features import format_micros
 from ._frames import require_package
 from .errors import Error, HistoryWarning, IncompleteHistory, InvalidArgument, NotFound
@@ -55,8 +56,8 @@ def select_regions(
     """
     if not view.path:
         raise InvalidArgument(
-            f"view {view.name} has no history, because of `history: none` or `events` in its definition;"
-            " remove `history: none`, or leave its features out"
+            f"view {view.name} has no history, because of `history: none` in its definition;"
+            " remove that, or leave its features out"
         )
     regions = [region for region in status.regions if region.name in view.regions]
     regions = [it for it in regions if not it.is_removed or _has_table(it, view.path, storage_options)]
@@ -165,13 +166,17 @@ def _complete_options(url: str, endpoint: str, options: Mapping[str, str]) -> di
 
 
 def read_gaps(
-    tables: list[DeltaTable], view: messages.TrainingView, regions: list[messages.HistoryRegion]
+    tables: list[DeltaTable],
+    view: messages.TrainingView,
+    regions: list[messages.HistoryRegion],
+    columns: list[messages.TrainingColumn],
 ) -> list[Gap]:
     """Returns the gaps of a view in their order. Those that overlap, such as of several shards, are one.
 
     Args:
         tables: The tables of gaps.
         regions: The regions whose changes of the view are read.
+        columns: Those of the view. A missing event is missed until it would have left their windows.
     """
     import pyarrow as pa
 
@@ -184,6 +189,7 @@ def read_gaps(
     }
     reason = "its rows of that time were replaced, and are older than its `history`"
     found = [Gap(0, switch.at_us - 1, reason) for switch in view.switches[:1] if switch.at_us]
+    aftermath = reach_micros(columns) + view.events.max_future_us
     for table in tables:
         rows = pa.table(table.scan(predicate=f"view_id = {view.id}"))
         starts, ends = (rows[name].cast(pa.int64()).to_pylist() for name in ("start_time", "end_time"))
@@ -191,9 +197,9 @@ def read_gaps(
             rows["origin"].to_pylist(), starts, ends, rows["reason"].to_pylist()
         ):
             if start is None and origin not in ends_of_tables:
-                found.append(Gap(0, end, "a region was removed, and its tables cannot be read"))
+                found.append(Gap(0, end + aftermath, "a region was removed, and its tables cannot be read"))
             else:
-                found.append(Gap(ends_of_tables[origin] if start is None else start, end, reason))
+                found.append(Gap(ends_of_tables[origin] if start is None else start, end + aftermath, reason))
     gaps: list[Gap] = []
     for gap in sorted(found, key=lambda gap: gap.start):
         if gaps and gap.start <= gaps[-1].end:

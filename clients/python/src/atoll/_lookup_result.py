@@ -390,7 +390,7 @@ class LookupResult(Features):
         numbers = np.frombuffer(data, _MATRIX_TYPES[self._matrix_type])
         if len(numbers):
             return numbers.reshape(self.row_count, -1)
-        return numbers.reshape(0, sum(column.dimension or 1 for column in self._response.columns))
+        return numbers.reshape(0, sum(map(_width_of, self._response.columns)))
 
     def _column(self, name: str) -> FeatureColumn:
         require_type("feature", name, str, 'give one name, such as "view:feature", or use to_numpy()')
@@ -408,13 +408,21 @@ class LookupResult(Features):
         element = TYPE_NAMES.get(column.type)
         if element is None:
             raise Error(f"feature {column.feature} has type {column.type}, which this client does not know")
-        feature_type = FeatureType(element, column.list, column.dimension, tuple(column.categories))
+        feature_type = FeatureType(
+            element, column.list, column.dimension, tuple(column.categories), column.max_length
+        )
         missing = self._missing[column.statuses - 1] if column.statuses else None
         is_shared = column.shared
         matrix = self._matrix
         if matrix is not None:
-            start = sum(other.dimension or 1 for other in self._response.columns[:index])
+            start = sum(map(_width_of, self._response.columns[:index]))
             rows = matrix[:1] if is_shared else matrix
+            if column.list:
+                padded = rows[:, start : start + column.max_length]
+                is_item = ~np.isnan(padded)
+                values = _split_lists(padded[is_item], is_item.sum(axis=1).cumsum().tolist())
+                feature_type = FeatureType(padded.dtype.name, True, max_length=column.max_length)
+                return FeatureColumn(column.feature, feature_type, values, missing, is_shared)
             values = rows[:, start : start + column.dimension] if column.dimension else rows[:, start]
             feature_type = FeatureType(values.dtype.name, dimension=column.dimension)
             return FeatureColumn(column.feature, feature_type, values, missing, is_shared)
@@ -449,7 +457,9 @@ class _ExactFeatures(Features):
         element, values = TYPE_NAMES[number], column.values.copy()
         if column.missing is not None:
             values[column.missing] = 0
-        if element.startswith("int"):
+        if column.type.is_list:
+            is_rounded = True
+        elif element.startswith("int"):
             is_rounded = (np.abs(values) >= exact_limit(values.dtype)).any()
         else:
             is_rounded = element == "float64" and values.dtype == np.float32
@@ -461,6 +471,10 @@ class _ExactFeatures(Features):
             )
         kind = FeatureType(element, dimension=column.type.dimension)
         return FeatureColumn(name, kind, values.astype(element), column.missing, column.is_shared)
+
+
+def _width_of(column: messages.Column) -> int:
+    return column.dimension or column.max_length or 1
 
 
 def _read_leading_matrix(response: bytes) -> memoryview | None:

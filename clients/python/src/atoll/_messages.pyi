@@ -117,7 +117,7 @@ class KeyColumn(_message.Message):
     def __init__(self, name: _Optional[str] = ..., ints: _Optional[_Iterable[bytes]] = ..., strings: _Optional[_Iterable[str]] = ..., blobs: _Optional[_Iterable[bytes]] = ..., joined: _Optional[bytes] = ..., ends: _Optional[_Iterable[int]] = ..., nulls: _Optional[bytes] = ..., floats: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class Column(_message.Message):
-    __slots__ = ("feature", "shared", "type", "list", "dimension", "statuses", "times", "f64", "f32", "i64", "i32", "bools", "raw", "strings", "blobs", "ends", "cells", "categories")
+    __slots__ = ("feature", "shared", "type", "list", "dimension", "statuses", "times", "f64", "f32", "i64", "i32", "bools", "raw", "strings", "blobs", "ends", "cells", "categories", "max_length")
     FEATURE_FIELD_NUMBER: _ClassVar[int]
     SHARED_FIELD_NUMBER: _ClassVar[int]
     TYPE_FIELD_NUMBER: _ClassVar[int]
@@ -136,6 +136,7 @@ class Column(_message.Message):
     ENDS_FIELD_NUMBER: _ClassVar[int]
     CELLS_FIELD_NUMBER: _ClassVar[int]
     CATEGORIES_FIELD_NUMBER: _ClassVar[int]
+    MAX_LENGTH_FIELD_NUMBER: _ClassVar[int]
     feature: str
     shared: bool
     type: Type
@@ -154,7 +155,8 @@ class Column(_message.Message):
     ends: _containers.RepeatedScalarFieldContainer[int]
     cells: bytes
     categories: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, feature: _Optional[str] = ..., shared: _Optional[bool] = ..., type: _Optional[_Union[Type, str]] = ..., list: _Optional[bool] = ..., dimension: _Optional[int] = ..., statuses: _Optional[int] = ..., times: _Optional[int] = ..., f64: _Optional[_Iterable[bytes]] = ..., f32: _Optional[_Iterable[bytes]] = ..., i64: _Optional[_Iterable[bytes]] = ..., i32: _Optional[_Iterable[bytes]] = ..., bools: _Optional[_Iterable[bytes]] = ..., raw: _Optional[bytes] = ..., strings: _Optional[_Iterable[str]] = ..., blobs: _Optional[_Iterable[bytes]] = ..., ends: _Optional[_Iterable[int]] = ..., cells: _Optional[bytes] = ..., categories: _Optional[_Iterable[str]] = ...) -> None: ...
+    max_length: int
+    def __init__(self, feature: _Optional[str] = ..., shared: _Optional[bool] = ..., type: _Optional[_Union[Type, str]] = ..., list: _Optional[bool] = ..., dimension: _Optional[int] = ..., statuses: _Optional[int] = ..., times: _Optional[int] = ..., f64: _Optional[_Iterable[bytes]] = ..., f32: _Optional[_Iterable[bytes]] = ..., i64: _Optional[_Iterable[bytes]] = ..., i32: _Optional[_Iterable[bytes]] = ..., bools: _Optional[_Iterable[bytes]] = ..., raw: _Optional[bytes] = ..., strings: _Optional[_Iterable[str]] = ..., blobs: _Optional[_Iterable[bytes]] = ..., ends: _Optional[_Iterable[int]] = ..., cells: _Optional[bytes] = ..., categories: _Optional[_Iterable[str]] = ..., max_length: _Optional[int] = ...) -> None: ...
 
 class Features(_message.Message):
     __slots__ = ("names",)
@@ -245,7 +247,7 @@ class ViewRows(_message.Message):
     def __init__(self, view: _Optional[str] = ..., keys: _Optional[_Iterable[_Union[KeyColumn, _Mapping]]] = ..., features: _Optional[_Iterable[_Union[Column, _Mapping]]] = ..., event_times_us: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class WriteRequest(_message.Message):
-    __slots__ = ("project", "request_id", "writes", "ack", "token", "value_region", "backfill")
+    __slots__ = ("project", "request_id", "writes", "ack", "token", "value_region", "backfill", "past_events")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     WRITES_FIELD_NUMBER: _ClassVar[int]
@@ -253,6 +255,7 @@ class WriteRequest(_message.Message):
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     VALUE_REGION_FIELD_NUMBER: _ClassVar[int]
     BACKFILL_FIELD_NUMBER: _ClassVar[int]
+    PAST_EVENTS_FIELD_NUMBER: _ClassVar[int]
     project: str
     request_id: bytes
     writes: _containers.RepeatedCompositeFieldContainer[ViewRows]
@@ -260,7 +263,18 @@ class WriteRequest(_message.Message):
     token: bytes
     value_region: str
     backfill: Backfill
-    def __init__(self, project: _Optional[str] = ..., request_id: _Optional[bytes] = ..., writes: _Optional[_Iterable[_Union[ViewRows, _Mapping]]] = ..., ack: _Optional[_Union[Ack, str]] = ..., token: _Optional[bytes] = ..., value_region: _Optional[str] = ..., backfill: _Optional[_Union[Backfill, _Mapping]] = ...) -> None: ...
+    past_events: PastEvents
+    def __init__(self, project: _Optional[str] = ..., request_id: _Optional[bytes] = ..., writes: _Optional[_Iterable[_Union[ViewRows, _Mapping]]] = ..., ack: _Optional[_Union[Ack, str]] = ..., token: _Optional[bytes] = ..., value_region: _Optional[str] = ..., backfill: _Optional[_Union[Backfill, _Mapping]] = ..., past_events: _Optional[_Union[PastEvents, _Mapping]] = ...) -> None: ...
+
+class PastEvents(_message.Message):
+    __slots__ = ("fingerprint", "incarnations", "offsets")
+    FINGERPRINT_FIELD_NUMBER: _ClassVar[int]
+    INCARNATIONS_FIELD_NUMBER: _ClassVar[int]
+    OFFSETS_FIELD_NUMBER: _ClassVar[int]
+    fingerprint: int
+    incarnations: int
+    offsets: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, fingerprint: _Optional[int] = ..., incarnations: _Optional[int] = ..., offsets: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Backfill(_message.Message):
     __slots__ = ("known_after_us", "sequence")
@@ -457,7 +471,7 @@ class PlanRequest(_message.Message):
     def __init__(self, files: _Optional[_Iterable[_Union[DefinitionFile, _Mapping]]] = ..., prune: _Optional[bool] = ..., expect_revision: _Optional[int] = ..., project: _Optional[str] = ...) -> None: ...
 
 class PlanResponse(_message.Message):
-    __slots__ = ("base_revision", "changes", "unlisted", "errors", "breaks_readers", "mappings", "affected_services")
+    __slots__ = ("base_revision", "changes", "unlisted", "errors", "breaks_readers", "mappings", "affected_services", "warnings")
     BASE_REVISION_FIELD_NUMBER: _ClassVar[int]
     CHANGES_FIELD_NUMBER: _ClassVar[int]
     UNLISTED_FIELD_NUMBER: _ClassVar[int]
@@ -465,6 +479,7 @@ class PlanResponse(_message.Message):
     BREAKS_READERS_FIELD_NUMBER: _ClassVar[int]
     MAPPINGS_FIELD_NUMBER: _ClassVar[int]
     AFFECTED_SERVICES_FIELD_NUMBER: _ClassVar[int]
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
     base_revision: int
     changes: _containers.RepeatedCompositeFieldContainer[Change]
     unlisted: _containers.RepeatedScalarFieldContainer[str]
@@ -472,7 +487,8 @@ class PlanResponse(_message.Message):
     breaks_readers: bool
     mappings: _containers.RepeatedCompositeFieldContainer[SourceMapping]
     affected_services: _containers.RepeatedCompositeFieldContainer[AffectedService]
-    def __init__(self, base_revision: _Optional[int] = ..., changes: _Optional[_Iterable[_Union[Change, _Mapping]]] = ..., unlisted: _Optional[_Iterable[str]] = ..., errors: _Optional[_Iterable[_Union[PlanError, _Mapping]]] = ..., breaks_readers: _Optional[bool] = ..., mappings: _Optional[_Iterable[_Union[SourceMapping, _Mapping]]] = ..., affected_services: _Optional[_Iterable[_Union[AffectedService, _Mapping]]] = ...) -> None: ...
+    warnings: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, base_revision: _Optional[int] = ..., changes: _Optional[_Iterable[_Union[Change, _Mapping]]] = ..., unlisted: _Optional[_Iterable[str]] = ..., errors: _Optional[_Iterable[_Union[PlanError, _Mapping]]] = ..., breaks_readers: _Optional[bool] = ..., mappings: _Optional[_Iterable[_Union[SourceMapping, _Mapping]]] = ..., affected_services: _Optional[_Iterable[_Union[AffectedService, _Mapping]]] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class AffectedService(_message.Message):
     __slots__ = ("project", "name", "owner")
@@ -1211,7 +1227,7 @@ class DescribeTrainingSetResponse(_message.Message):
     def __init__(self, views: _Optional[_Iterable[_Union[TrainingView, _Mapping]]] = ..., columns: _Optional[_Iterable[_Union[TrainingColumn, _Mapping]]] = ..., request: _Optional[_Iterable[_Union[TrainingColumn, _Mapping]]] = ...) -> None: ...
 
 class TrainingView(_message.Message):
-    __slots__ = ("name", "id", "path", "keys", "ttl_us", "regions", "residency", "switches", "role")
+    __slots__ = ("name", "id", "path", "keys", "ttl_us", "regions", "residency", "switches", "role", "events")
     NAME_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     PATH_FIELD_NUMBER: _ClassVar[int]
@@ -1221,6 +1237,7 @@ class TrainingView(_message.Message):
     RESIDENCY_FIELD_NUMBER: _ClassVar[int]
     SWITCHES_FIELD_NUMBER: _ClassVar[int]
     ROLE_FIELD_NUMBER: _ClassVar[int]
+    EVENTS_FIELD_NUMBER: _ClassVar[int]
     name: str
     id: int
     path: str
@@ -1230,7 +1247,48 @@ class TrainingView(_message.Message):
     residency: int
     switches: _containers.RepeatedCompositeFieldContainer[TrainingSwitch]
     role: str
-    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., path: _Optional[str] = ..., keys: _Optional[_Iterable[_Union[TrainingKey, _Mapping]]] = ..., ttl_us: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ..., residency: _Optional[int] = ..., switches: _Optional[_Iterable[_Union[TrainingSwitch, _Mapping]]] = ..., role: _Optional[str] = ...) -> None: ...
+    events: TrainingEvents
+    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., path: _Optional[str] = ..., keys: _Optional[_Iterable[_Union[TrainingKey, _Mapping]]] = ..., ttl_us: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ..., residency: _Optional[int] = ..., switches: _Optional[_Iterable[_Union[TrainingSwitch, _Mapping]]] = ..., role: _Optional[str] = ..., events: _Optional[_Union[TrainingEvents, _Mapping]] = ...) -> None: ...
+
+class TrainingEvents(_message.Message):
+    __slots__ = ("fields", "max_future_us")
+    class FieldsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    FIELDS_FIELD_NUMBER: _ClassVar[int]
+    MAX_FUTURE_US_FIELD_NUMBER: _ClassVar[int]
+    fields: _containers.ScalarMap[str, str]
+    max_future_us: int
+    def __init__(self, fields: _Optional[_Mapping[str, str]] = ..., max_future_us: _Optional[int] = ...) -> None: ...
+
+class TrainingAggregate(_message.Message):
+    __slots__ = ("function", "field", "window_us", "hop_us", "filters", "n", "list_fields")
+    class FiltersEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    FUNCTION_FIELD_NUMBER: _ClassVar[int]
+    FIELD_FIELD_NUMBER: _ClassVar[int]
+    WINDOW_US_FIELD_NUMBER: _ClassVar[int]
+    HOP_US_FIELD_NUMBER: _ClassVar[int]
+    FILTERS_FIELD_NUMBER: _ClassVar[int]
+    N_FIELD_NUMBER: _ClassVar[int]
+    LIST_FIELDS_FIELD_NUMBER: _ClassVar[int]
+    function: str
+    field: str
+    window_us: int
+    hop_us: int
+    filters: _containers.ScalarMap[str, str]
+    n: int
+    list_fields: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, function: _Optional[str] = ..., field: _Optional[str] = ..., window_us: _Optional[int] = ..., hop_us: _Optional[int] = ..., filters: _Optional[_Mapping[str, str]] = ..., n: _Optional[int] = ..., list_fields: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class TrainingSwitch(_message.Message):
     __slots__ = ("generation", "at_us", "revision")
@@ -1288,6 +1346,24 @@ class CompleteReplacementResponse(_message.Message):
     previous_rows: int
     def __init__(self, revision: _Optional[int] = ..., rows: _Optional[int] = ..., previous_rows: _Optional[int] = ...) -> None: ...
 
+class BackfillEventsRequest(_message.Message):
+    __slots__ = ("project", "view", "fingerprint", "sent_with")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    VIEW_FIELD_NUMBER: _ClassVar[int]
+    FINGERPRINT_FIELD_NUMBER: _ClassVar[int]
+    SENT_WITH_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    view: str
+    fingerprint: int
+    sent_with: int
+    def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., fingerprint: _Optional[int] = ..., sent_with: _Optional[int] = ...) -> None: ...
+
+class BackfillEventsResponse(_message.Message):
+    __slots__ = ("incarnations",)
+    INCARNATIONS_FIELD_NUMBER: _ClassVar[int]
+    incarnations: int
+    def __init__(self, incarnations: _Optional[int] = ...) -> None: ...
+
 class CancelReplacementRequest(_message.Message):
     __slots__ = ("project", "view")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
@@ -1323,7 +1399,7 @@ class TrainingKey(_message.Message):
     def __init__(self, name: _Optional[str] = ..., type: _Optional[str] = ..., table_column: _Optional[str] = ...) -> None: ...
 
 class TrainingColumn(_message.Message):
-    __slots__ = ("name", "view", "table_column", "type", "stored_type", "combine", "default_json", "default_for_null", "categories", "feature")
+    __slots__ = ("name", "view", "table_column", "type", "stored_type", "combine", "default_json", "default_for_null", "categories", "feature", "aggregates")
     NAME_FIELD_NUMBER: _ClassVar[int]
     VIEW_FIELD_NUMBER: _ClassVar[int]
     TABLE_COLUMN_FIELD_NUMBER: _ClassVar[int]
@@ -1334,6 +1410,7 @@ class TrainingColumn(_message.Message):
     DEFAULT_FOR_NULL_FIELD_NUMBER: _ClassVar[int]
     CATEGORIES_FIELD_NUMBER: _ClassVar[int]
     FEATURE_FIELD_NUMBER: _ClassVar[int]
+    AGGREGATES_FIELD_NUMBER: _ClassVar[int]
     name: str
     view: int
     table_column: str
@@ -1344,7 +1421,8 @@ class TrainingColumn(_message.Message):
     default_for_null: bool
     categories: _containers.RepeatedScalarFieldContainer[str]
     feature: str
-    def __init__(self, name: _Optional[str] = ..., view: _Optional[int] = ..., table_column: _Optional[str] = ..., type: _Optional[str] = ..., stored_type: _Optional[str] = ..., combine: _Optional[str] = ..., default_json: _Optional[str] = ..., default_for_null: _Optional[bool] = ..., categories: _Optional[_Iterable[str]] = ..., feature: _Optional[str] = ...) -> None: ...
+    aggregates: _containers.RepeatedCompositeFieldContainer[TrainingAggregate]
+    def __init__(self, name: _Optional[str] = ..., view: _Optional[int] = ..., table_column: _Optional[str] = ..., type: _Optional[str] = ..., stored_type: _Optional[str] = ..., combine: _Optional[str] = ..., default_json: _Optional[str] = ..., default_for_null: _Optional[bool] = ..., categories: _Optional[_Iterable[str]] = ..., feature: _Optional[str] = ..., aggregates: _Optional[_Iterable[_Union[TrainingAggregate, _Mapping]]] = ...) -> None: ...
 
 class ListWorkersRequest(_message.Message):
     __slots__ = ()
@@ -1805,18 +1883,32 @@ class ExplainRequest(_message.Message):
     def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., keys: _Optional[_Iterable[_Union[KeyColumn, _Mapping]]] = ..., region: _Optional[str] = ...) -> None: ...
 
 class ExplainResponse(_message.Message):
-    __slots__ = ("view", "shard", "served_from_us", "retained_from_us", "replicas")
+    __slots__ = ("view", "shard", "served_from_us", "retained_from_us", "replicas", "tiles")
     VIEW_FIELD_NUMBER: _ClassVar[int]
     SHARD_FIELD_NUMBER: _ClassVar[int]
     SERVED_FROM_US_FIELD_NUMBER: _ClassVar[int]
     RETAINED_FROM_US_FIELD_NUMBER: _ClassVar[int]
     REPLICAS_FIELD_NUMBER: _ClassVar[int]
+    TILES_FIELD_NUMBER: _ClassVar[int]
     view: str
     shard: int
     served_from_us: int
     retained_from_us: int
     replicas: _containers.RepeatedCompositeFieldContainer[ExplainedReplica]
-    def __init__(self, view: _Optional[str] = ..., shard: _Optional[int] = ..., served_from_us: _Optional[int] = ..., retained_from_us: _Optional[int] = ..., replicas: _Optional[_Iterable[_Union[ExplainedReplica, _Mapping]]] = ...) -> None: ...
+    tiles: _containers.RepeatedCompositeFieldContainer[ExplainedTiles]
+    def __init__(self, view: _Optional[str] = ..., shard: _Optional[int] = ..., served_from_us: _Optional[int] = ..., retained_from_us: _Optional[int] = ..., replicas: _Optional[_Iterable[_Union[ExplainedReplica, _Mapping]]] = ..., tiles: _Optional[_Iterable[_Union[ExplainedTiles, _Mapping]]] = ...) -> None: ...
+
+class ExplainedTiles(_message.Message):
+    __slots__ = ("feature", "start_us", "hop_us", "values")
+    FEATURE_FIELD_NUMBER: _ClassVar[int]
+    START_US_FIELD_NUMBER: _ClassVar[int]
+    HOP_US_FIELD_NUMBER: _ClassVar[int]
+    VALUES_FIELD_NUMBER: _ClassVar[int]
+    feature: str
+    start_us: int
+    hop_us: int
+    values: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, feature: _Optional[str] = ..., start_us: _Optional[int] = ..., hop_us: _Optional[int] = ..., values: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class ExplainedReplica(_message.Message):
     __slots__ = ("region", "node", "error", "cells", "deletion")
@@ -1833,18 +1925,20 @@ class ExplainedReplica(_message.Message):
     def __init__(self, region: _Optional[str] = ..., node: _Optional[str] = ..., error: _Optional[str] = ..., cells: _Optional[_Iterable[_Union[ExplainedCell, _Mapping]]] = ..., deletion: _Optional[_Union[ExplainedVersion, _Mapping]] = ...) -> None: ...
 
 class ExplainedCell(_message.Message):
-    __slots__ = ("feature", "value_region", "value", "version", "status")
+    __slots__ = ("feature", "value_region", "value", "version", "status", "writer")
     FEATURE_FIELD_NUMBER: _ClassVar[int]
     VALUE_REGION_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     STATUS_FIELD_NUMBER: _ClassVar[int]
+    WRITER_FIELD_NUMBER: _ClassVar[int]
     feature: str
     value_region: str
     value: str
     version: ExplainedVersion
     status: str
-    def __init__(self, feature: _Optional[str] = ..., value_region: _Optional[str] = ..., value: _Optional[str] = ..., version: _Optional[_Union[ExplainedVersion, _Mapping]] = ..., status: _Optional[str] = ...) -> None: ...
+    writer: str
+    def __init__(self, feature: _Optional[str] = ..., value_region: _Optional[str] = ..., value: _Optional[str] = ..., version: _Optional[_Union[ExplainedVersion, _Mapping]] = ..., status: _Optional[str] = ..., writer: _Optional[str] = ...) -> None: ...
 
 class ExplainedVersion(_message.Message):
     __slots__ = ("event_time_us", "write_time_ms", "origin")

@@ -66,6 +66,7 @@ class Plan:
         errors: Why the files cannot be applied; empty if they can.
         unlisted: Objects that are in the registry but not in the files.
         breaks_readers: Whether `apply` needs `break_readers=True`.
+        warnings: The services that read windows which are not full yet.
     """
 
     project: str
@@ -74,10 +75,12 @@ class Plan:
     errors: list[str]
     unlisted: list[str]
     breaks_readers: bool
+    warnings: list[str]
 
     def __str__(self) -> str:
         lines = [change.summary for change in self.changes] + [f"error: {error}" for error in self.errors]
         lines += [f"not in the files: {item}" for item in self.unlisted]
+        lines += [f"warning: {warning}" for warning in self.warnings]
         return "\n".join([f"project {self.project}", *lines]) if lines else "no changes"
 
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from . import _messages as messages
-from ._engines import DuckDbEngine, Source, new_changes_schema, new_delays_schema, scan
+from ._engines import DuckDbEngine, Source, new_changes_schema, new_delays_schema, scan, to_stored_type
 from ._features import FeatureType, format_micros
 from ._frames import require_package
 from ._history import Gap, StorageOptions, open_tables, read_gaps, select_regions
@@ -29,6 +29,9 @@ MARGIN_MICROS = 2_000_000
 
 # A gateway that is cut off from the registry can serve the rows before a replacement for this long.
 GRACE_MICROS = 86_400_000_000
+
+# By how much two sums of the same floats may differ, relative to their size or to 1.
+ROUNDING = 1e-9
 
 HISTOGRAM_BINS = 10
 
@@ -99,7 +102,7 @@ class _ViewCheck:
             self._read_logged_lookups()
             tables = self._open(self._view.path)
             changes = Source(tables, new_changes_schema(self._query, 0))
-            gaps = read_gaps(self._open("gaps"), self._view, self.regions)
+            gaps = read_gaps(self._open("gaps"), self._view, self.regions, self._columns)
             differences = [table for region in self.regions for table in self._compare(region, changes, gaps)]
             return [self._summarize(number, differences) for number in range(len(self._columns))], differences
 
@@ -124,8 +127,9 @@ class _ViewCheck:
         own = dict.fromkeys(["_region", "_revision", "_staleness_us", "_ttl_us"], pa.int64())
         own |= {"_lookup_time": pa.timestamp("us", tz="UTC"), "_statuses": pa.list_(pa.int8())}
         own["_role"] = pa.string()
-        wanted = [key.name for key in self._view.keys] + [column.table_column for column in self._columns]
-        source = Source(tables, pa.schema({name: stored.field(name).type for name in wanted} | own))
+        keys = {key.name: stored.field(key.name).type for key in self._view.keys}
+        values = {column.table_column: to_stored_type(column) for column in self._columns}
+        source = Source(tables, pa.schema(keys | values | own))
         since = format_micros(self._check.baseline_start)
         predicate = f"_service = '{self._check.service}' AND _lookup_time >= '{since}'"
         self._database.register(
@@ -157,7 +161,9 @@ class _ViewCheck:
             sources["delays"] = Source(self._open("delays", [region]), new_delays_schema())
         rows = self._select(f"FROM logged WHERE _region = {region.id} AND _t >= {self._check.start}")
         self._database.register("compared", _add_features(rows, "_trained", query, "_t", sources))
-        rows = self._select(f"FROM compared WHERE {' OR '.join(map(_differs, range(len(self._columns))))}")
+        rows = self._select(
+            f"FROM compared WHERE {' OR '.join(map(self._differs, range(len(self._columns))))}"
+        )
 
         # Without defaults and backfills: the values at the lookup's time, and those that it had to reflect.
         stored = replace(
@@ -175,6 +181,21 @@ class _ViewCheck:
             FROM stream AS c SEMI JOIN differing AS d ON {self._is_same_key}""")
         return [self._explain(number, region.name, gaps) for number in range(len(self._columns))]
 
+    def _differs(self, number: int) -> str:
+        # The status is 0 in lookups from before the service had the column.
+        return (
+            f"(_status{number} > 0 AND NOT {self._is_same(number, f'_served{number}', f'_trained{number}')})"
+        )
+
+    def _is_same(self, number: int, one: str, other: str) -> str:
+        """Sums of floats are added in another order than at a gateway, so they differ by rounding."""
+        column, is_equal = self._columns[number], f"{one} IS NOT DISTINCT FROM {other}"
+        if column.stored_type == "float64" and any(it.function in ("sum", "avg") for it in column.aggregates):
+            return (
+                f"coalesce({is_equal} OR abs({one} - {other}) <= {ROUNDING} * greatest(abs({one}), 1), FALSE)"
+            )
+        return f"({is_equal})"
+
     def _explain(self, number: int, region: str, gaps: list[Gap]) -> pyarrow.Table:
         column, status, stored = self._columns[number], f"_status{number}", f"_stored{number}"
         served = f"(CASE WHEN {status} = 1 THEN _served{number} END)"
@@ -184,8 +205,12 @@ class _ViewCheck:
         is_combined = column.combine != "latest"
         # Any regional value can have changed a combination, and an expired value is not logged.
         is_served = f"{changed} IS NOT DISTINCT FROM {served} OR {is_combined} OR {status} % 16 = 4"
+        # Any event can have changed a window.
+        is_cause = "TRUE" if column.aggregates else f"({is_set}) AND ({is_served})"
         is_recent = f"NOT _backfill AND epoch_us(_known_time) BETWEEN _settled AND _t + {MARGIN_MICROS}"
-        was_settled = f"{served} IS NOT DISTINCT FROM _settled{number} AND {served} IS DISTINCT FROM {stored}"
+        was_settled = (
+            f"{self._is_same(number, served, f'_settled{number}')} AND {served} IS DISTINCT FROM {stored}"
+        )
         is_in_gap = " OR ".join(f"_t BETWEEN {gap.start} AND {gap.end}" for gap in gaps) or "FALSE"
         has_other_default = f"{status} IN (3, 4) OR {status} > 1 AND _revision < {self._check.revision}"
         switches = (
@@ -206,13 +231,13 @@ class _ViewCheck:
                 WHEN {served} IS NOT DISTINCT FROM {stored} AND EXISTS ({changes_of_key} AND _backfill)
                   THEN 'backfill'
                 WHEN {was_settled} THEN 'in_flight'
-                WHEN EXISTS ({changes_of_key} AND {is_recent} AND ({is_set}) AND ({is_served}))
+                WHEN EXISTS ({changes_of_key} AND {is_recent} AND {is_cause})
                   THEN 'in_flight'
                 WHEN {stored} IS NULL AND ({has_other_default}) THEN 'definitions'
                 WHEN _ttl_us IS DISTINCT FROM {ttl} AND ({may_have_expired}) THEN 'definitions'
                 ELSE 'unexplained'
               END AS cause
-            FROM differing AS d WHERE {_differs(number)} ORDER BY _t""")
+            FROM differing AS d WHERE {self._differs(number)} ORDER BY _t""")
 
     def _summarize(self, number: int, differences: list[pyarrow.Table]) -> FeatureSkew:
         column = self._columns[number]
@@ -238,22 +263,16 @@ def _copy(column: messages.TrainingColumn, **changes: Any) -> messages.TrainingC
     return messages.TrainingColumn(**fields | changes)
 
 
-def _differs(number: int) -> str:
-    # The status is 0 in lookups from before the service had the column.
-    return f"(_status{number} > 0 AND _served{number} IS DISTINCT FROM _trained{number})"
-
-
 def _add_features(
     rows: pyarrow.Table, prefix: str, query: Query, time: str, sources: dict[str, Source]
 ) -> pyarrow.Table:
     """Adds the Nth column of a training set for these rows as `{prefix}N`."""
     import pyarrow as pa
 
-    schema = new_changes_schema(query, 0)
     engine = DuckDbEngine(rows, query, f"{time}:us", progress=False)
     batches = list(engine.read_features(sources)) if len(rows) else []
     for number, column in enumerate(query.columns):
-        kind = schema.field(column.table_column).type
+        kind = to_stored_type(column)
         values = pa.chunked_array([batch[number].cast(kind) for batch in batches], kind)
         rows = rows.append_column(f"{prefix}{number}", values)
     return rows

@@ -62,7 +62,8 @@ class TrainingSet:
     ) -> None:
         self._engine, self._query, self._sources, self._steps = engine, query, sources, list(steps)
         self._given = {
-            it.name: FeatureType.parse(it.type, it.categories) for it in [*query.columns, *query.request]
+            it.name: FeatureType.parse(it.type, it.categories, sum(part.n for part in it.aggregates))
+            for it in [*query.columns, *query.request]
         }
         computed = [name for functions in steps for name in functions]
         self._types = [*self._given.values(), *[FeatureType("float64")] * len(computed)]
@@ -80,9 +81,9 @@ class TrainingSet:
     def matrix_columns(self) -> list[str]:
         """The name of each column of `to_numpy()`; elements of vectors are "view:feature[0]" …"""
         return [
-            f"{name}[{index}]" if kind.dimension > 1 else name
+            f"{name}[{index}]" if kind.width > 1 else name
             for name, kind in zip(self.columns, self._types)
-            for index in range(kind.dimension or 1)
+            for index in range(kind.width)
         ]
 
     def with_features(self, **functions: FeatureFunction) -> TrainingSet:
@@ -332,7 +333,11 @@ def new_training_set(
         sources = open_sources()
     # A gap is published before its baseline, so it is read after the changes.
     tables = open_tables(regions, "gaps", storage_options)
-    gaps = [(view, gap) for view, its in zip(query.views, holders) for gap in read_gaps(tables, view, its)]
+    gaps = [
+        (view, gap)
+        for number, view in enumerate(query.views)
+        for gap in read_gaps(tables, view, holders[number], list(query.columns_of(number).values()))
+    ]
     _check_gaps(engine, query, gaps, allow_gaps=allow_gaps)
     _warn_of_early_examples(engine, query, sources)
     return TrainingSet(engine, query, sources)
@@ -381,12 +386,16 @@ def _check_gaps(
 def _warn_of_early_examples(
     engine: DuckDbEngine | SparkEngine, query: Query, sources: dict[str, Source]
 ) -> None:
-    statistic = "min.event_time" if query.known == "event" else "min._known_time"
-    tables = [sources[f"changes_{number}"].tables for number in range(len(query.views))]
-    firsts = [min(read_statistics(it, statistic), default=None) for it in tables]
+    firsts = []
+    for number, view in enumerate(query.views):
+        is_by_event = query.known == "event" or (query.known == "available" and view.HasField("events"))
+        statistic = "min.event_time" if is_by_event else "min._known_time"
+        firsts.append(min(read_statistics(sources[f"changes_{number}"].tables, statistic), default=None))
     counts = ["count(*)" if first is None else f"count_if({TIME} < {first})" for first in firsts]
     for view, first, count in zip(query.views, firsts, engine.aggregate(counts)):
-        if count:
+        if count and view.HasField("events"):
+            warn(f"{count} examples precede all events of view {view.name}, so their windows are empty")
+        elif count:
             change = "any change" if first is None else f"the first change ({format_micros(first)})"
             warn(
                 f"{count} examples precede {change} of view {view.name}, so they have only its defaults."

@@ -6,7 +6,7 @@ time. Then the TTL and the default apply. `docs/explanation/history.md` says why
 The query reads these tables:
 
     examples    the join keys, ROW and TIME
-    changes_N   the history of the Nth view
+    changes_N   the history of the Nth view; of an aggregate view, its events
     delays      when late writes of other regions arrived; only with several regions
     defaults    one row, with the column `_N` for the default of the Nth column; only if there is a default
 """
@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from typing import Literal
 
 from . import _messages as messages
+from ._aggregate_sql import AggregateSteps, list_fields, reach_micros
 
 Known = Literal["available", "served", "event"]
 
@@ -40,6 +41,10 @@ class Dialect:
         wide: An integer type of at least 126 bits.
         max_by: The aggregate that returns the value with the largest version, also if it is null.
         name, table: Formats that quote a name, and that refer to one of the tables.
+        once: Makes a step that is used several times read its tables once. DuckDB gets them as streams.
+        series: A format for a row with each number from the first to the last, in steps of the third.
+        first_values: A format for the aggregate that lists the first so many values, by `_rank`.
+        empty_list: A list of any type.
     """
 
     micros: str
@@ -47,10 +52,34 @@ class Dialect:
     max_by: str
     name: str
     table: str
+    once: str
+    series: str
+    first_values: str
+    empty_list: str
 
 
-DUCKDB = Dialect("epoch_us", "HUGEINT", "arg_max_null", '"{}"', "{}")
-SPARK = Dialect("unix_micros", "DECIMAL(38,0)", "max_by", "`{}`", "{{{}}}")
+DUCKDB = Dialect(
+    micros="epoch_us",
+    wide="HUGEINT",
+    max_by="arg_max_null",
+    name='"{}"',
+    table="{}",
+    once="MATERIALIZED ",
+    series="unnest(generate_series({}, {}, {}))",
+    first_values="min_by({}, _rank, {})",
+    empty_list="[]",
+)
+SPARK = Dialect(
+    micros="unix_micros",
+    wide="DECIMAL(38,0)",
+    max_by="max_by",
+    name="`{}`",
+    table="{{{}}}",
+    once="",
+    series="explode(sequence({}, {}, CAST({} AS BIGINT)))",
+    first_values="slice(sort_array(collect_list(struct(_rank, {} AS value))).value, 1, {})",
+    empty_list="array()",
+)
 
 
 @dataclass(frozen=True)
@@ -122,8 +151,7 @@ class _ViewQuery:
         self._cells = {number: self._list_cells(number, column) for number, column in self._columns.items()}
 
     def to_sql(self) -> str:
-        n, dialect = self._number, self._dialect
-        quote, table, max_by = dialect.name.format, dialect.table.format, dialect.max_by
+        n, quote, table = self._number, self._dialect.name.format, self._dialect.table.format
         join_keys = {f"_k{index}": key for index, key in enumerate(self._view.keys)}
         keys = ", ".join(join_keys)
         asked_keys = ", ".join(f"{quote(key.name)} AS {alias}" for alias, key in join_keys.items())
@@ -136,6 +164,38 @@ class _ViewQuery:
         if self._view.switches:
             keys, asked_keys = f"{keys}, _g", f"{asked_keys}, {self._generation_of_example()} AS _g"
             is_asked += f" AND (_erased OR coalesce(_generation, {self._view.id}) = a._g)"
+        asked = f"""-- {self._view.name}
+asked_{n} AS (SELECT DISTINCT {asked_keys}, {TIME} AS _t FROM {table("examples")}),
+periods_{n} AS (SELECT {keys}, min(_t) AS _earliest, max(_t) AS _latest FROM asked_{n} GROUP BY {keys}),
+"""
+        changes = f"{table(f'changes_{n}')} AS c\n  JOIN periods_{n} AS a ON {is_asked}{self._join_delays()}"
+        steps = self._event_steps if self._view.HasField("events") else self._change_steps
+        return asked + steps(keys, changes)
+
+    def _event_steps(self, keys: str, changes: str) -> str:
+        n, dialect, columns = self._number, self._dialect, list(self._columns.values())
+        steps = AggregateSteps(n, keys, list_fields(self._view, columns), dialect)
+        fields = ", ".join(f"c.{dialect.name.format(name)} AS {it}" for name, it in steps.columns.items())
+        visible, time = self._visible_time(), f"{dialect.micros}(event_time)"
+        place = "_source, _topic, _partition, _offset"
+        return f"""seen_{n} AS {dialect.once}(
+  SELECT {keys}, {visible} AS _t, {time} AS _at, _erased,
+    {dialect.micros}(_deleted_through) AS _through, {place}, {fields}
+  FROM {changes}
+  WHERE _erased OR {visible} <= _latest AND {time} >= _earliest - {reach_micros(columns)}),
+erasures_{n} AS (SELECT {keys}, max(_through) AS _erasure FROM seen_{n} WHERE _erased GROUP BY {keys}),
+-- A record that was read again after a data loss can be archived twice.
+copies_{n} AS (
+  SELECT *, row_number() OVER (PARTITION BY {keys}, {place} ORDER BY _t) AS _copy
+  FROM seen_{n} LEFT JOIN erasures_{n} USING ({keys})
+  WHERE NOT _erased AND _through >= coalesce(_erasure, 0)),
+events_{n} AS {dialect.once}(
+  SELECT {keys}, _t, _at, {", ".join(steps.columns.values())}
+  FROM copies_{n} WHERE _copy = 1 OR _offset IS NULL),
+{steps.to_sql(self._columns)}"""
+
+    def _change_steps(self, keys: str, changes: str) -> str:
+        n, quote, max_by = self._number, self._dialect.name.format, self._dialect.max_by
         sources = [
             f"c.{quote(column.table_column)} AS _f{number}" for number, column in self._columns.items()
         ]
@@ -150,15 +210,11 @@ class _ViewQuery:
             f" max({c.name}_v) OVER so_far AS {c.name}_v"
             for c in cells
         ]
-        return f"""-- {self._view.name}
-asked_{n} AS (SELECT DISTINCT {asked_keys}, {TIME} AS _t FROM {table("examples")}),
-periods_{n} AS (SELECT {keys}, min(_t) AS _earliest, max(_t) AS _latest FROM asked_{n} GROUP BY {keys}),
-timeline_{n} AS (
+        return f"""timeline_{n} AS (
   SELECT {keys}, {self._visible_time()} AS _t, 0 AS _is_example,
     {self._version()} AS _version,
     _deleted, _nulls, _value_region, {", ".join(sources)}
-  FROM {table(f"changes_{n}")} AS c
-  JOIN periods_{n} AS a ON {is_asked}{self._join_delays()}
+  FROM {changes}
   WHERE {self._is_relevant()}
   UNION ALL
   SELECT {keys}, _t, 1, {", ".join(["NULL"] * (4 + len(sources)))} FROM asked_{n}),
@@ -210,9 +266,14 @@ features_{n} AS (
     def _visible_time(self) -> str:
         micros = self._dialect.micros
         time = f"{micros}({'event_time' if self._query.known == 'event' else '_known_time'})"
+        has_events = self._view.HasField("events")
         if self._query.needs_delays:
             arrival = f"coalesce({micros}(_arrival), {time} + {EXPECTED_DELAY_MICROS})"
-            time = f"CASE WHEN _origin = {self._query.region} OR _backfill THEN {time} ELSE {arrival} END"
+            is_at_once = f"_origin = {self._query.region}" + ("" if has_events else " OR _backfill")
+            time = f"CASE WHEN {is_at_once} THEN {time} ELSE {arrival} END"
+        # Before their load, the events of a backfill count as if they had been on time.
+        if has_events and self._query.known == "available":
+            time = f"CASE WHEN _backfill THEN {micros}(event_time) ELSE {time} END"
         # An erasure hides the past too, also before the files are rewritten.
         return f"CASE WHEN _erased THEN 0 ELSE {time} END"
 
@@ -277,7 +338,7 @@ def _with_default(number: int, column: messages.TrainingColumn) -> str:
     value = f"f{column.view}._value{number}"
     if not column.HasField("default_json"):
         return value
-    if column.default_for_null:
+    if column.default_for_null or column.aggregates:
         return f"coalesce({value}, d._{number})"
     return f"CASE WHEN f{column.view}._is_written{number} THEN {value} ELSE d._{number} END"
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, fields, is_dataclass
+from dataclasses import dataclass, fields, is_dataclass, replace
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -86,13 +86,18 @@ class EventField:
 
     name: str
     type: Literal["bool", "int32", "int64", "float32", "float64", "string", "bytes", "timestamp"]
+    field: str | None = None
 
 
 @dataclass(frozen=True)
 class Events:
-    """The events from which an aggregate view computes its features."""
+    """The events from which an aggregate view computes its features, and the sources that have them."""
 
     fields: Sequence[EventField] | None = None
+    sources: Sequence[str | Source] | None = None
+    keys: Mapping[str, str] | None = None
+    event_time: EventTime | None = None
+    since: str | None = None
 
 
 @dataclass(frozen=True)
@@ -237,6 +242,8 @@ class Project:
 def _to_content(value: Any) -> Any:
     if isinstance(value, (list, tuple)):
         return [_to_content(item) for item in value]
+    if isinstance(value, Events) and value.sources:
+        value = replace(value, sources=[it.name if isinstance(it, Source) else it for it in value.sources])
     if not is_dataclass(value):
         return None if value is NULL else value
     content = {field.name.rstrip("_"): getattr(value, field.name) for field in fields(value)}

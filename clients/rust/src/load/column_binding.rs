@@ -133,7 +133,7 @@ impl ColumnBinding {
         let binding = Self {
             view: view_schema.view.name.clone(),
             keys: view_schema.keys.clone(),
-            features: view_schema.view.features.clone(),
+            features: view_schema.view.written_columns().to_vec(),
             event_time_required: event_time.is_some(),
             event_time: event_time
                 .unwrap_or_else(|| EventTimeColumn { column: EVENT_TIME.to_owned(), unit: None }),

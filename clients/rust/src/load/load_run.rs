@@ -2,7 +2,7 @@
 //! is sent and after it is answered.
 
 use super::{
-    batch::{BatchReader, ConflictHashes, LoadBatch},
+    batch::{BatchReader, ConflictHashes, LoadBatch, SentRows},
     column_binding::{ColumnBinding, ColumnBindingError},
     progress::LoadProgress,
     rate_limiter::RowRateLimiter,
@@ -26,7 +26,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 use tokio::{task::JoinSet, time::Instant};
-use wire::{packed, v1};
+use wire::{codec::concat_pieces, packed, v1};
 
 /// The options of one load.
 #[derive(Debug)]
@@ -47,6 +47,8 @@ pub struct LoadOptions {
     pub value_region: String,
     /// Set if the rows are past changes for the history.
     pub backfill: Option<packed::Backfill>,
+    /// Set if the rows are past events of an aggregate view.
+    pub past_events: Option<EventFile>,
     /// The rate limit, if any.
     pub rows_per_second: Option<f64>,
     /// The path of the rejects file.
@@ -61,6 +63,61 @@ pub struct LoadOptions {
     pub keep_state: bool,
     /// Whether to show no progress.
     pub quiet: bool,
+}
+
+impl LoadOptions {
+    /// Reads the whole file as events, and returns the time of the oldest one, in microseconds. Fails at the
+    /// first row that is none, because a backfill cannot be corrected.
+    pub fn check_events(&self) -> Result<Option<i64>, LoadError> {
+        let source = RowSource::open(&self.file, self.binding.clone(), 0, self.limits.rows)?;
+        let mut reader = BatchReader::new(source, self.view.clone(), self.limits, NO_EVENT_TIME, 0);
+        let mut oldest = None;
+        while let Some(batch) = reader.next(None)? {
+            if let Some((row, _, error)) = batch.row_errors.into_iter().next() {
+                return Err(LoadError::NotAnEvent { row, problem: error.message });
+            }
+            let times = batch
+                .rows
+                .map(|rows| concat_pieces(&rows.event_times_us).to_vec())
+                .unwrap_or_default();
+            for (index, time) in
+                times.as_chunks().0.iter().map(|it| i64::from_le_bytes(*it)).enumerate()
+            {
+                if time == NO_EVENT_TIME {
+                    let row = batch.sent.get(index).map_or(batch.last_row, |(row, _)| row);
+                    let problem = "it has no time; name its column with --event-time".into();
+                    return Err(LoadError::NotAnEvent { row, problem });
+                }
+                oldest = Some(time.min(oldest.unwrap_or(time)));
+            }
+        }
+        Ok(oldest)
+    }
+}
+
+/// One of the files of an aggregate view's backfill.
+#[derive(Debug, Clone, Copy)]
+pub struct EventFile {
+    /// Of all files; see [`v1::PastEvents`].
+    pub fingerprint: u32,
+    pub incarnations: u64,
+    /// Its place among the files.
+    pub index: u64,
+}
+
+impl EventFile {
+    /// Leaves each file a trillion offsets.
+    const ROW_BITS: u32 = 40;
+
+    fn place(self, rows: &SentRows) -> packed::PastEvents {
+        let numbers = (0..).map_while(|index| rows.get(index));
+        let offsets = numbers.map(|(number, _)| self.index << Self::ROW_BITS | number).collect();
+        packed::PastEvents {
+            fingerprint: self.fingerprint,
+            incarnations: self.incarnations,
+            offsets,
+        }
+    }
 }
 
 /// The result of a load.
@@ -114,6 +171,16 @@ pub enum LoadError {
     /// The file's columns do not match the view.
     #[error(transparent)]
     Columns(#[from] ColumnBindingError),
+    /// A file of a backfill is wrong, or is read in the wrong way.
+    #[error(
+        "row {row} is no event: {problem}. Nothing was loaded, because a view has only one backfill"
+    )]
+    NotAnEvent {
+        /// Its number in the file.
+        row: u64,
+        /// What is wrong with it.
+        problem: String,
+    },
     /// The state file cannot be used.
     #[error(transparent)]
     State(#[from] LoadStateError),
@@ -255,7 +322,8 @@ impl LoadRun {
         let progress = LoadProgress::new(source.rows(), options.quiet);
         let view = options.view.clone();
         // The start of the load is no time for a past row, so the gateway rejects those without one.
-        let event_time = options.backfill.map_or(state.event_time_micros, |_| NO_EVENT_TIME);
+        let is_past = options.backfill.is_some() || options.past_events.is_some();
+        let event_time = if is_past { NO_EVENT_TIME } else { state.event_time_micros };
         let batch_reader = BatchReader::new(source, view, options.limits, event_time, state.done);
         state.write(&options.state_path)?;
         Ok(Self {
@@ -275,11 +343,11 @@ impl LoadRun {
         })
     }
 
-    /// If the later write wins, the order of the rows matters, so only one batch is in flight.
+    /// If the later write wins, or later events hide earlier ones, only one batch is in flight.
     fn max_in_flight(&self) -> usize {
         match self.options.view_schema.view.order_by {
-            OrderBy::EventTime => self.options.max_in_flight,
-            OrderBy::WriteTime => 1,
+            OrderBy::EventTime if self.options.past_events.is_none() => self.options.max_in_flight,
+            OrderBy::EventTime | OrderBy::WriteTime => 1,
         }
     }
 
@@ -330,6 +398,7 @@ impl LoadRun {
                 .options
                 .backfill
                 .map(|backfill| packed::Backfill { sequence, ..backfill }),
+            past_events: self.options.past_events.map(|file| file.place(&batch.sent)),
             ..send::build_request(&self.options.view_schema.project, rows, id)
         });
         self.in_flight.spawn(async move {
@@ -353,6 +422,12 @@ impl LoadRun {
         let rows = send::count_unfinished_rows(&response);
         if rows > 0 {
             return Err(LoadError::Unfinished { rows, first, last });
+        }
+        // The offsets of later events would hide these for ever.
+        if let Some(cause) = send::find_refusal_of_valid_row(&response)
+            .filter(|_| self.options.past_events.is_some())
+        {
+            return Err(LoadError::NotAcknowledged { first, last, cause });
         }
         self.conflict_hashes.remove(&batch);
         let rejected_by_cluster = self

@@ -45,6 +45,32 @@ pub fn count_unfinished_rows(response: &v1::WriteResponse) -> usize {
     response.unknown.len() + temporary_refusals(response).count()
 }
 
+/// The refusal of a row that has no fault of its own.
+pub fn find_refusal_of_valid_row(response: &v1::WriteResponse) -> Option<ClientError> {
+    use ErrorReason::{
+        EventTimeInFuture, EventTimeTooOld, InvalidRequest, MissingKey, TooLarge, WrongType,
+    };
+    let has_fault = |row: &&v1::RejectedRow| {
+        let reason = ErrorReason::from_name(&row.reason);
+        matches!(
+            reason,
+            Some(
+                EventTimeInFuture
+                    | EventTimeTooOld
+                    | InvalidRequest
+                    | MissingKey
+                    | TooLarge
+                    | WrongType
+            )
+        )
+    };
+    response
+        .rejected
+        .iter()
+        .find(|row| !has_fault(row))
+        .map(|row| ClientError::Refused(row_refusal(row)))
+}
+
 /// Sends the request until each row has a final answer. The cluster answers retries with the same
 /// request id from its deduplication window, so no row is applied twice. An expired request id is
 /// replaced by a new one.

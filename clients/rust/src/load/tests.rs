@@ -77,6 +77,7 @@ impl LoadTest {
         let event_time = self.options.event_time.map(|text| text.parse().unwrap());
         let binding = ColumnBinding::new(&view_schema, map, event_time)?;
         let options = LoadOptions {
+            past_events: None,
             view_schema,
             view,
             file: self.path(self.file),

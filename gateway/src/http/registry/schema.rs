@@ -56,6 +56,7 @@ pub fn plan_schema() -> Value {
         ("unlisted", texts()),
         ("errors", list_of(&error)),
         ("mappings", list_of(&mapping_schema())),
+        ("warnings", texts()),
     ])
 }
 

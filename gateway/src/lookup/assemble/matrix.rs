@@ -107,29 +107,32 @@ impl ColumnSource<'_> {
         let numbers = &mut matrix[self.column.element_range.start..];
         match &self.column.format {
             NumberFormat::Bool => {
-                self.convert(numbers, row_length, |[byte]| N::from_integer(byte.into()));
+                self.convert::<_, N>(numbers, row_length, |[byte]| N::from_integer(byte.into()));
             }
-            NumberFormat::Int8 => self.convert(numbers, row_length, |bytes| {
+            NumberFormat::Int8 => self.convert::<_, N>(numbers, row_length, |bytes| {
                 N::from_integer(i8::from_le_bytes(bytes).into())
             }),
-            NumberFormat::Int32 => self.convert(numbers, row_length, |bytes| {
+            NumberFormat::Int32 => self.convert::<_, N>(numbers, row_length, |bytes| {
                 N::from_integer(i32::from_le_bytes(bytes).into())
             }),
-            NumberFormat::Int64 => self
-                .convert(numbers, row_length, |bytes| N::from_integer(i64::from_le_bytes(bytes))),
-            NumberFormat::Float16 => self.convert(numbers, row_length, |bytes| {
+            NumberFormat::Int64 => self.convert::<_, N>(numbers, row_length, |bytes| {
+                N::from_integer(i64::from_le_bytes(bytes))
+            }),
+            NumberFormat::Float16 => self.convert::<_, N>(numbers, row_length, |bytes| {
                 N::from_float(f16::from_le_bytes(bytes).to_f64())
             }),
-            NumberFormat::Float32 => self.convert(numbers, row_length, |bytes| {
+            NumberFormat::Float32 => self.convert::<_, N>(numbers, row_length, |bytes| {
                 N::from_float(f32::from_le_bytes(bytes).into())
             }),
             NumberFormat::Float64 => {
-                self.convert(numbers, row_length, |bytes| N::from_float(f64::from_le_bytes(bytes)));
+                self.convert::<_, N>(numbers, row_length, |bytes| {
+                    N::from_float(f64::from_le_bytes(bytes))
+                });
             }
-            NumberFormat::Float64AsFloat32 => self.convert(numbers, row_length, |bytes| {
+            NumberFormat::Float64AsFloat32 => self.convert::<_, N>(numbers, row_length, |bytes| {
                 N::from_float((f64::from_le_bytes(bytes) as f32).into())
             }),
-            NumberFormat::Timestamp => self.convert(numbers, row_length, |bytes| {
+            NumberFormat::Timestamp => self.convert::<_, N>(numbers, row_length, |bytes| {
                 N::from_float(i64::from_le_bytes(bytes) as f64 / 1e6)
             }),
             NumberFormat::Category(codes) => {
@@ -153,14 +156,26 @@ impl ColumnSource<'_> {
 
     /// Converts staged numbers of `WIDTH` bytes. `numbers` starts at the column's first number in
     /// the first row.
-    fn convert<const WIDTH: usize, T>(
+    fn convert<const WIDTH: usize, N: MatrixNumber>(
         &self,
-        numbers: &mut [T],
+        numbers: &mut [N::Bytes],
         row_length: usize,
-        convert: impl Fn([u8; WIDTH]) -> T,
+        convert: impl Fn([u8; WIDTH]) -> N::Bytes,
     ) {
         let length = self.column.element_range.len();
         for (rows, staging) in &self.view.rows_by_node {
+            if self.column.staged.is_variable() {
+                for (staged_row, row) in rows.iter().enumerate() {
+                    let (items, _) = staging
+                        .value(staged_row, &self.column.staged)
+                        .unwrap_or_default()
+                        .as_chunks();
+                    let mut items = items.iter().map(|item| convert(*item));
+                    numbers[*row as usize * row_length..][..length]
+                        .fill_with(|| items.next().unwrap_or(N::MISSING));
+                }
+                continue;
+            }
             let staged_rows = staging.fixed_bytes().chunks_exact(staging.layout().row_bytes());
             for (bytes, row) in staged_rows.zip(*rows) {
                 let (values, _) = bytes[self.column.staged.offset..].as_chunks::<WIDTH>();

@@ -16,7 +16,8 @@ use super::{
 use crate::{
     routing::region_view::{RegionView, WriteTarget},
     write::writer::{
-        AckLevel, ShardWriter, SlowestShard, WriteBatch, WriteBatchOutcome, WritePartOutcome,
+        AckLevel, RowChange, ShardWriter, SlowestShard, WriteBatch, WriteBatchOutcome,
+        WritePartOutcome,
     },
 };
 use async_trait::async_trait;
@@ -161,7 +162,14 @@ impl WriteRouter {
         let mut responses = Vec::with_capacity(part_indexes.len());
         // The last part that the client may repeat, because its outcome is unknown or its refusal
         // is temporary. Later parts with rows of the same views are not sent. Otherwise a repeat
-        // could give two rows with the same key write times in the wrong order.
+        // could give two rows with the same key write times in the wrong order, and the offsets of
+        // later events would hide the earlier ones. A sequential sender repeats any part that can fit.
+        let is_repeated = |response: &WritePartOutcome| match response {
+            WritePartOutcome::Refused { error, .. } if batch.is_sequential() => {
+                error.reason != ErrorReason::TooLarge
+            }
+            _ => response.can_be_repeated(),
+        };
         let mut repeatable: Option<(ResidencyId, WritePartOutcome)> = None;
         for index in part_indexes {
             let part = &batch.parts[index];
@@ -175,7 +183,7 @@ impl WriteRouter {
                     self.write_part(batch, index, after_hlc, region_ids).await
                 }
             };
-            if response.response.can_be_repeated() {
+            if is_repeated(&response.response) {
                 repeatable = Some((part.residency, response.response.clone()));
             }
             response.add_to_token(part.shard, &mut token.lock());
@@ -313,6 +321,12 @@ impl WriteRouter {
             return RegionWriteResponse::from_region(own_region_id, no_region_response());
         }
         let shard = batch.parts[index].shard;
+        // Only the region of the first attempt knows a repeated request, and events would count in each.
+        let has_events =
+            || batch.parts[index].rows.iter().any(|row| matches!(row.change, RowChange::Event(_)));
+        let fixed_region = region_ids.iter().copied().min_by_key(|id| (*id != own_region_id, *id));
+        let region_ids =
+            if region_ids.len() > 1 && has_events() { fixed_region.as_slice() } else { region_ids };
         let reserved_for_others = match region_ids {
             [_] => Duration::ZERO,
             _ => self.time_for_other_regions(shard, self.remaining_time(batch)),

@@ -265,6 +265,7 @@ pub(crate) fn into_write_batch(message: PartWriteMessage, now: ClockReading) -> 
         value_region: message.value_region,
         trace: message.trace,
         reader: message.reader,
+        events: message.events,
         deadline: Deadline(now.monotonic_micros().saturating_add(timeout_micros)),
         parts: vec![message.part],
     }

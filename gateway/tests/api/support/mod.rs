@@ -289,6 +289,7 @@ impl GatewayHarness {
         let rows = Arc::new(InMemoryReplicas::new(catalogs.subscribe(), Arc::clone(&clock)));
         let (readiness, readiness_receiver) = watch::channel(Readiness::Ready);
         let gateway = Arc::new(Gateway::new(GatewayDependencies {
+            source_watermarks: Arc::default(),
             lookup_log: None,
             lookup_counts: Arc::default(),
             traffic: Arc::default(),

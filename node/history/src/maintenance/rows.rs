@@ -2,7 +2,10 @@
 
 use crate::{
     data_file::times,
-    table::{BACKFILL, DELETED, ERASED, NULLS, ORIGIN, TableDefinition, VALUE_REGION, WRITE_TIME},
+    table::{
+        BACKFILL, DELETED, DELETED_THROUGH, ERASED, NULLS, ORIGIN, TableDefinition, VALUE_REGION,
+        WRITE_TIME,
+    },
 };
 use arrow_array::{
     Array, BooleanArray, RecordBatch,
@@ -21,7 +24,9 @@ type Version = (i64, i64, i32, bool);
 
 /// The key and the version of each row. A key is its hash of 128 bits.
 fn identify(batch: &RecordBatch, key_count: usize) -> impl Iterator<Item = (u128, Version)> {
-    let event_times = times(batch, EVENT_TIME).expect("the table of a view has it");
+    // An erasure hides the events of a partial aggregate that began before it, whatever their own times.
+    let event_times = times(batch, DELETED_THROUGH).or_else(|| times(batch, EVENT_TIME));
+    let event_times = event_times.expect("the table of a view has it");
     let write_times = batch[WRITE_TIME].as_primitive::<Int64Type>();
     let (origins, deleted) =
         (batch[ORIGIN].as_primitive::<Int32Type>(), batch[DELETED].as_boolean());

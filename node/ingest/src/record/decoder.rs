@@ -77,6 +77,21 @@ impl DescribedRow<'_, '_> {
         }
     }
 
+    /// Only the new rows of a table are events.
+    fn check_is_event(&self) -> Result<(), RecordError> {
+        if self.is_deleted {
+            return Err(SkipReason::DeletedEvent.into());
+        }
+        if self.before.is_some()
+            || self.row.field("__op").and_then(FieldValue::as_text) == Some("u")
+        {
+            let message = "the record updates a row of a table, whose event has already counted and cannot change; \
+                 let the connector send only insertions, with skipped.operations: u,d,t";
+            return Err(invalid(message).into());
+        }
+        Ok(())
+    }
+
     /// Whether it is from a table whose deleted rows may have defaults in place of their values.
     pub fn may_lack_columns(&self) -> bool {
         self.event.map_or_else(|| debezium::is_flat_event(self.row), debezium::may_lack_columns)
@@ -164,9 +179,10 @@ impl RecordDecoder {
     pub fn warnings(&self) -> Vec<String> {
         let lost = self.observations.lost_features(&self.mapping).map(|feature| {
             format!(
-                "the schema of the newest record has no field {}, so feature {name} is not updated; correct from.features.{name}, \
+                "the schema of the newest record has no field {}, so feature {name} is not updated; correct {}, \
                  or deprecate the feature",
                 feature.path.text,
+                self.mapping.setting_of(feature),
                 name = feature.name
             )
         });
@@ -296,6 +312,40 @@ impl RecordDecoder {
         let record_key = self.needs_record_key.then(|| self.reader.read_key(record));
         let record_key = record_key.transpose()?;
         let fields = RecordFields { value: described.row, key: record_key.as_ref() };
+        // Without a schema, Debezium's JSON has decimal numbers as the base64 of their bytes.
+        let may_have_base64_decimals = contents.format == ContentsFormat::Json
+            && described.event.map_or_else(
+                || debezium::is_flat_event(described.row),
+                |event| event.field("source").is_some(),
+            );
+        if let Some(since) = self.mapping.events_since {
+            described.check_is_event()?;
+            if self.mapping.keys.iter().any(|key| fields.find(&key.path) == Some(&FieldValue::Null))
+            {
+                return Err(SkipReason::NullKey.into());
+            }
+            let key = self
+                .mapping
+                .read_key(fields)
+                .map_err(|error| self.explain_missing_key(fields, error))?;
+            let event_time =
+                self.mapping.read_event_time(fields, described.event, record.timestamp_ms, now)?;
+            if event_time.is_some_and(|time| time < since) {
+                return Err(SkipReason::BeforeSince.into());
+            }
+            let cells =
+                self.mapping.read_cells(fields, may_have_base64_decimals, cells, |_, _| false)?;
+            if matches!(contents.format, ContentsFormat::Avro | ContentsFormat::Protobuf) {
+                let values = cells.iter().filter(|(_, value)| value.is_some());
+                self.observations.record_fields(&self.mapping, fields, values.count());
+            }
+            return Ok(IngestOutcome::Write(RecordRow {
+                key,
+                previous_key: None,
+                event_time,
+                cells,
+            }));
+        }
         if described.is_deleted {
             return self.apply_deletion(record, fields, &described, now);
         }
@@ -313,20 +363,11 @@ impl RecordDecoder {
             let event_time = self.read_deletion_time(record, fields, described.event, now)?;
             return Ok(IngestOutcome::Delete { key, event_time });
         }
-        // Without a schema, Debezium's JSON has decimal numbers as the base64 of their bytes.
-        let may_have_base64_decimals = contents.format == ContentsFormat::Json
-            && described.event.map_or_else(
-                || debezium::is_flat_event(described.row),
-                |event| event.field("source").is_some(),
-            );
         let cells =
             self.mapping.read_cells(fields, may_have_base64_decimals, cells, |feature, value| {
                 debezium::is_left_out(feature, value, described.before)
             });
-        let key = key.map_err(|error| {
-            let is_absent = self.mapping.keys.iter().any(|key| fields.find(&key.path).is_none());
-            if is_absent { RecordError::Unrelated(error) } else { error.into() }
-        })?;
+        let key = key.map_err(|error| self.explain_missing_key(fields, error))?;
         self.check_kafka_key(record, Some(&key))?;
         if self.key_check() == KeyCheck::Different {
             self.observe_table_row(record, &key, &described);
@@ -346,6 +387,16 @@ impl RecordDecoder {
             event_time,
             cells,
         }))
+    }
+
+    /// A record without the field of a join key may be meant for another view.
+    fn explain_missing_key(
+        &self,
+        fields: RecordFields<'_, '_>,
+        error: RequestError,
+    ) -> RecordError {
+        let is_absent = self.mapping.keys.iter().any(|key| fields.find(&key.path).is_none());
+        if is_absent { RecordError::Unrelated(error) } else { error.into() }
     }
 
     /// Records what a written row shows about its table, whose primary key is not the join key.

@@ -111,6 +111,8 @@ pub struct CompiledMapping {
     pub filters: Vec<RecordFilter>,
     pub missing: MissingHandling,
     nulls: NullHandling,
+    /// See [`ViewMapping::events_since`].
+    pub events_since: Option<EventTime>,
 }
 
 /// The value and the key of a record.
@@ -259,7 +261,21 @@ impl CompiledMapping {
                 .collect(),
             missing: mapping.missing,
             nulls: mapping.nulls,
+            events_since: mapping.events_since,
         })
+    }
+
+    /// The key of a view's definition that has this mapping.
+    pub const fn section(&self) -> &'static str {
+        if self.events_since.is_some() { "events" } else { "from" }
+    }
+
+    /// The setting that names the field of a feature.
+    pub fn setting_of(&self, feature: &MappedFeature) -> String {
+        match self.events_since {
+            Some(_) => format!("the `field` of {} in events.fields", feature.name),
+            None => format!("from.features.{}", feature.name),
+        }
     }
 
     /// Whether a field is taken from the record's key.
@@ -356,7 +372,7 @@ impl CompiledMapping {
                 }
             }
         }
-        if !has_field {
+        if !has_field && self.events_since.is_none() {
             let names: Vec<&str> =
                 self.features.iter().map(|feature| feature.path.text.as_str()).take(5).collect();
             let message = format!(
@@ -392,7 +408,9 @@ impl CompiledMapping {
         match convert(value, TIMESTAMP, &event_time.rules) {
             Ok(TypedValue::Timestamp(micros)) => {
                 let event_time = check_event_time(micros, field, now);
-                event_time.map(Some).map_err(|error| add_unit_hint(error, value, unit))
+                event_time
+                    .map(Some)
+                    .map_err(|error| add_unit_hint(error, value, unit, self.section()))
             }
             Ok(_) => Err(wrong_type("the event time is null".to_owned())),
             Err(error) => Err(wrong_type(format!("the event time: {error}"))),
@@ -487,13 +505,14 @@ fn add_unit_hint(
     mut error: RequestError,
     value: &FieldValue<'_>,
     unit: Option<TimeUnit>,
+    section: &str,
 ) -> RequestError {
     if let &FieldValue::Integer(number) = value
         && let Some((guess, _)) = TimeUnit::guess(number).filter(|(guess, _)| Some(*guess) != unit)
     {
         let (name, symbol) = (guess.as_str(), guess.symbol());
         let hint =
-            format!("; {number} looks like {name}, so set unit: {symbol} in from.event_time");
+            format!("; {number} looks like {name}, so set unit: {symbol} in {section}.event_time");
         error.message.push_str(&hint);
     }
     error

@@ -120,20 +120,35 @@ impl RecordDecoder {
         let is_passed_over = |record: &RecordExplanation| {
             matches!(
                 record.outcome,
-                IngestOutcome::Skip(SkipReason::Filtered | SkipReason::OtherView)
+                IngestOutcome::Skip(
+                    SkipReason::Filtered | SkipReason::OtherView | SkipReason::NullKey
+                )
             )
         };
-        if sample.iter().any(is_passed_over) && written_rows(sample).next().is_none() {
+        let is_too_early = |record: &RecordExplanation| {
+            matches!(record.outcome, IngestOutcome::Skip(SkipReason::BeforeSince))
+        };
+        if sample.iter().any(is_passed_over)
+            && !sample.iter().any(is_too_early)
+            && written_rows(sample).next().is_none()
+        {
             let count = sample.len();
+            let setting =
+                if self.mapping.events_since.is_some() { "events.keys" } else { "from.where" };
             warnings.push(format!(
-                "the view takes none of {count} recent records; check from.where and the fields"
+                "the view takes none of {count} recent records; check {setting} and the fields"
             ));
         }
         let is_emptied = |row: &&RowFacts| row.found_features.is_empty() && row.has_other_fields;
         if let count @ 1.. = written_rows(sample).filter(is_emptied).count() {
+            let effect = match self.mapping.events_since {
+                Some(_) => {
+                    "count as events without fields; if they are other events, give each feature a `where`"
+                }
+                None => "make all its features null; if they are other events, set from.where",
+            };
             warnings.push(format!(
-                "{count} recent records have only other fields than the view's, and would make all its features null; if they are \
-                 other events, set from.where"
+                "{count} recent records have only other fields than the view's, and would {effect}"
             ));
         }
         let mut format = match (registered, &schema) {
@@ -202,10 +217,10 @@ impl RecordDecoder {
         };
         let to_warning = |feature: &MappedFeature| {
             format!(
-                "none of {} recent records has the field {}; check from.features.{}",
+                "none of {} recent records has the field {}; check {}",
                 rows.len(),
                 feature.path.text,
-                feature.name
+                self.mapping.setting_of(feature)
             )
         };
         self.mapping.features.iter().filter(is_missing).map(to_warning).collect()

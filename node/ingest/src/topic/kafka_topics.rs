@@ -103,6 +103,24 @@ impl TopicClients {
         Ok(to_offset(low)..to_offset(high))
     }
 
+    fn end_offsets(
+        &self,
+        partitions: &[SourcePartition],
+    ) -> KafkaResult<BTreeMap<SourcePartition, u64>> {
+        let mut list = TopicPartitionList::new();
+        for partition in partitions {
+            list.add_partition_offset(&self.name, partition_number(*partition), Offset::End)?;
+        }
+        let ends = self.consumer().offsets_for_times(list, REQUEST_TIMEOUT)?;
+        Ok(partitions.iter().filter_map(|it| Some((*it, self.find_offset(&ends, *it)?))).collect())
+    }
+
+    fn find_offset(&self, list: &TopicPartitionList, partition: SourcePartition) -> Option<u64> {
+        let found = list.find_partition(&self.name, partition_number(partition))?;
+        found.error().ok()?;
+        u64::try_from(found.offset().to_raw()?).ok()
+    }
+
     /// The end is fetched first, so that records that arrive between the two requests are not
     /// skipped.
     fn offset_at(&self, partition: SourcePartition, millis: u64) -> KafkaResult<u64> {
@@ -176,6 +194,13 @@ impl SourceTopic for KafkaTopic {
 
     async fn offsets(&self, partition: SourcePartition) -> Result<Range<u64>, SourceTopicError> {
         self.run(move |clients| clients.watermarks(partition)).await
+    }
+
+    async fn end_offsets(
+        &self,
+        partitions: Vec<SourcePartition>,
+    ) -> Result<BTreeMap<SourcePartition, u64>, SourceTopicError> {
+        self.run(move |clients| clients.end_offsets(&partitions)).await
     }
 
     fn high_watermark(&self, partition: SourcePartition) -> Option<u64> {
@@ -276,6 +301,12 @@ struct KafkaRecords {
 
 #[async_trait]
 impl PartitionStream for KafkaRecords {
+    fn position(&self) -> u64 {
+        let positions = self.clients.consumer().position().ok();
+        let position = positions.and_then(|list| self.clients.find_offset(&list, self.partition));
+        position.unwrap_or(0).max(self.next_offset)
+    }
+
     async fn next(&mut self) -> Result<Vec<TopicRecord>, SourceTopicError> {
         let mut records = Vec::new();
         let (mut bytes, mut buffer) = (0, BytesMut::new());

@@ -162,6 +162,16 @@ impl SourceTopic for OpenMemoryTopic {
         self.topics.with_partition(&self.name, partition, |partition| partition.offsets())
     }
 
+    async fn end_offsets(
+        &self,
+        partitions: Vec<SourcePartition>,
+    ) -> Result<BTreeMap<SourcePartition, u64>, SourceTopicError> {
+        let end = |number| {
+            self.topics.with_partition(&self.name, number, |it| (number, it.offsets().end))
+        };
+        partitions.into_iter().map(end).collect()
+    }
+
     fn high_watermark(&self, partition: SourcePartition) -> Option<u64> {
         self.topics.with_partition(&self.name, partition, |partition| partition.offsets().end).ok()
     }
@@ -222,6 +232,10 @@ struct MemoryRecords {
 
 #[async_trait]
 impl PartitionStream for MemoryRecords {
+    fn position(&self) -> u64 {
+        self.next_offset
+    }
+
     async fn next(&mut self) -> Result<Vec<TopicRecord>, SourceTopicError> {
         let mut published = self.topics.published.subscribe();
         loop {

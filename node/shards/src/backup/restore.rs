@@ -142,6 +142,7 @@ impl RestoreWriter {
             deadline: Deadline(now.monotonic_micros() + WRITE_TIMEOUT.as_micros() as u64),
             trace: None,
             reader: None,
+            events: None,
             parts: group(rows),
         };
         let outcome = self.writer.write(Arc::new(batch)).await;

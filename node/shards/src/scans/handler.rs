@@ -1,7 +1,7 @@
 //! Answers scan requests of other nodes from this node's store.
 
 use super::{
-    PAGE_BYTES,
+    FeatureScan, PAGE_BYTES,
     codec::{ReplicaWatermarks, ShardScanRequest, ShardScanResponse, StreamWatermark},
 };
 use crate::local_reads::LocalShardReader;
@@ -48,7 +48,7 @@ struct ScanSession {
     owner: NodeId,
     last_used_micros: u64,
     /// `None` while a page is being read.
-    scan: Option<ViewScan>,
+    scan: Option<FeatureScan>,
 }
 
 impl ScanHandler {
@@ -74,15 +74,20 @@ impl ScanHandler {
         match request {
             ShardScanRequest::Watermarks { shard } => self.watermarks(shard).await,
             ShardScanRequest::Open { view, shard } => {
-                self.open_scan(from, shard, BTreeSet::from([view]), |scan| scan).await
+                let (catalog, now) = (self.reader.catalog(), self.reader.now());
+                let with_features =
+                    |scan| FeatureScan::new(scan, &self.store, shard, view, &catalog, now);
+                self.open_scan(from, shard, BTreeSet::from([view]), with_features).await
             }
             ShardScanRequest::OpenCopy { view, shard } => {
                 let catalog = self.reader.catalog();
                 let overlay =
                     catalog.view(view).and_then(|it| it.aggregates.as_ref()).map(|it| it.overlay);
                 let views = [view].into_iter().chain(overlay).collect();
-                self.open_scan(from, shard, views, |scan| scan.with_tombstones().view_by_view())
-                    .await
+                self.open_scan(from, shard, views, |scan| {
+                    FeatureScan::stored(scan.with_tombstones().view_by_view())
+                })
+                .await
             }
             ShardScanRequest::OpenResidency { residency, shard } => {
                 let catalog = self.reader.catalog();
@@ -92,7 +97,10 @@ impl ScanHandler {
                     .filter(|view| view.residency == residency)
                     .map(|view| view.id)
                     .collect();
-                self.open_scan(from, shard, views, ViewScan::with_tombstones).await
+                self.open_scan(from, shard, views, |scan| {
+                    FeatureScan::stored(scan.with_tombstones())
+                })
+                .await
             }
             ShardScanRequest::Next { session } => self.read_page(from, session).await,
             ShardScanRequest::Close { session } => {
@@ -110,7 +118,7 @@ impl ScanHandler {
         from: NodeId,
         shard: ShardId,
         views: BTreeSet<ViewId>,
-        configure: fn(ViewScan) -> ViewScan,
+        configure: impl FnOnce(ViewScan) -> FeatureScan,
     ) -> ShardScanResponse {
         let Some(readable) = self.reader.begin_read(shard) else {
             return unreadable(shard);
@@ -121,10 +129,10 @@ impl ScanHandler {
             );
         }
         let store = Arc::clone(&self.store);
-        let scan = move || store.scan_views(shard, views).map(configure);
+        let scan = move || store.scan_views(shard, views);
         match self.blocking.run(scan).await {
             Ok(_) if !readable.is_unchanged() => unreadable(shard),
-            Ok(scan) => self.add_session(from, scan),
+            Ok(scan) => self.add_session(from, configure(scan)),
             Err(error) => ShardScanResponse::Failed(error.to_string()),
         }
     }
@@ -174,8 +182,8 @@ impl ScanHandler {
         sessions.len() < MAX_SESSIONS
     }
 
-    fn add_session(&self, owner: NodeId, scan: ViewScan) -> ShardScanResponse {
-        let (applied, last_used_micros) = (scan.applied_position(), self.now_micros());
+    fn add_session(&self, owner: NodeId, scan: FeatureScan) -> ShardScanResponse {
+        let (applied, last_used_micros) = (scan.rows.applied_position(), self.now_micros());
         let mut sessions = self.sessions.lock();
         sessions.last_number += 1;
         let number = sessions.last_number;

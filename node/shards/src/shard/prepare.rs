@@ -9,7 +9,7 @@ mod events;
 
 use gateway::write::{
     event_time_limits::{check_event_time, check_lateness, is_too_old},
-    writer::{RowChange, WriteRow},
+    writer::{EventOrigin, RowChange, WriteRow},
 };
 use prefetch_index::prefetch_index;
 use proto::{
@@ -82,16 +82,20 @@ impl<'a> IndexedRowKey<'a> {
         Self { view, hash: row.hash.with_view(view), key: row.key.as_bytes() }
     }
 
-    /// The stored rows that a write depends on: its own, and for an event the overlay too.
-    pub(super) fn read_by(
-        row: &'a WriteRow,
-        catalog: &Catalog,
-    ) -> impl Iterator<Item = Self> + use<'a> {
-        let overlay = match row.change {
-            RowChange::Event(_) => catalog.view(row.view).and_then(|view| view.aggregates.as_ref()),
-            _ => None,
-        };
-        [Self::from_write(row)].into_iter().chain(overlay.map(|it| Self::in_view(row, it.overlay)))
+    /// The stored rows that writes depend on: their own, and for the events of a key its overlay too.
+    pub(super) fn read_by(rows: &'a [WriteRow], catalog: &Catalog) -> impl Iterator<Item = Self> {
+        rows.chunk_by(WriteRow::is_event_of_same_key).flat_map(|rows| {
+            let row = &rows[0];
+            let overlay = match row.change {
+                RowChange::Event(_) => {
+                    catalog.view(row.view).and_then(|view| view.aggregates.as_ref())
+                }
+                _ => None,
+            };
+            [Self::from_write(row)]
+                .into_iter()
+                .chain(overlay.map(|it| Self::in_view(row, it.overlay)))
+        })
     }
 }
 
@@ -115,6 +119,8 @@ pub struct ValidationContext<'a> {
     pub region: RegionId,
     /// The region whose regional value a write sets, for features with `combine`.
     pub value_region: RegionId,
+    /// Set if events come from a topic.
+    pub event_origin: Option<EventOrigin>,
     /// The time by which event times are admitted. The primary's clock shows it, or has passed it
     /// when the rows are appended, unless the clock of an earlier primary was a little ahead.
     pub min_write_time: Hlc,

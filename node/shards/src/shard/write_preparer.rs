@@ -151,6 +151,7 @@ impl PrepareTask {
             catalog: &self.catalog,
             region: self.region,
             value_region: self.batch.value_region,
+            event_origin: self.batch.events,
             min_write_time,
             default_event_time: min_write_time.event_time(),
         };
@@ -187,7 +188,7 @@ pub(super) fn locate_rows(
     catalog: &Catalog,
 ) -> Option<Vec<RowLocation>> {
     let mut rows = Vec::with_capacity(part.rows.len());
-    let keys = part.rows.iter().flat_map(|row| IndexedRowKey::read_by(row, catalog));
+    let keys = IndexedRowKey::read_by(&part.rows, catalog);
     keys.for_each(|key| rows.push((key.view, key.hash)));
     store.locate_rows(part.shard, &rows)
 }

@@ -44,7 +44,7 @@ impl RegistryHandler {
         }
         check_expected_revision(&self.catalog(), request.expect_revision)?;
         let omitted_objects = omitted_objects(request.prune);
-        let (plan, _) = self.plan_definitions(&definitions, omitted_objects, |_| false).await;
+        let (plan, ..) = self.plan_definitions(&definitions, omitted_objects, |_| false).await;
         if !plan.is_possible() {
             return Err(responses::refusals_to_error(plan.refusals, &request.files));
         }

@@ -79,6 +79,7 @@ pub fn plan_response(
         errors: plan.refusals.into_iter().map(refused_change).collect(),
         breaks_readers,
         mappings: Vec::new(),
+        warnings: Vec::new(),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Converts the replicas' records of a row to a readable report. Pure.
 
-use super::{ReplicaRowRequest, ReplicaRowResponse};
+use super::{ReplicaRowRequest, ReplicaRowResponse, aggregates::ExplainedKey};
 use anyhow::{Context as _, anyhow};
 use proto::{
     conversion::value_json,
@@ -24,7 +24,14 @@ pub(super) struct ExplainContext<'a> {
 /// The requested row and the replicas' responses.
 pub(super) struct ExplainReport {
     pub(super) request: ReplicaRowRequest,
-    pub(super) responses: Vec<(ReplicaNode, ReplicaRowResponse)>,
+    pub(super) responses: Vec<ReplicaRows>,
+}
+
+pub(super) struct ReplicaRows {
+    pub(super) replica: ReplicaNode,
+    pub(super) row: ReplicaRowResponse,
+    /// Only aggregate views have one.
+    pub(super) overlay: ReplicaRowResponse,
 }
 
 impl ExplainReport {
@@ -39,16 +46,31 @@ impl ExplainReport {
         response.served_from_us = oldest_served_event_time(view, context.now_micros);
         response.retained_from_us =
             i64::try_from(view.view.expiry_watermark.micros()).unwrap_or(i64::MAX);
-        let responses = self.responses.into_iter();
         // Leaves out nodes of other regions that have no replica of the shard.
-        let responses = responses.filter(|(_, replica_row_response)| {
-            *replica_row_response != ReplicaRowResponse::NoReplica
-        });
-        response.replicas = responses
-            .map(|(replica_node, replica_row_response)| {
-                explain_replica(replica_node, replica_row_response, view, context)
-            })
-            .collect();
+        for rows in self.responses.into_iter().filter(|it| it.row != ReplicaRowResponse::NoReplica)
+        {
+            let mut replica = v1::ExplainedReplica {
+                region: rows.replica.region,
+                node: rows.replica.name,
+                ..Default::default()
+            };
+            let explain = || {
+                let row = decode_response(rows.row, view)?;
+                replica.deletion = row.deletion.map(|version| encode_version(version, context));
+                replica.cells = explain_cells(&row, view, context);
+                if let Some(aggregates) = &view.aggregates {
+                    let layers = [row, decode_response(rows.overlay, view)?];
+                    let key = ExplainedKey { layers, view, schema: &aggregates.schema, context };
+                    replica.cells = key.explain_cells()?;
+                    if response.tiles.is_empty() {
+                        response.tiles = key.explain_tiles()?;
+                    }
+                }
+                anyhow::Ok(())
+            };
+            replica.error = explain().err().map(|error| error.to_string()).unwrap_or_default();
+            response.replicas.push(replica);
+        }
         response
     }
 }
@@ -60,30 +82,12 @@ fn oldest_served_event_time(view: &CatalogView, now_micros: u64) -> Option<i64> 
     i64::try_from(now_micros.saturating_sub(ttl)).ok()
 }
 
-fn explain_replica(
-    replica_node: ReplicaNode,
-    response: ReplicaRowResponse,
-    view: &CatalogView,
-    context: &ExplainContext<'_>,
-) -> v1::ExplainedReplica {
-    let mut replica = v1::ExplainedReplica {
-        region: replica_node.region,
-        node: replica_node.name,
-        ..Default::default()
-    };
-    let row = match response {
+fn decode_response(response: ReplicaRowResponse, view: &CatalogView) -> anyhow::Result<Row> {
+    match response {
         ReplicaRowResponse::Row(record) => decode_row(&record, view),
         ReplicaRowResponse::Absent | ReplicaRowResponse::NoReplica => Ok(Row::default()),
         ReplicaRowResponse::Unreadable(reason) => Err(anyhow!(reason)),
-    };
-    match row {
-        Ok(row) => {
-            replica.deletion = row.deletion.map(|version| encode_version(version, context));
-            replica.cells = explain_cells(&row, view, context);
-        }
-        Err(error) => replica.error = error.to_string(),
     }
-    replica
 }
 
 fn decode_row(record: &[u8], view: &CatalogView) -> anyhow::Result<Row> {
@@ -108,6 +112,7 @@ fn explain_cells(
             cells.push(v1::ExplainedCell {
                 feature: feature.name.to_string(),
                 value_region: region,
+                writer: String::new(),
                 value: render_value(content, feature.ty()),
                 version: Some(encode_version(version, context)),
                 status: find_status(version, content, view, context).as_str_name().into(),
@@ -148,7 +153,7 @@ fn find_status(
     }
 }
 
-fn render_value(content: &CellValue, ty: FeatureType) -> String {
+pub(super) fn render_value(content: &CellValue, ty: FeatureType) -> String {
     match content {
         CellValue::Null => "null".into(),
         CellValue::Value(bytes) => match TypedValue::decode(ty, bytes) {
@@ -158,7 +163,10 @@ fn render_value(content: &CellValue, ty: FeatureType) -> String {
     }
 }
 
-fn encode_version(version: CellVersion, context: &ExplainContext<'_>) -> v1::ExplainedVersion {
+pub(super) fn encode_version(
+    version: CellVersion,
+    context: &ExplainContext<'_>,
+) -> v1::ExplainedVersion {
     v1::ExplainedVersion {
         event_time_us: i64::try_from(version.event_time.micros()).unwrap_or(i64::MAX),
         write_time_ms: version.write_time.millis(),
@@ -166,7 +174,7 @@ fn encode_version(version: CellVersion, context: &ExplainContext<'_>) -> v1::Exp
     }
 }
 
-fn region_name(region: RegionId, context: &ExplainContext<'_>) -> String {
+pub(super) fn region_name(region: RegionId, context: &ExplainContext<'_>) -> String {
     let known_region = context.catalog.registry().regions.get(&region);
     known_region
         .map_or_else(|| region.to_string(), |known_region| known_region.settings.name.to_string())

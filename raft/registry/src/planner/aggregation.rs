@@ -5,13 +5,18 @@ use super::{
     super::{
         aggregation::{Aggregation, Computation},
         definition::ViewDefinition,
+        source::Source,
         state::View,
     },
     draft::PlanDraft,
 };
 use aggregate::limits::PARTIAL_BYTES;
 use proto::{id::ViewId, limits::MAX_FUTURE, reason::ErrorReason, version::OrderBy};
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 impl PlanDraft {
     /// Makes a new view an aggregate view, if its definition has events.
@@ -27,7 +32,15 @@ impl PlanDraft {
         let overlay = self.registry.next_ids.view;
         self.registry.next_ids.view = ViewId(overlay.0 + 1);
         view.order_by = OrderBy::WriteTime;
-        view.aggregation = Some(Aggregation { events, overlay, retention: Duration::ZERO });
+        view.aggregation = Some(Aggregation {
+            events,
+            overlay,
+            retention: Duration::ZERO,
+            sources: BTreeSet::new(),
+            topics: BTreeMap::new(),
+            backfill: None,
+        });
+        self.resolve_event_sources(view, object);
         let schema = view.aggregate_schema().ok().flatten().expect("the file was validated");
         let settings = self.registry.cluster_settings.as_ref();
         let max_future =
@@ -43,6 +56,109 @@ impl PlanDraft {
         }
     }
 
+    /// Gives an aggregate view the sources and the mapping of its definition.
+    pub(super) fn alter_events(
+        &mut self,
+        view: &mut View,
+        definition: &ViewDefinition,
+        object: &str,
+    ) {
+        let (Some(aggregation), Some(events)) = (&mut view.aggregation, &definition.events) else {
+            return;
+        };
+        let describe = |events| serde_json::to_string(events).expect("a definition is plain data");
+        let (from, to) = (describe(&aggregation.events), describe(events));
+        self.add_setting_change(view.project, object, "events", from, to);
+        aggregation.events = events.clone();
+        self.resolve_event_sources(view, object);
+    }
+
+    fn resolve_event_sources(&mut self, view: &mut View, object: &str) {
+        let aggregation = view.aggregation.as_mut().expect("the view has events");
+        let sources = aggregation.events.sources.iter();
+        let sources =
+            Vec::from_iter(sources.filter_map(|name| self.find_source(view.project, name, object)));
+        aggregation.sources = sources.iter().map(|source| source.id).collect();
+        for source in sources {
+            let brokers = source.settings.brokers.as_deref().unwrap_or_default();
+            let topic =
+                format!("{}/{brokers}/{}", self.region_name(source.region), source.settings.topic);
+            if *aggregation.topics.entry(topic).or_insert(source.id) != source.id {
+                let message = format!(
+                    "{object}: another source feeds it from topic {}, or did, and source {} would count those records again; \
+                     remove this source, or define the next version of the view",
+                    source.settings.topic, source.name
+                );
+                self.refuse(ErrorReason::InvalidDefinition, object, message);
+            }
+        }
+    }
+
+    /// Checks a source that feeds an aggregate view. It may have to read its topic again, and each key must
+    /// then meet the same records as before.
+    pub(super) fn check_event_source(&mut self, view: &View, source: &Source) {
+        let (object, name) = (format!("view {}", view.label()), &source.name);
+        let fed_before =
+            BTreeSet::from_iter(self.original_registry.views_of_source(source.id).map(|it| it.id));
+        let fed = Vec::from_iter(self.registry.views_of_source(source.id));
+        let is_joining =
+            !fed_before.contains(&view.id) && fed.iter().any(|it| fed_before.contains(&it.id));
+        let is_new_with_since = !self.original_registry.views.contains_key(&view.id)
+            && view.aggregation.as_ref().is_some_and(|it| it.events.since.is_some());
+        let message = if let Some(other) = fed.iter().find(|it| it.aggregation.is_none()) {
+            format!(
+                "{object}: source {name} also writes rows to view {}, and a source feeds either rows or events; \
+                 define a second source with the same topic",
+                other.label()
+            )
+        } else if is_joining && !is_new_with_since {
+            format!(
+                "{object}: source {name} is being read, and its other views would wait while it starts again; define a second \
+                 source with the same topic, which reads from its start, or give a new view an `events.since` in the future"
+            )
+        } else {
+            return;
+        };
+        self.refuse(ErrorReason::InvalidDefinition, &object, message);
+    }
+
+    /// Refuses the changes of a source with which an aggregate view would count events twice, or lose them.
+    pub(super) fn check_event_source_change(
+        &mut self,
+        present: &Source,
+        source: &Source,
+        object: &str,
+    ) {
+        // A view that has left the source still has its offsets, and may return.
+        let was_fed = |view: &&Arc<View>| {
+            view.aggregation.iter().flat_map(|it| it.topics.values()).any(|id| *id == present.id)
+        };
+        let Some(view) = self.original_registry.views.values().find(was_fed).map(|it| it.label())
+        else {
+            return;
+        };
+        let (old, new, region) =
+            (&present.settings, &source.settings, &self.registry.regions[&present.region]);
+        let has_ended = region.state.has_handed_over();
+        let message = if (&old.topic, &old.brokers, old.start)
+            != (&new.topic, &new.brokers, new.start)
+        {
+            format!(
+                "{object}: its topic, brokers and start cannot change, because view {view} counts its records by their offsets; \
+                 for a topic with other records, define another source"
+            )
+        } else if present.region != source.region && !has_ended {
+            format!(
+                "{object}: region {} may have events of view {view} that the others lack; evacuate or decommission it \
+                 before the source moves",
+                region.settings.name
+            )
+        } else {
+            return;
+        };
+        self.refuse(ErrorReason::IncompatibleChange, object, message);
+    }
+
     /// Refuses to change the events of a view, or how its present features are computed. Returns whether
     /// they are the same.
     pub(super) fn check_same_computations(
@@ -52,12 +168,14 @@ impl PlanDraft {
         object: &str,
     ) -> bool {
         let events = present.aggregation.as_ref().map(|it| &it.events);
-        if events != definition.events.as_ref() {
-            self.require_new_version(present, object, "its `events` cannot change".into());
-            return false;
-        }
-        let Some(events) = events else {
-            return true;
+        let events = match (events, &definition.events) {
+            (None, None) => return true,
+            (Some(events), Some(new)) if events.has_same_events(new) => events,
+            _ => {
+                let reason = "its `events` cannot change, except for the sources and where records have each field";
+                self.require_new_version(present, object, reason.into());
+                return false;
+            }
         };
         let changed = definition.features.iter().find_map(|feature| {
             let mut names = [&feature.name].into_iter().chain(&feature.renamed_from);
@@ -76,9 +194,13 @@ impl PlanDraft {
             (present.aggregate_schema(), view.aggregate_schema())
             && !before.has_same_state(&after)
         {
-            let reason =
-                "a new feature needs a total, window or list that the view has not kept so far";
-            self.require_new_version(present, object, reason.into());
+            let names =
+                view.features.iter().skip(present.features.len()).map(|it| it.name.as_str());
+            let reason = format!(
+                "the view has not kept a total, window or list that the new features need ({})",
+                Vec::from_iter(names).join(", ")
+            );
+            self.require_new_version(present, object, reason);
         }
     }
 }

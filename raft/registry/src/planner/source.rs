@@ -1,17 +1,21 @@
 //! Sources, and the views that they feed. All settings of a source can change, because it holds no
-//! rows.
+//! rows, unless it feeds an [aggregate view](super::aggregation).
 
 use super::{
     super::{
         definition::{DefinitionFile, ViewDefinition},
         plan::DefinitionAction,
-        source::{Source, SourceDefinition, SourceOptions, ViewSource, is_schema_path},
+        source::{
+            Source, SourceDefinition, SourceOptions, ViewSource, ViewSourceDefinition,
+            is_schema_path,
+        },
         state::View,
     },
     draft::PlanDraft,
 };
 use proto::{
     id::{ProjectId, RegionId, SourceId},
+    name::Name,
     reason::ErrorReason,
     suggestion,
 };
@@ -131,6 +135,7 @@ impl PlanDraft {
             settings,
             ..Source::clone(present)
         };
+        self.check_event_source_change(present, &source, object);
         if source != **present {
             self.registry.sources.insert(source.id, Arc::new(source));
         }
@@ -166,7 +171,7 @@ impl PlanDraft {
         }
     }
 
-    fn region_name(&self, region: RegionId) -> String {
+    pub(super) fn region_name(&self, region: RegionId) -> String {
         self.registry.regions[&region].settings.name.to_string()
     }
 
@@ -181,45 +186,58 @@ impl PlanDraft {
         let Some(requested) = &definition.source else {
             return self.resolve_setting(None, &present.cloned(), None);
         };
-        if let Some(source) = self.registry.source(project, requested.source.as_str()) {
-            return Some(ViewSource { id: source.id, definition: requested.clone() });
+        let source = self.find_source(project, &requested.source, object)?;
+        Some(ViewSource { id: source.id, definition: requested.clone() })
+    }
+
+    /// Refuses the view `object` if the source does not exist.
+    pub(super) fn find_source(
+        &mut self,
+        project: ProjectId,
+        name: &Name,
+        object: &str,
+    ) -> Option<Arc<Source>> {
+        if let Some(source) = self.registry.source(project, name.as_str()) {
+            return Some(Arc::clone(source));
         }
         let sources = self.registry.sources.values();
         let names =
             sources.filter(|source| source.project == project).map(|source| source.name.as_str());
-        let hint = suggestion::suggest_names(requested.source.as_str(), names, "sources");
-        let message = format!(
-            "{object} names source {}, which does not exist; define it ({hint})",
-            requested.source
-        );
+        let hint = suggestion::suggest_names(name.as_str(), names, "sources");
+        let message =
+            format!("{object} names source {name}, which does not exist; define it ({hint})");
         self.refuse(ErrorReason::InvalidDefinition, object, message);
         None
     }
 
     /// Checks the views that are new or changed, or whose source is: the region that reads the source
-    /// must hold the view, and the view must have the join keys and features that its `from` names.
+    /// must hold the view, and the view must have the join keys and features that its mapping names.
     pub(super) fn check_view_sources(&mut self) {
         let registry = self.registry.clone();
         for view in registry.views.values() {
-            let Some(view_source) = &view.settings.source else {
-                continue;
-            };
-            let (Some(source), original) =
-                (registry.sources.get(&view_source.id), &self.original_registry)
-            else {
-                continue;
-            };
-            let old_source = original.sources.get(&source.id);
-            let is_unchanged =
-                original.views.get(&view.id).is_some_and(|old| Arc::ptr_eq(old, view))
-                    && old_source.is_some_and(|old| Arc::ptr_eq(old, source));
-            if !is_unchanged {
-                self.check_view_source(view, view_source, source);
+            for source in view.sources().filter_map(|id| registry.sources.get(&id)) {
+                let original = &self.original_registry;
+                let is_unchanged = original
+                    .views
+                    .get(&view.id)
+                    .is_some_and(|old| Arc::ptr_eq(old, view))
+                    && original.sources.get(&source.id).is_some_and(|old| Arc::ptr_eq(old, source));
+                if let Some(mapping) = view.mapping(source).filter(|_| !is_unchanged) {
+                    self.check_view_source(view, &mapping, source);
+                }
+                if view.aggregation.is_some() {
+                    self.check_event_source(view, source);
+                }
             }
         }
     }
 
-    fn check_view_source(&mut self, view: &View, view_source: &ViewSource, source: &Source) {
+    fn check_view_source(
+        &mut self,
+        view: &View,
+        definition: &ViewSourceDefinition,
+        source: &Source,
+    ) {
         let object = format!("view {}", view.label());
         let regions = self.registry.residencies.get(&view.residency);
         if regions.is_some_and(|regions| !regions.contains(&source.region)) {
@@ -232,16 +250,20 @@ impl PlanDraft {
         }
         let entity = Arc::clone(&self.registry.entities[&view.entity]);
         let keys: Vec<&str> = entity.keys.iter().map(|key| key.name.as_str()).collect();
-        let features: Vec<&str> =
-            view.features.iter().map(|feature| feature.name.as_str()).collect();
-        let definition = &view_source.definition;
+        let (section, features): (_, Vec<&str>) = match &view.aggregation {
+            Some(it) => {
+                ("events", it.events.fields.iter().map(|field| field.name.as_str()).collect())
+            }
+            None => ("from", view.features.iter().map(|feature| feature.name.as_str()).collect()),
+        };
         let named_keys = definition.keys.keys().map(|name| (name, &keys, "join keys"));
         let named_features = definition.features.keys().map(|name| (name, &features, "features"));
         for (name, known, kind) in named_keys.chain(named_features) {
             if !known.contains(&name.as_str()) {
                 let hint = suggestion::suggest_names(name.as_str(), known.iter().copied(), kind);
-                let message =
-                    format!("from names {name}, which is none of the {kind} of {object}; {hint}");
+                let message = format!(
+                    "{section} names {name}, which is none of the {kind} of {object}; {hint}"
+                );
                 self.refuse(ErrorReason::InvalidDefinition, &object, message);
             }
         }

@@ -213,6 +213,7 @@ impl PlanDraft {
             max_late.to_string(),
         );
         view.max_late = max_late;
+        self.alter_events(&mut view, definition, object);
         self.alter_features(&mut view, definition, object);
         self.check_same_state(present, &view, object);
         if view != **present {

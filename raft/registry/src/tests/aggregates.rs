@@ -1,11 +1,12 @@
 //! Aggregate views: their definitions, and which changes a version accepts.
 
-use super::{apply, check_refused, command, empty_registry, rollback};
+use super::{apply, apply_with, check_refused, command, empty_registry, rollback};
 use crate::{
     Catalog, OmittedObjects, RegistryOutcome, RegistryRequest, command::BreakingChanges,
-    parse_yaml, state::Registry,
+    parse_yaml, region::RegionState, state::Registry,
 };
 use proto::{format::ClusterFormat, reason::ErrorReason, state_machine::VersionedCommand as _};
+use std::sync::Arc;
 
 const FEED: &str = "
 project: feed
@@ -154,4 +155,85 @@ fn wrong_definitions_say_what_to_change() {
         ErrorReason::InvalidDefinition,
         &["name of a join key"],
     );
+}
+
+const SOURCES: &str = "sources:
+  - { name: feed_eu, topic: feed, region: eu }
+  - { name: feed_us, topic: feed-us, region: us }
+  - { name: copy, topic: feed, region: eu }
+views:";
+
+fn fed_by(sources: &str) -> String {
+    FEED.replace("views:", SOURCES)
+        .replace("    events:", &format!("    events:\n      sources: [{sources}]"))
+}
+
+fn fed_registry() -> Registry {
+    let mut registry = empty_registry();
+    apply(&mut registry, &fed_by("feed_eu")).unwrap();
+    registry
+}
+
+#[test]
+fn sources_and_fields_of_records_can_change_unless_events_would_count_twice() {
+    let mut registry = fed_registry();
+    let corrected =
+        fed_by("feed_eu, feed_us").replace("type: int32", "type: int32, field: stats.dwell");
+    assert!(apply(&mut registry, &corrected).unwrap()[0].contains("stats.dwell"));
+    let exported = registry.export(registry.project("feed").unwrap()).unwrap();
+    assert_eq!(registry.plan(&[exported], OmittedObjects::Remove).changes, []);
+    apply(&mut registry, &fed_by("feed_us")).unwrap();
+    let invalid = ErrorReason::InvalidDefinition;
+    check_refused(&mut registry, &fed_by("copy"), invalid, &["would count those records again"]);
+    check_refused(&mut registry, &fed_by("feed_ap"), invalid, &["does not exist"]);
+    let detached = fed_by("feed_us").replace("feed_eu, topic: feed,", "feed_eu, topic: other,");
+    check_refused(&mut registry, &detached, ErrorReason::IncompatibleChange, &["by their offsets"]);
+    apply(&mut registry, &fed_by("feed_eu")).unwrap();
+    for (from, to, words) in [
+        ("feed_eu, topic: feed,", "feed_eu, topic: mirror,", "by their offsets"),
+        ("feed_eu, topic: feed,", "feed_eu, topic: feed, start: latest,", "by their offsets"),
+        ("feed_eu, topic: feed, region: eu", "feed_eu, topic: feed, region: us", "evacuate"),
+        ("    events:", "    events:\n      since: 2030-01-01T00:00:00Z", "`events` cannot change"),
+    ] {
+        check_refused(
+            &mut registry,
+            &fed_by("feed_eu").replace(from, to),
+            ErrorReason::IncompatibleChange,
+            &[words],
+        );
+    }
+    let eu = registry.region("eu").unwrap().id;
+    Arc::make_mut(registry.regions.get_mut(&eu).unwrap()).state = RegionState::Evacuated;
+    apply(&mut registry, &fed_by("feed_eu").replacen("region: eu", "region: us", 1)).unwrap();
+}
+
+#[test]
+fn view_joins_a_source_that_is_being_read_only_from_a_stated_time() {
+    let with_view = |settings: &str, feature: &str| {
+        let view = format!(
+            "  - {{ name: other, entity: article, {settings}, features: [{{ name: n, {feature} }}] }}"
+        );
+        fed_by("feed_eu") + &view
+    };
+    let (count, invalid) = ("aggregate: count, window: 1h", ErrorReason::InvalidDefinition);
+    let joining = with_view("events: { sources: [feed_eu] }", count);
+    check_refused(&mut fed_registry(), &joining, invalid, &["is being read", "events.since"]);
+    let rows = with_view("from: { source: feed_eu }", "type: int64");
+    check_refused(&mut fed_registry(), &rows, invalid, &["either rows or events"]);
+    apply(&mut empty_registry(), &joining).unwrap();
+    apply(&mut fed_registry(), &with_view("events: { sources: [copy] }", count)).unwrap();
+    apply(
+        &mut fed_registry(),
+        &joining.replace("[feed_eu] }", "[feed_eu], since: 2030-01-01T00:00:00Z }"),
+    )
+    .unwrap();
+}
+
+#[test]
+fn rollback_brings_back_a_removed_view_with_its_source() {
+    let mut registry = fed_registry();
+    let (revision, file) = (registry.revision.0, fed_by("feed_eu"));
+    apply_with(&mut registry, file.split_once("views:").unwrap().0, true).unwrap();
+    assert!(matches!(rollback(&mut registry, revision), RegistryOutcome::Done { .. }));
+    assert_eq!(registry.views.values().flat_map(|view| view.sources()).count(), 1);
 }

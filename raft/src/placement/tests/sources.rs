@@ -47,6 +47,7 @@ fn save(placement: &mut Placement, epoch: Epoch, next_offset: u64) {
             key_checks: Default::default(),
             seen_features: Default::default(),
             whole_rows: Default::default(),
+            events: None,
             topic: TopicIdentity::default(),
             next_offset,
             replay: 0,

@@ -15,6 +15,7 @@ fn view_schema() -> ViewSchema {
         project: "shop".to_owned(),
         created_revision: 1,
         view: ClientView {
+            events: None,
             name: "activity".to_owned(),
             version: 1,
             entity: Some("customer".to_owned()),

@@ -6,7 +6,9 @@ use crate::{
         begin_message, decode_trace, encode_trace, finish_message, read_message,
     },
     trace::TraceContext,
-    write::writer::{AckLevel, ReaderToken, RowChange, WriteBatch, WritePart, WriteRow},
+    write::writer::{
+        AckLevel, EventOrigin, ReaderToken, RowChange, WriteBatch, WritePart, WriteRow,
+    },
 };
 use bytes::Bytes;
 use proto::{
@@ -15,12 +17,13 @@ use proto::{
     hlc::Hlc,
     id::{
         Epoch, Incarnation, ProjectId, RegionId, ResidencyId, Revision, SchemaVersion, ShardId,
-        ViewId,
+        SourcePartition, ViewId,
     },
     key::{EntityKey, KeyHash},
     limits::{CELL_BYTES, ENTRY_BYTES, FEATURES_PER_VIEW, KEY_BYTES, ROWS_PER_ENTRY},
     reason::{ErrorReason, RequestError},
     request::{RequestId, RequestPartNumber},
+    row::EventWriter,
     time::EventTime,
     version::ChangelogPosition,
 };
@@ -39,6 +42,8 @@ const ERASE_ROW: u16 = u16::MAX - 2;
 const REPLACE_ROW: u16 = u16::MAX - 3;
 /// Precedes the number of cells of an event.
 const EVENT: u16 = u16::MAX - 4;
+const HAS_READER: u8 = 1;
+const HAS_EVENT_ORIGIN: u8 = 2;
 const NULL: u32 = u32::MAX;
 /// Stands for a row without an event time.
 const NO_EVENT_TIME: u64 = u64::MAX;
@@ -66,6 +71,8 @@ pub struct PartWriteMessage {
     pub trace: Option<TraceContext>,
     /// Set if the rows come from a Kafka topic that the sender reads.
     pub reader: Option<ReaderToken>,
+    /// Set if the rows are events with offsets.
+    pub events: Option<EventOrigin>,
     /// The rows, their shard and their residency.
     pub part: WritePart,
 }
@@ -94,7 +101,7 @@ pub fn encode_part(
     });
     out.extend(batch.value_region.0.to_le_bytes());
     encode_trace(batch.trace, &mut out);
-    encode_reader(batch.reader, &mut out);
+    encode_sender(batch, &mut out);
     out.extend(part.shard.0.to_le_bytes());
     out.extend(part.residency.0.to_le_bytes());
     out.extend(part.number.0.to_le_bytes());
@@ -109,25 +116,46 @@ pub fn encode_part(
     Ok(finish_message(out))
 }
 
-fn encode_reader(reader: Option<ReaderToken>, out: &mut Vec<u8>) {
-    out.push(u8::from(reader.is_some()));
-    if let Some(reader) = reader {
+fn encode_sender(batch: &WriteBatch, out: &mut Vec<u8>) {
+    out.push(
+        u8::from(batch.reader.is_some()) * HAS_READER
+            + u8::from(batch.events.is_some()) * HAS_EVENT_ORIGIN,
+    );
+    if let Some(reader) = batch.reader {
         out.extend(reader.shard.0.to_le_bytes());
         out.extend(reader.incarnation.0.to_le_bytes());
         out.extend(reader.epoch.0.to_le_bytes());
     }
+    if let Some(EventOrigin { writer, topic, partition, incarnations }) = batch.events {
+        out.extend([writer.to_number(), topic, partition.0].into_iter().flat_map(u32::to_le_bytes));
+        out.extend(incarnations.to_le_bytes());
+    }
 }
 
-fn decode_reader(reader: &mut ByteReader<'_>) -> Result<Option<ReaderToken>, DecodeError> {
-    match reader.u8()? {
-        0 => Ok(None),
-        1 => Ok(Some(ReaderToken {
+fn decode_sender(
+    reader: &mut ByteReader<'_>,
+) -> Result<(Option<ReaderToken>, Option<EventOrigin>), DecodeError> {
+    let flags = reader.u8()?;
+    if flags > HAS_READER | HAS_EVENT_ORIGIN {
+        return Err(reader.malformed("its sender is of an unknown kind"));
+    }
+    let (mut token, mut origin) = (None, None);
+    if flags & HAS_READER != 0 {
+        token = Some(ReaderToken {
             shard: ShardId(reader.u16()?),
             incarnation: Incarnation(reader.u32()?),
             epoch: Epoch(reader.u32()?),
-        })),
-        _ => Err(reader.malformed("it neither has nor lacks a reader")),
+        });
     }
+    if flags & HAS_EVENT_ORIGIN != 0 {
+        origin = Some(EventOrigin {
+            writer: EventWriter::from_number(reader.u32()?),
+            topic: reader.u32()?,
+            partition: SourcePartition(reader.u32()?),
+            incarnations: reader.u64()?,
+        });
+    }
+    Ok((token, origin))
 }
 
 fn encode_row(row: &WriteRow, out: &mut Vec<u8>) {
@@ -178,18 +206,25 @@ pub fn decode_part(bytes: &Bytes) -> Result<PartWriteMessage, DecodeError> {
     let timeout = Duration::from_micros(reader.u64()?);
     let fence =
         FencingToken { incarnation: Incarnation(reader.u32()?), epoch: Epoch(reader.u32()?) };
+    let (after_hlc, project, revision) =
+        (Hlc(reader.u64()?), ProjectId(reader.u32()?), Revision(reader.u64()?));
+    let (request, ack) = (decode_request(&mut reader)?, decode_ack(&mut reader)?);
+    let (value_region, trace) = (RegionId(reader.u16()?), decode_trace(&mut reader)?);
+    let (token, events) = decode_sender(&mut reader)?;
+    let part = decode_write_part(reader, bytes)?;
     Ok(PartWriteMessage {
         timeout,
         fence,
-        after_hlc: Hlc(reader.u64()?),
-        project: ProjectId(reader.u32()?),
-        revision: Revision(reader.u64()?),
-        request: decode_request(&mut reader)?,
-        ack: decode_ack(&mut reader)?,
-        value_region: RegionId(reader.u16()?),
-        trace: decode_trace(&mut reader)?,
-        reader: decode_reader(&mut reader)?,
-        part: decode_write_part(reader, bytes)?,
+        after_hlc,
+        project,
+        revision,
+        request,
+        ack,
+        value_region,
+        trace,
+        reader: token,
+        events,
+        part,
     })
 }
 

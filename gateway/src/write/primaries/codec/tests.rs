@@ -6,7 +6,8 @@ use crate::{
     routing::message_header::{damage_payload, finish_message},
     trace::TraceContext,
     write::writer::{
-        AckLevel, ReaderToken, RowChange, WriteBatch, WritePart, WritePartOutcome, WriteRow,
+        AckLevel, EventOrigin, ReaderToken, RowChange, WriteBatch, WritePart, WritePartOutcome,
+        WriteRow,
     },
 };
 use bytes::Bytes;
@@ -16,13 +17,14 @@ use proto::{
     hlc::Hlc,
     id::{
         Epoch, FeatureId, Incarnation, Position, ProjectId, RegionId, ResidencyId, Revision,
-        SchemaVersion, Sequence, ShardId, ViewId,
+        SchemaVersion, Sequence, ShardId, SourcePartition, ViewId,
     },
     key::{EntityKey, KeyHash},
     limits::{CELL_BYTES, ROWS_PER_ENTRY},
     reason::{ErrorReason, RequestError},
     request::{RequestId, RequestPartNumber, RowRejection, WriteOutcome},
     row::CellValue,
+    row::EventWriter,
     time::EventTime,
 };
 use replication::{FencingToken, deduplication::WriteReceipt};
@@ -44,6 +46,12 @@ fn batch(rows: Vec<WriteRow>) -> WriteBatch {
             shard: ShardId(9),
             incarnation: Incarnation(1),
             epoch: Epoch(5),
+        }),
+        events: Some(EventOrigin {
+            writer: EventWriter::Backfill,
+            topic: 77,
+            partition: SourcePartition(3),
+            incarnations: 64,
         }),
         parts: vec![WritePart {
             shard: ShardId(17),
@@ -108,6 +116,7 @@ fn part_round_trips() {
         value_region: batch.value_region,
         trace: batch.trace,
         reader: batch.reader,
+        events: batch.events,
         part: batch.parts[0].clone(),
     };
     assert_eq!(message, expected);

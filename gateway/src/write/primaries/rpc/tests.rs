@@ -272,6 +272,7 @@ pub(crate) fn batch_with(catalog: &Catalog, parts: u16, timeout: Duration) -> Wr
         deadline: Deadline(SystemClock.now().monotonic_micros() + timeout_micros),
         trace: None,
         reader: None,
+        events: None,
         parts: (0..parts).map(part).collect(),
     }
 }
@@ -434,6 +435,7 @@ fn row_with_inconsistent_hash_shard_or_schema_is_refused() {
         ack: batch.ack,
         trace: None,
         reader: None,
+        events: None,
         value_region: batch.value_region,
         part: batch.parts[0].clone(),
     };

@@ -8,12 +8,15 @@ use crate::shard::{
     prepare::{IndexedRowKey, PreparedPart, ValidationContext, prepare},
     write_preparer::{PreparedWrite, PrimaryRows, locate_rows},
 };
-use gateway::write::writer::{ReaderToken, RowChange, WritePart, WritePartOutcome, WriteRow};
+use gateway::write::writer::{
+    EventOrigin, ReaderToken, RowChange, WritePart, WritePartOutcome, WriteRow,
+};
 use proto::{
     hlc::{Hlc, HybridClock},
     id::{Incarnation, ShardId},
     reason::{ErrorReason, RequestError},
     request::{RequestFingerprint, RequestId, RequestPartNumber, RowRejection},
+    row::EventWriter,
     schema::SchemaProvider,
 };
 use replication::{
@@ -65,6 +68,10 @@ impl ShardDriver {
         self.check_not_drained()?;
         if let Some(reader) = write.batch.reader {
             check_reader(&self.fences, reader)?;
+        }
+        if let Some(origin) = write.batch.events {
+            check_no_loss_since(&self.fences, origin)?;
+            self.check_backfill(origin, write.part())?;
         }
         let part = write.part();
         if !self.is_resident(part) {
@@ -122,6 +129,31 @@ impl ShardDriver {
                 ErrorReason::NotReady,
                 "the definitions of these rows have not reached this node yet; try again",
             ),
+            retry_after: Some(RETRY_AFTER),
+        })
+    }
+
+    /// Only the backfill that a view has, in its region, may write the partial aggregates of backfills.
+    fn check_backfill(
+        &self,
+        origin: EventOrigin,
+        part: &WritePart,
+    ) -> Result<(), WritePartOutcome> {
+        let is_own = |row: &WriteRow| {
+            let backfill =
+                self.catalog.view(row.view)?.view.aggregation.as_ref()?.backfill.as_ref()?;
+            let region = self.catalog.registry().region(backfill.region.as_str())?;
+            Some(backfill.fingerprint == origin.topic && region.id == self.host.region)
+        };
+        // All rows of a backfill belong to one view.
+        if origin.writer != EventWriter::Backfill
+            || part.rows.first().and_then(is_own) == Some(true)
+        {
+            return Ok(());
+        }
+        let message = "this node does not know of this backfill in its region; try again, through the region in which it began";
+        Err(WritePartOutcome::Refused {
+            error: RequestError::new(ErrorReason::NotReady, message),
             retry_after: Some(RETRY_AFTER),
         })
     }
@@ -213,7 +245,7 @@ impl ShardDriver {
         let has_time = || {
             let remaining = write.batch.deadline.0.saturating_sub(self.now.monotonic_micros());
             // The reader of a topic tries again after the deadline, and must not skip the row.
-            Duration::from_micros(remaining) > LAST_ATTEMPT || write.batch.reader.is_some()
+            Duration::from_micros(remaining) > LAST_ATTEMPT || write.batch.is_sequential()
         };
         let shard = write.part().shard;
         prepared.outcome.rejected.iter().any(is_damaged)
@@ -249,15 +281,13 @@ impl ShardDriver {
         let is_not_before_last_write = prepared
             .default_event_time
             .is_none_or(|event_time| event_time >= last_write_time.event_time());
-        let is_committed = |row: &WriteRow| {
-            IndexedRowKey::read_by(row, &self.catalog).all(|IndexedRowKey { view, hash, key }| {
-                self.writer.newest_uncommitted(shard, view, hash, key).is_none()
-            })
+        let is_committed = |IndexedRowKey { view, hash, key }| {
+            self.writer.newest_uncommitted(shard, view, hash, key).is_none()
         };
         let is_current = prepared.revision == self.catalog.revision()
             && is_within_max_late
             && is_not_before_last_write
-            && write.part().rows.iter().all(is_committed)
+            && IndexedRowKey::read_by(&write.part().rows, &self.catalog).all(is_committed)
             && locate_rows(self.writer.store(), write.part(), &self.catalog)
                 == Some(prepared.stored_rows);
         is_current.then_some(prepared.part)
@@ -275,6 +305,7 @@ impl ShardDriver {
             catalog: &self.catalog,
             region: self.host.region,
             value_region: write.batch.value_region,
+            event_origin: write.batch.events,
             min_write_time,
             default_event_time: min_write_time.max(after_log).event_time(),
         }
@@ -403,6 +434,28 @@ pub fn check_reader(
         Ordering::Greater => (
             ErrorReason::NotReady,
             "this node does not know the reader of the topic yet; try again",
+            Some(RETRY_AFTER),
+        ),
+    };
+    Err(WritePartOutcome::Refused { error: RequestError::new(reason, message), retry_after })
+}
+
+/// Checks that a sender of events began after the region's last data loss.
+pub fn check_no_loss_since(
+    fences: &BTreeMap<ShardId, FencingToken>,
+    origin: EventOrigin,
+) -> Result<(), WritePartOutcome> {
+    let incarnations: u64 = fences.values().map(|it| u64::from(it.incarnation.0)).sum();
+    let (reason, message, retry_after) = match origin.incarnations.cmp(&incarnations) {
+        Ordering::Equal => return Ok(()),
+        Ordering::Less => (
+            ErrorReason::RevisionChanged,
+            "the region has lost data since the first of these events was sent; send them all again, in a load with --restart",
+            None,
+        ),
+        Ordering::Greater => (
+            ErrorReason::NotReady,
+            "this node does not know the newest placement yet; try again",
             Some(RETRY_AFTER),
         ),
     };

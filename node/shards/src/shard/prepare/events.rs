@@ -5,7 +5,8 @@ use super::{
     encode_row, find_view, new_version, too_large,
 };
 use aggregate::{
-    Event, EventCounts, KeyRows, Layer, UpdateContext, add_events, limits::SMALL_PARTIAL_BYTES,
+    Event, EventCounts, KeyRows, Layer, TopicOffset, UpdateContext, add_events, encode_events,
+    limits::SMALL_PARTIAL_BYTES,
 };
 use gateway::write::{
     event_time_limits::check_event_time,
@@ -16,7 +17,7 @@ use proto::{
     reason::{ErrorReason, RequestError},
     record::RecordKind,
     request::{RowRejection, WriteOutcome},
-    row::{EventWriter, Row},
+    row::{EventWriter, PartialAggregate, Row},
 };
 use registry::{aggregation::ViewAggregates, catalog::CatalogView};
 use replication::write::{EntryCapacity, PreparedRow, WriteOrder};
@@ -25,11 +26,22 @@ use std::ops::ControlFlow;
 
 /// The most events of one key in one entry. The rejections of so many always fit it.
 const MAX_EVENTS_PER_KEY: usize = 1_024;
+/// The size of the fields of these events, unless there is only one. The entry has them beside the key's rows.
+const MAX_EVENT_BYTES_PER_KEY: usize = 64 << 10;
 
 /// What adjacent events of one key do.
 struct KeyChange {
     row: PreparedRow,
     outcome: WriteOutcome,
+}
+
+impl KeyChange {
+    fn without_records(outcome: WriteOutcome) -> Self {
+        Self {
+            row: PreparedRow { records: SmallVec::new(), order: WriteOrder::WriteTime },
+            outcome,
+        }
+    }
 }
 
 /// Adds the next rows to `prepared` that are events of one key. Breaks if the entry must end.
@@ -41,12 +53,12 @@ pub(super) fn prepare_key(
     capacity: &mut EntryCapacity,
 ) -> ControlFlow<()> {
     let rows = &rows[prepared.row_count..];
-    let count = rows
-        .iter()
-        .take(MAX_EVENTS_PER_KEY + 1)
-        .take_while(|row| row.is_event_of_same_key(&rows[0]))
-        .count();
-    let rows = &rows[..count.min(MAX_EVENTS_PER_KEY)];
+    let mut bytes = 0;
+    let fitting = rows.iter().take(MAX_EVENTS_PER_KEY).take_while(|row| {
+        bytes += row.change.value_bytes();
+        row.is_event_of_same_key(&rows[0]) && bytes <= MAX_EVENT_BYTES_PER_KEY
+    });
+    let (rows, rest) = rows.split_at(fitting.count().max(1));
     let mut change =
         change_key(rows, context, current_rows).unwrap_or_else(|error| reject_all(rows, &error));
     if !reserve(&change, capacity) {
@@ -60,7 +72,10 @@ pub(super) fn prepare_key(
     prepared.outcome.add(change.outcome);
     prepared.rows.extend(Some(change.row).filter(|row| !row.records.is_empty()));
     // Further events of the key must be added to the row that this entry writes.
-    if count > rows.len() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    match rest.first() {
+        Some(next) if next.is_event_of_same_key(&rows[0]) => ControlFlow::Break(()),
+        Some(_) | None => ControlFlow::Continue(()),
+    }
 }
 
 /// Reserves the space for all of a change, or nothing.
@@ -80,10 +95,7 @@ fn reject(row: &WriteRow, error: RequestError) -> RowRejection {
 
 fn reject_all(rows: &[WriteRow], error: &RequestError) -> KeyChange {
     let rejected = rows.iter().map(|row| reject(row, error.clone())).collect();
-    KeyChange {
-        row: PreparedRow { records: SmallVec::new(), order: WriteOrder::WriteTime },
-        outcome: WriteOutcome { rejected, ..WriteOutcome::default() },
-    }
+    KeyChange::without_records(WriteOutcome { rejected, ..WriteOutcome::default() })
 }
 
 fn change_key(
@@ -100,6 +112,13 @@ fn change_key(
             Err(error) => rejected.push(reject(row, error)),
         }
     }
+    let outcome =
+        WriteOutcome { accepted: events.len() as u32, rejected, ..WriteOutcome::default() };
+    let mut change = KeyChange::without_records(outcome);
+    events.retain(|event| event.is_selected(&aggregates.schema));
+    if events.is_empty() {
+        return Ok(change);
+    }
     let overlay_view = find_view(aggregates.overlay, context.catalog)?;
     let read = |view: &CatalogView| {
         let key = IndexedRowKey::in_view(first, view.view.id);
@@ -108,17 +127,43 @@ fn change_key(
     let (base, overlay) = (read(view)?, read(overlay_view)?);
     let update_context = UpdateContext {
         schema: &aggregates.schema,
-        writer: EventWriter::Region(context.region),
+        writer: context.event_origin.map_or(EventWriter::Region(context.region), |it| it.writer),
         version: new_version(first, WriteOrder::WriteTime, context),
         // The write time is no earlier than this, even if the clock of an earlier primary was ahead.
         now: context.min_write_time.event_time().minus(context.catalog.max_offset()),
         expiry_watermark: view.view.expiry_watermark,
         small_partial_bytes: SMALL_PARTIAL_BYTES,
     };
-    let update = add_events(&events, KeyRows { base: &base, overlay: &overlay }, &update_context)
+    let key_rows = KeyRows { base: &base, overlay: &overlay };
+    let update = add_events(&events, key_rows, &update_context)
         .map_err(|error| RequestError::new(ErrorReason::Damaged, error.to_string()))?;
-    let mut records = SmallVec::new();
+    let (records, has_history) = (&mut change.row.records, view.view.history().is_some());
+    let to_history = |bytes: Vec<u8>, deleted_through| {
+        let UpdateContext { writer, version, .. } = update_context;
+        let partial = PartialAggregate { writer, version, deleted_through, bytes: bytes.into() };
+        encode_row(
+            &Row::from_partial(partial),
+            RecordKind::Events,
+            first.key.as_bytes(),
+            view.newest_schema(),
+        )
+    };
+    // Examples of the past need the events that are too old for today's windows. A source keeps none of them:
+    // its replay could bring back events whose erasure is forgotten.
+    if has_history && update_context.writer == EventWriter::Backfill {
+        let (deletion, earliest) =
+            (key_rows.deleted_through(), update_context.earliest_event_time());
+        let bytes =
+            encode_events(events.iter().filter(|it| deletion < it.time() && it.time() < earliest));
+        if !bytes.is_empty() {
+            records.push(to_history(bytes, deletion)?);
+        }
+    }
     if let Some((layer, sent)) = update.change {
+        if has_history {
+            let bytes = encode_events(update.added.iter().map(|index| &events[*index]));
+            records.push(to_history(bytes, sent.partials()[0].deleted_through)?);
+        }
         let (schema, current) = match layer {
             Layer::Base => (view.newest_schema(), base),
             Layer::Overlay => (overlay_view.newest_schema(), overlay),
@@ -135,14 +180,8 @@ fn change_key(
         }
     }
     let EventCounts { repeated, deleted, expired } = update.skipped;
-    let outcome = WriteOutcome {
-        accepted: events.len() as u32,
-        superseded: repeated + deleted,
-        expired,
-        rejected,
-        ..WriteOutcome::default()
-    };
-    Ok(KeyChange { row: PreparedRow { records, order: WriteOrder::WriteTime }, outcome })
+    (change.outcome.superseded, change.outcome.expired) = (repeated + deleted, expired);
+    Ok(change)
 }
 
 fn check_event<'a>(
@@ -156,20 +195,27 @@ fn check_event<'a>(
         RequestError::for_field(ErrorReason::InvalidRequest, "event_time", message)
     })?;
     check_event_time(time, view, context.catalog, context.min_write_time)?;
+    let is_backfill = context.event_origin.is_some_and(|it| it.writer == EventWriter::Backfill);
+    let since = view.view.aggregation.as_ref().and_then(|it| it.events.since);
+    if is_backfill != since.is_some_and(|since| time < since.event_time()) {
+        let message = if is_backfill {
+            "the event is not older than the view's events.since, so a source or a write counts it; leave it out"
+        } else {
+            "the event is older than the view's events.since; add it to the backfill of `atoll load`"
+        };
+        return Err(RequestError::for_field(ErrorReason::InvalidRequest, "event_time", message));
+    }
     let cells = row.change.cells().expect("the row is an event");
-    Event::new(&aggregates.schema, time, cells, None).map_err(|error| {
-        let fields = view.view.aggregation.iter().flat_map(|it| &it.events.fields);
-        match error.field().and_then(|id| { fields }.nth(id.0.into())) {
-            Some(field) => {
-                let message = format!("field {} {error}", field.name);
-                RequestError::for_field(ErrorReason::InvalidRequest, field.name.as_str(), message)
-            }
-            None => RequestError::new(ErrorReason::InvalidRequest, error.to_string()),
-        }
-    })
+    let offset = context.event_origin.zip(row.position).map(|(origin, position)| TopicOffset {
+        topic: origin.topic,
+        partition: origin.partition,
+        offset: position.offset,
+    });
+    Event::new(&aggregates.schema, time, cells, offset)
+        .map_err(|error| view.view.describe_event_error(error))
 }
 
-/// Deletes both rows of a key. Every deletion is dated like an erasure, because no event can be taken out
+/// Deletes both rows of a key. Every deletion is an erasure, because no event can be taken out
 /// of a total, not even one from the near future.
 pub(super) fn admit_deletion(
     row: &WriteRow,
@@ -192,7 +238,8 @@ pub(super) fn admit_deletion(
     let records = [view, find_view(aggregates.overlay, context.catalog)?].into_iter().map(|view| {
         encode_row(&deletion, RecordKind::Tombstone, row.key.as_bytes(), view.newest_schema())
     });
-    let row = PreparedRow { records: records.collect::<Result<_, _>>()?, order };
+    let mut row = PreparedRow { records: records.collect::<Result<_, _>>()?, order };
+    row.records[0].flag_as_erasure();
     Ok(AdmittedRow { row, effect: SERVED, max_write_time: None })
 }
 

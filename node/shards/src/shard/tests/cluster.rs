@@ -160,6 +160,7 @@ impl TestCluster {
             deadline: Deadline(u64::MAX),
             trace: None,
             reader: None,
+            events: None,
             parts: vec![part],
         })
     }

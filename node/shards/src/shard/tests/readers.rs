@@ -1,8 +1,13 @@
 //! Tests that a shard accepts rows of a Kafka topic only from the node that reads it now.
 
 use super::{cluster::TestCluster, node::SHARD};
-use gateway::write::writer::{ReaderToken, WriteBatch, WritePartOutcome};
-use proto::reason::ErrorReason;
+use crate::shard::check_no_loss_since;
+use gateway::write::writer::{EventOrigin, ReaderToken, WriteBatch, WritePartOutcome};
+use proto::{
+    id::{Epoch, Incarnation, ShardId, SourcePartition},
+    reason::ErrorReason,
+    row::EventWriter,
+};
 use replication::FencingToken;
 use std::sync::Arc;
 
@@ -32,4 +37,27 @@ async fn rows_of_a_replaced_reader_are_refused_unless_they_were_written_before()
     };
     assert_eq!((error.reason, retry_after), (ErrorReason::RevisionChanged, None));
     assert_eq!(cluster.send(&written).await, receipt);
+}
+
+#[test]
+fn sender_of_events_is_refused_after_a_data_loss_of_any_shard() {
+    let fence =
+        |incarnation| FencingToken { incarnation: Incarnation(incarnation), epoch: Epoch(1) };
+    let fences = [(ShardId(0), fence(1)), (ShardId(1), fence(2))].into();
+    let check = |incarnations| {
+        let origin = EventOrigin {
+            writer: EventWriter::Backfill,
+            topic: 0,
+            partition: SourcePartition(0),
+            incarnations,
+        };
+        match check_no_loss_since(&fences, origin).err()? {
+            WritePartOutcome::Refused { error, .. } => Some(error.reason),
+            other => panic!("{other:?}"),
+        }
+    };
+    assert_eq!(
+        [2, 3, 4].map(check),
+        [Some(ErrorReason::RevisionChanged), None, Some(ErrorReason::NotReady)]
+    );
 }

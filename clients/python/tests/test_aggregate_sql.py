@@ -1,0 +1,172 @@
+"""The query of an aggregate view equals a plain count of the events that each example can see."""
+
+from __future__ import annotations
+
+import json
+import random
+from pathlib import Path
+from typing import Any
+
+import pyarrow as pa
+import pytest
+from deltalake import DeltaTable, write_deltalake
+from test_training_sql import REGION, REGIONS, SECOND, START
+
+from atoll import _messages as messages
+from atoll._engines import DuckDbEngine, Source, new_changes_schema, new_delays_schema
+from atoll._training_sql import Known, Query
+
+FIELDS = {"action": "string", "amount": "int64", "price": "float64", "item": "string", "is_new": "bool"}
+ODD_ACTION = "it's {é}\\"
+VALUES: dict[str, list[Any]] = {
+    "action": ["view", "view", "click", ODD_ACTION],
+    "amount": [1, -20, 300, 2**63 - 1],
+    # Their sums are exact, except with the largest one. It must leave no trace once it has left a window.
+    "price": [*[0.25, 1.5, -3.0] * 10, 2.0**80],
+    "item": ["a", "B", "é", "ab"],
+    "is_new": [False, True],
+}
+
+
+def aggregate(
+    function: str, field: str, seconds: int, listed: list[str] | None = None, **where: list[Any]
+) -> messages.TrainingAggregate:
+    return messages.TrainingAggregate(
+        function=function,
+        field=field,
+        window_us=seconds * SECOND,
+        hop_us=(10 if seconds < 600 else 60) * SECOND,
+        filters={name: json.dumps(values) for name, values in where.items()},
+        n=3 if listed else 0,
+        list_fields=listed,
+    )
+
+
+VIEWS = aggregate("count", "event_time", 125, action=["view"])
+FEATURES = {
+    "views": ("int64", [VIEWS]),
+    "odd": ("int64", [aggregate("count", "item", 600, action=["click", ODD_ACTION], is_new=[True])]),
+    "total": ("int64", [aggregate("sum", "amount", 125)]),
+    "revenue": ("float64", [aggregate("sum", "price", 125)]),
+    "mean": ("float64", [aggregate("avg", "amount", 600, amount=[1, -20])]),
+    "lowest": ("float64", [aggregate("min", "price", 600)]),
+    "latest": ("timestamp", [aggregate("max", "event_time", 125)]),
+    "rate": ("float64", [aggregate("sum", "amount", 600), VIEWS]),
+    "items": ("list<string>", [aggregate("last_n", "item", 125, ["item", "amount"])]),
+    "amounts": ("list<int64>", [aggregate("last_n", "amount", 125, ["item", "amount"])]),
+    "times": ("list<timestamp>", [aggregate("last_n", "event_time", 600, ["event_time"], action=["click"])]),
+}
+
+
+def new_query(known: Known) -> Query:
+    key = messages.TrainingKey(name="user_id", type="int64", table_column="user_id")
+    view = messages.TrainingView(name="view@1", keys=[key], events=messages.TrainingEvents(fields=FIELDS))
+    columns = [
+        messages.TrainingColumn(
+            name=name,
+            table_column=name,
+            type=kind,
+            stored_type=kind,
+            combine="latest",
+            aggregates=aggregates,
+            default_json="-1" if name == "rate" else None,
+        )
+        for name, (kind, aggregates) in FEATURES.items()
+    ]
+    return Query([view], columns, known, REGION, REGIONS)
+
+
+def new_history(key: int) -> tuple[list[dict[str, Any]], list[dict[str, Any]]]:
+    """Returns the rows of a key's table, and the events among them that count. Equal times are frequent."""
+    draw = random.Random(key)
+    erasure = START + 300 * SECOND if draw.random() < 0.2 else 0
+    common = {"user_id": key, "_shard": 0, "_deleted": False, "_erased": False, "_backfill": False}
+    rows, events = [], []
+    if erasure:
+        times = dict.fromkeys(["event_time", "_known_time", "_deleted_through"], erasure)
+        rows.append(common | times | {"_origin": 2, "_deleted": True, "_erased": True})
+    for offset in range(draw.choice([0, 3, 30, 150])):
+        origin, known = draw.choice(REGIONS), START + draw.randint(0, 300) * 5 * SECOND
+        row = common | {name: None if draw.random() < 0.1 else draw.choice(it) for name, it in VALUES.items()}
+        row |= {
+            "event_time": known - draw.choice([0, 0, 0, 5, 60, 130, 700, -250]) * SECOND,
+            "_known_time": known,
+            "_origin": origin,
+            # A region may not have heard of the erasure.
+            "_deleted_through": draw.choice([0, erasure]),
+            "seen": known if origin == REGION else known + SECOND,
+        }
+        if draw.random() < 0.1:
+            row |= {"_backfill": True, "seen": row["event_time"]}
+        if draw.random() < 0.7:
+            row |= {"_source": 1, "_topic": 9, "_partition": offset % 2, "_offset": offset // 2}
+            rows += [row | {"_known_time": known + 20 * SECOND}] * (draw.random() < 0.2)
+        rows.append(row)
+        events += [row] * (row["_deleted_through"] == erasure)
+    return rows, events
+
+
+def compute(it: messages.TrainingAggregate, events: list[dict[str, Any]], now: int) -> Any:
+    start = (now - it.window_us) // it.hop_us * it.hop_us
+    filters = {name: json.loads(values) for name, values in it.filters.items()}
+    events = [
+        event
+        for event in events
+        if event["event_time"] >= start
+        and all(event[name] in values for name, values in filters.items())
+        and all(event[name] is not None for name in [it.field, *it.list_fields])
+    ]
+    events.sort(key=lambda event: [event[name] for name in ["event_time", *it.list_fields]], reverse=True)
+    values = [event[it.field] for event in events]
+    return {
+        "count": lambda: len(values),
+        "sum": lambda: sum(values),
+        "avg": lambda: sum(values) / len(values) if values else None,
+        "min": lambda: min(values, default=None),
+        "max": lambda: max(values, default=None),
+        "last_n": lambda: values[: it.n],
+    }[it.function]()
+
+
+def look_up(events: list[dict[str, Any]], known: Known, now: int) -> dict[str, Any]:
+    visible = [event for event in events if event["event_time" if known == "event" else "seen"] <= now]
+    row = {}
+    for name, (kind, aggregates) in FEATURES.items():
+        value, *divisor = (compute(it, visible, now) for it in aggregates)
+        if divisor:
+            value = value / divisor[0] if divisor[0] else -1
+        if kind == "float64" and value is not None:
+            value = pytest.approx(value, rel=1e-12)
+        row[name] = min(value, 2**63 - 1) if kind == "int64" else value
+    return row
+
+
+class EventHistories:
+    """A Delta table with the events of many keys, and examples for them."""
+
+    def __init__(self, folder: Path, key_count: int) -> None:
+        histories = [new_history(key) for key in range(key_count)]
+        self._events = [events for _, events in histories]
+        schema = new_changes_schema(new_query("served"), 0)
+        write_deltalake(folder, pa.Table.from_pylist([row for rows, _ in histories for row in rows], schema))
+        self.sources = {
+            "changes_0": Source([DeltaTable(folder)], schema),
+            "delays": Source([], new_delays_schema()),
+        }
+        draw = random.Random(0)
+        self._keys = [draw.randrange(key_count) for _ in range(20 * key_count)]
+        self._times = [START + draw.randint(-2, 500) * 5 * SECOND + draw.choice([0, -1]) for _ in self._keys]
+        self.examples = pa.table({"user_id": self._keys, "at": self._times})
+
+    def check(self, result: pa.Table, known: Known) -> None:
+        numbers = {"latest": pa.int64(), "times": pa.list_(pa.int64())}
+        table = pa.table({name: result[name].cast(numbers.get(name, result[name].type)) for name in FEATURES})
+        for row, key, time in zip(table.to_pylist(), self._keys, self._times, strict=True):
+            assert row == look_up(self._events[key], known, time), (key, time)
+
+
+@pytest.mark.parametrize("known", ["available", "event"])
+def test_duckdb_equals_the_plain_count(tmp_path: Path, known: Known) -> None:
+    histories = EventHistories(tmp_path, 150)
+    engine = DuckDbEngine(histories.examples, new_query(known), "at:us", progress=False)
+    histories.check(pa.Table.from_batches(engine.read_features(histories.sources)), known)

@@ -1,0 +1,108 @@
+//! Turns the stored rows of an aggregate view into records with its features, for exports and samples.
+
+use aggregate::AggregateQuery;
+use anyhow::{Context as _, ensure};
+use bytes::Bytes;
+use proto::{
+    id::{FeatureId, ShardId, ViewId},
+    key::KeyHash,
+    record::{RecordKind, RecordView, encode},
+    row::{Cell, CellValue, Row},
+    schema::RowSchema,
+    time::EventTime,
+    version::CellVersion,
+};
+use registry::Catalog;
+use std::sync::Arc;
+use store::{ReadRequest, RowState, StagingBuffer, Store, ViewScan};
+
+/// A scan whose records have the features of their view. In an aggregate view they are computed.
+pub struct FeatureScan {
+    pub(super) rows: ViewScan,
+    computed: Option<ComputedRows>,
+}
+
+struct ComputedRows {
+    store: Arc<Store>,
+    shard: ShardId,
+    /// The ids of the bases and of the overlays.
+    views: [ViewId; 2],
+    query: AggregateQuery,
+    schema: RowSchema,
+    now: EventTime,
+}
+
+impl FeatureScan {
+    /// Returns the records of `rows` as they are.
+    pub(super) const fn stored(rows: ViewScan) -> Self {
+        Self { rows, computed: None }
+    }
+
+    /// `rows` are those of `view` in `shard`. Windows end at `now`.
+    pub fn new(
+        rows: ViewScan,
+        store: &Arc<Store>,
+        shard: ShardId,
+        view: ViewId,
+        catalog: &Catalog,
+        now: EventTime,
+    ) -> Self {
+        let computed = catalog.view(view).and_then(|it| {
+            let aggregates = it.aggregates.as_ref()?;
+            Some(ComputedRows {
+                store: Arc::clone(store),
+                shard,
+                views: [view, aggregates.overlay],
+                query: AggregateQuery::for_all(Arc::clone(&aggregates.schema)),
+                schema: aggregates.schema.feature_schema(view, it.view.schema),
+                now,
+            })
+        });
+        Self { rows, computed }
+    }
+
+    /// Like [`ViewScan::next_records`]. It may wait for the disk.
+    pub fn next_records(&mut self, bytes: usize) -> anyhow::Result<Option<Bytes>> {
+        match (self.rows.next_records(bytes)?, &self.computed) {
+            (Some(bases), Some(computed)) => computed.compute_all(&bases).map(|it| Some(it.into())),
+            (records, _) => Ok(records),
+        }
+    }
+}
+
+impl ComputedRows {
+    fn compute_all(&self, mut bases: &[u8]) -> anyhow::Result<Vec<u8>> {
+        let (mut records, mut stored) = (Vec::new(), StagingBuffer::new());
+        while !bases.is_empty() {
+            let scanned = RecordView::parse(bases)?;
+            bases = &bases[scanned.bytes().len()..];
+            // The overlay may belong to a newer base than the scan has, so both are read as by a lookup.
+            let (key, hash) = (scanned.key(), KeyHash::from_canonical(scanned.key()));
+            let request = |view_index: u16| {
+                let hash = hash.with_view(self.views[usize::from(view_index)]);
+                ReadRequest { shard: self.shard, view_index, hash, key }
+            };
+            self.store.read_batch(&[0, 1].map(request), &self.views, &mut stored);
+            ensure!(
+                stored.rows().iter().all(|row| row.state != RowState::Damaged),
+                "a row is damaged and waits for repair"
+            );
+            let Some(base) = stored.record(0).filter(|base| !base.kind().is_tombstone()) else {
+                continue;
+            };
+            let overlay = stored.record(1);
+            let values = self.query.evaluate(Some(&base), overlay.as_ref(), self.now)?;
+            let newest = overlay.map_or(base.version(), |it| it.version().max(base.version()));
+            let (version, mut row) =
+                (CellVersion { event_time: self.now, ..newest }, Row::default());
+            for (feature, value) in (0..).map(FeatureId).zip(values) {
+                let content = value.map_or(CellValue::Null, |bytes| CellValue::Value(bytes.into()));
+                row.set(feature, Cell::Latest { version, content });
+            }
+            records.extend(
+                encode(&row, RecordKind::Image, key, &self.schema).context("compute a row")?.bytes,
+            );
+        }
+        Ok(records)
+    }
+}

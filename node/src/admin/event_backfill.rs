@@ -1,0 +1,35 @@
+//! Records the backfill of an aggregate view. Its events are sent as writes.
+
+use super::AdminHandler;
+use gateway::{access::Permission, admin::AdminContext, error::ApiError};
+use proto::reason::ErrorReason;
+use registry::RegistryRequest;
+use wire::v1;
+
+impl AdminHandler {
+    pub(super) async fn backfill_events(
+        &self,
+        context: &AdminContext,
+        request: &v1::BackfillEventsRequest,
+    ) -> Result<v1::BackfillEventsResponse, ApiError> {
+        let v1::BackfillEventsRequest { project, view, fingerprint, sent_with } = request;
+        context.caller.require_in_project(Permission::Write, project)?;
+        context.note.write(format!("view {project}/{view}"));
+        let view = self.catalog_feed.current().project(project)?.view_to_write(view)?.definition;
+        let incarnations = self.node.regional.latest().incarnations();
+        if sent_with.is_some_and(|it| it != incarnations) {
+            let message =
+                "the region has lost data during the backfill; run the load again with --restart";
+            return Err(ApiError::new(ErrorReason::RevisionChanged, message));
+        }
+        let (region, is_complete) = (self.node.region.id(), sent_with.is_some());
+        let request = RegistryRequest::RecordBackfill {
+            view,
+            region,
+            fingerprint: *fingerprint,
+            is_complete,
+        };
+        self.node.global.change(&context.caller, None, request).await?;
+        Ok(v1::BackfillEventsResponse { incarnations })
+    }
+}

@@ -1,0 +1,130 @@
+//! Explains a key of an aggregate view: its features, the share of each writer, and its tiles. Pure.
+
+use super::report::{ExplainContext, encode_version, region_name, render_value};
+use aggregate::{AggregateFunction, AggregateQuery, AggregateSchema, Window};
+use proto::{
+    id::FeatureId,
+    record::{RecordKind, RecordView, encode},
+    row::{CellValue, EventWriter, Row},
+    time::EventTime,
+    value::TypedValue,
+};
+use registry::{aggregation::Computation, catalog::CatalogView};
+use std::{collections::BTreeSet, sync::Arc};
+use wire::v1;
+
+/// What one replica has of a key.
+pub(super) struct ExplainedKey<'a> {
+    /// The base and the overlay.
+    pub layers: [Row; 2],
+    pub view: &'a CatalogView,
+    pub schema: &'a Arc<AggregateSchema>,
+    pub context: &'a ExplainContext<'a>,
+}
+
+impl ExplainedKey<'_> {
+    /// For each feature, its value and then that of each writer. A single writer has the value itself.
+    pub fn explain_cells(&self) -> anyhow::Result<Vec<v1::ExplainedCell>> {
+        let partials = || self.layers.iter().flat_map(Row::partials);
+        let writers = BTreeSet::from_iter(partials().map(|it| it.writer));
+        let all = (writers.len() > 1).then_some(None);
+        let (query, mut cells) = (AggregateQuery::for_all(Arc::clone(self.schema)), Vec::new());
+        for writer in all.into_iter().chain(writers.into_iter().map(Some)) {
+            let own = partials().filter(|it| writer.is_none_or(|writer| it.writer == writer));
+            let version = own.map(|it| it.version).max().map(|it| encode_version(it, self.context));
+            let values = self.evaluate(&query, writer, &[self.now()])?.concat();
+            for (index, (feature, value)) in self.view.view.features.iter().zip(values).enumerate()
+            {
+                let status = if value.is_some() {
+                    v1::ValueStatus::Present
+                } else {
+                    v1::ValueStatus::NotFound
+                };
+                let content = value.map_or(CellValue::Null, |bytes| CellValue::Value(bytes.into()));
+                let cell = v1::ExplainedCell {
+                    feature: feature.name.to_string(),
+                    value_region: String::new(),
+                    writer: writer.map(|writer| self.describe(writer)).unwrap_or_default(),
+                    value: render_value(&content, feature.ty()),
+                    version: version.clone(),
+                    status: status.as_str_name().into(),
+                };
+                cells.push((index, cell));
+            }
+        }
+        cells.sort_by_key(|(index, _)| *index);
+        Ok(cells.into_iter().map(|(_, cell)| cell).collect())
+    }
+
+    /// A tile is what a count or a sum loses when its window moves on by a hop.
+    pub fn explain_tiles(&self) -> anyhow::Result<Vec<v1::ExplainedTiles>> {
+        let mut all = Vec::new();
+        for (id, feature) in (0..).map(FeatureId).zip(&self.view.view.features) {
+            let Some(Computation::Window(computation)) = &feature.computation else {
+                continue;
+            };
+            if !matches!(computation.function, AggregateFunction::Count | AggregateFunction::Sum) {
+                continue;
+            }
+            let window = Window::new(computation.window.duration())?;
+            let ends = std::iter::successors(Some(self.now()), |end| Some(end.plus(window.hop())));
+            let ends = Vec::from_iter(ends.take_while(|end| window.start(*end) <= self.now()));
+            let query = AggregateQuery::new(Arc::clone(self.schema), [id]);
+            let totals = self.evaluate(&query, None, &ends)?.concat().into_iter().flatten();
+            let totals = Vec::from_iter(totals.map(|bytes| {
+                match TypedValue::decode(feature.ty(), &bytes) {
+                    Ok(TypedValue::Int64(total)) => total as f64,
+                    Ok(TypedValue::Float64(total)) => total,
+                    _ => f64::NAN,
+                }
+            }));
+            let later = totals.iter().skip(1).chain([&0.0]);
+            all.push(v1::ExplainedTiles {
+                feature: feature.name.to_string(),
+                start_us: window.start(self.now()).micros().cast_signed(),
+                hop_us: window.hop().as_micros() as u64,
+                values: totals.iter().zip(later).map(|(total, later)| total - later).collect(),
+            });
+        }
+        Ok(all)
+    }
+
+    /// The values of a query for windows with each of these ends, from the events of one writer or of all.
+    fn evaluate(
+        &self,
+        query: &AggregateQuery,
+        writer: Option<EventWriter>,
+        ends: &[EventTime],
+    ) -> anyhow::Result<Vec<Vec<Option<Vec<u8>>>>> {
+        let to_record = |row: &Row| {
+            let own = row.partials().iter().find(|it| Some(it.writer) == writer).cloned();
+            let own =
+                Row { deletion: row.deletion, ..own.map(Row::from_partial).unwrap_or_default() };
+            let row = if writer.is_some() { &own } else { row };
+            (!row.is_empty())
+                .then(|| encode(row, RecordKind::Image, &[], self.view.newest_schema()))
+                .transpose()
+        };
+        let records = [to_record(&self.layers[0])?, to_record(&self.layers[1])?];
+        let [base, overlay] = records
+            .each_ref()
+            .map(|it| it.as_ref().map(|it| RecordView::parse(&it.bytes)).transpose());
+        let (base, overlay) = (base?, overlay?);
+        ends.iter().map(|end| Ok(query.evaluate(base.as_ref(), overlay.as_ref(), *end)?)).collect()
+    }
+
+    const fn now(&self) -> EventTime {
+        EventTime::saturating(self.context.now_micros)
+    }
+
+    fn describe(&self, writer: EventWriter) -> String {
+        match writer {
+            EventWriter::Region(region) => format!("region {}", region_name(region, self.context)),
+            EventWriter::Backfill => "backfill".to_owned(),
+            EventWriter::Source(id) => match self.context.catalog.registry().sources.get(&id) {
+                Some(source) => format!("source {}", source.name),
+                None => "a removed source".to_owned(),
+            },
+        }
+    }
+}

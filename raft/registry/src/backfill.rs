@@ -1,0 +1,139 @@
+//! The backfill of an aggregate view: one load of the events before its `since`, which fills its windows.
+//!
+//! It is a writer like a source, and the numbers of its rows are their offsets. So it can be repeated, but only
+//! with the same rows, and by one region at a time.
+
+use super::{
+    duration::HumanDuration,
+    source::SourceStart,
+    state::{Registry, Service, View},
+};
+use proto::{
+    id::{RegionId, ViewId},
+    name::Name,
+    reason::{ErrorReason, RequestError},
+};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, sync::Arc};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EventBackfill {
+    /// The region that accepts its events.
+    pub region: Name,
+    /// A hash of its files, and of how they are read.
+    pub fingerprint: u32,
+    pub is_complete: bool,
+}
+
+impl Registry {
+    pub(super) fn record_backfill(
+        &mut self,
+        id: ViewId,
+        region: RegionId,
+        fingerprint: u32,
+        is_complete: bool,
+        now_millis: u64,
+    ) -> Result<Vec<String>, RequestError> {
+        let removed = || RequestError::new(ErrorReason::UnknownView, "the view was removed");
+        let mut view = View::clone(self.views.get(&id).ok_or_else(removed)?);
+        let label = view.label();
+        let refuse = |problem: &str| {
+            Err(RequestError::new(ErrorReason::InvalidRequest, format!("view {label} {problem}")))
+        };
+        if !self.writable_regions(view.residency).contains(&region) {
+            return refuse(
+                "takes no writes in this region; send the backfill to one that holds it",
+            );
+        }
+        let Some(aggregation) = &mut view.aggregation else {
+            return refuse("has rows, and no events");
+        };
+        let region = self.regions[&region].settings.name.clone();
+        let is_writing =
+            |name: &Name| self.region(name.as_str()).is_some_and(|it| !it.state.has_handed_over());
+        match (aggregation.events.since, &aggregation.backfill) {
+            (None, _) => {
+                return refuse(
+                    "has no `events.since`, so past events could count twice; define its next version with the time \
+                     at which the files end and the stream begins",
+                );
+            }
+            (Some(since), _) if since.event_time().micros() / 1_000 > now_millis => {
+                return refuse(&format!(
+                    "needs all events before {}; wait until the files have them",
+                    String::from(since)
+                ));
+            }
+            (_, Some(first)) if first.fingerprint != fingerprint => {
+                return refuse(
+                    "has a backfill from other files, or with other options, and their events cannot be told from these; \
+                     repeat that load, or define the next version of the view",
+                );
+            }
+            (_, Some(first)) if first.region != region && is_writing(&first.region) => {
+                return refuse(&format!(
+                    "has its backfill in region {}; send the load there",
+                    first.region
+                ));
+            }
+            _ => {}
+        }
+        let is_complete =
+            is_complete || aggregation.backfill.as_ref().is_some_and(|it| it.is_complete);
+        let backfill = EventBackfill { region, fingerprint, is_complete };
+        if aggregation.backfill.replace(backfill.clone()) == Some(backfill) {
+            return Ok(Vec::new());
+        }
+        let step = if is_complete { "complete" } else { "begin" };
+        let change =
+            format!("{step} the backfill of view {}/{label}", self.projects[&view.project]);
+        self.views.insert(id, Arc::new(view));
+        Ok(vec![change])
+    }
+
+    /// Warns of each view in which a service reads a window that begins before the view's first events.
+    pub fn warn_of_partial_windows(&self, service: &Service, now_millis: u64) -> Vec<String> {
+        let mut longest = BTreeMap::<ViewId, HumanDuration>::new();
+        for column in &service.columns {
+            let view = &self.views[&column.view];
+            for computation in
+                view.window_computations(&view.features[usize::from(column.feature.0)].name)
+            {
+                let window = longest.entry(view.id).or_insert(computation.window);
+                *window = computation.window.max(*window);
+            }
+        }
+        let warn = |(id, window): (ViewId, HumanDuration)| {
+            let view = &self.views[&id];
+            let full_at = self.first_event_millis(view, now_millis)? + window.millis();
+            let hours = full_at.checked_sub(now_millis)?.div_ceil(3_600_000);
+            let has_since = view.aggregation.as_ref()?.events.since.is_some();
+            Some(format!(
+                "service {} reads a window of {window} in view {}, which lacks earlier events for up to {hours}h more; {}",
+                service.name,
+                view.label(),
+                if has_since {
+                    "fill it with `atoll load`"
+                } else {
+                    "to fill it, a view needs `events.since` and `atoll load`"
+                }
+            ))
+        };
+        longest.into_iter().filter_map(warn).collect()
+    }
+
+    /// From when on a view has all events. `None` if nothing says that it lacks any.
+    fn first_event_millis(&self, view: &View, now_millis: u64) -> Option<u64> {
+        let aggregation = view
+            .aggregation
+            .as_ref()
+            .filter(|it| !it.backfill.as_ref().is_some_and(|it| it.is_complete))?;
+        let sources = view.sources().filter_map(|id| self.sources.get(&id));
+        let starts = sources
+            .filter(|it| it.settings.start != SourceStart::Earliest)
+            .map(|it| it.start_millis().unwrap_or(now_millis));
+        starts
+            .chain(aggregation.events.since.map(|since| since.event_time().micros() / 1_000))
+            .max()
+    }
+}
