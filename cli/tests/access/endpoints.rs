@@ -421,35 +421,32 @@ async fn every_endpoint_accepts_only_callers_with_its_permission() {
     // `Watch` never ends. It requires the same access as `Check`, which is tested.
     let tested_endpoints =
         all_endpoints.filter(|(endpoint, _)| endpoint.path != "/grpc.health.v1.Health/Watch");
-    let mut expected_records = 0;
     for (endpoint, is_http) in tested_endpoints {
-        expected_records += u32::from(endpoint.audit_logging == AuditLogging::Record);
         let test = EndpointTest { node: &node, endpoint, is_http };
         test.check(&callers).await;
+        check_audit_log(&node, endpoint, &callers).await;
     }
-    // Each entry of the audit log names the caller, the request and the outcome. No entry contains
-    // a secret.
-    let request =
-        super::secured_node::with_token(v1::AuditLogRequest { limit: 1_000 }, &node.admin_token);
-    let log = node.admin().audit_log(request).await.unwrap().into_inner();
-    for endpoint in grpc_endpoints().iter().copied().chain(gateway::http::endpoints()) {
-        if endpoint.audit_logging == AuditLogging::Record {
-            expected_records -= 1;
-            let call = format!("{} {}", endpoint.method, endpoint.path);
-            let mut entries = log.entries.iter().filter(|entry| entry.method == call);
-            let has_refusal = entries.clone().any(|entry| entry.outcome == "FORBIDDEN");
-            assert!(has_refusal, "the audit log has no refused call of {call}");
-            let has_note =
-                entries.any(|entry| !entry.request.is_empty() && entry.caller.contains("(token "));
-            assert!(
-                has_note,
-                "the audit log has no caller or no request for {call}: write an audit note in its handler"
-            );
-        }
-    }
-    assert_eq!(expected_records, 0);
-    let text = format!("{:?}", log.entries);
-    let secrets = callers.tokens.values();
-    assert!(secrets.into_iter().all(|secret| !text.contains(secret.as_str())));
     drop(callers);
+}
+
+/// Checks the newest entries, right after the calls of an endpoint. Those of an audited one name the
+/// caller, the request and the outcome. No entry contains a secret.
+async fn check_audit_log(node: &SecuredNode, endpoint: Endpoint, callers: &CallerTokens) {
+    let request =
+        super::secured_node::with_token(v1::AuditLogRequest { limit: 100 }, &node.admin_token);
+    let log = node.admin().audit_log(request).await.unwrap().into_inner();
+    let text = format!("{:?}", log.entries);
+    assert!(callers.tokens.values().all(|secret| !text.contains(secret.as_str())));
+    if endpoint.audit_logging == AuditLogging::Record {
+        let call = format!("{} {}", endpoint.method, endpoint.path);
+        let mut entries = log.entries.iter().filter(|entry| entry.method == call);
+        let has_refusal = entries.clone().any(|entry| entry.outcome == "FORBIDDEN");
+        assert!(has_refusal, "the audit log has no refused call of {call}");
+        let has_note =
+            entries.any(|entry| !entry.request.is_empty() && entry.caller.contains("(token "));
+        assert!(
+            has_note,
+            "the audit log has no caller or no request for {call}: write an audit note in its handler"
+        );
+    }
 }

@@ -65,7 +65,7 @@ impl Call for ReportWatermarks {
     type Encoding = Postcard;
 }
 
-/// Answers [`ReportWatermarks`].
+/// Tells other nodes what this one knows about a source.
 #[derive(Clone)]
 pub struct WatermarkReporter {
     pub progress: SourceProgressTable,
