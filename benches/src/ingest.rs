@@ -86,8 +86,8 @@ pub fn measure(
     let topic = UserTopic::create(&broker, TOPIC, PARTITIONS as i32);
     let mut sink = RedisSink::start(folder.path(), &broker, &redis)?;
     let programs = std::iter::once(program.as_path()).chain(baseline);
-    let nodes =
-        programs.map(|program| Ok((start_node(program, &broker)?, ConsumerCost::default())));
+    let nodes = programs
+        .map(|program| Ok((start_node(program, &broker, DEFINITIONS)?, ConsumerCost::default())));
     let mut nodes = nodes.collect::<anyhow::Result<Vec<_>>>()?;
     let mut java = ConsumerCost::default();
     for round in 0..=ROUNDS {
@@ -139,13 +139,18 @@ pub fn measure(
     Ok(rows)
 }
 
-fn start_node(program: &Path, broker: &KafkaBroker) -> anyhow::Result<SingleNode> {
+/// Starts a node that knows the broker as `lab`.
+pub fn start_node(
+    program: &Path,
+    broker: &KafkaBroker,
+    definitions: &str,
+) -> anyhow::Result<SingleNode> {
     let mut process = NodeProcess::single()?;
     program.clone_into(&mut process.program);
     let brokers = json!([broker.address()]).to_string();
     process.environment.insert("ATOLL_KAFKA__LAB__BROKERS".into(), brokers);
     let node = SingleNode::start_from(process);
-    node.apply_definitions(DEFINITIONS)?;
+    node.apply_definitions(definitions)?;
     Ok(node)
 }
 
@@ -266,22 +271,21 @@ impl ConsumerCost {
     }
 }
 
+/// Downloads the libraries that a file of Maven names.
+pub fn download_jars(pom: &str, folder: &Path) -> anyhow::Result<()> {
+    let download = Command::new("mvn")
+        .args(["-q", "-B", "-Dstyle.color=never", "dependency:copy-dependencies", "-f", pom])
+        .arg(format!("-DoutputDirectory={}", folder.display()))
+        .status()
+        .context("start mvn; install Maven")?;
+    ensure!(download.success(), "Maven did not download the libraries of {pom}");
+    Ok(())
+}
+
 impl RedisSink {
     /// Downloads the libraries to `folder`, and starts the consumer.
     fn start(folder: &Path, broker: &KafkaBroker, redis: &RedisServer) -> anyhow::Result<Self> {
-        let download = Command::new("mvn")
-            .args([
-                "-q",
-                "-B",
-                "-Dstyle.color=never",
-                "dependency:copy-dependencies",
-                "-f",
-                &format!("{SOURCES}/pom.xml"),
-            ])
-            .arg(format!("-DoutputDirectory={}", folder.display()))
-            .status()
-            .context("start mvn; install Maven")?;
-        ensure!(download.success(), "Maven did not download the libraries of the Java consumer");
+        download_jars(&format!("{SOURCES}/pom.xml"), folder)?;
         let mut child = Command::new("java")
             .args(["-Xmx1g", "-XX:+UseSerialGC", "-cp"])
             .arg(folder.join("*"))

@@ -15,6 +15,7 @@ mod load;
 mod lookup;
 mod scale;
 mod store_engine;
+mod windows;
 
 use clap::{Parser, Subcommand, ValueEnum};
 use lookup::report::{self, ReportScope};
@@ -62,6 +63,9 @@ enum BenchmarkName {
     /// What aggregate views write to the log and to other regions at 100,000 events a second, with and without
     /// overlays. No node runs
     Aggregates,
+    /// Five windows over a Kafka topic, compared with Flink SQL that writes to Valkey: CPU time per event, memory, and
+    /// the time until an event counts; and lookups of aggregates, compared with stored features (takes minutes)
+    Windows,
     /// `store`, `lookup` and `overload`
     All,
 }
@@ -178,6 +182,9 @@ fn main() -> anyhow::Result<()> {
     }
     if arguments.benchmark == BenchmarkName::Aggregates {
         result_rows.extend(aggregates::measure()?);
+    }
+    if arguments.benchmark == BenchmarkName::Windows {
+        result_rows.extend(windows::measure(window)?);
     }
     let rows = arguments.rows;
     if arguments.benchmark == BenchmarkName::Scale {

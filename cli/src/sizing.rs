@@ -8,7 +8,10 @@
 mod measurements;
 
 use gateway::admission::MAX_PENDING_RESPONSE_BYTES;
-use measurements::{REMOTE_LOOKUP_FACTOR, REPORT, UPSERT_SECONDS, lookup_seconds};
+use measurements::{
+    EVENT_LINK_BYTES, EVENT_LOG_BYTES, EVENT_SECONDS, REMOTE_LOOKUP_FACTOR, REPORT, UPSERT_SECONDS,
+    VOLUME_REPORT, WINDOWS_REPORT, lookup_seconds,
+};
 use replication::limits::MAX_UNCOMMITTED_BYTES;
 use store::{StoreConfig, sizing};
 
@@ -32,6 +35,12 @@ pub struct SizingInput {
     pub lookups_per_second: f64,
     /// Rows per lookup, without the shared one.
     pub rows_per_lookup: f64,
+    /// Keys of all aggregate views that have events in a window.
+    pub event_keys: f64,
+    /// What all regions together store for such a key.
+    pub event_key_bytes: usize,
+    /// Events per second, in all regions together.
+    pub events_per_second: f64,
     /// The fraction of the cores' time that may be used.
     pub cpu_utilization: f64,
 }
@@ -78,7 +87,12 @@ pub fn estimate_requirements(
     load: &SizingInput,
     machine: &MachineSpec,
 ) -> Result<Vec<ResourceRequirement>, MachineTooSmallError> {
-    let needs = [memory(load), disk(load), cores(load), network(load)].concat();
+    let mut needs = [memory(load), disk(load), cores(load), network(load)].concat();
+    for (name, amount, source) in events(load).into_iter().filter(|(_, amount, _)| *amount > 0.0) {
+        let need = needs.iter_mut().find(|need| need.name == name).expect("rows need it too");
+        *need.amount.number_mut() += amount;
+        need.source += &format!("; for events, {source}");
+    }
     let nodes = nodes(load, machine, &needs)?;
     Ok([needs, nodes].concat())
 }
@@ -233,6 +247,40 @@ fn network(load: &SizingInput) -> Vec<ResourceRequirement> {
     vec![requirement, cross_region]
 }
 
+/// What aggregate views add to each requirement. For bytes, each event is assumed to need an update of its own.
+fn events(load: &SizingInput) -> [(&'static str, f64, String); 7] {
+    let (keys, bytes) = (load.event_keys * load.copies, load.event_key_bytes);
+    let key_bytes =
+        (sizing::row_bytes(load.key_bytes, bytes) + sizing::row_bytes(load.key_bytes, 0)) as f64;
+    let (events, window) = (load.events_per_second, StoreConfig::default().deduplication_window);
+    let logged = format!("at most {EVENT_LOG_BYTES} bytes each: {VOLUME_REPORT}");
+    let stored = format!("{bytes} bytes per key (--event-key-bytes)");
+    [
+        (
+            "index_memory",
+            2.0 * keys * sizing::INDEX_ROW_BYTES as f64 / sizing::INDEX_FULL_FRACTION,
+            "two rows per key".into(),
+        ),
+        ("row_cache", keys * key_bytes * load.hot_fraction, stored.clone()),
+        ("rows_disk", keys * key_bytes / sizing::COMPACTION_LIVE_FRACTION, stored),
+        ("log_disk", events * load.copies * EVENT_LOG_BYTES * window.as_secs_f64(), logged.clone()),
+        (
+            "write_cores",
+            events * load.copies * EVENT_SECONDS / load.cpu_utilization,
+            format!(
+                "{:.1} µs each in each replica, on a slower Xeon core: {WINDOWS_REPORT}",
+                EVENT_SECONDS * 1e6
+            ),
+        ),
+        ("node_network", events * (load.copies - 1.0) * EVENT_LOG_BYTES, logged),
+        (
+            "region_network",
+            events / load.regions * (load.regions - 1.0) * EVENT_LINK_BYTES,
+            format!("at most {EVENT_LINK_BYTES} bytes each: {VOLUME_REPORT}"),
+        ),
+    ]
+}
+
 /// Computes how many nodes a region needs by each known resource of a node, and takes the largest
 /// number.
 fn nodes(
@@ -293,7 +341,11 @@ fn nodes(
 
 impl Amount {
     /// The number without its unit.
-    pub const fn number(self) -> f64 {
+    pub const fn number(mut self) -> f64 {
+        *self.number_mut()
+    }
+
+    const fn number_mut(&mut self) -> &mut f64 {
         match self {
             Self::Bytes(number)
             | Self::BytesPerSecond(number)

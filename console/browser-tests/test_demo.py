@@ -26,7 +26,7 @@ PAGES = {
     "proposals": ("proposals", "Return rates"),
     "proposal": ("proposals/{proposal}", "This affects 1 service"),
     "history": ("revisions", "create project shop"),
-    "revision": ("revisions/{revision}", "14 features of customer"),
+    "revision": ("revisions/{revision}", "12 features of customer"),
     "rollback": ("rollback?to=1", "breaks readers"),
     "sources": ("streams", "shop.purchases"),
     "source": ("projects/shop/sources/purchases?peek=1", "→ last_purchase@1"),

@@ -2,8 +2,8 @@
 # A change of examples/shop. `atoll demo` proposes it, and you can review it in the console.
 project: shop
 views:
-  - name: item_sales
+  - name: item_catalog
     entity: item
     freshness: 10m
     features:
-      - { name: return_rate_30d, type: float64, default: 0.0, description: "units returned for each unit sold" }
+      - { name: return_rate, type: float64, default: 0.0, description: "units ever returned for each unit sold" }

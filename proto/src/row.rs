@@ -5,7 +5,7 @@
 
 use crate::{
     hlc::Hlc,
-    id::{FeatureId, RegionId, SourceId},
+    id::{FeatureId, RegionId, SchemaVersion, SourceId},
     schema::{Combine, RowSchema},
     time::EventTime,
     value,
@@ -40,18 +40,24 @@ pub enum EventWriter {
     Region(RegionId),
     /// A Kafka topic, whichever region reads it.
     Source(SourceId),
+    /// What a version of the view's schema has added, for the events that a region had accepted before.
+    Fill { origin: RegionId, version: SchemaVersion },
     /// The one load of past events that a view can have.
     Backfill,
 }
 
 impl EventWriter {
     const FIRST_SOURCE: u32 = 1 << u16::BITS;
+    const FIRST_FILL: u32 = 1 << 31;
 
     /// The number that stands for the writer in records and messages.
     pub fn to_number(self) -> u32 {
         match self {
             Self::Region(region) => region.0.into(),
             Self::Source(source) => Self::FIRST_SOURCE + source.0,
+            Self::Fill { origin, version } => {
+                Self::FIRST_FILL | u32::from(origin.0) << u16::BITS | u32::from(version.0)
+            }
             Self::Backfill => u32::MAX,
         }
     }
@@ -59,6 +65,10 @@ impl EventWriter {
     pub const fn from_number(number: u32) -> Self {
         match number {
             u32::MAX => Self::Backfill,
+            Self::FIRST_FILL.. => Self::Fill {
+                origin: RegionId(((number - Self::FIRST_FILL) >> u16::BITS) as u16),
+                version: SchemaVersion(number as u16),
+            },
             Self::FIRST_SOURCE.. => Self::Source(SourceId(number - Self::FIRST_SOURCE)),
             region => Self::Region(RegionId(region as u16)),
         }
@@ -69,9 +79,9 @@ impl EventWriter {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartialAggregate<B = Bytes> {
     pub writer: EventWriter,
-    /// Its event time is the write time.
+    /// Its event time is the write time. That of a fill is the time through which it has read the history.
     pub version: CellVersion,
-    /// It has no event of this time or an earlier one. The time never falls as versions grow.
+    /// It has no event that a deletion of this time or an earlier one removes. The time never falls as versions grow.
     pub deleted_through: EventTime,
     pub bytes: B,
 }

@@ -49,6 +49,7 @@ pub const LONG_TESTS: TestList = &[
     (
         "cli links",
         &[
+            "aggregates::new_windows",
             "aggregates::region_that_lost_data",
             "concurrent_faults::",
             "consistency_check::",

@@ -10,12 +10,17 @@ use cli::demo::{
     history,
     lookups::{CANDIDATES, FastRandom},
     members::DemoRegion,
-    shop_views::ShopViews,
+    shop_views::{ShopViews, build_write_request, encode_rows},
 };
 use client::{
-    calls::CHANGE_DEADLINE, gateway_address::GatewayAddress, gateway_client::GatewayClient,
+    calls::CHANGE_DEADLINE, column::CellInput, definition::load_view_schema,
+    gateway_address::GatewayAddress, gateway_client::GatewayClient, rows::TypedRow,
 };
 use prost::Message as _;
+use proto::{
+    types::{FeatureType, ScalarType},
+    value::TypedValue,
+};
 use std::{net::SocketAddr, sync::Arc, time::SystemTime};
 use wire::v1::{self, lookup_request::Select};
 
@@ -57,22 +62,22 @@ impl Dataset {
         let address: GatewayAddress = address.to_string().parse()?;
         let gateways = Arc::new(GatewayClient::new(std::slice::from_ref(&address), token)?);
         let mut files = definitions::files();
-        // The other files need a topic that only the demo has.
+        // Peers cannot compute windows, so all features are stored.
         files.retain(|file| file.name.starts_with("examples/shop/"));
+        let text = include_str!("../../../examples/shop/activity.yaml").into();
+        files.push(v1::DefinitionFile { name: "examples/shop/activity.yaml".into(), text });
         let request = v1::ApplyRequest { files, ..Default::default() };
         gateways.apply(request, CHANGE_DEADLINE).await.context("apply the definitions")?;
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?.as_micros();
-        let initial_history =
+        let mut initial_history =
             history::compute(data::lines()?, i64::try_from(now)?, &DemoRegion::ALL[..1]);
+        initial_history.shares[0].recent_lines.clear();
+        let customers = Vec::from_iter(initial_history.shares[0].shop.customers().keys().copied());
+        write_activity(&gateways, &customers).await?;
         let client =
             RegionClient { region: DemoRegion::Eu, address, gateways, meter: Arc::default() };
         let (_, urls) =
             history::load(&[client], &initial_history.shares, &ShopViews::new()?).await?;
-        let customers = initial_history
-            .shares
-            .iter()
-            .flat_map(|share| share.shop.customers().keys().copied())
-            .collect();
         Ok(Self { customer_ids: customers, urls })
     }
 
@@ -104,6 +109,27 @@ impl Dataset {
         };
         (0..REQUEST_COUNT).map(choose).collect()
     }
+}
+
+/// Gives each customer all features of the view `customer_activity`.
+async fn write_activity(gateways: &GatewayClient, customers: &[i64]) -> anyhow::Result<()> {
+    let schema = load_view_schema(gateways, PROJECT, "customer_activity").await?;
+    let to_row = |id: &i64| {
+        let cells = schema.view.features.iter().map(|feature| match feature.ty {
+            FeatureType::Scalar(ScalarType::Float64) => TypedValue::Float64(*id as f64 / 7.0),
+            FeatureType::Scalar(ScalarType::Timestamp) => TypedValue::Timestamp(id << 36),
+            FeatureType::List(_) => TypedValue::List(vec![TypedValue::String(id.to_string()); 10]),
+            _ => TypedValue::Int64(id % 97),
+        });
+        TypedRow {
+            keys: vec![TypedValue::Int64(*id)],
+            cells: cells.map(CellInput::Value).collect(),
+            event_time: None,
+        }
+    };
+    let rows = encode_rows(&schema, customers.iter().map(to_row).collect())?;
+    let request = v1::WriteRequest { writes: vec![rows], ..build_write_request(Vec::new()) };
+    history::write(gateways, request).await.map(drop)
 }
 
 fn build_request(form: RequestForm, customer: i64, urls: &[&str]) -> v1::LookupRequest {

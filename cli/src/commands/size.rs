@@ -39,6 +39,18 @@ pub struct SizeArguments {
     #[arg(long, value_name = "N", default_value = "0")]
     pub writes_per_second: ItemCount,
 
+    /// Keys of all aggregate views that have events in a window; do not count them in --rows
+    #[arg(long, value_name = "N", default_value = "0")]
+    pub event_keys: ItemCount,
+
+    /// Bytes of such a key. Five totals in five windows take 1200 for a user, and 2100 in each region for a popular item
+    #[arg(long, value_name = "SIZE", default_value = "1200")]
+    pub event_key_bytes: ByteSize,
+
+    /// Events per second, in all regions together; one that feeds two views counts twice
+    #[arg(long, value_name = "N", default_value = "0")]
+    pub events_per_second: ItemCount,
+
     /// Lookups per second in each region
     #[arg(long, value_name = "N", default_value = "0")]
     pub lookups_per_second: ItemCount,
@@ -90,6 +102,9 @@ impl SizeArguments {
             writes_per_second: self.writes_per_second.0 as f64,
             lookups_per_second: self.lookups_per_second.0 as f64,
             rows_per_lookup: self.rows_per_lookup.0 as f64,
+            event_keys: self.event_keys.0 as f64,
+            event_key_bytes: check_limit("--event-key-bytes", self.event_key_bytes, ROW_BYTES)?,
+            events_per_second: self.events_per_second.0 as f64,
             cpu_utilization: f64::from(self.busy) / 100.0,
         })
     }

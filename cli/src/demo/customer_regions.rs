@@ -37,7 +37,7 @@ impl CustomerRegions {
     pub fn region_of_line(&self, line: &TransactionLine) -> DemoRegion {
         let region = line.customer.and_then(|id| self.customers.get(&id));
         let region_of_order = || {
-            let order = i64::from(line.order.0);
+            let order = i64::from(line.invoice);
             nearest_region(&line.country, self.regions)
                 .unwrap_or_else(|| region_by_id(order, self.regions))
         };

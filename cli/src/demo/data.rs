@@ -1,6 +1,6 @@
 //! The demo's data sets. They are compiled into the program, so that the demo needs no files.
 
-use super::shop::transaction_line::{LineKind, OrderId, TransactionLine};
+use super::shop::transaction_line::{LineKind, TransactionLine};
 use anyhow::{Context as _, ensure};
 use arrow_array::{
     Array, RecordBatch,
@@ -48,7 +48,8 @@ fn batches(
 struct LineReader {
     lines: Vec<TransactionLine>,
     texts: BTreeSet<Arc<str>>,
-    orders: BTreeMap<String, OrderId>,
+    /// The number of each invoice, and its lines so far.
+    invoices: BTreeMap<String, (u32, i32)>,
 }
 
 impl LineReader {
@@ -68,8 +69,10 @@ impl LineReader {
         for row in 0..batch.num_rows() {
             let (invoice, quantity) = (invoices.value(row), quantities.value(row));
             let description = descriptions.is_valid(row).then(|| descriptions.value(row));
+            let (invoice_number, number) = self.count_line(invoice);
             let line = TransactionLine {
-                order: self.order_id(invoice),
+                invoice: invoice_number,
+                number,
                 kind: LineKind::from_invoice(invoice, quantity),
                 item: self.intern(items.value(row)),
                 description: description.map(|text| self.intern(text)),
@@ -84,13 +87,11 @@ impl LineReader {
         Ok(())
     }
 
-    fn order_id(&mut self, invoice: &str) -> OrderId {
-        if let Some(order) = self.orders.get(invoice) {
-            return *order;
-        }
-        let order = OrderId(u32::try_from(self.orders.len()).expect("fewer invoices than lines"));
-        self.orders.insert(invoice.to_owned(), order);
-        order
+    fn count_line(&mut self, invoice: &str) -> (u32, i32) {
+        let next = u32::try_from(self.invoices.len()).expect("fewer invoices than lines");
+        let (number, lines) = self.invoices.entry(invoice.to_owned()).or_insert((next, 0));
+        *lines += 1;
+        (*number, *lines)
     }
 
     fn intern(&mut self, text: &str) -> Arc<str> {

@@ -4,6 +4,7 @@
 use anyhow::Context as _;
 use client::definition::{ClientEntity, ClientView, ViewSchema};
 use serde::Deserialize;
+use serde_json::{Value as Json, json};
 use wire::v1;
 
 /// The project that all files define.
@@ -13,11 +14,12 @@ pub const ITEM_SERVICE: &str = "item_ranking_v1";
 /// The feature service for one customer and articles.
 pub const ARTICLE_SERVICE: &str = "article_ranking_v1";
 
-const FILES: [(&str, &str); 5] = [
+const FILES: [(&str, &str); 6] = [
     ("examples/shop/customers.yaml", include_str!("../../../examples/shop/customers.yaml")),
     ("examples/shop/items.yaml", include_str!("../../../examples/shop/items.yaml")),
     ("examples/shop/articles.yaml", include_str!("../../../examples/shop/articles.yaml")),
     ("examples/shop/services.yaml", include_str!("../../../examples/shop/services.yaml")),
+    ("examples/stream/activity.yaml", include_str!("../../../examples/stream/activity.yaml")),
     ("examples/stream/purchases.yaml", include_str!("../../../examples/stream/purchases.yaml")),
 ];
 
@@ -69,10 +71,16 @@ pub fn view_schema(view: &str) -> anyhow::Result<ViewSchema> {
 }
 
 fn parse_files() -> anyhow::Result<Vec<File>> {
-    FILES
-        .iter()
-        .map(|(name, text)| serde_saphyr::from_str(text).with_context(|| format!("read {name}")))
-        .collect()
+    let parse = |text| {
+        let mut file: Json = serde_saphyr::from_str(text)?;
+        // Computed features have no `type`, and are never written.
+        let views = file.get_mut("views").and_then(Json::as_array_mut).into_iter().flatten();
+        views
+            .filter(|view| view.get("events").is_some())
+            .for_each(|view| view["features"] = json!([]));
+        anyhow::Ok(serde_json::from_value(file)?)
+    };
+    FILES.iter().map(|(name, text)| parse(text).with_context(|| format!("read {name}"))).collect()
 }
 
 #[cfg(test)]
@@ -85,7 +93,7 @@ mod tests {
         assert_eq!(view_schema.keys[0].name, key);
         let defined: Vec<(String, String)> = view_schema
             .view
-            .features
+            .written_columns()
             .iter()
             .map(|feature| (feature.name.clone(), feature.ty.to_string()))
             .collect();
@@ -95,10 +103,10 @@ mod tests {
     }
 
     #[test]
-    fn computed_features_match_the_definitions() {
-        assert_defined("customer_activity", "customer_id", &customer::ACTIVITY);
+    fn written_columns_match_the_definitions() {
+        assert_defined("customer_activity", "customer_id", &customer::EVENT);
         assert_defined("customer_profile", "customer_id", &customer::PROFILE);
-        assert_defined("item_sales", "stock_code", &item::SALES);
+        assert_defined("item_sales", "stock_code", &item::EVENT);
         assert_defined("item_catalog", "stock_code", &item::CATALOG);
         assert_eq!(view_schema("article_features").unwrap().view.features.len(), 58);
         for service in [ITEM_SERVICE, ARTICLE_SERVICE] {

@@ -1,12 +1,9 @@
 //! Writes transaction lines in their order at a constant rate, with the present time as event time.
-//! The features that a line changes are computed and written at once.
+//! Each is an event of its customer and of its item, and also changes their rows.
 
 use super::{
     load_meter::LoadMeter,
-    shop::{
-        Shop,
-        transaction_line::{OrderId, TransactionLine},
-    },
+    shop::{Shop, transaction_line::TransactionLine},
     shop_views::{self, ShopViews},
 };
 use client::{
@@ -35,16 +32,12 @@ const MAX_TICK: Duration = Duration::from_millis(200);
 /// The maximum number of requests in flight. At the limit the stream waits, as a streaming job with
 /// a slow sink does.
 const MAX_REQUESTS_IN_FLIGHT: usize = 8;
-/// Added to the order ids each time the lines start again from the first, so that they are new
-/// orders. It is far above the number of invoices.
-const ORDER_ID_OFFSET_PER_ROUND: u32 = 1 << 20;
 
 /// The transaction lines of one region as a stream, with the features computed so far.
 #[derive(Debug)]
 pub struct EventStream {
     lines: Vec<TransactionLine>,
     next: usize,
-    round: u32,
     shop: Shop,
     views: Arc<ShopViews>,
     /// Gets all lines too, as a topic that feeds a view.
@@ -52,7 +45,7 @@ pub struct EventStream {
     last_micros: i64,
 }
 
-/// A write request, and the number of events whose features it contains.
+/// A write request, and the number of events that it has.
 struct EventBatch {
     events: u64,
     request: v1::WriteRequest,
@@ -66,7 +59,7 @@ impl EventStream {
         views: Arc<ShopViews>,
         purchases: Option<PurchaseTopic>,
     ) -> Self {
-        Self { lines, next: 0, round: 0, shop, views, purchases, last_micros: 0 }
+        Self { lines, next: 0, shop, views, purchases, last_micros: 0 }
     }
 
     /// Writes `events_per_second` lines until the task is dropped.
@@ -98,12 +91,13 @@ impl EventStream {
         }
     }
 
-    /// Applies the next `events` lines at the time `now_micros`, and returns the rows that they
-    /// change.
+    /// Applies the next `events` lines at the time `now_micros`, and returns their events and the rows
+    /// that they change.
     fn next_batch(&mut self, events: usize, now_micros: i64) -> anyhow::Result<EventBatch> {
-        let (mut customers, mut items) = (BTreeSet::new(), BTreeSet::new());
+        let (mut customers, mut items, mut lines) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
         for _ in 0..events {
-            let line = self.next_line();
+            let line = self.lines[self.next].clone();
+            self.next = (self.next + 1) % self.lines.len();
             // Each event has its own event time, and the times increase in the order of the events.
             self.last_micros = now_micros.max(self.last_micros + 1);
             self.shop.apply(&line, self.last_micros);
@@ -111,25 +105,15 @@ impl EventStream {
                 purchases.publish(&line, customer, self.last_micros)?;
             }
             customers.extend(line.customer);
-            items.insert(line.item);
+            items.insert(Arc::clone(&line.item));
+            lines.push(TransactionLine { time_micros: self.last_micros, ..line });
         }
-        let customers: Vec<_> =
-            customers.iter().map(|id| (*id, &self.shop.customers()[id])).collect();
-        let items: Vec<_> = items.iter().map(|code| (&**code, &self.shop.items()[code])).collect();
-        let mut writes = self.views.customers(customers.into_iter())?;
-        writes.extend(self.views.items(items.into_iter())?);
+        let mut writes = self.views.events(&lines)?;
+        writes.extend([
+            self.views.profiles(customers.iter().map(|id| (*id, &self.shop.customers()[id])))?,
+            self.views.catalog(items.iter().map(|code| (&**code, &self.shop.items()[code])))?,
+        ]);
         Ok(EventBatch { events: events as u64, request: shop_views::build_write_request(writes) })
-    }
-
-    fn next_line(&mut self) -> TransactionLine {
-        let mut line = self.lines[self.next].clone();
-        line.order = OrderId(line.order.0 + self.round * ORDER_ID_OFFSET_PER_ROUND);
-        self.next += 1;
-        if self.next == self.lines.len() {
-            self.next = 0;
-            self.round += 1;
-        }
-        line
     }
 }
 
@@ -205,9 +189,10 @@ mod tests {
     use super::*;
     use crate::demo::shop::transaction_line::LineKind;
 
-    fn line(order: u32, item: &str, customer: Option<i64>) -> TransactionLine {
+    fn line(number: i32, item: &str, customer: Option<i64>) -> TransactionLine {
         TransactionLine {
-            order: OrderId(order),
+            invoice: 1,
+            number,
             kind: LineKind::Sale,
             item: item.into(),
             description: Some("a thing".into()),
@@ -224,13 +209,14 @@ mod tests {
     }
 
     #[test]
-    fn batch_writes_each_key_once_with_the_current_time_as_event_time() {
-        let lines = vec![line(1, "A", Some(7)), line(1, "B", Some(7)), line(2, "A", None)];
+    fn batch_has_each_event_and_each_changed_row_with_the_current_time() {
+        let lines = vec![line(1, "A", Some(7)), line(2, "B", Some(7)), line(1, "A", None)];
         let mut stream =
             EventStream::new(Shop::default(), lines, ShopViews::new().unwrap().into(), None);
         let batch = stream.next_batch(3, 1_000).unwrap();
-        assert_eq!(find_rows(&batch, "customer_activity").event_times_us, [1_001]);
-        assert_eq!(find_rows(&batch, "item_sales").event_times_us, [1_002, 1_001]);
+        assert_eq!(find_rows(&batch, "customer_activity").event_times_us, [1_000, 1_001]);
+        assert_eq!(find_rows(&batch, "item_sales").event_times_us, [1_000, 1_001, 1_002]);
+        assert_eq!(find_rows(&batch, "item_catalog").event_times_us, [1_002, 1_001]);
         let ids: Vec<i64> = find_rows(&batch, "customer_profile").keys[0].ints.clone();
         assert_eq!(ids, [7]);
     }
@@ -258,8 +244,8 @@ mod tests {
             None,
         );
         let batch = stream.next_batch(3, 1_000).unwrap();
-        let activity = find_rows(&batch, "customer_activity");
-        let orders = activity.features.iter().find(|column| column.feature == "orders_24h");
+        let profile = find_rows(&batch, "customer_profile");
+        let orders = profile.features.iter().find(|column| column.feature == "orders");
         assert_eq!(orders.unwrap().i64, [3]);
     }
 }

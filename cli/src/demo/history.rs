@@ -1,5 +1,5 @@
 //! Computes and loads the state before the demo: the shop's first months, shifted in time so that
-//! they end when the demo starts. Only the latest row of each key is loaded.
+//! they end when the demo starts. The latest row of each key is loaded, and the events of the longest window.
 
 use super::{
     article,
@@ -16,13 +16,19 @@ use client::{
 };
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use jiff::Timestamp;
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 use wire::{codec, v1};
 
 /// The split between history and stream: lines before 2011-09-01 (by the shop's clock) are history,
 /// the others are streamed.
 const STREAM_START_MICROS: i64 = 1_314_835_200_000_000;
 const KEYS_PER_REQUEST: usize = 500;
+const LINES_PER_REQUEST: usize = 4_000;
+/// The longest window of the views.
+const RECENT_MICROS: i64 = 30 * 86_400_000_000;
 /// Requests in flight in each region.
 const REQUESTS_PER_REGION: usize = 4;
 
@@ -51,6 +57,8 @@ pub struct RegionShare {
     pub region: DemoRegion,
     /// The features of its customers, and of the items that it sold, after the history.
     pub shop: Shop,
+    /// Its lines that are still in a window, with their shifted times.
+    pub recent_lines: Vec<TransactionLine>,
     /// The lines that are streamed there, in order.
     pub remaining_lines: Vec<TransactionLine>,
 }
@@ -61,15 +69,25 @@ impl InitialState {
         self.shares.iter().flat_map(|share| share.shop.items().keys()).map(Arc::clone).collect()
     }
 
-    /// The customer and the items with the latest events in the first region.
+    /// The customer and the items that have the most lines of the last 30 days in the first region.
     pub fn example_keys(&self) -> ExampleKeys {
-        let shop = &self.shares[0].shop;
-        let customer = shop.customers().iter().max_by_key(|(_, customer)| customer.last_event_at());
-        let mut items: Vec<_> = shop.items().iter().collect();
-        items.sort_by_key(|(_, item)| std::cmp::Reverse(item.last_event_at()));
-        let items = items.into_iter().map(|(code, _)| Arc::clone(code));
-        ExampleKeys { customer: customer.map_or(0, |(id, _)| *id), items: items.take(2).collect() }
+        let lines = &self.shares[0].recent_lines;
+        let customers = sort_by_count(lines.iter().filter_map(|line| line.customer));
+        let items = sort_by_count(lines.iter().map(|line| Arc::clone(&line.item)));
+        ExampleKeys {
+            customer: customers.first().copied().unwrap_or(0),
+            items: items.into_iter().take(2).collect(),
+        }
     }
+}
+
+/// Each value once, the most frequent first.
+fn sort_by_count<T: Ord>(values: impl Iterator<Item = T>) -> Vec<T> {
+    let mut counts = BTreeMap::new();
+    values.for_each(|value| *counts.entry(value).or_insert(0) += 1);
+    let mut counts = Vec::from_iter(counts);
+    counts.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+    counts.into_iter().map(|(value, _)| value).collect()
 }
 
 /// Computes the features of the history, shifted so that its last line is at `now_micros`.
@@ -86,12 +104,17 @@ pub fn compute(
     let share = |region: &DemoRegion| RegionShare {
         region: *region,
         shop: Shop::default(),
+        recent_lines: Vec::new(),
         remaining_lines: Vec::new(),
     };
     let mut shares: Vec<RegionShare> = regions.iter().map(share).collect();
     for line in &lines {
         let region = customer_regions.region_of_line(line);
-        share_of(&mut shares, region).shop.apply(line, line.time_micros + shift);
+        let (share, time_micros) = (share_of(&mut shares, region), line.time_micros + shift);
+        share.shop.apply(line, time_micros);
+        if time_micros > now_micros - RECENT_MICROS {
+            share.recent_lines.push(TransactionLine { time_micros, ..line.clone() });
+        }
     }
     for line in streamed {
         let region = customer_regions.region_of_line(&line);
@@ -110,7 +133,7 @@ fn share_of(shares: &mut [RegionShare], region: DemoRegion) -> &mut RegionShare 
         .expect("customers are assigned to regions of the cluster")
 }
 
-/// Loads the latest rows. Each region receives the rows of its customers and of the items that it
+/// Loads the latest rows and events. Each region receives those of its customers and of the items that it
 /// sold, and a part of the articles. Returns the number of rows and the URLs of the articles.
 pub async fn load(
     region_clients: &[RegionClient],
@@ -120,7 +143,7 @@ pub async fn load(
     let (urls, articles) = article::load_articles()?;
     let mut requests = Vec::new();
     for (region_client, share) in region_clients.iter().zip(shares) {
-        let region_requests = write_requests(&share.shop, views)?;
+        let region_requests = write_requests(share, views)?;
         requests.extend(region_requests.into_iter().map(|request| (region_client, request)));
     }
     let articles = articles.into_iter().map(|rows| shop_views::build_write_request(vec![rows]));
@@ -134,20 +157,25 @@ pub async fn load(
     Ok((rows, urls))
 }
 
-fn write_requests(shop: &Shop, views: &ShopViews) -> anyhow::Result<Vec<v1::WriteRequest>> {
+fn write_requests(share: &RegionShare, views: &ShopViews) -> anyhow::Result<Vec<v1::WriteRequest>> {
+    let shop = &share.shop;
     let customers: Vec<_> = shop.customers().iter().map(|(id, customer)| (*id, customer)).collect();
     let items: Vec<_> = shop.items().iter().map(|(code, item)| (&**code, item)).collect();
     let mut requests = Vec::new();
     for part in customers.chunks(KEYS_PER_REQUEST) {
-        requests.push(shop_views::build_write_request(views.customers(part.iter().copied())?));
+        requests.push(shop_views::build_write_request(vec![views.profiles(part.iter().copied())?]));
     }
     for part in items.chunks(KEYS_PER_REQUEST) {
-        requests.push(shop_views::build_write_request(views.items(part.iter().copied())?));
+        requests.push(shop_views::build_write_request(vec![views.catalog(part.iter().copied())?]));
+    }
+    for lines in share.recent_lines.chunks(LINES_PER_REQUEST) {
+        requests.push(shop_views::build_write_request(views.events(lines)?));
     }
     Ok(requests)
 }
 
-async fn write(gateways: &GatewayClient, request: v1::WriteRequest) -> anyhow::Result<u64> {
+/// Returns the number of rows, and fails unless all are written.
+pub async fn write(gateways: &GatewayClient, request: v1::WriteRequest) -> anyhow::Result<u64> {
     let response = send::send(gateways, codec::pack(&request), RetryLimits::default())
         .await
         .context("load the history")?;

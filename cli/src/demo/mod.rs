@@ -1,8 +1,8 @@
-//! `atoll demo`: writes real data as streaming features in up to three regions, looks them up at
+//! `atoll demo`: sends a shop's real purchases to up to three regions, looks up their features at
 //! the same time, and shows rates and latencies each second.
 //!
-//! - [`shop`] computes features from transaction lines and does not know about clusters. [`data`]
-//!   reads the lines.
+//! - [`data`] reads the transaction lines. Atoll computes the windows over them, and [`shop`] the
+//!   features over all time.
 //! - [`customer_regions`] assigns each line to a region.
 //! - [`history`] loads the older lines, [`event_stream`] writes the newer ones as a live stream,
 //!   and [`lookups`] reads features all the time.

@@ -87,7 +87,7 @@ pub fn commands(examples: &NextStepExamples<'_>) -> Vec<(String, String)> {
 
 fn write_command(atoll: &str, customer: i64) -> String {
     format!(
-        "echo '{{\"customer_id\": {customer}, \"orders_24h\": 99}}' | {atoll} write --project {PROJECT} --view customer_activity --file -"
+        "echo '{{\"customer_id\": {customer}, \"orders\": 99}}' | {atoll} write --project {PROJECT} --view customer_profile --file -"
     )
 }
 
@@ -104,7 +104,7 @@ fn multi_region_commands(examples: &NextStepExamples<'_>) -> Vec<(String, String
         (
             format!("write in {first} and read in {second}; with the write's token, the read never returns older data"),
             format!(
-                "{atoll_second} get --project {PROJECT} --features customer_activity:orders_24h --rows customer_id={customer} --token \"$({write_command} | sed -n 's/^token //p')\""
+                "{atoll_second} get --project {PROJECT} --features customer_profile:orders --rows customer_id={customer} --token \"$({write_command} | sed -n 's/^token //p')\""
             ),
         ),
         (

@@ -126,7 +126,7 @@ async fn apply_definitions(region_clients: &[RegionClient]) -> anyhow::Result<()
         wait_for_revision(region_client, response.revision, deadline).await?;
     }
     println!(
-        "Applied examples/shop: {} changes, revision {}.",
+        "Applied examples/shop, with the windows of examples/stream: {} changes, revision {}.",
         response.changes.len(),
         response.revision
     );
@@ -144,7 +144,7 @@ async fn add_console_examples(gateways: &GatewayClient) -> anyhow::Result<()> {
     // Somebody may have approved it in an earlier demo with the same data directory.
     if !gateways.plan(request, COMMAND_DEADLINE).await?.changes.is_empty() {
         let reason =
-            "Return rates for the next ranking model, and an alert if sales stop arriving".into();
+            "Return rates for the next ranking model, and an alert if items stop changing".into();
         let request = v1::CreateProposalRequest { files, reason, ..Default::default() };
         gateways.create_proposal(request, CHANGE_DEADLINE).await.context("make a proposal")?;
     }
@@ -181,7 +181,7 @@ async fn load_history(
     let customers: Vec<i64> =
         shares.iter().flat_map(|share| share.shop.customers().keys()).copied().collect();
     print_paragraph(&format!(
-        "Computed features of {} customers and {} items from {} real transaction lines of an online shop, which start on {} and are shifted to end now.",
+        "{} customers and {} items have {} real transaction lines of an online shop, which start on {} and are shifted to end now. Atoll computes the windows from the lines of the last 30 days.",
         customers.len(),
         items.len(),
         initial.lines,
@@ -194,7 +194,7 @@ async fn load_history(
     let (rows, articles) = history::load(region_clients, shares, views).await?;
     let elapsed = duration::format(started.elapsed());
     print_paragraph(&format!(
-        "Loaded {rows} rows, among them {} articles with 58 features each, in {elapsed}.",
+        "Loaded {rows} rows and events, among them {} articles with 58 features each, in {elapsed}.",
         articles.len(),
     ));
     if let Some(elapsed) = verification::wait_until_replicated(region_clients, Instant::now())
@@ -295,7 +295,7 @@ fn find_examples(
 /// Explains the line that is printed each second.
 fn legend(options: &DemoOptions, regions: usize) -> String {
     let mut text = format!(
-        "The demo now writes {} events per second and makes {} lookups per second, each for one customer with 50 items or 50 articles.",
+        "The demo now writes {} events per second, far faster than they happened, and makes {} lookups per second, each for one customer with 50 items or 50 articles.",
         options.events_per_second, options.lookups_per_second
     );
     if regions > 1 {

@@ -1,12 +1,15 @@
-//! Converts features of the shop to write requests.
+//! Converts events and features of the shop to write requests.
 
 use super::{
     definitions,
-    shop::{customer::Customer, item::ShopItem},
+    shop::{
+        customer::{self, Customer},
+        item::{self, ShopItem},
+        transaction_line::TransactionLine,
+    },
 };
 use anyhow::Context as _;
 use client::{
-    column::CellInput,
     definition::ViewSchema,
     request_id,
     rows::{TypedRow, view_rows},
@@ -34,44 +37,53 @@ impl ShopViews {
         })
     }
 
-    /// Rows of both customer views.
-    pub fn customers<'a>(
-        &self,
-        customers: impl Iterator<Item = (i64, &'a Customer)> + Clone,
-    ) -> anyhow::Result<Vec<v1::ViewRows>> {
-        let row = |id: i64, customer: &Customer, cells: Vec<CellInput>| TypedRow {
-            keys: vec![TypedValue::Int64(id)],
+    /// The events of lines for their customers and their items. Each line has its time.
+    pub fn events(&self, lines: &[TransactionLine]) -> anyhow::Result<Vec<v1::ViewRows>> {
+        let row = |key, cells, line: &TransactionLine| TypedRow {
+            keys: vec![key],
             cells,
-            event_time: Some(customer.last_event_at()),
+            event_time: Some(line.time_micros),
         };
-        let activity = customers
-            .clone()
-            .map(|(id, customer)| row(id, customer, customer.activity()))
-            .collect();
-        let profile =
-            customers.map(|(id, customer)| row(id, customer, customer.profile())).collect();
-        Ok(vec![encode_rows(&self.activity, activity)?, encode_rows(&self.profile, profile)?])
+        let of_customers = lines
+            .iter()
+            .filter_map(|it| Some(row(TypedValue::Int64(it.customer?), customer::event(it)?, it)));
+        let of_items = lines.iter().filter_map(|it| {
+            Some(row(TypedValue::String(it.item.to_string()), item::event(it)?, it))
+        });
+        Ok(vec![
+            encode_rows(&self.activity, of_customers.collect())?,
+            encode_rows(&self.sales, of_items.collect())?,
+        ])
     }
 
-    /// Rows of both item views.
-    pub fn items<'a>(
+    pub fn profiles<'a>(
         &self,
-        items: impl Iterator<Item = (&'a str, &'a ShopItem)> + Clone,
-    ) -> anyhow::Result<Vec<v1::ViewRows>> {
-        let row = |code: &str, item: &ShopItem, cells: Vec<CellInput>| TypedRow {
+        customers: impl Iterator<Item = (i64, &'a Customer)>,
+    ) -> anyhow::Result<v1::ViewRows> {
+        let rows = customers.map(|(id, customer)| TypedRow {
+            keys: vec![TypedValue::Int64(id)],
+            cells: customer.profile(),
+            event_time: Some(customer.last_event_at()),
+        });
+        encode_rows(&self.profile, rows.collect())
+    }
+
+    pub fn catalog<'a>(
+        &self,
+        items: impl Iterator<Item = (&'a str, &'a ShopItem)>,
+    ) -> anyhow::Result<v1::ViewRows> {
+        let rows = items.map(|(code, item)| TypedRow {
             keys: vec![TypedValue::String(code.to_owned())],
-            cells,
+            cells: item.catalog(),
             event_time: Some(item.last_event_at()),
-        };
-        let sales = items.clone().map(|(code, item)| row(code, item, item.sales())).collect();
-        let catalog = items.map(|(code, item)| row(code, item, item.catalog())).collect();
-        Ok(vec![encode_rows(&self.sales, sales)?, encode_rows(&self.catalog, catalog)?])
+        });
+        encode_rows(&self.catalog, rows.collect())
     }
 }
 
 /// Encodes rows of one view.
 pub fn encode_rows(view_schema: &ViewSchema, rows: Vec<TypedRow>) -> anyhow::Result<v1::ViewRows> {
-    view_rows(&view_schema.view.name, &view_schema.keys, &view_schema.view.features, &rows)
+    view_rows(&view_schema.view.name, &view_schema.keys, view_schema.view.written_columns(), &rows)
         .with_context(|| format!("rows of view {}", view_schema.view.name))
 }
 

@@ -11,6 +11,15 @@ pub(super) const REMOTE_LOOKUP_FACTOR: f64 = 220e-6 / LOOKUP_OF_50_SECONDS;
 /// CPU time to write one row durably on one node, from the request to the disk.
 pub(super) const UPSERT_SECONDS: f64 = 12.3e-6;
 
+pub(super) const WINDOWS_REPORT: &str = "benches/results/2026-12-31-windows.md";
+/// CPU time of an event from Kafka on one node, with keys by Zipf's law.
+pub(super) const EVENT_SECONDS: f64 = 27.6e-6;
+pub(super) const VOLUME_REPORT: &str = "benches/results/2026-12-30-aggregates.md";
+/// What an update of a key with events in all regions adds to a log: 20.7 MB for 3 × 8,539 updates.
+pub(super) const EVENT_LOG_BYTES: f64 = 810.0;
+/// What it sends to another region: 2.58 MB for 8,539 updates.
+pub(super) const EVENT_LINK_BYTES: f64 = 305.0;
+
 /// CPU time of a lookup with this many candidates and a shared row. Interpolated and extrapolated
 /// linearly from the two measurements.
 pub(super) fn lookup_seconds(candidates: f64) -> f64 {
@@ -24,13 +33,15 @@ mod tests {
 
     #[test]
     fn costs_equal_those_in_the_report() {
-        let path = format!("{}/../{REPORT}", env!("CARGO_MANIFEST_DIR"));
-        let report = std::fs::read_to_string(path).unwrap();
+        let read =
+            |path| std::fs::read_to_string(format!("{}/../{path}", env!("CARGO_MANIFEST_DIR")));
+        let report = read(REPORT).unwrap() + &read(WINDOWS_REPORT).unwrap();
         for (name, seconds) in [
             ("Atoll, gRPC", lookup_seconds(50.0)),
             ("Atoll, 1 + 500 rows", lookup_seconds(500.0)),
             ("Atoll, a gateway and 3 nodes", lookup_seconds(50.0) * REMOTE_LOOKUP_FACTOR),
             ("Atoll, durable write, each row", UPSERT_SECONDS),
+            ("Atoll: an event, by Zipf's law", EVENT_SECONDS),
         ] {
             let start = format!("| {name} ");
             let row = report.lines().find(|line| line.starts_with(&start));

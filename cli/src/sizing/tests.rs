@@ -15,6 +15,9 @@ fn load() -> SizingInput {
         writes_per_second: 50e3,
         lookups_per_second: 20e3,
         rows_per_lookup: 200.0,
+        event_keys: 0.0,
+        event_key_bytes: 1_200,
+        events_per_second: 0.0,
         cpu_utilization: 0.5,
     }
 }
@@ -45,6 +48,21 @@ fn memory_disk_and_cores_are_computed_from_rows_and_rates() {
     check_about(requirement("write_cores"), 50e3 * 2.0 * 12.3e-6 / 0.5);
     check_about(requirement("region_network"), 50e3 / 3.0 * 2.0 * 352.0);
     assert!(needs.iter().all(|need| need.name != "nodes"));
+}
+
+#[test]
+fn events_add_to_what_rows_need() {
+    let with_events = SizingInput { event_keys: 50e6, events_per_second: 90e3, ..load() };
+    let [rows, both] = [load(), with_events]
+        .map(|it| estimate_requirements(&it, &MachineSpec::default()).unwrap());
+    let added = |name| amount(&both, name) - amount(&rows, name);
+    // 100 million replicas of keys, each with two rows that have 64 bytes besides their values.
+    check_about(added("index_memory"), 2e8 * 18.0 / 0.75);
+    check_about(added("rows_disk"), 1e8 * 1_328.0 / 0.8);
+    check_about(added("log_disk"), 90e3 * 2.0 * 810.0 * 600.0);
+    check_about(added("region_network"), 60e3 * 305.0);
+    check_about(added("write_cores"), 90e3 * 2.0 * EVENT_SECONDS / 0.5);
+    assert!(rows.iter().all(|need| !need.source.contains("events")));
 }
 
 #[test]

@@ -195,6 +195,51 @@ fn check_hot_key_and_bad_events(cluster: &MultiRegionCluster) {
     assert_eq!(found["features"][1]["statuses"], json!(["NOT_FOUND"]), "{found}");
 }
 
+/// Region b is down when the features are added, and gets further events before it has filled them.
+#[test]
+fn new_windows_get_the_earlier_events_of_all_regions_once() {
+    let store = tempfile::tempdir().unwrap();
+    let object_store =
+        format!("[region.object_store]\nurl = \"file://{}\"\n", store.path().display());
+    let settings = REGIONS.iter().fold(direct_settings(), |settings, name| {
+        let name = format!("name = \"{name}\"\n");
+        settings.replace(&name, &(name.clone() + &object_store))
+    });
+    let mut cluster = MultiRegionCluster::start_with_settings(&settings);
+    apply_definitions(&cluster, DEFINITIONS, "engagement:ctr_1h");
+    write_past_views(&cluster);
+    (0..6).for_each(|round| write_present_views(&cluster, round % REGIONS.len()));
+    let erased = json!({ "project": "lab", "view": "engagement", "keys": [{ "id": 0 }] });
+    assert_eq!(cluster.post(2, "/v1/delete", &erased).1["accepted"], 1);
+    wait_until_equal(&cluster);
+
+    cluster.kill_region(1);
+    let definitions = format!(
+        "{DEFINITIONS}      - {{ name: views_90d, aggregate: count, window: 90d, where: {{ action: view }} }}
+      - {{ name: views_6h, aggregate: count, window: 6h, where: {{ action: view }} }}"
+    );
+    wait_for("the new features", || (cluster.apply(0, &definitions).0 == 200).then_some(()));
+    let plan = json!({ "files": [{ "name": "lab.yaml", "text": definitions }] });
+    let read_warnings = |cluster: &MultiRegionCluster| {
+        let (status, plan) = cluster.try_post(0, "/v1/registry/plan", &plan)?;
+        (status == 200).then(|| plan["warnings"].to_string())
+    };
+    write_present_views(&cluster, 0);
+    wait_for("the fills of a and c", || {
+        read_warnings(&cluster).filter(|it| it.contains("of region b until"))
+    });
+    cluster.restart_region(1);
+    cluster.wait_until_fully_replicated(1);
+    write_present_views(&cluster, 1);
+    wait_for("the fill of b", || read_warnings(&cluster).filter(|it| !it.contains("fills")));
+    for (feature, count) in [("views_90d", 68), ("views_6h", 8), ("views_30d", 68)] {
+        wait_for_values(&cluster, &format!("engagement:{feature}"), |id| {
+            json!(if (1..QUIET).contains(&id) { count } else { 0 })
+        });
+    }
+    wait_until_equal(&cluster);
+}
+
 /// New events must be added to the partial aggregates that the other regions still have.
 #[test]
 fn region_that_lost_data_adds_events_only_to_what_it_has_recovered() {

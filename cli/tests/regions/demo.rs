@@ -41,8 +41,23 @@ fn has_written_purchases(port: u16) -> bool {
     sources.is_ok_and(|sources| sources[0]["written"] != 0 && sources[0]["refused"] == 0)
 }
 
-/// Runs the demo until its outages are over. Checks that its topic fed a view and that all replicas
-/// are equal at the end, and returns its output.
+/// Whether Atoll counts the orders of a customer who has ordered 5 times in the last 30 days of the history, and not
+/// at the start of the stream.
+fn has_counted_orders(port: u16) -> bool {
+    let output = atoll()
+        .args([
+            "get",
+            "--project=shop",
+            "--features=customer_activity:orders_30d",
+            "--rows=customer_id=15615",
+        ])
+        .args(["--gateway", &format!("127.0.0.1:{port}")])
+        .output();
+    String::from_utf8_lossy(&output.unwrap().stdout).split_whitespace().any(|word| word == "5")
+}
+
+/// Runs the demo until its outages are over. Checks that its topic fed a view, that its windows count, and that all
+/// replicas are equal at the end, and returns its output.
 fn run_demo(arguments: &[&str]) -> String {
     // A demo binds its ports only later, so another one could choose the same.
     static RUNNING: Mutex<()> = Mutex::new(());
@@ -55,11 +70,11 @@ fn run_demo(arguments: &[&str]) -> String {
     let output = thread::scope(|scope| {
         let demo = scope.spawn(|| demo.output());
         let has_rows = wait_for("rows from the demo's topic", || {
-            let has_rows = has_written_purchases(port);
+            let has_rows = has_written_purchases(port) && has_counted_orders(port);
             (has_rows || demo.is_finished()).then_some(has_rows)
         });
         let output = demo.join().unwrap();
-        assert!(has_rows, "the topic fed no rows: {output:?}");
+        assert!(has_rows, "the topic fed no rows, or the orders were not counted: {output:?}");
         output
     });
     let text = CommandOutput::from(output.unwrap()).expect_success();

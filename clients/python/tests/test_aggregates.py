@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import json
 import subprocess
+import time
 import urllib.request
 from collections.abc import Iterator
 from dataclasses import replace
@@ -157,7 +158,8 @@ def test_commands_write_and_export(feed: atoll.Client, address: str, tmp_path: P
     status, output = run_atoll(address, feed, "export", "--view", "engagement", "--to", tmp_path / "out")
     assert status == 0, output
     exported = pd.concat(map(pd.read_parquet, (tmp_path / "out").glob("*.parquet")))
-    assert exported[["article_id", "views_1h", "ctr_1h"]].values.tolist() == [[7, 2, 0]]
+    exported = exported.sort_values("article_id").fillna(-1)
+    assert exported[["article_id", "views_1h", "ctr_1h"]].values.tolist() == [[7, 2, 0], [8, 0, -1]]
 
 
 def test_backfill_fills_the_windows_once(feed: atoll.Client, address: str, tmp_path: Path) -> None:
@@ -202,3 +204,59 @@ def test_backfill_fills_the_windows_once(feed: atoll.Client, address: str, tmp_p
     with pytest.warns(atoll.HistoryWarning, match="precede all events"):
         as_served = feed.training_set(examples, "filled", time="at", known="served")
     assert as_served.to_pandas()["filled:views_1h"].tolist() == [0, 0, 41]
+
+    # A longer window also gets the loaded event that was too old for the others, and each once.
+    longer = Feature("views_30d", aggregate="count", window="30d", where={"action": "view"})
+    add_features(feed, view, longer)
+    found = feed.lookup(features=["filled:views_30d"], rows={"article_id": [7]})
+    assert found.to_numpy().tolist() == [[len(past)]]
+
+
+def add_features(feed: atoll.Client, view: View, *features: Feature) -> None:
+    """Applies them, and waits until they are filled."""
+    project = Project(entities=[ARTICLE], views=[replace(view, features=[*view.features, *features])])
+    assert f"fills {features[0].name}" in feed.plan(project).warnings[0]
+    feed.apply(project)
+    deadline = time.monotonic() + 120
+    while warnings := feed.plan(project).warnings:
+        assert time.monotonic() < deadline, warnings
+        time.sleep(0.1)
+
+
+def test_new_windows_fill_themselves_and_equal_the_training_set(feed: atoll.Client) -> None:
+    for _ in range(3):
+        write_events(feed)
+    feed.delete("engagement", {"article_id": 8})
+    add_features(
+        feed,
+        ENGAGEMENT,
+        Feature("views_2m", aggregate="count", window="2m", where={"action": "view"}),
+        Feature("views_30d", aggregate="count", window="30d", where={"action": "view"}),
+        Feature("longest", aggregate="max", of="dwell", window="1d"),
+        Feature("last", aggregate="last_n", of="dwell", n=2, window="3d"),
+    )
+    write_events(feed)
+    names = [f"engagement:{it}" for it in ("views_1h", "views_30d", "longest", "last")]
+    served = feed.lookup(features=names, rows=KEYS).to_dict()
+    assert [served[name] for name in names] == [[8, 0, 0], [12, 0, 0], [20, None, None], [[20, 10], [], []]]
+    trained = feed.training_set(examples_of_now(), features=names, time="at").to_arrow().to_pydict()
+    assert [trained[name] for name in names] == [served[name] for name in names]
+    feed.delete("engagement", {"article_id": 7})
+    assert feed.lookup(features=names[:2], rows=KEYS).to_numpy().sum() == 0
+
+
+def test_new_list_leaves_out_earlier_strings_that_it_cannot_keep(feed: atoll.Client) -> None:
+    now = datetime.now(timezone.utc)
+    feed.write(
+        "engagement", {"article_id": [7, 7], "action": ["x" * 65, "é" * 32], "dwell": [1, 1]}, event_time=now
+    )
+    add_features(feed, ENGAGEMENT, Feature("actions", aggregate="last_n", of="action", n=5, window="1h"))
+    served = feed.lookup(features=["engagement:actions"], rows=KEYS).to_dict()
+    trained = feed.training_set(examples_of_now(), features=["engagement:actions"], time="at").to_arrow()
+    assert served["engagement:actions"] == trained["engagement:actions"].to_pylist() == [["é" * 32], [], []]
+    # Nothing says that the week before the first event had none.
+    longer = Feature("count_30d", aggregate="count", window="30d")
+    actions = Feature("actions", aggregate="last_n", of="action", n=5, window="1h")
+    add_features(feed, replace(ENGAGEMENT, features=[*ENGAGEMENT.features, actions]), longer)
+    [warning] = feed.plan(Project(services=[Service("longer", ["engagement:count_30d"])])).warnings
+    assert "for up to 552h more; the history did not have them" in warning

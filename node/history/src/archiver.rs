@@ -40,6 +40,7 @@ const GAP_PATIENCE: Duration = Duration::from_secs(10);
 const WAIT_PAUSE: Duration = Duration::from_secs(1);
 const ERROR_PAUSE: Duration = Duration::from_secs(30);
 
+pub(crate) const DATA_LOSS: &str = "the shard was recovered with data loss";
 const REMOVED_REGION: &str = "a region was removed, and may not have archived its last writes";
 
 /// A shard that this node may archive now.
@@ -315,9 +316,7 @@ impl Archiver {
                 Some(_) if new_views.contains(view) => {
                     (0, "the history of the view was off, or its files were lost")
                 }
-                Some(from) if is_new_log => {
-                    (from.complete_through_millis, "the shard was recovered with data loss")
-                }
+                Some(from) if is_new_log => (from.complete_through_millis, DATA_LOSS),
                 Some(from) => {
                     (from.complete_through_millis, "the log was deleted before it was archived")
                 }

@@ -12,6 +12,7 @@ use proto::{
     id::{LogPosition, RegionId, ShardId, ViewId},
     key::KeyHash,
     record::{RecordKind, RecordView},
+    row::{EventWriter, PartialAggregate},
     version::CellVersion,
 };
 use registry::{Catalog, catalog::CatalogView};
@@ -108,8 +109,11 @@ impl Collector {
             if has_events {
                 explained_views.insert(record.view());
             } else if view.aggregates.is_some() && record.deletion().is_none() {
-                // Events precede the partial aggregate that they change.
-                if explained_views.insert(record.view()) {
+                // Events precede the partial aggregate that they change. Those of a fill came from the history.
+                let is_fill =
+                    |it: &PartialAggregate<_>| matches!(it.writer, EventWriter::Fill { .. });
+                if !record.partials()?.iter().all(is_fill) && explained_views.insert(record.view())
+                {
                     rows.gaps.push(self.gap_before(record.view(), header).to_row());
                 }
                 continue;

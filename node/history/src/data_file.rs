@@ -2,7 +2,7 @@
 
 use crate::{
     delta::{AddFile, json_arrow},
-    table::{ERASED, LOOKUP_TIME, TableDefinition, WRITE_TIME},
+    table::{ERASED, LOOKUP_TIME, ORIGIN, SCHEMA_VERSION, TableDefinition, WRITE_TIME},
 };
 use anyhow::{Context as _, bail};
 use arrow_array::{
@@ -28,7 +28,7 @@ use proto::{
     value::widen_float_bits,
 };
 use serde_json::{Value, json};
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{borrow::Cow, collections::BTreeMap, fmt, sync::Arc};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Each group repeats the dictionaries of its columns.
@@ -84,24 +84,32 @@ pub(crate) enum FileTag {
     Folded,
     /// The generation of all its rows, unless that is the first one of the view.
     Generation,
+    /// The known time of the last event that a region has added by a version of the view's schema.
+    LastEventAt {
+        origin: i32,
+        schema: i32,
+    },
     SchemaVersion,
     Rows,
 }
 
 impl FileTag {
-    const fn name(self) -> &'static str {
-        match self {
+    fn name(self) -> Cow<'static, str> {
+        Cow::Borrowed(match self {
+            Self::LastEventAt { origin, schema } => {
+                return format!("atoll.lastEventAt.{origin}.{schema}").into();
+            }
             Self::ArchivedAt => "atoll.archivedAt",
             Self::ErasedAt => "atoll.erasedAt",
             Self::Folded => "atoll.folded",
             Self::Generation => "atoll.generation",
             Self::SchemaVersion => "atoll.schemaVersion",
             Self::Rows => "atoll.rows",
-        }
+        })
     }
 
     pub fn get(self, file: &AddFile) -> Option<u64> {
-        file.tags.get(self.name())?.parse().ok()
+        file.tags.get(&*self.name())?.parse().ok()
     }
 
     pub fn set(self, file: &mut AddFile, value: u64) {
@@ -126,6 +134,8 @@ pub(crate) struct DataFileWriter {
     /// The smallest and the largest value of each column with statistics.
     ranges: BTreeMap<&'static str, (i64, i64)>,
     first_erasure_micros: Option<i64>,
+    /// By origin and schema version.
+    last_event_micros: BTreeMap<(i32, i32), i64>,
 }
 
 /// Whether a column of numbers has too many different values for a dictionary, as ratios and the keys of a load have.
@@ -188,6 +198,7 @@ impl DataFileWriter {
             rows: 0,
             ranges: BTreeMap::new(),
             first_erasure_micros: None,
+            last_event_micros: BTreeMap::new(),
         }
     }
 
@@ -207,6 +218,18 @@ impl DataFileWriter {
         if let Some((erased, known)) = batch.column_by_name(ERASED).zip(times(batch, KNOWN_TIME)) {
             let erasures = erased.as_boolean().values().set_indices().map(|row| known[row]);
             self.first_erasure_micros = erasures.chain(self.first_erasure_micros).min();
+        }
+        if let Some((schemas, known)) =
+            batch.column_by_name(SCHEMA_VERSION).zip(times(batch, KNOWN_TIME))
+        {
+            let origins = batch[ORIGIN].as_primitive::<Int32Type>().values();
+            for ((schema, origin), known) in
+                schemas.as_primitive::<Int32Type>().iter().zip(origins).zip(known)
+            {
+                let Some(schema) = schema else { continue };
+                let last = self.last_event_micros.entry((*origin, schema)).or_default();
+                *last = *known.max(last);
+            }
         }
         self.rows += batch.num_rows() as u64;
         let writer = match &mut self.writer {
@@ -246,6 +269,9 @@ impl DataFileWriter {
         FileTag::Rows.set(&mut add, self.rows);
         if let Some(micros) = self.first_erasure_micros {
             FileTag::ErasedAt.set(&mut add, micros.cast_unsigned() / 1_000);
+        }
+        for ((origin, schema), micros) in self.last_event_micros {
+            FileTag::LastEventAt { origin, schema }.set(&mut add, micros.cast_unsigned() / 1_000);
         }
         Ok(Some(DataFile { add, bytes }))
     }

@@ -7,6 +7,7 @@
 //! publisher     on the group's leader: commits the accepted batches to their tables, each once
 //! maintenance   on the group's leader: erases keys, folds old changes, compacts, and deletes files
 //! restore       on request: reads the rows that a view had at a time
+//! fill          on request: reads the earlier events for the new windows of an aggregate view
 //! ```
 //!
 //! `docs/explanation/history.md` says why no change is lost or repeated.
@@ -18,15 +19,18 @@ mod changes;
 mod collect;
 mod data_file;
 pub mod delta;
+mod fill;
 mod lookups;
 mod maintenance;
 mod publisher;
+mod reading;
 mod restore;
 mod retention;
 pub mod table;
 
 pub use backfill::{BackfillError, BackfillKeys};
 pub use data_file::read_rows;
+pub use fill::EarlierEvents;
 pub use restore::{PastRows, RestoreError};
 
 use anyhow::{Context as _, anyhow};

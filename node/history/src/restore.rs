@@ -3,35 +3,34 @@
 
 use crate::{
     History,
-    data_file::{FileTag, read_batches, read_rows, times},
-    delta::{AddFile, DeltaTable},
+    data_file::{FileTag, read_batches, times},
+    delta::AddFile,
     maintenance::rows::{Erasures, Fold, Winner},
-    publisher::complete_through_id,
+    reading::{
+        Batches, download, first_known_micros, list_files, read_erasures, read_gaps, read_key,
+        read_scalar, scan,
+    },
     run_in_background,
     table::{BACKFILL, TableDefinition},
 };
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use arrow_array::{
     Array, ArrowPrimitiveType, BooleanArray, RecordBatch,
     cast::AsArray as _,
-    types::{
-        Float16Type, Float32Type, Float64Type, Int8Type, Int32Type, Int64Type,
-        TimestampMicrosecondType,
-    },
+    types::{Float16Type, Float32Type, Int8Type},
 };
 use arrow_buffer::BooleanBuffer;
 use arrow_select::filter::filter_record_batch;
-use bytes::Bytes;
 use net::object_location::ObjectLocation;
 use proto::{
     conversion::value_text::format_micros,
     hlc::Hlc,
-    id::{FeatureId, RegionId, ViewId},
+    id::{FeatureId, RegionId},
     key::EntityKey,
     name::{EVENT_TIME, KNOWN_TIME},
     row::{Cell, CellValue, Row},
     time::EventTime,
-    types::{ElementType, FeatureType, ScalarType},
+    types::{ElementType, FeatureType},
     value::TypedValue,
     version::CellVersion,
 };
@@ -50,8 +49,6 @@ pub enum RestoreError {
     #[error("the history could not be read: {0:#}")]
     Failed(#[from] anyhow::Error),
 }
-
-type Batches = Box<dyn Iterator<Item = anyhow::Result<RecordBatch>> + Send>;
 
 /// Returns the rows piece by piece. Each cell comes once, but the cells of a key may come apart.
 pub struct PastRows {
@@ -94,20 +91,17 @@ impl PastRows {
         let generation = generation
             .ok_or_else(|| refuse("they were replaced, and are older than its `history`".into()))?;
 
-        let (table, mut files) = (TableDefinition::for_view(&view, catalog), Vec::new());
-        for root in roots {
-            let DeltaTable { folder, snapshot } = DeltaTable::open(root.join(&table.path)).await?;
-            files.extend(snapshot.files.into_values().map(|file| (folder.clone(), file)));
-        }
+        let table = TableDefinition::for_view(&view, catalog);
+        let mut files = list_files(roots, &table).await?;
         // A gap is published before the change of files that it describes.
-        if let Some(reason) = find_gap(roots, id, at_micros).await? {
-            return Err(refuse(reason));
+        if let Some(gap) =
+            read_gaps(roots, id).await?.iter().find(|it| it.micros.contains(&at_micros))
+        {
+            let end = format_micros(*gap.micros.end());
+            return Err(refuse(format!("it lacks changes until {end}, because {}", gap.reason)));
         }
-        let (blocking, mut erasures) = (history.blocking, Erasures::new(table.key_count));
-        for file in files.iter().filter(|(_, file)| FileTag::ErasedAt.get(file).is_some()) {
-            let batches = read_batches(download(file, &table).await?, &table.schema)?;
-            erasures = scan(blocking, Box::new(batches), erasures, Erasures::add).await?;
-        }
+        let blocking = history.blocking;
+        let erasures = read_erasures(&files, &table, blocking).await?;
         let first_known = files.iter().filter_map(|(_, file)| first_known_micros(file)).min();
         files.retain(|(_, file)| {
             FileTag::Generation.get(file).unwrap_or(id.0.into()) == u64::from(generation.0)
@@ -222,87 +216,13 @@ impl PastRows {
     }
 }
 
-async fn scan<S: Send + 'static>(
-    blocking: BlockingExecutor,
-    batches: Batches,
-    mut state: S,
-    visit: fn(&mut S, &RecordBatch),
-) -> anyhow::Result<S> {
-    let scan = move || {
-        for batch in batches {
-            visit(&mut state, &batch?);
-        }
-        Ok(state)
-    };
-    run_in_background(blocking, scan).await
-}
-
-async fn download(
-    (folder, file): &(ObjectLocation, AddFile),
-    table: &TableDefinition,
-) -> anyhow::Result<Bytes> {
-    ensure!(
-        FileTag::SchemaVersion.get(file) <= Some(table.schema_version.into()),
-        "the view has just changed; try again"
-    );
-    let location = folder.join(&file.path);
-    location.get().await?.with_context(|| {
-        format!("{} is missing; if it was just compacted, try again", location.url())
-    })
-}
-
-fn first_known_micros(file: &AddFile) -> Option<i64> {
-    let stats: serde_json::Value = serde_json::from_str(&file.stats).ok()?;
-    Some(stats["minValues"][KNOWN_TIME].as_str()?.parse::<jiff::Timestamp>().ok()?.as_microsecond())
-}
-
-/// Describes a gap of the view that contains the time.
-async fn find_gap(
-    roots: &[ObjectLocation],
-    view: ViewId,
-    at_micros: i64,
-) -> anyhow::Result<Option<String>> {
-    let (definition, mut tables) = (TableDefinition::gaps(), Vec::new());
-    for root in roots {
-        tables.push(DeltaTable::open(root.join(&definition.path)).await?);
-    }
-    let end_of_tables = |origin: &serde_json::Value| {
-        let millis =
-            tables.iter().find_map(|it| it.snapshot.transactions.get(&complete_through_id(origin)));
-        millis.map_or(0, |millis| millis.cast_signed() * 1_000)
-    };
-    for table in &tables {
-        for file in table.snapshot.files.values() {
-            for gap in
-                read_rows(download(&(table.folder.clone(), file.clone()), &definition).await?)?
-            {
-                let start =
-                    gap["start_time"].as_i64().unwrap_or_else(|| end_of_tables(&gap["origin"]));
-                let end = gap["end_time"].as_i64().unwrap_or(i64::MAX);
-                if gap["view_id"] == view.0 && (start..=end).contains(&at_micros) {
-                    let reason = gap["reason"].as_str().unwrap_or_default();
-                    return Ok(Some(format!(
-                        "it lacks changes until {}, because {reason}",
-                        format_micros(end)
-                    )));
-                }
-            }
-        }
-    }
-    Ok(None)
-}
-
 fn to_row(
     batch: &RecordBatch,
     index: usize,
     winner: &Winner,
     view: &CatalogView,
 ) -> anyhow::Result<(EntityKey, Row)> {
-    let (mut key, mut row, columns) =
-        (EntityKey::new(), Row::default(), view.newest_schema().columns());
-    for (join_key, values) in view.entity.keys.iter().zip(batch.columns()) {
-        key.push(join_key.ty, &read_scalar(values, index, join_key.ty))?;
-    }
+    let (mut row, columns) = (Row::default(), view.newest_schema().columns());
     let event_micros = times(batch, EVENT_TIME).expect("the table of a view has it")[index];
     let event_time = EventTime::saturating(event_micros.cast_unsigned());
     let version = CellVersion { event_time, write_time: Hlc::ZERO, origin: RegionId(0) };
@@ -317,7 +237,7 @@ fn to_row(
         };
         row.set(FeatureId(id), Cell::new(version, content, column.combine, version.origin));
     }
-    Ok((key, row))
+    Ok((read_key(batch, index, view)?, row))
 }
 
 fn read_value(values: &dyn Array, index: usize, ty: FeatureType) -> TypedValue {
@@ -340,25 +260,6 @@ fn read_value(values: &dyn Array, index: usize, ty: FeatureType) -> TypedValue {
         ),
         FeatureType::Vector(ElementType::Int8, _) => {
             TypedValue::Int8Vector(items().as_primitive::<Int8Type>().values().to_vec())
-        }
-    }
-}
-
-fn read_scalar(values: &dyn Array, index: usize, ty: ScalarType) -> TypedValue {
-    match ty {
-        ScalarType::Bool => TypedValue::Bool(values.as_boolean().value(index)),
-        ScalarType::Int32 => TypedValue::Int32(values.as_primitive::<Int32Type>().value(index)),
-        ScalarType::Int64 => TypedValue::Int64(values.as_primitive::<Int64Type>().value(index)),
-        ScalarType::Float32 => {
-            TypedValue::Float32(values.as_primitive::<Float32Type>().value(index))
-        }
-        ScalarType::Float64 => {
-            TypedValue::Float64(values.as_primitive::<Float64Type>().value(index))
-        }
-        ScalarType::String => TypedValue::String(values.as_string::<i32>().value(index).to_owned()),
-        ScalarType::Bytes => TypedValue::Bytes(values.as_binary::<i32>().value(index).to_vec()),
-        ScalarType::Timestamp => {
-            TypedValue::Timestamp(values.as_primitive::<TimestampMicrosecondType>().value(index))
         }
     }
 }

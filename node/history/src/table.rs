@@ -13,6 +13,8 @@ use std::sync::Arc;
 pub(crate) const LOOKUP_TIME: &str = "_lookup_time";
 pub(crate) const WRITE_TIME: &str = "_write_time";
 pub(crate) const ORIGIN: &str = "_origin";
+pub(crate) const SHARD: &str = "_shard";
+pub(crate) const SCHEMA_VERSION: &str = "_schema_version";
 pub(crate) const VALUE_REGION: &str = "_value_region";
 pub(crate) const NULLS: &str = "_nulls";
 pub(crate) const DELETED: &str = "_deleted";
@@ -21,12 +23,13 @@ pub(crate) const ERASED: &str = "_erased";
 pub(crate) const BACKFILL: &str = "_backfill";
 
 /// What a table of events has between its join keys and its fields.
-pub(crate) const EVENT_COLUMNS: [(&str, ScalarType); 13] = [
+pub(crate) const EVENT_COLUMNS: [(&str, ScalarType); 14] = [
     (EVENT_TIME, ScalarType::Timestamp),
     (KNOWN_TIME, ScalarType::Timestamp),
     (WRITE_TIME, ScalarType::Int64),
     (ORIGIN, ScalarType::Int32),
-    ("_shard", ScalarType::Int32),
+    (SHARD, ScalarType::Int32),
+    (SCHEMA_VERSION, ScalarType::Int32),
     ("_source", ScalarType::Int64),
     ("_topic", ScalarType::Int64),
     ("_partition", ScalarType::Int32),
@@ -102,7 +105,7 @@ impl TableDefinition {
             (KNOWN_TIME, time_type()),
             (WRITE_TIME, DataType::Int64),
             (ORIGIN, DataType::Int32),
-            ("_shard", DataType::Int32),
+            (SHARD, DataType::Int32),
             ("_generation", DataType::Int64),
             (VALUE_REGION, DataType::Int32),
             (DELETED, DataType::Boolean),

@@ -124,7 +124,7 @@ pub fn idempotency_key(
     Ok(Some(IdempotencyKey { request_id, digest: xxh3_64(&request.encode_to_vec()) }))
 }
 
-fn outcome_to_revision(outcome: RegistryOutcome) -> Result<Revision, ApiError> {
+pub fn outcome_to_revision(outcome: RegistryOutcome) -> Result<Revision, ApiError> {
     match outcome {
         RegistryOutcome::Done { revision, .. } => Ok(revision),
         RegistryOutcome::Refused { refusals, .. } => {

@@ -72,11 +72,10 @@ impl RegistryHandler {
         );
         let services = next.services.values().filter(|service| projects.contains(&service.project));
         let now = self.connector.clock.now().wall_millis();
-        (
-            plan,
-            checked.mappings,
-            services.flat_map(|it| next.warn_of_partial_windows(it, now)).collect(),
-        )
+        let views = next.views.values().filter(|view| projects.contains(&view.project));
+        let fills = views.flat_map(|it| next.warn_of_running_fills(it));
+        let warnings = fills.chain(services.flat_map(|it| next.warn_of_partial_windows(it, now)));
+        (plan, checked.mappings, warnings.collect())
     }
 
     fn catalog(&self) -> Arc<Catalog> {

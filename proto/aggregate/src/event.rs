@@ -79,6 +79,11 @@ impl<'a> Event<'a> {
         Ok(Self { time, offset, fields })
     }
 
+    /// An event that an earlier version of the view has added, with the stored bytes of each field.
+    pub fn archived(time: EventTime, fields: impl IntoIterator<Item = Option<&'a [u8]>>) -> Self {
+        Self { time, offset: None, fields: fields.into_iter().collect() }
+    }
+
     pub const fn time(&self) -> EventTime {
         self.time
     }
@@ -94,8 +99,7 @@ impl<'a> Event<'a> {
 
     /// Whether the `where` of any feature selects it.
     pub fn is_selected(&self, schema: &AggregateSchema) -> bool {
-        let of_lists = schema.lists.iter().map(|list| &list.filter);
-        schema.totals.iter().map(|total| &total.filter).chain(of_lists).any(|it| self.matches(it))
+        schema.filters().any(|filter| self.matches(filter))
     }
 
     pub(crate) fn field(&self, field: FeatureId) -> Option<&'a [u8]> {

@@ -9,6 +9,7 @@
 
 mod event;
 mod event_log;
+mod fill;
 mod list;
 mod number;
 mod offsets;
@@ -21,9 +22,10 @@ mod window;
 
 pub use event::{Event, EventError, TopicOffset};
 pub use event_log::{decode_events, encode_events};
+pub use fill::{Fill, FilledKey};
 pub use read::{AggregateQuery, AggregateReader, ReadError};
 pub use schema::{
-    Aggregate, AggregateError, AggregateFunction, AggregateSchema, EventFilter, Operand,
+    Aggregate, AggregateError, AggregateFunction, AggregateSchema, EventFilter, FillError, Operand,
     WindowAggregate,
 };
 pub use update::{EventCounts, KeyRows, Layer, Update, UpdateContext, add_events};

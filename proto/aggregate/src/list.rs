@@ -14,6 +14,7 @@ use crate::{
 };
 use proto::{
     codec::{ByteReader, DecodeError, put_difference, put_varint},
+    id::SchemaVersion,
     time::EventTime,
     types::ScalarType,
 };
@@ -29,6 +30,8 @@ pub(crate) struct List {
     pub(crate) window: Window,
     pub(crate) n: usize,
     pub(crate) columns: Vec<(Operand, ScalarType)>,
+    /// The version of the view that has added it.
+    pub(crate) since: SchemaVersion,
 }
 
 /// An event in a list. Events with equal times are ordered by their values.
@@ -45,6 +48,18 @@ enum ListValue {
     Bytes(Box<[u8]>),
 }
 
+impl ListEntry {
+    /// The memory that it takes.
+    pub(crate) fn bytes(&self) -> usize {
+        let value_bytes = |value: &ListValue| match value {
+            ListValue::Number(_) => 0,
+            ListValue::Bytes(bytes) => bytes.len(),
+        };
+        let spilled = if self.values.spilled() { size_of_val(&self.values[..]) } else { 0 };
+        size_of::<Self>() + spilled + self.values.iter().map(value_bytes).sum::<usize>()
+    }
+}
+
 impl List {
     pub(crate) fn max_bytes(&self) -> usize {
         let value_bytes = |(operand, ty): &(Operand, ScalarType)| match (operand, ty.width()) {
@@ -59,7 +74,9 @@ impl List {
     pub(crate) fn entry_of(&self, event: &Event<'_>) -> Option<ListEntry> {
         let value = |(operand, ty): &(Operand, ScalarType)| match (operand, ty.width()) {
             (Operand::Field(field), None) => {
-                event.field(*field).map(|it| ListValue::Bytes(it.into()))
+                // Only an event that precedes the list can have a longer one.
+                let bytes = event.field(*field).filter(|it| it.len() <= LIST_STRING_BYTES);
+                bytes.map(|it| ListValue::Bytes(it.into()))
             }
             _ => event.number(*operand, *ty).map(ListValue::Number),
         };

@@ -1,7 +1,8 @@
 //! The bytes of a partial aggregate, which are the same in a base and in an overlay.
 //!
 //! ```text
-//! base id, a varint | rewritten bytes, a varint | tiles | length of the offsets 2 | offsets | lists
+//! base id, a varint | rewritten bytes, a varint | tiles | length of the offsets 2 | offsets |
+//! number of lists, a varint | lists
 //! ```
 
 use crate::{
@@ -53,10 +54,6 @@ pub(crate) struct Partial {
 }
 
 impl Partial {
-    pub(crate) fn has_events(&self) -> bool {
-        !self.tiles.is_empty() || self.lists.iter().any(|entries| !entries.is_empty())
-    }
-
     /// Adds the events of an earlier partial aggregate, and drops what no lookup at `time` or later needs.
     pub(crate) fn add_earlier(
         &mut self,
@@ -64,7 +61,7 @@ impl Partial {
         schema: &AggregateSchema,
         time: EventTime,
     ) -> Result<(), DecodeError> {
-        self.tiles = earlier.tiles.decode().merge(&self.tiles, &TileGrid::new(schema, time));
+        self.tiles = earlier.tiles.decode(schema)?.merge(&self.tiles, &TileGrid::new(schema, time));
         let later_offsets = std::mem::replace(&mut self.offsets, earlier.offsets()?);
         self.offsets.set_all(&later_offsets);
         earlier.append_lists(schema, &mut self.lists)?;
@@ -78,12 +75,13 @@ impl Partial {
         let mut out = Vec::with_capacity(256);
         put_varint(header.base.0, &mut out);
         put_varint(header.rewritten_bytes as u64, &mut out);
-        self.tiles.encode(&mut out);
+        self.tiles.encode(schema, &mut out);
         out.extend([0; 2]);
         let start = out.len();
         self.offsets.encode(&mut out);
         let length = u16::try_from(out.len() - start).expect("partitions are limited");
         out[start - 2..start].copy_from_slice(&length.to_le_bytes());
+        put_varint(self.lists.len() as u64, &mut out);
         for (list, entries) in schema.lists.iter().zip(&self.lists) {
             list.encode(entries, &mut out);
         }
@@ -102,13 +100,13 @@ pub(crate) struct PartialView<'a> {
 
 impl<'a> PartialView<'a> {
     #[inline]
-    pub(crate) fn parse(bytes: &'a [u8], schema: &AggregateSchema) -> Result<Self, DecodeError> {
+    pub(crate) fn parse(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         let mut reader = ByteReader::new(bytes, "partial aggregate");
         let header = PartialHeader {
             base: BaseId(reader.varint()?),
             rewritten_bytes: reader.varint_as::<u32>()? as usize,
         };
-        Ok(Self { header, tiles: TilesView::parse(&mut reader, schema)?, rest: reader })
+        Ok(Self { header, tiles: TilesView::parse(&mut reader)?, rest: reader })
     }
 
     /// The bytes of the offsets, and a reader of the lists.
@@ -129,11 +127,10 @@ impl<'a> PartialView<'a> {
         lists: &mut [Vec<ListEntry>],
     ) -> Result<(), DecodeError> {
         let (_, mut reader) = self.split_rest()?;
-        schema
-            .lists
-            .iter()
-            .zip(lists)
-            .try_for_each(|(list, entries)| list.decode(&mut reader, entries))?;
-        reader.finish()
+        let count = reader.varint_as()?;
+        let mut stored = schema.lists.iter().zip(lists).take(count);
+        stored.try_for_each(|(list, entries)| list.decode(&mut reader, entries))?;
+        // A later version of the view may have added lists.
+        if count > schema.lists.len() { Ok(()) } else { reader.finish() }
     }
 }

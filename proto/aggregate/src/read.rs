@@ -5,9 +5,9 @@ use crate::{
     number::{from_ordered, to_float},
     partial::{BaseId, PartialView},
     schema::{AggregateSchema, Formula, Number},
-    tiles::{Total, TotalKind, to_extreme, to_float_sum, to_hops},
+    tiles::{Total, TotalKind, TotalPlace, to_extreme, to_float_sum},
     update::Layer,
-    window::Window,
+    window::{Window, to_ticks},
 };
 use proto::{
     codec::DecodeError, id::FeatureId, record::RecordView, row::EventWriter, time::EventTime,
@@ -40,15 +40,7 @@ impl AggregateQuery {
     ) -> Self {
         let formulas =
             Vec::from_iter(features.into_iter().map(|id| schema.features[usize::from(id.0)].0));
-        let numbers = formulas.iter().flat_map(|formula| match formula {
-            Formula::Number(number) => std::slice::from_ref(number),
-            Formula::Ratio(numbers) => numbers,
-            Formula::List { .. } => &[],
-        });
-        let mut needed = Vec::from_iter(numbers.flat_map(|number| match *number {
-            Number::Total(total) => [total, total],
-            Number::Mean { sum, count } => [sum, count],
-        }));
+        let mut needed = Vec::from_iter(formulas.iter().flat_map(Formula::window_totals));
         needed.sort_unstable_by_key(|index| (schema.window_totals[*index].window, *index));
         needed.dedup();
         let (mut windows, mut reads) = (Vec::<(Window, Range<usize>)>::new(), Vec::new());
@@ -103,6 +95,8 @@ pub enum ReadError {
     MissingBase,
 }
 
+type PartialViews<'a> = SmallVec<[PartialView<'a>; 3]>;
+
 /// What a key's rows have shown besides their totals.
 #[derive(Debug, Clone, Default)]
 struct KeyState {
@@ -117,8 +111,10 @@ struct KeyState {
 pub struct AggregateReader<'a> {
     query: &'a AggregateQuery,
     now: EventTime,
-    /// The start of each window of the query, in hops.
+    /// The start of each window of the query, in ticks.
     starts: SmallVec<[u32; 8]>,
+    /// Where the partial aggregate that is being read has the schema's totals.
+    places: Vec<TotalPlace>,
     keys: Vec<KeyState>,
     /// The totals of one key after the other.
     totals: Vec<i128>,
@@ -131,11 +127,12 @@ pub struct AggregateReader<'a> {
 impl<'a> AggregateReader<'a> {
     /// Creates a reader for windows that end at `now`.
     pub fn new(query: &'a AggregateQuery, key_count: usize, now: EventTime) -> Self {
-        let start = |(window, _): &(Window, _)| to_hops(window.start(now), &query.schema);
+        let start = |(window, _): &(Window, _)| to_ticks(window.start(now));
         Self {
             query,
             now,
             starts: query.windows.iter().map(start).collect(),
+            places: vec![TotalPlace::default(); query.schema.totals.len()],
             keys: vec![KeyState::default(); key_count],
             totals: vec![0; key_count * query.reads.len()],
             lists: vec![Vec::new(); key_count * query.list_count],
@@ -167,52 +164,67 @@ impl<'a> AggregateReader<'a> {
             return Ok(());
         }
         self.keys[key].deletion = record.deletion().map(|it| it.event_time).unwrap_or_default();
+        let mut views = PartialViews::new();
         for partial in record.partials()? {
-            let view = PartialView::parse(partial.bytes, &self.query.schema)?;
+            let view = PartialView::parse(partial.bytes)?;
             self.keys[key].bases.push((partial.writer, view.header.base));
-            self.add_partial(key, &view)?;
+            views.push(view);
         }
-        Ok(())
+        self.add_partials(key, &views)
     }
 
-    #[inline]
-    fn add_partial(&mut self, key: usize, partial: &PartialView<'_>) -> Result<(), DecodeError> {
+    fn add_partials(
+        &mut self,
+        key: usize,
+        partials: &[PartialView<'_>],
+    ) -> Result<(), DecodeError> {
         let AggregateQuery { schema, windows, reads, list_count, .. } = self.query;
-        let totals = &mut self.totals[key * reads.len()..][..reads.len()];
-        for ((_, range), start) in windows.iter().zip(&self.starts) {
-            let Some(tile) = partial.tiles.find(*start) else { continue };
-            for (total, (index, kind)) in
-                totals[range.clone()].iter_mut().zip(&reads[range.clone()])
-            {
-                *total = kind.combine(*total, partial.tiles.total(tile, *index));
-            }
+        // Each tile is a cache miss. If all are found first, they are loaded at the same time.
+        let mut tiles = SmallVec::<[&[u8]; 24]>::new();
+        for partial in partials {
+            tiles.extend(self.starts.iter().map(|start| partial.tiles.find(*start)));
         }
-        if *list_count > 0 {
-            partial.append_lists(schema, &mut self.lists[key * list_count..][..*list_count])?;
+        let (totals, mut tiles) =
+            (&mut self.totals[key * reads.len()..][..reads.len()], tiles.iter());
+        for partial in partials {
+            partial.tiles.locate(&mut self.places);
+            for ((_, range), tile) in
+                windows.iter().zip(&mut tiles).filter(|(_, tile)| !tile.is_empty())
+            {
+                for (total, (index, kind)) in
+                    totals[range.clone()].iter_mut().zip(&reads[range.clone()])
+                {
+                    *total = kind.combine(*total, self.places[*index].read(tile));
+                }
+            }
+            if *list_count > 0 {
+                partial.append_lists(schema, &mut self.lists[key * list_count..][..*list_count])?;
+            }
         }
         Ok(())
     }
 
     fn add_overlay(&mut self, key: usize, record: &[u8]) -> Result<(), ReadError> {
-        let schema = &*self.query.schema;
+        let (schema, mut views) = (&*self.query.schema, PartialViews::new());
         for partial in RecordView::parse(record)?.partials()? {
-            let (view, state) = (PartialView::parse(partial.bytes, schema)?, &self.keys[key]);
+            let (view, state) = (PartialView::parse(partial.bytes)?, &self.keys[key]);
             let base = state.bases.iter().find(|(writer, _)| *writer == partial.writer);
             let (base, own_base) = (base.map(|(_, id)| *id), view.header.base);
             if base == Some(own_base) {
-                self.add_partial(key, &view)?;
+                views.push(view);
                 continue;
             }
             // Its base was replaced by one that contains it, or was deleted, or has expired.
             let is_obsolete = base > Some(own_base)
                 || partial.deleted_through < state.deletion
+                || own_base.time() < schema.forgotten_before
                 || own_base.time().plus(schema.max_base_age())
                     < schema.longest_window().start(self.now);
             if !is_obsolete {
                 return Err(ReadError::MissingBase);
             }
         }
-        Ok(())
+        Ok(self.add_partials(key, &views)?)
     }
 
     /// Computes the features of a key, once, after all its records were added. A key without records has

@@ -2,6 +2,9 @@
 //!
 //! Features share what they can. All windows have the same *totals*, and `last_n` features with the
 //! same filter, window and length share one list, so that their elements line up.
+//!
+//! A later version of the view can add totals and lists. They count the events that are added from then on, and
+//! get the earlier ones from a [`Fill`](crate::Fill).
 
 use crate::{
     limits::{CLOCK_MARGIN, LIST_LENGTH},
@@ -13,6 +16,7 @@ use crate::{
 use proto::{
     id::{FeatureId, SchemaVersion, ViewId},
     schema::{Column, RowSchema},
+    time::EventTime,
     types::{FeatureType, ScalarType},
 };
 use serde::{Deserialize, Serialize};
@@ -93,6 +97,17 @@ pub enum AggregateError {
     RatioOfOtherType(FeatureType),
 }
 
+/// Why the history of a view cannot fill a new feature.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum FillError {
+    #[error("the history has only the events that the `where` of a present feature selects")]
+    OtherEvents,
+    #[error(
+        "the elements of lists with the same `where`, `window` and `n` line up, so they cannot get another field"
+    )]
+    NewListColumn,
+}
+
 /// One total over one window.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct WindowTotal {
@@ -116,30 +131,56 @@ pub(crate) enum Formula {
     List { list: usize, column: usize },
 }
 
+impl Formula {
+    /// The indexes in [`AggregateSchema::window_totals`] that it reads.
+    pub(crate) fn window_totals(&self) -> impl Iterator<Item = usize> {
+        let numbers = match self {
+            Self::Number(number) => std::slice::from_ref(number),
+            Self::Ratio(numbers) => numbers,
+            Self::List { .. } => &[],
+        };
+        numbers.iter().flat_map(|number| match *number {
+            Number::Total(total) => [total, total],
+            Number::Mean { sum, count } => [sum, count],
+        })
+    }
+}
+
 /// The features of an aggregate view, and the content of its partial aggregates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AggregateSchema {
     pub(crate) fields: Vec<ScalarType>,
     pub(crate) totals: Vec<Total>,
-    /// The windows that have totals, from the shortest to the longest.
-    pub(crate) windows: Vec<Window>,
+    /// The windows that have totals, each with the version from which the tiles serve it.
+    pub(crate) windows: BTreeMap<Window, SchemaVersion>,
     pub(crate) lists: Vec<List>,
     pub(crate) window_totals: Vec<WindowTotal>,
     /// The formula and the type of each feature.
     pub(crate) features: Vec<(Formula, FeatureType)>,
+    /// The version of the view that has added the last feature.
+    version: SchemaVersion,
+    /// Rows that have expired with shorter windows may have had the events before this time, or their deletion.
+    pub forgotten_before: EventTime,
 }
 
 impl AggregateSchema {
     /// Creates a schema without features, for events whose fields have these types.
-    pub const fn new(fields: Vec<ScalarType>) -> Self {
+    pub fn new(fields: Vec<ScalarType>) -> Self {
         Self {
             fields,
             totals: Vec::new(),
-            windows: Vec::new(),
+            windows: BTreeMap::new(),
             lists: Vec::new(),
             window_totals: Vec::new(),
             features: Vec::new(),
+            version: SchemaVersion(1),
+            forgotten_before: EventTime::default(),
         }
+    }
+
+    /// The next features were added to the view by this version of its schema.
+    pub const fn begin_version(&mut self, version: SchemaVersion) {
+        self.version = version;
     }
 
     /// Adds the next feature, and returns its type.
@@ -184,9 +225,10 @@ impl AggregateSchema {
             ScalarType::Float32 | ScalarType::Float64 => (TotalKind::FloatSum, ScalarType::Float64),
             _ => (TotalKind::IntegerSum, ScalarType::Int64),
         };
+        let since = self.version;
         let mut add = |kind| {
             self.add_total(
-                Total { kind, operand, ty, filter: aggregate.filter.clone() },
+                Total { kind, operand, ty, filter: aggregate.filter.clone(), since },
                 aggregate.window,
             )
         };
@@ -205,10 +247,13 @@ impl AggregateSchema {
     }
 
     fn add_total(&mut self, total: Total, window: Window) -> usize {
-        if let Err(index) = self.windows.binary_search(&window) {
-            self.windows.insert(index, window);
-        }
-        let total = find_or_push(&mut self.totals, total, PartialEq::eq);
+        let window_since = *self.windows.entry(window).or_insert(self.version);
+        // A total that is older than the window has tiles that are too coarse or too few for it.
+        let serves = |old: &Total, new: &Total| {
+            old.since >= window_since
+                && (old.kind, old.operand, &old.filter) == (new.kind, new.operand, &new.filter)
+        };
+        let total = find_or_push(&mut self.totals, total, serves);
         find_or_push(&mut self.window_totals, WindowTotal { window, total }, PartialEq::eq)
     }
 
@@ -224,6 +269,7 @@ impl AggregateSchema {
             window: aggregate.window,
             n,
             columns: Vec::new(),
+            since: self.version,
         };
         let has_same_events = |one: &List, other: &List| {
             (&one.filter, one.window, one.n) == (&other.filter, other.window, other.n)
@@ -268,15 +314,67 @@ impl AggregateSchema {
 
     /// Whether both schemas store the same, so that the rows of one have all features of the other.
     pub fn has_same_state(&self, other: &Self) -> bool {
-        (&self.fields, &self.totals, &self.windows, &self.lists)
-            == (&other.fields, &other.totals, &other.windows, &other.lists)
+        (&self.totals, &self.lists) == (&other.totals, &other.lists)
     }
 
+    /// Checks that the events which this schema has counted can fill what a later one adds.
+    pub fn check_fill(&self, later: &Self) -> Result<(), FillError> {
+        if !later.lists.starts_with(&self.lists) {
+            return Err(FillError::NewListColumn);
+        }
+        let is_covered = |new: &EventFilter| {
+            self.filters().any(|old| {
+                old.iter()
+                    .all(|(field, values)| new.get(field).is_some_and(|it| it.is_subset(values)))
+            })
+        };
+        let is_covered_by_values = |new: &EventFilter| {
+            new.iter().any(|(field, values)| {
+                values.iter().all(|value| {
+                    let mut narrower = new.clone();
+                    narrower.insert(*field, [value.clone()].into());
+                    is_covered(&narrower)
+                })
+            })
+        };
+        let has_events = later.filters().all(|it| is_covered(it) || is_covered_by_values(it));
+        has_events.then_some(()).ok_or(FillError::OtherEvents)
+    }
+
+    pub(crate) fn filters(&self) -> impl Iterator<Item = &EventFilter> {
+        let of_lists = self.lists.iter().map(|list| &list.filter);
+        self.totals.iter().map(|total| &total.filter).chain(of_lists)
+    }
+
+    /// The versions that have added the totals or the list of a feature.
+    pub fn versions_of(&self, feature: FeatureId) -> BTreeSet<SchemaVersion> {
+        let formula = &self.features[usize::from(feature.0)].0;
+        let of_list = match formula {
+            Formula::List { list, .. } => Some(self.lists[*list].since),
+            Formula::Number(_) | Formula::Ratio(_) => None,
+        };
+        let totals = formula.window_totals().map(|index| self.window_totals[index].total);
+        totals.map(|total| self.totals[total].since).chain(of_list).collect()
+    }
+
+    /// The longest window of the versions up to this one.
+    ///
     /// # Panics
-    /// If the schema has no feature.
+    /// If they have no feature.
+    pub fn longest_window_of(&self, version: SchemaVersion) -> Window {
+        let of_totals = self.windows.iter().map(|(window, since)| (*window, *since));
+        let windows = self.lists.iter().map(|list| (list.window, list.since)).chain(of_totals);
+        let longest = windows.filter(|(_, since)| *since <= version).max();
+        longest.expect("an aggregate view has a feature").0
+    }
+
     pub(crate) fn longest_window(&self) -> Window {
-        let windows = self.lists.iter().map(|list| list.window).chain(self.windows.last().copied());
-        windows.max().expect("an aggregate view has a feature")
+        self.longest_window_of(self.version)
+    }
+
+    /// The time before which a view with this expiry watermark may have lost rows with events.
+    pub fn forgotten_by(&self, watermark: EventTime, max_future: Duration) -> EventTime {
+        watermark.plus(self.max_base_age() + max_future + CLOCK_MARGIN)
     }
 
     /// How long after a base was written its overlay may still be written.
@@ -293,10 +391,10 @@ impl AggregateSchema {
 
     /// An upper bound for the size of a partial aggregate, if events may be `max_future` ahead.
     pub fn max_partial_bytes(&self, max_future: Duration) -> usize {
-        const HEADER_BYTES: usize = 32;
+        const HEADER_BYTES: usize = 40;
         const START_BYTES: usize = 4;
         let (mut tile_count, mut covered) = (0, Duration::ZERO);
-        for window in &self.windows {
+        for window in self.windows.keys() {
             let reach = window.length() + max_future + CLOCK_MARGIN;
             tile_count += (reach - covered).div_duration_f64(window.hop()) as usize + 2;
             covered = reach;

@@ -3,25 +3,27 @@
 //!
 //! ```text
 //! tiles, a varint | if there are any:
-//! start of the newest, a varint | width of an age 1 (2 or 4) | width of each total 1 (0 to 16)
+//! start of the newest, unit of the ages, totals: varints | width of an age 1 (2 or 4) | width of each total 1 (0 to 16)
 //! age of each tile, newest first | totals of each tile, signed
 //! ```
 //!
-//! Starts and ages count the hops of the schema's shortest window. A lookup finds a tile by a binary
-//! search of the ages, and reads only the totals that it needs.
+//! The start and the unit count ticks of ten seconds. A lookup finds a tile by a binary search of the ages, and reads
+//! only the totals that it needs. Tiles may have fewer or more totals than the schema of their reader.
 
 use crate::{
     event::Event,
     number::{read_signed, signed_width, to_float},
     schema::{AggregateSchema, EventFilter, Operand},
+    window::to_ticks,
 };
+use prefetch_index::prefetch_index;
 use proto::{
     codec::{ByteReader, DecodeError, put_varint},
+    id::SchemaVersion,
     time::EventTime,
     types::ScalarType,
 };
 use smallvec::{SmallVec, smallvec};
-use std::cmp::Reverse;
 
 /// How a total combines events. Each kind is an integer that is 0 without events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,7 +43,8 @@ impl TotalKind {
     #[inline]
     pub(crate) fn combine(self, one: i128, other: i128) -> i128 {
         match self {
-            Self::Count | Self::IntegerSum => one.saturating_add(other),
+            // It would take 2^64 events to overflow.
+            Self::Count | Self::IntegerSum => one.wrapping_add(other),
             Self::FloatSum => from_float_sum(to_float_sum(one) + to_float_sum(other)),
             Self::Min | Self::Max if one == 0 || other == 0 => one | other,
             Self::Min => one.min(other),
@@ -79,6 +82,8 @@ pub(crate) struct Total {
     /// The type of the operand.
     pub(crate) ty: ScalarType,
     pub(crate) filter: EventFilter,
+    /// The version of the view that has added it.
+    pub(crate) since: SchemaVersion,
 }
 
 impl Total {
@@ -101,13 +106,8 @@ impl Total {
     }
 }
 
-/// Converts a time to the unit of starts, rounded down.
-pub(crate) fn to_hops(time: EventTime, schema: &AggregateSchema) -> u32 {
-    let hops = schema.windows.first().map_or(0, |shortest| time.micros() / shortest.hop_micros);
-    u32::try_from(hops).expect("event times have 53 bits, and a hop has more than 21")
-}
-
 /// The starts that tiles may have at one time. The older a tile is, the longer it may be.
+#[derive(Debug)]
 pub(crate) struct TileGrid<'a> {
     schema: &'a AggregateSchema,
     /// The start and the hop of each window, from the shortest to the longest.
@@ -117,10 +117,7 @@ pub(crate) struct TileGrid<'a> {
 impl<'a> TileGrid<'a> {
     /// The grid that serves lookups at `time` and later.
     pub(crate) fn new(schema: &'a AggregateSchema, time: EventTime) -> Self {
-        let to_hops = |time| to_hops(time, schema);
-        let windows = schema.windows.iter().map(|window| {
-            (to_hops(window.start(time)), to_hops(EventTime::saturating(window.hop_micros)))
-        });
+        let windows = schema.windows.keys().map(|it| (to_ticks(it.start(time)), it.hop_ticks()));
         Self { schema, windows: windows.collect() }
     }
 
@@ -139,21 +136,60 @@ pub(crate) struct Tiles {
     totals: Vec<i128>,
 }
 
-impl Tiles {
-    pub(crate) fn from_events(events: &[&Event<'_>], grid: &TileGrid<'_>) -> Self {
-        let place = |event: &Event<'_>| grid.round(to_hops(event.time, grid.schema));
-        let mut events = Vec::from_iter(events.iter().filter_map(|it| Some((place(it)?, *it))));
-        events.sort_by_key(|(start, _)| Reverse(*start));
-        let totals = &grid.schema.totals;
-        let (mut tiles, mut running) = (Self::default(), vec![0; totals.len()]);
-        for events in events.chunk_by(|one, next| one.0 == next.0) {
-            for (total, running) in totals.iter().zip(&mut running) {
-                let values = events.iter().map(|(_, event)| total.of(event));
-                *running = values.fold(*running, |sum, value| total.kind.combine(sum, value));
+/// Tiles that each have only their own events, the newest first.
+#[derive(Debug, Default)]
+pub(crate) struct SeparateTiles {
+    starts: SmallVec<[u32; 2]>,
+    totals: Vec<i128>,
+}
+
+impl SeparateTiles {
+    /// Adds an event to some of the totals, unless it is older than all windows.
+    pub(crate) fn add(
+        &mut self,
+        event: &Event<'_>,
+        grid: &TileGrid<'_>,
+        is_counted: impl Fn(&Total) -> bool,
+    ) {
+        let (Some(start), totals) = (grid.round(to_ticks(event.time)), &grid.schema.totals) else {
+            return;
+        };
+        let tile = self.starts.binary_search_by(|other| start.cmp(other)).unwrap_or_else(|tile| {
+            self.starts.insert(tile, start);
+            self.totals.resize(self.totals.len() + totals.len(), 0);
+            self.totals[tile * totals.len()..].rotate_right(totals.len());
+            tile
+        });
+        let values = self.totals[tile * totals.len()..].iter_mut();
+        for (total, value) in totals.iter().zip(values).filter(|(total, _)| is_counted(total)) {
+            *value = total.kind.combine(*value, total.of(event));
+        }
+    }
+
+    /// The memory of its totals.
+    pub(crate) const fn bytes(&self) -> usize {
+        self.totals.capacity() * size_of::<i128>()
+    }
+
+    pub(crate) fn accumulate(&self, schema: &AggregateSchema) -> Tiles {
+        let (mut tiles, count) = (Tiles::default(), schema.totals.len());
+        let mut running: SmallVec<[i128; 16]> = smallvec![0; count];
+        for (tile, start) in self.starts.iter().enumerate() {
+            let own = schema.totals.iter().zip(&self.totals[tile * count..]);
+            for (running, (total, own)) in running.iter_mut().zip(own) {
+                *running = total.kind.combine(*running, *own);
             }
-            tiles.push(events[0].0, &running);
+            tiles.push(*start, &running);
         }
         tiles
+    }
+}
+
+impl Tiles {
+    pub(crate) fn from_events(events: &[&Event<'_>], grid: &TileGrid<'_>) -> Self {
+        let mut tiles = SeparateTiles::default();
+        events.iter().for_each(|event| tiles.add(event, grid, |_| true));
+        tiles.accumulate(grid.schema)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -199,7 +235,7 @@ impl Tiles {
         merged
     }
 
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, schema: &AggregateSchema, out: &mut Vec<u8>) {
         put_varint(self.starts.len() as u64, out);
         let (Some(newest), Some(oldest)) = (self.starts.first(), self.starts.last()) else {
             return;
@@ -212,15 +248,18 @@ impl Tiles {
                 .zip(tile)
                 .for_each(|(width, total)| *width = signed_width(*total).max(*width));
         }
-        let age_width = if newest - oldest > u16::MAX.into() { 4 } else { 2 };
-        put_varint((*newest).into(), out);
+        let unit = schema.windows.keys().next().map_or(1, |shortest| shortest.hop_ticks());
+        let age_width = if (newest - oldest) / unit > u16::MAX.into() { 4 } else { 2 };
+        for number in [(*newest).into(), unit.into(), widths.len() as u64] {
+            put_varint(number, out);
+        }
         out.extend([age_width].iter().chain(&widths).map(|width| *width as u8));
         // A copy of constant length is faster than one of the exact length.
         let mut put = |number: i128, width: usize| {
             out.extend_from_slice(&number.to_le_bytes());
             out.truncate(out.len() - size_of::<i128>() + width);
         };
-        self.starts.iter().for_each(|start| put((newest - start).into(), age_width));
+        self.starts.iter().for_each(|start| put(((newest - start) / unit).into(), age_width));
         for tile in tiles() {
             tile.iter().zip(&widths).for_each(|(total, width)| put(*total, *width));
         }
@@ -231,71 +270,111 @@ impl Tiles {
 #[derive(Debug, Default)]
 pub(crate) struct TilesView<'a> {
     newest: u32,
+    unit: u32,
     /// One of these is empty.
     short_ages: &'a [[u8; 2]],
     long_ages: &'a [[u8; 4]],
-    /// Where each total begins in a tile, and where the last one ends.
-    offsets: SmallVec<[u16; 16]>,
+    widths: &'a [u8],
+    tile_bytes: usize,
     /// The tiles, and whatever follows them.
     bytes: &'a [u8],
 }
 
+/// Where a total is in each tile of one partial aggregate.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct TotalPlace {
+    offset: u32,
+    width: u32,
+}
+
+impl TotalPlace {
+    #[inline]
+    pub(crate) fn read(self, tile: &[u8]) -> i128 {
+        read_signed(&tile[self.offset as usize..], self.width as usize)
+    }
+}
+
 impl<'a> TilesView<'a> {
     #[inline]
-    pub(crate) fn parse(
-        reader: &mut ByteReader<'a>,
-        schema: &AggregateSchema,
-    ) -> Result<Self, DecodeError> {
+    pub(crate) fn parse(reader: &mut ByteReader<'a>) -> Result<Self, DecodeError> {
         let mut view = Self::default();
         let count = usize::from(reader.varint_as::<u16>()?);
         if count == 0 {
             return Ok(view);
         }
-        view.newest = reader.varint_as()?;
-        let (age_width, widths) = (reader.u8()?, reader.take(schema.totals.len())?);
+        (view.newest, view.unit) = (reader.varint_as()?, reader.varint_as()?);
+        let (total_count, age_width) = (reader.varint_as::<u16>()?, reader.u8()?);
+        view.widths = reader.take(total_count.into())?;
         match age_width {
             2 => view.short_ages = reader.take(2 * count)?.as_chunks().0,
             4 => view.long_ages = reader.take(4 * count)?.as_chunks().0,
             _ => return Err(reader.malformed("the width of an age is invalid")),
         }
-        let mut end = 0_u16;
-        view.offsets.push(end);
-        for width in widths {
-            let next = end.checked_add((*width).into()).filter(|_| *width <= 16);
-            end = next.ok_or(reader.malformed("the width of a total is invalid"))?;
-            view.offsets.push(end);
+        if view.unit == 0 || view.widths.iter().any(|width| *width > 16) {
+            return Err(reader.malformed("the unit of ages or the width of a total is invalid"));
         }
+        view.tile_bytes = view.widths.iter().map(|width| usize::from(*width)).sum();
         view.bytes = reader.rest();
-        reader.take(count * usize::from(end))?;
+        reader.take(count * view.tile_bytes)?;
         Ok(view)
     }
 
-    /// The index of the tile with the totals of all events from `start` on, if there are any.
+    /// Finds the first totals. Those that the tiles lack are read as 0.
     #[inline]
-    pub(crate) fn find(&self, start: u32) -> Option<usize> {
-        let max_age = self.newest.checked_sub(start)?;
-        let short =
-            self.short_ages.partition_point(|age| u32::from(u16::from_le_bytes(*age)) <= max_age);
-        let long = self.long_ages.partition_point(|age| u32::from_le_bytes(*age) <= max_age);
-        (short + long).checked_sub(1)
+    pub(crate) fn locate(&self, places: &mut [TotalPlace]) {
+        let mut offset = 0;
+        for (index, place) in places.iter_mut().enumerate() {
+            *place =
+                TotalPlace { offset, width: self.widths.get(index).map_or(0, |it| (*it).into()) };
+            offset += place.width;
+        }
     }
 
+    /// The tile with the totals of all events from `start` on, and whatever follows it. Empty if there are none.
     #[inline]
-    pub(crate) fn total(&self, tile: usize, total: usize) -> i128 {
-        let [start, end, tile_bytes] = [total, total + 1, self.offsets.len() - 1]
-            .map(|index| usize::from(self.offsets[index]));
-        read_signed(&self.bytes[tile * tile_bytes + start..], end - start)
+    pub(crate) fn find(&self, start: u32) -> &'a [u8] {
+        let Some(max_age) = self.newest.checked_sub(start).and_then(|it| it.checked_div(self.unit))
+        else {
+            return &[];
+        };
+        let count = if self.long_ages.is_empty() {
+            count_up_to(self.short_ages, max_age, |age| u16::from_le_bytes(age).into())
+        } else {
+            count_up_to(self.long_ages, max_age, u32::from_le_bytes)
+        };
+        let tile =
+            count.checked_sub(1).map_or(&[][..], |tile| &self.bytes[tile * self.tile_bytes..]);
+        prefetch_index(tile, 0);
+        tile
     }
 
-    pub(crate) fn decode(&self) -> Tiles {
+    /// Fails if the tiles have totals that the schema lacks, which an update would lose.
+    pub(crate) fn decode(&self, schema: &AggregateSchema) -> Result<Tiles, DecodeError> {
+        if self.widths.len() > schema.totals.len() {
+            return Err(DecodeError { format: "tiles", fault: "they have unknown totals" });
+        }
         let short_ages = self.short_ages.iter().map(|age| u16::from_le_bytes(*age).into());
         let ages = short_ages.chain(self.long_ages.iter().map(|age| u32::from_le_bytes(*age)));
-        let starts = Vec::from_iter(ages.map(|age| self.newest.saturating_sub(age)));
-        let total_count = self.offsets.len().saturating_sub(1);
-        let mut totals = Vec::with_capacity(starts.len() * total_count);
+        let starts = Vec::from_iter(
+            ages.map(|age| self.newest.saturating_sub(age.saturating_mul(self.unit))),
+        );
+        let mut places: SmallVec<[_; 16]> = smallvec![TotalPlace::default(); schema.totals.len()];
+        self.locate(&mut places);
+        let mut totals = Vec::with_capacity(starts.len() * places.len());
         for tile in 0..starts.len() {
-            totals.extend((0..total_count).map(|total| self.total(tile, total)));
+            totals.extend(places.iter().map(|it| it.read(&self.bytes[tile * self.tile_bytes..])));
         }
-        Tiles { starts, totals }
+        Ok(Tiles { starts, totals })
+    }
+}
+
+/// How many of the ascending ages are at most `max_age`. In an overlay, that is usually all.
+#[inline]
+fn count_up_to<A: Copy>(ages: &[A], max_age: u32, decode: impl Fn(A) -> u32) -> usize {
+    match ages.last() {
+        Some(oldest) if decode(*oldest) > max_age => {
+            ages.partition_point(|it| decode(*it) <= max_age)
+        }
+        Some(_) | None => ages.len(),
     }
 }

@@ -61,25 +61,12 @@ pub struct EventCounts {
 /// The result of [`add_events`].
 #[derive(Debug)]
 pub struct Update {
-    /// The row to merge into one of the key's rows, and to ship. `None` if no feature changes.
+    /// The row to merge into one of the key's rows, and to ship. `None` if no event was added.
     pub change: Option<(Layer, Row)>,
-    /// The indexes of the events that are in the change.
+    /// The indexes of the events that the change has added, and that the history must get. Those of a backfill
+    /// may be older than all windows: examples of the past need them, and so does a longer window.
     pub added: Vec<usize>,
     pub skipped: EventCounts,
-}
-
-impl KeyRows<'_> {
-    /// The time of the key's newest deletion; the earliest of all times if it has none.
-    pub fn deleted_through(&self) -> EventTime {
-        self.base.deletion.max(self.overlay.deletion).map(|it| it.event_time).unwrap_or_default()
-    }
-}
-
-impl UpdateContext<'_> {
-    /// Events before this time are older than all windows.
-    pub fn earliest_event_time(&self) -> EventTime {
-        self.schema.longest_window().start(self.now.minus(CLOCK_MARGIN))
-    }
 }
 
 /// A writer's partial aggregate in one row.
@@ -96,7 +83,8 @@ pub fn add_events(
     rows: KeyRows<'_>,
     context: &UpdateContext<'_>,
 ) -> Result<Update, DecodeError> {
-    let deletion = rows.deleted_through();
+    let deletion = rows.base.deletion.max(rows.overlay.deletion);
+    let deletion = deletion.map(|it| it.event_time).unwrap_or_default();
     if context.now <= deletion {
         // A deletion is dated ahead, and would hide what is written before that time.
         let skipped = EventCounts { deleted: events.len() as u32, ..EventCounts::default() };
@@ -113,9 +101,12 @@ pub fn add_events(
     let (schema, time) = (context.schema, context.now.minus(CLOCK_MARGIN));
     let stored_offsets = overlay.iter().chain(&base).map(|stored| stored.view.offsets());
     let stored_offsets = stored_offsets.collect::<Result<Vec<_>, _>>()?;
+    // A replay could bring back events whose deletion is forgotten. A backfill is meant to bring old events.
+    let hidden_through =
+        if context.writer == EventWriter::Backfill { deletion } else { deleted_through };
     let (mut partial, added, skipped) =
-        collect_events(events, &stored_offsets, deleted_through, context);
-    if !partial.has_events() {
+        collect_events(events, &stored_offsets, hidden_through, context);
+    if added.is_empty() {
         return Ok(Update { change: None, added: Vec::new(), skipped });
     }
     let to_update = |layer, bytes: Vec<u8>| {
@@ -151,7 +142,7 @@ fn find_partial<'a>(
     let Some(partial) = row.partials().iter().find(|it| it.writer == context.writer) else {
         return Ok(None);
     };
-    let view = PartialView::parse(&partial.bytes, context.schema)?;
+    let view = PartialView::parse(&partial.bytes)?;
     Ok(Some(StoredPartial {
         view,
         deleted_through: partial.deleted_through,
@@ -163,12 +154,14 @@ fn find_partial<'a>(
 fn collect_events(
     events: &[Event<'_>],
     stored_offsets: &[Offsets],
-    deleted_through: EventTime,
+    hidden_through: EventTime,
     context: &UpdateContext<'_>,
 ) -> (Partial, Vec<usize>, EventCounts) {
     let (schema, time) = (context.schema, context.now.minus(CLOCK_MARGIN));
     let (mut offsets, mut skipped) = (Offsets::default(), EventCounts::default());
-    let (earliest, mut indexes) = (context.earliest_event_time(), Vec::with_capacity(events.len()));
+    let (earliest, mut indexes) =
+        (schema.longest_window().start(time), Vec::with_capacity(events.len()));
+    let is_backfill = context.writer == EventWriter::Backfill;
     for (index, event) in events.iter().enumerate() {
         let is_repeated = |TopicOffset { topic, partition, offset }| {
             let last =
@@ -177,11 +170,12 @@ fn collect_events(
         };
         if event.offset.is_some_and(is_repeated) {
             skipped.repeated += 1;
-        } else if event.time < earliest {
+        } else if event.time < earliest.max(schema.forgotten_before) && !is_backfill {
             skipped.expired += 1;
-        } else if event.time <= deleted_through {
+        } else if event.time <= hidden_through {
             skipped.deleted += 1;
         } else {
+            skipped.expired += u32::from(event.time < earliest);
             event.offset.into_iter().for_each(|offset| offsets.set(offset));
             indexes.push(index);
         }

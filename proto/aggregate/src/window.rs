@@ -6,6 +6,8 @@ use std::time::Duration;
 
 /// Each hop divides the next one, so a tile of a short window is part of one tile of a longer window.
 const HOP_SECONDS: [u64; 7] = [10, 60, 300, 900, 3_600, 21_600, 86_400];
+/// The unit in which tiles start: the shortest hop.
+const TICK_MICROS: u64 = HOP_SECONDS[0] * 1_000_000;
 /// A window has at least this many hops, so it is at most a tenth too long.
 const MIN_HOPS: u64 = 10;
 
@@ -13,7 +15,7 @@ const MIN_HOPS: u64 = 10;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Window {
     length: Duration,
-    pub(crate) hop_micros: u64,
+    hop_micros: u64,
 }
 
 /// A window is too short or too long.
@@ -43,6 +45,16 @@ impl Window {
         let micros = now.minus(self.length).micros();
         EventTime::saturating(micros - micros % self.hop_micros)
     }
+
+    pub(crate) const fn hop_ticks(self) -> u32 {
+        (self.hop_micros / TICK_MICROS) as u32
+    }
+}
+
+/// Converts a time to the unit in which tiles start, rounded down.
+pub(crate) fn to_ticks(time: EventTime) -> u32 {
+    u32::try_from(time.micros() / TICK_MICROS)
+        .expect("event times have 53 bits, and a tick has more than 21")
 }
 
 #[cfg(test)]

@@ -1,12 +1,13 @@
 //! Aggregate views: their features are computed from events over windows of time.
 //!
 //! This file has their part of a definition file and of the registry, and translates it to an
-//! [`AggregateSchema`]. What such a view stores is fixed when it is created.
+//! [`AggregateSchema`]. A later version of the schema can add to what such a view stores.
 
 use super::{
     backfill::EventBackfill,
     definition::{FeatureDefinition, ViewDefinition},
     duration::HumanDuration,
+    fill::RegionFills,
     schema,
     source::{EventTimeDefinition, ViewSourceDefinition},
     state::View,
@@ -18,7 +19,7 @@ use aggregate::{
 };
 use jiff::Timestamp;
 use proto::{
-    id::{FeatureId, SourceId, ViewId},
+    id::{FeatureId, SchemaVersion, SourceId, ViewId},
     name::{EVENT_TIME, Name},
     reason::{ErrorReason, RequestError},
     source::{FieldFilter, FilterValue, MissingHandling, NullHandling, TombstoneHandling},
@@ -129,6 +130,15 @@ pub struct Aggregation {
     pub topics: BTreeMap<String, SourceId>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backfill: Option<EventBackfill>,
+    /// For each version of the schema that has added totals or lists, how far they are filled.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub fills: BTreeMap<SchemaVersion, RegionFills>,
+    /// See [`AggregateSchema::forgotten_before`].
+    #[serde(default)]
+    pub forgotten_before: EventTime,
+    /// The expiry watermark when the retention last grew. It then stands still for a while.
+    #[serde(default)]
+    pub halted_watermark: EventTime,
 }
 
 /// What lookups and writes need of an aggregate view.
@@ -280,11 +290,13 @@ impl ViewDefinition {
 impl View {
     /// What the view stores and computes, if it is an aggregate view.
     pub fn aggregate_schema(&self) -> Result<Option<AggregateSchema>, ComputationError> {
-        let Some(Aggregation { events, .. }) = &self.aggregation else {
+        let Some(Aggregation { events, forgotten_before, .. }) = &self.aggregation else {
             return Ok(None);
         };
         let mut schema = events.empty_schema();
+        schema.forgotten_before = *forgotten_before;
         for feature in &self.features {
+            schema.begin_version(feature.types[0].0);
             let computation = feature.computation.as_ref().ok_or(ComputationError::NotComputed)?;
             schema
                 .add_feature(&events.resolve(computation, |name| self.find_computation(name))?)?;

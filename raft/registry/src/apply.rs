@@ -179,6 +179,9 @@ impl Registry {
             RegistryRequest::RecordBackfill { view, region, fingerprint, is_complete } => {
                 self.record_backfill(view, region, fingerprint, is_complete, at_millis)
             }
+            RegistryRequest::RecordFill { view, version, origin, progress } => {
+                Ok(self.record_fill(view, version, origin, progress))
+            }
             RegistryRequest::RecordNodeRemoval { node } => Ok(self.access.record_removal(node)),
             RegistryRequest::UseJoinToken { id, node } => {
                 self.access.use_join_token(id, node, at_millis)

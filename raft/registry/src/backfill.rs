@@ -9,7 +9,7 @@ use super::{
     state::{Registry, Service, View},
 };
 use proto::{
-    id::{RegionId, ViewId},
+    id::{FeatureId, RegionId, ViewId},
     name::Name,
     reason::{ErrorReason, RequestError},
 };
@@ -23,6 +23,10 @@ pub struct EventBackfill {
     /// A hash of its files, and of how they are read.
     pub fingerprint: u32,
     pub is_complete: bool,
+    /// Until then, no row with its offsets expires. In milliseconds since 1970.
+    pub offsets_kept_until_millis: u64,
+    /// Whether it was sent again after that, so that the history may have its events twice.
+    pub was_repeated_late: bool,
 }
 
 impl Registry {
@@ -51,7 +55,13 @@ impl Registry {
         let region = self.regions[&region].settings.name.clone();
         let is_writing =
             |name: &Name| self.region(name.as_str()).is_some_and(|it| !it.state.has_handed_over());
-        match (aggregation.events.since, &aggregation.backfill) {
+        let first = aggregation.backfill.as_ref();
+        let offsets_kept_until_millis = first
+            .map_or(now_millis + aggregation.retention.as_millis() as u64, |it| {
+                it.offsets_kept_until_millis
+            });
+        let is_late = !is_complete && now_millis > offsets_kept_until_millis;
+        match (aggregation.events.since, first) {
             (None, _) => {
                 return refuse(
                     "has no `events.since`, so past events could count twice; define its next version with the time \
@@ -76,11 +86,23 @@ impl Registry {
                     first.region
                 ));
             }
+            _ if is_late && !aggregation.fills.is_empty() => {
+                return refuse(
+                    "has forgotten which rows of its backfill it has, and its newer features would count them again; \
+                     define the next version of the view",
+                );
+            }
             _ => {}
         }
-        let is_complete =
-            is_complete || aggregation.backfill.as_ref().is_some_and(|it| it.is_complete);
-        let backfill = EventBackfill { region, fingerprint, is_complete };
+        let is_complete = is_complete || first.is_some_and(|it| it.is_complete);
+        let was_repeated_late = is_late || first.is_some_and(|it| it.was_repeated_late);
+        let backfill = EventBackfill {
+            region,
+            fingerprint,
+            is_complete,
+            offsets_kept_until_millis,
+            was_repeated_late,
+        };
         if aggregation.backfill.replace(backfill.clone()) == Some(backfill) {
             return Ok(Vec::new());
         }
@@ -93,33 +115,42 @@ impl Registry {
 
     /// Warns of each view in which a service reads a window that begins before the view's first events.
     pub fn warn_of_partial_windows(&self, service: &Service, now_millis: u64) -> Vec<String> {
-        let mut longest = BTreeMap::<ViewId, HumanDuration>::new();
+        // For each view: when its last window is full, that window, and whether its history is the cause.
+        let mut latest = BTreeMap::<ViewId, (u64, HumanDuration, bool)>::new();
         for column in &service.columns {
             let view = &self.views[&column.view];
+            let of_fills = lacks_before_millis(view, column.feature);
+            let Some(first) = self.first_event_millis(view, now_millis).max(of_fills) else {
+                continue;
+            };
             for computation in
                 view.window_computations(&view.features[usize::from(column.feature.0)].name)
             {
-                let window = longest.entry(view.id).or_insert(computation.window);
-                *window = computation.window.max(*window);
+                let own = (
+                    first + computation.window.millis(),
+                    computation.window,
+                    of_fills == Some(first),
+                );
+                latest.entry(view.id).and_modify(|it| *it = own.max(*it)).or_insert(own);
             }
         }
-        let warn = |(id, window): (ViewId, HumanDuration)| {
+        let warn = |(id, (full_at, window, is_of_fill)): (ViewId, (u64, HumanDuration, bool))| {
             let view = &self.views[&id];
-            let full_at = self.first_event_millis(view, now_millis)? + window.millis();
             let hours = full_at.checked_sub(now_millis)?.div_ceil(3_600_000);
-            let has_since = view.aggregation.as_ref()?.events.since.is_some();
+            let advice = if is_of_fill {
+                "the history did not have them"
+            } else if view.aggregation.as_ref()?.events.since.is_some() {
+                "fill it with `atoll load`"
+            } else {
+                "to fill it, a view needs `events.since` and `atoll load`"
+            };
             Some(format!(
-                "service {} reads a window of {window} in view {}, which lacks earlier events for up to {hours}h more; {}",
+                "service {} reads a window of {window} in view {}, which lacks earlier events for up to {hours}h more; {advice}",
                 service.name,
                 view.label(),
-                if has_since {
-                    "fill it with `atoll load`"
-                } else {
-                    "to fill it, a view needs `events.since` and `atoll load`"
-                }
             ))
         };
-        longest.into_iter().filter_map(warn).collect()
+        latest.into_iter().filter_map(warn).collect()
     }
 
     /// From when on a view has all events. `None` if nothing says that it lacks any.
@@ -136,4 +167,12 @@ impl Registry {
             .chain(aggregation.events.since.map(|since| since.event_time().micros() / 1_000))
             .max()
     }
+}
+
+/// The time before which the history may have lacked events when it filled a feature.
+fn lacks_before_millis(view: &View, feature: FeatureId) -> Option<u64> {
+    let fills = &view.aggregation.as_ref().filter(|it| !it.fills.is_empty())?.fills;
+    let versions = view.aggregate_schema().ok()??.versions_of(feature);
+    let progress = versions.iter().filter_map(|it| fills.get(it)).flat_map(BTreeMap::values);
+    progress.map(|it| it.lacks_before_millis).max()
 }

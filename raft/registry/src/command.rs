@@ -6,6 +6,7 @@
 use super::{
     access::{AccessToken, ClusterSecurity, JoinedNode, RotationChange, TokenPurpose},
     definition::DefinitionFile,
+    fill::FillProgress,
     generation::GenerationChange,
     plan::RegistryPlan,
     proposal::{Person, ProposedChange, ReviewDecision},
@@ -16,7 +17,7 @@ use super::{
 };
 use proto::{
     format::ClusterFormat,
-    id::{NodeId, RegionId, Revision, TokenId, ViewId},
+    id::{NodeId, RegionId, Revision, SchemaVersion, TokenId, ViewId},
     name::Name,
     reason::RequestError,
     state_machine::{self, IdempotencyKey},
@@ -181,6 +182,8 @@ pub enum RegistryRequest {
     RotateAuthority { change: RotationChange },
     /// Begins, continues or completes the backfill of an aggregate view. Since version 11.
     RecordBackfill { view: ViewId, region: RegionId, fingerprint: u32, is_complete: bool },
+    /// Records that the new totals and lists of an aggregate view have the earlier events of a region. Since version 11.
+    RecordFill { view: ViewId, version: SchemaVersion, origin: RegionId, progress: FillProgress },
 }
 
 impl RegistryRequest {
@@ -200,6 +203,7 @@ impl RegistryRequest {
             | Self::ManageProject { .. }
             | Self::RaiseFormat { .. }
             | Self::RecordBackfill { .. }
+            | Self::RecordFill { .. }
             | Self::RotateAuthority { .. }
             | Self::AddRegion { .. }
             | Self::SetRegionState { .. }
@@ -280,7 +284,9 @@ impl state_machine::VersionedCommand for RegistryCommand {
             {
                 ClusterFormat::AGGREGATES
             }
-            RegistryRequest::RecordBackfill { .. } => ClusterFormat::AGGREGATES,
+            RegistryRequest::RecordBackfill { .. } | RegistryRequest::RecordFill { .. } => {
+                ClusterFormat::AGGREGATES
+            }
             _ => ClusterFormat::FIRST,
         }
     }

@@ -18,6 +18,7 @@ pub mod validate;
 pub mod yaml;
 
 pub mod access;
+pub mod fill;
 pub mod generation;
 pub mod history;
 pub mod object;

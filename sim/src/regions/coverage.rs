@@ -42,6 +42,8 @@ pub struct MultiRegionCoverage {
     pub event_replays: usize,
     /// The number of counts that had to include some event.
     pub claimed_counts: usize,
+    /// The number of counts that had to be 0 after a deletion.
+    pub deleted_counts: usize,
 }
 
 impl MultiRegionCoverage {
@@ -71,6 +73,7 @@ impl MultiRegionCoverage {
             switches: 0,
             event_replays: events.replays,
             claimed_counts: events.claimed_counts,
+            deleted_counts: events.deleted_counts,
         }
     }
 
@@ -87,7 +90,7 @@ impl MultiRegionCoverage {
     }
 
     /// The counts with their names.
-    const fn counts(&self) -> [(usize, &'static str); 12] {
+    const fn counts(&self) -> [(usize, &'static str); 13] {
         [
             (self.acknowledged_rows, "rows"),
             (self.honoured_tokens, "tokens honoured"),
@@ -101,6 +104,7 @@ impl MultiRegionCoverage {
             (self.switches, "switches"),
             (self.event_replays, "replays of events"),
             (self.claimed_counts, "claimed counts"),
+            (self.deleted_counts, "deleted counts"),
         ]
     }
 
@@ -127,6 +131,7 @@ impl MultiRegionCoverage {
             switches,
             event_replays,
             claimed_counts,
+            deleted_counts,
         ] = counts[..]
         else {
             return None;
@@ -144,6 +149,7 @@ impl MultiRegionCoverage {
             switches,
             event_replays,
             claimed_counts,
+            deleted_counts,
         })
     }
 }
@@ -176,6 +182,7 @@ impl AddAssign for MultiRegionCoverage {
         self.switches += other.switches;
         self.event_replays += other.event_replays;
         self.claimed_counts += other.claimed_counts;
+        self.deleted_counts += other.deleted_counts;
     }
 }
 
@@ -205,6 +212,7 @@ mod tests {
             switches: 9,
             event_replays: 10,
             claimed_counts: 11,
+            deleted_counts: 12,
         };
         assert_eq!(
             MultiRegionCoverage::parse(&format!("seed 7, trace ab: {coverage}")),

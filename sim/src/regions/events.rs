@@ -1,12 +1,12 @@
 //! Feeds an aggregate view from a topic in each region and over the write API, while readers are replaced,
-//! topics are replayed and requests are repeated. Each lookup is compared with a plain count of the events: it has
-//! none twice, and all that its staleness claims.
+//! topics are replayed, requests are repeated and a key is deleted. Each lookup is compared with a plain count of the
+//! events: it has none twice, all that its staleness claims, and none of a deleted key.
 
 use super::changelog::request_replay;
 use crate::{
     conflicts::{
         ConflictWorkload, PROJECT, REGIONS,
-        calls::{RegionGateways, build_view_rows, decode_values},
+        calls::{RegionGateways, build_key_column, build_view_rows, decode_values},
     },
     random::Random,
     shared_history::wall_micros,
@@ -49,6 +49,9 @@ const MAX_AGES: [u64; 3] = [150, 5_000, 20 * 86_400];
 const SECOND: u64 = 1_000_000;
 const PARTITIONS: u32 = 2;
 const KEYS: u64 = 6;
+/// A deletion also covers the events of the next five minutes, and so all of a run.
+const DELETED_KEY: i64 = 1;
+const ROUNDS_PER_DELETION: u64 = 15;
 const PAUSE: Duration = Duration::from_millis(300);
 const ROUNDS_PER_REPLAY: u64 = 25;
 /// They end within the deduplication window.
@@ -63,6 +66,9 @@ pub struct EventFeed {
 #[derive(Default)]
 struct FeedState {
     events: Vec<SentEvent>,
+    is_deletion_sent: bool,
+    /// The region that has the deletion, and since when.
+    deleted: Option<(usize, u64)>,
     coverage: EventCoverage,
 }
 
@@ -83,6 +89,8 @@ pub struct EventCoverage {
     pub replays: usize,
     /// Counts that had to include some event.
     pub claimed_counts: usize,
+    /// Counts that had to be 0 after a deletion.
+    pub deleted_counts: usize,
 }
 
 impl EventFeed {
@@ -160,6 +168,20 @@ impl EventFeed {
                     self.state.lock().events[index].accepted.get_or_insert((origin, wall_micros()));
                 }
             }
+            if random.next_below(ROUNDS_PER_DELETION) == 0 && self.state.lock().deleted.is_none() {
+                let request = v1::DeleteRequest {
+                    project: PROJECT.into(),
+                    what: Some(v1::delete_request::What::View("events".into())),
+                    keys: vec![build_key_column(vec![DELETED_KEY])],
+                    request_id: workload.next_request_id(&mut random).into(),
+                    ..v1::DeleteRequest::default()
+                };
+                self.state.lock().is_deletion_sent = true;
+                let response =
+                    gateways.delete(region, &request).await.ok().filter(|it| it.accepted == 1);
+                self.state.lock().deleted =
+                    response.and_then(|it| Some((find_region(&it.region)?, wall_micros())));
+            }
             workload.pause(PAUSE).await;
         }
         Ok(())
@@ -196,14 +218,23 @@ impl EventFeed {
         rows: &[Vec<Option<i64>>],
         complete_until: [u64; REGIONS.len()],
     ) -> Result<()> {
-        let FeedState { events, coverage } = &mut *self.state.lock();
+        let FeedState { events, is_deletion_sent, deleted, coverage } = &mut *self.state.lock();
+        let is_due = |accepted: Option<(usize, u64)>| {
+            accepted.is_some_and(|(region, at)| at < complete_until[region])
+        };
         for (key, values) in keys().into_iter().zip(rows) {
             for (sender, count) in values[..=CLIENT].iter().enumerate() {
                 let sent = events.iter().filter(|it| (it.key, it.sender) == (key, sender));
-                let is_due = |event: &&SentEvent| {
-                    event.accepted.is_some_and(|(region, at)| at < complete_until[region])
+                let (due, all) = (
+                    sent.clone().filter(|it| is_due(it.accepted)).count() as i64,
+                    sent.count() as i64,
+                );
+                let possible = match key {
+                    DELETED_KEY if is_due(*deleted) => 0..=0,
+                    DELETED_KEY if *is_deletion_sent => 0..=all,
+                    _ => due..=all,
                 };
-                let possible = sent.clone().filter(is_due).count() as i64..=sent.count() as i64;
+                coverage.deleted_counts += usize::from(*possible.end() < all);
                 coverage.claimed_counts += usize::from(*possible.start() > 0);
                 ensure!(
                     count.is_some_and(|count| possible.contains(&count)),
@@ -228,8 +259,10 @@ impl EventFeed {
                     &values[CLIENT + 1..],
                     [before, wall_micros()].map(|now| self.sum_up(key, now)),
                 );
+                let is_deleted = key == DELETED_KEY && values.iter().all(|it| *it == Some(0));
                 ensure!(
-                    expected.iter().any(|sums| sums == found),
+                    is_deleted && self.state.lock().is_deletion_sent
+                        || expected.iter().any(|sums| sums == found),
                     "region {name} has the sums {found:?} of key {key} instead of {:?}",
                     expected[0]
                 );

@@ -1,31 +1,14 @@
-//! A customer's features: recent activity, and a profile over all time.
+//! A customer's events, and the profile over all time.
 
-use super::{
-    transaction_line::{LineKind, OrderId, TransactionLine, pounds},
-    window::{EventSums, KeyEvent, SlidingWindows},
-};
+use super::transaction_line::{LineKind, TransactionLine, pounds};
 use client::column::CellInput;
 use jiff::{Timestamp, civil::Weekday, tz::TimeZone};
 use proto::value::TypedValue;
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
-/// The features of view `customer_activity`, in the order of [`Customer::activity`].
-pub const ACTIVITY: [(&str, &str); 14] = [
-    ("orders_24h", "int64"),
-    ("orders_7d", "int64"),
-    ("orders_30d", "int64"),
-    ("lines_24h", "int64"),
-    ("lines_7d", "int64"),
-    ("lines_30d", "int64"),
-    ("spend_24h", "float64"),
-    ("spend_7d", "float64"),
-    ("spend_30d", "float64"),
-    ("returns_30d", "int64"),
-    ("last_order_at", "timestamp"),
-    ("basket_items", "int64"),
-    ("basket_value", "float64"),
-    ("recent_items", "list<string>"),
-];
+/// The fields of view `customer_activity`, in the order of [`event`].
+pub const EVENT: [(&str, &str); 4] =
+    [("kind", "string"), ("line", "int32"), ("item", "string"), ("value", "float64")];
 
 /// The features of view `customer_profile`, in the order of [`Customer::profile`].
 pub const PROFILE: [(&str, &str); 5] = [
@@ -36,21 +19,14 @@ pub const PROFILE: [(&str, &str); 5] = [
     ("spend_profile", "vector<float32, 8>"),
 ];
 
-/// The number of remembered items, newest first.
-const RECENT_ITEMS: usize = 10;
 /// Four quarters of the day, on weekdays and on weekends.
 const PARTS_OF_WEEK: usize = 8;
 
-/// The state from which one customer's features are computed.
+/// The state from which one customer's profile is computed.
 #[derive(Debug, Clone, Default)]
 pub struct Customer {
-    windows: SlidingWindows,
-    /// The lines and the value of each order so far.
-    orders: BTreeMap<OrderId, Basket>,
-    last_order: Option<OrderId>,
+    orders: i64,
     first_order_at: Option<i64>,
-    last_order_at: Option<i64>,
-    recent_items: Vec<Arc<str>>,
     country: Option<Arc<str>>,
     /// Purchases minus returns, in thousandths of a pound.
     value_thousandths: i64,
@@ -59,10 +35,14 @@ pub struct Customer {
     last_event_at: i64,
 }
 
-#[derive(Debug, Clone, Copy, Default)]
-struct Basket {
-    lines: i64,
-    value_thousandths: i64,
+/// The fields of a line's event, unless it is none.
+pub fn event(line: &TransactionLine) -> Option<Vec<CellInput>> {
+    Some(vec![
+        text_cell(Some(line.kind.event_kind()?)),
+        CellInput::Value(TypedValue::Int32(line.number)),
+        text_cell(Some(&line.item)),
+        float_cell(pounds(line.value_thousandths())),
+    ])
 }
 
 impl Customer {
@@ -71,39 +51,14 @@ impl Customer {
     pub fn apply(&mut self, line: &TransactionLine, time_micros: i64) {
         self.last_event_at = time_micros;
         self.country = Some(Arc::clone(&line.country));
-        let amounts = match line.kind {
-            LineKind::Sale => self.add_sale(line, time_micros),
-            LineKind::Return => EventSums {
-                return_lines: 1,
-                value_thousandths: line.value_thousandths(),
-                ..EventSums::default()
-            },
-            LineKind::Correction => EventSums::default(),
-        };
-        self.value_thousandths += amounts.value_thousandths;
-        let event = KeyEvent { time_micros, amounts, buyer: None };
-        self.windows.add(event, |_| {});
-    }
-
-    fn add_sale(&mut self, line: &TransactionLine, time_micros: i64) -> EventSums {
-        let is_new = !self.orders.contains_key(&line.order);
-        if is_new {
-            self.last_order_at = Some(time_micros);
-            self.first_order_at.get_or_insert(time_micros);
+        if line.kind != LineKind::Correction {
+            self.value_thousandths += line.value_thousandths();
         }
-        let basket = self.orders.entry(line.order).or_default();
-        basket.lines += 1;
-        basket.value_thousandths += line.value_thousandths();
-        self.last_order = Some(line.order);
-        self.value_thousandths_by_part[part_of_week(line.time_micros)] += line.value_thousandths();
-        self.recent_items.retain(|item| *item != line.item);
-        self.recent_items.insert(0, Arc::clone(&line.item));
-        self.recent_items.truncate(RECENT_ITEMS);
-        EventSums {
-            orders: i64::from(is_new),
-            lines: 1,
-            value_thousandths: line.value_thousandths(),
-            ..EventSums::default()
+        if line.kind == LineKind::Sale {
+            self.orders += i64::from(line.number == 1);
+            self.first_order_at.get_or_insert(time_micros);
+            self.value_thousandths_by_part[part_of_week(line.time_micros)] +=
+                line.value_thousandths();
         }
     }
 
@@ -112,32 +67,12 @@ impl Customer {
         self.last_event_at
     }
 
-    /// The features of view `customer_activity`.
-    pub fn activity(&self) -> Vec<CellInput> {
-        let sums = self.windows.sums();
-        let basket = self.last_order.map(|order| self.orders[&order]);
-        let mut cells = Vec::with_capacity(ACTIVITY.len());
-        cells.extend(sums.iter().map(|sum| integer_cell(sum.orders)));
-        cells.extend(sums.iter().map(|sum| integer_cell(sum.lines)));
-        cells.extend(sums.iter().map(|sum| float_cell(pounds(sum.value_thousandths))));
-        cells.push(integer_cell(sums[2].return_lines));
-        cells.push(time_cell(self.last_order_at));
-        cells.push(basket.map_or(CellInput::Null, |basket| integer_cell(basket.lines)));
-        cells.push(
-            basket.map_or(CellInput::Null, |basket| float_cell(pounds(basket.value_thousandths))),
-        );
-        let items = self.recent_items.iter().map(|item| TypedValue::String(item.to_string()));
-        cells.push(CellInput::Value(TypedValue::List(items.collect())));
-        cells
-    }
-
     /// The features of view `customer_profile`.
     pub fn profile(&self) -> Vec<CellInput> {
-        let orders = i64::try_from(self.orders.len()).expect("orders fit memory");
         vec![
-            text_cell(self.country.as_ref()),
+            text_cell(self.country.as_deref()),
             time_cell(self.first_order_at),
-            integer_cell(orders),
+            integer_cell(self.orders),
             float_cell(pounds(self.value_thousandths)),
             CellInput::Value(TypedValue::Float32Vector(self.spend_profile())),
         ]
@@ -156,7 +91,7 @@ impl Customer {
 
 /// The part of the week: 0 to 3 on weekdays, 4 to 7 on weekends, by the quarter of the day in the
 /// shop's local time.
-pub fn part_of_week(time_micros: i64) -> usize {
+fn part_of_week(time_micros: i64) -> usize {
     let time = Timestamp::from_microsecond(time_micros)
         .expect("the shop's clock is in the valid range")
         .to_zoned(TimeZone::UTC);
@@ -181,6 +116,6 @@ pub fn time_cell(micros: Option<i64>) -> CellInput {
 }
 
 /// A cell of a string, or null.
-pub fn text_cell(text: Option<&Arc<str>>) -> CellInput {
-    text.map_or(CellInput::Null, |text| CellInput::Value(TypedValue::String(text.to_string())))
+pub fn text_cell(text: Option<&str>) -> CellInput {
+    text.map_or(CellInput::Null, |text| CellInput::Value(TypedValue::String(text.to_owned())))
 }

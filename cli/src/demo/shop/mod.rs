@@ -1,13 +1,11 @@
-//! Computes features of a shop's customers and items line by line, in the order of events.
+//! The events of a shop's customers and items, and their features over all time, which no window can give.
 //!
-//! This module is pure: lines and times go in, features come out. Amounts of money are integers in
-//! thousandths of a pound, so that sums do not depend on the order, and removing an event from a
-//! window leaves no rounding error.
+//! This module is pure: lines and times go in, cells come out. Amounts of money are integers in
+//! thousandths of a pound, so that sums do not depend on the order.
 
 pub mod customer;
 pub mod item;
 pub mod transaction_line;
-pub mod window;
 
 use customer::Customer;
 use item::ShopItem;

@@ -2,10 +2,6 @@
 
 use std::sync::Arc;
 
-/// An invoice, numbered in the order in which invoices first appear.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct OrderId(pub u32);
-
 /// The kind of a line, derived from its invoice number and quantity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LineKind {
@@ -19,7 +15,10 @@ pub enum LineKind {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TransactionLine {
-    pub order: OrderId,
+    /// Invoices are numbered in the order in which they first appear.
+    pub invoice: u32,
+    /// Its place on its invoice, from 1.
+    pub number: i32,
     pub kind: LineKind,
     /// The stock code.
     pub item: Arc<str>,
@@ -45,6 +44,15 @@ impl TransactionLine {
 }
 
 impl LineKind {
+    /// The kind of its event. A correction is none.
+    pub const fn event_kind(self) -> Option<&'static str> {
+        match self {
+            Self::Sale => Some("sale"),
+            Self::Return => Some("return"),
+            Self::Correction => None,
+        }
+    }
+
     /// Derives the kind from the invoice number, which starts with C for returns, and the quantity.
     pub fn from_invoice(invoice: &str, quantity: i64) -> Self {
         if invoice.starts_with('C') {

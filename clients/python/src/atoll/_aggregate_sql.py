@@ -16,6 +16,8 @@ from . import _messages as messages
 if TYPE_CHECKING:
     from ._training_sql import Dialect
 
+_LIST_STRING_BYTES = 64
+
 # A window's length and hop, in microseconds.
 _Window = tuple[int, int]
 
@@ -94,7 +96,10 @@ class AggregateSteps:
     def _list_of(self, aggregate: messages.TrainingAggregate) -> str:
         fields = tuple(self.columns[name] for name in aggregate.list_fields)
         window = (aggregate.window_us, aggregate.hop_us)
-        shared = (window, aggregate.n, self._condition(aggregate, list(fields)), fields)
+        # Events that precede the list may have longer strings than it keeps.
+        texts = [self.columns[it] for it in aggregate.list_fields if self._types[it] in ("string", "bytes")]
+        lengths = "".join(f" AND length(hex({it})) <= {2 * _LIST_STRING_BYTES}" for it in texts)
+        shared = (window, aggregate.n, self._condition(aggregate, list(fields)) + lengths, fields)
         if shared not in self._lists:
             self._lists.append(shared)
         values = f"l{self._lists.index(shared)}.{self.columns[aggregate.field]}"

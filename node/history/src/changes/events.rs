@@ -8,6 +8,7 @@ use crate::{
 use aggregate::{AggregateSchema, TopicOffset, decode_events};
 use anyhow::Context as _;
 use proto::{
+    id::SchemaVersion,
     record::{RecordKind, RecordView},
     row::EventWriter,
     time::EventTime,
@@ -63,6 +64,8 @@ struct RowHead {
     event_time: EventTime,
     /// `None` for an erasure.
     writer: Option<EventWriter>,
+    /// The version of the view's schema by which the event was added.
+    schema: Option<SchemaVersion>,
     offset: Option<TopicOffset>,
     deleted_through: EventTime,
 }
@@ -77,6 +80,7 @@ impl EventRows {
                 version,
                 event_time: time,
                 writer: None,
+                schema: None,
                 offset: None,
                 deleted_through: time,
             };
@@ -93,6 +97,7 @@ impl EventRows {
                 version: partial.version,
                 event_time: event.time(),
                 writer: Some(partial.writer),
+                schema: Some(record.schema_version()),
                 offset: event.offset(),
                 deleted_through: partial.deleted_through,
             };
@@ -109,7 +114,8 @@ impl EventRows {
         let CellVersion { write_time, origin, .. } = head.version;
         let source = match head.writer {
             Some(EventWriter::Source(source)) => Some(source),
-            Some(EventWriter::Region(_) | EventWriter::Backfill) | None => None,
+            Some(EventWriter::Region(_) | EventWriter::Fill { .. } | EventWriter::Backfill)
+            | None => None,
         };
         let is_erasure = [u8::from(head.writer.is_none())];
         let [
@@ -118,6 +124,7 @@ impl EventRows {
             write,
             origins,
             shards,
+            schemas,
             sources,
             topics,
             partitions,
@@ -132,6 +139,7 @@ impl EventRows {
         write.push(&write_time.0.to_le_bytes())?;
         origins.push(&i32::from(origin.0).to_le_bytes())?;
         shards.push(&i32::from(change.shard.0).to_le_bytes())?;
+        schemas.push_optional(head.schema.map(|it| i32::from(it.0).to_le_bytes()))?;
         sources.push_optional(source.map(|it| i64::from(it.0).to_le_bytes()))?;
         topics.push_optional(head.offset.map(|it| i64::from(it.topic).to_le_bytes()))?;
         partitions.push_optional(head.offset.map(|it| it.partition.0.to_le_bytes()))?;

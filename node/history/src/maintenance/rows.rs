@@ -35,7 +35,7 @@ fn identify(batch: &RecordBatch, key_count: usize) -> impl Iterator<Item = (u128
     })
 }
 
-fn hash_keys(batch: &RecordBatch, key_count: usize) -> impl Iterator<Item = u128> {
+pub(crate) fn hash_keys(batch: &RecordBatch, key_count: usize) -> impl Iterator<Item = u128> {
     let mut key = Vec::new();
     (0..batch.num_rows()).map(move |row| {
         key.clear();

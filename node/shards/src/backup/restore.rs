@@ -14,7 +14,7 @@ use gateway::{
     write::{
         group::group,
         rows::RoutedRow,
-        writer::{AckLevel, ShardWriter, WriteBatch, WritePartOutcome},
+        writer::{AckLevel, EventOrigin, ShardWriter, WriteBatch, WritePartOutcome},
     },
 };
 use metadata::{region_directory::RegionDirectory, registry_client::RegistryClient};
@@ -120,8 +120,12 @@ impl RestoreWriter {
             let (project_rows, others) =
                 remaining.into_iter().partition(|(row_project, _)| *row_project == project);
             remaining = others;
-            self.write_project(project, project_rows.into_iter().map(|(_, row)| row).collect())
-                .await?;
+            self.write_project(
+                project,
+                project_rows.into_iter().map(|(_, row)| row).collect(),
+                None,
+            )
+            .await?;
         }
         Ok(count)
     }
@@ -130,6 +134,7 @@ impl RestoreWriter {
         &self,
         project: ProjectId,
         rows: Vec<RoutedRow>,
+        events: Option<EventOrigin>,
     ) -> Result<(), ApiError> {
         let now = self.clock.now();
         let batch = WriteBatch {
@@ -142,7 +147,7 @@ impl RestoreWriter {
             deadline: Deadline(now.monotonic_micros() + WRITE_TIMEOUT.as_micros() as u64),
             trace: None,
             reader: None,
-            events: None,
+            events,
             parts: group(rows),
         };
         let outcome = self.writer.write(Arc::new(batch)).await;

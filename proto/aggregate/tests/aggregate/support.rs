@@ -90,8 +90,21 @@ impl TestKey {
 
 impl TestView {
     pub fn new(fields: &[ScalarType], features: impl IntoIterator<Item = Aggregate>) -> Self {
-        let mut schema = AggregateSchema::new(fields.to_vec());
-        let types = Vec::from_iter(features.into_iter().map(|it| schema.add_feature(&it).unwrap()));
+        Self::with_versions(fields, &[features.into_iter().collect()], EventTime::default())
+    }
+
+    /// A view to which each version has added these features.
+    pub fn with_versions(
+        fields: &[ScalarType],
+        versions: &[Vec<Aggregate>],
+        forgotten_before: EventTime,
+    ) -> Self {
+        let (mut schema, mut types) = (AggregateSchema::new(fields.to_vec()), Vec::new());
+        schema.forgotten_before = forgotten_before;
+        for (version, features) in (1..).zip(versions) {
+            schema.begin_version(SchemaVersion(version));
+            types.extend(features.iter().map(|it| schema.add_feature(it).unwrap()));
+        }
         let schema = Arc::new(schema);
         let query =
             AggregateQuery::new(Arc::clone(&schema), (0..types.len() as u16).map(FeatureId));

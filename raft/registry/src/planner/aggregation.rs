@@ -1,17 +1,20 @@
-//! Aggregate views. A version accepts a new feature only if its rows already have all that the feature
-//! needs, because the events themselves are not kept.
+//! Aggregate views. A version accepts a new feature if its rows have all that the feature needs, or if its history
+//! has the events for it.
 
 use super::{
     super::{
         aggregation::{Aggregation, Computation},
         definition::ViewDefinition,
+        fill::RegionFills,
         source::Source,
         state::View,
     },
     draft::PlanDraft,
 };
-use aggregate::limits::PARTIAL_BYTES;
-use proto::{id::ViewId, limits::MAX_FUTURE, reason::ErrorReason, version::OrderBy};
+use aggregate::{AggregateSchema, limits::PARTIAL_BYTES};
+use proto::{
+    id::ViewId, limits::MAX_FUTURE, reason::ErrorReason, time::EventTime, version::OrderBy,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -39,12 +42,23 @@ impl PlanDraft {
             sources: BTreeSet::new(),
             topics: BTreeMap::new(),
             backfill: None,
+            fills: BTreeMap::new(),
+            forgotten_before: EventTime::default(),
+            halted_watermark: EventTime::default(),
         });
         self.resolve_event_sources(view, object);
         let schema = view.aggregate_schema().ok().flatten().expect("the file was validated");
+        self.fit_rows(view, &schema, object);
+    }
+
+    fn max_future(&self) -> Duration {
         let settings = self.registry.cluster_settings.as_ref();
-        let max_future =
-            settings.map_or(MAX_FUTURE, |it| Duration::from_millis(it.max_future_millis));
+        settings.map_or(MAX_FUTURE, |it| Duration::from_millis(it.max_future_millis))
+    }
+
+    /// Keeps the rows of a view as long as its windows need them, and refuses rows that could grow too large.
+    fn fit_rows(&mut self, view: &mut View, schema: &AggregateSchema, object: &str) {
+        let max_future = self.max_future();
         view.aggregation.iter_mut().for_each(|it| it.retention = schema.retention(max_future));
         let bytes = schema.max_partial_bytes(max_future);
         if bytes > PARTIAL_BYTES {
@@ -167,10 +181,14 @@ impl PlanDraft {
         definition: &ViewDefinition,
         object: &str,
     ) -> bool {
-        let events = present.aggregation.as_ref().map(|it| &it.events);
-        let events = match (events, &definition.events) {
+        let events = match (&present.aggregation, &definition.events) {
             (None, None) => return true,
-            (Some(events), Some(new)) if events.has_same_events(new) => events,
+            (Some(old), Some(new)) if !old.topics.is_empty() && old.events.keys != new.keys => {
+                let reason = "`events.keys` cannot change, because a replay would count each record for another key too";
+                self.require_new_version(present, object, reason.into());
+                return false;
+            }
+            (Some(old), Some(new)) if old.events.has_same_events(new) => &old.events,
             _ => {
                 let reason = "its `events` cannot change, except for the sources and where records have each field";
                 self.require_new_version(present, object, reason.into());
@@ -188,19 +206,50 @@ impl PlanDraft {
         changed.map(|reason| self.require_new_version(present, object, reason)).is_none()
     }
 
-    /// Refuses new features that the rows of a view cannot provide.
-    pub(super) fn check_same_state(&mut self, present: &View, view: &View, object: &str) {
-        if let (Ok(Some(before)), Ok(Some(after))) =
+    /// Lets the history fill what the rows of a view lack for its new features, or refuses these.
+    pub(super) fn plan_fill(&mut self, present: &View, view: &mut View, object: &str) {
+        let (Ok(Some(before)), Ok(Some(after))) =
             (present.aggregate_schema(), view.aggregate_schema())
-            && !before.has_same_state(&after)
-        {
+        else {
+            return;
+        };
+        if view.history().is_none() && !self.registry.warn_of_running_fills(present).is_empty() {
+            let message = format!(
+                "{object}: its history still fills new features; set `history: none` once that is done"
+            );
+            self.refuse(ErrorReason::IncompatibleChange, object, message);
+        }
+        if before.has_same_state(&after) {
+            return;
+        }
+        let has_history = present.history().and(view.history()).is_some();
+        let aggregation = view.aggregation.as_mut().expect("it has a schema for aggregates");
+        let obstacle = if !has_history {
+            Some("the view has `history: none`".to_owned())
+        } else if aggregation.backfill.as_ref().is_some_and(|it| it.was_repeated_late) {
+            Some(
+                "its backfill was repeated so late that the history may have those events twice"
+                    .to_owned(),
+            )
+        } else {
+            before.check_fill(&after).err().map(|error| error.to_string())
+        };
+        if let Some(obstacle) = obstacle {
             let names =
                 view.features.iter().skip(present.features.len()).map(|it| it.name.as_str());
-            let reason = format!(
-                "the view has not kept a total, window or list that the new features need ({})",
-                Vec::from_iter(names).join(", ")
-            );
-            self.require_new_version(present, object, reason);
+            let names = Vec::from_iter(names).join(", ");
+            let reason =
+                format!("the new features ({names}) cannot get the earlier events: {obstacle}");
+            return self.require_new_version(present, object, reason);
         }
+        aggregation.fills.insert(view.schema, RegionFills::new());
+        if after.retention(self.max_future()) > aggregation.retention
+            && view.expiry_watermark > aggregation.halted_watermark
+        {
+            aggregation.forgotten_before =
+                before.forgotten_by(view.expiry_watermark, self.max_future());
+            aggregation.halted_watermark = view.expiry_watermark;
+        }
+        self.fit_rows(view, &after, object);
     }
 }

@@ -215,7 +215,7 @@ impl PlanDraft {
         view.max_late = max_late;
         self.alter_events(&mut view, definition, object);
         self.alter_features(&mut view, definition, object);
-        self.check_same_state(present, &view, object);
+        self.plan_fill(present, &mut view, object);
         if view != **present {
             self.registry.views.insert(view.id, Arc::new(view));
         }
@@ -289,8 +289,13 @@ impl PlanDraft {
                 .view(view.project, view.name.as_str(), None)
                 .map_or(view.version, |v| v.version);
             let next = newest.saturating_add(1);
+            let fill = if view.aggregation.is_some() {
+                "give it `events.since`, load its past events"
+            } else {
+                "write its rows"
+            };
             format!(
-                "{object}: {reason}; define version {next} of the view, write its rows, and switch services to it"
+                "{object}: {reason}; define version {next} of the view, {fill}, and switch services to it"
             )
         };
         self.refuse(ErrorReason::IncompatibleChange, object, message);

@@ -3,7 +3,7 @@
 use super::{apply, apply_with, check_refused, command, empty_registry, rollback};
 use crate::{
     Catalog, OmittedObjects, RegistryOutcome, RegistryRequest, command::BreakingChanges,
-    parse_yaml, region::RegionState, state::Registry,
+    fill::FillProgress, parse_yaml, region::RegionState, state::Registry,
 };
 use proto::{format::ClusterFormat, reason::ErrorReason, state_machine::VersionedCommand as _};
 use std::sync::Arc;
@@ -88,9 +88,12 @@ fn version_accepts_features_that_follow_from_what_it_has_kept() {
     let renamed = FEED.replace("name: views_1h,", "name: seen_1h, renamed_from: views_1h,");
     apply(&mut feed_registry(), &renamed.replace("views_1h]", "seen_1h]")).unwrap();
     for (file, words) in [
-        (with_feature("aggregate: count, window: 2h, where: { action: view }"), "has not kept"),
-        (with_feature("aggregate: min, of: dwell, window: 7d"), "has not kept"),
-        (with_feature("aggregate: last_n, of: dwell, n: 50, window: 30d"), "has not kept"),
+        (with_feature("aggregate: last_n, of: dwell, n: 50, window: 30d"), "another field"),
+        (
+            with_feature("aggregate: count, window: 2h")
+                .replace("    events:", "    history: none\n    events:"),
+            "history: none",
+        ),
         (FEED.replace("[click, share]", "click"), "cannot become"),
         (FEED.replace("type: int32", "type: int64"), "`events` cannot change"),
     ] {
@@ -101,6 +104,49 @@ fn version_accepts_features_that_follow_from_what_it_has_kept() {
             &[words, "define version 2"],
         );
     }
+}
+
+#[test]
+fn new_window_is_filled_if_the_history_has_its_events() {
+    let filtered = FEED.split_once("      - { name: dwell_7d").unwrap().0;
+    let with_filter = |filter: &str| {
+        format!(
+            "{filtered}      - {{ name: new, aggregate: count, window: 2d, where: {{ {filter} }} }}\n"
+        )
+    };
+    let mut registry = empty_registry();
+    apply(&mut registry, filtered).unwrap();
+    let view = |registry: &Registry| Arc::clone(registry.views.values().next().unwrap());
+    for filter in ["", "action: [view, like]", "dwell: 3"] {
+        check_refused(
+            &mut registry,
+            &with_filter(filter),
+            ErrorReason::IncompatibleChange,
+            &["only the events"],
+        );
+    }
+    apply(&mut registry, &with_filter("action: [view, click], dwell: 3")).unwrap();
+    let filling = view(&registry);
+    assert!(filling.retention().unwrap().as_secs() > 2 * 86_400);
+    let [warning] = &registry.warn_of_running_fills(&filling)[..] else { panic!("it warns once") };
+    assert!(warning.contains("fills new from its history") && warning.contains("eu"), "{warning}");
+    let without_history = with_filter("action: [view, click], dwell: 3")
+        .replace("    events:", "    history: none\n    events:");
+    check_refused(
+        &mut registry,
+        &without_history,
+        ErrorReason::IncompatibleChange,
+        &["still fills"],
+    );
+    for origin in registry.residency_regions(filling.residency) {
+        assert_eq!(registry.warn_of_running_fills(&view(&registry)).len(), 1);
+        let mut record = |before_millis| {
+            let progress = FillProgress { before_millis, lacks_before_millis: 0 };
+            registry.record_fill(filling.id, filling.schema, origin, progress).len()
+        };
+        assert_eq!([5, 5, 4, 6].map(&mut record), [1, 0, 0, 1]);
+    }
+    assert_eq!(registry.warn_of_running_fills(&view(&registry)), [""; 0]);
 }
 
 #[test]
@@ -193,6 +239,11 @@ fn sources_and_fields_of_records_can_change_unless_events_would_count_twice() {
         ("feed_eu, topic: feed,", "feed_eu, topic: mirror,", "by their offsets"),
         ("feed_eu, topic: feed,", "feed_eu, topic: feed, start: latest,", "by their offsets"),
         ("feed_eu, topic: feed, region: eu", "feed_eu, topic: feed, region: us", "evacuate"),
+        (
+            "    events:",
+            "    events:\n      keys: { article_id: id }",
+            "`events.keys` cannot change",
+        ),
         ("    events:", "    events:\n      since: 2030-01-01T00:00:00Z", "`events` cannot change"),
     ] {
         check_refused(

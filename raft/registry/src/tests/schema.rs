@@ -78,7 +78,9 @@ fn reference_explains_every_key_of_a_definition_file() {
     }
 }
 
-const EXAMPLES: [(&str, &str); 5] = [
+const EXAMPLES: [(&str, &str); 7] = [
+    ("activity", include_str!("../../../../examples/shop/activity.yaml")),
+    ("computed activity", include_str!("../../../../examples/stream/activity.yaml")),
     ("articles", include_str!("../../../../examples/shop/articles.yaml")),
     ("customers", include_str!("../../../../examples/shop/customers.yaml")),
     ("items", include_str!("../../../../examples/shop/items.yaml")),

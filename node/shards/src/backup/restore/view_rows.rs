@@ -4,7 +4,7 @@
 //! would seem to have deleted them.
 
 use super::{RestoreWriter, row_routing::route_row};
-use gateway::error::ApiError;
+use gateway::{error::ApiError, write::writer::EventOrigin};
 use proto::{
     codec::DecodeError,
     id::{FeatureId, Position, SchemaVersion},
@@ -123,9 +123,21 @@ impl RestoreWriter {
         let catalog = self.global.catalog();
         let generations = catalog.registry().generations.get(&view.definition.id);
         let in_progress = generations.and_then(|it| Some(it.replacement?.generation));
-        let settings = catalog.cluster_settings().filter(|_| in_progress == Some(view.view.id));
+        if in_progress != Some(view.view.id) {
+            return Err(ended_replacement_error(&view.view.label()).into());
+        }
+        self.write_cells(view, rows, None).await
+    }
+
+    /// Like [`Self::write_to_replacement`], for any view. With `events`, primaries refuse the rows after a data loss.
+    pub async fn write_cells(
+        &self,
+        view: &CatalogView,
+        rows: &[(EntityKey, Row)],
+        events: Option<EventOrigin>,
+    ) -> Result<u64, ApiError> {
         let sharding =
-            settings.ok_or_else(|| ended_replacement_error(&view.view.label()))?.sharding;
+            self.global.catalog().cluster_settings().expect("the cluster has a view").sharding;
         let invalid = |message: String| ApiError::new(ErrorReason::InvalidRequest, message);
         let mut routed = Vec::with_capacity(rows.len());
         for (key, row) in rows.iter().filter(|(_, row)| row.has_cells()) {
@@ -140,6 +152,6 @@ impl RestoreWriter {
             routed.push(row);
         }
         let count = routed.len() as u64;
-        self.write_project(view.view.project, routed).await.map(|()| count)
+        self.write_project(view.view.project, routed, events).await.map(|()| count)
     }
 }

@@ -15,7 +15,7 @@ use proto::{
     hlc::{Hlc, HybridClock},
     id::{Incarnation, ShardId},
     reason::{ErrorReason, RequestError},
-    request::{RequestFingerprint, RequestId, RequestPartNumber, RowRejection},
+    request::{RequestFingerprint, RequestId, RequestPartNumber},
     row::EventWriter,
     schema::SchemaProvider,
 };
@@ -215,11 +215,9 @@ impl ShardDriver {
                 .and_then(|prepared| self.check_prepared(write, *prepared))
                 .unwrap_or_else(|| self.prepare(write, rows.clone())),
         };
-        if logged_rows.is_none() && self.waits_for_repair(&prepared, write) {
-            let error = RequestError::new(
-                ErrorReason::Damaged,
-                "the stored row is damaged and waits for repair from another replica; try again",
-            );
+        if logged_rows.is_none()
+            && let Some(error) = self.find_reason_to_wait(&prepared, write)
+        {
             if let Some(part) = self.pending_parts.get_mut(&part_id) {
                 part.pieces.add_response(PieceResponse::Refused(error, Some(RETRY_AFTER)));
             }
@@ -238,19 +236,31 @@ impl ShardDriver {
         row_count
     }
 
-    /// Whether a row could not be merged because the stored row is damaged, and another replica may
-    /// still repair it in time. Otherwise only the damaged row is rejected.
-    fn waits_for_repair(&self, prepared: &PreparedPart, write: &PartWriteRequest) -> bool {
-        let is_damaged = |row: &RowRejection| row.error.reason == ErrorReason::Damaged;
-        let has_time = || {
-            let remaining = write.batch.deadline.0.saturating_sub(self.now.monotonic_micros());
-            // The reader of a topic tries again after the deadline, and must not skip the row.
-            Duration::from_micros(remaining) > LAST_ATTEMPT || write.batch.is_sequential()
+    /// Refuses the whole piece if a row could not be merged with the stored one, and that may still change in time:
+    /// another replica may repair it, or its schema may arrive. Otherwise only that row is rejected.
+    fn find_reason_to_wait(
+        &self,
+        prepared: &PreparedPart,
+        write: &PartWriteRequest,
+    ) -> Option<RequestError> {
+        let has = |reason| prepared.outcome.rejected.iter().any(|row| row.error.reason == reason);
+        let error = if has(ErrorReason::RevisionChanged) {
+            let message =
+                "the definitions of a stored row have not reached this node yet; try again";
+            RequestError::new(ErrorReason::NotReady, message)
+        } else if has(ErrorReason::Damaged)
+            && !self.writer.store().unrepairable_shards().contains(&write.part().shard)
+        {
+            let message =
+                "the stored row is damaged and waits for repair from another replica; try again";
+            RequestError::new(ErrorReason::Damaged, message)
+        } else {
+            return None;
         };
-        let shard = write.part().shard;
-        prepared.outcome.rejected.iter().any(is_damaged)
-            && has_time()
-            && !self.writer.store().unrepairable_shards().contains(&shard)
+        let remaining = write.batch.deadline.0.saturating_sub(self.now.monotonic_micros());
+        // The reader of a topic tries again after the deadline, and must not skip the row.
+        (Duration::from_micros(remaining) > LAST_ATTEMPT || write.batch.is_sequential())
+            .then_some(error)
     }
 
     fn prepare(&self, write: &PartWriteRequest, rows: Range<usize>) -> PreparedPart {

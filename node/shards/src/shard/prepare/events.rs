@@ -134,35 +134,19 @@ fn change_key(
         expiry_watermark: view.view.expiry_watermark,
         small_partial_bytes: SMALL_PARTIAL_BYTES,
     };
-    let key_rows = KeyRows { base: &base, overlay: &overlay };
-    let update = add_events(&events, key_rows, &update_context)
+    let update = add_events(&events, KeyRows { base: &base, overlay: &overlay }, &update_context)
         .map_err(|error| RequestError::new(ErrorReason::Damaged, error.to_string()))?;
-    let (records, has_history) = (&mut change.row.records, view.view.history().is_some());
-    let to_history = |bytes: Vec<u8>, deleted_through| {
-        let UpdateContext { writer, version, .. } = update_context;
-        let partial = PartialAggregate { writer, version, deleted_through, bytes: bytes.into() };
-        encode_row(
-            &Row::from_partial(partial),
-            RecordKind::Events,
-            first.key.as_bytes(),
-            view.newest_schema(),
-        )
-    };
-    // Examples of the past need the events that are too old for today's windows. A source keeps none of them:
-    // its replay could bring back events whose erasure is forgotten.
-    if has_history && update_context.writer == EventWriter::Backfill {
-        let (deletion, earliest) =
-            (key_rows.deleted_through(), update_context.earliest_event_time());
-        let bytes =
-            encode_events(events.iter().filter(|it| deletion < it.time() && it.time() < earliest));
-        if !bytes.is_empty() {
-            records.push(to_history(bytes, deletion)?);
-        }
-    }
+    let records = &mut change.row.records;
     if let Some((layer, sent)) = update.change {
-        if has_history {
-            let bytes = encode_events(update.added.iter().map(|index| &events[*index]));
-            records.push(to_history(bytes, sent.partials()[0].deleted_through)?);
+        if view.view.history().is_some() {
+            let bytes = encode_events(update.added.iter().map(|index| &events[*index])).into();
+            let added = Row::from_partial(PartialAggregate { bytes, ..sent.partials()[0] });
+            records.push(encode_row(
+                &added,
+                RecordKind::Events,
+                first.key.as_bytes(),
+                view.newest_schema(),
+            )?);
         }
         let (schema, current) = match layer {
             Layer::Base => (view.newest_schema(), base),

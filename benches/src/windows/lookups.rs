@@ -1,0 +1,116 @@
+//! Lookups of 51 popular articles with 20 aggregates, and with the same values as stored features.
+
+use super::{
+    AtollView, Consumer as _, define_view,
+    events::{EventTopic, Popularity},
+    wait_until,
+};
+use crate::{
+    lookup::client::{LoadClient, RequestRate},
+    machine::read_process_cpu,
+    results::{ResultRow, average, ratio},
+};
+use anyhow::Result;
+use cli::demo::lookups::FastRandom;
+use prost::Message as _;
+use serde_json::{Map, Value as Json, json};
+use std::time::Duration;
+use test_harness::{broker::KafkaBroker, single_node::SingleNode};
+use wire::v1::{self, lookup_request::Select};
+
+/// Candidates are among so many of the most popular articles.
+const POPULAR_ARTICLES: u64 = 3_000;
+const ROUNDS: u32 = 3;
+const VIEWS: [(&str, &str); 3] = [
+    ("stored", "20 stored features"),
+    ("one", "20 aggregates of one source"),
+    ("three", "20 aggregates of three sources"),
+];
+
+/// The node has the view `one`, with its events.
+pub fn measure(
+    node: &SingleNode,
+    broker: &KafkaBroker,
+    window: Duration,
+) -> Result<Vec<ResultRow>> {
+    fill_from_three_sources(node, broker, window)?;
+    store_values(node)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let (process, mut totals) = (node.process()?.id(), [(Duration::ZERO, 0); VIEWS.len()]);
+    for _ in 0..ROUNDS {
+        for ((view, _), (cpu, count)) in VIEWS.iter().zip(&mut totals) {
+            let client =
+                runtime.block_on(LoadClient::new(node.grpc_address(), build_requests(view)))?;
+            runtime.block_on(client.run(RequestRate::Saturating, window / 10))?;
+            let before = read_process_cpu(process)?;
+            *count +=
+                runtime.block_on(client.run(RequestRate::Saturating, window))?.latencies.count();
+            *cpu += read_process_cpu(process)?.saturating_sub(before);
+        }
+    }
+    let costs = totals.map(|(cpu, count)| average(cpu, count));
+    println!("lookups: {costs:.1?}");
+    let rows = VIEWS.iter().zip(costs).map(|((_, name), cpu)| {
+        ResultRow::new(format!("lookup of 51 keys, {name}"))
+            .cpu(cpu)
+            .compared_with("CPU with stored features", ratio(cpu, costs[0]))
+    });
+    Ok(rows.collect())
+}
+
+/// The rows of this view are those that each of three regions would have.
+fn fill_from_three_sources(
+    node: &SingleNode,
+    broker: &KafkaBroker,
+    window: Duration,
+) -> Result<()> {
+    let names = ["eu", "us", "ap"];
+    let topics = Vec::from_iter(
+        names.iter().zip(2..).map(|(name, seed)| EventTopic::create(broker, name, seed)),
+    );
+    node.apply_definitions(&define_view("three", &names))?;
+    let mut markers = 0;
+    for mut topic in topics {
+        topic.stream(Popularity::Zipf, window, |_| {});
+        topic.send_markers();
+        markers += topic.markers;
+    }
+    wait_until("the events of three sources", || {
+        Ok(AtollView(node, "three").count_markers()? == markers)
+    })
+}
+
+fn store_values(node: &SingleNode) -> Result<()> {
+    let ids = Vec::from_iter(1..=POPULAR_ARTICLES);
+    let rows = Vec::from_iter(ids.chunks(500).flat_map(|ids| node.rows("one", ids)));
+    let cells = |row: &Json| row.as_object().cloned().unwrap_or_default().into_iter();
+    let features = cells(&rows[0]).map(|(name, _)| json!({ "type": if name.starts_with("ctr") { "float64" } else { "int64" }, "name": name }));
+    let view =
+        json!({ "name": "stored", "entity": "article", "features": Json::from_iter(features) });
+    node.apply_definitions(&json!({ "project": "lab", "views": [view] }).to_string())?;
+    let to_row = |(id, row): (&u64, &Json)| {
+        let values = cells(row).map(|(name, cell)| {
+            (name, if cell[0].is_null() { json!(0.0) } else { cell[0].clone() })
+        });
+        Json::Object(Map::from_iter(values.chain([("id".into(), json!(id))])))
+    };
+    let written = node.write("stored", ids.iter().zip(&rows).map(to_row).collect());
+    anyhow::ensure!(written["accepted"] == POPULAR_ARTICLES, "{written}");
+    Ok(())
+}
+
+fn build_requests(view: &str) -> Vec<bytes::Bytes> {
+    let mut random = FastRandom::new(11);
+    let build = |_| {
+        let ints = (0..51).map(|_| 1 + random.next_below(POPULAR_ARTICLES).cast_signed()).collect();
+        let request = v1::LookupRequest {
+            project: "lab".into(),
+            select: Some(Select::Features(v1::Features { names: vec![format!("{view}:*")] })),
+            rows: vec![v1::KeyColumn { name: "id".into(), ints, ..Default::default() }],
+            omit_names: true,
+            ..Default::default()
+        };
+        request.encode_to_vec().into()
+    };
+    (0..512).map(build).collect()
+}

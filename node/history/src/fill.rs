@@ -1,0 +1,343 @@
+//! Reads the events that a region had added to an aggregate view before a version gave it new totals or lists, and
+//! computes a partial aggregate of these for each key.
+//!
+//! Each pass over the files takes the keys of as many hashes as fit in memory.
+
+use crate::{
+    History,
+    archiver::DATA_LOSS,
+    data_file::{FileTag, read_batches, times},
+    delta::AddFile,
+    maintenance::rows::{Erasures, hash_keys},
+    reading::{
+        download, first_known_micros, list_files, read_erasures, read_gaps, read_key, read_scalar,
+    },
+    run_in_background,
+    table::{DELETED_THROUGH, ORIGIN, SCHEMA_VERSION, SHARD, TableDefinition},
+};
+use aggregate::{AggregateSchema, Event, Fill, FilledKey};
+use anyhow::Context as _;
+use arrow_array::{Array as _, RecordBatch, cast::AsArray as _, types::Int32Type};
+use net::object_location::ObjectLocation;
+use proto::{
+    hlc::Hlc,
+    id::{RegionId, SchemaVersion},
+    key::EntityKey,
+    name::{EVENT_TIME, KNOWN_TIME},
+    row::{EventWriter, PartialAggregate, Row},
+    time::EventTime,
+    types::FeatureType,
+    version::CellVersion,
+};
+use raft::group::BlockingExecutor;
+use registry::{Catalog, catalog::CatalogView, fill::FillProgress};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    ops::RangeInclusive,
+    sync::Arc,
+    time::Duration,
+};
+
+/// The earlier events of one origin. Nothing has changed if a call fails, so it can be repeated.
+pub struct EarlierEvents {
+    /// What is done once all rows are written.
+    pub progress: FillProgress,
+    selection: Arc<Selection>,
+    root: ObjectLocation,
+    blocking: BlockingExecutor,
+    /// The hash at which the next pass begins; `None` after the last one.
+    next_hash: Option<u128>,
+}
+
+/// Says which events count.
+struct Selection {
+    view: Arc<CatalogView>,
+    schema: Arc<AggregateSchema>,
+    table: TableDefinition,
+    origin: RegionId,
+    version: SchemaVersion,
+    /// The table has all events that the region had added until then.
+    time: EventTime,
+    /// For a shard, the known time of its last data loss. Of the events until then, nothing tells which were
+    /// lost, and added again by a replay.
+    losses: BTreeMap<i64, i64>,
+    max_future: Duration,
+    max_bytes: usize,
+}
+
+/// The keys of one pass.
+struct Pass {
+    hashes: RangeInclusive<u128>,
+    keys: BTreeMap<u128, PassKey>,
+    bytes: usize,
+}
+
+struct PassKey {
+    key: EntityKey,
+    events: FilledKey,
+    /// The earliest of its events. A later deletion must hide them all.
+    deleted_through: i64,
+}
+
+impl PassKey {
+    fn bytes(&self) -> usize {
+        2 * size_of::<Self>() + self.key.as_bytes().len() + self.events.bytes()
+    }
+}
+
+impl EarlierEvents {
+    /// Reads the log of the table, which is complete through `time`.
+    pub async fn open(
+        history: &History,
+        view: Arc<CatalogView>,
+        catalog: &Catalog,
+        (origin, version): (RegionId, SchemaVersion),
+        time: EventTime,
+    ) -> anyhow::Result<Self> {
+        let (root, table) = (history.root()?.clone(), TableDefinition::for_view(&view, catalog));
+        let files = list_files(std::slice::from_ref(&root), &table).await?;
+        let mut gaps = read_gaps(std::slice::from_ref(&root), view.definition.id).await?;
+        gaps.retain(|gap| gap.origin == Some(origin.0.into()));
+        gaps.sort_by_key(|gap| *gap.micros.end());
+        let losses = gaps.iter().filter(|gap| gap.reason == DATA_LOSS);
+        let selection = Selection {
+            losses: losses.filter_map(|gap| Some((gap.shard?, *gap.micros.end()))).collect(),
+            schema: Arc::clone(&view.aggregates.as_ref().context("the view has no events")?.schema),
+            max_future: catalog.max_future() + catalog.max_offset(),
+            max_bytes: 4 * history.config.batch_bytes,
+            view,
+            table,
+            origin,
+            version,
+            time,
+        };
+        let files = files.iter().filter_map(|(_, file)| Some((file, selection.last_millis(file)?)));
+        let first_known = files.clone().filter_map(|(file, _)| first_known_micros(file)).min();
+        let last_gap = gaps.last().map(|gap| *gap.micros.end());
+        let lacks_before = last_gap.max(first_known.and_then(|it| selection.skipped_before(it)));
+        let progress = FillProgress {
+            before_millis: files.map(|(_, last)| last + 1).max().unwrap_or(0),
+            lacks_before_millis: lacks_before.map_or(0, |micros| micros.cast_unsigned() / 1_000),
+        };
+        let (selection, blocking) = (Arc::new(selection), history.blocking);
+        Ok(Self { progress, selection, root, blocking, next_hash: Some(0) })
+    }
+
+    /// Makes the next pass, and returns a row for each key with events that count. `None` after the last one.
+    pub async fn next(&mut self) -> anyhow::Result<Option<Vec<(EntityKey, Row)>>> {
+        let Some(first_hash) = self.next_hash else {
+            return Ok(None);
+        };
+        // The files of an earlier pass may have been compacted.
+        let table = &self.selection.table;
+        let files = list_files(std::slice::from_ref(&self.root), table).await?;
+        let erasures = Arc::new(read_erasures(&files, table, self.blocking).await?);
+        let earliest = self.selection.fill().earliest_event_time();
+        // No event is far ahead of its known time.
+        let earliest_millis = earliest.minus(self.selection.max_future).micros() / 1_000;
+        let mut pass = Pass { hashes: first_hash..=u128::MAX, keys: BTreeMap::new(), bytes: 0 };
+        for file in
+            files.iter().filter(|it| self.selection.last_millis(&it.1) >= Some(earliest_millis))
+        {
+            let batches = read_batches(download(file, table).await?, &table.schema)?;
+            let (selection, erasures) = (Arc::clone(&self.selection), Arc::clone(&erasures));
+            let read = move || {
+                for batch in batches {
+                    pass.add(&batch?, &selection, &erasures)?;
+                }
+                Ok(pass)
+            };
+            pass = run_in_background(self.blocking, read).await?;
+        }
+        let (next_hash, selection) =
+            (pass.hashes.end().checked_add(1), Arc::clone(&self.selection));
+        let to_rows =
+            move || Ok(pass.keys.into_values().filter_map(|it| selection.to_row(it)).collect());
+        let rows = run_in_background(self.blocking, to_rows).await?;
+        self.next_hash = next_hash;
+        Ok(Some(rows))
+    }
+}
+
+impl Selection {
+    fn fill(&self) -> Fill<'_> {
+        Fill::new(&self.schema, self.version, self.time)
+    }
+
+    /// The known time of the last earlier event in a file.
+    fn last_millis(&self, file: &AddFile) -> Option<u64> {
+        let tag = |schema| FileTag::LastEventAt { origin: self.origin.0.into(), schema };
+        (1..self.version.0.into()).filter_map(|schema| tag(schema).get(file)).max()
+    }
+
+    /// Events before this time may have been skipped, because they were older than all windows at the first known time.
+    fn skipped_before(&self, first_known_micros: i64) -> Option<i64> {
+        let reach = self.schema.longest_window_of(SchemaVersion(1)).length();
+        let has_backfill = self.view.view.aggregation.as_ref()?.backfill.is_some();
+        (!has_backfill).then(|| first_known_micros - reach.as_micros() as i64)
+    }
+
+    fn to_row(
+        &self,
+        PassKey { key, events, deleted_through }: PassKey,
+    ) -> Option<(EntityKey, Row)> {
+        let deleted_through = EventTime::saturating(deleted_through.cast_unsigned());
+        let partial = PartialAggregate {
+            writer: EventWriter::Fill { origin: self.origin, version: self.version },
+            // What has read more of the table wins.
+            version: CellVersion {
+                event_time: self.time,
+                write_time: Hlc::ZERO,
+                origin: self.origin,
+            },
+            deleted_through: deleted_through.max(self.view.view.expiry_watermark),
+            bytes: self.fill().finish(events)?.into(),
+        };
+        Some((key, Row::from_partial(partial)))
+    }
+}
+
+impl Pass {
+    fn add(
+        &mut self,
+        batch: &RecordBatch,
+        selection: &Selection,
+        erasures: &Erasures,
+    ) -> anyhow::Result<()> {
+        let [event_times, known_times, deleted_through] = [EVENT_TIME, KNOWN_TIME, DELETED_THROUGH]
+            .map(|name| times(batch, name).expect("a table of events has it"));
+        let [origins, shards, schemas] =
+            [ORIGIN, SHARD, SCHEMA_VERSION].map(|name| batch[name].as_primitive::<Int32Type>());
+        let (remaining, fill) = (erasures.find_remaining(batch), selection.fill());
+        let earliest = fill.earliest_event_time();
+        let fields = selection.view.view.aggregation.iter().flat_map(|it| &it.events.fields);
+        let mut fields =
+            Vec::from_iter(fields.map(|it| (it.ty, &batch[it.name.as_str()], Vec::new())));
+        for (row, hash) in hash_keys(batch, selection.table.key_count).enumerate() {
+            let time = EventTime::saturating(event_times[row].cast_unsigned());
+            let counts = self.hashes.contains(&hash)
+                && schemas.is_valid(row)
+                && schemas.value(row) < selection.version.0.into()
+                && origins.value(row) == i32::from(selection.origin.0)
+                && time >= earliest
+                && remaining.value(row)
+                && selection.losses.get(&shards.value(row).into()) < Some(&known_times[row]);
+            if !counts {
+                continue;
+            }
+            for (ty, values, bytes) in fields.iter_mut().filter(|it| it.1.is_valid(row)) {
+                bytes.clear();
+                read_scalar(values, row, *ty).encode_into(FeatureType::Scalar(*ty), bytes)?;
+            }
+            let values =
+                fields.iter().map(|(_, values, bytes)| values.is_valid(row).then_some(&bytes[..]));
+            let key = match self.keys.entry(hash) {
+                Entry::Occupied(entry) => {
+                    self.bytes -= entry.get().bytes();
+                    entry.into_mut()
+                }
+                Entry::Vacant(entry) => entry.insert(PassKey {
+                    key: read_key(batch, row, &selection.view)?,
+                    events: FilledKey::default(),
+                    deleted_through: i64::MAX,
+                }),
+            };
+            fill.add(&mut key.events, &Event::archived(time, values));
+            key.deleted_through = key.deleted_through.min(deleted_through[row]);
+            self.bytes += key.bytes();
+            self.leave_keys_beyond(selection.max_bytes);
+        }
+        Ok(())
+    }
+
+    /// Leaves the keys with the largest hashes to the next pass.
+    fn leave_keys_beyond(&mut self, max_bytes: usize) {
+        while self.bytes > max_bytes && self.keys.len() > 1 {
+            let (hash, key) = self.keys.pop_last().expect("there are keys");
+            self.bytes -= key.bytes();
+            self.hashes = *self.hashes.start()..=hash - 1;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::delta::json_arrow;
+    use aggregate::{Aggregate, AggregateFunction, AggregateQuery, Window, WindowAggregate};
+    use proto::record::{RecordKind, RecordView, encode};
+    use serde_json::{Value, json};
+
+    const NOW: i64 = 1_796_000_000_000_000;
+
+    fn event(id: i64, changes: &Value) -> Value {
+        let mut event = json!({
+            "id": id, "event_time": NOW, "_known_time": NOW, "_write_time": 1, "_origin": 1, "_shard": 0,
+            "_schema_version": 1, "_deleted_through": 0, "_deleted": false, "_erased": false,
+        });
+        event.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+        event
+    }
+
+    #[test]
+    fn passes_take_each_key_once_with_all_its_events_that_count() {
+        let catalog = registry::testing::catalog_with(
+            &["eu"],
+            "project: lab
+entities: [{ name: thing, keys: [{ name: id, type: int64 }] }]
+views: [{ name: seen, entity: thing, events: {}, features: [{ name: n, aggregate: count, window: 1h }] }]",
+        );
+        let view = Arc::clone(catalog.current_views().next().unwrap());
+        let mut schema = AggregateSchema::new(Vec::new());
+        schema.begin_version(SchemaVersion(2));
+        let count = WindowAggregate {
+            function: AggregateFunction::Count,
+            operand: None,
+            filter: BTreeMap::new(),
+            window: Window::new(Duration::from_hours(1)).unwrap(),
+            n: None,
+        };
+        schema.add_feature(&Aggregate::Window(count)).unwrap();
+        let selection = Selection {
+            table: TableDefinition::for_view(&view, &catalog),
+            view,
+            schema: Arc::new(schema),
+            origin: RegionId(1),
+            version: SchemaVersion(2),
+            time: EventTime::saturating(NOW.cast_unsigned()),
+            losses: [(3, NOW)].into(),
+            max_future: Duration::ZERO,
+            max_bytes: 4_000,
+        };
+        let kinds = [
+            json!({}),
+            json!({ "_shard": 3, "_known_time": NOW + 1 }),
+            // These do not count.
+            json!({ "_shard": 3 }),
+            json!({ "_origin": 2 }),
+            json!({ "_schema_version": 2 }),
+            json!({ "event_time": NOW - 7_200_000_000 }),
+        ];
+        let mut rows = Vec::from_iter(kinds.iter().flat_map(|it| (0..50).map(|id| event(id, it))));
+        rows.push(event(7, &json!({ "_schema_version": null, "_deleted_through": 9, "_deleted": true, "_erased": true })));
+        let batch = json_arrow::to_batch(&selection.table.schema, &rows).unwrap();
+        let mut erasures = Erasures::new(1);
+        erasures.add(&batch);
+
+        let (mut next_hash, mut passes, mut counts) = (Some(0), 0, Vec::new());
+        let query = AggregateQuery::for_all(Arc::clone(&selection.schema));
+        while let Some(first) = next_hash {
+            let mut pass = Pass { hashes: first..=u128::MAX, keys: BTreeMap::new(), bytes: 0 };
+            pass.add(&batch, &selection, &erasures).unwrap();
+            (next_hash, passes) = (pass.hashes.end().checked_add(1), passes + 1);
+            for (_, row) in pass.keys.into_values().filter_map(|it| selection.to_row(it)) {
+                let record =
+                    encode(&row, RecordKind::Image, &[], selection.view.newest_schema()).unwrap();
+                let record = RecordView::parse(&record.bytes).unwrap();
+                counts.extend(query.evaluate(Some(&record), None, selection.time).unwrap());
+            }
+        }
+        assert!(passes > 3, "{passes}");
+        assert_eq!(counts, vec![Some(2_i64.to_le_bytes().to_vec()); 49]);
+    }
+}

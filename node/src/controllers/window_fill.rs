@@ -1,0 +1,180 @@
+//! Fills the totals and lists that were added to aggregate views from the history, on the leader of the regional group.
+//!
+//! A fill replaces what an earlier attempt has written, so it can stop at any moment, and two leaders can run it at
+//! once. It runs again if a node with old definitions has added further events. `docs/explanation/aggregates.md` has more.
+
+use crate::node::Node;
+use anyhow::ensure;
+use gateway::write::writer::EventOrigin;
+use history::{EarlierEvents, History};
+use metadata::registry_client::outcome_to_revision;
+use proto::{
+    id::{RegionId, SchemaVersion, SourcePartition, ViewId},
+    row::EventWriter,
+    time::EventTime,
+};
+use registry::{Catalog, RegistryRequest, catalog::CatalogView, fill::FillProgress};
+use runtime::workers::record_error;
+use shards::backup::restore::RestoreWriter;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use tokio::time::{Instant, sleep};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A fill begins when no node has added events by an earlier version for this long.
+const QUIET_PERIOD: Duration = Duration::from_secs(2);
+/// The pause between two checks of a fill doubles up to this.
+const MAX_PAUSE: Duration = Duration::from_mins(10);
+const FLUSH_TIMEOUT: Duration = Duration::from_mins(1);
+const ROWS_PER_WRITE: usize = 1_024;
+/// A pass or a write that fails is repeated after a second. After so many failures, the fill begins again later.
+const MAX_FAILURES: usize = 120;
+
+/// The fill of one version with the events of one region.
+struct FillJob {
+    view: Arc<CatalogView>,
+    version: SchemaVersion,
+    origin: RegionId,
+    done: Option<FillProgress>,
+}
+
+/// Checks the fills of this region for as long as the node runs.
+pub async fn run(node: Arc<Node>, writer: RestoreWriter) {
+    // When each is checked next, and the pause before that.
+    let mut checks = BTreeMap::<(ViewId, SchemaVersion, RegionId), (Instant, Duration)>::new();
+    loop {
+        let catalog = node.global.catalog();
+        let jobs =
+            if node.regional.status().is_leader { list_jobs(&node, &catalog) } else { Vec::new() };
+        let mut earlier_checks = std::mem::take(&mut checks);
+        for job in jobs {
+            let id = (job.view.view.id, job.version, job.origin);
+            let mut check =
+                earlier_checks.remove(&id).unwrap_or((Instant::now() + QUIET_PERIOD, QUIET_PERIOD));
+            if check.0 <= Instant::now() {
+                if let Err(error) = job.run(&node, &writer, &catalog).await {
+                    let error = error.context(format!(
+                        "fill the new features of view {}",
+                        job.view.view.label()
+                    ));
+                    tracing::warn!("{error:#}");
+                    record_error(error);
+                }
+                check = (Instant::now() + check.1, MAX_PAUSE.min(2 * check.1));
+            }
+            checks.insert(id, check);
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// This region also fills in the events of removed regions, if its store has them.
+fn list_jobs(node: &Node, catalog: &Catalog) -> Vec<FillJob> {
+    let (own, now_millis, mut jobs) =
+        (node.region.id(), node.clock().now().wall_millis(), Vec::new());
+    let is_held = |view: &&Arc<CatalogView>| view.regions.contains(&own);
+    for view in catalog.current_views().filter(is_held) {
+        let Some(aggregation) = &view.view.aggregation else { continue };
+        let origins = catalog.registry().regions.values();
+        for origin in origins.filter(|it| it.id == own || !it.state.holds_data()) {
+            for (version, fills) in &aggregation.fills {
+                let done = fills.get(&origin.settings.name).copied();
+                let retention = aggregation.retention.as_millis() as u64;
+                // Without earlier events so far, it is unknown how old the version is.
+                if done.is_none_or(|it| {
+                    it.before_millis == 0 || it.before_millis + retention > now_millis
+                }) {
+                    jobs.push(FillJob {
+                        view: Arc::clone(view),
+                        version: *version,
+                        origin: origin.id,
+                        done,
+                    });
+                }
+            }
+        }
+    }
+    jobs
+}
+
+impl FillJob {
+    async fn run(
+        &self,
+        node: &Node,
+        writer: &RestoreWriter,
+        catalog: &Catalog,
+    ) -> anyhow::Result<()> {
+        let progress = match &node.history {
+            Some(history) => self.fill(history, writer, catalog).await?,
+            None => {
+                let lacks_before_millis = node.clock().now().wall_millis();
+                self.done
+                    .is_none()
+                    .then_some(FillProgress { before_millis: 0, lacks_before_millis })
+            }
+        };
+        if let Some(progress) = progress {
+            let (view, version, origin) = (self.view.view.id, self.version, self.origin);
+            let request = RegistryRequest::RecordFill { view, version, origin, progress };
+            outcome_to_revision(node.global.propose("atoll", None, request).await?)?;
+        }
+        Ok(())
+    }
+
+    /// Returns `None` if there is nothing to do yet.
+    async fn fill(
+        &self,
+        history: &History,
+        writer: &RestoreWriter,
+        catalog: &Catalog,
+    ) -> anyhow::Result<Option<FillProgress>> {
+        let open = |millis: u64| {
+            let (view, time) = (Arc::clone(&self.view), EventTime::saturating(millis * 1_000));
+            EarlierEvents::open(history, view, catalog, (self.origin, self.version), time)
+        };
+        let now_millis = history.clock.now().wall_millis();
+        if let Some(done) = self.done
+            && open(now_millis).await?.progress.before_millis <= done.before_millis
+        {
+            return Ok(None);
+        }
+        // A data loss before this is among the gaps of the history, and after a later one the rows are refused.
+        let incarnations = history.regional.latest().incarnations();
+        let now_millis = history.clock.now().wall_millis();
+        history.flush(now_millis, FLUSH_TIMEOUT).await?;
+        let is_complete = history.regional.latest().archive.published_through_millis >= now_millis;
+        ensure!(is_complete, "the history is behind; see `atoll history status`");
+        let mut events = open(now_millis).await?;
+        if events.progress.before_millis + QUIET_PERIOD.as_millis() as u64 > now_millis {
+            return Ok(None);
+        }
+        let origin = EventOrigin {
+            writer: EventWriter::Fill { origin: self.origin, version: self.version },
+            topic: 0,
+            partition: SourcePartition(0),
+            incarnations,
+        };
+        let mut failures = 0;
+        let mut pause_after = |error: anyhow::Error| {
+            failures += 1;
+            let may_retry =
+                failures < MAX_FAILURES && history.regional.latest().incarnations() == incarnations;
+            if may_retry { Ok(sleep(CHECK_INTERVAL)) } else { Err(error) }
+        };
+        loop {
+            let rows = match events.next().await {
+                Ok(Some(rows)) => rows,
+                Ok(None) => return Ok(Some(events.progress)),
+                Err(error) => {
+                    pause_after(error)?.await;
+                    continue;
+                }
+            };
+            for rows in rows.chunks(ROWS_PER_WRITE) {
+                while let Err(error) = writer.write_cells(&self.view, rows, Some(origin)).await {
+                    ensure!(error.reason.is_temporary(), error);
+                    pause_after(error.into())?.await;
+                }
+            }
+        }
+    }
+}

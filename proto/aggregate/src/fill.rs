@@ -1,0 +1,81 @@
+//! Gives the totals and lists that a version has added to a view the events of earlier versions.
+//!
+//! The result is a partial aggregate of its own, which is computed whole and never updated. So events may come in
+//! any order, and computing it again counts nothing twice.
+
+use crate::{
+    event::Event,
+    limits::CLOCK_MARGIN,
+    list::ListEntry,
+    offsets::Offsets,
+    partial::{BaseId, Partial, PartialHeader},
+    schema::AggregateSchema,
+    tiles::{SeparateTiles, TileGrid},
+};
+use proto::{id::SchemaVersion, time::EventTime};
+
+/// Fills what one version has added, for lookups from one time on.
+#[derive(Debug)]
+pub struct Fill<'a> {
+    schema: &'a AggregateSchema,
+    version: SchemaVersion,
+    now: EventTime,
+    grid: TileGrid<'a>,
+}
+
+/// The earlier events of one key.
+#[derive(Debug, Default)]
+pub struct FilledKey {
+    tiles: SeparateTiles,
+    lists: Vec<Vec<ListEntry>>,
+    list_bytes: usize,
+}
+
+impl FilledKey {
+    /// About the memory that it has allocated.
+    pub const fn bytes(&self) -> usize {
+        self.tiles.bytes() + self.list_bytes
+    }
+}
+
+impl<'a> Fill<'a> {
+    pub fn new(schema: &'a AggregateSchema, version: SchemaVersion, now: EventTime) -> Self {
+        Self { schema, version, now, grid: TileGrid::new(schema, now.minus(CLOCK_MARGIN)) }
+    }
+
+    /// Earlier events count in no window. A later version may read a new total in any window of this one.
+    pub fn earliest_event_time(&self) -> EventTime {
+        self.schema.longest_window_of(self.version).start(self.now.minus(CLOCK_MARGIN))
+    }
+
+    /// Adds an event that a primary has added under an earlier version.
+    pub fn add(&self, key: &mut FilledKey, event: &Event<'_>) {
+        key.tiles.add(event, &self.grid, |total| total.since == self.version);
+        key.lists.resize(self.schema.lists.len(), Vec::new());
+        for (list, entries) in self.schema.lists.iter().zip(&mut key.lists) {
+            if list.since == self.version
+                && let Some(entry) = list.entry_of(event)
+            {
+                key.list_bytes += entry.bytes();
+                entries.push(entry);
+                if entries.len() >= 2 * list.n {
+                    key.list_bytes -= entries.iter().map(ListEntry::bytes).sum::<usize>();
+                    list.keep_newest(entries, self.now.minus(CLOCK_MARGIN));
+                    key.list_bytes += entries.iter().map(ListEntry::bytes).sum::<usize>();
+                }
+            }
+        }
+    }
+
+    /// The bytes of the key's partial aggregate; `None` if it would add nothing to any feature.
+    pub fn finish(&self, key: FilledKey) -> Option<Vec<u8>> {
+        let (tiles, mut lists) = (key.tiles.accumulate(self.schema), key.lists);
+        for (list, entries) in self.schema.lists.iter().zip(&mut lists) {
+            list.keep_newest(entries, self.now.minus(CLOCK_MARGIN));
+        }
+        let has_events = !tiles.is_empty() || lists.iter().any(|entries| !entries.is_empty());
+        let header = PartialHeader { base: BaseId::new(self.now, None), rewritten_bytes: 0 };
+        let partial = Partial { tiles, offsets: Offsets::default(), lists };
+        has_events.then(|| partial.encode(header, self.schema))
+    }
+}

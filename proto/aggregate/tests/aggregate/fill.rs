@@ -1,0 +1,144 @@
+//! Totals and lists that are added to a view which has events.
+
+use crate::support::{TestEvent, TestKey, TestView, aggregate, at, last_n, version};
+use aggregate::{
+    Aggregate,
+    AggregateFunction::{Avg, Count, Max, Sum},
+    Event, Fill, FilledKey, Layer, TopicOffset, UpdateContext,
+};
+use proto::{
+    id::{RegionId, SchemaVersion, SourceId, SourcePartition},
+    limits::MAX_FUTURE,
+    random::split_mix,
+    row::{EventWriter, PartialAggregate, Row},
+    time::EventTime,
+    types::ScalarType,
+    value::TypedValue::Int64,
+};
+
+const FIELDS: [ScalarType; 1] = [ScalarType::Int64];
+const SOURCE: EventWriter = EventWriter::Source(SourceId(7));
+
+/// The second version has a shorter and a longer window. The third has one in between, and reads totals of both
+/// earlier versions in windows that they have and that they lack.
+fn versions() -> [Vec<Aggregate>; 3] {
+    [
+        vec![aggregate(Count, None, 60), aggregate(Sum, Some(0), 10), last_n(0, 3, 60)],
+        vec![aggregate(Count, None, 2), aggregate(Max, Some(0), 600), last_n(0, 5, 600)],
+        vec![
+            aggregate(Count, None, 600),
+            aggregate(Avg, Some(0), 200),
+            aggregate(Sum, Some(0), 60),
+        ],
+    ]
+    .map(|features| features.into_iter().map(Aggregate::Window).collect())
+}
+
+fn view_of(version: usize) -> TestView {
+    TestView::with_versions(&FIELDS, &versions()[..version], EventTime::default())
+}
+
+fn event(seconds: i64, value: i64, offset: u64) -> TestEvent {
+    let offset = Some(TopicOffset { topic: 1, partition: SourcePartition(0), offset });
+    TestEvent { time: at(seconds), fields: vec![Int64(value)], offset }
+}
+
+/// Fills what a version has added from the archived events, each with the version by which it was added.
+fn fill(
+    view: &TestView,
+    key: &mut TestKey,
+    number: u16,
+    archive: &[(u16, TestEvent)],
+    now: EventTime,
+) {
+    let (fill, mut filled) =
+        (Fill::new(&view.schema, SchemaVersion(number), now), FilledKey::default());
+    for (_, event) in archive.iter().rev().filter(|(added_by, _)| *added_by < number) {
+        let cells = view.encode_fields(&event.fields);
+        fill.add(&mut filled, &Event::new(&view.schema, event.time, &cells, None).unwrap());
+    }
+    let Some(bytes) = fill.finish(filled) else { return };
+    let partial = PartialAggregate {
+        writer: EventWriter::Fill { origin: RegionId(1), version: SchemaVersion(number) },
+        version: version(now, 1),
+        deleted_through: EventTime::default(),
+        bytes: bytes.into(),
+    };
+    key.apply(Layer::Base, &Row::from_partial(partial));
+}
+
+#[test]
+fn filled_features_equal_those_of_a_view_that_always_had_them() {
+    let (views, whole) = ([1, 2, 3].map(view_of), TestView::new(&FIELDS, versions().concat()));
+    for mut seed in 0..100 {
+        let mut below = |count: i64| (split_mix(&mut seed) % count as u64) as i64;
+        let (mut key, mut whole_key, mut archive) =
+            (TestKey::default(), TestKey::default(), Vec::new());
+        let (mut now, mut sent, pause) = (0, Vec::new(), [5, 100, 900][below(3) as usize]);
+        for step in 0..160 {
+            let number = 1 + u16::from(step >= 60) + u16::from(step >= 90);
+            let view = &views[usize::from(number) - 1];
+            now += 1 + below(pause);
+            // A reader sends some events again. A value of 0 changes no sum.
+            let first = sent.len().saturating_sub(below(5) as usize);
+            for _ in 0..=below(3) {
+                sent.push(event(now + 30 - below(1_000), below(4) - 1, sent.len() as u64));
+            }
+            let events = &sent[first..];
+            let added = view.add(&mut key, events, &view.context(SOURCE, at(now))).added;
+            archive.extend(added.into_iter().map(|index| (number, events[index].clone())));
+            whole.add(&mut whole_key, events, &whole.context(SOURCE, at(now)));
+            if step == 100 || step > 100 && below(20) == 0 {
+                [3, 2]
+                    .into_iter()
+                    .for_each(|number| fill(view, &mut key, number, &archive, at(now)));
+            }
+            let time = at(now - 59 + below(pause));
+            let expected = whole.read(&whole_key, time).unwrap();
+            // Nodes with older and newer definitions read the key too.
+            for (reader, count) in views.iter().zip([3, 6, 9]) {
+                let complete = if step >= 100 { count } else { 3 };
+                assert_eq!(
+                    reader.read(&key, time).unwrap()[..complete],
+                    expected[..complete],
+                    "step {step}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn longer_window_does_not_take_the_events_of_expired_rows_again() {
+    let (short, mut key) = (view_of(1), TestKey::default());
+    let past = Vec::from_iter((0..30).map(|index| event(-100 * index, 1, index as u64)));
+    short.add(&mut key, &past, &short.context(SOURCE, at(0)));
+    let last = [event(299 + 300, 1, 30)];
+    assert_eq!(
+        short.add(&mut key, &last, &short.context(SOURCE, at(299))).change.unwrap().0,
+        Layer::Overlay
+    );
+    let (watermark, now) = (at(1), at(1).plus(short.schema.retention(MAX_FUTURE)));
+    key.0[0].drop_expired(watermark);
+
+    let replay = |forgotten_before| {
+        let view = TestView::with_versions(&FIELDS, &versions(), forgotten_before);
+        let context = UpdateContext { expiry_watermark: watermark, ..view.context(SOURCE, now) };
+        (view.read(&key, now).is_ok(), view.update(&key, &last, &context).added.len())
+    };
+    assert_eq!(replay(short.schema.forgotten_by(watermark, MAX_FUTURE)), (true, 0));
+    assert_eq!(replay(EventTime::default()), (false, 1), "without the rule");
+}
+
+#[test]
+fn backfill_gives_the_history_its_old_events_once() {
+    let (view, mut key) = (view_of(1), TestKey::default());
+    let context = UpdateContext {
+        expiry_watermark: at(-5_000),
+        ..view.context(EventWriter::Backfill, at(0))
+    };
+    let events = [event(-9_000, 1, 0), event(-4_000, 1, 1)];
+    let [first, second] = [(); 2].map(|()| view.add(&mut key, &events, &context));
+    assert_eq!((first.added, first.skipped.expired, second.skipped.repeated), (vec![0, 1], 2, 2));
+    assert_eq!(view.read(&key, at(0)), view.read(&TestKey::default(), at(0)));
+}

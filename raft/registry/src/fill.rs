@@ -1,0 +1,79 @@
+//! Fills: how far the totals and lists that were added to an aggregate view have got its earlier events. Each region
+//! reads those that it had accepted from its history.
+
+use super::state::{Registry, View};
+use proto::{
+    id::{FeatureId, RegionId, SchemaVersion, ViewId},
+    name::Name,
+};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, sync::Arc};
+
+/// The fill of what one version of the schema has added, by the region that had accepted the events.
+pub type RegionFills = BTreeMap<Name, FillProgress>;
+
+/// A fill that is complete, unless a node goes on adding events by an earlier version. Times are since 1970.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct FillProgress {
+    /// It has the events that were accepted before this time.
+    pub before_millis: u64,
+    /// The history may have lacked the events before this time.
+    pub lacks_before_millis: u64,
+}
+
+impl Registry {
+    pub(super) fn record_fill(
+        &mut self,
+        id: ViewId,
+        version: SchemaVersion,
+        origin: RegionId,
+        progress: FillProgress,
+    ) -> Vec<String> {
+        let mut record = || {
+            let (mut view, region) =
+                (View::clone(self.views.get(&id)?), &self.regions.get(&origin)?.settings.name);
+            let fills = view.aggregation.as_mut()?.fills.get_mut(&version)?;
+            let present = fills.insert(region.clone(), progress);
+            if present.is_some_and(|it| it.before_millis >= progress.before_millis) {
+                return None;
+            }
+            let (project, label) = (&self.projects[&view.project], view.label());
+            self.views.insert(id, Arc::new(view));
+            Some(format!(
+                "fill the new features of view {project}/{label} with the events of region {region}"
+            ))
+        };
+        Vec::from_iter(record())
+    }
+
+    /// Warns of the features that still lack the earlier events of some region.
+    pub fn warn_of_running_fills(&self, view: &View) -> Vec<String> {
+        let (Some(aggregation), Ok(Some(schema))) = (&view.aggregation, view.aggregate_schema())
+        else {
+            return Vec::new();
+        };
+        let warn = |(version, fills): (&SchemaVersion, &RegionFills)| {
+            // Other regions fill in the events of a removed one.
+            let holders = self.residency_regions(view.residency);
+            let origins = self
+                .regions
+                .values()
+                .filter(|it| holders.contains(&it.id) || !it.state.holds_data());
+            let names = origins.map(|it| &it.settings.name);
+            let missing =
+                Vec::from_iter(names.filter(|it| !fills.contains_key(*it)).map(Name::as_str));
+            let features = (0..).map(FeatureId).zip(&view.features);
+            let features = features.filter(|(id, _)| schema.versions_of(*id).contains(version));
+            (!missing.is_empty()).then(|| {
+                format!(
+                    "view {} fills {} from its history, and lacks the earlier events of region {} until then; \
+                     let models read them once this warning is gone",
+                    view.label(),
+                    Vec::from_iter(features.map(|(_, it)| it.name.as_str())).join(", "),
+                    missing.join(", ")
+                )
+            })
+        };
+        aggregation.fills.iter().filter_map(warn).collect()
+    }
+}
