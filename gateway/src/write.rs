@@ -20,7 +20,7 @@ use crate::{
 use bytes::Bytes;
 use proto::{
     environment::{Clock, Entropy},
-    id::{RegionId, ResidencyId, Revision, SourcePartition},
+    id::{RegionId, ResidencyId, Revision},
     limits::{ROWS_PER_WRITE, TOKEN_BYTES},
     panic_guard::catch_async_decoder_panic,
     reason::ErrorReason,
@@ -278,8 +278,8 @@ fn place_events(
     Ok(EventOrigin {
         writer: EventWriter::Backfill,
         topic: past.fingerprint,
-        partition: SourcePartition(0),
         incarnations: past.incarnations,
+        is_synchronized: false,
     })
 }
 

@@ -55,7 +55,7 @@ use shards::{
     hlc_bound::HlcBound,
     local_reads::LocalShardReader,
     maintenance::expiry,
-    shard::{self, LocalShardWriter, ShardStatusTable, WritePreparer},
+    shard::{self, EventCollector, LocalShardWriter, ShardStatusTable, WritePreparer},
 };
 use std::{sync::Arc, time::Duration};
 use store::{RecoveredStore, Store, StoreWriter, disk::Disk};
@@ -163,15 +163,18 @@ async fn run(
             global.catalogs(),
             Arc::clone(&clock),
             blocking,
+            memory.aggregate_cache(),
         ),
         writer: Arc::new(LocalShardWriter {
             shards: shard_events.clone(),
+            collector: EventCollector::new(Arc::clone(&clock), Arc::clone(&components.entropy)),
             preparer: WritePreparer::new(
                 Arc::clone(&store),
                 groups.region,
                 global.catalogs(),
                 clock,
                 blocking,
+                components.injected_bug,
             ),
         }),
         snapshot_progress: Default::default(),
@@ -375,7 +378,7 @@ fn store_settings(settings: &NodeConfig, memory: &MemoryBudget) -> store::StoreC
         segment_bytes: settings.store.segment_bytes.0,
         max_bytes: settings.store.max_bytes.0,
         index_memory_bytes: memory.index,
-        row_cache_bytes: memory.row_cache,
+        row_cache_bytes: memory.row_cache - memory.aggregate_cache(),
         deduplication_window: settings.store.deduplication_window.0,
         erase_within: settings.store.erase_within.0,
         ..store::StoreConfig::default()

@@ -82,6 +82,20 @@ pub enum InjectedBug {
     SourcesShareOnePartial,
     /// A source of events counts as complete however far its reader is behind.
     SourceLagIgnored,
+    /// The events of a batch count or are skipped together, as if their reader had added them up.
+    OffsetsOfBatches,
+    /// Later events of a partition reach their primaries before earlier ones, as with two batches in flight.
+    LaterEventsOvertake,
+    /// The events of a source are added to the partial aggregate of the region that reads it at the time.
+    PartialOfRegion,
+    /// A backfill may have events that a source counts too.
+    BackfillOverlapsSources,
+    /// After a data loss, a shard takes events before it has the rows of the other regions.
+    EventsBeforeRecovery,
+    /// After a data loss, the readers of events continue at their checkpoints.
+    NoReplayAfterLoss,
+    /// After a data loss, a shard takes the events of senders that began before it.
+    SenderFromBeforeLossAccepted,
 }
 
 /// The injected bugs, if any.

@@ -74,6 +74,9 @@ struct RegionsArguments {
     /// Simulated seconds during which faults are injected [default: 25].
     #[arg(long)]
     seconds: Option<u64>,
+    /// Sends only the events of an aggregate view, with a backfill and this operation.
+    #[arg(long)]
+    events: Option<regions::EventOperation>,
     /// Prints the fault schedule of each seed and runs nothing.
     #[arg(long)]
     show: bool,
@@ -211,6 +214,13 @@ enum LinkBugArgument {
     EventsWithoutOffsets,
     SourcesShareOnePartial,
     SourceLagIgnored,
+    OffsetsOfBatches,
+    LaterEventsOvertake,
+    PartialOfRegion,
+    BackfillOverlapsSources,
+    EventsBeforeRecovery,
+    NoReplayAfterLoss,
+    SenderFromBeforeLossAccepted,
 }
 
 impl LinkBugArgument {
@@ -227,6 +237,13 @@ impl LinkBugArgument {
             Self::EventsWithoutOffsets => InjectedBug::EventsWithoutOffsets,
             Self::SourcesShareOnePartial => InjectedBug::SourcesShareOnePartial,
             Self::SourceLagIgnored => InjectedBug::SourceLagIgnored,
+            Self::OffsetsOfBatches => InjectedBug::OffsetsOfBatches,
+            Self::LaterEventsOvertake => InjectedBug::LaterEventsOvertake,
+            Self::PartialOfRegion => InjectedBug::PartialOfRegion,
+            Self::BackfillOverlapsSources => InjectedBug::BackfillOverlapsSources,
+            Self::EventsBeforeRecovery => InjectedBug::EventsBeforeRecovery,
+            Self::NoReplayAfterLoss => InjectedBug::NoReplayAfterLoss,
+            Self::SenderFromBeforeLossAccepted => InjectedBug::SenderFromBeforeLossAccepted,
         }
     }
 }
@@ -447,6 +464,7 @@ fn build_multi_region_scenario(
         fault_duration: arguments
             .seconds
             .map_or(default_scenario.fault_duration, Duration::from_secs),
+        event_operation: arguments.events,
         injected_bug: arguments.inject_bug.map(LinkBugArgument::injected_bug),
         ..default_scenario
     }

@@ -11,6 +11,7 @@ mod replacement;
 mod residency;
 
 pub use coverage::MultiRegionCoverage;
+pub use events::EventOperation;
 
 use crate::{
     conflicts::{
@@ -20,13 +21,17 @@ use crate::{
     run::{self, EPOCH},
     shared_history,
     simulation::{
-        self, HostClock, HostResult, NodeLog, NodeLogLine, RunTrace, SimulatedMachine, Simulation,
-        SimulationError, TraceHash, TrafficInspector, build_components,
+        self, DiskLossKind, HostClock, HostResult, NodeLog, NodeLogLine, RunTrace,
+        SimulatedMachine, Simulation, SimulationError, TraceHash, TrafficInspector,
+        build_components,
         node::{self, multi_region_cluster_config, multi_region_node_config, run_in_region},
+        object_store::SimulatedObjectStore,
     },
 };
 use changelog::Changelog;
 use events::EventFeed;
+use faults::DataLoss;
+use net::object_location::ObjectLocation;
 use operator::MultiRegionOperator;
 use peer::links::PlainLinkNetwork;
 use replication::injected_bug::{BugInjection, InjectedBug};
@@ -76,6 +81,8 @@ pub struct MultiRegionScenario {
     pub seed: u64,
     /// How long faults are injected.
     pub fault_duration: Duration,
+    /// If set, only the aggregate view has clients, and it gets a backfill and this operation.
+    pub event_operation: Option<EventOperation>,
     /// The injected bug, if any.
     pub injected_bug: Option<InjectedBug>,
 }
@@ -83,12 +90,19 @@ pub struct MultiRegionScenario {
 impl MultiRegionScenario {
     /// The default scenario of a seed.
     pub const fn from_seed(seed: u64) -> Self {
-        Self { seed, fault_duration: Duration::from_secs(25), injected_bug: None }
+        Self {
+            seed,
+            fault_duration: Duration::from_secs(25),
+            event_operation: None,
+            injected_bug: None,
+        }
     }
 
     /// Generates the faults of this scenario without running it.
     pub fn schedule(&self) -> FaultSchedule {
-        faults::generate(self.seed, &self.fault_period())
+        let has_loss = self.event_operation == Some(EventOperation::DataLoss);
+        let loss = has_loss.then(|| DataLoss::from_seed(self.seed));
+        faults::generate(self.seed, &self.fault_period(), loss.as_ref())
     }
 
     fn fault_period(&self) -> Range<Duration> {
@@ -148,13 +162,17 @@ fn simulate(
     let clocks: Vec<HostClock> = (0..HOST_COUNT).map(|_| HostClock::default()).collect();
     let inspector = residency::traffic_inspector();
     let changelog = Changelog::new();
-    let events = EventFeed::new(&changelog.topics);
+    let events = EventFeed::new(&changelog.topics, scenario.event_operation, scenario.seed);
     add_nodes(scenario, &mut simulation, &machines, &clocks, &inspector, &changelog);
     let switches = Arc::<AtomicUsize>::default();
     let workload = add_clients(scenario, &mut simulation, &changelog, &events, &switches);
     let schedule = scenario.schedule();
     let result = simulation.run(&schedule, |fault| match fault {
         HostFault::Crash(host) => drop(machines[host.0].crash()),
+        HostFault::LoseStore(host) => {
+            machines[host.0].crash();
+            machines[host.0].lose_disk(DiskLossKind::Store);
+        }
         HostFault::SetClock(host, millis) => clocks[host.0].set_offset_micros(millis * 1_000),
         _ => {}
     });
@@ -164,8 +182,15 @@ fn simulate(
     let violations = workload
         .take_violations()
         .into_iter()
-        .chain(find_link_gap(&lines))
-        .chain(residency::find_leaks(&inspector))
+        .chain(
+            find_link_gap(&lines)
+                .filter(|_| scenario.event_operation != Some(EventOperation::DataLoss)),
+        )
+        .chain(
+            residency::find_leaks(&inspector)
+                .into_iter()
+                .filter(|_| scenario.event_operation.is_none()),
+        )
         .collect();
     if let Some(failure) =
         MultiRegionError::from_run(scenario.seed, result.err(), violations, schedule)
@@ -205,6 +230,10 @@ fn add_nodes(
 ) {
     let regions: Vec<(&str, u8)> =
         REGIONS.iter().zip(REGION_SIZES).map(|(name, (_, copies))| (*name, copies)).collect();
+    let history_store = (scenario.event_operation == Some(EventOperation::Fill)).then(|| {
+        let store = SimulatedObjectStore::new(scenario.seed, scenario.fault_period());
+        ObjectLocation::in_store(Arc::new(store), "simulated:/")
+    });
     for (index, machine) in machines.iter().enumerate() {
         let host = node::node_name(index);
         let storage = Arc::new(machine.clone());
@@ -212,6 +241,7 @@ fn add_nodes(
         node_components.network = inspector.network(&host);
         node_components.links = Arc::new(PlainLinkNetwork(inspector.network(&host)));
         node_components.topics = Arc::new(changelog.topics.clone());
+        node_components.history_store.clone_from(&history_store);
         node_components.injected_bug =
             scenario.injected_bug.map_or(BugInjection::NONE, BugInjection::with);
         let (machine, regions) = (machine.clone(), regions.clone());
@@ -249,18 +279,26 @@ fn add_clients(
     };
     let workload = ConflictWorkload::new(scenario.workload_config(), environment);
     let running_clients = Rc::<Cell<usize>>::default();
-    let other_clients: [ConflictClient; 8] = [
-        Box::pin(residency::run_client(Arc::clone(&workload))),
-        Box::pin(Arc::clone(changelog).run_producer(Arc::clone(&workload))),
-        Box::pin(Arc::clone(changelog).run_reader(Arc::clone(&workload))),
-        Box::pin(replacement::run_job(Arc::clone(&workload), Arc::clone(switches))),
-        Box::pin(replacement::run_reader(Arc::clone(&workload))),
+    let mut clients: Vec<ConflictClient> = vec![
         Box::pin(Arc::clone(events).run_producer(Arc::clone(&workload))),
         Box::pin(Arc::clone(events).run_client(Arc::clone(&workload))),
         Box::pin(Arc::clone(events).run_reader(Arc::clone(&workload))),
     ];
-    let clients = workload.clients().into_iter().chain(other_clients);
-    for (number, client) in clients.enumerate() {
+    if scenario.event_operation.is_some() {
+        clients.push(Box::pin(
+            Arc::clone(events).run_operations(Arc::clone(&workload), scenario.seed),
+        ));
+    } else {
+        let other_clients: [ConflictClient; 5] = [
+            Box::pin(residency::run_client(Arc::clone(&workload))),
+            Box::pin(Arc::clone(changelog).run_producer(Arc::clone(&workload))),
+            Box::pin(Arc::clone(changelog).run_reader(Arc::clone(&workload))),
+            Box::pin(replacement::run_job(Arc::clone(&workload), Arc::clone(switches))),
+            Box::pin(replacement::run_reader(Arc::clone(&workload))),
+        ];
+        clients.splice(..0, workload.clients().into_iter().chain(other_clients));
+    }
+    for (number, client) in clients.into_iter().enumerate() {
         running_clients.set(running_clients.get() + 1);
         let (started, working) = (started.clone(), Rc::clone(&running_clients));
         simulation
@@ -270,6 +308,7 @@ fn add_clients(
         load_end: scenario.fault_period().end + LOAD_AFTER_FAULTS,
         workload: Arc::clone(&workload),
         changelog: Arc::clone(changelog),
+        has_only_events: scenario.event_operation.is_some(),
         events: Arc::clone(events),
         start_load: start,
         stop_load: stop,

@@ -14,7 +14,11 @@ use anyhow::Result;
 use cli::demo::lookups::FastRandom;
 use prost::Message as _;
 use serde_json::{Map, Value as Json, json};
-use std::time::Duration;
+use std::{
+    sync::atomic::{AtomicBool, Ordering},
+    thread,
+    time::Duration,
+};
 use test_harness::{broker::KafkaBroker, single_node::SingleNode};
 use wire::v1::{self, lookup_request::Select};
 
@@ -27,35 +31,70 @@ const VIEWS: [(&str, &str); 3] = [
     ("three", "20 aggregates of three sources"),
 ];
 
-/// The node has the view `one`, with its events.
+/// The node has the view `one`, which reads `topic`.
 pub fn measure(
     node: &SingleNode,
     broker: &KafkaBroker,
+    topic: &mut EventTopic,
     window: Duration,
 ) -> Result<Vec<ResultRow>> {
     fill_from_three_sources(node, broker, window)?;
     store_values(node)?;
+    let mut rows = Vec::new();
+    // Without writes, each key is computed once. With them, the popular ones change each second.
+    let (process, mut add_rows) = (node.process()?.id(), |state: &str, costs: Vec<Duration>| {
+        println!("lookups{state}: {costs:.1?}");
+        rows.extend(VIEWS.iter().zip(&costs).map(|((_, name), cpu)| {
+            ResultRow::new(format!("lookup of 51 keys, {name}{state}"))
+                .cpu(*cpu)
+                .compared_with("CPU with stored features", ratio(*cpu, costs[0]))
+        }));
+    });
+    add_rows("", measure_views(node, &VIEWS, window, 0.0)?);
+    let is_done = AtomicBool::new(false);
+    let costs = thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                topic.stream(Popularity::Zipf, window, |_| {});
+            }
+        });
+        let measure = || {
+            thread::sleep(window);
+            let (before, duration) = (read_process_cpu(process)?, 5 * window);
+            thread::sleep(duration);
+            let cores_for_events =
+                read_process_cpu(process)?.saturating_sub(before).div_duration_f64(duration);
+            measure_views(node, &VIEWS[..2], 2 * window, cores_for_events)
+        };
+        let costs = measure();
+        is_done.store(true, Ordering::Relaxed);
+        costs
+    });
+    add_rows(", while events arrive", costs?);
+    Ok(rows)
+}
+
+/// Returns the CPU time of a lookup in each view, without that of other work.
+fn measure_views(
+    node: &SingleNode,
+    views: &[(&str, &str)],
+    window: Duration,
+    other_cores: f64,
+) -> Result<Vec<Duration>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let (process, mut totals) = (node.process()?.id(), [(Duration::ZERO, 0); VIEWS.len()]);
+    let (process, mut totals) = (node.process()?.id(), vec![(Duration::ZERO, 0); views.len()]);
     for _ in 0..ROUNDS {
-        for ((view, _), (cpu, count)) in VIEWS.iter().zip(&mut totals) {
+        for ((view, _), (cpu, count)) in views.iter().zip(&mut totals) {
             let client =
                 runtime.block_on(LoadClient::new(node.grpc_address(), build_requests(view)))?;
             runtime.block_on(client.run(RequestRate::Saturating, window / 10))?;
-            let before = read_process_cpu(process)?;
+            let before = read_process_cpu(process)? + window.mul_f64(other_cores);
             *count +=
                 runtime.block_on(client.run(RequestRate::Saturating, window))?.latencies.count();
             *cpu += read_process_cpu(process)?.saturating_sub(before);
         }
     }
-    let costs = totals.map(|(cpu, count)| average(cpu, count));
-    println!("lookups: {costs:.1?}");
-    let rows = VIEWS.iter().zip(costs).map(|((_, name), cpu)| {
-        ResultRow::new(format!("lookup of 51 keys, {name}"))
-            .cpu(cpu)
-            .compared_with("CPU with stored features", ratio(cpu, costs[0]))
-    });
-    Ok(rows.collect())
+    Ok(totals.into_iter().map(|(cpu, count)| average(cpu, count)).collect())
 }
 
 /// The rows of this view are those that each of three regions would have.

@@ -106,7 +106,7 @@ pub fn measure(window: Duration) -> Result<Vec<ResultRow>> {
     let mut rows = Vec::from(atoll.to_rows("Atoll"));
     let name = format!("Atoll at {EVENTS_PER_SECOND} events/s, from acknowledged to counted");
     rows.push(ResultRow::new(name).latency(&delays));
-    let lookup_rows = lookups::measure(&node, &broker, window)?;
+    let lookup_rows = lookups::measure(&node, &broker, &mut topic, window)?;
     drop(node);
 
     for (form, name) in [("tiles", "Flink, tiles"), ("hop", "Flink, HOP")] {

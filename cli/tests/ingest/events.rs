@@ -6,8 +6,11 @@ use serde_json::{Value as Json, json};
 use std::ops::Range;
 use test_harness::{
     broker::KafkaBroker,
+    http,
     multi_region::{CLUSTER, MultiRegionCluster, REGIONS},
+    node::NodeProcess,
     process::wait_for,
+    single_node::SingleNode,
     topic::UserTopic,
 };
 
@@ -277,4 +280,68 @@ fn check_refused_changes(cluster: &MultiRegionCluster) {
         let (_, response) = cluster.apply(0, &definitions);
         assert!(response.to_string().contains(words), "{response}");
     }
+}
+
+/// The restored source and the source of the next version both read the topic from its start.
+#[test]
+fn events_count_once_and_stay_erased_after_a_restore_and_in_the_next_version() {
+    let Some(broker) = KafkaBroker::start("restored-events") else {
+        return;
+    };
+    let with_brokers = |mut node: NodeProcess| {
+        node.environment
+            .insert("ATOLL_KAFKA__LAB__BROKERS".into(), json!([broker.address()]).to_string());
+        node
+    };
+    let define = |version: u16| {
+        format!(
+            "project: lab
+entities: [{{ name: thing, keys: [{{ name: id, type: int64 }}] }}]
+sources: [{{ name: taps_{version}, topic: taps, brokers: lab }}]
+views:
+  - name: taps
+    version: {version}
+    entity: thing
+    events: {{ sources: [taps_{version}], event_time: {{ field: ts, unit: ms }} }}
+    features: [{{ name: all_30d, aggregate: count, window: 30d }}]"
+        )
+    };
+    let (topic, now) = (UserTopic::create(&broker, "taps", 3), Timestamp::now().as_millisecond());
+    let send = |days: i64| {
+        topic.send((0..4 * days).map(|it| {
+            ((it % 3) as i32, json!({ "id": it % 4, "ts": now - it / 4 * 24 * HOUR_MILLIS }))
+        }));
+    };
+    // The first response that claims to be as fresh as this call must have all events.
+    let check = |node: &NodeProcess, view: &str, counts: [u32; 4]| {
+        let sent_at = std::time::Instant::now();
+        let response = wait_for(&format!("a fresh response for {view}"), || {
+            let body = json!({
+                "project": "lab", "features": [format!("{view}:all_30d")], "rows": { "id": [0, 1, 2, 3] },
+                "max_staleness": format!("{}ms", sent_at.elapsed().as_millis().max(1)), "on_stale": "fail",
+            });
+            http::post(node.http_port(), "/v1/lookup", &body.to_string()).filter(|it| it.0 == 200)
+        });
+        assert_eq!(response.1["features"][0]["values"], json!(counts), "{view}");
+    };
+    let node = SingleNode::start_from(with_brokers(NodeProcess::single().unwrap()));
+    node.apply(&define(1));
+    for round in 1..=3 {
+        send(25);
+        check(&node, "taps", [25 * round; 4]);
+    }
+    node.atoll(&["delete", "--project=lab", "--view=taps", "id=1"]).expect_success();
+    let folder = tempfile::tempdir().unwrap();
+    let backup = format!("file://{}/lab", folder.path().display());
+    node.atoll(&["backup", "--to", &backup]).expect_success();
+    drop(node);
+
+    send(5);
+    let mut node = with_brokers(NodeProcess::new("one", "local").unwrap());
+    node.start().unwrap();
+    wait_for("the node to listen", || node.get("/healthz").ok());
+    node.atoll(&["restore", "--from", &backup, "--shards=7"]).expect_success();
+    check(&node, "taps", [80, 0, 80, 80]);
+    node.apply_definitions(&define(2)).unwrap();
+    check(&node, "taps@2", [80, 0, 80, 80]);
 }

@@ -26,14 +26,21 @@ pub struct SourceWatermarks(RwLock<BTreeMap<SourceId, VecDeque<SourceWatermark>>
 
 impl SourceWatermarks {
     pub fn record(&self, source: SourceId, watermark: SourceWatermark) {
+        self.observe_incarnations(source, watermark.incarnations);
         let mut sources = self.0.write();
         let recent = sources.entry(source).or_default();
-        if recent.back().is_some_and(|last| last.incarnations != watermark.incarnations) {
-            recent.clear();
-        }
         if recent.back().is_none_or(|last| last.complete_as_of < watermark.complete_as_of) {
             recent.drain(..(recent.len() + 1).saturating_sub(MAX_WATERMARKS));
             recent.push_back(watermark);
+        }
+    }
+
+    /// After a data loss, nothing is known about a source until it was read again.
+    pub fn observe_incarnations(&self, source: SourceId, incarnations: u64) {
+        if let Some(recent) = self.0.write().get_mut(&source)
+            && recent.back().is_some_and(|last| last.incarnations != incarnations)
+        {
+            recent.clear();
         }
     }
 
@@ -76,6 +83,10 @@ mod tests {
         // The source has stalled, and catches up.
         record(600, 601, 4);
         assert_eq!([11, 600, 601].map(as_of), [None, Some(10), Some(600)]);
+        watermarks.observe_incarnations(source, 4);
+        assert_eq!(as_of(650), Some(600));
+        watermarks.observe_incarnations(source, 5);
+        assert_eq!(as_of(650), None);
         record(20, 700, 5);
         assert_eq!([601, 700].map(as_of), [None, Some(20)]);
         (1_000..5_000).for_each(|time| record(time, time, 5));

@@ -24,6 +24,7 @@ use proto::{
 use registry::aggregation::ViewAggregates;
 use smallvec::SmallVec;
 use std::{ops::Range, sync::Arc};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// A column in a staged row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,6 +81,8 @@ pub struct AggregateLayout {
     pub query: AggregateQuery,
     /// The id under which the view's overlays are stored.
     pub overlay: ViewId,
+    /// A hash of the view and the features.
+    pub fingerprint: u64,
 }
 
 /// The bytes that a value of variable length takes in a staged row: its start and end in the
@@ -121,7 +124,9 @@ impl RowLayout {
     pub fn with_aggregates(self, aggregates: Option<&ViewAggregates>) -> Self {
         let aggregates = aggregates.map(|ViewAggregates { schema, overlay }| {
             let features = self.columns.iter().map(|column| column.feature);
+            let ids = features.clone().flat_map(|feature| feature.0.to_le_bytes());
             AggregateLayout {
+                fingerprint: xxh3_64_with_seed(&Vec::from_iter(ids), self.schema.view().0.into()),
                 query: AggregateQuery::new(Arc::clone(schema), features),
                 overlay: *overlay,
             }
@@ -514,6 +519,11 @@ impl StagedRows {
         let (layout, now) = (Arc::clone(&self.layout), reader.now());
         let mut cells = Vec::new();
         reader.finish_key(row, |index, value| match value {
+            // A copy of constant length is one instruction.
+            Some(bytes) if bytes.len() == 8 && layout.has_only_runs() => {
+                let start = row * layout.row_bytes() + layout.columns()[index].offset;
+                self.fixed_bytes[start..start + 8].copy_from_slice(bytes);
+            }
             Some(bytes) => {
                 self.write_value(row * layout.row_bytes(), &layout.columns()[index], bytes);
             }
@@ -527,6 +537,34 @@ impl StagedRows {
             self.exceptional_rows.push((to_row_number(row), ExceptionalRow::Cells(cells)));
         }
         Ok(())
+    }
+
+    /// Appends the values that [`Self::set_aggregates`] has just set: the row, and if some columns have no value, a flag for each.
+    /// The layout [has only values of fixed width](RowLayout::has_only_runs).
+    pub fn copy_aggregates(&self, row: usize, out: &mut Vec<u8>) {
+        out.extend_from_slice(
+            &self.fixed_bytes[row * self.layout.row_bytes()..][..self.layout.row_bytes()],
+        );
+        if let Some((last, ExceptionalRow::Cells(cells))) = self.exceptional_rows.last()
+            && *last as usize == row
+        {
+            out.extend(cells.iter().map(|cell| u8::from(*cell != StagedCell::NotSet)));
+        }
+    }
+
+    /// Like [`Self::set_aggregates`], from the result of [`Self::copy_aggregates`] with the same layout.
+    pub fn set_copied_aggregates(&mut self, row: usize, copy: &[u8], now: EventTime) {
+        let (values, flags) = copy.split_at(self.layout.row_bytes());
+        self.replace_row(row, values);
+        self.times[row] = now;
+        if !flags.is_empty() {
+            let cell =
+                |flag: &u8| if *flag == 0 { StagedCell::NotSet } else { StagedCell::Value(now) };
+            self.exceptional_rows.push((
+                to_row_number(row),
+                ExceptionalRow::Cells(flags.iter().map(cell).collect()),
+            ));
+        }
     }
 
     fn add_exceptional_row(&mut self, row: usize, exception: ExceptionalRow) {

@@ -10,7 +10,7 @@ use proto::{
     cell_list::CellList,
     id::{
         Epoch, Incarnation, NodeId, ProjectId, RegionId, ResidencyId, Revision, SchemaVersion,
-        ShardId, SourcePartition, ViewId,
+        ShardId, ViewId,
     },
     key::{EntityKey, KeyHash},
     reason::RequestError,
@@ -86,16 +86,17 @@ pub struct ReaderToken {
     pub epoch: Epoch,
 }
 
-/// The partition of a topic, or the backfill, that events come from. Their offsets are in [`WriteRow::position`].
+/// The topic or the backfill that events come from. Their partitions and offsets are in [`WriteRow::position`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EventOrigin {
     pub writer: EventWriter,
     /// See [`aggregate::TopicOffset::topic`]. For a backfill, its fingerprint.
     pub topic: u32,
-    pub partition: SourcePartition,
     /// The sum of the incarnations of the region's shards when the sender began. After any data loss it is
     /// larger, and senders start again: a later event would hide the lost ones of its key for ever.
     pub incarnations: u64,
+    /// Whether the readers of other partitions send at the same time, so that primaries should wait for them.
+    pub is_synchronized: bool,
 }
 
 /// Rows with the same shard and residency that become one log entry and are therefore atomic.
@@ -126,7 +127,8 @@ pub struct WriteRow {
     /// The event time. If the request has none, the shard's primary uses the write time. It also
     /// does so in views that are ordered by write time.
     pub event_time: Option<EventTime>,
-    /// Set if the row comes from a partition of a Kafka topic, which orders it against deletions.
+    /// Set if the row comes from a partition of a Kafka topic, which orders it against deletions. The
+    /// `changelog` of an event is the number of its partition.
     pub position: Option<ChangelogPosition>,
     /// What the write does to the row.
     pub change: RowChange,

@@ -2,7 +2,7 @@
 
 use crate::{
     delta::{AddFile, json_arrow},
-    table::{ERASED, LOOKUP_TIME, ORIGIN, SCHEMA_VERSION, TableDefinition, WRITE_TIME},
+    table::{ERASED, LOOKUP_TIME, OFFSET, ORIGIN, SCHEMA_VERSION, TableDefinition, WRITE_TIME},
 };
 use anyhow::{Context as _, bail};
 use arrow_array::{
@@ -173,7 +173,9 @@ fn create_writer(
         .set_max_row_group_row_count(Some(ROWS_PER_GROUP));
     for (field, values) in schema.fields().iter().zip(first.columns()) {
         let column = || ColumnPath::from(field.name().as_str());
-        if [EVENT_TIME, KNOWN_TIME, LOOKUP_TIME, WRITE_TIME].contains(&field.name().as_str()) {
+        if [EVENT_TIME, KNOWN_TIME, LOOKUP_TIME, WRITE_TIME, OFFSET]
+            .contains(&field.name().as_str())
+        {
             properties = properties
                 .set_column_dictionary_enabled(column(), false)
                 .set_column_encoding(column(), Encoding::DELTA_BINARY_PACKED)

@@ -20,6 +20,7 @@ pub(crate) const NULLS: &str = "_nulls";
 pub(crate) const DELETED: &str = "_deleted";
 pub(crate) const DELETED_THROUGH: &str = "_deleted_through";
 pub(crate) const ERASED: &str = "_erased";
+pub(crate) const OFFSET: &str = "_offset";
 pub(crate) const BACKFILL: &str = "_backfill";
 
 /// What a table of events has between its join keys and its fields.
@@ -33,7 +34,7 @@ pub(crate) const EVENT_COLUMNS: [(&str, ScalarType); 14] = [
     ("_source", ScalarType::Int64),
     ("_topic", ScalarType::Int64),
     ("_partition", ScalarType::Int32),
-    ("_offset", ScalarType::Int64),
+    (OFFSET, ScalarType::Int64),
     (DELETED_THROUGH, ScalarType::Timestamp),
     (DELETED, ScalarType::Bool),
     (ERASED, ScalarType::Bool),

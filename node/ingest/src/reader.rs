@@ -8,7 +8,7 @@ use super::{
     assignment::{PartitionAssignment, SourceReadPlan, StartPosition, plan_source},
     batch::{
         AttemptOutcome, ConsecutiveRejections, MAX_CONSECUTIVE_REJECTIONS, PendingWrite,
-        RecordRefusal, RecordResult, UnservedRows,
+        RecordChange, RecordRefusal, RecordResult, UnservedRows,
     },
     decoder::{DecodedBatch, MissingSchemaError, MissingSchemas, SourceDecoder},
     delayed_deletions::{DelayedDeletions, DeletionExchange},
@@ -54,7 +54,7 @@ const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 /// Records that are older than this are written as a bulk load, which yields to lookups and to other
 /// writes.
 const CATCH_UP_AGE: Duration = Duration::from_secs(10);
-/// Events are written this often at most, unless a batch is full. Each write rewrites the overlays of its keys.
+/// Events are written this often, unless a batch is full. Each write rewrites the overlays of its keys.
 const COLLECT_MICROS: u64 = 1_000_000;
 /// How many times an unknown schema is requested, since the schema registry's replicas may lag.
 /// Further unknown schemas of the batch are requested once.
@@ -124,6 +124,8 @@ struct PendingBatch {
     offset: u64,
     unserved: UnservedRows,
     newest_event: Option<EventTime>,
+    /// See [`EventOrigin::is_synchronized`].
+    is_synchronized: bool,
 }
 
 impl ReadPosition {
@@ -260,9 +262,8 @@ impl PartitionReader {
                 Err(_) => break Vec::new(),
             }
         };
-        if self.assignment.events.is_some() {
-            self.collect_events(position, &mut records).await;
-        }
+        let is_synchronized =
+            self.assignment.events.is_some() && self.collect_events(position, &mut records).await;
         let records = Arc::new(records);
         self.progress.begin_batch(self.partition, &self.assignment, first_timestamp(&records));
         let offset = records.first().map_or(position.next_offset(), |first| first.offset);
@@ -280,18 +281,24 @@ impl PartitionReader {
                 position.delayed.exchange(&records, &mut decoded, now())
             },
             unserved: UnservedRows::default(),
+            is_synchronized,
             offset,
             decoded,
             records,
         }
     }
 
-    /// Adds further records to a batch, until it is full or the last one is old enough.
-    async fn collect_events(&self, position: &mut ReadPosition, records: &mut Vec<TopicRecord>) {
+    /// Adds further records to a batch, until it is full or all readers of the source write. Returns whether they do so now.
+    /// The first record after a pause does not wait.
+    async fn collect_events(
+        &self,
+        position: &mut ReadPosition,
+        records: &mut Vec<TopicRecord>,
+    ) -> bool {
         let now = || self.environment.clock.now().monotonic_micros();
         let size_of =
             |records: &[TopicRecord]| records.iter().map(TopicRecord::bytes).sum::<usize>();
-        let mut bytes = size_of(records);
+        let (mut bytes, is_waiting) = (size_of(records), now() < position.next_write_micros);
         while records.len() < MAX_BATCH_RECORDS && bytes < MAX_BATCH_BYTES {
             let rest = Duration::from_micros(position.next_write_micros.saturating_sub(now()));
             match timeout(rest, self.read(position)).await {
@@ -308,7 +315,15 @@ impl PartitionReader {
                 Err(_) => break,
             }
         }
-        position.next_write_micros = now() + COLLECT_MICROS;
+        let is_due = now() >= position.next_write_micros;
+        // Nodes share the wall clock. Each source has its own moment in a second.
+        let (clock, phase) = (
+            self.environment.clock.now(),
+            xxh3_64(&self.plan.source.id.0.to_le_bytes()) % COLLECT_MICROS,
+        );
+        position.next_write_micros = clock.monotonic_micros() + COLLECT_MICROS
+            - (clock.wall_micros + phase) % COLLECT_MICROS;
+        is_waiting && is_due
     }
 
     async fn read(
@@ -436,7 +451,10 @@ impl PartitionReader {
     async fn decode(&self, records: &Arc<Vec<TopicRecord>>, first_offset: u64) -> DecodedBatch {
         let topic = &self.assignment.topic;
         let topic = format!("{} {}", topic.name, topic.id);
-        let changelog = xxh3_64_with_seed(topic.as_bytes(), self.partition.0.into());
+        let changelog = match self.assignment.events {
+            Some(_) => self.partition.0.into(),
+            None => xxh3_64_with_seed(topic.as_bytes(), self.partition.0.into()),
+        };
         let mut missing = MissingSchemas::new();
         let mut attempts = 0;
         loop {
@@ -482,13 +500,15 @@ impl PartitionReader {
         let kib = u32::try_from(kib.clamp(1, MAX_IN_FLIGHT_KIB)).expect("the limit fits");
         let permits = self.environment.in_flight_kib.acquire_many(kib).await;
         let _permits = permits.expect("the semaphore is never closed");
-        let changes = std::mem::take(&mut batch.decoded.changes);
+        let mut changes = std::mem::take(&mut batch.decoded.changes);
+        self.inject_bugs_of_events(&mut changes);
         let row_count = changes.len() as u64;
         let mut next = (!changes.is_empty()).then(|| PendingWrite::new(changes));
         while let Some(mut pending) = next {
             let mut id = self.new_request_id();
             loop {
-                let request = Arc::new(self.new_write_batch(id, pending.take_parts()));
+                let request =
+                    Arc::new(self.new_write_batch(id, pending.take_parts(), batch.is_synchronized));
                 let permit = self.admit(class, offset).await;
                 let outcome = self.environment.writer.write(Arc::clone(&request)).await;
                 drop(permit);
@@ -549,7 +569,12 @@ impl PartitionReader {
         RequestId::from_parts(now, self.environment.entropy.bits())
     }
 
-    fn new_write_batch(&self, id: RequestId, parts: Vec<WritePart>) -> WriteBatch {
+    fn new_write_batch(
+        &self,
+        id: RequestId,
+        parts: Vec<WritePart>,
+        is_synchronized: bool,
+    ) -> WriteBatch {
         let source = &self.plan.source;
         let timeout = WRITE_TIMEOUT.as_micros() as u64;
         WriteBatch {
@@ -562,29 +587,43 @@ impl PartitionReader {
             deadline: Deadline(self.environment.clock.now().monotonic_micros() + timeout),
             trace: None,
             reader: Some(self.assignment.token),
-            events: self.event_origin(),
+            events: self.event_origin(is_synchronized),
             parts,
         }
     }
 
-    fn event_origin(&self) -> Option<EventOrigin> {
+    fn event_origin(&self, is_synchronized: bool) -> Option<EventOrigin> {
         let bug = self.environment.injected_bug;
         let pass = self
             .assignment
             .events
             .as_ref()
             .filter(|_| !bug.has(InjectedBug::EventsWithoutOffsets))?;
-        let source = if bug.has(InjectedBug::SourcesShareOnePartial) {
-            SourceId(1)
+        let writer = if bug.has(InjectedBug::SourcesShareOnePartial) {
+            EventWriter::Source(SourceId(1))
+        } else if bug.has(InjectedBug::PartialOfRegion) {
+            EventWriter::Region(self.plan.source.region)
         } else {
-            self.plan.source.id
+            EventWriter::Source(self.plan.source.id)
         };
         Some(EventOrigin {
-            writer: EventWriter::Source(source),
+            writer,
             topic: xxh3_64(self.assignment.topic.id.as_bytes()) as u32,
-            partition: self.partition,
             incarnations: pass.incarnations,
+            is_synchronized,
         })
+    }
+
+    fn inject_bugs_of_events(&self, changes: &mut [RecordChange]) {
+        let has = |bug| self.environment.injected_bug.has(bug) && self.assignment.events.is_some();
+        if has(InjectedBug::LaterEventsOvertake) {
+            changes.rotate_left(changes.len() / 2);
+        }
+        if has(InjectedBug::OffsetsOfBatches) {
+            let end = changes.last().and_then(|it| it.row.row.position).map_or(0, |it| it.offset);
+            let positions = changes.iter_mut().filter_map(|it| it.row.row.position.as_mut());
+            positions.for_each(|it| it.offset += end << 32);
+        }
     }
 
     /// Sends refused records to the dead-letter topic.

@@ -269,7 +269,10 @@ impl SourceSupervisor {
         // An earlier reader of this node may have written more than the last checkpoint says.
         let written = self.progress.next_offsets().get(&partition).copied();
         let start_millis = self.plan.source.start_millis();
-        let start = match written {
+        let skips_replay =
+            self.service.environment.injected_bug.has(InjectedBug::NoReplayAfterLoss);
+        let checkpoint = state.checkpoints.get(&partition).filter(|_| skips_replay);
+        let start = match written.or(checkpoint.map(|it| it.next_offset)) {
             Some(offset) => StartPosition::Offset(offset),
             None => {
                 let environment = &self.service.environment;

@@ -54,8 +54,10 @@ pub struct ReportWatermarks(SourceId);
 pub struct WatermarkReport {
     /// The partitions that the node reads.
     partitions: Vec<PartitionWatermark>,
-    /// The incarnations and the age of all partitions together.
-    source: Option<(u64, Duration)>,
+    /// Those of the node's region.
+    incarnations: u64,
+    /// The age of all partitions together.
+    source: Option<Duration>,
 }
 
 impl Call for ReportWatermarks {
@@ -70,6 +72,7 @@ impl Call for ReportWatermarks {
 pub struct WatermarkReporter {
     pub progress: SourceProgressTable,
     pub watermarks: Arc<SourceWatermarks>,
+    pub placements: watch::Receiver<Arc<Placement>>,
     pub clock: Arc<dyn Clock>,
 }
 
@@ -77,12 +80,15 @@ impl WatermarkReporter {
     fn report(&self, source: SourceId) -> WatermarkReport {
         let now = self.clock.now().monotonic_micros();
         let progress = self.progress.sources().into_iter().find(|(id, _)| *id == source);
+        let incarnations = self.placements.borrow().incarnations();
         WatermarkReport {
+            incarnations,
             partitions: progress.map(|(_, progress)| progress.watermarks(now)).unwrap_or_default(),
             source: self
                 .watermarks
                 .newest(source)
-                .map(|it| (it.incarnations, it.complete_as_of.age(now))),
+                .filter(|it| it.incarnations == incarnations)
+                .map(|it| it.complete_as_of.age(now)),
         }
     }
 }
@@ -104,13 +110,32 @@ pub struct WatermarkPoller {
     pub region: RegionId,
     pub reporter: WatermarkReporter,
     pub catalogs: watch::Receiver<Arc<Catalog>>,
-    pub placements: watch::Receiver<Arc<Placement>>,
     pub regions: RegionDirectory,
     pub mesh: Arc<Mesh>,
 }
 
 impl WatermarkPoller {
     pub async fn run(self: Arc<Self>) {
+        tokio::select! {
+            () = self.poll_all() => {}
+            () = self.follow_own_losses() => {}
+        }
+    }
+
+    /// The shards of this region serve without the lost events at once, so this cannot wait for a poll.
+    async fn follow_own_losses(&self) {
+        let mut placements = self.reporter.placements.clone();
+        while placements.changed().await.is_ok() {
+            let (incarnations, catalog) =
+                (placements.borrow().incarnations(), self.catalogs.borrow());
+            for source in catalog.registry().sources.values().filter(|it| it.region == self.region)
+            {
+                self.reporter.watermarks.observe_incarnations(source.id, incarnations);
+            }
+        }
+    }
+
+    async fn poll_all(&self) {
         let mut catalogs = self.catalogs.clone();
         // Counts the failed polls of each source, so that another node is asked next.
         let mut failures = BTreeMap::<SourceId, usize>::new();
@@ -137,7 +162,7 @@ impl WatermarkPoller {
 
     async fn poll(&self, source: SourceId, region: RegionId, failures: usize) -> Option<()> {
         let now = || self.reporter.clock.now().monotonic_micros();
-        let (asked_at, placement) = (now(), Arc::clone(&self.placements.borrow()));
+        let (asked_at, placement) = (now(), Arc::clone(&self.reporter.placements.borrow()));
         let node = if region == self.region {
             reader_of(&placement, source, 0)?
         } else {
@@ -147,11 +172,19 @@ impl WatermarkPoller {
             *members.members.keys().nth(index)?
         };
         let report = self.ask(node, source).await?;
-        let (incarnations, age) = if node == self.node {
-            self.collect(source, &placement, report.partitions).await?
+        let age = if node == self.node {
+            self.collect(source, &placement, report.partitions).await
         } else {
-            report.source?
+            report.source
         };
+        let incarnations =
+            if node == self.node { placement.incarnations() } else { report.incarnations };
+        if region == self.region && incarnations != self.reporter.placements.borrow().incarnations()
+        {
+            return None;
+        }
+        self.reporter.watermarks.observe_incarnations(source, incarnations);
+        let age = age?;
         // Clocks run at slightly different rates.
         let complete_as_of =
             MonotonicInstant(asked_at.checked_sub((age + age / 1_000).as_micros() as u64)?);
@@ -167,7 +200,7 @@ impl WatermarkPoller {
         source: SourceId,
         placement: &Placement,
         own: Vec<PartitionWatermark>,
-    ) -> Option<(u64, Duration)> {
+    ) -> Option<Duration> {
         let readers = (0..own.first()?.topic_partitions)
             .map(|partition| reader_of(placement, source, partition));
         let mut readers = readers.collect::<Option<BTreeSet<_>>>()?;
@@ -175,7 +208,7 @@ impl WatermarkPoller {
         let reports = join_all(readers.into_iter().map(|node| self.ask(node, source))).await;
         let all = own.into_iter().chain(reports.into_iter().flatten().flat_map(|it| it.partitions));
         let incarnations = placement.incarnations();
-        Some((incarnations, oldest_age(all.filter(|it| it.incarnations == incarnations))?))
+        oldest_age(all.filter(|it| it.incarnations == incarnations))
     }
 
     async fn ask(&self, node: NodeId, source: SourceId) -> Option<WatermarkReport> {

@@ -1,9 +1,11 @@
 //! Reads rows of this node's shards from the store, for its own gateway and for other nodes. A
 //! response has the applied positions and the staleness of each shard.
 
+mod aggregate_cache;
 mod sink;
 
 use crate::shard::{self, ShardStatusTable};
+use aggregate_cache::AggregateCache;
 use async_trait::async_trait;
 use gateway::lookup::{
     fetch::{FetchRequest, NodeRows},
@@ -62,6 +64,7 @@ pub struct LocalShardReader {
     catalogs: watch::Receiver<Arc<Catalog>>,
     clock: Arc<dyn Clock>,
     blocking: BlockingExecutor,
+    aggregates: Arc<AggregateCache>,
 }
 
 #[async_trait]
@@ -79,7 +82,7 @@ impl LocalReplicas for LocalShardReader {
         // The status is taken before the read, so the rows are at least as new as it says.
         let status_before_read = self.read_statuses(request);
         let selection = status_before_read.select_readable(request);
-        let read = read_from_memory(&self.store, &request.fetch, &selection, &self.catalog())?;
+        let read = self.read_from_memory(&request.fetch, &selection)?;
         let is_complete = self.table.reset_count() == reset_count;
         is_complete.then(|| self.build_response(request, &status_before_read, read))
     }
@@ -97,10 +100,8 @@ impl LocalReplicas for LocalShardReader {
                 0 => KeySelection::from_shards(&request.fetch, |_| false),
                 _ => status_before_read.select_readable(request),
             };
-            let (store, fetch, catalog) =
-                (Arc::clone(&self.store), Arc::clone(&request.fetch), self.catalog());
-            let read = move || read_rows(&store, &fetch, &selection, &catalog);
-            let read = self.blocking.run(read).await;
+            let (reader, fetch) = (self.clone(), Arc::clone(&request.fetch));
+            let read = self.blocking.run(move || reader.read_rows(&fetch, &selection)).await;
             if remaining_reads == 0 || self.table.reset_count() == reset_count {
                 return self.build_response(request, &status_before_read, read);
             }
@@ -117,8 +118,10 @@ impl LocalShardReader {
         catalogs: watch::Receiver<Arc<Catalog>>,
         clock: Arc<dyn Clock>,
         blocking: BlockingExecutor,
+        aggregate_cache_bytes: u64,
     ) -> Self {
-        Self { store, table, catalogs, clock, blocking }
+        let aggregates = Arc::new(AggregateCache::new(aggregate_cache_bytes));
+        Self { store, table, catalogs, clock, blocking, aggregates }
     }
 
     /// The newest definitions that this node knows.
@@ -137,6 +140,29 @@ impl LocalShardReader {
         let statuses = self.replica_statuses();
         let is_readable = statuses.get(shard).is_some_and(|status| status.is_readable);
         is_readable.then_some(readable)
+    }
+
+    /// Returns `None` if a row has to be read from disk; [`Self::read_rows`] waits for that.
+    fn read_from_memory(
+        &self,
+        fetch: &FetchRequest,
+        selection: &KeySelection,
+    ) -> Option<StoreRows> {
+        let ((requests, views), catalog) = (new_requests(fetch, selection), self.catalog());
+        let mut sink = LookupSink::new(fetch, selection, &requests, &catalog, &self.aggregates);
+        let cold = self.store.read_cached(&requests, &views, &mut sink);
+        if !cold.is_empty() {
+            sink.discard();
+            return None;
+        }
+        Some(sink.finish(fetch, selection))
+    }
+
+    fn read_rows(&self, fetch: &FetchRequest, selection: &KeySelection) -> StoreRows {
+        let ((requests, views), catalog) = (new_requests(fetch, selection), self.catalog());
+        let mut sink = LookupSink::new(fetch, selection, &requests, &catalog, &self.aggregates);
+        self.store.read_batch(&requests, &views, &mut sink);
+        sink.finish(fetch, selection)
     }
 
     async fn wait_for_token(&self, request: &NodeFetchRequest) {
@@ -271,37 +297,6 @@ struct ReadWatermark {
     shard: ShardId,
     stream: StreamKey,
     watermark: StoredWatermark,
-}
-
-/// Reads the rows from memory. Returns `None` if a row has to be read from disk; [`read_rows`]
-/// waits for that.
-fn read_from_memory(
-    store: &Store,
-    fetch: &FetchRequest,
-    selection: &KeySelection,
-    catalog: &Catalog,
-) -> Option<StoreRows> {
-    let (requests, views) = new_requests(fetch, selection);
-    let mut sink = LookupSink::new(fetch, selection, catalog);
-    let cold = store.read_cached(&requests, &views, &mut sink);
-    if !cold.is_empty() {
-        sink.discard();
-        return None;
-    }
-    Some(sink.finish(fetch, selection))
-}
-
-/// Reads the rows, and waits for the disk if necessary.
-fn read_rows(
-    store: &Store,
-    fetch: &FetchRequest,
-    selection: &KeySelection,
-    catalog: &Catalog,
-) -> StoreRows {
-    let (requests, views) = new_requests(fetch, selection);
-    let mut sink = LookupSink::new(fetch, selection, catalog);
-    store.read_batch(&requests, &views, &mut sink);
-    sink.finish(fetch, selection)
 }
 
 /// Creates the reads for one fetch, ordered by group, view and key, and the list of their views. The

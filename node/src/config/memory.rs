@@ -93,6 +93,11 @@ impl MemoryBudget {
         Ok(())
     }
 
+    /// The part of the row cache that keeps the computed features of aggregate views.
+    pub const fn aggregate_cache(&self) -> u64 {
+        self.row_cache / 32
+    }
+
     /// The bytes of the log in one batch of the history. They are part of the reserve.
     pub fn history_batch_bytes(&self) -> usize {
         (self.total.max(MIN_BYTES) / 64).min(MAX_HISTORY_BATCH_BYTES) as usize

@@ -9,7 +9,7 @@ use gateway::write::writer::EventOrigin;
 use history::{EarlierEvents, History};
 use metadata::registry_client::outcome_to_revision;
 use proto::{
-    id::{RegionId, SchemaVersion, SourcePartition, ViewId},
+    id::{RegionId, SchemaVersion, ViewId},
     row::EventWriter,
     time::EventTime,
 };
@@ -150,8 +150,8 @@ impl FillJob {
         let origin = EventOrigin {
             writer: EventWriter::Fill { origin: self.origin, version: self.version },
             topic: 0,
-            partition: SourcePartition(0),
             incarnations,
+            is_synchronized: false,
         };
         let mut failures = 0;
         let mut pause_after = |error: anyhow::Error| {

@@ -366,6 +366,7 @@ fn start_source_watermarks(
     let reporter = WatermarkReporter {
         progress: admin.source_operator.table.clone(),
         watermarks: Arc::clone(&watermarks),
+        placements: node.regional.watch(),
         clock: node.clock(),
     };
     node.peers.register(reporter.clone());
@@ -374,7 +375,6 @@ fn start_source_watermarks(
         region: node.region.id(),
         reporter,
         catalogs: node.global.catalogs(),
-        placements: node.regional.watch(),
         regions: node.region_directory.clone(),
         mesh: Arc::clone(&node.mesh),
     };

@@ -80,6 +80,11 @@ impl AggregateQuery {
         Ok(values)
     }
 
+    /// A number that changes whenever the start of a window moves. Until then, equal rows have equal totals.
+    pub fn period(&self, now: EventTime) -> u64 {
+        self.windows.iter().map(|(window, _)| u64::from(to_ticks(window.start(now)))).sum()
+    }
+
     /// About how much memory a reader needs for each key, without its lists and its overlay.
     pub fn bytes_per_key(&self) -> usize {
         size_of::<KeyState>() + self.reads.len() * size_of::<i128>()
@@ -323,9 +328,17 @@ fn saturate(total: i128) -> i64 {
 
 /// Processors convert only 64 bits in one instruction.
 fn integer_to_float(total: i128) -> f64 {
-    i64::try_from(total).map_or_else(|_| total as f64, |small| to_float(ScalarType::Int64, small))
+    // Inline, the slow conversion would be computed in both cases.
+    #[cold]
+    #[inline(never)]
+    const fn large_to_float(total: i128) -> f64 {
+        total as f64
+    }
+    i64::try_from(total)
+        .map_or_else(|_| large_to_float(total), |small| to_float(ScalarType::Int64, small))
 }
 
+#[inline]
 fn divide(dividend: Option<f64>, divisor: Option<f64>) -> Option<f64> {
     Some(dividend? / divisor.filter(|divisor| *divisor != 0.0)?)
 }

@@ -25,6 +25,9 @@ use smallvec::SmallVec;
 /// time will be larger than every timestamp that the log has seen, so merges decide the same way.
 pub const UNKNOWN_WRITE_TIME: Hlc = Hlc(u64::MAX);
 
+/// The version, the writer, `deleted_through` and the length of a partial aggregate.
+const PARTIAL_HEADER_BYTES: usize = VERSION_BYTES + 4 + 8 + 4;
+
 /// A record without position and checksum; [`seal`] adds them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnsealedRecord {
@@ -303,6 +306,7 @@ fn encode_row_cells(
         fixed_offset += column.fixed_width();
     }
     let mut cells = if states.all_values { Vec::new() } else { state_bits };
+    cells.reserve_exact(indexes.len() + fixed.len() + variable.len());
     cells.extend(indexes);
     cells.extend(fixed);
     let before_variable = cells.len() as u32;
@@ -343,6 +347,7 @@ fn encode_cell(
             .iter()
             .for_each(|value| encode_regional_value(value, variable, unknown_time_offsets)),
         Some(Cell::Aggregates(partials)) => {
+            variable.reserve(partials.iter().map(|it| PARTIAL_HEADER_BYTES + it.bytes.len()).sum());
             partials.iter().for_each(|it| encode_partial(it, variable, unknown_time_offsets));
         }
         Some(Cell::Latest { content: CellValue::Null, .. }) | None => {}

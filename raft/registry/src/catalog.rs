@@ -62,6 +62,8 @@ pub struct CatalogView {
     pub regions: BTreeSet<RegionId>,
     /// Set for an aggregate view, and for its overlays.
     pub aggregates: Option<ViewAggregates>,
+    /// For an aggregate view: the older views with its name and its entity. Some may have been dropped since.
+    pub earlier_versions: Vec<ViewId>,
     /// The stored schemas of all versions; version 1 has index 0.
     schemas: Vec<RowSchema>,
     /// The default of each feature, encoded in its newest type.
@@ -114,7 +116,12 @@ impl Catalog {
                 let present = previous.views.get(&generation);
                 let unchanged = present
                     .filter(|old| Arc::ptr_eq(&old.definition, view) && old.regions == regions);
-                let build = || Arc::new(catalog_view(view, entity, generation, regions.clone()));
+                let build = || {
+                    Arc::new(CatalogView {
+                        earlier_versions: find_earlier_versions(registry, view),
+                        ..catalog_view(view, entity, generation, regions.clone())
+                    })
+                };
                 views.insert(generation, unchanged.cloned().unwrap_or_else(build));
             }
             owners.extend(
@@ -288,6 +295,15 @@ impl CatalogView {
     }
 }
 
+fn find_earlier_versions(registry: &Registry, view: &View) -> Vec<ViewId> {
+    if view.aggregation.is_none() {
+        return Vec::new();
+    }
+    let removed = registry.removed_views.range(..view.id).map(|(_, it)| &it.view);
+    let older = registry.views.range(..view.id).map(|(_, it)| it).chain(removed);
+    older.filter(|it| (it.entity, &it.name) == (view.entity, &view.name)).map(|it| it.id).collect()
+}
+
 fn catalog_view(
     definition: &Arc<View>,
     entity: &Arc<Entity>,
@@ -315,6 +331,7 @@ fn catalog_view(
     };
     CatalogView {
         aggregates: view.aggregation.as_ref().map(aggregates),
+        earlier_versions: Vec::new(),
         entity: Arc::clone(entity),
         regions,
         schemas: view.row_schemas().collect(),

@@ -44,6 +44,10 @@ pub struct MultiRegionCoverage {
     pub claimed_counts: usize,
     /// The number of counts that had to be 0 after a deletion.
     pub deleted_counts: usize,
+    /// The number of complete backfills of events.
+    pub backfills: usize,
+    /// The number of shards that continued after a data loss.
+    pub lost_shards: usize,
 }
 
 impl MultiRegionCoverage {
@@ -74,6 +78,11 @@ impl MultiRegionCoverage {
             event_replays: events.replays,
             claimed_counts: events.claimed_counts,
             deleted_counts: events.deleted_counts,
+            backfills: events.backfills,
+            lost_shards: lines
+                .iter()
+                .filter(|line| line.message.starts_with("data loss accepted"))
+                .count(),
         }
     }
 
@@ -90,7 +99,7 @@ impl MultiRegionCoverage {
     }
 
     /// The counts with their names.
-    const fn counts(&self) -> [(usize, &'static str); 13] {
+    const fn counts(&self) -> [(usize, &'static str); 15] {
         [
             (self.acknowledged_rows, "rows"),
             (self.honoured_tokens, "tokens honoured"),
@@ -105,6 +114,8 @@ impl MultiRegionCoverage {
             (self.event_replays, "replays of events"),
             (self.claimed_counts, "claimed counts"),
             (self.deleted_counts, "deleted counts"),
+            (self.backfills, "backfills"),
+            (self.lost_shards, "lost shards"),
         ]
     }
 
@@ -132,6 +143,8 @@ impl MultiRegionCoverage {
             event_replays,
             claimed_counts,
             deleted_counts,
+            backfills,
+            lost_shards,
         ] = counts[..]
         else {
             return None;
@@ -150,6 +163,8 @@ impl MultiRegionCoverage {
             event_replays,
             claimed_counts,
             deleted_counts,
+            backfills,
+            lost_shards,
         })
     }
 }
@@ -183,6 +198,8 @@ impl AddAssign for MultiRegionCoverage {
         self.event_replays += other.event_replays;
         self.claimed_counts += other.claimed_counts;
         self.deleted_counts += other.deleted_counts;
+        self.backfills += other.backfills;
+        self.lost_shards += other.lost_shards;
     }
 }
 
@@ -213,6 +230,8 @@ mod tests {
             event_replays: 10,
             claimed_counts: 11,
             deleted_counts: 12,
+            backfills: 13,
+            lost_shards: 14,
         };
         assert_eq!(
             MultiRegionCoverage::parse(&format!("seed 7, trace ab: {coverage}")),

@@ -2,6 +2,10 @@
 //! topics are replayed, requests are repeated and a key is deleted. Each lookup is compared with a plain count of the
 //! events: it has none twice, all that its staleness claims, and none of a deleted key.
 
+mod operations;
+
+pub use operations::EventOperation;
+
 use super::changelog::request_replay;
 use crate::{
     conflicts::{
@@ -15,10 +19,10 @@ use anyhow::{Result, ensure};
 use ingest::topic::{MemoryTopics, TopicRecord};
 use parking_lot::Mutex;
 use proto::id::SourcePartition;
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use wire::v1;
 
-/// Senders 0 to 2 are the sources of the regions, and sender 3 is a client.
+/// Senders 0 to 2 are the sources of the regions, sender 3 is a client, and sender 4 the backfill.
 pub const DEFINITIONS: &str = "
 project: regions
 sources:
@@ -31,23 +35,41 @@ views:
     events:
       sources: [events_a, events_b, events_c]
       event_time: { field: at, unit: us }
+      since: 2026-08-28T00:00:00Z
       fields: [{ name: sender, type: int64 }, { name: amount, type: int64 }]
     features:
       - { name: of_a, aggregate: count, window: 30d, where: { sender: 0 } }
       - { name: of_b, aggregate: count, window: 30d, where: { sender: 1 } }
       - { name: of_c, aggregate: count, window: 30d, where: { sender: 2 } }
       - { name: of_client, aggregate: count, window: 30d, where: { sender: 3 } }
+      - { name: of_backfill, aggregate: count, window: 30d, where: { sender: 4 } }
+      - { name: recent, aggregate: last_n, of: amount, n: 4, window: 30d }
       - { name: sum_2m, aggregate: sum, of: amount, window: 2m }
       - { name: sum_1h, aggregate: sum, of: amount, window: 1h }
       - { name: sum_7d, aggregate: sum, of: amount, window: 7d }
 ";
 const CLIENT: usize = REGIONS.len();
-/// The length and the hop of each sum's window, in seconds.
-const SUM_WINDOWS: [(u64, u64); 3] = [(120, 10), (3_600, 300), (7 * 86_400, 21_600)];
+const BACKFILL: usize = CLIENT + 1;
+const COUNTS: [&str; BACKFILL + 1] = ["of_a", "of_b", "of_c", "of_client", "of_backfill"];
+/// Each sum with the length and the hop of its window, in seconds.
+const SUMS: [(&str, u64, u64); 5] = [
+    ("sum_2m", 120, 10),
+    ("sum_1h", 3_600, 300),
+    ("sum_7d", 7 * 86_400, 21_600),
+    ("sum_6h", 6 * 3_600, 900),
+    ("sum_90d", 90 * 86_400, 86_400),
+];
+/// So many of the last sums are added by [`EventOperation::Fill`].
+const FILLED_SUMS: usize = 2;
+const LIST_LENGTH: usize = 4;
+/// It loses no data. What it has once counted stays.
+const SAFE_REGION: usize = 2;
+/// Stands for the time at which an event was accepted, if only the last check needs it.
+const AT_THE_END: u64 = u64::MAX - 1;
 /// An event is up to one of these old, in seconds. Some leave the shortest window during a run.
 const MAX_AGES: [u64; 3] = [150, 5_000, 20 * 86_400];
 const SECOND: u64 = 1_000_000;
-const PARTITIONS: u32 = 2;
+const PARTITIONS: u32 = 3;
 const KEYS: u64 = 6;
 /// A deletion also covers the events of the next five minutes, and so all of a run.
 const DELETED_KEY: i64 = 1;
@@ -60,6 +82,9 @@ const WRITE_ATTEMPTS: usize = 2;
 /// The topics, and all events that were sent.
 pub struct EventFeed {
     topics: MemoryTopics,
+    operation: Option<EventOperation>,
+    /// It may lose a client's events, or forget its requests.
+    unsafe_region: Option<usize>,
     state: Mutex<FeedState>,
 }
 
@@ -69,10 +94,15 @@ struct FeedState {
     is_deletion_sent: bool,
     /// The region that has the deletion, and since when.
     deleted: Option<(usize, u64)>,
+    is_operation_done: bool,
+    moving_source: Option<usize>,
+    /// The largest count of each key and sender in the [`SAFE_REGION`].
+    seen_counts: BTreeMap<(i64, usize), i64>,
     coverage: EventCoverage,
 }
 
 /// Times are in microseconds since 1970.
+#[derive(Clone, Copy)]
 struct SentEvent {
     key: i64,
     sender: usize,
@@ -81,6 +111,8 @@ struct SentEvent {
     amount: i64,
     /// The region that has the event, and since when. `None` while that is not known.
     accepted: Option<(usize, u64)>,
+    /// A repeated request counts again if its region has lost data, or has stopped accepting writes.
+    max_count: i64,
 }
 
 /// How often the checks applied.
@@ -91,12 +123,14 @@ pub struct EventCoverage {
     pub claimed_counts: usize,
     /// Counts that had to be 0 after a deletion.
     pub deleted_counts: usize,
+    pub backfills: usize,
 }
 
 impl EventFeed {
-    pub fn new(topics: &MemoryTopics) -> Arc<Self> {
+    pub fn new(topics: &MemoryTopics, operation: Option<EventOperation>, seed: u64) -> Arc<Self> {
         (0..REGIONS.len()).for_each(|region| topics.create_with_id(&source(region), PARTITIONS, 1));
-        Arc::new(Self { topics: topics.clone(), state: Mutex::default() })
+        let unsafe_region = Self::find_unsafe_region(operation, seed);
+        Arc::new(Self { topics: topics.clone(), operation, unsafe_region, state: Mutex::default() })
     }
 
     pub fn coverage(&self) -> EventCoverage {
@@ -147,7 +181,9 @@ impl EventFeed {
         let mut random = workload.random_for("event client");
         let mut gateways = RegionGateways::connect(&workload)?;
         for region in (0..REGIONS.len()).cycle().take_while(|_| !workload.is_load_over()) {
-            let event = SentEvent::random(CLIENT, &mut random);
+            let is_safe = |region| self.unsafe_region != Some(region);
+            let max_count = if is_safe(region) { 1 } else { WRITE_ATTEMPTS as i64 };
+            let event = SentEvent { max_count, ..SentEvent::random(CLIENT, &mut random) };
             let row = (event.key, CLIENT as i64, event.time.cast_signed());
             let request = v1::WriteRequest {
                 project: PROJECT.into(),
@@ -162,8 +198,8 @@ impl EventFeed {
             };
             for _ in 0..WRITE_ATTEMPTS {
                 if let Ok(response) = gateways.write(region, &request).await
-                    && let Some(origin) =
-                        find_region(&response.region).filter(|_| response.accepted == 1)
+                    && let Some(origin) = find_region(&response.region)
+                        .filter(|it| response.accepted == 1 && is_safe(*it))
                 {
                     self.state.lock().events[index].accepted.get_or_insert((origin, wall_micros()));
                 }
@@ -179,8 +215,9 @@ impl EventFeed {
                 self.state.lock().is_deletion_sent = true;
                 let response =
                     gateways.delete(region, &request).await.ok().filter(|it| it.accepted == 1);
-                self.state.lock().deleted =
-                    response.and_then(|it| Some((find_region(&it.region)?, wall_micros())));
+                self.state.lock().deleted = response.and_then(|it| {
+                    Some((find_region(&it.region).filter(|it| is_safe(*it))?, wall_micros()))
+                });
             }
             workload.pause(PAUSE).await;
         }
@@ -192,14 +229,16 @@ impl EventFeed {
         let mut gateways = RegionGateways::connect(&workload)?;
         for region in (0..REGIONS.len()).cycle().take_while(|_| !workload.is_load_over()) {
             let sent_at = wall_micros();
-            if let Ok(response) = gateways.look_up(region, &features(), &keys(), &[]).await
+            if let Ok(response) = gateways
+                .look_up(region, &features(&SUMS[..SUMS.len() - FILLED_SUMS]), &keys(), &[])
+                .await
                 && let Some(rows) = decode_values(&response)
             {
                 let complete_until = REGIONS.map(|name| {
                     let claim = response.staleness.iter().find(|claim| claim.origin == name);
                     claim.and_then(|claim| sent_at.checked_sub(claim.micros?)).unwrap_or(0)
                 });
-                if let Err(error) = self.check_counts(&rows, complete_until) {
+                if let Err(error) = self.check_counts(region, &rows, complete_until) {
                     workload.report_violation(format!(
                         "region {} at {sent_at}: {error}",
                         REGIONS[region]
@@ -215,20 +254,42 @@ impl EventFeed {
     /// `complete_until` has, for each region, the time before which the rows must have its events.
     fn check_counts(
         &self,
+        region: usize,
         rows: &[Vec<Option<i64>>],
         complete_until: [u64; REGIONS.len()],
     ) -> Result<()> {
-        let FeedState { events, is_deletion_sent, deleted, coverage } = &mut *self.state.lock();
+        let FeedState {
+            events,
+            is_deletion_sent,
+            deleted,
+            moving_source,
+            seen_counts,
+            coverage,
+            ..
+        } = &mut *self.state.lock();
         let is_due = |accepted: Option<(usize, u64)>| {
             accepted.is_some_and(|(region, at)| at < complete_until[region])
         };
+        // Other regions learn of a data loss only with their next poll.
+        let is_loss_unknown = |sender| {
+            self.operation == Some(EventOperation::DataLoss)
+                && self.unsafe_region == Some(sender)
+                && region != sender
+        };
         for (key, values) in keys().into_iter().zip(rows) {
-            for (sender, count) in values[..=CLIENT].iter().enumerate() {
+            for (sender, count) in values[..COUNTS.len()].iter().enumerate() {
                 let sent = events.iter().filter(|it| (it.key, it.sender) == (key, sender));
-                let (due, all) = (
-                    sent.clone().filter(|it| is_due(it.accepted)).count() as i64,
-                    sent.count() as i64,
-                );
+                let mut due = sent.clone().filter(|it| is_due(it.accepted)).count() as i64;
+                let all = sent.map(|it| it.max_count).sum();
+                let seen = seen_counts.entry((key, sender)).or_default();
+                if is_due(Some((0, AT_THE_END))) {
+                    due = due.max(*seen);
+                } else if *moving_source == Some(sender) || is_loss_unknown(sender) {
+                    due = 0;
+                }
+                if region == SAFE_REGION {
+                    *seen = count.unwrap_or(0).max(*seen);
+                }
                 let possible = match key {
                     DELETED_KEY if is_due(*deleted) => 0..=0,
                     DELETED_KEY if *is_deletion_sent => 0..=all,
@@ -245,19 +306,21 @@ impl EventFeed {
         Ok(())
     }
 
-    /// Reads all keys in all regions. Fails with the first one that lacks an event, or has a wrong sum.
+    /// Reads all keys in all regions. Fails with the first one that lacks an event, or has a wrong sum or list.
     pub async fn verify(&self, workload: &ConflictWorkload) -> Result<()> {
         let mut gateways = RegionGateways::connect(workload)?;
+        let is_filled = self.operation == Some(EventOperation::Fill);
+        let sums = &SUMS[..SUMS.len() - if is_filled { 0 } else { FILLED_SUMS }];
         for (region, name) in REGIONS.iter().enumerate() {
             let before = wall_micros();
-            let rows = gateways.read_with_retries(region, &features(), &keys()).await?;
-            self.check_counts(&rows, [u64::MAX; REGIONS.len()])
+            let rows = gateways.read_with_retries(region, &features(sums), &keys()).await?;
+            self.check_counts(region, &rows, [u64::MAX; REGIONS.len()])
                 .map_err(|error| error.context(format!("region {name}")))?;
             for (key, values) in keys().into_iter().zip(&rows) {
                 // A window may move during the lookup.
                 let (found, expected) = (
-                    &values[CLIENT + 1..],
-                    [before, wall_micros()].map(|now| self.sum_up(key, now)),
+                    &values[COUNTS.len()..],
+                    [before, wall_micros()].map(|now| self.sum_up(key, sums, now)),
                 );
                 let is_deleted = key == DELETED_KEY && values.iter().all(|it| *it == Some(0));
                 ensure!(
@@ -267,13 +330,30 @@ impl EventFeed {
                     expected[0]
                 );
             }
+            for key in keys().into_iter().filter(|key| *key != DELETED_KEY) {
+                let response =
+                    gateways.look_up(region, &["events:recent".into()], &[key], &[]).await?;
+                let (found, expected) = (&response.columns[0].i64, self.list_newest(key));
+                ensure!(
+                    *found == expected,
+                    "region {name} has the list {found:?} of key {key} instead of {expected:?}"
+                );
+            }
         }
         Ok(())
     }
 
-    fn sum_up(&self, key: i64, now: u64) -> [Option<i64>; SUM_WINDOWS.len()] {
+    fn list_newest(&self, key: i64) -> Vec<i64> {
         let events = &self.state.lock().events;
-        SUM_WINDOWS.map(|(length, hop)| {
+        let mut listed =
+            Vec::from_iter(events.iter().filter(|it| it.key == key && it.sender != CLIENT));
+        listed.sort_by_key(|it| (it.time, it.amount));
+        listed.iter().rev().take(LIST_LENGTH).map(|it| it.amount).collect()
+    }
+
+    fn sum_up(&self, key: i64, sums: &[(&str, u64, u64)], now: u64) -> Vec<Option<i64>> {
+        let events = &self.state.lock().events;
+        let sum = |(_, length, hop): &(&str, u64, u64)| {
             let start = (now / SECOND - length) / hop * hop * SECOND;
             Some(
                 events
@@ -282,7 +362,8 @@ impl EventFeed {
                     .map(|it| it.amount)
                     .sum(),
             )
-        })
+        };
+        sums.iter().map(sum).collect()
     }
 }
 
@@ -291,7 +372,7 @@ impl SentEvent {
         let max_age = *random.pick(&MAX_AGES) * SECOND;
         let (key, time) =
             (random.next_skewed(KEYS).cast_signed(), wall_micros() - random.next_below(max_age));
-        Self { key, sender, time, amount: 0, accepted: None }
+        Self { key, sender, time, amount: 0, accepted: None, max_count: 1 }
     }
 }
 
@@ -304,8 +385,12 @@ fn find_region(name: &str) -> Option<usize> {
     REGIONS.iter().position(|it| *it == name)
 }
 
-fn features() -> [String; 1] {
-    ["events:*".to_owned()]
+fn features(sums: &[(&str, u64, u64)]) -> Vec<String> {
+    COUNTS
+        .into_iter()
+        .chain(sums.iter().map(|it| it.0))
+        .map(|name| format!("events:{name}"))
+        .collect()
 }
 
 fn keys() -> Vec<i64> {

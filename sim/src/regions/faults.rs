@@ -3,12 +3,12 @@
 //! clocks differ by up to 20 seconds.
 //!
 //! The number of hosts that are down at the same time is not limited, because synced data survives
-//! any number of crashes, and no disk is lost here.
+//! any number of crashes. Only a [`DataLoss`] destroys stores.
 
-use super::{HOST_COUNT, hosts_in_region, region_of_host};
+use super::{FORMATION_TIME, HOST_COUNT, hosts_in_region, region_of_host};
 use crate::{
     conflicts::REGIONS,
-    faults::{FaultSchedule, Host, HostFault},
+    faults::{FaultSchedule, Host, HostFault, ScheduledFault},
     random::Random,
 };
 use std::{ops::Range, time::Duration};
@@ -23,6 +23,49 @@ const LONG_FAULT_PERCENT: u64 = 35;
 const MAX_CLOCK_ERROR_MILLIS: u64 = 10_000;
 /// The latency of slow links, in milliseconds.
 const SLOW_LATENCY_MILLIS: Range<u64> = 20..400;
+
+/// A region is cut off, loses the stores of up to two nodes, and stays cut off for a while. So it has writes that no
+/// other region has, and cannot recover at once.
+#[derive(Debug, Clone)]
+pub struct DataLoss {
+    pub region: usize,
+    /// When the nodes are down.
+    outage: Range<Duration>,
+    isolation: Range<Duration>,
+}
+
+impl DataLoss {
+    pub fn from_seed(seed: u64) -> Self {
+        let mut random = Random::for_purpose(seed, "data loss");
+        let mut seconds = |range: Range<u64>| {
+            Duration::from_millis(random.next_in(1_000 * range.start..1_000 * range.end))
+        };
+        let start = FORMATION_TIME + seconds(6..12);
+        let outage = start..start + seconds(1..2);
+        let isolation = outage.start - seconds(0..4)..outage.end + seconds(1..9);
+        Self { region: usize::from(random.next_chance(25)), outage, isolation }
+    }
+
+    fn hosts(&self) -> Vec<Host> {
+        let mut hosts = Vec::from_iter(hosts_in_region(self.region));
+        hosts.split_off(hosts.len().saturating_sub(2))
+    }
+
+    fn faults(&self) -> impl Iterator<Item = ScheduledFault> {
+        let isolations = TemporaryFault::IsolateRegion(self.region).faults().into_iter();
+        let losses = self
+            .hosts()
+            .into_iter()
+            .flat_map(|host| HostFault::LoseStore(host).during(&self.outage));
+        isolations.flat_map(|fault| fault.during(&self.isolation)).chain(losses)
+    }
+
+    fn excludes(&self, hosts: &[Host], span: &Range<Duration>) -> bool {
+        span.start <= self.outage.end
+            && span.end >= self.outage.start
+            && self.hosts().iter().any(|it| hosts.contains(it))
+    }
+}
 
 /// A fault that ends after some time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -110,10 +153,11 @@ fn host_pairs(first_region: usize, second_region: usize) -> impl Iterator<Item =
 }
 
 /// Generates the schedule of `seed`. All faults begin and end within `period`.
-pub fn generate(seed: u64, period: &Range<Duration>) -> FaultSchedule {
+pub fn generate(seed: u64, period: &Range<Duration>, loss: Option<&DataLoss>) -> FaultSchedule {
     let mut random = Random::for_purpose(seed, "faults of regions");
     let mut next_outage_from = [Duration::ZERO; HOST_COUNT];
-    let (mut events, mut now) = (Vec::new(), period.start);
+    let (mut events, mut now) =
+        (Vec::from_iter(loss.into_iter().flat_map(DataLoss::faults)), period.start);
     loop {
         now += Duration::from_micros(random.next_in(TIME_BETWEEN_FAULTS));
         let duration_range =
@@ -124,7 +168,10 @@ pub fn generate(seed: u64, period: &Range<Duration>) -> FaultSchedule {
             return FaultSchedule::new(events);
         }
         let affected = temporary_fault.affected_hosts();
-        if end > period.end || affected.iter().any(|host| next_outage_from[host.0] >= now) {
+        if end > period.end
+            || affected.iter().any(|host| next_outage_from[host.0] >= now)
+            || loss.is_some_and(|loss| loss.excludes(&affected, &(now..end)))
+        {
             continue;
         }
         affected.iter().for_each(|host| next_outage_from[host.0] = end);
@@ -142,14 +189,20 @@ mod tests {
         let during = Duration::from_secs(12)..Duration::from_secs(42);
         let mut kinds = BTreeSet::new();
         for seed in 0..100 {
-            let schedule = generate(seed, &during);
+            let schedule = generate(
+                seed,
+                &during,
+                (seed % 2 == 0).then(|| DataLoss::from_seed(seed)).as_ref(),
+            );
             let (mut down, mut partitioned) = (BTreeSet::new(), BTreeSet::new());
             for event in schedule.events() {
                 assert!(event.at >= during.start && event.at <= during.end);
                 let text = event.fault.to_string();
                 kinds.insert(text.split(' ').next().unwrap().to_owned());
                 match event.fault {
-                    HostFault::Crash(host) | HostFault::Pause(host) => {
+                    HostFault::Crash(host)
+                    | HostFault::Pause(host)
+                    | HostFault::LoseStore(host) => {
                         assert!(down.insert(host), "{schedule}");
                     }
                     HostFault::Restart(host) | HostFault::Resume(host) => {
@@ -162,6 +215,6 @@ mod tests {
             }
             assert!(down.is_empty(), "{schedule}");
         }
-        assert_eq!(kinds.len(), 11, "{kinds:?}");
+        assert_eq!(kinds.len(), 12, "{kinds:?}");
     }
 }

@@ -46,6 +46,7 @@ pub struct MultiRegionOperator {
     pub workload: Arc<ConflictWorkload>,
     pub changelog: Arc<Changelog>,
     pub events: Arc<EventFeed>,
+    pub has_only_events: bool,
     /// Starts the load.
     pub start_load: watch::Sender<bool>,
     /// Stops the load.
@@ -102,13 +103,15 @@ impl MultiRegionOperator {
     }
 
     async fn verify_topics(&self) -> anyhow::Result<()> {
-        self.changelog.verify(&self.workload).await?;
+        if !self.has_only_events {
+            self.changelog.verify(&self.workload).await?;
+        }
         self.events.verify(&self.workload).await
     }
 
     /// Checks the final data. Adds violations to those that the clients reported to the workload.
     async fn check_final_state(&self) -> Result<(), BoxError> {
-        for (region, name) in REGIONS.iter().enumerate() {
+        for (region, name) in REGIONS.iter().enumerate().filter(|_| !self.has_only_events) {
             for error in self.workload.verify_region(region).await? {
                 self.workload.report_violation(format!("region {name}: {error}"));
             }

@@ -58,6 +58,13 @@ pub trait RowSink {
     fn start_batch(&mut self, request_count: usize);
     /// The store has this shard, and the shard's rows reflect `state`.
     fn add_shard(&mut self, shard: ShardId, state: &ShardState);
+    /// Whether [`Self::find_known_rows`] is called.
+    fn may_know_rows(&self) -> bool {
+        false
+    }
+    /// Gets the location of each requested row before any record, or `None` if several rows have its hash. Sets the flag
+    /// of each request whose record the sink knows already, and does not need.
+    fn find_known_rows(&mut self, _locations: &[Option<RowLocation>], _is_known: &mut [bool]) {}
     /// The record of a requested row, or its tombstone. Rows arrive in any order.
     fn add_record(&mut self, request_index: usize, record: &RecordView<'_>);
     /// A row cannot be read, or its shard waits for a new copy. It does not count as absent.
@@ -134,6 +141,11 @@ pub enum RowPresence {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RowLocation(Option<RecordId>);
 
+impl RowLocation {
+    /// That of a row without a record.
+    pub const ABSENT: Self = Self(None);
+}
+
 /// Returns the location of a row, if it has one. The outer `None` means that several rows of the
 /// view have this hash.
 fn find_only_location(index: &RowIndex, view: ViewId, hash: u64) -> Option<Option<RecordLocation>> {
@@ -170,7 +182,7 @@ impl Store {
     /// shard cannot be read.
     pub fn locate_rows(&self, shard: ShardId, rows: &[(ViewId, u64)]) -> Option<Vec<RowLocation>> {
         let Some(shard) = self.shard(shard) else {
-            return Some(vec![RowLocation(None); rows.len()]);
+            return Some(vec![RowLocation::ABSENT; rows.len()]);
         };
         let mut locations = Vec::with_capacity(rows.len());
         let rows_by_view = rows.chunk_by(|row, next| row.0 == next.0);
@@ -303,9 +315,22 @@ impl Store {
         sink.start_batch(requests.len());
         // The segments must stay until the rows are read.
         let _pin = self.segments.pin();
-        let (indexed_rows, mut uncached) = self.look_up(batch, sink);
+        let (mut indexed_rows, mut uncached) = self.look_up(batch, sink);
         let segments = self.segments.lock_slots();
         let mut cached = 0;
+        if sink.may_know_rows() {
+            let mut locations = vec![Some(RowLocation::ABSENT); requests.len()];
+            uncached.iter().for_each(|(index, _)| locations[*index] = None);
+            for IndexedRow { request_index, location } in &indexed_rows {
+                let (hash, segment) =
+                    (requests[*request_index].hash, segments.get(location.slot()).segment.id);
+                locations[*request_index] =
+                    Some(RowLocation(Some(RecordId::new(hash, segment, *location))));
+            }
+            let mut is_known = vec![false; requests.len()];
+            sink.find_known_rows(&locations, &mut is_known);
+            cached = indexed_rows.extract_if(.., |row| is_known[row.request_index]).count();
+        }
         for rows in indexed_rows.chunks(ROWS_PER_GROUP) {
             let hash_of = |row: &IndexedRow| requests[row.request_index].hash;
             let cache = self.cache.reader(rows.iter().map(hash_of));

@@ -1,13 +1,16 @@
 //! Stages the rows of a lookup as the store reads them, and counts their memory.
 
-use super::{ReadWatermark, StoreRows};
+use super::{
+    ReadWatermark, StoreRows,
+    aggregate_cache::{AggregateCache, CachedValues, Inputs},
+};
 use aggregate::{AggregateReader, Layer};
 use gateway::{
     admission::LookupMemory,
     lookup::{
         fetch::{EntityRows, FetchRequest, NodeRows},
         replicas::node_fetch::KeySelection,
-        staging::{StagedCell, StagedRows},
+        staging::{AggregateLayout, StagedCell, StagedRows},
     },
 };
 use proto::{
@@ -17,7 +20,7 @@ use proto::{
 };
 use registry::Catalog;
 use std::sync::Arc;
-use store::{RowSink, ShardState};
+use store::{ReadRequest, RowLocation, RowSink, ShardState};
 
 /// Staged rows are counted again when they may have grown by this much.
 const COUNT_STEP_BYTES: usize = 512 << 10;
@@ -53,15 +56,44 @@ struct ViewSink<'a> {
 
 /// Collects the records of an aggregate view. Its rows are staged once all have arrived.
 struct AggregateSink<'a> {
+    layout: &'a AggregateLayout,
+    /// The requests for the bases. Those for the overlays follow them.
+    bases: &'a [ReadRequest<'a>],
+    /// `None` if a column is a list. Lists are large, and usually those of a user, who is read once.
+    cache: Option<&'a AggregateCache>,
     reader: AggregateReader<'a>,
-    /// For each row, whether one of its records could not be read.
-    is_unavailable: Vec<bool>,
+    keys: Vec<KeyState>,
+}
+
+enum KeyState {
+    /// Its features are computed, and cached if it is known what they depend on.
+    Read(Option<Inputs>),
+    Cached(CachedValues),
+    /// One of its records could not be read.
+    Unavailable,
 }
 
 impl AggregateSink<'_> {
+    /// See [`RowSink::find_known_rows`]. The slices begin with the view's requests.
+    fn find_cached(&mut self, locations: &[Option<RowLocation>], is_known: &mut [bool]) {
+        let Some(cache) = self.cache else { return };
+        let (count, period) = (self.keys.len(), self.layout.query.period(self.reader.now()));
+        for (row, state) in self.keys.iter_mut().enumerate() {
+            if let (KeyState::Read(_), Some(base), Some(overlay)) =
+                (&*state, locations[row], locations[count + row])
+                && base != RowLocation::ABSENT
+            {
+                let inputs = Inputs::new(self.layout, period, [base, overlay]);
+                let values = cache.get(&self.bases[row], inputs);
+                (is_known[row], is_known[count + row]) = (values.is_some(), values.is_some());
+                *state = values.map_or(KeyState::Read(Some(inputs)), KeyState::Cached);
+            }
+        }
+    }
+
     /// Adds the record for the request with this index in the view; `None` if it is damaged.
     fn add(&mut self, request: usize, record: Option<&RecordView<'_>>) {
-        let (layer, row) = match request.checked_sub(self.is_unavailable.len()) {
+        let (layer, row) = match request.checked_sub(self.keys.len()) {
             None => (Layer::Base, request),
             Some(row) => (Layer::Overlay, row),
         };
@@ -70,17 +102,28 @@ impl AggregateSink<'_> {
                 tracing::error!(view = %record.view(), %error, "a row does not match its schema and is unavailable");
             })
         });
-        self.is_unavailable[row] |= added != Some(Ok(()));
+        if added != Some(Ok(())) {
+            self.keys[row] = KeyState::Unavailable;
+        }
     }
 
     /// Stages all rows. A key without records has no events, so it is not absent.
     fn finish(mut self, rows: &mut StagedRows) {
-        for (row, is_unavailable) in self.is_unavailable.into_iter().enumerate() {
-            if is_unavailable {
-                rows.set_unavailable(row);
-            } else if let Err(error) = rows.set_aggregates(row, &mut self.reader) {
-                tracing::debug!(view = %rows.layout().view(), %error, "a row of an aggregate view is unavailable");
-                rows.set_unavailable(row);
+        for (row, state) in self.keys.into_iter().enumerate() {
+            match state {
+                KeyState::Unavailable => rows.set_unavailable(row),
+                KeyState::Cached(values) => {
+                    rows.set_copied_aggregates(row, values.bytes(), self.reader.now());
+                }
+                KeyState::Read(inputs) => {
+                    if let Err(error) = rows.set_aggregates(row, &mut self.reader) {
+                        tracing::debug!(view = %rows.layout().view(), %error, "a row of an aggregate view is unavailable");
+                        rows.set_unavailable(row);
+                    } else if let Some((cache, inputs)) = self.cache.zip(inputs) {
+                        cache
+                            .insert(&self.bases[row], inputs, |out| rows.copy_aggregates(row, out));
+                    }
+                }
             }
         }
     }
@@ -90,7 +133,9 @@ impl<'a> LookupSink<'a> {
     pub(super) fn new(
         fetch: &'a FetchRequest,
         selection: &KeySelection,
+        requests: &'a [ReadRequest<'a>],
         catalog: &'a Catalog,
+        cache: &'a AggregateCache,
     ) -> Self {
         let mut views = Vec::new();
         let mut first_request = 0;
@@ -98,7 +143,10 @@ impl<'a> LookupSink<'a> {
             for layout in &group.views {
                 let aggregates = layout.aggregates().map(|it| AggregateSink {
                     reader: AggregateReader::new(&it.query, keys.len(), fetch.time),
-                    is_unavailable: vec![false; keys.len()],
+                    layout: it,
+                    bases: &requests[first_request..][..keys.len()],
+                    cache: layout.has_only_runs().then_some(cache),
+                    keys: keys.iter().map(|_| KeyState::Read(None)).collect(),
                 });
                 let request_count = keys.len() * (1 + usize::from(aggregates.is_some()));
                 views.push(ViewSink {
@@ -194,6 +242,19 @@ impl RowSink for LookupSink<'_> {
             stream: *stream,
             watermark: *watermark,
         }));
+    }
+
+    fn may_know_rows(&self) -> bool {
+        self.views.iter().any(|view| view.aggregates.is_some())
+    }
+
+    fn find_known_rows(&mut self, locations: &[Option<RowLocation>], is_known: &mut [bool]) {
+        for ViewSink { first_request, aggregates, .. } in &mut self.views {
+            if let Some(aggregates) = aggregates {
+                aggregates
+                    .find_cached(&locations[*first_request..], &mut is_known[*first_request..]);
+            }
+        }
     }
 
     /// Stages a row. A row that cannot be decoded is unavailable, never absent.

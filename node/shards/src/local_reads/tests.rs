@@ -54,6 +54,7 @@ impl LocalShardTest {
                 catalogs,
                 clock,
                 BlockingExecutor::Inline,
+                1 << 20,
             ),
             writer,
             table,

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::hlc_bound::BoundWrite;
 use crate::region_link::{RegionLinkEvent, StreamProblem};
-use gateway::write::writer::{WriteBatch, WritePart, WritePartOutcome};
+use gateway::write::writer::{ReaderToken, WriteBatch, WritePart, WritePartOutcome};
 use proto::{
     hlc::Hlc,
     id::{NodeId, RegionId, ResidencyId, ShardId},
@@ -114,6 +114,8 @@ pub struct PartWriteRequest {
     pub fence: FencingToken,
     /// The write time of the part must be larger than this.
     pub after_hlc: Hlc,
+    /// Further readers whose events were joined with those of the batch's reader.
+    pub other_readers: Vec<ReaderToken>,
     /// The first rows of the part, if the caller could prepare them.
     pub prepared: Option<Box<PreparedWrite>>,
     /// Receives the response. It is no error if the receiver no longer exists.

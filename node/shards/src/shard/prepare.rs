@@ -30,7 +30,10 @@ use proto::{
     version::{CellVersion, OrderBy},
 };
 use registry::catalog::{Catalog, CatalogView};
-use replication::write::{EntryCapacity, PreparedRow, WriteOrder};
+use replication::{
+    injected_bug::BugInjection,
+    write::{EntryCapacity, PreparedRow, WriteOrder},
+};
 use smallvec::{SmallVec, smallvec};
 use std::ops::ControlFlow;
 
@@ -126,6 +129,7 @@ pub struct ValidationContext<'a> {
     pub min_write_time: Hlc,
     /// The event time of rows without one.
     pub default_event_time: EventTime,
+    pub injected_bug: BugInjection,
 }
 
 /// The rows of a part that fit one entry.
@@ -337,17 +341,29 @@ fn remove_erased_cells(
 ) -> Result<Row, RequestError> {
     let generations = catalog.registry().generations.get(&view.definition.id);
     for generation in generations.into_iter().flat_map(|it| it.stored()) {
-        let key = IndexedRowKey::in_view(row, generation);
-        if matches!(current_rows.known_state(key), KnownRowState::Other)
-            && let Some(record) = current_rows.read(key)?
-            && let Ok(record) = RecordView::parse(&record)
-            && let Some(deletion) = record.deletion()
-            && (record.is_erasure() || catalog.is_dated_as_erasure(deletion))
-        {
-            sent.drop_expired(deletion.event_time);
+        if let Some(erasure) = find_erasure(row, generation, catalog, current_rows)? {
+            sent.drop_expired(erasure.event_time);
         }
     }
     Ok(sent)
+}
+
+/// The erasure that another view has for the key of a row.
+fn find_erasure(
+    row: &WriteRow,
+    view: ViewId,
+    catalog: &Catalog,
+    current_rows: &impl CurrentRows,
+) -> Result<Option<CellVersion>, RequestError> {
+    let key = IndexedRowKey::in_view(row, view);
+    if !matches!(current_rows.known_state(key), KnownRowState::Other) {
+        return Ok(None);
+    }
+    let bytes = current_rows.read(key)?;
+    let record = bytes.as_deref().and_then(|bytes| RecordView::parse(bytes).ok());
+    Ok(record.and_then(|it| {
+        it.deletion().filter(|deletion| it.is_erasure() || catalog.is_dated_as_erasure(*deletion))
+    }))
 }
 
 /// Reads the row that `sent` is merged with, if there is one and it matters.

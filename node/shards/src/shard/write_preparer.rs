@@ -26,6 +26,7 @@ use proto::{
 };
 use raft::group::BlockingExecutor;
 use registry::Catalog;
+use replication::injected_bug::BugInjection;
 use std::{cell::Cell, sync::Arc};
 use store::{ReadRequest, RowLocation, RowState, StagingBuffer, Store, StoreWriter};
 use tokio::sync::{Semaphore, watch};
@@ -48,6 +49,7 @@ pub struct WritePreparer {
     clock: Arc<dyn Clock>,
     blocking: BlockingExecutor,
     large_parts: Semaphore,
+    injected_bug: BugInjection,
 }
 
 /// The first rows of a part, as many as fit one log entry, and what they were prepared from.
@@ -77,6 +79,7 @@ struct PrepareTask {
     wall_millis: u64,
     batch: Arc<WriteBatch>,
     part_index: usize,
+    injected_bug: BugInjection,
 }
 
 impl WritePreparer {
@@ -86,6 +89,7 @@ impl WritePreparer {
         catalogs: watch::Receiver<Arc<Catalog>>,
         clock: Arc<dyn Clock>,
         executor: BlockingExecutor,
+        injected_bug: BugInjection,
     ) -> Self {
         Self {
             store,
@@ -94,6 +98,7 @@ impl WritePreparer {
             clock,
             blocking: executor,
             large_parts: Semaphore::new(CONCURRENT_LARGE_PARTS),
+            injected_bug,
         }
     }
 
@@ -110,6 +115,7 @@ impl WritePreparer {
             wall_millis: self.clock.now().wall_millis(),
             batch: Arc::clone(batch),
             part_index,
+            injected_bug: self.injected_bug,
         };
         if task.is_short() {
             match task.run(DiskAccess::Forbidden) {
@@ -154,6 +160,7 @@ impl PrepareTask {
             event_origin: self.batch.events,
             min_write_time,
             default_event_time: min_write_time.event_time(),
+            injected_bug: self.injected_bug,
         };
         let rows = CommittedRows::new(&self.store, part.shard, access);
         let mut prepared = prepare(&part.rows, &context, &rows);

@@ -17,7 +17,7 @@ use proto::{
     hlc::Hlc,
     id::{
         Epoch, Incarnation, ProjectId, RegionId, ResidencyId, Revision, SchemaVersion, ShardId,
-        SourcePartition, ViewId,
+        ViewId,
     },
     key::{EntityKey, KeyHash},
     limits::{CELL_BYTES, ENTRY_BYTES, FEATURES_PER_VIEW, KEY_BYTES, ROWS_PER_ENTRY},
@@ -126,9 +126,10 @@ fn encode_sender(batch: &WriteBatch, out: &mut Vec<u8>) {
         out.extend(reader.incarnation.0.to_le_bytes());
         out.extend(reader.epoch.0.to_le_bytes());
     }
-    if let Some(EventOrigin { writer, topic, partition, incarnations }) = batch.events {
-        out.extend([writer.to_number(), topic, partition.0].into_iter().flat_map(u32::to_le_bytes));
+    if let Some(EventOrigin { writer, topic, incarnations, is_synchronized }) = batch.events {
+        out.extend([writer.to_number(), topic].into_iter().flat_map(u32::to_le_bytes));
         out.extend(incarnations.to_le_bytes());
+        out.push(is_synchronized.into());
     }
 }
 
@@ -151,8 +152,11 @@ fn decode_sender(
         origin = Some(EventOrigin {
             writer: EventWriter::from_number(reader.u32()?),
             topic: reader.u32()?,
-            partition: SourcePartition(reader.u32()?),
             incarnations: reader.u64()?,
+            is_synchronized: match reader.u8()? {
+                flag @ (0 | 1) => flag == 1,
+                _ => return Err(reader.malformed("its events have an unknown flag")),
+            },
         });
     }
     Ok((token, origin))

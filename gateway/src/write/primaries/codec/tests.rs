@@ -17,7 +17,7 @@ use proto::{
     hlc::Hlc,
     id::{
         Epoch, FeatureId, Incarnation, Position, ProjectId, RegionId, ResidencyId, Revision,
-        SchemaVersion, Sequence, ShardId, SourcePartition, ViewId,
+        SchemaVersion, Sequence, ShardId, ViewId,
     },
     key::{EntityKey, KeyHash},
     limits::{CELL_BYTES, ROWS_PER_ENTRY},
@@ -50,7 +50,7 @@ fn batch(rows: Vec<WriteRow>) -> WriteBatch {
         events: Some(EventOrigin {
             writer: EventWriter::Backfill,
             topic: 77,
-            partition: SourcePartition(3),
+            is_synchronized: true,
             incarnations: 64,
         }),
         parts: vec![WritePart {

@@ -21,6 +21,7 @@ use proto::{
 };
 use replication::{
     FencingToken, ReplicaEvent, ReplicaProtocol,
+    injected_bug::InjectedBug,
     write::{ReplyId, ShardWrite, ShardWriteError, ShardWriteOutcome},
 };
 use std::{cmp::Ordering, collections::BTreeMap, ops::Range, time::Duration};
@@ -66,11 +67,13 @@ impl ShardDriver {
     /// disk is full or a quota is reached, or if this node does not know the schemas yet.
     fn check_admission(&self, write: &PartWriteRequest) -> Result<(), WritePartOutcome> {
         self.check_not_drained()?;
-        if let Some(reader) = write.batch.reader {
-            check_reader(&self.fences, reader)?;
+        for reader in write.batch.reader.iter().chain(&write.other_readers) {
+            check_reader(&self.fences, *reader)?;
         }
         if let Some(origin) = write.batch.events {
-            check_no_loss_since(&self.fences, origin)?;
+            if !self.injected_bug.has(InjectedBug::SenderFromBeforeLossAccepted) {
+                check_no_loss_since(&self.fences, origin)?;
+            }
             self.check_backfill(origin, write.part())?;
         }
         let part = write.part();
@@ -91,7 +94,9 @@ impl ShardDriver {
                 retry_after: Some(RETRY_AFTER),
             });
         }
-        if self.has_events_before_recovery(part) {
+        if self.has_events_before_recovery(part)
+            && !self.injected_bug.has(InjectedBug::EventsBeforeRecovery)
+        {
             let message = "the shard has lost data, and takes events once it has the rows of all other regions; \
                            try again, or send them to another region";
             return Err(WritePartOutcome::Refused {
@@ -316,6 +321,7 @@ impl ShardDriver {
             region: self.host.region,
             value_region: write.batch.value_region,
             event_origin: write.batch.events,
+            injected_bug: self.injected_bug,
             min_write_time,
             default_event_time: min_write_time.max(after_log).event_time(),
         }

@@ -2,7 +2,7 @@
 
 use super::{
     AdmittedRow, CurrentRows, IndexedRowKey, PreparedPart, SERVED, ValidationContext, current_row,
-    encode_row, find_view, new_version, too_large,
+    encode_row, find_erasure, find_view, new_version, too_large,
 };
 use aggregate::{
     Event, EventCounts, KeyRows, Layer, TopicOffset, UpdateContext, add_events, encode_events,
@@ -13,14 +13,19 @@ use gateway::write::{
     writer::{RowChange, WriteRow},
 };
 use proto::{
+    id::SourcePartition,
     merge::merge,
     reason::{ErrorReason, RequestError},
     record::RecordKind,
     request::{RowRejection, WriteOutcome},
     row::{EventWriter, PartialAggregate, Row},
+    version::CellVersion,
 };
 use registry::{aggregation::ViewAggregates, catalog::CatalogView};
-use replication::write::{EntryCapacity, PreparedRow, WriteOrder};
+use replication::{
+    injected_bug::InjectedBug,
+    write::{EntryCapacity, PreparedRow, WriteOrder},
+};
 use smallvec::SmallVec;
 use std::ops::ControlFlow;
 
@@ -124,7 +129,13 @@ fn change_key(
         let key = IndexedRowKey::in_view(first, view.view.id);
         current_row(key, view, &Row::default(), current_rows).map(Option::unwrap_or_default)
     };
-    let (base, overlay) = (read(view)?, read(overlay_view)?);
+    let (mut base, overlay) = (read(view)?, read(overlay_view)?);
+    let inherited = if base.is_empty() {
+        find_earlier_erasure(first, view, context, current_rows)?
+    } else {
+        None
+    };
+    base.deletion = base.deletion.max(inherited);
     let update_context = UpdateContext {
         schema: &aggregates.schema,
         writer: context.event_origin.map_or(EventWriter::Region(context.region), |it| it.writer),
@@ -137,7 +148,10 @@ fn change_key(
     let update = add_events(&events, KeyRows { base: &base, overlay: &overlay }, &update_context)
         .map_err(|error| RequestError::new(ErrorReason::Damaged, error.to_string()))?;
     let records = &mut change.row.records;
-    if let Some((layer, sent)) = update.change {
+    // The earlier version may be gone when these events are read again.
+    let inherited = inherited.filter(|it| it.event_time >= view.view.expiry_watermark);
+    if let Some((layer, mut sent)) = update.change {
+        sent.deletion = inherited;
         if view.view.history().is_some() {
             let bytes = encode_events(update.added.iter().map(|index| &events[*index])).into();
             let added = Row::from_partial(PartialAggregate { bytes, ..sent.partials()[0] });
@@ -162,10 +176,27 @@ fn change_key(
                 to_record(&merged, RecordKind::Image)?,
             ]);
         }
+    } else if let Some(erasure) = inherited {
+        let (tombstone, key) = (Row::deleted(erasure), first.key.as_bytes());
+        records.push(encode_row(&tombstone, RecordKind::Tombstone, key, view.newest_schema())?);
     }
     let EventCounts { repeated, deleted, expired } = update.skipped;
     (change.outcome.superseded, change.outcome.expired) = (repeated + deleted, expired);
     Ok(change)
+}
+
+/// A new version of a view reads the same topics and files, which may still have the events of an erased key.
+fn find_earlier_erasure(
+    row: &WriteRow,
+    view: &CatalogView,
+    context: &ValidationContext<'_>,
+    current_rows: &impl CurrentRows,
+) -> Result<Option<CellVersion>, RequestError> {
+    let mut earlier =
+        view.earlier_versions.iter().filter_map(|id| context.catalog.current_view(*id));
+    earlier.try_fold(None, |latest, earlier| {
+        Ok(latest.max(find_erasure(row, earlier.view.id, context.catalog, current_rows)?))
+    })
 }
 
 fn check_event<'a>(
@@ -181,7 +212,9 @@ fn check_event<'a>(
     check_event_time(time, view, context.catalog, context.min_write_time)?;
     let is_backfill = context.event_origin.is_some_and(|it| it.writer == EventWriter::Backfill);
     let since = view.view.aggregation.as_ref().and_then(|it| it.events.since);
-    if is_backfill != since.is_some_and(|since| time < since.event_time()) {
+    if is_backfill != since.is_some_and(|since| time < since.event_time())
+        && !context.injected_bug.has(InjectedBug::BackfillOverlapsSources)
+    {
         let message = if is_backfill {
             "the event is not older than the view's events.since, so a source or a write counts it; leave it out"
         } else {
@@ -192,7 +225,7 @@ fn check_event<'a>(
     let cells = row.change.cells().expect("the row is an event");
     let offset = context.event_origin.zip(row.position).map(|(origin, position)| TopicOffset {
         topic: origin.topic,
-        partition: origin.partition,
+        partition: SourcePartition(position.changelog.try_into().unwrap_or(u32::MAX)),
         offset: position.offset,
     });
     Event::new(&aggregates.schema, time, cells, offset)

@@ -128,6 +128,7 @@ fn prepare_one(catalog: &Catalog, row: WriteRow, rows: &impl CurrentRows) -> Pre
         value_region: RegionId(1),
         min_write_time: Hlc::from_millis(NOW_MILLIS),
         default_event_time: Hlc::from_millis(NOW_MILLIS + 7).event_time(),
+        injected_bug: BugInjection::NONE,
     };
     prepare(&[row], &context, rows)
 }
@@ -135,7 +136,6 @@ fn prepare_one(catalog: &Catalog, row: WriteRow, rows: &impl CurrentRows) -> Pre
 /// Prepares a row, sets its write time, and stores it as a commit would. Returns the kinds of its
 /// records.
 fn write(catalog: &Catalog, rows: &mut TestRows, position: u64, row: WriteRow) -> Vec<RecordKind> {
-    let view = row.view;
     let prepared = prepare_one(catalog, row, rows);
     let mut kinds = Vec::new();
     for row in prepared.rows {
@@ -149,10 +149,9 @@ fn write(catalog: &Catalog, rows: &mut TestRows, position: u64, row: WriteRow) -
             set_write_time(&mut record, hlc, event_time);
             seal(&mut record.bytes, proto::id::Position(position));
             let record_view = RecordView::parse(&record.bytes).unwrap();
-            assert_eq!(record_view.view(), view);
             kinds.push(record_view.kind());
             if record_view.kind().is_indexed() {
-                rows.records.insert(view.0, record.bytes);
+                rows.records.insert(record_view.view().0, record.bytes);
             }
         }
     }
@@ -453,4 +452,58 @@ fn deletion_of_a_changelog_that_may_have_been_collected_leaves_newer_values() {
     };
     let rejected = prepare_one(&catalog, replayed, &rows).outcome.rejected;
     assert_eq!(rejected[0].error.reason, ErrorReason::EventTimeTooOld);
+}
+
+#[test]
+fn events_that_were_erased_in_a_view_do_not_count_in_its_next_version() {
+    let view = |name, version| {
+        format!(
+            "  - {{ name: {name}, version: {version}, entity: customer, events: {{}}, \
+             features: [{{ name: n, aggregate: count, window: 1d }}] }}\n"
+        )
+    };
+    let catalog = catalog_with(
+        &["eu"],
+        &[DEFINITIONS.to_owned(), view("taps", 1), view("taps", 2), view("other", 2)].concat(),
+    );
+    let id = |name: &str, version| catalog.project("shop").unwrap().views[name][&version];
+    let (first, second) = (id("taps", 1), id("taps", 2));
+    let event = |view, minutes_ago: u64| WriteRow {
+        view,
+        ..new_write(
+            &catalog,
+            "taps",
+            EVENT_MICROS - minutes_ago * 60_000_000,
+            RowChange::Event(Default::default()),
+        )
+    };
+    let write_time = Hlc::from_millis(NOW_MILLIS - 3_600_000);
+    let event_time = write_time.event_time().plus(catalog.max_future() + catalog.max_offset());
+    let erasure = CellVersion { event_time, write_time, origin: RegionId(1) };
+    let schema = catalog.view(first).unwrap().newest_schema();
+    let mut tombstone = encode(
+        &Row::deleted(erasure),
+        RecordKind::Tombstone,
+        event(first, 0).key.as_bytes(),
+        schema,
+    )
+    .unwrap();
+    seal(&mut tombstone.bytes, proto::id::Position(1));
+
+    // The first event of the key is an erased one, or a later one.
+    for (minutes_ago, kinds) in
+        [(90, &[RecordKind::Tombstone][..]), (1, &[RecordKind::Events, RecordKind::ImageAndDelta])]
+    {
+        let mut rows = TestRows {
+            records: [(first.0, tombstone.bytes.clone())].into(),
+            ..TestRows::default()
+        };
+        let skipped = |rows: &TestRows, view, minutes_ago| {
+            prepare_one(&catalog, event(view, minutes_ago), rows).outcome.superseded
+        };
+        assert_eq!([second, id("other", 2)].map(|view| skipped(&rows, view, 90)), [1, 0]);
+        assert_eq!(write(&catalog, &mut rows, 2, event(second, minutes_ago)), kinds);
+        rows.records.remove(&first.0);
+        assert_eq!([90, 1].map(|minutes_ago| skipped(&rows, second, minutes_ago)), [1, 0]);
+    }
 }

@@ -17,7 +17,7 @@ use crate::{
 use bytes::Bytes;
 use gateway::{
     deadline::Deadline,
-    write::writer::{AckLevel, RowChange, WriteBatch, WritePart, WritePartOutcome},
+    write::writer::{AckLevel, ReaderToken, RowChange, WriteBatch, WritePart, WritePartOutcome},
 };
 use proto::{
     entry::EntryView,
@@ -42,6 +42,8 @@ pub struct TestCluster {
     pub region: TestRegionalGroup,
     pub clock: TestClock,
     pub catalog: Arc<Catalog>,
+    /// The readers that each request names besides its own.
+    pub other_readers: Vec<ReaderToken>,
     origin: RegionId,
     requests: u64,
     writes: i64,
@@ -101,6 +103,7 @@ impl TestCluster {
             clock: clock.clone(),
             catalog: environment.catalog,
             origin: environment.region,
+            other_readers: Vec::new(),
             requests: 0,
             writes: 0,
         }
@@ -194,6 +197,7 @@ impl TestCluster {
             part_index: 0,
             fence: self.region.configuration().fence,
             after_hlc,
+            other_readers: self.other_readers.clone(),
             prepared: prepared.map(Box::new),
             reply,
         };

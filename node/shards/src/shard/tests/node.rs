@@ -227,6 +227,7 @@ impl TestNode {
             watch::channel(Arc::clone(&self.environment.catalog)).1,
             Arc::clone(&clock),
             BlockingExecutor::Inline,
+            BugInjection::NONE,
         );
         let mut tasks = JoinSet::new();
         tasks.spawn(async move { peer::serve(listener, local_node, peers, 16).await });

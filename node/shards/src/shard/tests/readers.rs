@@ -4,7 +4,7 @@ use super::{cluster::TestCluster, node::SHARD};
 use crate::shard::check_no_loss_since;
 use gateway::write::writer::{EventOrigin, ReaderToken, WriteBatch, WritePartOutcome};
 use proto::{
-    id::{Epoch, Incarnation, ShardId, SourcePartition},
+    id::{Epoch, Incarnation, ShardId},
     reason::ErrorReason,
     row::EventWriter,
 };
@@ -37,6 +37,15 @@ async fn rows_of_a_replaced_reader_are_refused_unless_they_were_written_before()
     };
     assert_eq!((error.reason, retry_after), (ErrorReason::RevisionChanged, None));
     assert_eq!(cluster.send(&written).await, receipt);
+
+    cluster.other_readers = late.reader.into_iter().collect();
+    let joined = read_batch(&mut cluster, new_fence);
+    let outcome = cluster.try_send(&joined).await;
+    assert_eq!(
+        outcome,
+        Some(WritePartOutcome::Refused { error, retry_after }),
+        "one of its readers was replaced"
+    );
 }
 
 #[test]
@@ -48,7 +57,7 @@ fn sender_of_events_is_refused_after_a_data_loss_of_any_shard() {
         let origin = EventOrigin {
             writer: EventWriter::Backfill,
             topic: 0,
-            partition: SourcePartition(0),
+            is_synchronized: false,
             incarnations,
         };
         match check_no_loss_since(&fences, origin).err()? {

@@ -1,0 +1,163 @@
+use super::*;
+use crate::shard::prepare::tests::{catalog, row};
+use bytes::Bytes;
+use futures::future::join_all;
+use gateway::{
+    deadline::Deadline,
+    write::{
+        primaries::part_attempt::deadline_response,
+        writer::{AckLevel, RowChange},
+    },
+};
+use proto::{
+    cell_list::CellList,
+    environment::ClockReading,
+    hlc::Hlc,
+    id::{Epoch, Incarnation, Position, ProjectId, RegionId, Sequence, SourceId},
+    reason::{ErrorReason, RequestError},
+    version::ChangelogPosition,
+};
+
+struct Constant;
+
+impl Clock for Constant {
+    fn now(&self) -> ClockReading {
+        ClockReading::new(Duration::ZERO, 0)
+    }
+}
+
+impl Entropy for Constant {
+    fn bits(&self) -> u128 {
+        u128::MAX
+    }
+}
+
+const ORIGIN: EventOrigin = EventOrigin {
+    writer: EventWriter::Source(SourceId(1)),
+    topic: 7,
+    incarnations: 4,
+    is_synchronized: true,
+};
+
+/// The batch of a partition, with an event for each of these keys.
+fn batch(partition: u16, keys: &[i64], origin: EventOrigin) -> Arc<WriteBatch> {
+    let event = |(key, number): (&i64, u32)| WriteRow {
+        row: number,
+        position: Some(ChangelogPosition { changelog: partition.into(), offset: number.into() }),
+        ..row(&catalog(), "log", *key, 0, RowChange::Event(CellList::default()))
+    };
+    let rows = keys.iter().zip(0..).map(event).collect();
+    Arc::new(WriteBatch {
+        project: ProjectId(1),
+        revision: Revision(1),
+        id: RequestId::from_parts(0, partition.into()),
+        ack: AckLevel::Region,
+        token: Bytes::new(),
+        value_region: RegionId(1),
+        deadline: Deadline(0),
+        trace: None,
+        reader: Some(ReaderToken {
+            shard: ShardId(partition),
+            incarnation: Incarnation(1),
+            epoch: Epoch(1),
+        }),
+        events: Some(origin),
+        parts: vec![WritePart {
+            shard: ShardId(0),
+            residency: ResidencyId(0),
+            number: RequestPartNumber(0),
+            rows,
+        }],
+    })
+}
+
+/// Returns the outcome for each caller, or `None` if it writes alone.
+async fn collect_all(
+    batches: &[Arc<WriteBatch>],
+    write: impl Fn(JoinedParts) -> Option<WritePartOutcome>,
+) -> Vec<Option<WritePartOutcome>> {
+    let collector = EventCollector::new(Arc::new(Constant), Arc::new(Constant));
+    let collect = async |batch| {
+        let part =
+            PartAttempt { batch, index: 0, fence: FencingToken::default(), after_hlc: Hlc::ZERO };
+        match collector.collect(part).await {
+            Collected::Alone => None,
+            Collected::Joined(parts) => write(parts),
+            Collected::Done(outcome) => Some(outcome),
+        }
+    };
+    join_all(batches.iter().map(collect)).await
+}
+
+fn written(outcome: WriteOutcome) -> WritePartOutcome {
+    let receipt = WriteReceipt {
+        position: Position(9),
+        residency: ResidencyId(0),
+        incarnation: Incarnation(1),
+        sequence: Sequence(9),
+        hlc: Hlc(9),
+        outcome,
+        fingerprint: None,
+    };
+    WritePartOutcome::Written { receipt, copies: 2 }
+}
+
+#[tokio::test(start_paused = true)]
+async fn events_of_a_key_are_written_together_and_each_reader_gets_its_own_rejections() {
+    let batches = [batch(0, &[1, 1, 2], ORIGIN), batch(1, &[2, 1], ORIGIN), batch(2, &[1], ORIGIN)];
+    let rejection = |write| RowRejection {
+        write,
+        row: 1,
+        error: RequestError::new(ErrorReason::InvalidRequest, "bad"),
+    };
+    let outcomes = collect_all(&batches, |parts| {
+        let place = |row: &WriteRow| row.position.map(|it| (it.changelog, it.offset)).unwrap();
+        let keys = parts.batch.parts[0].rows.chunk_by(WriteRow::is_event_of_same_key);
+        let mut places = Vec::from_iter(keys.map(|rows| Vec::from_iter(rows.iter().map(place))));
+        places.sort();
+        assert_eq!(places, [vec![(0, 0), (0, 1), (1, 1), (2, 0)], vec![(0, 2), (1, 0)]]);
+        let readers = parts.batch.reader.iter().chain(&parts.readers);
+        assert_eq!(Vec::from_iter(readers.map(|it| it.shard.0)), [0, 1, 2]);
+        assert!(batches.iter().all(|it| it.id != parts.batch.id));
+        parts.answer(&written(WriteOutcome {
+            accepted: 5,
+            superseded: 2,
+            rejected: vec![rejection(1)],
+            ..WriteOutcome::default()
+        }))
+    });
+    let expected = [(3, 2, vec![]), (1, 0, vec![rejection(0)]), (1, 0, vec![])].map(
+        |(accepted, superseded, rejected)| {
+            Some(written(WriteOutcome {
+                accepted,
+                superseded,
+                rejected,
+                ..WriteOutcome::default()
+            }))
+        },
+    );
+    assert_eq!(outcomes.await, expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn parts_are_written_alone_after_a_refusal_and_are_unknown_if_their_writer_ends() {
+    let batches = [batch(0, &[1], ORIGIN), batch(1, &[1], ORIGIN)];
+    assert_eq!(
+        collect_all(&batches, |parts| parts.answer(&deadline_response())).await,
+        [None, None]
+    );
+    assert_eq!(collect_all(&batches, |_| None).await, [None, Some(WritePartOutcome::Unknown)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn parts_of_other_sources_topics_or_incarnations_are_not_joined() {
+    for other in [
+        EventOrigin { writer: EventWriter::Source(SourceId(2)), ..ORIGIN },
+        EventOrigin { topic: 8, ..ORIGIN },
+        EventOrigin { incarnations: 5, ..ORIGIN },
+        EventOrigin { is_synchronized: false, ..ORIGIN },
+    ] {
+        let batches = [batch(0, &[1], ORIGIN), batch(1, &[1], other)];
+        assert_eq!(collect_all(&batches, |_| panic!("{other:?} was joined")).await, [None, None]);
+    }
+}
