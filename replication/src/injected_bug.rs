@@ -94,8 +94,6 @@ pub enum InjectedBug {
     EventsBeforeRecovery,
     /// After a data loss, the readers of events continue at their checkpoints.
     NoReplayAfterLoss,
-    /// After a data loss, a shard takes the events of senders that began before it.
-    SenderFromBeforeLossAccepted,
 }
 
 /// The injected bugs, if any.

@@ -220,7 +220,6 @@ enum LinkBugArgument {
     BackfillOverlapsSources,
     EventsBeforeRecovery,
     NoReplayAfterLoss,
-    SenderFromBeforeLossAccepted,
 }
 
 impl LinkBugArgument {
@@ -243,7 +242,6 @@ impl LinkBugArgument {
             Self::BackfillOverlapsSources => InjectedBug::BackfillOverlapsSources,
             Self::EventsBeforeRecovery => InjectedBug::EventsBeforeRecovery,
             Self::NoReplayAfterLoss => InjectedBug::NoReplayAfterLoss,
-            Self::SenderFromBeforeLossAccepted => InjectedBug::SenderFromBeforeLossAccepted,
         }
     }
 }

@@ -13,7 +13,7 @@ pub(super) const UPSERT_SECONDS: f64 = 12.3e-6;
 
 pub(super) const WINDOWS_REPORT: &str = "benches/results/2026-12-31-windows.md";
 /// CPU time of an event from Kafka on one node, with keys by Zipf's law.
-pub(super) const EVENT_SECONDS: f64 = 27.6e-6;
+pub(super) const EVENT_SECONDS: f64 = 15.7e-6;
 pub(super) const VOLUME_REPORT: &str = "benches/results/2026-12-30-aggregates.md";
 /// What an update of a key with events in all regions adds to a log: 20.7 MB for 3 × 8,539 updates.
 pub(super) const EVENT_LOG_BYTES: f64 = 810.0;

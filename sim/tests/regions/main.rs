@@ -22,15 +22,28 @@ use std::{process::Child, time::Duration};
 const SEEDS: u64 = 8;
 /// The number of processes that run the seeds.
 const PROCESSES: u64 = 2;
-/// Bugs in the links between regions, in sources, in aggregate views and in replacements, each with the number of seeds within which it is detected.
-const INJECTED_BUGS: [(&str, u64); 7] = [
-    ("events_without_offsets", 16),
-    ("sources_share_one_partial", 16),
-    ("source_lag_ignored", 16),
-    ("switch_before_arrival", 16),
-    ("deletion_not_delayed", 16),
-    ("close_before_commit", 16),
-    ("staleness_from_wall_clock", 16),
+/// Each injected bug is detected within so many seeds.
+const SEEDS_PER_BUG: u64 = 16;
+/// Bugs in the links between regions, in sources and in replacements.
+const INJECTED_BUGS: [&str; 4] = [
+    "switch_before_arrival",
+    "deletion_not_delayed",
+    "close_before_commit",
+    "staleness_from_wall_clock",
+];
+/// Each operation on an aggregate view, with the bugs that its runs detect.
+const EVENT_OPERATIONS: [(&str, &[&str]); 3] = [
+    (
+        "fill",
+        &[
+            "events_without_offsets",
+            "offsets_of_batches",
+            "later_events_overtake",
+            "backfill_overlaps_sources",
+        ],
+    ),
+    ("data-loss", &["events_before_recovery", "no_replay_after_loss"]),
+    ("move", &["sources_share_one_partial", "partial_of_region", "source_lag_ignored"]),
 ];
 
 #[test]
@@ -43,11 +56,29 @@ fn equal_seeds_have_equal_traces() {
 
 #[test]
 fn every_injected_bug_is_detected() {
-    let processes =
-        INJECTED_BUGS.map(|(bug, seeds)| start_sim("regions", 1, seeds, &["--inject-bug", bug]));
-    for ((bug, _), child) in INJECTED_BUGS.iter().zip(processes) {
-        println!("{bug}: {}", wait_for_output(child));
+    let of_events = EVENT_OPERATIONS.into_iter().flat_map(|(operation, bugs)| {
+        bugs.iter().map(move |bug| vec!["--inject-bug", bug, "--events", operation])
+    });
+    let runs = Vec::from_iter(
+        INJECTED_BUGS.map(|bug| vec!["--inject-bug", bug]).into_iter().chain(of_events),
+    );
+    let processes = Vec::from_iter(
+        runs.iter().map(|arguments| start_sim("regions", 1, SEEDS_PER_BUG, arguments)),
+    );
+    for (arguments, child) in runs.iter().zip(processes) {
+        println!("{}: {}", arguments[1], wait_for_output(child));
     }
+}
+
+/// Its region served the counts without the lost events, and claimed the staleness from before the loss.
+#[test]
+fn first_data_loss_voids_the_staleness_of_its_sources() {
+    let arguments = ["--events", "data-loss", "--output-failed", &failure_dir()];
+    let output = wait_for_output(start_sim("regions", 1, 1, &arguments));
+    assert!(
+        MultiRegionCoverage::parse(output.trim()).is_some_and(|it| it.lost_shards > 0),
+        "{output}"
+    );
 }
 
 /// The short form of the next test. One seed does not reach all required states.
@@ -71,7 +102,15 @@ fn no_seed_violates_a_guarantee_and_all_together_reach_the_required_states() {
             &["--output-failed", &failure_dir],
         )
     };
-    let processes = (0..PROCESSES).map(start_process);
+    let start_events = |(operation, _)| {
+        start_sim(
+            "regions",
+            1,
+            seeds_per_process,
+            &["--events", operation, "--output-failed", &failure_dir],
+        )
+    };
+    let processes = (0..PROCESSES).map(start_process).chain(EVENT_OPERATIONS.map(start_events));
     let running: Vec<Child> = processes.collect();
     let mut coverage = MultiRegionCoverage::default();
     for child in running {

@@ -71,9 +71,7 @@ impl ShardDriver {
             check_reader(&self.fences, *reader)?;
         }
         if let Some(origin) = write.batch.events {
-            if !self.injected_bug.has(InjectedBug::SenderFromBeforeLossAccepted) {
-                check_no_loss_since(&self.fences, origin)?;
-            }
+            check_no_loss_since(&self.fences, origin)?;
             self.check_backfill(origin, write.part())?;
         }
         let part = write.part();
