@@ -102,7 +102,6 @@ pub fn encode_watermarks(watermarks: &ReplicaWatermarks) -> Vec<u8> {
         out.put_u32_le(watermark.start.len() as u32);
         out.extend_from_slice(&watermark.start);
     }
-    // The first release stopped reading here, so new fields follow at the end.
     out.put_u64_le(watermarks.deletions.complete.0);
     out.put_u64_le(watermarks.deletions.collected.0);
     for watermark in &watermarks.streams {
@@ -135,15 +134,10 @@ pub fn decode_watermarks(bytes: &[u8]) -> Result<ReplicaWatermarks, DecodeError>
             transport_position: 0,
         });
     }
-    let mut deletions = tombstone::TombstoneWatermarks::default();
-    // The first release did not write these fields. It never collected a tombstone, so the defaults
-    // are right.
-    if !reader.rest().is_empty() {
-        deletions.complete = Hlc(reader.u64()?);
-        deletions.collected = Hlc(reader.u64()?);
-        for watermark in &mut streams {
-            watermark.transport_position = reader.u64()?;
-        }
+    let (complete, collected) = (Hlc(reader.u64()?), Hlc(reader.u64()?));
+    let deletions = tombstone::TombstoneWatermarks { complete, collected };
+    for watermark in &mut streams {
+        watermark.transport_position = reader.u64()?;
     }
     reader.finish()?;
     Ok(ReplicaWatermarks { revision, applied, streams, deletions })
@@ -156,7 +150,7 @@ mod tests {
 
     #[test]
     fn stored_watermarks_keep_their_format_and_damaged_ones_do_not_panic() {
-        let mut watermarks = ReplicaWatermarks {
+        let watermarks = ReplicaWatermarks {
             revision: Revision(4),
             applied: Position(8),
             streams: vec![StreamWatermark {
@@ -172,15 +166,12 @@ mod tests {
             }],
             deletions: tombstone::TombstoneWatermarks { complete: Hlc(9), collected: Hlc(7) },
         };
-        let first_release: &[u8] = b"\x01\x05\x04\0\0\0\0\0\0\0\x08\0\0\0\0\0\0\0\x01\0\0\0\
+        let streams: &[u8] = b"\x01\x05\x04\0\0\0\0\0\0\0\x08\0\0\0\0\0\0\0\x01\0\0\0\
             \x02\0\x03\0\x01\0\0\0\x06\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\x02\0\0\0go";
-        let later_fields = [9, 7, 10].map(u64::to_le_bytes).concat();
-        let stored = [first_release, &later_fields].concat();
+        let stored = [streams, &[9, 7, 10].map(u64::to_le_bytes).concat()].concat();
         assert_eq!(encode_watermarks(&watermarks), stored);
         assert_eq!(decode_watermarks(&stored).as_ref(), Ok(&watermarks));
-        watermarks.deletions = tombstone::TombstoneWatermarks::default();
-        watermarks.streams[0].transport_position = 0;
-        assert_eq!(decode_watermarks(first_release), Ok(watermarks));
+        assert!((0..stored.len()).all(|length| decode_watermarks(&stored[..length]).is_err()));
         proptest!(|(at: Index, byte: u8)| {
             let mut damaged = stored.clone();
             *at.get_mut(&mut damaged) = byte;
