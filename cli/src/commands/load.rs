@@ -187,9 +187,15 @@ async fn begin_event_backfill(
 ) -> anyhow::Result<Option<BackfillEventsRequest>> {
     let (project, view) = (arguments.project.clone(), arguments.view.clone());
     let schema = definition::load_view_schema(&context.gateways, &project, &view).await?;
-    let Some(events) = schema.view.events.filter(|_| !arguments.backfill) else {
+    let Some(events) = schema.view.events else {
         return Ok(None);
     };
+    if arguments.backfill {
+        let message = format!(
+            "view {view} computes its features from events; load its past events without --backfill, --known-time and --known-after"
+        );
+        return Err(UsageError(message).into());
+    }
     let (mut descriptions, mut oldest) = (Vec::new(), i64::MAX);
     for file in files {
         let local_file = file.fetch().await?;

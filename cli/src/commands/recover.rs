@@ -11,6 +11,10 @@ use client::calls::{CHANGE_DEADLINE, COMMAND_DEADLINE};
 use serde_json::{Value as Json, json};
 use wire::v1::{RecoverRequest, RecoverResponse, RecoveredGroup, RecoveredShard};
 
+const WHAT_TO_REPEAT: &str = "Deletions and erasures can be lost like other writes, and aggregate views then count the erased \
+    events again, because their sources start over.\nTo prevent that, run `atoll ingest pause` for those sources first, \
+    and repeat the erasures before you resume them. Afterwards, repeat the `atoll load` of each aggregate view.";
+
 /// The arguments of `atoll recover`.
 #[derive(Debug, Args)]
 pub struct RecoverArguments {
@@ -60,6 +64,7 @@ pub async fn run(context: &CommandContext, arguments: RecoverArguments) -> anyho
         )?;
         return Ok(());
     }
+    context.output.print_note(WHAT_TO_REPEAT);
     if !arguments.accept_loss {
         print_shards(context, &planned)?;
         ensure!(

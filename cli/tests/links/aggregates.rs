@@ -275,18 +275,17 @@ fn region_that_lost_data_adds_events_only_to_what_it_has_recovered() {
     wait_until_equal(&cluster);
 }
 
-/// No other region has the lost events, and the checkpoint is behind them.
-#[test]
-fn region_that_lost_data_reads_its_events_again() {
-    const EVENTS: i64 = 20 * IDS;
-    let Some(broker) = KafkaBroker::start("lost-events") else {
-        return;
-    };
+const EVENTS_PER_KEY: i64 = 20;
+
+/// Region b loses the end of its logs, and waits for `atoll recover`. No other region has the lost events, and the
+/// checkpoint is behind them. One more event of each key waits in the topic.
+fn lose_events(broker: &KafkaBroker) -> MultiRegionCluster {
+    const EVENTS: i64 = EVENTS_PER_KEY * IDS;
     let settings =
         format!("store.durability = 'replicated'\nkafka.lab.brokers = [{:?}]", broker.address());
     let mut cluster =
         MultiRegionCluster::start_with(&direct_settings(), |node| node.configure(&settings));
-    let topic = UserTopic::create(&broker, "feed", 1);
+    let topic = UserTopic::create(broker, "feed", 1);
     let definitions = DEFINITIONS
         .replace(
             "views:",
@@ -312,6 +311,37 @@ fn region_that_lost_data_reads_its_events_again() {
     // Without a replay, these would hide the lost ones for ever.
     send(IDS);
     cluster.restart_region(1);
+    cluster
+}
+
+#[test]
+fn region_that_lost_data_reads_its_events_again() {
+    let Some(broker) = KafkaBroker::start("lost-events") else {
+        return;
+    };
+    let cluster = lose_events(&broker);
     cluster.accept_loss(1);
-    wait_for_values(&cluster, "engagement:views_30d", |_| json!(EVENTS / IDS + 1));
+    wait_for_values(&cluster, "engagement:views_30d", |_| json!(EVENTS_PER_KEY + 1));
+}
+
+/// Follows the advice of `atoll recover`.
+#[test]
+fn region_that_lost_data_can_repeat_erasures_before_it_reads_its_events_again() {
+    let Some(broker) = KafkaBroker::start("lost-erasures") else {
+        return;
+    };
+    let cluster = lose_events(&broker);
+    let run = |command: &str| cluster.gateway(1).atoll(&Vec::from_iter(command.split(' ')));
+    wait_for("the advice", || {
+        run("recover --region b --dry-run").stderr.contains("atoll ingest pause").then_some(())
+    });
+    run("ingest pause feed").expect_success();
+    cluster.accept_loss(1);
+    cluster.wait_until_fully_replicated(1);
+    run("delete --project lab --view engagement id=0").expect_success();
+    assert_eq!(cluster.run_json(1, &["ingest", "status", "feed"])[0]["state"], "paused");
+    run("ingest resume feed").expect_success();
+    wait_for_values(&cluster, "engagement:views_30d", |id| {
+        json!(if id == 0 { 0 } else { EVENTS_PER_KEY + 1 })
+    });
 }

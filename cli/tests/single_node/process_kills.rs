@@ -207,6 +207,8 @@ fn terminated_node_stops_cleanly_and_keeps_acknowledged_writes() {
     // An idle node also stops and releases its data directory at once.
     let status = node.terminate();
     assert_eq!(status.code(), Some(0), "{status}");
+    let log = node.read_log();
+    assert!(!log.contains("ERROR"), "{log}");
     node.restart();
     check_values(&node, &keys);
 }

@@ -187,6 +187,8 @@ def test_backfill_fills_the_windows_once(feed: atoll.Client, address: str, tmp_p
         return output
 
     assert "row 1 is no event: it has no time" in load("--map", "ts=-")
+    assert "no column for dwell" in load("--event-time", "ts", "--map", "dwell=-")
+    assert load("--event-time", "ts", "--backfill", "--known-after", "0s").endswith("and --known-after\n")
     past[:1].to_parquet(tmp_path / "new.parquet", index=False)
     assert "no event before" in load("--event-time", "ts", files=tmp_path / "new.parquet")
     expected = [41, (1_000 + past["dwell"][1:-1].sum()) / (len(past) - 1)]
@@ -210,6 +212,26 @@ def test_backfill_fills_the_windows_once(feed: atoll.Client, address: str, tmp_p
     add_features(feed, view, longer)
     found = feed.lookup(features=["filled:views_30d"], rows={"article_id": [7]})
     assert found.to_numpy().tolist() == [[len(past)]]
+
+
+def test_plan_warns_of_events_between_the_backfill_and_the_first_windows(
+    feed: atoll.Client, address: str, tmp_path: Path
+) -> None:
+    since = datetime.now(timezone.utc) - timedelta(days=1)
+    hour, days = (Feature(f"all_{it}", aggregate="count", window=it) for it in ("1h", "3d"))
+    view = replace(ENGAGEMENT, name="late", events=Events([], since=since.isoformat()), features=[hour])
+    feed.apply(Project(entities=[ARTICLE], views=[view]))
+    assert feed.write("late", {"article_id": 7}, event_time=since + timedelta(hours=1)).expired == 1
+    past = tmp_path / "past.parquet"
+    pd.DataFrame({"article_id": [7], "event_time": since - timedelta(hours=1)}).to_parquet(past)
+    status, output = run_atoll(address, feed, "load", "--view", "late", "--file", past)
+    assert status == 0, output
+
+    add_features(feed, view, days)
+    view = replace(view, features=[hour, days])
+    project = Project(entities=[ARTICLE], views=[view], services=[Service("late", ["late:*"])])
+    [warning] = feed.plan(project).warnings
+    assert "window of 3d in view late@1, which lacks earlier events" in warning
 
 
 def add_features(feed: atoll.Client, view: View, *features: Feature) -> None:

@@ -141,7 +141,7 @@ impl Collector {
             shard: Some(self.shard),
             start_millis: Some(0),
             end_millis: header.hlc.millis(),
-            reason: "its totals were restored without their events",
+            reason: "it has totals without their events, from a backup or from a time without history",
         }
     }
 

@@ -171,10 +171,14 @@ impl Selection {
     }
 
     /// Events before this time may have been skipped, because they were older than all windows at the first known time.
+    /// A backfill skips none, but only has those before `since`.
     fn skipped_before(&self, first_known_micros: i64) -> Option<i64> {
         let reach = self.schema.longest_window_of(SchemaVersion(1)).length();
-        let has_backfill = self.view.view.aggregation.as_ref()?.backfill.is_some();
-        (!has_backfill).then(|| first_known_micros - reach.as_micros() as i64)
+        let earliest = first_known_micros - reach.as_micros() as i64;
+        let aggregation = self.view.view.aggregation.as_ref()?;
+        let loaded_before = aggregation.backfill.as_ref().and(aggregation.events.since);
+        let loaded_before = loaded_before.map(|since| since.event_time().micros().cast_signed());
+        (loaded_before < Some(earliest)).then_some(earliest)
     }
 
     fn to_row(

@@ -274,11 +274,13 @@ impl Elections {
                 || now.running_state.is_err()
         };
         let mut metrics = self.raft.metrics();
-        if metrics.wait_for(needs_heartbeats).await.is_err() {
+        let Ok(is_running) =
+            metrics.wait_for(needs_heartbeats).await.map(|now| now.running_state.is_ok())
+        else {
             return;
-        }
-        if !self.is_handing_over.load(Ordering::Relaxed) {
-            // This fails only after the group has stopped.
+        };
+        if is_running && !self.is_handing_over.load(Ordering::Relaxed) {
+            // This fails only if the group stops meanwhile, which openraft logs as an error.
             let _ = self.raft.trigger().heartbeat().await;
         }
         sleep(self.timing.heartbeat).await;

@@ -67,9 +67,12 @@ pub struct LoadOptions {
 
 impl LoadOptions {
     /// Reads the whole file as events, and returns the time of the oldest one, in microseconds. Fails at the
-    /// first row that is none, because a backfill cannot be corrected.
+    /// first row that is none, or if a field has no column, because a backfill cannot be corrected.
     pub fn check_events(&self) -> Result<Option<i64>, LoadError> {
         let source = RowSource::open(&self.file, self.binding.clone(), 0, self.limits.rows)?;
+        if let fields @ [_, ..] = &source.binding().absent_features[..] {
+            return Err(LoadError::MissingEventFields { fields: fields.join(", ") });
+        }
         let mut reader = BatchReader::new(source, self.view.clone(), self.limits, NO_EVENT_TIME, 0);
         let mut oldest = None;
         while let Some(batch) = reader.next(None)? {
@@ -180,6 +183,14 @@ pub enum LoadError {
         row: u64,
         /// What is wrong with it.
         problem: String,
+    },
+    /// A file of a backfill lacks fields of the events.
+    #[error(
+        "there is no column for {fields}; name it with --map, or add one, with nulls if the past events lack it. Nothing was loaded, because a view has only one backfill"
+    )]
+    MissingEventFields {
+        /// Their names, separated by commas.
+        fields: String,
     },
     /// The state file cannot be used.
     #[error(transparent)]

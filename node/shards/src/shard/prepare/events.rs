@@ -130,11 +130,12 @@ fn change_key(
         current_row(key, view, &Row::default(), current_rows).map(Option::unwrap_or_default)
     };
     let (mut base, overlay) = (read(view)?, read(overlay_view)?);
-    let inherited = if base.is_empty() {
-        find_earlier_erasure(first, view, context, current_rows)?
-    } else {
-        None
-    };
+    let (earlier_erasure, selected) =
+        (find_earlier_erasure(first, view, context, current_rows)?, events.len());
+    events.retain(|event| earlier_erasure.is_none_or(|erasure| event.time() > erasure.event_time));
+    let erased = (selected - events.len()) as u32;
+    // What this version has counted already was not deleted, and a tombstone would hide it.
+    let inherited = earlier_erasure.filter(|_| base.is_empty());
     base.deletion = base.deletion.max(inherited);
     let update_context = UpdateContext {
         schema: &aggregates.schema,
@@ -181,7 +182,7 @@ fn change_key(
         records.push(encode_row(&tombstone, RecordKind::Tombstone, key, view.newest_schema())?);
     }
     let EventCounts { repeated, deleted, expired } = update.skipped;
-    (change.outcome.superseded, change.outcome.expired) = (repeated + deleted, expired);
+    (change.outcome.superseded, change.outcome.expired) = (repeated + deleted + erased, expired);
     Ok(change)
 }
 

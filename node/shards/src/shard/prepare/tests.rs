@@ -506,4 +506,13 @@ fn events_that_were_erased_in_a_view_do_not_count_in_its_next_version() {
         rows.records.remove(&first.0);
         assert_eq!([90, 1].map(|minutes_ago| skipped(&rows, second, minutes_ago)), [1, 0]);
     }
+
+    // The next version had an event of its stream before the erasure, and gets its backfill afterwards.
+    let mut rows = TestRows::default();
+    write(&catalog, &mut rows, 2, event(second, 1));
+    rows.records.insert(first.0, tombstone.bytes);
+    assert_eq!(write(&catalog, &mut rows, 3, event(second, 90)), []);
+    assert_eq!(prepare_one(&catalog, event(second, 90), &rows).outcome.superseded, 1);
+    write(&catalog, &mut rows, 4, event(second, 1));
+    assert_eq!(RecordView::parse(&rows.records[&second.0]).unwrap().deletion(), None);
 }
