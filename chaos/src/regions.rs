@@ -24,6 +24,7 @@ use crate::{
 use anyhow::{Context as _, Result};
 use cluster::RegionCluster;
 use load::ConflictLoad;
+use proto::limits::MAX_CLOCK_OFFSET;
 use sim::{
     conflicts::{ProbeOutcome, REGIONS, TokenReadOutcome},
     history::HistoryTime,
@@ -80,6 +81,24 @@ impl RegionsOptions {
         self.faults.contains(&RegionFault::FillDisk)
     }
 
+    /// Whether events also come from topics. A broker that loses records would lose unread events.
+    fn has_event_topics(&self) -> bool {
+        let losses = [RegionFault::DeleteTopics, RegionFault::ExpireRecords];
+        self.transport == TransportArgument::Kafka
+            && !losses.iter().any(|it| self.faults.contains(it))
+    }
+
+    /// How far the time that a gateway uses may be wrong. A single node must ignore its wrong clock.
+    fn max_clock_error(&self) -> Duration {
+        let of_regions = Duration::from_millis(faults::REGION_CLOCK_OFFSET_MILLIS.unsigned_abs());
+        MAX_CLOCK_OFFSET
+            + if self.faults.contains(&RegionFault::SetClocks) {
+                of_regions
+            } else {
+                Duration::ZERO
+            }
+    }
+
     /// Restarts this program in its own namespaces if a fault needs them. This must be called before
     /// the run.
     pub fn enter_namespaces(&self) -> Result<()> {
@@ -114,7 +133,7 @@ pub fn run(options: &RegionsOptions) -> Result<RunReport> {
         small_disks.transpose()?,
     )?;
     println!("{:6.1} s  three regions are fully replicated", clock.elapsed().as_secs_f64());
-    let load = ConflictLoad::start(options.load, &cluster, clock)?;
+    let load = ConflictLoad::start(options, &cluster, clock)?;
     let mut run = RegionsRun {
         options,
         clock,

@@ -94,6 +94,16 @@ pub enum InjectedBug {
     EventsBeforeRecovery,
     /// After a data loss, the readers of events continue at their checkpoints.
     NoReplayAfterLoss,
+    /// After a data loss, the readers from before it may still write events.
+    OldReadersAccepted,
+    /// Several regions read a source of events, as when it moves while its old region still reads.
+    SourceReadInSeveralRegions,
+    /// A deletion hides only the partial aggregates with a smaller version.
+    DeletionHidesByVersion,
+    /// Events from before a deletion count if they arrive after it.
+    DeletedEventsAccepted,
+    /// Tiles are joined by the primary's clock, although that of a gateway may be behind.
+    NoClockMargin,
 }
 
 /// The injected bugs, if any.

@@ -158,7 +158,7 @@ impl ConflictWorkload {
         (self.environment.clock)()
     }
 
-    fn wall_micros(&self) -> u64 {
+    pub(crate) fn wall_micros(&self) -> u64 {
         self.environment.wall_at_start + self.now().0
     }
 

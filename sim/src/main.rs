@@ -220,6 +220,11 @@ enum LinkBugArgument {
     BackfillOverlapsSources,
     EventsBeforeRecovery,
     NoReplayAfterLoss,
+    OldReadersAccepted,
+    SourceReadInSeveralRegions,
+    DeletionHidesByVersion,
+    DeletedEventsAccepted,
+    NoClockMargin,
 }
 
 impl LinkBugArgument {
@@ -242,6 +247,11 @@ impl LinkBugArgument {
             Self::BackfillOverlapsSources => InjectedBug::BackfillOverlapsSources,
             Self::EventsBeforeRecovery => InjectedBug::EventsBeforeRecovery,
             Self::NoReplayAfterLoss => InjectedBug::NoReplayAfterLoss,
+            Self::OldReadersAccepted => InjectedBug::OldReadersAccepted,
+            Self::SourceReadInSeveralRegions => InjectedBug::SourceReadInSeveralRegions,
+            Self::DeletionHidesByVersion => InjectedBug::DeletionHidesByVersion,
+            Self::DeletedEventsAccepted => InjectedBug::DeletedEventsAccepted,
+            Self::NoClockMargin => InjectedBug::NoClockMargin,
         }
     }
 }

@@ -4,7 +4,7 @@
 
 mod changelog;
 mod coverage;
-mod events;
+pub mod events;
 mod faults;
 mod operator;
 mod replacement;
@@ -29,11 +29,12 @@ use crate::{
     },
 };
 use changelog::Changelog;
-use events::EventFeed;
+use events::{EventFeed, EventFeedConfig, SimulatedTopics};
 use faults::DataLoss;
 use net::object_location::ObjectLocation;
 use operator::MultiRegionOperator;
 use peer::links::PlainLinkNetwork;
+use proto::limits::MAX_FUTURE;
 use replication::injected_bug::{BugInjection, InjectedBug};
 use std::{
     cell::Cell,
@@ -60,6 +61,9 @@ const FORMATION_TIME: Duration = Duration::from_secs(12);
 const LOAD_AFTER_FAULTS: Duration = Duration::from_secs(2);
 /// The deduplication window. It is longer than any client retries.
 const DEDUPLICATION_WINDOW: Duration = Duration::from_secs(30);
+
+/// How far the time of a node with a correct clock may differ from that of a client.
+const CLOCK_RESOLUTION: Duration = Duration::from_millis(10);
 
 /// The message that a node logs when the state of a region link changes.
 const LINK_STATE_MESSAGE: &str = "a region link changed its state";
@@ -102,11 +106,41 @@ impl MultiRegionScenario {
     pub fn schedule(&self) -> FaultSchedule {
         let has_loss = self.event_operation == Some(EventOperation::DataLoss);
         let loss = has_loss.then(|| DataLoss::from_seed(self.seed));
-        faults::generate(self.seed, &self.fault_period(), loss.as_ref())
+        let schedule = faults::generate(self.seed, &self.fault_period(), loss.as_ref());
+        if self.event_operation == Some(EventOperation::Skew) {
+            faults::with_fast_clocks(&schedule, &self.fault_period())
+        } else {
+            schedule
+        }
     }
 
     fn fault_period(&self) -> Range<Duration> {
         FORMATION_TIME..FORMATION_TIME + self.fault_duration
+    }
+
+    fn max_future(&self) -> Duration {
+        if self.event_operation == Some(EventOperation::Delete) {
+            Duration::from_secs(1)
+        } else {
+            MAX_FUTURE
+        }
+    }
+
+    fn event_feed_config(&self) -> EventFeedConfig {
+        let mut clock_errors = [CLOCK_RESOLUTION; REGIONS.len()];
+        for event in self.schedule().events() {
+            if let HostFault::SetClock(host, millis) = event.fault {
+                let error = &mut clock_errors[region_of_host(host)];
+                *error =
+                    (Duration::from_millis(millis.unsigned_abs()) + CLOCK_RESOLUTION).max(*error);
+            }
+        }
+        EventFeedConfig {
+            seed: self.seed,
+            operation: self.event_operation,
+            max_future: self.max_future(),
+            clock_errors,
+        }
     }
 
     const fn workload_config(&self) -> Load {
@@ -162,7 +196,7 @@ fn simulate(
     let clocks: Vec<HostClock> = (0..HOST_COUNT).map(|_| HostClock::default()).collect();
     let inspector = residency::traffic_inspector();
     let changelog = Changelog::new();
-    let events = EventFeed::new(&changelog.topics, scenario.event_operation, scenario.seed);
+    let events = EventFeed::new(scenario.event_feed_config());
     add_nodes(scenario, &mut simulation, &machines, &clocks, &inspector, &changelog);
     let switches = Arc::<AtomicUsize>::default();
     let workload = add_clients(scenario, &mut simulation, &changelog, &events, &switches);
@@ -230,6 +264,11 @@ fn add_nodes(
 ) {
     let regions: Vec<(&str, u8)> =
         REGIONS.iter().zip(REGION_SIZES).map(|(name, (_, copies))| (*name, copies)).collect();
+    let mut cluster_config = multi_region_cluster_config(&regions);
+    cluster_config.cluster.max_future.0 = scenario.max_future();
+    if scenario.event_operation == Some(EventOperation::Skew) {
+        cluster_config.cluster.max_offset.0 = faults::MAX_CLOCK_SKEW;
+    }
     let history_store = (scenario.event_operation == Some(EventOperation::Fill)).then(|| {
         let store = SimulatedObjectStore::new(scenario.seed, scenario.fault_period());
         ObjectLocation::in_store(Arc::new(store), "simulated:/")
@@ -244,13 +283,12 @@ fn add_nodes(
         node_components.history_store.clone_from(&history_store);
         node_components.injected_bug =
             scenario.injected_bug.map_or(BugInjection::NONE, BugInjection::with);
-        let (machine, regions) = (machine.clone(), regions.clone());
+        let (machine, config) = (machine.clone(), (index == 0).then(|| cluster_config.clone()));
         let region = REGIONS[region_of_host(Host(index))];
         simulation.add_host(&host, move || {
-            let config = (index == 0).then(|| multi_region_cluster_config(&regions));
             let settings =
                 multi_region_node_config(index, HOST_COUNT, region, DEDUPLICATION_WINDOW);
-            run_in_region(machine.clone(), settings, config, node_components.clone())
+            run_in_region(machine.clone(), settings, config.clone(), node_components.clone())
         });
     }
 }
@@ -280,7 +318,10 @@ fn add_clients(
     let workload = ConflictWorkload::new(scenario.workload_config(), environment);
     let running_clients = Rc::<Cell<usize>>::default();
     let mut clients: Vec<ConflictClient> = vec![
-        Box::pin(Arc::clone(events).run_producer(Arc::clone(&workload))),
+        Box::pin(
+            Arc::clone(events)
+                .run_producer(Arc::clone(&workload), SimulatedTopics::create(&changelog.topics)),
+        ),
         Box::pin(Arc::clone(events).run_client(Arc::clone(&workload))),
         Box::pin(Arc::clone(events).run_reader(Arc::clone(&workload))),
     ];

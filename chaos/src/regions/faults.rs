@@ -21,7 +21,7 @@ use std::{
 use test_harness::broker::TransportArgument;
 
 /// How far the changed clocks of whole regions deviate from the machine's clock.
-const REGION_CLOCK_OFFSET_MILLIS: i64 = 10_000;
+pub const REGION_CLOCK_OFFSET_MILLIS: i64 = 10_000;
 /// How far the changed clock of a single node deviates.
 const NODE_CLOCK_OFFSET_MILLIS: i64 = 2 * 3_600_000;
 /// How long a region is down before the broker of its neighbour loses its data.

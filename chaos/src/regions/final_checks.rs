@@ -5,7 +5,7 @@
 use super::{RegionsRun, cluster::RegionCluster};
 use anyhow::{Context as _, Result};
 use serde_json::Value as Json;
-use sim::conflicts::REGIONS;
+use sim::{conflicts::REGIONS, regions::events::EventCoverage};
 use std::{thread, time::Duration};
 
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(600);
@@ -38,6 +38,9 @@ impl RegionsRun<'_> {
         for region in 0..REGIONS.len() {
             self.cluster.wait_until_fully_replicated(region, self.options.recovery_timeout)?;
         }
+        if let Err(error) = self.check_events() {
+            self.report.add_violation(format!("{error:#}"));
+        }
         for region in 0..REGIONS.len() {
             self.cluster.wait_until_caught_up(region, self.options.recovery_timeout)?;
         }
@@ -61,6 +64,17 @@ impl RegionsRun<'_> {
             ));
         }
         self.check_records();
+        Ok(())
+    }
+
+    fn check_events(&mut self) -> Result<()> {
+        let EventCoverage { events, replays, claimed_counts, deleted_counts, .. } =
+            self.load.wait_until_events_counted(self.options.recovery_timeout)?;
+        self.report.print(format!(
+            "the aggregates of {events} events are right in each region, after {replays} replays; \
+             {claimed_counts} counts had to include events, and {deleted_counts} to leave out deleted ones"
+        ));
+        anyhow::ensure!(claimed_counts > 0, "no event was accepted");
         Ok(())
     }
 

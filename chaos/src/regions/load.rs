@@ -1,6 +1,9 @@
-//! Runs the workload of `sim::conflicts` against real processes, in real time.
+//! Runs the workload of `sim::conflicts` and the events of `sim::regions::events` against real processes, in real time.
 
-use super::cluster::{GatewayAddresses, RegionCluster};
+use super::{
+    RegionsOptions,
+    cluster::{GatewayAddresses, RegionCluster},
+};
 use crate::{
     availability_checker::{WriteAck, WriteGap, longest_gap},
     clients::LoadClients,
@@ -10,10 +13,12 @@ use anyhow::Result;
 use hyper_util::rt::TokioIo;
 use sim::{
     conflicts::{
-        ConflictWorkload, ConflictWorkloadConfig, DEFINITIONS, GatewayConnector, LoadEnvironment,
-        PROJECT, ProbeOutcome,
+        ConflictWorkload, DEFINITIONS, GatewayConnector, LoadEnvironment, PROJECT, ProbeOutcome,
+        REGIONS,
     },
     history::HistoryTime,
+    random::Random,
+    regions::events::{self, EventCoverage, EventFeed, EventFeedConfig, EventTopics},
 };
 use std::{
     io,
@@ -23,30 +28,42 @@ use std::{
     },
     time::Duration,
 };
-use tokio::net::TcpStream;
+use test_harness::{process::wait_until, topic::UserTopic};
+use tokio::{net::TcpStream, task::spawn_blocking, time::timeout};
 use tonic::transport::{Endpoint, Uri};
 use tower::service_fn;
+use wire::v1::{OperateSourceRequest, admin_service_client::AdminServiceClient};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a client checks whether the gateway of its current call still answers, and how long it
 /// waits for that. It then connects to another gateway.
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The running clients and their workload.
 pub struct ConflictLoad {
     clients: LoadClients,
     workload: Arc<ConflictWorkload>,
+    events: Arc<EventFeed>,
 }
 
 impl ConflictLoad {
     pub fn start(
-        config: ConflictWorkloadConfig,
+        options: &RegionsOptions,
         cluster: &RegionCluster,
         clock: RunClock,
     ) -> Result<Self> {
         // Rows expire after one hour, so they are lost if a clock that is two hours ahead decides that.
         let definitions =
             DEFINITIONS.replace("name: state,", "name: state, ttl: 1h, purge_after: 0s,");
+        cluster.apply_definitions(&definitions, PROJECT)?;
+        let topics =
+            options.has_event_topics().then(|| KafkaTopics::create(cluster)).transpose()?;
+        let definitions = if topics.is_some() {
+            events::DEFINITIONS.into()
+        } else {
+            events::definitions_without_sources()
+        };
         cluster.apply_definitions(&definitions, PROJECT)?;
         let mut clients = LoadClients::new()?;
         let environment = LoadEnvironment {
@@ -55,9 +72,20 @@ impl ConflictLoad {
             connect: gateway_connector(cluster),
             stop: clients.stop_signal(),
         };
-        let workload = ConflictWorkload::new(config, environment);
+        let workload = ConflictWorkload::new(options.load, environment);
         workload.clients().into_iter().for_each(|client| clients.spawn(client));
-        Ok(Self { clients, workload })
+        let events = EventFeed::new(EventFeedConfig {
+            seed: options.load.seed,
+            operation: None,
+            max_future: proto::limits::MAX_FUTURE,
+            clock_errors: [options.max_clock_error(); REGIONS.len()],
+        });
+        clients.spawn(Arc::clone(&events).run_client(Arc::clone(&workload)));
+        clients.spawn(Arc::clone(&events).run_reader(Arc::clone(&workload)));
+        if let Some(topics) = topics {
+            clients.spawn(Arc::clone(&events).run_producer(Arc::clone(&workload), topics));
+        }
+        Ok(Self { clients, workload, events })
     }
 
     /// Stops all clients after their current operation.
@@ -88,6 +116,51 @@ impl ConflictLoad {
     /// Reads all rows and counts in a region, and returns the errors in them.
     pub fn verify_region(&self, region: usize) -> Result<Vec<String>> {
         self.clients.block_on(self.workload.verify_region(region))
+    }
+
+    /// Waits until the aggregates of all regions have each event once.
+    pub fn wait_until_events_counted(&self, timeout: Duration) -> Result<EventCoverage> {
+        let verify = || self.clients.block_on(self.events.verify(&self.workload));
+        wait_until("each event to count once", timeout, verify)?;
+        Ok(self.events.coverage())
+    }
+}
+
+/// A topic of events in the broker of each region.
+struct KafkaTopics {
+    topics: Arc<[UserTopic]>,
+    connect: GatewayConnector,
+}
+
+impl KafkaTopics {
+    fn create(cluster: &RegionCluster) -> Result<Self> {
+        let create = |region| {
+            Ok(UserTopic::create(
+                cluster.broker(region)?,
+                &events::source(region),
+                events::PARTITIONS.cast_signed(),
+            ))
+        };
+        let topics = (0..REGIONS.len()).map(create).collect::<Result<_>>()?;
+        Ok(Self { topics, connect: gateway_connector(cluster) })
+    }
+}
+
+impl EventTopics for KafkaTopics {
+    async fn publish(&self, region: usize, partition: u32, value: String) -> Result<()> {
+        let (topics, value) = (Arc::clone(&self.topics), serde_json::from_str(&value)?);
+        Ok(spawn_blocking(move || topics[region].send([(partition.cast_signed(), value)])).await?)
+    }
+
+    async fn replay(&self, region: usize, from_micros: u64, _: &mut Random) -> Result<bool> {
+        let request = OperateSourceRequest {
+            source: events::source(region),
+            operation: "replay".into(),
+            from_us: from_micros.cast_signed(),
+            ..OperateSourceRequest::default()
+        };
+        let mut admin = AdminServiceClient::new((self.connect)(region)?);
+        Ok(matches!(timeout(REPLAY_TIMEOUT, admin.operate_source(request)).await, Ok(Ok(_))))
     }
 }
 

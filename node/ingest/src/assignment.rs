@@ -21,7 +21,10 @@ use registry::{
     source::{Source, ViewSourceDefinition},
     state::Feature,
 };
-use replication::PrimaryId;
+use replication::{
+    PrimaryId,
+    injected_bug::{BugInjection, InjectedBug},
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -98,12 +101,19 @@ impl FedView {
 
 /// The sources that a region reads. There are none while a backup is restored. A source that feeds
 /// no view is not read, so that the first view gets all its records.
-pub fn plan_sources(catalog: &Catalog, region: RegionId) -> BTreeMap<SourceId, SourceReadPlan> {
+pub fn plan_sources(
+    catalog: &Catalog,
+    region: RegionId,
+    bug: BugInjection,
+) -> BTreeMap<SourceId, SourceReadPlan> {
     let registry = catalog.registry();
     registry
         .sources
         .values()
-        .filter(|source| source.region == region && registry.restore_progress.is_none())
+        .filter(|source| {
+            source.region == region || bug.has(InjectedBug::SourceReadInSeveralRegions)
+        })
+        .filter(|_| registry.restore_progress.is_none())
         .map(|source| (source.id, plan_source(catalog, source)))
         .filter(|(_, plan)| !plan.views.is_empty())
         .collect()

@@ -100,7 +100,7 @@ impl IngestService {
         let mut supervisors = JoinSet::new();
         loop {
             let catalog = Arc::clone(&catalogs.borrow_and_update());
-            let mut wanted = plan_sources(&catalog, self.region);
+            let mut wanted = plan_sources(&catalog, self.region, self.environment.injected_bug);
             for (id, plan) in &plans {
                 let new_plan = wanted.remove(id).map(Arc::new);
                 plan.send_if_modified(|present| {

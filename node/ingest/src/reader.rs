@@ -544,6 +544,10 @@ impl PartitionReader {
     /// Whether no earlier attempt can still write rows. Primaries refuse the rows of a removed view
     /// for ever, also those that are still on their way.
     fn can_abandon(&self, pending: &PendingWrite, last_error: &RequestError) -> bool {
+        // Like a reader whose node has not heard of the data loss.
+        if self.environment.injected_bug.has(InjectedBug::OldReadersAccepted) {
+            return false;
+        }
         let catalog = self.environment.catalogs.borrow();
         let has_removed_view =
             |part: &WritePart| part.rows.iter().any(|row| catalog.view(row.view).is_none());

@@ -29,6 +29,19 @@ fn refused(effects: &[ReplicaEffect]) -> Option<ShardWriteError> {
     }
 }
 
+/// Its events were skipped because the earlier write has them, and that one can still be lost.
+#[test]
+fn write_without_rows_is_answered_only_after_earlier_writes_are_committed() {
+    let mut harness = primary(&[1]);
+    assert!(replies(&harness.write(2, request_id(1), 1, 1)).is_empty());
+    assert!(replies(&harness.write(2, request_id(2), 0, 2)).is_empty());
+    let effects = harness.complete_syncs();
+    assert!(matches!(
+        replies(&effects)[..],
+        [(1, ShardWriteOutcome::Written(_)), (2, ShardWriteOutcome::Written(_))]
+    ));
+}
+
 #[test]
 fn request_id_from_the_future_can_be_retried() {
     let mut harness = primary(&[1]);

@@ -1,6 +1,7 @@
 //! Feeds an aggregate view from a topic in each region and over the write API, while readers are replaced,
 //! topics are replayed, requests are repeated and a key is deleted. Each lookup is compared with a plain count of the
-//! events: it has none twice, all that its staleness claims, and none of a deleted key.
+//! events: it has none twice, all that its staleness claims, and none that was deleted. `chaos` runs the same clients
+//! against real processes.
 
 mod operations;
 
@@ -19,7 +20,7 @@ use anyhow::{Result, ensure};
 use ingest::topic::{MemoryTopics, TopicRecord};
 use parking_lot::Mutex;
 use proto::id::SourcePartition;
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 use wire::v1;
 
 /// Senders 0 to 2 are the sources of the regions, sender 3 is a client, and sender 4 the backfill.
@@ -69,29 +70,100 @@ const AT_THE_END: u64 = u64::MAX - 1;
 /// An event is up to one of these old, in seconds. Some leave the shortest window during a run.
 const MAX_AGES: [u64; 3] = [150, 5_000, 20 * 86_400];
 const SECOND: u64 = 1_000_000;
-const PARTITIONS: u32 = 3;
+/// The number of partitions of each topic.
+pub const PARTITIONS: u32 = 3;
 const KEYS: u64 = 6;
-/// A deletion also covers the events of the next five minutes, and so all of a run.
 const DELETED_KEY: i64 = 1;
+/// So long after the date of a deletion, every region knows it and counts new events.
+const DELETION_DELAY: u64 = 60 * SECOND;
 const ROUNDS_PER_DELETION: u64 = 15;
 const PAUSE: Duration = Duration::from_millis(300);
 const ROUNDS_PER_REPLAY: u64 = 25;
 /// They end within the deduplication window.
 const WRITE_ATTEMPTS: usize = 2;
 
-/// The topics, and all events that were sent.
+/// The topics of the sources, simulated or in Kafka. That of a region has the name of its [`source`].
+pub trait EventTopics: Send + Sync {
+    /// Returns when the region's topic has the record.
+    fn publish(
+        &self,
+        region: usize,
+        partition: u32,
+        value: String,
+    ) -> impl Future<Output = Result<()>> + Send;
+
+    /// Asks the region to read its topic again. Returns whether it has accepted that.
+    fn replay(
+        &self,
+        region: usize,
+        from_micros: u64,
+        random: &mut Random,
+    ) -> impl Future<Output = Result<bool>> + Send;
+}
+
+pub(super) struct SimulatedTopics(MemoryTopics);
+
+impl SimulatedTopics {
+    pub(super) fn create(topics: &MemoryTopics) -> Self {
+        (0..REGIONS.len()).for_each(|region| topics.create_with_id(&source(region), PARTITIONS, 1));
+        Self(topics.clone())
+    }
+}
+
+impl EventTopics for SimulatedTopics {
+    async fn publish(&self, region: usize, partition: u32, value: String) -> Result<()> {
+        let record = TopicRecord {
+            timestamp_millis: Some((wall_micros() / 1_000).cast_signed()),
+            value: Some(value.into()),
+            ..TopicRecord::default()
+        };
+        self.0
+            .publish(&source(region), SourcePartition(partition), record)
+            .expect("the topic has this partition");
+        Ok(())
+    }
+
+    async fn replay(&self, region: usize, from_micros: u64, random: &mut Random) -> Result<bool> {
+        request_replay(&source(region), region, from_micros, random).await
+    }
+}
+
+/// What the checks must know of a run.
+#[derive(Debug, Clone, Copy)]
+pub struct EventFeedConfig {
+    pub seed: u64,
+    pub operation: Option<EventOperation>,
+    /// The setting of the cluster. A deletion is dated so far ahead.
+    pub max_future: Duration,
+    /// How far the time that each region uses may be wrong.
+    pub clock_errors: [Duration; REGIONS.len()],
+}
+
+/// The clients of the aggregate view, and all events that they have sent.
 pub struct EventFeed {
-    topics: MemoryTopics,
     operation: Option<EventOperation>,
     /// It may lose a client's events, or forget its requests.
     unsafe_region: Option<usize>,
+    max_future_micros: u64,
+    clock_error_micros: [u64; REGIONS.len()],
     state: Mutex<FeedState>,
+}
+
+/// A lookup of all keys. Times are in microseconds since 1970.
+struct EventLookup<'a> {
+    region: usize,
+    /// The counts of each key, and then its first sums.
+    rows: &'a [Vec<Option<i64>>],
+    /// The gateway's time was between these.
+    time: Range<u64>,
+    /// For each region, the time before which the rows must have its events.
+    complete_until: [u64; REGIONS.len()],
 }
 
 #[derive(Default)]
 struct FeedState {
     events: Vec<SentEvent>,
-    is_deletion_sent: bool,
+    first_deletion_sent_at: Option<u64>,
     /// The region that has the deletion, and since when.
     deleted: Option<(usize, u64)>,
     is_operation_done: bool,
@@ -118,36 +190,57 @@ struct SentEvent {
 /// How often the checks applied.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct EventCoverage {
+    pub events: usize,
     pub replays: usize,
     /// Counts that had to include some event.
     pub claimed_counts: usize,
-    /// Counts that had to be 0 after a deletion.
+    /// Counts that had to leave out deleted events.
     pub deleted_counts: usize,
     pub backfills: usize,
 }
 
 impl EventFeed {
-    pub fn new(topics: &MemoryTopics, operation: Option<EventOperation>, seed: u64) -> Arc<Self> {
-        (0..REGIONS.len()).for_each(|region| topics.create_with_id(&source(region), PARTITIONS, 1));
-        let unsafe_region = Self::find_unsafe_region(operation, seed);
-        Arc::new(Self { topics: topics.clone(), operation, unsafe_region, state: Mutex::default() })
+    pub fn new(config: EventFeedConfig) -> Arc<Self> {
+        Arc::new(Self {
+            operation: config.operation,
+            unsafe_region: Self::find_unsafe_region(config.operation, config.seed),
+            max_future_micros: config.max_future.as_micros() as u64,
+            clock_error_micros: config.clock_errors.map(|it| it.as_micros() as u64),
+            state: Mutex::default(),
+        })
     }
 
     pub fn coverage(&self) -> EventCoverage {
-        self.state.lock().coverage
+        let state = self.state.lock();
+        EventCoverage { events: state.events.len(), ..state.coverage }
     }
 
     /// Publishes events, and sometimes requests a replay, until the load ends.
-    pub async fn run_producer(self: Arc<Self>, workload: Arc<ConflictWorkload>) -> Result<()> {
+    pub async fn run_producer(
+        self: Arc<Self>,
+        workload: Arc<ConflictWorkload>,
+        topics: impl EventTopics,
+    ) -> Result<()> {
         let mut random = workload.random_for("event producer");
-        let start_micros = wall_micros();
+        let start_micros = workload.wall_micros();
         while !workload.is_load_over() {
-            (0..2 * REGIONS.len()).for_each(|turn| self.publish(turn % REGIONS.len(), &mut random));
+            for region in (0..REGIONS.len()).cycle().take(2 * REGIONS.len()) {
+                let amount = random.next_in(1..1_000_000).cast_signed();
+                let event = SentEvent { amount, ..self.new_event(region, &workload, &mut random) };
+                let value = format!(
+                    r#"{{"id": {}, "at": {}, "sender": {region}, "amount": {amount}}}"#,
+                    event.key, event.time
+                );
+                // The events of a key are in all partitions.
+                let partition = random.next_below(PARTITIONS.into()) as u32;
+                let index = self.record(event);
+                topics.publish(region, partition, value).await?;
+                self.state.lock().events[index].accepted = Some((region, workload.wall_micros()));
+            }
             if random.next_below(ROUNDS_PER_REPLAY) == 0 {
                 let region = random.next_below(REGIONS.len() as u64) as usize;
-                let from_micros = random.next_in(start_micros..wall_micros() + 1);
-                let is_accepted =
-                    request_replay(&source(region), region, from_micros, &mut random).await?;
+                let from_micros = random.next_in(start_micros..workload.wall_micros() + 1);
+                let is_accepted = topics.replay(region, from_micros, &mut random).await?;
                 self.state.lock().coverage.replays += usize::from(is_accepted);
             }
             workload.pause(PAUSE).await;
@@ -155,25 +248,29 @@ impl EventFeed {
         Ok(())
     }
 
-    /// The events of a key are in all partitions.
-    fn publish(&self, region: usize, random: &mut Random) {
-        let (amount, accepted) =
-            (random.next_in(1..1_000_000).cast_signed(), Some((region, wall_micros())));
-        let event = SentEvent { amount, accepted, ..SentEvent::random(region, random) };
-        let value = format!(
-            r#"{{"id": {}, "at": {}, "sender": {region}, "amount": {amount}}}"#,
-            event.key, event.time
-        );
-        let record = TopicRecord {
-            timestamp_millis: Some((wall_micros() / 1_000).cast_signed()),
-            value: Some(value.into()),
-            ..TopicRecord::default()
-        };
-        let partition = SourcePartition(random.next_below(PARTITIONS.into()) as u32);
-        self.topics
-            .publish(&source(region), partition, record)
-            .expect("the topic has this partition");
-        self.state.lock().events.push(event);
+    fn new_event(
+        &self,
+        sender: usize,
+        workload: &ConflictWorkload,
+        random: &mut Random,
+    ) -> SentEvent {
+        let max_age = *random.pick(&MAX_AGES) * SECOND;
+        // A region whose clock is behind would reject a newer event.
+        let min_age = self.max_clock_error().saturating_sub(self.max_future_micros);
+        let key = random.next_skewed(KEYS).cast_signed();
+        let time = workload.wall_micros() - min_age - random.next_below(max_age);
+        SentEvent { key, sender, time, amount: 0, accepted: None, max_count: 1 }
+    }
+
+    fn max_clock_error(&self) -> u64 {
+        self.clock_error_micros.into_iter().fold(0, u64::max)
+    }
+
+    /// Returns the index of the event.
+    fn record(&self, event: SentEvent) -> usize {
+        let events = &mut self.state.lock().events;
+        events.push(event);
+        events.len() - 1
     }
 
     /// Writes events to all regions until the load ends. It repeats requests, also those that succeeded.
@@ -183,7 +280,7 @@ impl EventFeed {
         for region in (0..REGIONS.len()).cycle().take_while(|_| !workload.is_load_over()) {
             let is_safe = |region| self.unsafe_region != Some(region);
             let max_count = if is_safe(region) { 1 } else { WRITE_ATTEMPTS as i64 };
-            let event = SentEvent { max_count, ..SentEvent::random(CLIENT, &mut random) };
+            let event = SentEvent { max_count, ..self.new_event(CLIENT, &workload, &mut random) };
             let row = (event.key, CLIENT as i64, event.time.cast_signed());
             let request = v1::WriteRequest {
                 project: PROJECT.into(),
@@ -191,17 +288,15 @@ impl EventFeed {
                 writes: vec![build_view_rows("events", &["sender"], &[row])],
                 ..v1::WriteRequest::default()
             };
-            let index = {
-                let events = &mut self.state.lock().events;
-                events.push(event);
-                events.len() - 1
-            };
+            let index = self.record(event);
             for _ in 0..WRITE_ATTEMPTS {
                 if let Ok(response) = gateways.write(region, &request).await
                     && let Some(origin) = find_region(&response.region)
                         .filter(|it| response.accepted == 1 && is_safe(*it))
                 {
-                    self.state.lock().events[index].accepted.get_or_insert((origin, wall_micros()));
+                    self.state.lock().events[index]
+                        .accepted
+                        .get_or_insert((origin, workload.wall_micros()));
                 }
             }
             if random.next_below(ROUNDS_PER_DELETION) == 0 && self.state.lock().deleted.is_none() {
@@ -212,11 +307,17 @@ impl EventFeed {
                     request_id: workload.next_request_id(&mut random).into(),
                     ..v1::DeleteRequest::default()
                 };
-                self.state.lock().is_deletion_sent = true;
+                self.state
+                    .lock()
+                    .first_deletion_sent_at
+                    .get_or_insert_with(|| workload.wall_micros());
                 let response =
                     gateways.delete(region, &request).await.ok().filter(|it| it.accepted == 1);
                 self.state.lock().deleted = response.and_then(|it| {
-                    Some((find_region(&it.region).filter(|it| is_safe(*it))?, wall_micros()))
+                    Some((
+                        find_region(&it.region).filter(|it| is_safe(*it))?,
+                        workload.wall_micros(),
+                    ))
                 });
             }
             workload.pause(PAUSE).await;
@@ -228,7 +329,7 @@ impl EventFeed {
     pub async fn run_reader(self: Arc<Self>, workload: Arc<ConflictWorkload>) -> Result<()> {
         let mut gateways = RegionGateways::connect(&workload)?;
         for region in (0..REGIONS.len()).cycle().take_while(|_| !workload.is_load_over()) {
-            let sent_at = wall_micros();
+            let sent_at = workload.wall_micros();
             if let Ok(response) = gateways
                 .look_up(region, &features(&SUMS[..SUMS.len() - FILLED_SUMS]), &keys(), &[])
                 .await
@@ -238,7 +339,11 @@ impl EventFeed {
                     let claim = response.staleness.iter().find(|claim| claim.origin == name);
                     claim.and_then(|claim| sent_at.checked_sub(claim.micros?)).unwrap_or(0)
                 });
-                if let Err(error) = self.check_counts(region, &rows, complete_until) {
+                let clock_error = self.clock_error_micros[region];
+                let time = sent_at - clock_error..workload.wall_micros() + clock_error;
+                if let Err(error) =
+                    self.check(&EventLookup { region, rows: &rows, time, complete_until })
+                {
                     workload.report_violation(format!(
                         "region {} at {sent_at}: {error}",
                         REGIONS[region]
@@ -251,16 +356,11 @@ impl EventFeed {
         Ok(())
     }
 
-    /// `complete_until` has, for each region, the time before which the rows must have its events.
-    fn check_counts(
-        &self,
-        region: usize,
-        rows: &[Vec<Option<i64>>],
-        complete_until: [u64; REGIONS.len()],
-    ) -> Result<()> {
+    /// Checks that each total has the events that it must have, and no more than it may have.
+    fn check(&self, lookup: &EventLookup<'_>) -> Result<()> {
         let FeedState {
             events,
-            is_deletion_sent,
+            first_deletion_sent_at,
             deleted,
             moving_source,
             seen_counts,
@@ -268,38 +368,64 @@ impl EventFeed {
             ..
         } = &mut *self.state.lock();
         let is_due = |accepted: Option<(usize, u64)>| {
-            accepted.is_some_and(|(region, at)| at < complete_until[region])
+            accepted.is_some_and(|(region, at)| at < lookup.complete_until[region])
         };
+        let is_last = is_due(Some((0, AT_THE_END)));
         // Other regions learn of a data loss only with their next poll.
         let is_loss_unknown = |sender| {
             self.operation == Some(EventOperation::DataLoss)
                 && self.unsafe_region == Some(sender)
-                && region != sender
+                && lookup.region != sender
         };
-        for (key, values) in keys().into_iter().zip(rows) {
-            for (sender, count) in values[..COUNTS.len()].iter().enumerate() {
-                let sent = events.iter().filter(|it| (it.key, it.sender) == (key, sender));
-                let mut due = sent.clone().filter(|it| is_due(it.accepted)).count() as i64;
-                let all = sent.map(|it| it.max_count).sum();
+        let is_covered =
+            |sender| is_last || *moving_source != Some(sender) && !is_loss_unknown(sender);
+        for (key, values) in keys().into_iter().zip(lookup.rows) {
+            let deletion_sent_at = first_deletion_sent_at.filter(|_| key == DELETED_KEY);
+            let hidden_until = deletion_sent_at
+                .filter(|_| is_due(*deleted))
+                .map_or(0, |at| at + self.max_future_micros - self.max_clock_error());
+            let counted_from = deletion_sent_at.map_or(0, |_| {
+                deleted.map_or(u64::MAX, |(_, at)| at + self.max_future_micros + DELETION_DELAY)
+            });
+            let sent = Vec::from_iter(events.iter().filter(|it| it.key == key));
+            let allowed = sent.iter().filter(|it| it.time >= hidden_until);
+            let required = sent.iter().filter(|it| {
+                it.time >= counted_from && is_due(it.accepted) && is_covered(it.sender)
+            });
+            let (counts, sums) = values.split_at(COUNTS.len());
+            for (sender, count) in counts.iter().enumerate() {
+                let mut min = required.clone().filter(|it| it.sender == sender).count() as i64;
+                let max =
+                    allowed.clone().filter(|it| it.sender == sender).map(|it| it.max_count).sum();
                 let seen = seen_counts.entry((key, sender)).or_default();
-                if is_due(Some((0, AT_THE_END))) {
-                    due = due.max(*seen);
-                } else if *moving_source == Some(sender) || is_loss_unknown(sender) {
-                    due = 0;
+                if is_last && deletion_sent_at.is_none() {
+                    min = min.max(*seen);
                 }
-                if region == SAFE_REGION {
+                if lookup.region == SAFE_REGION {
                     *seen = count.unwrap_or(0).max(*seen);
                 }
-                let possible = match key {
-                    DELETED_KEY if is_due(*deleted) => 0..=0,
-                    DELETED_KEY if *is_deletion_sent => 0..=all,
-                    _ => due..=all,
-                };
-                coverage.deleted_counts += usize::from(*possible.end() < all);
-                coverage.claimed_counts += usize::from(*possible.start() > 0);
+                coverage.deleted_counts += usize::from(
+                    sent.iter().any(|it| it.sender == sender && it.time < hidden_until),
+                );
+                coverage.claimed_counts += usize::from(min > 0);
                 ensure!(
-                    count.is_some_and(|count| possible.contains(&count)),
-                    "key {key} has {count:?} events of sender {sender} instead of {possible:?}"
+                    count.is_some_and(|count| (min..=max).contains(&count)),
+                    "key {key} has {count:?} events of sender {sender} instead of {min}..={max}"
+                );
+            }
+            for (sum, (name, length, hop)) in sums.iter().zip(SUMS) {
+                let [earliest_start, latest_start] = [lookup.time.start, lookup.time.end]
+                    .map(|now| (now / SECOND - length) / hop * hop * SECOND);
+                let min: i64 =
+                    required.clone().filter(|it| it.time >= latest_start).map(|it| it.amount).sum();
+                let max = allowed
+                    .clone()
+                    .filter(|it| it.time >= earliest_start)
+                    .map(|it| it.amount)
+                    .sum();
+                ensure!(
+                    sum.is_some_and(|sum| (min..=max).contains(&sum)),
+                    "key {key} has the {name} {sum:?} instead of {min}..={max}"
                 );
             }
         }
@@ -312,24 +438,12 @@ impl EventFeed {
         let is_filled = self.operation == Some(EventOperation::Fill);
         let sums = &SUMS[..SUMS.len() - if is_filled { 0 } else { FILLED_SUMS }];
         for (region, name) in REGIONS.iter().enumerate() {
-            let before = wall_micros();
+            let before = workload.wall_micros();
             let rows = gateways.read_with_retries(region, &features(sums), &keys()).await?;
-            self.check_counts(region, &rows, [u64::MAX; REGIONS.len()])
+            let (time, complete_until) =
+                (before..workload.wall_micros(), [u64::MAX; REGIONS.len()]);
+            self.check(&EventLookup { region, rows: &rows, time, complete_until })
                 .map_err(|error| error.context(format!("region {name}")))?;
-            for (key, values) in keys().into_iter().zip(&rows) {
-                // A window may move during the lookup.
-                let (found, expected) = (
-                    &values[COUNTS.len()..],
-                    [before, wall_micros()].map(|now| self.sum_up(key, sums, now)),
-                );
-                let is_deleted = key == DELETED_KEY && values.iter().all(|it| *it == Some(0));
-                ensure!(
-                    is_deleted && self.state.lock().is_deletion_sent
-                        || expected.iter().any(|sums| sums == found),
-                    "region {name} has the sums {found:?} of key {key} instead of {:?}",
-                    expected[0]
-                );
-            }
             for key in keys().into_iter().filter(|key| *key != DELETED_KEY) {
                 let response =
                     gateways.look_up(region, &["events:recent".into()], &[key], &[]).await?;
@@ -350,34 +464,17 @@ impl EventFeed {
         listed.sort_by_key(|it| (it.time, it.amount));
         listed.iter().rev().take(LIST_LENGTH).map(|it| it.amount).collect()
     }
-
-    fn sum_up(&self, key: i64, sums: &[(&str, u64, u64)], now: u64) -> Vec<Option<i64>> {
-        let events = &self.state.lock().events;
-        let sum = |(_, length, hop): &(&str, u64, u64)| {
-            let start = (now / SECOND - length) / hop * hop * SECOND;
-            Some(
-                events
-                    .iter()
-                    .filter(|it| it.key == key && it.time >= start)
-                    .map(|it| it.amount)
-                    .sum(),
-            )
-        };
-        sums.iter().map(sum).collect()
-    }
 }
 
-impl SentEvent {
-    fn random(sender: usize, random: &mut Random) -> Self {
-        let max_age = *random.pick(&MAX_AGES) * SECOND;
-        let (key, time) =
-            (random.next_skewed(KEYS).cast_signed(), wall_micros() - random.next_below(max_age));
-        Self { key, sender, time, amount: 0, accepted: None, max_count: 1 }
-    }
+/// [`DEFINITIONS`] for a cluster without topics.
+pub fn definitions_without_sources() -> String {
+    let is_of_source =
+        |line: &str| ["sources:", "topic:", "event_time:"].iter().any(|key| line.contains(key));
+    DEFINITIONS.split_inclusive('\n').filter(|line| !is_of_source(line)).collect()
 }
 
 /// The name of a region's source, and of its topic.
-fn source(region: usize) -> String {
+pub fn source(region: usize) -> String {
     format!("events_{}", REGIONS[region])
 }
 

@@ -21,6 +21,8 @@ const LONG_FAULT: Range<u64> = 1_500_000..12_000_000;
 const LONG_FAULT_PERCENT: u64 = 35;
 /// The largest clock error of a region, ahead or behind, in milliseconds.
 const MAX_CLOCK_ERROR_MILLIS: u64 = 10_000;
+/// No two clocks differ by so much.
+pub const MAX_CLOCK_SKEW: Duration = Duration::from_millis(2 * MAX_CLOCK_ERROR_MILLIS + 1_000);
 /// The latency of slow links, in milliseconds.
 const SLOW_LATENCY_MILLIS: Range<u64> = 20..400;
 
@@ -177,6 +179,13 @@ pub fn generate(seed: u64, period: &Range<Duration>, loss: Option<&DataLoss>) ->
         affected.iter().for_each(|host| next_outage_from[host.0] = end);
         events.extend(temporary_fault.faults().iter().flat_map(|fault| fault.during(&(now..end))));
     }
+}
+
+/// Also sets the clocks of the first region ahead for `period`, unless another fault sets them meanwhile.
+pub fn with_fast_clocks(schedule: &FaultSchedule, period: &Range<Duration>) -> FaultSchedule {
+    let faults = TemporaryFault::ClockError(0, MAX_CLOCK_ERROR_MILLIS.cast_signed()).faults();
+    let added = faults.iter().flat_map(|fault| fault.during(period));
+    FaultSchedule::new(Vec::from_iter(added.chain(schedule.events().iter().copied())))
 }
 
 #[cfg(test)]

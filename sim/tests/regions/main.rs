@@ -32,7 +32,7 @@ const INJECTED_BUGS: [&str; 4] = [
     "staleness_from_wall_clock",
 ];
 /// Each operation on an aggregate view, with the bugs that its runs detect.
-const EVENT_OPERATIONS: [(&str, &[&str]); 3] = [
+const EVENT_OPERATIONS: [(&str, &[&str]); 5] = [
     (
         "fill",
         &[
@@ -42,8 +42,18 @@ const EVENT_OPERATIONS: [(&str, &[&str]); 3] = [
             "backfill_overlaps_sources",
         ],
     ),
-    ("data-loss", &["events_before_recovery", "no_replay_after_loss"]),
-    ("move", &["sources_share_one_partial", "partial_of_region", "source_lag_ignored"]),
+    ("data-loss", &["events_before_recovery", "no_replay_after_loss", "old_readers_accepted"]),
+    (
+        "move",
+        &[
+            "sources_share_one_partial",
+            "partial_of_region",
+            "source_lag_ignored",
+            "source_read_in_several_regions",
+        ],
+    ),
+    ("delete", &["deletion_hides_by_version", "deleted_events_accepted"]),
+    ("skew", &["no_clock_margin"]),
 ];
 
 #[test]

@@ -42,6 +42,10 @@ pub enum EventOperation {
     DataLoss,
     /// A region is evacuated, its source moves to another one, and it rejoins.
     Move,
+    /// The deletion of a key is dated only a second ahead, so that its later events count again.
+    Delete,
+    /// The clocks of a region are ahead, and `max_offset` allows that. So its tiles reach gateways whose time is earlier.
+    Skew,
 }
 
 fn connect(host: Host) -> Result<AdminServiceClient<Channel>> {
@@ -63,7 +67,7 @@ impl EventFeed {
                     accept_loss(DataLoss::from_seed(seed).region, &workload).await?;
                 }
                 Some(EventOperation::Move) => self.move_source().await?,
-                None => {}
+                Some(EventOperation::Delete | EventOperation::Skew) | None => {}
             }
             self.state.lock().is_operation_done = true;
             Ok(())
@@ -71,7 +75,7 @@ impl EventFeed {
         let backfill = async {
             let mut random = workload.random_for("backfill");
             sleep(OPERATION_DELAY / 2).await;
-            let rows = self.add_past_events(&mut random);
+            let rows = self.add_past_events(&workload, &mut random);
             loop {
                 let is_last = self.state.lock().is_operation_done;
                 let is_complete = send_backfill(&rows, &workload, &mut random).await.is_ok();
@@ -86,12 +90,12 @@ impl EventFeed {
     }
 
     /// Returns the rows of the backfill.
-    fn add_past_events(&self, random: &mut Random) -> Vec<SentEvent> {
+    fn add_past_events(&self, workload: &ConflictWorkload, random: &mut Random) -> Vec<SentEvent> {
         let new_event = |_| SentEvent {
             time: wall_micros() - random.next_in(PAST_AGES) * SECOND,
             amount: random.next_in(1..1_000_000).cast_signed(),
             accepted: Some((0, AT_THE_END)),
-            ..SentEvent::random(BACKFILL, random)
+            ..self.new_event(BACKFILL, workload, random)
         };
         let mut rows = Vec::from_iter((0..PAST_EVENTS).map(new_event));
         let events = &mut self.state.lock().events;
@@ -115,7 +119,7 @@ impl EventFeed {
         seed: u64,
     ) -> Option<usize> {
         match operation? {
-            EventOperation::Fill => None,
+            EventOperation::Fill | EventOperation::Delete | EventOperation::Skew => None,
             EventOperation::DataLoss => Some(DataLoss::from_seed(seed).region),
             EventOperation::Move => Some(MOVED_REGION),
         }

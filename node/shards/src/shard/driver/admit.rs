@@ -71,7 +71,9 @@ impl ShardDriver {
             check_reader(&self.fences, *reader)?;
         }
         if let Some(origin) = write.batch.events {
-            check_no_loss_since(&self.fences, origin)?;
+            if !self.injected_bug.has(InjectedBug::OldReadersAccepted) {
+                check_no_loss_since(&self.fences, origin)?;
+            }
             self.check_backfill(origin, write.part())?;
         }
         let part = write.part();

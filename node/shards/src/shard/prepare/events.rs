@@ -1,5 +1,7 @@
 //! Prepares the events and deletions of aggregate views. All adjacent events of a key become one change.
 
+mod injected_bugs;
+
 use super::{
     AdmittedRow, CurrentRows, IndexedRowKey, PreparedPart, SERVED, ValidationContext, current_row,
     encode_row, find_erasure, find_view, new_version, too_large,
@@ -146,7 +148,9 @@ fn change_key(
         expiry_watermark: view.view.expiry_watermark,
         small_partial_bytes: SMALL_PARTIAL_BYTES,
     };
-    let update = add_events(&events, KeyRows { base: &base, overlay: &overlay }, &update_context)
+    let rows = KeyRows { base: &base, overlay: &overlay };
+    let update = injected_bugs::add_events(&events, rows, &update_context, context)
+        .unwrap_or_else(|| add_events(&events, rows, &update_context))
         .map_err(|error| RequestError::new(ErrorReason::Damaged, error.to_string()))?;
     let records = &mut change.row.records;
     // The earlier version may be gone when these events are read again.
