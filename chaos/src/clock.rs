@@ -14,11 +14,7 @@ pub struct RunClock {
 impl RunClock {
     /// Starts the clock at 0.
     pub fn start() -> Self {
-        let wall = SystemTime::now().duration_since(UNIX_EPOCH);
-        Self {
-            start: Instant::now(),
-            wall_at_start: wall.expect("the machine's clock is past 1970"),
-        }
+        Self { start: Instant::now(), wall_at_start: Duration::from_micros(machine_micros()) }
     }
 
     /// Time since the start.
@@ -40,6 +36,13 @@ impl RunClock {
     pub fn wall_at_start(&self) -> u64 {
         to_micros(self.wall_at_start)
     }
+}
+
+/// The machine's wall clock, in microseconds since 1970. It jumps when it is set, or when a virtual machine resumes.
+pub fn machine_micros() -> u64 {
+    to_micros(
+        SystemTime::now().duration_since(UNIX_EPOCH).expect("the machine's clock is past 1970"),
+    )
 }
 
 fn to_micros(duration: Duration) -> u64 {

@@ -140,6 +140,7 @@ impl MultiRegionScenario {
             operation: self.event_operation,
             max_future: self.max_future(),
             clock_errors,
+            machine_clock: shared_history::wall_micros,
         }
     }
 

@@ -7,7 +7,7 @@ use super::{
 use crate::{
     availability_checker::{WriteAck, WriteGap, longest_gap},
     clients::LoadClients,
-    clock::RunClock,
+    clock::{self, RunClock},
 };
 use anyhow::Result;
 use hyper_util::rt::TokioIo;
@@ -79,6 +79,7 @@ impl ConflictLoad {
             operation: None,
             max_future: proto::limits::MAX_FUTURE,
             clock_errors: [options.max_clock_error(); REGIONS.len()],
+            machine_clock: clock::machine_micros,
         });
         clients.spawn(Arc::clone(&events).run_client(Arc::clone(&workload)));
         clients.spawn(Arc::clone(&events).run_reader(Arc::clone(&workload)));

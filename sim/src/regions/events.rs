@@ -137,6 +137,9 @@ pub struct EventFeedConfig {
     pub max_future: Duration,
     /// How far the time that each region uses may be wrong.
     pub clock_errors: [Duration; REGIONS.len()],
+    /// The clock of the nodes' machine, in microseconds since 1970. Unlike the time of the workload it can jump, and
+    /// windows follow it.
+    pub machine_clock: fn() -> u64,
 }
 
 /// The clients of the aggregate view, and all events that they have sent.
@@ -146,6 +149,7 @@ pub struct EventFeed {
     unsafe_region: Option<usize>,
     max_future_micros: u64,
     clock_error_micros: [u64; REGIONS.len()],
+    machine_clock: fn() -> u64,
     state: Mutex<FeedState>,
 }
 
@@ -206,6 +210,7 @@ impl EventFeed {
             unsafe_region: Self::find_unsafe_region(config.operation, config.seed),
             max_future_micros: config.max_future.as_micros() as u64,
             clock_error_micros: config.clock_errors.map(|it| it.as_micros() as u64),
+            machine_clock: config.machine_clock,
             state: Mutex::default(),
         })
     }
@@ -330,6 +335,7 @@ impl EventFeed {
         let mut gateways = RegionGateways::connect(&workload)?;
         for region in (0..REGIONS.len()).cycle().take_while(|_| !workload.is_load_over()) {
             let sent_at = workload.wall_micros();
+            let earliest = self.gateway_time(region, sent_at).start;
             if let Ok(response) = gateways
                 .look_up(region, &features(&SUMS[..SUMS.len() - FILLED_SUMS]), &keys(), &[])
                 .await
@@ -339,8 +345,7 @@ impl EventFeed {
                     let claim = response.staleness.iter().find(|claim| claim.origin == name);
                     claim.and_then(|claim| sent_at.checked_sub(claim.micros?)).unwrap_or(0)
                 });
-                let clock_error = self.clock_error_micros[region];
-                let time = sent_at - clock_error..workload.wall_micros() + clock_error;
+                let time = earliest..self.gateway_time(region, workload.wall_micros()).end;
                 if let Err(error) =
                     self.check(&EventLookup { region, rows: &rows, time, complete_until })
                 {
@@ -354,6 +359,12 @@ impl EventFeed {
             workload.pause(PAUSE / 2).await;
         }
         Ok(())
+    }
+
+    /// The times that a gateway may use at the workload's `now`. It follows a jump of its clock once its peers confirm that.
+    fn gateway_time(&self, region: usize, now: u64) -> Range<u64> {
+        let (of_machine, error) = ((self.machine_clock)(), self.clock_error_micros[region]);
+        now.min(of_machine) - error..now.max(of_machine) + error
     }
 
     /// Checks that each total has the events that it must have, and no more than it may have.
@@ -438,10 +449,10 @@ impl EventFeed {
         let is_filled = self.operation == Some(EventOperation::Fill);
         let sums = &SUMS[..SUMS.len() - if is_filled { 0 } else { FILLED_SUMS }];
         for (region, name) in REGIONS.iter().enumerate() {
-            let before = workload.wall_micros();
+            let before = (self.machine_clock)();
             let rows = gateways.read_with_retries(region, &features(sums), &keys()).await?;
             let (time, complete_until) =
-                (before..workload.wall_micros(), [u64::MAX; REGIONS.len()]);
+                (before..(self.machine_clock)(), [u64::MAX; REGIONS.len()]);
             self.check(&EventLookup { region, rows: &rows, time, complete_until })
                 .map_err(|error| error.context(format!("region {name}")))?;
             for key in keys().into_iter().filter(|key| *key != DELETED_KEY) {
@@ -492,4 +503,46 @@ fn features(sums: &[(&str, u64, u64)]) -> Vec<String> {
 
 fn keys() -> Vec<i64> {
     (0..KEYS as i64).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Two seconds before the shortest window moves.
+    const NOW: u64 = 1_798_718_148 * SECOND;
+
+    /// Checks a sum of that window, whose oldest hop has an event of 5.
+    fn check_sum(sum: i64, machine_clock: fn() -> u64) -> Result<()> {
+        let feed = EventFeed::new(EventFeedConfig {
+            seed: 1,
+            operation: None,
+            max_future: Duration::ZERO,
+            clock_errors: [Duration::from_millis(500); REGIONS.len()],
+            machine_clock,
+        });
+        let time = NOW - 125 * SECOND;
+        feed.record(SentEvent {
+            key: 0,
+            sender: 0,
+            time,
+            amount: 5,
+            accepted: Some((0, time)),
+            max_count: 1,
+        });
+        feed.check(&EventLookup {
+            region: 0,
+            rows: &[[1, 0, 0, 0, 0, sum].map(Some).into()],
+            time: feed.gateway_time(0, NOW),
+            complete_until: [NOW; REGIONS.len()],
+        })
+    }
+
+    #[test]
+    fn window_may_move_early_only_if_the_clock_of_the_machine_has_jumped() {
+        assert!(check_sum(5, || NOW).is_ok());
+        assert!(check_sum(0, || NOW).is_err());
+        assert!(check_sum(0, || NOW + 2 * SECOND).is_ok());
+        assert!(check_sum(10, || NOW + 2 * SECOND).is_err());
+    }
 }
