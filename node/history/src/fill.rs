@@ -113,6 +113,8 @@ impl EarlierEvents {
         };
         let files = files.iter().filter_map(|(_, file)| Some((file, selection.last_millis(file)?)));
         let first_known = files.clone().filter_map(|(file, _)| first_known_micros(file)).min();
+        // Without files, all events may have been skipped.
+        let first_known = first_known.or_else(|| find_creation_micros(&selection.view, catalog));
         let last_gap = gaps.last().map(|gap| *gap.micros.end());
         let lacks_before = last_gap.max(first_known.and_then(|it| selection.skipped_before(it)));
         let progress = FillProgress {
@@ -159,6 +161,13 @@ impl EarlierEvents {
     }
 }
 
+/// The time of the first revision with the view that the registry still lists.
+fn find_creation_micros(view: &CatalogView, catalog: &Catalog) -> Option<i64> {
+    let revisions =
+        catalog.registry().history.iter().filter(|it| it.revision >= view.view.revisions.created);
+    revisions.map(|it| it.at_millis.cast_signed() * 1_000).min()
+}
+
 impl Selection {
     fn fill(&self) -> Fill<'_> {
         Fill::new(&self.schema, self.version, self.time)
@@ -171,13 +180,12 @@ impl Selection {
     }
 
     /// Events before this time may have been skipped, because they were older than all windows at the first known time.
-    /// A backfill skips none, but only has those before `since`.
+    /// A backfill skips none, but only has those before `since`. While it is missing, the plan warns of that.
     fn skipped_before(&self, first_known_micros: i64) -> Option<i64> {
         let reach = self.schema.longest_window_of(SchemaVersion(1)).length();
         let earliest = first_known_micros - reach.as_micros() as i64;
-        let aggregation = self.view.view.aggregation.as_ref()?;
-        let loaded_before = aggregation.backfill.as_ref().and(aggregation.events.since);
-        let loaded_before = loaded_before.map(|since| since.event_time().micros().cast_signed());
+        let since = self.view.view.aggregation.as_ref()?.events.since;
+        let loaded_before = since.map(|since| since.event_time().micros().cast_signed());
         (loaded_before < Some(earliest)).then_some(earliest)
     }
 
