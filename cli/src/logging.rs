@@ -6,9 +6,10 @@ use std::io::IsTerminal as _;
 use tracing_subscriber::{EnvFilter, fmt::writer::MakeWriterExt as _};
 
 /// openraft's replication logs every message that an unreachable node does not answer. It also logs
-/// refused changes of voters, which the node reports itself and tries again.
+/// refused changes of voters, which the node reports itself and tries again, and each call that
+/// reaches a stopped group. If a group stops by a failure, the node exits with the reason.
 pub const SERVER_FILTER: &str = "info,openraft=error,openraft::replication=off,\
-    openraft::raft::impl_raft_blocking_write=off,sled=warn,chitchat=error";
+    openraft::raft::impl_raft_blocking_write=off,openraft::raft::raft_inner=off,sled=warn,chitchat=error";
 
 pub const COMMAND_FILTER: &str = "error,openraft=off";
 

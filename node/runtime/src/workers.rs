@@ -134,7 +134,8 @@ impl Workers {
         F: Future<Output: WorkerOutput> + Send + 'static,
     {
         let start = move || erase(task(state.clone()));
-        self.tasks.lock().push(self.start(name.into(), Box::pin(restart_forever(Box::new(start)))));
+        let task = Box::pin(restart_until_stop(Box::new(start), self.stop.subscribe()));
+        self.tasks.lock().push(self.start(name.into(), task));
     }
 
     /// Runs a task that cannot be started again, because it owns the end of a queue or a socket. If it returns,
@@ -223,11 +224,14 @@ fn erase(task: impl Future<Output: WorkerOutput> + Send + 'static) -> Task {
     Box::pin(async { task.await.into_result() })
 }
 
-async fn restart_forever(start: Box<dyn Fn() -> Task + Send>) {
+async fn restart_until_stop(start: Box<dyn Fn() -> Task + Send>, stop: watch::Receiver<bool>) {
     let mut backoff = MIN_BACKOFF;
     loop {
         let started_at = Instant::now();
         let result = start().await;
+        if is_stopping(&stop) {
+            return set_state(WorkerState::Done);
+        }
         if started_at.elapsed() > MAX_BACKOFF {
             backoff = MIN_BACKOFF;
         }
@@ -241,11 +245,15 @@ async fn restart_forever(start: Box<dyn Fn() -> Task + Send>) {
 
 async fn run_until_stop(task: Task, stop: watch::Receiver<bool>) {
     let result = task.await;
-    if *stop.borrow() || stop.has_changed().is_err() {
+    if is_stopping(&stop) {
         set_state(WorkerState::Done);
     } else {
         record_end(result, WorkerState::Failed);
     }
+}
+
+fn is_stopping(stop: &watch::Receiver<bool>) -> bool {
+    *stop.borrow() || stop.has_changed().is_err()
 }
 
 fn record_end(result: anyhow::Result<()>, state: WorkerState) {
@@ -296,6 +304,17 @@ mod tests {
         workers.spawn("holder", sender, |_sender| pending::<()>());
         drop(workers);
         assert_eq!(receiver.recv().await, None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn worker_that_ends_while_the_node_stops_has_not_failed() {
+        let workers = Workers::default();
+        workers.spawn("follower", (), |()| sleep(Duration::from_secs(1)));
+        workers.spawn_server("slow server", sleep(Duration::from_secs(2)));
+        let table = workers.table();
+        workers.stop().await;
+        let follower = &table.statuses()[0];
+        assert_eq!((follower.state, follower.error_count), (WorkerState::Done, 0));
     }
 
     #[tokio::test(start_paused = true)]
