@@ -16,7 +16,7 @@ use client::{
         column_binding::{ColumnBinding, ColumnMapping, PartitionColumn},
         event_time::EventTimeColumn,
         input_files::{self, InputFile, LocalInputFile},
-        load_run::{EventFile, LoadOptions, LoadSummary, load as run_load},
+        load_run::{EventFile, LoadError, LoadOptions, LoadSummary, load as run_load},
         send::RetryLimits,
         source_row::BatchLimits,
         state::{self, LoadIdentity, RowCounts},
@@ -197,6 +197,8 @@ async fn begin_event_backfill(
         return Err(UsageError(message).into());
     }
     let (mut descriptions, mut oldest) = (Vec::new(), i64::MAX);
+    // Spark leaves nulls out of JSON lines, so a field may be missing in some files.
+    let mut unseen_fields = Vec::from_iter(events.fields.iter().map(|it| it.name.clone()));
     for file in files {
         let local_file = file.fetch().await?;
         // A view has only one backfill, so a mistake in the options must not begin it.
@@ -207,9 +209,10 @@ async fn begin_event_backfill(
             file.partition.clone(),
         )
         .await?;
-        let time =
+        let summary =
             options.check_events().with_context(|| format!("load {}", file.display_name()))?;
-        oldest = oldest.min(time.unwrap_or(oldest));
+        oldest = oldest.min(summary.oldest_micros.unwrap_or(oldest));
+        unseen_fields.retain(|it| summary.unseen_fields.contains(it));
         descriptions.push(format!("{} {}", options.identity.fingerprint, options.identity.options));
     }
     if let Some(since) = events.since
@@ -218,6 +221,9 @@ async fn begin_event_backfill(
         bail!(
             "the files have no event before the view's `events.since`, {since}; check them and --event-time"
         );
+    }
+    if !unseen_fields.is_empty() {
+        return Err(LoadError::MissingEventFields { fields: unseen_fields.join(", ") }.into());
     }
     let fingerprint = state::combine_fingerprints(&descriptions);
     let request = BackfillEventsRequest { project, view, fingerprint, sent_with: None };

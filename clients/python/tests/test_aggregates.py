@@ -214,24 +214,60 @@ def test_backfill_fills_the_windows_once(feed: atoll.Client, address: str, tmp_p
     assert found.to_numpy().tolist() == [[len(past)]]
 
 
-def test_plan_warns_of_events_between_the_backfill_and_the_first_windows(
+def test_backfill_names_mistakes_in_its_files_before_it_begins(
     feed: atoll.Client, address: str, tmp_path: Path
 ) -> None:
-    since = datetime.now(timezone.utc) - timedelta(days=1)
+    since = datetime.now(timezone.utc) - timedelta(minutes=10)
+    view = replace(ENGAGEMENT, name="filled", events=Events(FIELDS, since=since.isoformat()))
+    feed.apply(Project(entities=[ARTICLE], views=[view]))
+    past = pd.DataFrame({"article_id": [7], "action": "view", "dwell": 5, "ts": since - timedelta(minutes=1)})
+
+    def load(name: str, *frames: pd.DataFrame) -> str:
+        folder = tmp_path / name.replace(".", "_")
+        folder.mkdir()
+        for number, frame in enumerate(frames):
+            if name.endswith(".csv"):
+                frame.to_csv(folder / f"{number}{name}", index=False)
+            else:
+                frame.to_json(folder / f"{number}{name}", orient="records", lines=True, date_format="iso")
+        return run_atoll(address, feed, "load", "--view", "filled", "--file", folder, "--event-time", "ts")[1]
+
+    assert load("extra.csv", past.assign(order=1)).endswith("leave it out with --map order=-\n")
+    assert "order: view filled has no join key or event field" in load("extra.jsonl", past.assign(order=1))
+    assert "--event-time COLUMN:s" in load("seconds.csv", past.assign(ts=int(since.timestamp()) - 60))
+    without_dwell = past.drop(columns="dwell")
+    assert "no column for dwell" in load("missing.jsonl", without_dwell, without_dwell)
+    assert "accepted 2" in load("sparse.jsonl", past, without_dwell)
+    found = feed.lookup(features=["filled:views_1h", "filled:dwell_7d"], rows={"article_id": [7]})
+    assert found.to_numpy().tolist() == [[2, 5]]
+
+
+@pytest.mark.parametrize("is_loaded_first", [True, False])
+@pytest.mark.parametrize("has_hole", [True, False])
+def test_plan_warns_of_events_between_the_backfill_and_the_first_windows(
+    address: str, tmp_path: Path, has_hole: bool, is_loaded_first: bool
+) -> None:
+    since = datetime.now(timezone.utc) - timedelta(minutes=1_440 if has_hole else 10)
     hour, days = (Feature(f"all_{it}", aggregate="count", window=it) for it in ("1h", "3d"))
     view = replace(ENGAGEMENT, name="late", events=Events([], since=since.isoformat()), features=[hour])
-    feed.apply(Project(entities=[ARTICLE], views=[view]))
-    assert feed.write("late", {"article_id": 7}, event_time=since + timedelta(hours=1)).expired == 1
     past = tmp_path / "past.parquet"
-    pd.DataFrame({"article_id": [7], "event_time": since - timedelta(hours=1)}).to_parquet(past)
-    status, output = run_atoll(address, feed, "load", "--view", "late", "--file", past)
-    assert status == 0, output
+    pd.DataFrame({"article_id": [7], "event_time": since - timedelta(hours=5)}).to_parquet(past)
+    with atoll.Client(address, project=f"hole_{has_hole:d}{is_loaded_first:d}") as feed:
+        feed.apply(Project(entities=[ARTICLE], views=[view]))
+        assert feed.write("late", {"article_id": 7}, event_time=since).expired == int(has_hole)
+        if not is_loaded_first:
+            add_features(feed, view, days)
+        status, output = run_atoll(address, feed, "load", "--view", "late", "--file", past)
+        assert status == 0, output
+        if is_loaded_first:
+            add_features(feed, view, days)
 
-    add_features(feed, view, days)
-    view = replace(view, features=[hour, days])
-    project = Project(entities=[ARTICLE], views=[view], services=[Service("late", ["late:*"])])
-    [warning] = feed.plan(project).warnings
-    assert "window of 3d in view late@1, which lacks earlier events" in warning
+        found = feed.lookup(features=["late:all_3d"], rows={"article_id": [7]})
+        assert found.to_numpy().tolist() == [[1 if has_hole else 2]]
+        view = replace(view, features=[hour, days])
+        plan = feed.plan(Project(entities=[ARTICLE], views=[view], services=[Service("late", ["late:*"])]))
+        assert len(plan.warnings) == int(has_hole), plan.warnings
+        assert all("window of 3d in view late@1, which lacks earlier events" in it for it in plan.warnings)
 
 
 def add_features(feed: atoll.Client, view: View, *features: Feature) -> None:

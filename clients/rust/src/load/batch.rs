@@ -91,7 +91,7 @@ impl SentRows {
 /// Reads batches from a source.
 #[derive(Debug)]
 pub struct BatchReader {
-    source: RowSource,
+    pub(super) source: RowSource,
     view: String,
     limits: BatchLimits,
     /// The event time of rows that have none.

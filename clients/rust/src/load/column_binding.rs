@@ -65,6 +65,7 @@ pub struct ColumnBinding {
     pub constants: Vec<(RowField, TypedValue)>,
     /// The event time of all rows, if it is part of the file's path.
     pub constant_event_time: Option<i64>,
+    has_events: bool,
     mappings: Vec<ColumnMapping>,
     partition: Vec<PartitionColumn>,
 }
@@ -109,11 +110,11 @@ pub enum ColumnBindingError {
     )]
     MissingFeatures { features: String, view: String },
     /// Columns are neither join keys nor features of the view.
-    #[error(
-        "column {extra} is not a join key or feature of view {view}; {advice}, or add it to the view first"
-    )]
+    #[error("column {extra} is not a join key or {kind} of view {view}; {advice}")]
     ExtraColumns {
         extra: String,
+        /// What the other columns of the view are called.
+        kind: &'static str,
         view: String,
         /// The options that help.
         advice: String,
@@ -140,6 +141,7 @@ impl ColumnBinding {
             absent_features: Vec::new(),
             constants: Vec::new(),
             constant_event_time: None,
+            has_events: view_schema.view.events.is_some(),
             mappings,
             partition: Vec::new(),
         };
@@ -364,11 +366,23 @@ impl ColumnBinding {
             let options = quote_for_shell(&options.join(","));
             advice.push_str(&format!("leave it out with --map {options}"));
         }
+        advice.push_str(self.advise_new_column());
         Err(ColumnBindingError::ExtraColumns {
+            kind: self.column_kind(),
             extra: join_names(names),
             view: self.view.clone(),
             advice,
         })
+    }
+
+    /// What messages call the columns beside the join keys.
+    pub(super) const fn column_kind(&self) -> &'static str {
+        if self.has_events { "event field" } else { "feature" }
+    }
+
+    /// The end of the advice for a column that the view lacks. The fields of events cannot change.
+    pub(super) const fn advise_new_column(&self) -> &'static str {
+        if self.has_events { "" } else { ", or add it to the view first" }
     }
 
     fn field_named(&self, name: &str) -> Option<RowField> {

@@ -19,9 +19,20 @@ impl EventTimeColumn {
     pub fn parse_text(&self, text: &str) -> Result<i64, InvalidValueError> {
         match self.unit {
             Some(unit) => parse_count(unit, text),
-            None => value_text::parse_time(text),
+            None => value_text::parse_time(text).map_err(|error| advise_unit(error, text)),
         }
     }
+}
+
+/// If `text` is no time but a number, adds the option that reads it.
+pub(super) fn advise_unit(mut error: InvalidValueError, text: &str) -> InvalidValueError {
+    if let Some((unit, _)) = text.parse().ok().and_then(TimeUnit::guess) {
+        let (name, symbol) = (unit.as_str(), unit.symbol());
+        error.0 += &format!(
+            "; it looks like {name}, which atoll load reads with --event-time COLUMN:{symbol}"
+        );
+    }
+    error
 }
 
 /// Parses a number of `unit` since 1970 as an event time. Clocks of scripting languages return

@@ -3,13 +3,13 @@
 
 use super::{
     column_binding::{ColumnBinding, RowField, is_named_like_a_time},
+    event_time::advise_unit,
     source_row::{FormatError, OriginalRow, RowBuilder, RowError, SourceRow},
 };
 use crate::{InvalidValueError, column::CellInput, rows::TypedRow, value_json, value_text};
 use proto::{
     limits::MESSAGE_BYTES,
     reason::ErrorReason,
-    time::TimeUnit,
     types::{FeatureType, ScalarType},
     value::TypedValue,
 };
@@ -29,6 +29,8 @@ pub struct JsonlSource<R> {
     binding: ColumnBinding,
     reader: R,
     row: u64,
+    /// The indexes of the features that no valid line has had so far.
+    unseen: Vec<usize>,
 }
 
 impl<R: BufRead> JsonlSource<R> {
@@ -39,13 +41,19 @@ impl<R: BufRead> JsonlSource<R> {
         loaded_rows: u64,
     ) -> Result<Self, FormatError> {
         binding.bind_partition()?;
-        let mut source = Self { binding, reader, row: 0 };
+        let unseen = (0..binding.features.len()).collect();
+        let mut source = Self { binding, reader, row: 0, unseen };
         while source.row < loaded_rows && source.next_line()?.is_some() {}
         Ok(source)
     }
 
     pub fn binding(&self) -> &ColumnBinding {
         &self.binding
+    }
+
+    /// The features that none of the lines read so far has, not even as null.
+    pub fn unseen_features(&self) -> Vec<String> {
+        self.unseen.iter().map(|index| self.binding.features[*index].name.clone()).collect()
     }
 
     /// The next row, or `None` at the end of the file. A row's number is its line number. Empty
@@ -66,6 +74,9 @@ impl<R: BufRead> JsonlSource<R> {
                 }
             };
             let result = self.parse_row(&text);
+            if let Ok((row, _)) = &result {
+                self.unseen.retain(|index| row.cells[*index] == CellInput::Unchanged);
+            }
             return Ok(Some(self.source_row(text, result)));
         }
         Ok(None)
@@ -166,8 +177,10 @@ impl<R: BufRead> JsonlSource<R> {
                 String::new()
             };
             let message = format!(
-                "view {} has no join key or feature of this name; {advice}leave it out of the row, or add it to the view first",
-                self.binding.view
+                "view {} has no join key or {} of this name; {advice}leave it out of the row{}",
+                self.binding.view,
+                self.binding.column_kind(),
+                self.binding.advise_new_column()
             );
             return Err(RowError::new(ErrorReason::UnknownFeature, name, message));
         };
@@ -198,13 +211,7 @@ impl<R: BufRead> JsonlSource<R> {
         if self.binding.event_time.unit.is_some() {
             return self.binding.event_time.parse_text(json);
         }
-        parse_time(json).map_err(|mut error| {
-            if let Some((unit, _)) = json.parse().ok().and_then(TimeUnit::guess) {
-                let (name, symbol) = (unit.as_str(), unit.symbol());
-                error.0 += &format!("; it looks like {name}, which atoll load reads with --event-time COLUMN:{symbol}");
-            }
-            error
-        })
+        parse_time(json).map_err(|error| advise_unit(error, json))
     }
 }
 

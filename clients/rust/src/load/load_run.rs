@@ -66,9 +66,9 @@ pub struct LoadOptions {
 }
 
 impl LoadOptions {
-    /// Reads the whole file as events, and returns the time of the oldest one, in microseconds. Fails at the
-    /// first row that is none, or if a field has no column, because a backfill cannot be corrected.
-    pub fn check_events(&self) -> Result<Option<i64>, LoadError> {
+    /// Reads the whole file as events. Fails at the first row that is none, or if a field has no column,
+    /// because a backfill cannot be corrected.
+    pub fn check_events(&self) -> Result<EventFileSummary, LoadError> {
         let source = RowSource::open(&self.file, self.binding.clone(), 0, self.limits.rows)?;
         if let fields @ [_, ..] = &source.binding().absent_features[..] {
             return Err(LoadError::MissingEventFields { fields: fields.join(", ") });
@@ -77,7 +77,11 @@ impl LoadOptions {
         let mut oldest = None;
         while let Some(batch) = reader.next(None)? {
             if let Some((row, _, error)) = batch.row_errors.into_iter().next() {
-                return Err(LoadError::NotAnEvent { row, problem: error.message });
+                let problem = match error.field.as_str() {
+                    "" => error.message,
+                    field => format!("{field}: {}", error.message),
+                };
+                return Err(LoadError::NotAnEvent { row, problem });
             }
             let times = batch
                 .rows
@@ -94,8 +98,20 @@ impl LoadOptions {
                 oldest = Some(time.min(oldest.unwrap_or(time)));
             }
         }
-        Ok(oldest)
+        Ok(EventFileSummary {
+            oldest_micros: oldest,
+            unseen_fields: reader.source.unseen_features(),
+        })
     }
+}
+
+/// What a file of events contains.
+#[derive(Debug, Clone)]
+pub struct EventFileSummary {
+    /// The time of its oldest event since 1970; `None` without events.
+    pub oldest_micros: Option<i64>,
+    /// The fields that none of its JSON lines has.
+    pub unseen_fields: Vec<String>,
 }
 
 /// One of the files of an aggregate view's backfill.
@@ -175,9 +191,7 @@ pub enum LoadError {
     #[error(transparent)]
     Columns(#[from] ColumnBindingError),
     /// A file of a backfill is wrong, or is read in the wrong way.
-    #[error(
-        "row {row} is no event: {problem}. Nothing was loaded, because a view has only one backfill"
-    )]
+    #[error("row {row} is no event: {problem}. Nothing was loaded, so correct this and load again")]
     NotAnEvent {
         /// Its number in the file.
         row: u64,
@@ -186,7 +200,7 @@ pub enum LoadError {
     },
     /// A file of a backfill lacks fields of the events.
     #[error(
-        "there is no column for {fields}; name it with --map, or add one, with nulls if the past events lack it. Nothing was loaded, because a view has only one backfill"
+        "there is no column for {fields}; name it with --map, or add one, with nulls if the past events lack it. Nothing was loaded, so correct this and load again"
     )]
     MissingEventFields {
         /// Their names, separated by commas.

@@ -188,6 +188,14 @@ impl RowSource {
         }
     }
 
+    /// The features of the binding that no row read so far has. Only JSON lines can leave some out.
+    pub fn unseen_features(&self) -> Vec<String> {
+        match &self.reader {
+            FormatReader::Jsonl(source) => source.unseen_features(),
+            FormatReader::Parquet(_) | FormatReader::Csv(_) => Vec::new(),
+        }
+    }
+
     /// The number of rows, if it is known without reading the file.
     pub fn rows(&self) -> Option<u64> {
         match &self.reader {

@@ -221,7 +221,7 @@ fn check_event<'a>(
         && !context.injected_bug.has(InjectedBug::BackfillOverlapsSources)
     {
         let message = if is_backfill {
-            "the event is not older than the view's events.since, so a source or a write counts it; leave it out"
+            "the event is not older than the view's events.since, so a source or a write counts it; the backfill does not need it, so keep the files as they are"
         } else {
             "the event is older than the view's events.since; add it to the backfill of `atoll load`"
         };
