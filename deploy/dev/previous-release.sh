@@ -5,8 +5,8 @@
 #   deploy/dev/previous-release.sh path       print the path of its binary
 set -euo pipefail
 
-# Each release moves this to the release before it. Until the first one, it is the first commit of format 3.
-commit=80a84c68128b3d90244ee3f94de872f2075d3137
+# Release 0.2.0. Move this to each new release once that is tagged.
+commit=e3d5b881c4a35bcab38a7ca801d1aba731bc4882
 tools="${ATOLL_TOOLS:-$HOME/.cache/atoll/tools}"
 program="$tools/atoll-${commit:0:12}"
 

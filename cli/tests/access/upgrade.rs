@@ -4,11 +4,42 @@ use super::{
     checked_writer::CheckedWriter,
     secured_test_nodes::{SecuredNodeOptions, SecuredTestNodes},
 };
+use jiff::Timestamp;
+use serde_json::{Value as Json, json};
 use std::{
     path::{Path, PathBuf},
     process::Command,
 };
 use test_harness::process::{DEADLINE, atoll_path, wait_for};
+
+const AGGREGATE_VIEW: &str = "
+project: shop
+views:
+  - name: restarts
+    entity: customer
+    events: { fields: [{ name: node, type: int64 }] }
+    features: [{ name: count, aggregate: count, window: 24h }]
+";
+
+/// Writes an event through a node. Each node must then have `count` events, whichever release has added them.
+fn add_event(nodes: &SecuredTestNodes, node: usize, admin: &str, count: usize) {
+    let post = |node, path, body: &Json| -> Json {
+        serde_json::from_str(&nodes.post(node, path, admin, &body.to_string())).unwrap()
+    };
+    let event = json!({ "id": 1, "node": node, "event_time": Timestamp::now().to_string() });
+    let write =
+        json!({ "project": "shop", "view": "restarts", "rows": [event], "deadline": "15s" });
+    let written = post(node, "/v1/write", &write);
+    assert_eq!(written["accepted"], 1, "{written}");
+    let lookup =
+        json!({ "project": "shop", "features": ["restarts:count"], "rows": { "id": [1] } });
+    for node in 0..nodes.len() {
+        wait_for("each event to count once", || {
+            (post(node, "/v1/lookup", &lookup)["features"][0]["values"] == json!([count]))
+                .then_some(())
+        });
+    }
+}
 
 /// The binary that `deploy/dev/previous-release.sh` has built.
 fn find_previous_release() -> Option<PathBuf> {
@@ -49,13 +80,19 @@ fn region_is_upgraded_under_load_and_can_go_back_until_the_upgrade_is_final() {
     }
     nodes.wait_until_fully_replicated(0, &admin);
     let writer = CheckedWriter::start(&nodes, &admin);
-    let replace = |nodes: &mut SecuredTestNodes, node: usize, program: &Path| {
+    let file = nodes[0].write_file("restarts.yaml", AGGREGATE_VIEW);
+    nodes.atoll(0, 0, &admin, &["apply", "--yes", file.to_str().unwrap()]).expect_success();
+    let mut event_count = 1;
+    add_event(&nodes, 0, &admin, event_count);
+    let mut replace = |nodes: &mut SecuredTestNodes, node: usize, program: &Path| {
         assert!(nodes[node].stop(DEADLINE).unwrap().success());
         program.clone_into(&mut nodes[node].program);
         nodes[node].start().unwrap();
         wait_for("the node to be ready", || nodes.get(node, "/readyz", &admin));
         nodes.wait_until_fully_replicated(node, &admin);
         writer.wait_for_progress();
+        event_count += 1;
+        add_event(nodes, node, &admin, event_count);
     };
     let run = |nodes: &SecuredTestNodes, node, command: &str| {
         nodes.atoll(node, node, &admin, &Vec::from_iter(command.split(' ')))
