@@ -70,7 +70,8 @@ pub trait VersionedCommand: Serialize + DeserializeOwned + Debug + Send + Sync +
                 error: "its version is not supported".into(),
             });
         }
-        serde_json::from_str(json).map_err(|error| UnknownCommandError {
+        // States and messages are read from bytes. `from_str` would compile their parsers a second time.
+        serde_json::from_slice(json.as_bytes()).map_err(|error| UnknownCommandError {
             version,
             newest: Self::VERSION,
             error: error.to_string(),

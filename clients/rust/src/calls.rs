@@ -5,9 +5,11 @@ use super::{
     gateway_error::GatewayError,
     request_id,
 };
+use bytes::Bytes;
+use prost::Message as _;
 use proto::limits::MESSAGE_BYTES;
 use std::time::Duration;
-use tonic::transport::Channel;
+use tonic::{Status, client::Grpc, codegen::http::uri::PathAndQuery, transport::Channel};
 use wire::{
     admin::AdminCall,
     codec,
@@ -111,29 +113,58 @@ changes! {
     rollback: registry(RollbackRequest) -> ApplyResponse;
 }
 
-/// Defines the method of each administrative call. A change gets a request id, as in `changes`.
+/// Defines the method of each administrative call.
 macro_rules! admin_calls {
     (unary { $(#[$doc:meta] $name:ident($request:ident);)* } streaming $streaming:tt) => {
         impl GatewayClient {$(
             #[$doc]
             pub async fn $name(
                 &self,
-                mut request: v1::$request,
+                request: v1::$request,
                 deadline: Duration,
             ) -> Result<<v1::$request as AdminCall>::Response, ClientError> {
-                if let Some(id) = request.request_id().filter(|id| id.is_empty()) {
-                    *id = request_id::to_bytes(request_id::new_request_id());
-                }
-                self.call(request, deadline, |channel, request| async move {
-                    admin(channel).$name(request).await
-                })
-                .await
+                self.call_admin(request, deadline).await
             }
         )*}
     };
 }
 
 wire::with_admin_calls!(admin_calls);
+
+impl GatewayClient {
+    /// A call that changes something gets a request id, as in `changes`.
+    async fn call_admin<C: AdminCall>(
+        &self,
+        mut request: C,
+        deadline: Duration,
+    ) -> Result<C::Response, ClientError> {
+        if let Some(id) = request.request_id().filter(|id| id.is_empty()) {
+            *id = request_id::to_bytes(request_id::new_request_id());
+        }
+        let request = Bytes::from(request.encode_to_vec());
+        let response = self.call_encoded(C::METHOD.grpc_path, request, deadline).await?;
+        C::Response::decode(response).map_err(|error| {
+            let status = Status::internal(format!("the response cannot be decoded: {error}"));
+            GatewayError::from_status(&status).into()
+        })
+    }
+
+    /// Sends and receives bytes, so that tonic's client and the failover between gateways are compiled
+    /// once, and not once for each of about fifty calls.
+    async fn call_encoded(
+        &self,
+        path: &'static str,
+        request: Bytes,
+        deadline: Duration,
+    ) -> Result<Bytes, ClientError> {
+        self.call(request, deadline, |channel, request| async move {
+            let mut client = Grpc::new(channel).max_decoding_message_size(MESSAGE_BYTES);
+            client.ready().await.map_err(|error| Status::from_error(error.into()))?;
+            client.unary(request, PathAndQuery::from_static(path), codec::BytesCodec).await
+        })
+        .await
+    }
+}
 
 /// The pages of a response, in the order in which the gateway sends them.
 #[derive(Debug)]

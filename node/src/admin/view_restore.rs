@@ -33,8 +33,8 @@ impl AdminHandler {
         request: v1::RestoreViewRowsRequest,
     ) -> Result<u64, ApiError> {
         let view = self.find_replacement_rows(context, &request.project, &request.target)?;
-        let backed_up: BackedUpView =
-            serde_json::from_str(&request.definition).map_err(|error| {
+        let backed_up: BackedUpView = serde_json::from_slice(request.definition.as_bytes())
+            .map_err(|error| {
                 ApiError::for_field(ErrorReason::InvalidRequest, "definition", error.to_string())
             })?;
         let target = Arc::clone(&view);

@@ -55,7 +55,7 @@ impl RaftGroupClient {
         let members = leader.into_iter().chain(others).collect();
         match self.call_leader(members, &request, deadline).await? {
             RaftResponse::Propose(Ok((index, outcome))) => {
-                Ok(AppliedCommand { index, outcome: serde_json::from_str(&outcome.0)? })
+                Ok(AppliedCommand { index, outcome: serde_json::from_slice(outcome.0.as_bytes())? })
             }
             _ => Err(ProposeError::NoLeader),
         }

@@ -232,7 +232,7 @@ impl<S: StateMachine> RaftGroup<S> {
         else {
             return Err(ProposeError::NoLeader);
         };
-        Ok(AppliedCommand { index, outcome: serde_json::from_str(&outcome.0)? })
+        Ok(AppliedCommand { index, outcome: serde_json::from_slice(outcome.0.as_bytes())? })
     }
 
     /// The state after everything that was committed before this call.

@@ -48,7 +48,7 @@ pub fn encode_newer_state<S: StateMachine>(state: &S) -> EncodedCommand {
 
 fn decode_newer_state<S: StateMachine>(json: &str) -> Result<S, AnyError> {
     let entries: BTreeMap<String, String> =
-        serde_json::from_str(json).map_err(|error| AnyError::new(&error))?;
+        serde_json::from_slice(json.as_bytes()).map_err(|error| AnyError::new(&error))?;
     let entries = entries.into_iter().map(|(key, json)| (key, json.into_bytes()));
     S::from_entries(&entries.collect()).map_err(|error| AnyError::new(&error))
 }
