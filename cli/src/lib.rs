@@ -1,6 +1,7 @@
 //! The `atoll` command: one file for each command, the demo, and the readers of stored files.
 
 pub mod backup;
+pub mod build_profile;
 pub mod commands;
 pub mod demo;
 pub mod feast_import;

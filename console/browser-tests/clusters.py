@@ -33,7 +33,8 @@ def find_ports(count: int) -> int:
     """Returns the first of free ports in a row, below those that the kernel gives to connections."""
 
     def try_range() -> int | None:
-        first = random.randrange(10_000, 30_000)
+        # The other test suites, which run at the same time, use lower ports.
+        first = random.randrange(28_000, 32_000)
         try:
             for port in range(first, first + count):
                 for kind in socket.SOCK_STREAM, socket.SOCK_DGRAM:
@@ -157,7 +158,7 @@ def start_region(folder: Path, settings: str = "") -> Iterator[Region]:
 def start_demo(folder: Path, *arguments: str) -> Iterator[Cluster]:
     """Returns when its load has begun."""
     cluster, log = Cluster(find_ports(320), folder), folder / "demo.log"
-    load = "--events-per-second", "20", "--lookups-per-second", "12"
+    load = "--events-per-second", "20", "--lookups-per-second", "12", "--duration", "1h"
     with start(
         ["demo", "--port", str(cluster.port), "--data-dir", str(folder / "data"), *load, *arguments], log
     ) as demo:

@@ -1,6 +1,7 @@
 //! `atoll demo`: runs a cluster in one process, on real data.
 
 use super::exit_status::UsageError;
+use crate::build_profile::{IS_QUICK_BUILD, QUICK_BUILD_NOTE};
 use crate::demo::{
     self, data,
     embedded_cluster::EmbeddedCluster,
@@ -9,13 +10,17 @@ use crate::demo::{
     members::ClusterLayout,
     outage::{self, Outage},
     run::DemoOptions,
+    throttle::LoadRates,
 };
 use anstream::println;
 use anyhow::Context as _;
 use clap::Args;
 use client::duration;
-use std::{path::PathBuf, time::Duration};
+use std::{io::IsTerminal as _, path::PathBuf, time::Duration};
 use tokio::task::spawn_blocking;
+
+/// How long the demo runs in a script or a pipe, where nobody would press Ctrl-C.
+const UNATTENDED_DURATION: Duration = Duration::from_secs(30);
 
 /// Run a demo cluster in this process, with real data
 #[derive(Debug, Clone, Args)]
@@ -33,7 +38,8 @@ pub struct DemoArguments {
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
 
-    /// How long to run, extended until all faults are over; until Ctrl-C by default
+    /// How long to run, extended until all faults are over; by default until Ctrl-C, or 30s if the
+    /// output is not a terminal
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub duration: Option<Duration>,
 
@@ -52,11 +58,11 @@ pub struct DemoArguments {
     #[arg(long, value_name = "REGION:DURATION", value_parser = outage::parse_region_outage)]
     pub cut: Vec<Outage>,
 
-    /// Shop events to write per second, over all regions; 0 writes only the history
+    /// Shop events to write per second over all regions, if the machine keeps up; 0 writes only the history
     #[arg(long, value_name = "N", default_value_t = 2_000, value_parser = clap::value_parser!(u32).range(..=1_000_000))]
     pub events_per_second: u32,
 
-    /// Lookups per second, over all regions
+    /// Lookups per second over all regions, if the machine keeps up
     #[arg(long, value_name = "N", default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub lookups_per_second: u32,
 }
@@ -73,10 +79,10 @@ impl DemoArguments {
     }
 
     fn options(&self) -> DemoOptions {
+        let is_unattended = !std::io::stdout().is_terminal();
         DemoOptions {
-            events_per_second: self.events_per_second,
-            lookups_per_second: self.lookups_per_second,
-            duration: self.duration,
+            rates: LoadRates { events: self.events_per_second, lookups: self.lookups_per_second },
+            duration: self.duration.or(is_unattended.then_some(UNATTENDED_DURATION)),
             outages: [&self.kill[..], &self.cut[..]].concat(),
         }
     }
@@ -90,6 +96,9 @@ pub async fn run(arguments: DemoArguments) -> anyhow::Result<()> {
     }
     println!("Console: {}", layout.console_url());
     crate::output::print_paragraph(&format!("Atoll demo: {}, in this process.", layout.describe()));
+    if IS_QUICK_BUILD {
+        crate::output::print_paragraph(QUICK_BUILD_NOTE);
+    }
     let regions = layout.regions();
     let history_task =
         spawn_blocking(move || anyhow::Ok(history::compute(data::lines()?, now_micros(), regions)));

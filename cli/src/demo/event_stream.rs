@@ -1,4 +1,4 @@
-//! Writes transaction lines in their order at a constant rate, with the present time as event time.
+//! Writes transaction lines in their order at a steady rate, with the present time as event time.
 //! Each is an event of its customer and of its item, and also changes their rows.
 
 use super::{
@@ -62,12 +62,12 @@ impl EventStream {
         Self { lines, next: 0, shop, views, purchases, last_micros: 0 }
     }
 
-    /// Writes `events_per_second` lines until the task is dropped.
+    /// Writes `events_per_second()` lines per second until the task is dropped.
     pub async fn run(
         mut self,
         gateways: Arc<GatewayClient>,
         meter: Arc<LoadMeter>,
-        events_per_second: f64,
+        events_per_second: impl Fn() -> f64,
     ) -> anyhow::Result<()> {
         let mut ticks = interval(TICK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -81,7 +81,7 @@ impl EventStream {
             while in_flight.try_join_next().is_some() {}
             let elapsed = last_tick_at.elapsed().min(MAX_TICK);
             last_tick_at = Instant::now();
-            due_events += events_per_second * elapsed.as_secs_f64();
+            due_events += events_per_second() * elapsed.as_secs_f64();
             let batch = self.next_batch(due_events as usize, now_micros())?;
             if batch.events == 0 {
                 continue;

@@ -7,6 +7,7 @@ use super::{
     load_meter::{CountsByRegion, LoadCounts},
     members::DemoRegion,
     screen::{self, NORMAL_ACTIVITY, ScreenExample, ScreenFrame},
+    throttle::Throttle,
 };
 use anstream::println;
 use futures::future::join_all;
@@ -64,8 +65,8 @@ impl LoadMonitor {
         self.screen.finish_and_clear();
     }
 
-    /// Shows the load each second.
-    pub async fn show_load(&self, region_clients: &[RegionClient]) {
+    /// Shows the load each second, and lets `throttle` adapt it.
+    pub async fn watch_load(&self, region_clients: &[RegionClient], throttle: &Throttle) {
         let started = Instant::now();
         let mut seconds = interval(Duration::from_secs(1));
         seconds.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -73,7 +74,11 @@ impl LoadMonitor {
         let mut was_busy = false;
         loop {
             seconds.tick().await;
-            let second = join_all(region_clients.iter().map(load_of_last_second)).await;
+            let second =
+                join_all(region_clients.iter().map(|client| self.collect_second(client))).await;
+            let mut all_regions = LoadCounts::default();
+            second.iter().for_each(|region| all_regions.add(&region.counts));
+            throttle.adjust(&all_regions);
             if self.has_screen() {
                 let lookup = self.example.look_up(&region_clients[0]).await;
                 self.screen.set_message(self.example.render(&ScreenFrame {
@@ -90,9 +95,6 @@ impl LoadMonitor {
                 }
                 was_busy = busy_note.is_some();
                 println!("{}", display::format_second(started.elapsed(), &second));
-            }
-            for RegionSecond { region, counts, .. } in second {
-                self.add(region, &counts);
             }
         }
     }
@@ -117,6 +119,14 @@ impl LoadMonitor {
         total
     }
 
+    async fn collect_second(&self, region_client: &RegionClient) -> RegionSecond {
+        let counts = region_client.meter.take();
+        // The demo can end during the next call, and its summary must include these counts.
+        self.add(region_client.region, &counts);
+        let status = region_client.gateways.status(v1::StatusRequest {}, STATUS_DEADLINE);
+        RegionSecond { region: region_client.region, counts, status: status.await.ok() }
+    }
+
     fn add(&self, region: DemoRegion, counts: &LoadCounts) {
         self.counts().entry(region).or_default().add(counts);
     }
@@ -129,10 +139,4 @@ impl LoadMonitor {
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     // Every statement leaves the values consistent, so a poisoned lock does no harm.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-async fn load_of_last_second(region_client: &RegionClient) -> RegionSecond {
-    let counts = region_client.meter.take();
-    let status = region_client.gateways.status(v1::StatusRequest {}, STATUS_DEADLINE);
-    RegionSecond { region: region_client.region, counts, status: status.await.ok() }
 }

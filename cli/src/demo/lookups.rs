@@ -1,4 +1,4 @@
-//! Makes lookups at a constant rate, alternately for one customer with 50 items and one customer
+//! Makes lookups at a steady rate, alternately for one customer with 50 items and one customer
 //! with 50 articles. Latency is measured from the time when a lookup was due, so that a stall is
 //! not hidden.
 
@@ -17,10 +17,12 @@ use wire::v1::{self, lookup_request::Select};
 
 /// Items or articles in one lookup.
 pub const CANDIDATES: usize = 50;
-/// Timeout of a lookup.
-const DEADLINE: Duration = Duration::from_secs(1);
+/// The timeout of a lookup. It is long, so that a busy machine shows as latency and not as failures.
+const DEADLINE: Duration = Duration::from_secs(30);
+/// Lookups that are overdue by more than this are skipped.
+const MAX_BACKLOG: Duration = Duration::from_secs(1);
 /// The number of lookups on one connection that may wait for a response.
-const MAX_PENDING: usize = 32;
+const MAX_PENDING: usize = 4;
 /// One lookup in this many is for a customer that does not exist.
 const UNKNOWN_CUSTOMER_INTERVAL: u64 = 50;
 /// All real customer ids are below this one.
@@ -93,19 +95,19 @@ impl LookupKeys {
     }
 }
 
-/// Makes `per_second` lookups per second over one connection until the task is dropped. Lookups do
+/// Makes `per_second()` lookups per second over one connection until the task is dropped. Lookups do
 /// not wait for earlier ones, as those of independent clients would not.
 pub async fn run_lookups(
     gateways: Arc<GatewayClient>,
     lookup_keys: Arc<LookupKeys>,
     meter: Arc<LoadMeter>,
-    per_second: f64,
+    per_second: impl Fn() -> f64,
     seed: u64,
 ) {
-    let period = Duration::from_secs_f64(1.0 / per_second);
+    let period = || Duration::from_secs_f64(1.0 / per_second());
     let mut random = FastRandom::new(seed);
     // A random offset, so that the connections do not send at the same moments.
-    let mut due = Instant::now() + period.mul_f64(random.next_below(1_000) as f64 / 1_000.0);
+    let mut due = Instant::now() + period().mul_f64(random.next_below(1_000) as f64 / 1_000.0);
     let mut kind = LookupKind::Items;
     let mut pending = JoinSet::new();
     loop {
@@ -128,7 +130,7 @@ pub async fn run_lookups(
         };
         // Skips the lookups that were due during a long stall, so that it is counted once with its
         // full length.
-        due = (due + period).max(Instant::now().checked_sub(DEADLINE).unwrap_or(due));
+        due = (due + period()).max(Instant::now().checked_sub(MAX_BACKLOG).unwrap_or(due));
     }
 }
 

@@ -5,7 +5,7 @@
 //!   features over all time.
 //! - [`customer_regions`] assigns each line to a region.
 //! - [`history`] loads the older lines, [`event_stream`] writes the newer ones as a live stream,
-//!   and [`lookups`] reads features all the time.
+//!   and [`lookups`] reads features all the time. [`throttle`] fits both rates to the machine.
 //! - [`load_meter`] counts, [`screen`] is what a terminal shows, and [`display`] formats all other
 //!   output.
 //! - [`members`] and [`embedded_cluster`] are the cluster, [`partition`] is the network between its
@@ -30,6 +30,7 @@ pub mod customer_regions;
 pub mod event_stream;
 pub mod history;
 pub mod lookups;
+pub mod throttle;
 
 pub mod display;
 pub mod load_meter;

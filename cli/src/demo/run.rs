@@ -16,6 +16,7 @@ use super::{
     outage_runner,
     screen::ScreenExample,
     shop_views::ShopViews,
+    throttle::{LoadRates, Throttle},
     verification,
 };
 use crate::output::print_paragraph;
@@ -36,10 +37,8 @@ use wire::v1;
 /// The options of a demo run.
 #[derive(Debug, Clone)]
 pub struct DemoOptions {
-    /// Transaction lines per second, over all regions.
-    pub events_per_second: u32,
-    /// Lookups per second, over both kinds and all regions.
-    pub lookups_per_second: u32,
+    /// The load that the demo sends if the machine keeps up.
+    pub rates: LoadRates,
     /// The minimum duration: outages are ended first. `None` runs until the user stops the demo.
     pub duration: Option<Duration>,
     /// Outages to cause, one after the other.
@@ -71,7 +70,9 @@ pub async fn run<Stopped: Future<Output = ()>>(
 
     let example_keys = initial.example_keys();
     let purchases = PurchaseTopic::create(cluster.topics());
-    let mut tasks = start_load(&region_clients, options, initial, views, purchases, &lookup_keys)?;
+    let throttle = Arc::new(Throttle::new(options.rates));
+    let mut tasks =
+        start_load(&region_clients, &throttle, initial, views, purchases, &lookup_keys)?;
     let (example, next_commands) = find_examples(cluster, &example_keys, &lookup_keys);
     let (started, monitor) = (Instant::now(), LoadMonitor::new(example.clone()));
     if !monitor.has_screen() {
@@ -90,12 +91,17 @@ pub async fn run<Stopped: Future<Output = ()>>(
     tokio::select! {
         () = wait_for_interrupt() => {}
         result = end_of_demo => result?,
-        () = monitor.show_load(&region_clients) => {}
+        () = monitor.watch_load(&region_clients, &throttle) => {}
         Some(result) = tasks.join_next() => result.context("stream or look up")??,
     }
     monitor.close_screen();
     tasks.shutdown().await;
-    println!("\n{}\n", display::format_summary(started.elapsed(), &monitor.total(&region_clients)));
+    let total = monitor.total(&region_clients);
+    println!("\n{}", display::format_summary(started.elapsed(), &total));
+    if let Some(limit) = throttle.describe_limit() {
+        println!("{limit}");
+    }
+    println!();
     let verified = tokio::select! {
         result = verification::verify_replicas(cluster, &region_clients) => result,
         () = wait_for_interrupt() => {
@@ -106,7 +112,8 @@ pub async fn run<Stopped: Future<Output = ()>>(
     println!(
         "\nCommands to try next: run the first in one terminal, where it continues until Ctrl-C, and the others in another.\n{next_commands}"
     );
-    verified
+    verified?;
+    verification::check_load(&total, &options.outages)
 }
 
 /// Applies the definitions in the first region, and waits until all regions know them.
@@ -229,7 +236,7 @@ async fn print_example_lookup(
 /// reads the topic, also publishes `purchases`.
 fn start_load(
     region_clients: &[RegionClient],
-    options: &DemoOptions,
+    throttle: &Arc<Throttle>,
     initial: InitialState,
     views: ShopViews,
     purchases: PurchaseTopic,
@@ -242,11 +249,11 @@ fn start_load(
     let mut purchases = Some(purchases);
     let connections = u32::try_from(region_clients.len()).expect("there are at most three regions")
         * LOOKUP_CONNECTIONS;
-    let per_connection = f64::from(options.lookups_per_second) / f64::from(connections);
     for (region_client, share) in region_clients.iter().zip(shares) {
         // The stream of each region ends at about the same time.
         let fraction = share.remaining_lines.len() as f64 / lines as f64;
-        let events_per_second = f64::from(options.events_per_second) * fraction;
+        let stream_throttle = Arc::clone(throttle);
+        let events_per_second = move || f64::from(stream_throttle.rates().events) * fraction;
         let (lines, views) = (share.remaining_lines, Arc::clone(&views));
         let stream = EventStream::new(share.shop, lines, views, purchases.take());
         let (gateways, meter) =
@@ -255,6 +262,9 @@ fn start_load(
         for _ in 0..LOOKUP_CONNECTIONS {
             let client = GatewayClient::new(std::slice::from_ref(&region_client.address), None)?;
             let (lookup_keys, meter) = (Arc::clone(lookup_keys), Arc::clone(&region_client.meter));
+            let throttle = Arc::clone(throttle);
+            let per_connection =
+                move || f64::from(throttle.rates().lookups) / f64::from(connections);
             let seed = tasks.len() as u64;
             tasks.spawn(async move {
                 lookups::run_lookups(Arc::new(client), lookup_keys, meter, per_connection, seed)
@@ -295,8 +305,8 @@ fn find_examples(
 /// Explains the line that is printed each second.
 fn legend(options: &DemoOptions, regions: usize) -> String {
     let mut text = format!(
-        "The demo now writes {} events per second, far faster than they happened, and makes {} lookups per second, each for one customer with 50 items or 50 articles.",
-        options.events_per_second, options.lookups_per_second
+        "The demo now writes up to {} events per second, far faster than they happened, and makes up to {} lookups per second, each for one customer with 50 items or 50 articles. It sends less if this machine cannot keep up.",
+        options.rates.events, options.rates.lookups
     );
     if regions > 1 {
         text.push_str(

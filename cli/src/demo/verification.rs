@@ -1,9 +1,13 @@
 //! The last step of the demo: after the last write it waits until the regions caught up, and
-//! compares all replicas.
+//! compares all replicas. These checks decide the exit status.
 
-use super::embedded_cluster::{EmbeddedCluster, RegionClient};
+use super::{
+    embedded_cluster::{EmbeddedCluster, RegionClient},
+    load_meter::LoadCounts,
+    outage::Outage,
+};
 use anstream::println;
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use client::{calls::COMMAND_DEADLINE, consistency_report::ConsistencyReport, duration};
 use futures::future::join_all;
 use std::time::Duration;
@@ -71,4 +75,41 @@ pub async fn verify_replicas(
     let report = ConsistencyReport::from_response(&response.context("compare all replicas")?);
     println!("Consistency check: {report}.");
     report.check()
+}
+
+/// Fails if the clients saw something that a healthy cluster does not do. Calls may fail during
+/// `outages`, because the user asked to see their effect.
+pub fn check_load(total: &LoadCounts, outages: &[Outage]) -> anyhow::Result<()> {
+    let LoadCounts { rejected_rows, failed_lookups, failed_writes, .. } = total;
+    ensure!(*rejected_rows == 0, "the cluster rejected {rejected_rows} of the demo's rows");
+    let unavailable = total.with_status(v1::ValueStatus::Unavailable);
+    ensure!(
+        failed_lookups + failed_writes + unavailable == 0 || !outages.is_empty(),
+        "{failed_lookups} lookups and {failed_writes} writes failed, and {unavailable} values were \
+         unavailable; the summary above lists the errors"
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::demo::outage::parse_node_outage;
+
+    #[test]
+    fn failed_calls_fail_the_demo_unless_an_outage_was_requested() {
+        let outages = [parse_node_outage("eu/1:3s").unwrap()];
+        let healthy = || LoadCounts { lookups: 100, ..LoadCounts::default() };
+        assert!(check_load(&healthy(), &[]).is_ok());
+        let unavailable = [(v1::ValueStatus::Unavailable.as_str_name(), 1)].into();
+        for total in [
+            LoadCounts { failed_lookups: 1, ..healthy() },
+            LoadCounts { failed_writes: 1, ..healthy() },
+            LoadCounts { values: unavailable, ..healthy() },
+        ] {
+            assert!(check_load(&total, &[]).is_err());
+            assert!(check_load(&total, &outages).is_ok());
+        }
+        assert!(check_load(&LoadCounts { rejected_rows: 1, ..healthy() }, &outages).is_err());
+    }
 }

@@ -1,5 +1,5 @@
-//! Runs `atoll demo` with less load. All members share one process and are not optimized, so nine of
-//! them keep two cores busy. The other tests use three.
+//! Runs `atoll demo`. All members share one process and are not optimized, so nine of them keep two
+//! cores busy. The other tests use three.
 
 use std::{
     net::{Ipv4Addr, TcpListener},
@@ -56,7 +56,7 @@ fn has_counted_orders(port: u16) -> bool {
     String::from_utf8_lossy(&output.unwrap().stdout).split_whitespace().any(|word| word == "5")
 }
 
-/// Runs the demo until its outages are over. Checks that its topic fed a view, that its windows count, and that all
+/// Runs the demo until it ends. Checks that its topic fed a view, that its windows count, and that all
 /// replicas are equal at the end, and returns its output.
 fn run_demo(arguments: &[&str]) -> String {
     // A demo binds its ports only later, so another one could choose the same.
@@ -64,9 +64,7 @@ fn run_demo(arguments: &[&str]) -> String {
     let _running = RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
     let port = find_free_ports();
     let mut demo = atoll();
-    demo.args(["demo", "--port", &port.to_string(), "--duration", "1s"])
-        .args(["--events-per-second", "100", "--lookups-per-second", "20"])
-        .args(arguments);
+    demo.args(["demo", "--port", &port.to_string()]).args(arguments);
     let output = thread::scope(|scope| {
         let demo = scope.spawn(|| demo.output());
         let has_rows = wait_for("rows from the demo's topic", || {
@@ -83,6 +81,12 @@ fn run_demo(arguments: &[&str]) -> String {
     assert!(parse_number_before(verification, " rows: ") > 9_874, "{text}");
     assert!(verification.ends_with(" 0 different, 0 not compared."), "{text}");
     text
+}
+
+/// Runs the demo with little load, and only until these outages are over.
+fn run_outages(arguments: &[&str]) -> String {
+    let load = ["--duration=1s", "--events-per-second=100", "--lookups-per-second=20"];
+    run_demo(&[&load, arguments].concat())
 }
 
 fn find_line<'a>(text: &'a str, prefix: &str) -> &'a str {
@@ -104,19 +108,28 @@ fn assert_all_regions_served_during_partition(text: &str) {
 }
 
 #[test]
+fn demo_without_a_terminal_ends_by_itself_and_fails_no_lookup() {
+    let text = run_demo(&[]);
+    let summary = text.lines().find(|line| line.contains(" lookups (")).unwrap();
+    assert!(parse_number_before(summary, " lookups (") > 0, "{text}");
+    assert_eq!(parse_number_before(summary, " failed"), 0, "{text}");
+    assert_eq!(text.contains("This is a quick build"), cfg!(debug_assertions), "{text}");
+}
+
+#[test]
 fn stopped_node_rejoins_under_load() {
-    assert_node_rejoined(&run_demo(&["--kill", "eu/1:3s"]));
+    assert_node_rejoined(&run_outages(&["--kill", "eu/1:3s"]));
 }
 
 #[test]
 fn regions_serve_while_one_is_isolated() {
-    let text = run_demo(&["--nodes", "1", "--cut", "us:8s"]);
+    let text = run_outages(&["--nodes", "1", "--cut", "us:8s"]);
     assert_all_regions_served_during_partition(&text);
 }
 
 #[test]
 fn nine_members_recover_from_both_outages() {
-    let text = run_demo(&["--kill", "eu/1:3s", "--cut", "us:8s"]);
+    let text = run_outages(&["--kill", "eu/1:3s", "--cut", "us:8s"]);
     assert_node_rejoined(&text);
     assert_all_regions_served_during_partition(&text);
 }
