@@ -265,6 +265,7 @@ impl AdminHandler {
         warnings::warnings(&WarningInputs {
             region: &self.node.region.name(),
             placement,
+            is_single_server: self.node.components.is_single_server,
             groups: vec![
                 group_health(
                     global,

@@ -48,7 +48,9 @@ pub struct Components {
     pub max_memory_bytes: u64,
     /// The size of the files of a log that is nearly empty; 0 for their full size, which reserves disk space from the start.
     pub first_segment_bytes: u64,
-    /// The bug that a test injects. Without the feature `injected-bugs` there is none.
+    /// Whether this node is `atoll serve --single`, whose user expects no second replica or voter.
+    pub is_single_server: bool,
+    /// The bug that a test injects. A real node never has one.
     pub injected_bug: BugInjection,
 }
 
@@ -69,6 +71,7 @@ impl Components {
             max_open_files: raise_open_file_limit(),
             max_memory_bytes: detect_memory_limit(),
             first_segment_bytes: 0,
+            is_single_server: false,
             injected_bug: BugInjection::NONE,
         }
     }

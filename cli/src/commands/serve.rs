@@ -154,7 +154,8 @@ async fn start(
     }
     let (_, config) = single::config(&arguments.data_dir, arguments.port);
     // Tests start such a server, and write little.
-    let components = Components { first_segment_bytes: 1 << 20, ..components };
+    let components =
+        Components { first_segment_bytes: 1 << 20, is_single_server: true, ..components };
     let components = components.with_history_in(&settings.node.data_dir);
     let components = components.map_err(|error| StartError::Setting(error.into()))?;
     node::start_single(settings, config, components).await

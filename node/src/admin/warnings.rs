@@ -16,6 +16,8 @@ pub struct WarningInputs<'a> {
     pub region: &'a str,
     /// The region's nodes and shard map.
     pub placement: &'a Placement,
+    /// Whether the answering node was started as `atoll serve --single`.
+    pub is_single_server: bool,
     /// The Raft groups of the metadata.
     pub groups: Vec<GroupHealth>,
     /// The number of global voters in each region that is part of the cluster.
@@ -69,7 +71,9 @@ pub fn warnings(inputs: &WarningInputs<'_>) -> Vec<String> {
     output.extend(inputs.blocked_streams.iter().cloned());
     inputs.warn_of_unreachable_members(&mut output);
     inputs.warn_of_separated_pairs(&mut output);
-    inputs.warn_of_missing_replicas(&mut output);
+    if inputs.expects_redundancy() {
+        inputs.warn_of_missing_replicas(&mut output);
+    }
     output.extend(inputs.storage_quotas.describe());
     inputs.warn_of_answering_node(&mut output);
     inputs.warn_of_indispensable_regions(&mut output);
@@ -88,6 +92,12 @@ impl WarningInputs<'_> {
         let mut names: Vec<String> = nodes.into_iter().map(|node| self.node_name(node)).collect();
         names.sort();
         names.join(", ")
+    }
+
+    /// Somebody who asked for a single server needs no warning that it is the only one. That changes
+    /// once another node joins.
+    fn expects_redundancy(&self) -> bool {
+        !self.is_single_server || self.placement.nodes.len() > 1
     }
 
     fn is_alive(&self, node: NodeId) -> bool {
@@ -246,7 +256,7 @@ impl WarningInputs<'_> {
             ));
         }
         match voters.len() {
-            0 | 1 => Some(format!(
+            0 | 1 if self.expects_redundancy() => Some(format!(
                 "{name}: only one voter; while it is unreachable, {impact}. Three voters tolerate the loss of one: add two nodes with role voter"
             )),
             2 => Some(format!(

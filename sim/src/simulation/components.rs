@@ -43,6 +43,7 @@ pub fn build_components(
         max_open_files: u64::MAX,
         max_memory_bytes: 16 << 30,
         first_segment_bytes: 0,
+        is_single_server: false,
         injected_bug: BugInjection::NONE,
     }
 }

@@ -37,6 +37,7 @@ fn inputs<'a>(
     WarningInputs {
         region: "eu",
         placement,
+        is_single_server: false,
         groups,
         global_voters_by_region: BTreeMap::new(),
         alive: alive.iter().copied().map(NodeId).collect(),
@@ -169,6 +170,17 @@ fn single_node_region_gets_the_advice_to_add_nodes() {
             "2 copies of each shard are configured, but only 1 node holds rows: start more nodes with role node",
         ],
     );
+}
+
+#[test]
+fn single_server_gets_no_advice_to_add_nodes_until_another_node_joins() {
+    let warnings_with = |nodes: &[u64]| {
+        let placement = placement(nodes.len() as u64, &[&[1], &[1]], &[]);
+        let inputs = inputs(&placement, group(&[1], true), nodes);
+        warnings(&WarningInputs { is_single_server: true, ..inputs })
+    };
+    assert_eq!(warnings_with(&[1]), Vec::<String>::new());
+    assert_eq!(warnings_with(&[1, 2]).len(), 2);
 }
 
 #[test]
