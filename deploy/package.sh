@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# Builds what a cluster is installed from: a stripped binary, a Debian package and a container image.
+# Builds what Atoll is installed from: a stripped binary, a Debian package, a Python wheel and a container image.
 #
-#   deploy/package.sh [binary] [deb] [image]     default: all three
+#   deploy/package.sh [binary] [deb] [wheel] [image]     default: all four
 #
 # The files go to target/package. The binary includes TLS to Kafka brokers, so the build needs pkg-config and the
-# headers of OpenSSL. The package needs dpkg-dev, and the image Docker. ATOLL_BINARY names a binary that is already built.
+# headers of OpenSSL. The package needs dpkg-dev, the wheel needs pip, and the image needs Docker.
+# ATOLL_BINARY names a binary that is already built.
 set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -17,9 +18,9 @@ fail() { printf 'error: %s\n' "$*" >&2; exit 1; }
 build_binary() {
     if [[ -z "${ATOLL_BINARY:-}" ]]; then
         pkg-config --exists openssl || fail "OpenSSL is missing: install pkg-config and libssl-dev"
-        cargo build --locked --profile dist --bin atoll --features kafka-tls
+        cargo build --locked --release --bin atoll --features kafka-tls
     fi
-    install -D --strip "${ATOLL_BINARY:-$target/dist/atoll}" "$out/atoll"
+    install -D --strip "${ATOLL_BINARY:-$target/release/atoll}" "$out/atoll"
     echo "binary: $out/atoll"
 }
 
@@ -57,21 +58,33 @@ END
     echo "package: $out/atoll_${version}_$architecture.deb"
 }
 
+build_wheel() {
+    local work="$out/wheel"
+    rm -rf "$work"
+    cp -r deploy/wheel "$work"
+    cp "$out/atoll" Cargo.toml LICENSE "$work"
+    python3 -m pip wheel --quiet --disable-pip-version-check --no-deps --wheel-dir "$out" "$work"
+    rm -rf "$work"
+    echo "wheel:" "$out/atoll_server-$version"-*.whl
+}
+
 build_image() {
     docker build --tag "atoll:$version" --tag atoll .
     echo "image: atoll:$version"
 }
 
-[[ $# -gt 0 ]] || set -- binary deb image
+[[ $# -gt 0 ]] || set -- binary deb wheel image
 # The tools are checked first, because the build takes long.
 for kind in "$@"; do
     case "$kind" in
     binary) ;;
     deb) command -v dpkg-shlibdeps >/dev/null || fail "dpkg-shlibdeps is missing: install dpkg-dev" ;;
+    wheel) python3 -m pip --version >/dev/null 2>&1 || fail "pip is missing: install python3-pip" ;;
     image) docker info >/dev/null 2>&1 || fail "Docker does not run: start it, or use 'deploy/package.sh binary deb'" ;;
-    *) fail "unknown argument '$kind': use binary, deb or image" ;;
+    *) fail "unknown argument '$kind': use binary, deb, wheel or image" ;;
     esac
 done
-if [[ " $* " == *" binary "* || " $* " == *" deb "* ]]; then build_binary; fi
+if [[ "$*" =~ binary|deb|wheel ]]; then build_binary; fi
 if [[ " $* " == *" deb "* ]]; then build_deb; fi
+if [[ " $* " == *" wheel "* ]]; then build_wheel; fi
 if [[ " $* " == *" image "* ]]; then build_image; fi

@@ -41,7 +41,7 @@ jobs:
       - name: Collect the files
         run: |
           mkdir release
-          cp target/package/*.deb release/
+          cp target/package/*.deb target/package/*.whl release/
           tar -czf "release/atoll-$GITHUB_REF_NAME-linux-$ARCHITECTURE.tar.gz" LICENSE -C target/package atoll
           docker save "atoll:${GITHUB_REF_NAME#v}" | gzip >"release/atoll-$GITHUB_REF_NAME-image-$ARCHITECTURE.tar.gz"
       - uses: actions/upload-artifact@v4

@@ -31,6 +31,7 @@ that is `None` is left out, and `atoll.definitions.NULL` is the `null` that remo
 
 CLASSES = [
     atoll.Client,
+    atoll.LocalClient,
     atoll.LookupResult,
     atoll.Status,
     atoll.TrainingSet,
@@ -147,7 +148,14 @@ def render_definitions() -> str:
 
 
 def render_page() -> str:
-    parts = [INTRODUCTION.rstrip(), *map(render_class, CLASSES), render_definitions(), render_errors()]
+    local = ["## local", render_signature("atoll.local", atoll.local), render_docstring(atoll.local)]
+    parts = [
+        INTRODUCTION.rstrip(),
+        *local,
+        *map(render_class, CLASSES),
+        render_definitions(),
+        render_errors(),
+    ]
     return "\n\n".join(parts) + "\n"
 
 

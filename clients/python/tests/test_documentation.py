@@ -22,6 +22,7 @@ PAGES = [
     "docs/tutorial.md",
     "docs/how-to/your-own-data.md",
     "docs/how-to/test-a-model-server.md",
+    "docs/how-to/run-atoll-from-python.md",
     "docs/how-to/real-requests.md",
     "docs/how-to/count-events.md",
 ]

@@ -15,6 +15,7 @@ from ._client import Client
 from ._display import Description
 from ._feature_table import Features
 from ._load import LoadResult
+from ._local import LocalClient, local
 from ._lookup_result import LookupResult, Status
 from ._registry import ApplyResult, Change, ClusterStatus, Definitions, Plan
 from ._skew_report import SkewReport
@@ -53,6 +54,7 @@ __all__ = [
     "IncompleteHistory",
     "InvalidArgument",
     "LoadResult",
+    "LocalClient",
     "LookupResult",
     "NotFound",
     "Overloaded",
@@ -70,6 +72,7 @@ __all__ = [
     "WriteTotals",
     "Writer",
     "definitions",
+    "local",
 ]
 
 

@@ -71,7 +71,9 @@ class Client:
         token_file: str | os.PathLike[str] | None = None,
         ca_file: str | os.PathLike[str] | None = None,
     ) -> None:
-        config = ConnectionConfig.new(address, token, token_file, ca_file)
+        self._connect(ConnectionConfig.new(address, token, token_file, ca_file), project)
+
+    def _connect(self, config: ConnectionConfig, project: str) -> None:
         self._channels = Channels(config, grpc)
         self._config = config
         self._core = Core(project, Caller(config.addresses))
