@@ -10,8 +10,8 @@ COPY . .
 ENV RUSTUP_TOOLCHAIN=1.95.0
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
-    cargo build --profile dist --locked --bin atoll --features kafka-tls && \
-    install -D --strip target/dist/atoll /out/atoll
+    cargo build --release --locked --bin atoll --features kafka-tls && \
+    install -D --strip target/release/atoll /out/atoll
 
 FROM debian:bookworm-slim
 # ca-certificates for TLS to object stores, libssl3 for TLS to Kafka brokers.

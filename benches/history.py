@@ -215,6 +215,8 @@ def main() -> None:
     parser.add_argument("part", nargs="?", choices=["query", "server"])
     parser.add_argument("--changes", type=int, default=1_000_000)
     options = parser.parse_args()
+    if "quick build" in subprocess.check_output([options.binary, "--version"], text=True):
+        parser.error(f"{options.binary} is a quick build; build it with `cargo build --release --bin atoll`")
     with tempfile.TemporaryDirectory() as name, run_server(options.binary, Path(name)) as (address, process):
         if options.part != "query":
             compare_server(address, process, Path(name), options.changes)

@@ -38,4 +38,4 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install
-      - run: deploy/dev/linter.sh cargo-deny --locked check advisories
+      - run: deploy/dev/tool.sh cargo-deny --locked check advisories

@@ -17,12 +17,19 @@ mod scale;
 mod store_engine;
 mod windows;
 
+use anyhow::{Context as _, ensure};
 use clap::{Parser, Subcommand, ValueEnum};
+use cli::build_profile::{IS_QUICK_BUILD, QUICK_BUILD_NOTE};
 use lookup::report::{self, ReportScope};
 use results::{ResultPage, ResultRow};
 use scale::RowShape;
 use server_process::ATOLL_COMMANDS;
-use std::{net::SocketAddr, path::PathBuf, time::Duration};
+use std::{
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
 use test_harness::broker::TransportArgument;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -123,6 +130,24 @@ enum ServerCommand {
     ServeNull { address: SocketAddr, response: PathBuf },
 }
 
+/// Figures of an unoptimized program say nothing about Atoll, and would flatter a build that is compared with it.
+fn refuse_quick_builds(baseline: Option<&Path>) -> anyhow::Result<()> {
+    if let Some(program) = baseline {
+        let name = program.display();
+        let version = Command::new(program).arg("--version").output();
+        let version = version.with_context(|| format!("start the baseline {name}"))?;
+        ensure!(
+            !String::from_utf8_lossy(&version.stdout).contains(QUICK_BUILD_NOTE),
+            "the baseline {name} is a quick build; build it with `cargo build --release --bin atoll`"
+        );
+    }
+    ensure!(
+        !IS_QUICK_BUILD,
+        "a quick build is not optimized, so it is not measured; use `cargo run --release -p benches`"
+    );
+    Ok(())
+}
+
 fn main() -> anyhow::Result<()> {
     server_process::report_cpu_time()?;
     if std::env::args().nth(1).is_some_and(|word| ATOLL_COMMANDS.contains(&word.as_str())) {
@@ -134,6 +159,7 @@ fn main() -> anyhow::Result<()> {
     }
     let window = Duration::from_secs(arguments.seconds);
     let baseline = arguments.baseline.as_deref();
+    refuse_quick_builds(baseline)?;
     let machine = machine::describe();
     println!("{machine}\n");
     let mut result_rows: Vec<ResultRow> = Vec::new();
@@ -210,4 +236,15 @@ fn main() -> anyhow::Result<()> {
     }
     print!("{}", results::format_table(&result_rows));
     Ok(())
+}
+
+#[cfg(all(test, debug_assertions))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quick_build_is_not_measured() {
+        let error = refuse_quick_builds(None).unwrap_err();
+        assert!(error.to_string().contains("cargo run --release"), "{error}");
+    }
 }

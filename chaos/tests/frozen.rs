@@ -1,11 +1,7 @@
 //! One node is frozen under load: the short form of `chaos frozen`.
 
-#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
-mod settings;
-
+use crate::settings::{LOAD, THREE_NODES};
 use chaos::frozen_replica::{self, FrozenReplicaOptions};
-use settings::{LOAD, THREE_NODES};
 use std::time::Duration;
 
 #[test]

@@ -3,12 +3,8 @@
 //!
 //! This file has only one test, because the test restarts its process in a namespace.
 
-#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
-mod settings;
-
+use crate::settings::{WITHOUT_NAMESPACES, degraded_leader};
 use chaos::full_disk;
-use settings::{WITHOUT_NAMESPACES, degraded_leader};
 
 #[test]
 fn node_with_full_disk_leaves_the_in_sync_sets_and_rejoins() {

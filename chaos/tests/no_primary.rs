@@ -2,13 +2,9 @@
 //! nodes with its shards are frozen, and after they were killed, when no new primaries can be
 //! elected either.
 
-#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
-mod settings;
-
+use crate::settings::THREE_NODES;
 use chaos::{clock::RunClock, cluster::Cluster};
 use serde_json::{Value as Json, json};
-use settings::THREE_NODES;
 use sim::faults::{Host, HostFault};
 use std::{
     thread,

@@ -1,12 +1,8 @@
 //! Two scenarios on one cluster of three real processes: a write request is repeated after a
 //! failover, and definitions change while a node is frozen.
 
-#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
-mod settings;
-
+use crate::settings::THREE_NODES;
 use chaos::{clock::RunClock, cluster::Cluster, requests, schema_change};
-use settings::THREE_NODES;
 use std::time::Duration;
 
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);

@@ -4,12 +4,8 @@
 //!
 //! This file has only one test, because the test restarts its process in a namespace.
 
-#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
-mod settings;
-
+use crate::settings::{WITHOUT_NAMESPACES, degraded_leader};
 use chaos::{one_way, virtual_network};
-use settings::{WITHOUT_NAMESPACES, degraded_leader};
 
 #[test]
 fn leader_with_a_one_way_network_leaves_the_in_sync_sets_and_rejoins() {

@@ -1,12 +1,8 @@
 //! Nodes of a region join, are drained, removed and restarted under load: the short form of `chaos
 //! operations`.
 
-#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
-mod settings;
-
+use crate::settings::{LOAD, THREE_NODES};
 use chaos::{load::LoadConfig, operations};
-use settings::{LOAD, THREE_NODES};
 use std::time::Duration;
 
 #[test]

@@ -1,15 +1,11 @@
 //! `atoll init` and `atoll serve` refuse invalid configurations. Their errors say what to do, and
 //! they change nothing.
 
-#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
-mod settings;
-
+use crate::settings::SINGLE_NODE;
 use chaos::{
     clock::RunClock,
     cluster::{Cluster, ClusterShape},
 };
-use settings::SINGLE_NODE;
 use std::{net::TcpListener, thread};
 use test_harness::{cluster::TestCluster, node::NodeProcess, process::DEADLINE};
 

@@ -1,12 +1,8 @@
 //! A region of three real processes loses nodes under load: the short form of `chaos region`, with
 //! every kind of fault. `docs/reference/fault-scenarios.md` describes the long form.
 
-#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
-mod settings;
-
+use crate::settings::{LOAD, THREE_NODES};
 use chaos::{load::LoadConfig, rounds};
-use settings::{LOAD, THREE_NODES};
 use std::time::Duration;
 
 #[test]

@@ -5,16 +5,12 @@
 //!
 //! This file has only one test, because the test restarts its process in a namespace.
 
-#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
-mod settings;
-
+use crate::settings::WITHOUT_NAMESPACES;
 use chaos::{
     availability_checker::MAX_WRITE_GAP,
     regions::{self, ConflictWorkloadConfig, RegionFault, RegionsOptions, TransportArgument},
     virtual_network,
 };
-use settings::WITHOUT_NAMESPACES;
 use std::time::Duration;
 
 #[test]

@@ -1,11 +1,7 @@
 //! Clients that do not read their responses, under load: the short form of `chaos slow-clients`.
 
-#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
-mod settings;
-
+use crate::settings::{LOAD, degraded_leader};
 use chaos::{degraded_node::DegradedNodeOptions, load::LoadConfig, slow_clients};
-use settings::{LOAD, degraded_leader};
 use std::time::Duration;
 
 /// Six clients of each kind. Their unread responses stay below the gateway's limit.

@@ -1,11 +1,7 @@
 //! The disk of one node becomes slow under load: the short form of `chaos slow-disk`.
 
-#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
-mod settings;
-
+use crate::settings::degraded_leader;
 use chaos::{degraded_node::DegradedNodeOptions, faults::FaultTarget, slow_disk};
-use settings::degraded_leader;
 use std::time::Duration;
 
 #[test]

@@ -1,13 +1,9 @@
 //! `atoll backup` and `atoll export` report success only when their files are on the disk, so that
 //! a power failure right after it loses none of them.
 
-#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
-mod settings;
-
+use crate::settings::SINGLE_NODE;
 use chaos::{clock::RunClock, cluster::Cluster};
 use serde_json::json;
-use settings::SINGLE_NODE;
 use std::{
     fs,
     path::{Path, PathBuf},

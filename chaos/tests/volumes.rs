@@ -1,12 +1,8 @@
 //! A node of three real processes gets an older volume, loses segments and is cloned, under load:
 //! the short form of `chaos volumes`.
 
-#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
-mod settings;
-
+use crate::settings::{LOAD, THREE_NODES};
 use chaos::volumes;
-use settings::{LOAD, THREE_NODES};
 use std::time::Duration;
 
 #[test]

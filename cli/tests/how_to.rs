@@ -4,11 +4,7 @@
 //! and `systemctl` are scripts that act on it. The settings of the nodes are those of
 //! `deploy/systemd/node.toml.example`, with other addresses.
 
-#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
-mod how_to {
-    mod compose;
-    mod machines;
-    mod pages;
-    mod runbooks;
-}
+mod compose;
+mod machines;
+mod pages;
+mod runbooks;

@@ -2,17 +2,13 @@
 //!
 //! If no broker is installed, the tests report themselves as skipped.
 
-#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
-mod ingest {
-    mod dead_letters;
-    mod events;
-    mod failures;
-    mod flink;
-    mod formats;
-    mod how_to;
-    mod one_node;
-    mod processors;
-    mod producers;
-    mod regions;
-}
+mod dead_letters;
+mod events;
+mod failures;
+mod flink;
+mod formats;
+mod how_to;
+mod one_node;
+mod processors;
+mod producers;
+mod regions;

@@ -4,21 +4,14 @@
 //!
 //! If no broker is installed, the tests report themselves as skipped.
 
-#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
+mod secured_broker;
+mod stream;
+mod topics;
 
-mod kafka {
-    mod secured_broker;
-    pub mod stream;
-    pub mod topics;
-}
-
-use ::kafka::{BrokerAuthority, BrokerConfig, BrokerCredentials, BrokerSecurity, SaslMechanism};
+use self::stream::{StreamReceiver, StreamSender};
 use bytes::Bytes;
 use cli::inspect::{self, InspectedItem, InspectionReport, ItemFilter};
-use kafka::{
-    stream::{StreamReceiver, StreamSender},
-    topics,
-};
+use kafka::{BrokerAuthority, BrokerConfig, BrokerCredentials, BrokerSecurity, SaslMechanism};
 use replication::link::{LinkState, ReadStart};
 use shards::region_log::{
     DeliveryReport, LogPartition, LogReadEvent, PartitionFlow, RecordSendError, RecordTag,

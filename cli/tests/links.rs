@@ -3,20 +3,16 @@
 //!
 //! If no broker is installed, the tests report themselves as skipped.
 
-#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
-mod links {
-    mod aggregates;
-    mod backups;
-    mod concurrent_faults;
-    mod consistency_check;
-    mod deletions;
-    mod failpoints;
-    mod foreign_records;
-    mod operations;
-    mod power;
-    mod region_failover;
-    mod replacements;
-    mod snapshots;
-    mod streams;
-}
+mod aggregates;
+mod backups;
+mod concurrent_faults;
+mod consistency_check;
+mod deletions;
+mod failpoints;
+mod foreign_records;
+mod operations;
+mod power;
+mod region_failover;
+mod replacements;
+mod snapshots;
+mod streams;

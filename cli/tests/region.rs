@@ -1,24 +1,20 @@
 //! One region of real `atoll` processes. Rows that are written through one node can be read through
 //! every other node.
 
-#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
-mod region {
-    mod address_changes;
-    mod alerts;
-    mod clocks;
-    mod cut_off;
-    mod disk_losses;
-    mod drains;
-    mod full_disk;
-    mod history;
-    mod leaders;
-    mod memory;
-    mod older_volumes;
-    mod read_replicas;
-    mod reads;
-    mod slow_requests;
-    mod stops;
-    mod storage_quota;
-    mod writes;
-}
+mod address_changes;
+mod alerts;
+mod clocks;
+mod cut_off;
+mod disk_losses;
+mod drains;
+mod full_disk;
+mod history;
+mod leaders;
+mod memory;
+mod older_volumes;
+mod read_replicas;
+mod reads;
+mod slow_requests;
+mod stops;
+mod storage_quota;
+mod writes;

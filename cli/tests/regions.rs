@@ -1,9 +1,5 @@
 //! Three regions of real processes. They share one registry, and each region manages its own
 //! shards. The tests check which requests still succeed when regions stop.
 
-#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
-mod regions {
-    mod demo;
-    mod region_losses;
-}
+mod demo;
+mod region_losses;

@@ -3,9 +3,15 @@
 # venv, and a package index. ATOLL_BINARY names the server; default: atoll on the PATH. ATOLL_DEV_DIR overrides the
 # folder of the virtual environment, target/dev. ATOLL_PACKAGE is the path from clients/ to another package that uses it.
 #
-#   check.sh [lint | test [ARGUMENT...]]     default: both
+#   check.sh [lint | test [ARGUMENT...]]        default: both
+#   check.sh test-without-spark [ARGUMENT...]   needs neither Java nor the large download of Spark
 set -euo pipefail
-[[ "${1:-test}" =~ ^(lint|test)$ ]] || { echo "usage: $0 [lint | test [ARGUMENT...]]" >&2; exit 2; }
+command="${1:-both}"
+case "$command" in
+both | lint | test) extras=test,check ;;
+test-without-spark) extras=test ;;
+*) sed -n '2,7s/^# \{0,1\}//p' "$0" >&2 && exit 2 ;;
+esac
 client="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 package="${ATOLL_PACKAGE:-python}"
 here="$(dirname "$client")/$package"
@@ -19,20 +25,27 @@ if [[ "$(cat "$venv/installed" 2>/dev/null)" != "$wanted" ]]; then
     command -v python3 >/dev/null || { echo "python3 is missing: install Python 3.10 or later" >&2; exit 1; }
     rm -rf "$venv"
     python3 -m venv "$venv"
-    requirements=("$here[test,check]")
-    [[ "$here" == "$client" ]] || requirements+=("$client")
-    "$venv/bin/pip" install --quiet --disable-pip-version-check "${requirements[@]}"
     echo "$wanted" >"$venv/installed"
+fi
+if [[ ! -e "$venv/installed-$extras" ]]; then
+    requirements=("$here[$extras]")
+    [[ "$here" == "$client" ]] || requirements+=("$client")
+    # Most modules are never imported, so Python compiles each one only when it is first used.
+    "$venv/bin/pip" install --quiet --disable-pip-version-check --no-compile "${requirements[@]}"
+    touch "$venv/installed-$extras"
 fi
 
 cd "$here"
-# The sources precede the installed packages, which may be older.
-export PYTHONPATH="$here/src:$client/src" PYTHONDONTWRITEBYTECODE=1 RUFF_NO_CACHE=true
-if [[ "${1:-lint}" == lint ]]; then
+# The sources precede the installed packages, which may be older. Nothing is written to the tree.
+export PYTHONPATH="$here/src:$client/src" PYTHONPYCACHEPREFIX="$venv/bytecode" RUFF_NO_CACHE=true
+unset PYTHONDONTWRITEBYTECODE
+if [[ "$command" =~ ^(both|lint)$ ]]; then
     "$venv/bin/ruff" format --check .
     "$venv/bin/ruff" check .
     "$venv/bin/pyright" --pythonpath "$venv/bin/python"
 fi
-if [[ "${1:-test}" == test ]]; then
-    "$venv/bin/pytest" -q -p no:cacheprovider "${@:2}"
-fi
+options=(-q -p no:cacheprovider --durations=5)
+case "$command" in
+both | test) "$venv/bin/pytest" "${options[@]}" "${@:2}" ;;
+test-without-spark) "$venv/bin/pytest" "${options[@]}" --ignore=tests/test_spark.py "${@:2}" ;;
+esac

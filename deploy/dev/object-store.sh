@@ -35,7 +35,8 @@ install() {
     trap 'rm -rf "$building"' EXIT
     if [[ "$store" == s3 ]]; then
         command -v go >/dev/null || fail "Go is missing: install it from https://go.dev/dl"
-        GOBIN="$building" go install "github.com/versity/versitygw/cmd/versitygw@$versitygw"
+        # Neither Debian nor conda-forge has a build of versitygw. Tests need it because it keeps objects as plain files.
+        GOBIN="$building" go install -ldflags="-s -w" "github.com/versity/versitygw/cmd/versitygw@$versitygw"
         mv "$building/versitygw" "$server"
     elif [[ "$store" == seaweedfs ]]; then
         command -v micromamba >/dev/null || fail "micromamba is missing: install it, see https://mamba.readthedocs.io"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Checks the alert rules, the example scrape configuration and the dashboard.
 #
-#   deploy/observability/check.sh install        build promtool once, outside the clone; needs Go
+#   deploy/observability/check.sh install        install promtool once, outside the clone; needs apt or Go
 #   deploy/observability/check.sh path           print the path of promtool
 #   deploy/observability/check.sh rules          check the syntax of all three, and run the unit tests of the alerts
 #   deploy/observability/check.sh names SOURCE   check that every metric and error code in them exists; SOURCE is
@@ -12,9 +12,8 @@
 # Without promtool, `rules` prints `skipped:` with the reason; with CI=true it fails.
 set -euo pipefail
 
-version="v0.305.0"
 tools="${ATOLL_TOOLS:-$HOME/.cache/atoll/tools}"
-promtool="$tools/promtool-$version"
+promtool="$tools/promtool"
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 
 fail() { echo "error: $*" >&2; exit 1; }
@@ -24,19 +23,31 @@ install() {
         echo "present: $promtool"
         return
     fi
-    command -v go >/dev/null || fail "Go is missing: install it from https://go.dev/dl"
     mkdir -p "$tools"
-    # Build in a temporary folder and rename at the end, so that an interrupted build is not used.
+    # Work in a temporary folder and rename at the end, so that an interrupted installation is not used.
     building="$(mktemp -d "$tools/building.XXXXXX")"
     trap 'rm -rf "$building"' EXIT
+    # Newer distributions have moved promtool to a package of its own.
+    unpack_debian_package promtool || unpack_debian_package prometheus || build_from_source
+    mv "$building/usr/bin/promtool" "$promtool"
+    echo "installed: $promtool"
+}
+
+# Unpacking needs no root, and does not start a Prometheus server as installing the package would.
+unpack_debian_package() {
+    (cd "$building" && apt-get download "$1" && dpkg-deb --extract "$1"_*.deb .) >/dev/null 2>&1 &&
+        [[ -x "$building/usr/bin/promtool" ]]
+}
+
+build_from_source() {
+    command -v go >/dev/null || fail "promtool needs a package or Go: run apt-get update, or install Go from https://go.dev/dl"
+    echo "apt has no promtool, so it is built from source, which takes minutes"
     # `go install` rejects modules with `replace` directives, so promtool is built in the folder of the
     # downloaded module, with the versions of its own go.sum.
     local sources
-    sources="$(cd "$building" && go mod download -json "github.com/prometheus/prometheus@$version" |
+    sources="$(cd "$building" && go mod download -json "github.com/prometheus/prometheus@v0.305.0" |
         sed -n 's/^[[:space:]]*"Dir": "\(.*\)",\{0,1\}$/\1/p')"
-    (cd "$sources" && go build -mod=readonly -o "$building/promtool" ./cmd/promtool)
-    mv "$building/promtool" "$promtool"
-    echo "installed: $promtool"
+    (cd "$sources" && go build -mod=readonly -o "$building/usr/bin/promtool" ./cmd/promtool)
 }
 
 # Converts the dashboard's expressions to rules, so that promtool can check them.

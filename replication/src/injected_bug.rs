@@ -1,7 +1,8 @@
 //! Bugs that a test can inject by disabling a rule, to prove that the simulation detects them.
 //!
-//! Without the cargo feature `injected-bugs` a [`BugInjection`] is always empty, and the compiler
-//! removes all checks for it. With the feature, a test must still inject a bug explicitly.
+//! In a release build a [`BugInjection`] is always empty, and the compiler removes all checks for it,
+//! unless the cargo feature `injected-bugs` is on. In other builds, a test must still inject a bug
+//! explicitly.
 
 /// A disabled rule. Each variant describes the resulting fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -110,39 +111,38 @@ pub enum InjectedBug {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct BugInjection {
     /// One bit for each [`InjectedBug`].
-    #[cfg(feature = "injected-bugs")]
     bugs: u64,
 }
 
 impl BugInjection {
+    /// Whether this build can inject bugs.
+    pub const IS_AVAILABLE: bool = cfg!(any(debug_assertions, feature = "injected-bugs"));
+
     /// No bug: all rules apply.
-    pub const NONE: Self = Self {
-        #[cfg(feature = "injected-bugs")]
-        bugs: 0,
-    };
+    pub const NONE: Self = Self { bugs: 0 };
 
     /// Disables one rule.
-    #[cfg(feature = "injected-bugs")]
+    ///
+    /// # Panics
+    ///
+    /// If this build cannot inject bugs. A test would otherwise check the correct code instead.
     pub const fn with(bug: InjectedBug) -> Self {
         Self::NONE.and(bug)
     }
 
     /// Disables another rule, which would hide the effect of the first one.
-    #[cfg(feature = "injected-bugs")]
     #[must_use]
     pub const fn and(self, bug: InjectedBug) -> Self {
-        Self { bugs: self.bugs | 1 << bug as u8 }
+        let injection = Self { bugs: self.bugs | 1 << bug as u8 };
+        assert!(
+            injection.has(bug),
+            "a release build needs --features injected-bugs to inject a bug"
+        );
+        injection
     }
 
     /// Whether this rule is disabled.
-    #[cfg(feature = "injected-bugs")]
     pub const fn has(self, bug: InjectedBug) -> bool {
-        self.bugs & 1 << bug as u8 != 0
-    }
-
-    /// Whether this rule is disabled.
-    #[cfg(not(feature = "injected-bugs"))]
-    pub const fn has(self, _bug: InjectedBug) -> bool {
-        false
+        Self::IS_AVAILABLE && self.bugs & 1 << bug as u8 != 0
     }
 }

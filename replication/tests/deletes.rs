@@ -5,20 +5,15 @@
 //! Each region also keeps the result of the same merges without tombstone collection. Reads of both
 //! must always be equal. After each step, the simulation compares two regions in the same way as
 //! the consistency check. The comparison must report no difference unless rows are lost.
-//! `DELETE_SEED=77 cargo test -p replication --test deletes` runs one seed.
+//! `DELETE_SEED=77 cargo test -p replication deletes::` runs one seed.
 
 #![expect(clippy::disallowed_methods, reason = "the test reads the seed from the environment once")]
 
-#[path = "model/rng.rs"]
-mod rng;
+mod consistency_check;
+mod region;
+mod simulation;
 
-mod deletes {
-    pub mod consistency_check;
-    pub mod region;
-    pub mod simulation;
-}
-
-use deletes::{
+use self::{
     consistency_check::compare,
     region::DeletionModelRegion,
     simulation::{DeleteSimulation, DeleteSimulationBug, EventCounts},

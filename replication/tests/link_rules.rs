@@ -1,12 +1,10 @@
 //! Tests the rules of region links one by one: a single link or outbox, with scripted events.
 
-mod link_rules {
-    pub mod harness;
+mod harness;
 
-    mod failures;
-    mod heartbeats;
-    mod incarnation_recovery;
-    mod outbox;
-    mod receiver;
-    mod tombstone_collector;
-}
+mod failures;
+mod heartbeats;
+mod incarnation_recovery;
+mod outbox;
+mod receiver;
+mod tombstone_collector;

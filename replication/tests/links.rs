@@ -4,7 +4,7 @@
 //! entries, and clocks that differ by ten seconds. An oracle knows every acknowledged write and
 //! checks every claim against the true time.
 //!
-//! `LINK_SEEDS=20000 cargo test -p replication --test links` runs more seeds than the default;
+//! `LINK_SEEDS=20000 cargo test -p replication links::` runs more seeds than the default;
 //! `LINK_SEED=77` runs one.
 
 #![expect(
@@ -12,25 +12,20 @@
     reason = "the test reads the number of seeds from the environment once"
 )]
 
-#[path = "model/rng.rs"]
-mod rng;
+mod arrive;
+mod faults;
+mod oracle;
+mod own;
+mod primary;
+mod region;
+mod rows;
+mod run;
+mod ship;
+mod simulation;
+mod takeover;
+mod topic;
 
-mod links {
-    pub mod arrive;
-    pub mod faults;
-    pub mod oracle;
-    pub mod own;
-    pub mod primary;
-    pub mod region;
-    pub mod rows;
-    pub mod run;
-    pub mod ship;
-    pub mod simulation;
-    pub mod takeover;
-    pub mod topic;
-}
-
-use links::{
+use self::{
     run::run,
     simulation::{LinkSimulationBug, RunFocus},
 };

@@ -4,7 +4,7 @@
 //! in memory count as durable and members are identified by their process run. An oracle knows
 //! every acknowledged write, every closed timestamp and every read.
 //!
-//! `REPLICATION_SEEDS=20000 cargo test -p replication --test model` runs more seeds than the
+//! `REPLICATION_SEEDS=20000 cargo test -p replication model::` runs more seeds than the
 //! default; `REPLICATION_SEED=77` runs one.
 
 #![expect(
@@ -12,21 +12,17 @@
     reason = "the test reads the number of seeds from the environment once"
 )]
 
-mod model {
-    pub mod client;
-    pub mod disk;
-    pub mod drain;
-    pub mod effects;
-    pub mod faults;
-    pub mod node;
-    pub mod oracle;
-    pub mod placement_group;
-    pub mod rng;
-    pub mod run;
-    pub mod simulation;
-    pub mod snapshots;
-}
-use model::*;
+mod client;
+mod disk;
+mod drain;
+mod effects;
+mod faults;
+mod node;
+mod oracle;
+mod placement_group;
+mod run;
+mod simulation;
+mod snapshots;
 
 use replication::injected_bug::InjectedBug;
 use run::run;

@@ -11,15 +11,15 @@ pub fn cargo(root: &Path, arguments: &[&str]) -> Command {
     command
 }
 
-/// The arguments that select the whole workspace. They include TLS to Kafka brokers if the machine
-/// has OpenSSL; otherwise its test says that it is skipped.
-pub fn workspace_arguments() -> Vec<&'static str> {
+/// The arguments that select the whole workspace. Cargo chooses the features of libraries by the
+/// selected packages, so commands share one build only if they all select the same.
+pub const WORKSPACE: [&str; 2] = ["--locked", "--workspace"];
+
+/// The argument that adds TLS to Kafka brokers, if the machine has OpenSSL. Without it, the test of
+/// TLS says that it is skipped.
+pub fn kafka_tls_argument() -> Option<&'static str> {
     let openssl = Command::new("pkg-config").args(["--exists", "openssl"]).status();
-    let mut arguments = vec!["--locked", "--workspace"];
-    if openssl.is_ok_and(|status| status.success()) {
-        arguments.push("--features=kafka-tls");
-    }
-    arguments
+    openssl.is_ok_and(|status| status.success()).then_some("--features=kafka-tls")
 }
 
 /// Removes the variables that describe the package of this program from the command's environment.

@@ -1,7 +1,10 @@
 //! Which crates of the workspace may use each other.
 
+use crate::{
+    cargo::{WORKSPACE, cargo},
+    steps::read_output,
+};
 use anyhow::{Result, ensure};
-use cargo_metadata::{DependencyKind, MetadataCommand};
 use std::path::Path;
 
 /// Each crate with those directly below it. It may use these, and all that they may use. Tests may use any crate.
@@ -38,22 +41,32 @@ const LAYERS: &[(&str, &[&str])] = &[
 const SYNCHRONOUS: [&str; 5] = ["proto", "aggregate", "store", "replication", "registry"];
 
 pub fn check(root: &Path) -> Result<()> {
-    let metadata = MetadataCommand::new().current_dir(root).no_deps().exec()?;
+    let mut tree = cargo(
+        root,
+        &["tree", "--all-features", "--edges=no-dev", "--depth=1", "--no-dedupe", "--prefix=none"],
+    );
+    let problems = find_forbidden_edges(&read_output(tree.args(WORKSPACE))?);
+    ensure!(problems.is_empty(), "{}; see xtask/src/crate_edges.rs", problems.join(", "));
+    Ok(())
+}
+
+/// `tree` has a paragraph for each crate of the workspace: its own line, and one for each dependency.
+fn find_forbidden_edges(tree: &str) -> Vec<String> {
+    let paragraphs: Vec<Vec<&str>> = tree
+        .split("\n\n")
+        .map(|paragraph| paragraph.lines().filter_map(|line| line.split(' ').next()).collect())
+        .collect();
+    let crates: Vec<_> = paragraphs.iter().filter_map(|names| names.split_first()).collect();
     let mut problems = Vec::new();
-    for package in &metadata.packages {
-        let user = package.name.as_str();
-        for used in
-            package.dependencies.iter().filter(|used| used.kind != DependencyKind::Development)
-        {
-            if used.path.is_some() && !may_use(user, &used.name)
-                || used.name == "tokio" && SYNCHRONOUS.contains(&user)
-            {
-                problems.push(format!("{user} may not use {}", used.name));
+    for (user, dependencies) in &crates {
+        for used in *dependencies {
+            let is_ours = crates.iter().any(|(name, _)| *name == used);
+            if is_ours && !may_use(user, used) || *used == "tokio" && SYNCHRONOUS.contains(user) {
+                problems.push(format!("{user} may not use {used}"));
             }
         }
     }
-    ensure!(problems.is_empty(), "{}; see xtask/src/crate_edges.rs", problems.join(", "));
-    Ok(())
+    problems
 }
 
 fn may_use(user: &str, used: &str) -> bool {
@@ -67,6 +80,16 @@ fn may_use(user: &str, used: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn forbidden_edges_are_found_in_the_output_of_cargo() {
+        let tree = "proto v0.2.0 (/a/proto)\nbytes v1.0.0\nstore v0.2.0 (/a/store)\n\n\
+                    store v0.2.0 (/a/store)\nproto v0.2.0 (/a/proto)\ntokio v1.0.0\n";
+        assert_eq!(
+            find_forbidden_edges(tree),
+            ["proto may not use store", "store may not use tokio"]
+        );
+    }
 
     #[test]
     fn crate_may_use_those_below_it_and_no_others() {

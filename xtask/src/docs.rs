@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::Result;
 
-use crate::cargo::{cargo, workspace_arguments};
+use crate::cargo::{WORKSPACE, cargo};
 
 /// Lets the tests write their pages.
 pub const REWRITE_VARIABLE: &str = "ATOLL_REWRITE_DOCS";
@@ -14,8 +14,8 @@ pub const REWRITE_VARIABLE: &str = "ATOLL_REWRITE_DOCS";
 pub fn run(root: &Path) -> Result<()> {
     let mut tests = cargo(root, &["test", "--quiet", "--no-fail-fast"]);
     tests
-        .args(workspace_arguments())
-        .args(["--lib", "--test=single_node", "reference_page_is_current"])
+        .args(WORKSPACE)
+        .args(["--lib", "--test=processes", "reference_page_is_current"])
         .env(REWRITE_VARIABLE, "1");
     crate::steps::run(&mut tests)
 }

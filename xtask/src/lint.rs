@@ -1,75 +1,59 @@
-//! `lint`: runs the linters, from the fastest to the slowest. It writes nothing to the tree.
+//! `lint`: runs the linters of Rust, and all others beside them. It writes nothing to the tree.
 
 use crate::{
-    cargo::{cargo, workspace_arguments},
-    crate_edges,
-    steps::{self, CLIENTS, Steps, find_missing, program},
+    cargo::{WORKSPACE, cargo, kafka_tls_argument},
+    crate_edges, shared_build,
+    steps::{self, BackgroundStep, GO, PYTHON, Steps, Tool, program},
 };
 use anyhow::Result;
 use std::path::Path;
 
-/// Runs a linter, and installs it first if necessary.
-const LINTER: &str = "deploy/dev/linter.sh";
+/// The name of each linter, its shell command, and what it needs.
+const OTHER_LINTERS: [(&str, &str, &[Tool]); 10] = [
+    ("typos", "deploy/dev/tool.sh typos", &[]),
+    // The tests of the console follow the links of its templates.
+    (
+        "links",
+        "deploy/dev/tool.sh lychee --offline --include-fragments --no-progress \
+         --exclude-path console/templates .",
+        &[],
+    ),
+    ("workflows", "deploy/dev/tool.sh actionlint", &[]),
+    // The advisories change without a commit, so the nightly workflow checks them.
+    ("cargo-deny", "deploy/dev/tool.sh cargo-deny --locked check bans licenses sources", &[]),
+    ("clients/python", "clients/python/check.sh lint", &[PYTHON]),
+    ("clients/feast-atoll", "clients/feast-atoll/check.sh lint", &[PYTHON]),
+    ("clients/go", "clients/go/check.sh lint", &[GO]),
+    (
+        "alert rules",
+        "deploy/observability/check.sh install && deploy/observability/check.sh rules",
+        &[GO],
+    ),
+    ("console", "console/check.sh lint", &[PYTHON]),
+    ("deploy/helm", "deploy/helm/check.sh lint", &[PYTHON]),
+];
 
 pub fn run(root: &Path) -> Result<()> {
-    let mut steps = Steps::default();
-    steps.run("edges between crates", || crate_edges::check(root));
-    let mut clippy = cargo(root, &["clippy", "--all-targets", "--keep-going"]);
-    clippy.args(workspace_arguments()).args(["--", "--deny", "warnings"]);
-    let mut rustdoc = cargo(root, &["doc", "--no-deps", "--keep-going"]);
-    rustdoc.args(workspace_arguments()).env("RUSTDOCFLAGS", "--deny warnings");
-    for (name, mut command) in [
-        ("typos", program(root, LINTER, &["typos"])),
-        // The tests of the console follow the links of its templates.
-        (
-            "links",
-            program(
-                root,
-                LINTER,
-                &[
-                    "lychee",
-                    "--offline",
-                    "--include-fragments",
-                    "--no-progress",
-                    "--exclude-path",
-                    "console/templates",
-                    ".",
-                ],
-            ),
-        ),
-        ("workflows", program(root, LINTER, &["actionlint"])),
-        // The advisories change without a commit, so the nightly workflow checks them.
-        (
-            "cargo-deny",
-            program(
-                root,
-                LINTER,
-                &["cargo-deny", "--locked", "check", "bans", "licenses", "sources"],
-            ),
-        ),
-        ("rustfmt", cargo(root, &["fmt", "--all", "--check"])),
-        ("clippy", clippy),
-        ("rustdoc", rustdoc),
-    ] {
-        steps.run(name, || steps::run(&mut command));
-    }
-    match find_missing(&[steps::GO]) {
-        Some(remedy) => steps.skip("alert rules", remedy),
-        None => steps.run("alert rules", || {
-            ["install", "rules"].into_iter().try_for_each(|step| {
-                steps::run(&mut program(root, "deploy/observability/check.sh", &[step]))
-            })
-        }),
-    }
-    let clients = CLIENTS.map(|(client, tool)| (format!("clients/{client}"), tool));
-    let others = ["console", "deploy/helm"].map(|name| (name.to_owned(), steps::PYTHON));
-    for (name, tool) in clients.into_iter().chain(others) {
-        match find_missing(&[tool]) {
-            Some(remedy) => steps.skip(&name, remedy),
-            None => steps.run(&name, || {
-                steps::run(&mut program(root, &format!("{name}/check.sh"), &["lint"]))
-            }),
-        }
-    }
+    let steps = Steps::default();
+    let other_linters = OTHER_LINTERS.map(|(name, script, tools)| BackgroundStep {
+        name: name.to_owned(),
+        command: program(root, "sh", &["-c", script]),
+        tools,
+    });
+    steps.run_beside(other_linters.into(), || lint_rust(root, &steps));
     steps.finish()
+}
+
+fn lint_rust(root: &Path, steps: &Steps) {
+    steps.run("edges between crates", || crate_edges::check(root));
+    steps.run("one build for the program and the tests", || shared_build::check(root));
+    steps.run("rustfmt", || steps::run(&mut cargo(root, &["fmt", "--all", "--check"])));
+
+    let mut clippy = cargo(root, &["clippy", "--all-targets", "--keep-going"]);
+    clippy.args(WORKSPACE).args(kafka_tls_argument()).args(["--", "--deny", "warnings"]);
+    steps.run("clippy", || steps::run(&mut clippy));
+
+    let mut rustdoc = cargo(root, &["doc", "--no-deps", "--keep-going"]);
+    rustdoc.args(WORKSPACE).args(kafka_tls_argument()).env("RUSTDOCFLAGS", "--deny warnings");
+    steps.run("rustdoc", || steps::run(&mut rustdoc));
 }

@@ -4,22 +4,26 @@ mod cargo;
 mod crate_edges;
 mod docs;
 mod lint;
+mod shared_build;
 mod steps;
 mod test;
 mod test_lists;
-mod test_run;
 
 use std::{
     path::{Path, PathBuf},
     process::ExitCode,
 };
-use test_run::TestScope;
+use test_lists::TestLevel;
 
 const USAGE: &str = "\
 usage: cargo xtask <command>
 
-  test [--full]   fetch what the tests need, and run those of the server and the clients;
-                  --full adds the long ones of xtask/src/test_lists.rs
+  test            run the unit tests, the first seeds of each simulation, one test with real processes
+                  for each subject, and the tests of the Python client
+  test --all      also run the other tests with real processes, servers, clients and a browser, as CI does
+  test --full     also run the long tests
+  test [--all | --full] NAME...
+                  run only the Rust tests of that level whose names contain a NAME
   lint            check formats, lints, dependencies, spelling, links and workflows
   docs            rewrite the reference of commands, settings and metrics from the code
 ";
@@ -27,9 +31,16 @@ usage: cargo xtask <command>
 fn main() -> ExitCode {
     let arguments = Vec::from_iter(std::env::args().skip(1));
     let root = workspace_root();
-    let result = match Vec::from_iter(arguments.iter().map(String::as_str))[..] {
-        ["test"] => test::run(&root, TestScope::Short),
-        ["test", "--full"] => test::run(&root, TestScope::Full),
+    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    let are_names = |words: &[&str]| !words.iter().any(|word| word.starts_with('-'));
+    let result = match arguments.as_slice() {
+        ["test", names @ ..] if are_names(names) => test::run(&root, TestLevel::Quick, names),
+        ["test", "--all", names @ ..] if are_names(names) => {
+            test::run(&root, TestLevel::All, names)
+        }
+        ["test", "--full", names @ ..] if are_names(names) => {
+            test::run(&root, TestLevel::Full, names)
+        }
         ["lint"] => lint::run(&root),
         ["docs"] => docs::run(&root),
         _ => {

@@ -3,47 +3,101 @@
 use crate::cargo::remove_package_variables;
 use anyhow::{Context as _, Result, ensure};
 use std::{
+    io::{Read as _, Seek as _},
+    num::NonZero,
     path::Path,
     process::{Command, Stdio},
+    sync::{Mutex, MutexGuard},
+    thread,
     time::Instant,
 };
 
-/// The results of the steps so far.
+/// A command that runs beside other work. Its output is shown when it has ended.
+pub struct BackgroundStep {
+    pub name: String,
+    pub command: Command,
+    /// The step is skipped if the machine lacks one of these.
+    pub tools: &'static [Tool],
+}
+
+/// Runs steps, from any thread, and collects their results.
 #[derive(Default)]
-pub struct Steps {
+pub struct Steps(Mutex<StepResults>);
+
+#[derive(Default)]
+struct StepResults {
     lines: Vec<String>,
     failed: Vec<String>,
     skipped: Vec<String>,
 }
 
 impl Steps {
-    pub fn run(&mut self, name: &str, step: impl FnOnce() -> Result<()>) {
+    /// Runs a step, and returns its value unless it failed.
+    pub fn run<T>(&self, name: &str, step: impl FnOnce() -> Result<T>) -> Option<T> {
         println!("--- {name}");
         let start = Instant::now();
-        let outcome = match step() {
-            Ok(()) => "ok",
-            Err(error) => {
-                println!("{name}: {error:#}");
-                self.failed.push(name.to_owned());
-                "FAILED"
+        let result = step();
+        let mut results = self.results();
+        if let Err(error) = &result {
+            println!("{name}: {error:#}");
+            results.failed.push(name.to_owned());
+        }
+        let outcome = if result.is_ok() { "ok" } else { "FAILED" };
+        results.lines.push(format!("{outcome:<7}{:>7.1} s  {name}", start.elapsed().as_secs_f64()));
+        result.ok()
+    }
+
+    /// Calls `foreground` while the `background` steps run in their order, one for every two cores.
+    /// Afterwards this thread helps with the steps that are left.
+    pub fn run_beside<T>(
+        &self,
+        background: Vec<BackgroundStep>,
+        foreground: impl FnOnce() -> T,
+    ) -> T {
+        let queue = Mutex::new(background.into_iter());
+        let take_step = || queue.lock().expect("no thread panics with the lock").next();
+        let work = || {
+            while let Some(BackgroundStep { name, command, tools }) = take_step() {
+                match find_missing(tools) {
+                    Some(remedy) => self.skip(&name, remedy),
+                    None => {
+                        self.run(&name, || run_with_delayed_output(&name, command));
+                    }
+                }
             }
         };
-        self.lines.push(format!("{outcome:<7}{:>7.1} s  {name}", start.elapsed().as_secs_f64()));
+        thread::scope(|threads| {
+            for _ in 0..count_cores() / 2 {
+                threads.spawn(work);
+            }
+            let value = foreground();
+            work();
+            value
+        })
     }
 
     /// Records that something did not run. `remedy` says what to install.
-    pub fn skip(&mut self, name: &str, remedy: &str) {
-        self.skipped.push(format!("SKIPPED {name}: {remedy}"));
+    pub fn skip(&self, name: &str, remedy: &str) {
+        self.results().skipped.push(format!("SKIPPED {name}: {remedy}"));
     }
 
     /// Prints the summary. With `CI=true`, a skip is a failure too.
     pub fn finish(self) -> Result<()> {
-        println!("\n{}", [&self.lines[..], &self.skipped].concat().join("\n"));
-        ensure!(self.failed.is_empty(), "these steps failed: {}", self.failed.join(", "));
+        let StepResults { lines, failed, skipped } = &*self.results();
+        println!("\n{}", [&lines[..], skipped].concat().join("\n"));
+        ensure!(failed.is_empty(), "these steps failed: {}", failed.join(", "));
         let is_ci = std::env::var("CI").as_deref() == Ok("true");
-        ensure!(self.skipped.is_empty() || !is_ci, "CI may skip nothing");
+        ensure!(skipped.is_empty() || !is_ci, "CI may skip nothing");
         Ok(())
     }
+
+    fn results(&self) -> MutexGuard<'_, StepResults> {
+        self.0.lock().expect("no thread panics with the lock")
+    }
+}
+
+pub fn count_cores() -> usize {
+    thread::available_parallelism().map_or(1, NonZero::get)
 }
 
 /// A program that runs in the root of the workspace. A name with a slash is a file of the workspace.
@@ -62,8 +116,31 @@ pub fn run(command: &mut Command) -> Result<()> {
     Ok(())
 }
 
+/// Runs a command, and returns its standard output.
+pub fn read_output(command: &mut Command) -> Result<String> {
+    let name = command.get_program().display().to_string();
+    let output =
+        command.stderr(Stdio::inherit()).output().with_context(|| format!("start {name}"))?;
+    ensure!(output.status.success(), "{name} ended with {}", output.status);
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+fn run_with_delayed_output(name: &str, mut command: Command) -> Result<()> {
+    // A pipe would never end if a failed test left a server running.
+    let mut log = tempfile::tempfile()?;
+    let result =
+        run(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log.try_clone()?));
+    let mut output = Vec::new();
+    log.rewind()?;
+    log.read_to_end(&mut output)?;
+    if !output.is_empty() {
+        println!("--- output of {name}\n{}", String::from_utf8_lossy(&output).trim_end());
+    }
+    result
+}
+
 /// What to install for the first of these tools that the machine lacks.
-pub fn find_missing(tools: &[Tool]) -> Option<&'static str> {
+fn find_missing(tools: &[Tool]) -> Option<&'static str> {
     let is_missing = |tool: &&Tool| {
         let status = Command::new(tool.probe[0])
             .args(&tool.probe[1..])
@@ -97,5 +174,25 @@ pub const PYTHON: Tool = Tool {
     remedy: "install Python 3.10 or later with venv",
 };
 
-/// The folders in `clients` that have a `check.sh`, with what it needs.
-pub const CLIENTS: [(&str, Tool); 3] = [("python", PYTHON), ("feast-atoll", PYTHON), ("go", GO)];
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_or_skipped_background_step_is_reported_and_stops_no_other() {
+        const ABSENT: Tool = Tool { probe: &["false"], remedy: "install it" };
+        let step = |name: &str, tools| BackgroundStep {
+            name: name.to_owned(),
+            command: Command::new(name),
+            tools,
+        };
+        let steps = Steps::default();
+        steps.run_beside(
+            vec![step("false", &[]), step("date", &[ABSENT]), step("true", &[])],
+            || (),
+        );
+        assert_eq!(steps.results().lines.len(), 2);
+        assert_eq!(steps.results().skipped, ["SKIPPED date: install it"]);
+        assert_eq!(steps.finish().unwrap_err().to_string(), "these steps failed: false");
+    }
+}

@@ -1,14 +1,19 @@
 //! `test`: fetches what the tests need, and runs those of the server, the clients, the console and the chart.
 
 use crate::{
+    cargo::{WORKSPACE, cargo, kafka_tls_argument},
+    docs::REWRITE_VARIABLE,
     steps::{
-        self, CHROMIUM, CLIENTS, GO, JAVA, MAVEN, MICROMAMBA, NPM, PYTHON, Steps, Tool,
-        find_missing, program,
+        self, BackgroundStep, CHROMIUM, GO, JAVA, MAVEN, MICROMAMBA, NPM, PYTHON, Steps, Tool,
+        program,
     },
-    test_run::{self, TestScope},
+    test_lists::{self, TestLevel},
 };
-use anyhow::{Result, ensure};
-use std::path::Path;
+use anyhow::{Context as _, Result, ensure};
+use std::{collections::BTreeMap, fs, path::Path, process::Command};
+
+/// `test_harness::ports` has ports for this number of tests at a time.
+const MAX_PARALLEL_TESTS: usize = 12;
 
 /// A real server that tests use: its name, the command that installs it once, and what that needs.
 type Server = (&'static str, &'static [&'static str], &'static [Tool]);
@@ -26,52 +31,146 @@ const SERVERS_OF_LONG_TESTS: [Server; 3] = [
     ("the previous release", &["deploy/dev/previous-release.sh", "install"], &[]),
 ];
 
-pub fn run(root: &Path, scope: TestScope) -> Result<()> {
-    let mut steps = Steps::default();
-    let more_servers = SERVERS_OF_LONG_TESTS.into_iter().filter(|_| scope == TestScope::Full);
-    for (server, install, tools) in SERVERS.into_iter().chain(more_servers) {
-        let name = format!("install {server}");
-        match find_missing(tools) {
-            Some(remedy) => steps.skip(&name, remedy),
-            None => steps.run(&name, || steps::run(&mut program(root, install[0], &install[1..]))),
-        }
+/// Runs the tests of a level. If there are `names`, only the Rust tests that contain one of them run.
+pub fn run(root: &Path, level: TestLevel, names: &[&str]) -> Result<()> {
+    // Cargo puts all programs of a profile into one folder.
+    let atoll = std::env::current_exe().context("find this program")?.with_file_name("atoll");
+    let steps = Steps::default();
+    let build = || steps.run("build the Rust tests", || build_and_classify_tests(root, level));
+    let Some(test_levels) = steps.run_beside(list_installations(root, level), build) else {
+        return steps.finish();
+    };
+    let test_rust = || {
+        steps.run("Rust", || run_rust_tests(root, level, names, &atoll, &steps));
+    };
+    if !names.is_empty() {
+        test_rust();
+        return steps.finish();
     }
+    let suites = list_other_suites(root, level, &atoll);
+    if level == TestLevel::Full {
+        // The fault scenarios observe how a cluster reacts to a slow node, so nothing else may slow it down.
+        test_rust();
+        for suite in suites {
+            steps.run_beside(vec![suite], || ());
+        }
+    } else {
+        steps.run_beside(suites, test_rust);
+    }
+    let result = steps.finish();
+    print_omissions(level, &test_levels);
+    result
+}
 
-    let build = test_run::build(root)?;
-    let mut skipped_tests = Vec::new();
-    steps.run("Rust", || {
-        let report = test_run::run(root, &build, scope)?;
-        skipped_tests = report.skipped;
-        ensure!(report.failures.is_empty(), "tests failed:\n{}", report.failures.concat());
-        Ok(())
-    });
-    for (test, reason) in skipped_tests {
-        steps.skip(&test, &reason);
-    }
+fn list_installations(root: &Path, level: TestLevel) -> Vec<BackgroundStep> {
+    let servers = match level {
+        TestLevel::Quick => Vec::new(),
+        TestLevel::All => SERVERS.to_vec(),
+        TestLevel::Full => [&SERVERS[..], &SERVERS_OF_LONG_TESTS].concat(),
+    };
+    let to_step = |(server, install, tools): Server| BackgroundStep {
+        name: format!("install {server}"),
+        command: program(root, install[0], &install[1..]),
+        tools,
+    };
+    servers.into_iter().map(to_step).collect()
+}
 
-    for (client, tool) in CLIENTS {
-        let name = format!("clients/{client}");
-        let mut tests = program(root, &format!("{name}/check.sh"), &["test"]);
-        if scope == TestScope::Full && client == "python" {
-            // An empty selection includes the tests that are marked as long.
-            tests.args(["-m", ""]);
-        }
-        match find_missing(&[tool]) {
-            Some(remedy) => steps.skip(&name, remedy),
-            None => steps.run(&name, || steps::run(tests.env("ATOLL_BINARY", &build.atoll))),
-        }
+fn nextest(root: &Path, level: TestLevel, arguments: &[&str]) -> Command {
+    let mut command = program(root, "deploy/dev/tool.sh", &["cargo-nextest", "nextest"]);
+    command.args(arguments).args(WORKSPACE);
+    // The quick level adds no feature, so that it reuses the build of the demo.
+    if level != TestLevel::Quick {
+        command.args(kafka_tls_argument());
     }
-    let suites: [(&str, &[Tool]); 2] =
-        [("console", &[PYTHON, NPM, CHROMIUM]), ("deploy/helm", &[PYTHON, MICROMAMBA])];
-    for (name, tools) in suites {
-        let mut tests = program(root, &format!("{name}/check.sh"), &["test"]);
-        tests
-            .args((scope == TestScope::Full).then_some("--full"))
-            .env("ATOLL_BINARY", &build.atoll);
-        match find_missing(tools) {
-            Some(remedy) => steps.skip(name, remedy),
-            None => steps.run(name, || steps::run(&mut tests)),
-        }
+    command
+}
+
+/// Builds the Rust tests, and returns the lowest level of each of them.
+fn build_and_classify_tests(root: &Path, level: TestLevel) -> Result<Vec<TestLevel>> {
+    let mut list = nextest(root, level, &["list", "--message-format=oneline", "--color=never"]);
+    let list = steps::read_output(&mut list)?;
+    let tests: Vec<_> = list.lines().filter_map(|line| line.split_once(' ')).collect();
+    let unused = test_lists::find_unused_entries(&tests);
+    ensure!(
+        unused.is_empty(),
+        "these entries of xtask/src/test_lists.rs match no test; correct or remove them: {}",
+        unused.join(", ")
+    );
+    Ok(tests.iter().map(|(program, test)| TestLevel::of_test(program, test)).collect())
+}
+
+fn run_rust_tests(
+    root: &Path,
+    level: TestLevel,
+    names: &[&str],
+    atoll: &Path,
+    steps: &Steps,
+) -> Result<()> {
+    // `test_harness::skip` lists the tests that lacked a prerequisite in this file.
+    let skipped_file = tempfile::NamedTempFile::new()?;
+    let parallel_tests = steps::count_cores().min(MAX_PARALLEL_TESTS);
+    let mut tests = nextest(root, level, &["run", "--filterset", &level.to_filterset()]);
+    tests
+        .arg(format!("--test-threads={parallel_tests}"))
+        .args(names)
+        .env("ATOLL_SKIPPED_TESTS", skipped_file.path())
+        // Otherwise a test of `chaos` may build the program again while another test uses it.
+        .env("CARGO_BIN_EXE_atoll", atoll)
+        .env_remove(REWRITE_VARIABLE);
+    let result = steps::run(&mut tests);
+    let skipped = fs::read_to_string(skipped_file.path())?;
+    let skipped: BTreeMap<_, _> =
+        skipped.lines().filter_map(|line| line.split_once('\t')).collect();
+    for (test, reason) in skipped {
+        steps.skip(test, reason);
     }
-    steps.finish()
+    result
+}
+
+/// The tests that nextest does not run, the longest first.
+fn list_other_suites(root: &Path, level: TestLevel, atoll: &Path) -> Vec<BackgroundStep> {
+    let suite = |folder: &str, arguments: &[&str], tools| {
+        let mut command = program(root, &format!("{folder}/check.sh"), arguments);
+        command.env("ATOLL_BINARY", atoll);
+        BackgroundStep { name: folder.to_owned(), command, tools }
+    };
+    let (python_arguments, arguments): (&[&str], &[&str]) = match level {
+        TestLevel::Quick => {
+            return vec![suite("clients/python", &["test-without-spark"], &[PYTHON])];
+        }
+        TestLevel::All => (&["test"], &["test"]),
+        // An empty selection includes the tests that are marked as long.
+        TestLevel::Full => (&["test", "-m", ""], &["test", "--full"]),
+    };
+    let mut doctests = cargo(root, &["test", "--doc", "--quiet"]);
+    doctests.args(WORKSPACE).args(kafka_tls_argument());
+    vec![
+        suite("clients/python", python_arguments, &[PYTHON]),
+        suite("console", arguments, &[PYTHON, NPM, CHROMIUM]),
+        suite("clients/feast-atoll", &["test"], &[PYTHON]),
+        suite("clients/go", &["test"], &[GO]),
+        suite("deploy/helm", arguments, &[PYTHON, MICROMAMBA]),
+        BackgroundStep { name: "Rust doctests".to_owned(), command: doctests, tools: &[] },
+    ]
+}
+
+fn print_omissions(level: TestLevel, test_levels: &[TestLevel]) {
+    let count = |wanted| test_levels.iter().filter(|level| **level == wanted).count();
+    println!("\nThis run left out:");
+    if level < TestLevel::All {
+        println!(
+            "- {} tests with real processes, Kafka and object stores, the doctests, and the tests of Spark,\n  \
+             Feast, the Go client, the console and the Helm chart: cargo xtask test --all",
+            count(TestLevel::All)
+        );
+    }
+    if level < TestLevel::Full {
+        println!(
+            "- {} long Rust tests (more seeds, fault scenarios, Flink, an upgrade), and the tests of\n  \
+             Kubernetes, single sign-on and the server's wheel: cargo xtask test --full",
+            count(TestLevel::Full)
+        );
+    }
+    println!("- fuzzing and soak tests: see docs/how-to/run-fault-tests.md");
 }

@@ -1,26 +1,64 @@
-//! The lists that decide which tests run without `--full`, and in which lane and order they run.
-//! [`crate::test_run`] fails if an entry matches no test.
+//! Decides which Rust tests each level of `cargo xtask test` includes. That command fails if an entry
+//! of these lists matches no test.
 
-/// Tests, by the name of their program and parts of their own names. The empty text is part of
-/// every name.
-pub type TestList = &'static [(&'static str, &'static [&'static str])];
+/// Each level includes the tests of the levels before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TestLevel {
+    /// What a newcomer runs. It needs no other server.
+    Quick,
+    /// What CI runs for each change.
+    All,
+    Full,
+}
 
-/// The tests that run only with `--full`. The others should take about five minutes on two cores.
-/// They include a test with real processes for each subject that users see, and the first seeds of
-/// each simulation.
-pub const LONG_TESTS: TestList = &[
-    ("chaos frozen", &[""]),
-    ("chaos full_disk", &[""]),
-    ("chaos no_primary", &[""]),
-    ("chaos one_cluster", &[""]),
-    ("chaos one_way", &[""]),
-    ("chaos operations", &[""]),
-    ("chaos region", &[""]),
-    ("chaos regions", &[""]),
-    ("chaos slow_clients", &[""]),
-    ("chaos slow_disk", &[""]),
+/// Each entry has a program as nextest names it, a module at the top of that program, and parts of the
+/// names of tests in that module. The empty text is part of every name.
+type TestList = &'static [(&'static str, &'static str, &'static [&'static str])];
+
+/// The programs whose tests start real processes.
+const PROCESS_PROGRAMS: [&str; 2] = ["chaos::scenarios", "cli::processes"];
+
+/// The tests of [`PROCESS_PROGRAMS`] that the quick level includes: one for each subject.
+const QUICK_PROCESS_TESTS: TestList = &[
+    ("chaos::scenarios", "refusals", &["second_init_changes_nothing"]),
+    ("cli::processes", "access", &["every_endpoint_accepts_only", "join_token_admits_one_node"]),
+    ("cli::processes", "links", &["rows_reach_all_regions_over_direct_links"]),
+    ("cli::processes", "region", &["retry_after_failover", "single_node_archives_writes"]),
+    ("cli::processes", "regions", &["demo_without_a_terminal"]),
     (
-        "cli access",
+        "cli::processes",
+        "single_node",
+        &[
+            "backup_restores_into_a_cluster",
+            "every_acknowledged_write_survives_kills",
+            "every_type_is_exported_and_loaded",
+            "expired_rows_are_outside_max_age",
+            "extreme_values_are_exact",
+            "lookup_with_the_token_of_a_write",
+            "quota_limits_the_stored_rows",
+            "receipt_of_an_erasure",
+            "reference_page_is_current",
+            "rollback_requires_confirmation",
+            "same_events_in_any_order",
+        ],
+    ),
+];
+
+/// The tests that run only with `--full`.
+const LONG_TESTS: TestList = &[
+    ("chaos::scenarios", "frozen", &[""]),
+    ("chaos::scenarios", "full_disk", &[""]),
+    ("chaos::scenarios", "no_primary", &[""]),
+    ("chaos::scenarios", "one_cluster", &[""]),
+    ("chaos::scenarios", "one_way", &[""]),
+    ("chaos::scenarios", "operations", &[""]),
+    ("chaos::scenarios", "region", &[""]),
+    ("chaos::scenarios", "regions", &[""]),
+    ("chaos::scenarios", "slow_clients", &[""]),
+    ("chaos::scenarios", "slow_disk", &[""]),
+    (
+        "cli::processes",
+        "access",
         &[
             "certificate_is_renewed",
             "each_node_joins_with_its_own_token",
@@ -34,7 +72,8 @@ pub const LONG_TESTS: TestList = &[
         ],
     ),
     (
-        "cli ingest",
+        "cli::processes",
+        "ingest",
         &[
             "dead_letters::",
             "failures::",
@@ -45,9 +84,10 @@ pub const LONG_TESTS: TestList = &[
             "regions::",
         ],
     ),
-    ("cli kafka", &["source_is_read_with_its_credentials"]),
+    ("cli::processes", "kafka", &["source_is_read_with_its_credentials"]),
     (
-        "cli links",
+        "cli::processes",
+        "links",
         &[
             "aggregates::new_windows",
             "aggregates::region_that_lost_data",
@@ -63,7 +103,8 @@ pub const LONG_TESTS: TestList = &[
         ],
     ),
     (
-        "cli region",
+        "cli::processes",
+        "region",
         &[
             "address_changes::",
             "alerts::",
@@ -78,9 +119,10 @@ pub const LONG_TESTS: TestList = &[
             "slow_requests::",
         ],
     ),
-    ("cli regions", &["demo::nine_members", "region_losses::"]),
+    ("cli::processes", "regions", &["demo::nine_members", "region_losses::"]),
     (
-        "cli single_node",
+        "cli::processes",
+        "single_node",
         &[
             "backup_with_a_customer_key",
             "deleted_rows_and_rows_before_since",
@@ -95,23 +137,26 @@ pub const LONG_TESTS: TestList = &[
             "terminated_node_stops_cleanly",
         ],
     ),
-    ("raft raft", &["openrafts_suite_passes_in_memory"]),
+    ("raft", "group", &["openrafts_suite_passes_in_memory"]),
     // The tests below need many seeds to reach rare states or to expose an injected bug.
-    ("replication deletes", &["collected_tombstones_do_not_change_reads"]),
+    ("replication::protocols", "deletes", &["collected_tombstones_do_not_change_reads"]),
     (
-        "replication links",
+        "replication::protocols",
+        "links",
         &["no_entry_is_skipped", "rows_are_merged_before", "timestamps_are_closed_before"],
     ),
-    ("replication model", &["acknowledgement_of_old_epoch", "no_claim_is_wrong"]),
-    ("sim echo_simulation", &["equal_seeds"]),
-    ("sim histories", &["histories_of_a_correct_cluster_pass"]),
-    ("sim one_node", &["checker_detects", "no_seed_violates"]),
+    ("replication::protocols", "model", &["acknowledgement_of_old_epoch", "no_claim_is_wrong"]),
+    ("sim::simulations", "echo_simulation", &["equal_seeds"]),
+    ("sim::simulations", "histories", &["histories_of_a_correct_cluster_pass"]),
+    ("sim::simulations", "one_node", &["checker_detects", "no_seed_violates"]),
     (
-        "sim region",
+        "sim::simulations",
+        "region",
         &["equal_seeds", "every_injected_bug", "no_scripted_scenario_violates", "no_seed_violates"],
     ),
     (
-        "sim regions",
+        "sim::simulations",
+        "regions",
         &[
             "cluster_of_ten_nodes",
             "idle_links_carry",
@@ -120,53 +165,69 @@ pub const LONG_TESTS: TestList = &[
             "no_seed_violates",
         ],
     ),
-    ("store engine", &["crashes::disk_error_at_any_operation"]),
+    ("store::engine", "crashes", &["disk_error_at_any_operation"]),
 ];
 
-/// The packages whose tests do not depend on real time, except for [`REAL_TIME_TESTS`].
-pub const BACKGROUND_PACKAGES: &[&str] =
-    &["aggregate", "proto", "raft", "registry", "replication", "sim", "store", "wire", "xtask"];
+impl TestLevel {
+    /// The lowest level that includes a test.
+    pub fn of_test(program: &str, test: &str) -> Self {
+        let is_in = |list| patterns(list).any(|pattern| pattern.matches(program, test));
+        if is_in(LONG_TESTS) {
+            Self::Full
+        } else if PROCESS_PROGRAMS.contains(&program) && !is_in(QUICK_PROCESS_TESTS) {
+            Self::All
+        } else {
+            Self::Quick
+        }
+    }
 
-/// The tests of [`BACKGROUND_PACKAGES`] that wait for real timers or for other threads.
-pub const REAL_TIME_TESTS: TestList =
-    &[("raft raft", &["group::"]), ("store engine", &["concurrent::"])];
+    /// The expression with which nextest selects the tests of this level.
+    pub fn to_filterset(self) -> String {
+        let any_of =
+            |list| patterns(list).map(TestPattern::to_filterset).collect::<Vec<_>>().join(" or ");
+        let long = any_of(LONG_TESTS);
+        let quick = any_of(QUICK_PROCESS_TESTS);
+        let processes = PROCESS_PROGRAMS.map(|name| format!("binary_id({name})")).join(" or ");
+        match self {
+            Self::Quick => format!("not ({long}) and (not ({processes}) or {quick})"),
+            Self::All => format!("not ({long})"),
+            Self::Full => "all()".to_owned(),
+        }
+    }
+}
 
-/// The tests that keep two cores busy, besides the scenarios of `chaos`. Nothing runs beside them at
-/// normal priority.
-pub const EXCLUSIVE_TESTS: TestList =
-    &[("cli regions", &["demo::"]), ("cli single_node", &["node_stays_below_its_memory"])];
+#[derive(Clone, Copy)]
+struct TestPattern {
+    program: &'static str,
+    module: &'static str,
+    part: &'static str,
+}
 
-/// The programs with the largest clusters and the longest tests. One slot runs them in this order,
-/// while the other slot runs the small tests.
-pub const LARGE_PROGRAMS: &[&str] = &[
-    "cli how_to",
-    "cli regions",
-    "cli links",
-    "cli ingest",
-    "cli kafka",
-    "cli region",
-    "cli access",
-];
+impl TestPattern {
+    fn matches(self, program: &str, test: &str) -> bool {
+        let Some((module, name)) = test.split_once("::") else { return false };
+        program == self.program && module == self.module && name.contains(self.part)
+    }
 
-/// Whether the list includes this test of this program.
-pub fn includes(list: TestList, program: &str, test: &str) -> bool {
-    list.iter()
-        .any(|(name, parts)| *name == program && parts.iter().any(|part| test.contains(part)))
+    fn to_filterset(self) -> String {
+        let Self { program, module, part } = self;
+        format!("(binary_id({program}) and test(/^{module}::.*{part}/))")
+    }
+}
+
+fn patterns(list: TestList) -> impl Iterator<Item = TestPattern> {
+    list.iter().flat_map(|(program, module, parts)| {
+        parts.iter().map(|part| TestPattern { program, module, part })
+    })
 }
 
 /// Returns the entries of the lists that match none of the tests, which are pairs of a program and
 /// a test name.
 pub fn find_unused_entries(tests: &[(&str, &str)]) -> Vec<String> {
-    let named_tests = [LONG_TESTS, REAL_TIME_TESTS, EXCLUSIVE_TESTS]
-        .into_iter()
-        .flatten()
-        .flat_map(|(program, parts)| parts.iter().map(|part| (*program, *part)));
-    named_tests
-        .chain(LARGE_PROGRAMS.iter().map(|program| (*program, "")))
-        .filter(|(program, part)| {
-            !tests.iter().any(|(name, test)| name == program && test.contains(part))
-        })
-        .map(|(program, part)| format!("{program} {part:?}"))
+    patterns(QUICK_PROCESS_TESTS)
+        .chain(patterns(LONG_TESTS))
+        .filter(|pattern| !tests.iter().any(|(program, test)| pattern.matches(program, test)))
+        .map(|TestPattern { program, module, part }| format!("{program} {module} {part:?}"))
         .collect()
 }
 
@@ -175,18 +236,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entry_matches_a_whole_program_name_and_a_part_of_a_test_name() {
-        let list: TestList = &[("cli region", &["memory::"])];
-        assert!(includes(list, "cli region", "region::memory::kills"));
-        assert!(!includes(list, "cli region", "region::reads::frozen"));
-        assert!(!includes(list, "cli regions", "regions::memory::kills"));
+    fn level_depends_on_the_program_the_whole_module_and_a_part_of_the_name() {
+        let level = |test| TestLevel::of_test("cli::processes", test);
+        assert_eq!(level("region::writes::retry_after_failover_works"), TestLevel::Quick);
+        assert_eq!(level("region::memory::kills"), TestLevel::Full);
+        assert_eq!(level("regions::memory::kills"), TestLevel::All);
+        assert_eq!(TestLevel::of_test("store", "region::memory::kills"), TestLevel::Quick);
     }
 
     #[test]
     fn entry_without_a_test_is_reported() {
-        let entry = "store engine \"concurrent::\"".to_owned();
-        let is_unused = |test| find_unused_entries(&[("store engine", test)]).contains(&entry);
-        assert!(is_unused("crashes::power_loss"));
-        assert!(!is_unused("concurrent::readers"));
+        let entry = "cli::processes region \"memory::\"".to_owned();
+        let is_unused = |test| find_unused_entries(&[("cli::processes", test)]).contains(&entry);
+        assert!(is_unused("region::reads::frozen"));
+        assert!(!is_unused("region::memory::kills"));
     }
 }

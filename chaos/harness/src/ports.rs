@@ -12,21 +12,23 @@ use std::{
 
 /// One port each for gRPC, HTTP, peers, region links and gossip.
 pub const PORTS_PER_NODE: u16 = 5;
-const PORTS: Range<u16> = 12_000..32_000;
+/// The tests of the demo use lower ports, and those of the clients and the console higher ones.
+const PORTS: Range<u16> = 12_000..27_000;
+/// `cargo xtask test` runs at most this number of tests at a time.
+const TEST_SLOTS: u16 = 12;
 
 /// The number of ports that this process has tried. It returns no port twice until it has tried the
 /// whole range.
 static TRIED_PORTS: AtomicU32 = AtomicU32::new(0);
 
-/// The ports of this process. `cargo xtask test` runs two test processes at a time and numbers them
-/// in `TEST_SLOT`. Each gets half of the ports, so neither takes those of a stopped node of the other.
+/// The ports of this process. nextest gives each running test a numbered slot. Each slot has its own
+/// ports, so that no test takes those of a node that another test has stopped.
 fn own_ports() -> Range<u16> {
-    let middle = PORTS.start.midpoint(PORTS.end);
-    match std::env::var("TEST_SLOT").as_deref() {
-        Ok("0") => PORTS.start..middle,
-        Ok("1") => middle..PORTS.end,
-        _ => PORTS,
-    }
+    let Ok(slot) = std::env::var("NEXTEST_TEST_GLOBAL_SLOT") else { return PORTS };
+    let slot: u16 = slot.parse().expect("nextest sets a small number");
+    let count = (PORTS.end - PORTS.start) / TEST_SLOTS;
+    let first = PORTS.start + slot % TEST_SLOTS * count;
+    first..first + count
 }
 
 /// Finds `count` consecutive free ports, and returns the first one.

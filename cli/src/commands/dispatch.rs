@@ -47,7 +47,7 @@ use clap::{Parser, Subcommand};
 /// Atoll, an online feature store: write features from streams and batches in any region, and read
 /// them for one user and many items in one call
 #[derive(Debug, Parser)]
-#[command(name = "atoll", version, propagate_version = true)]
+#[command(name = "atoll", version = crate::build_profile::describe_version(), propagate_version = true)]
 pub struct Cli {
     #[command(flatten)]
     pub globals: GlobalArguments,

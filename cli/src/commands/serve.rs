@@ -1,7 +1,10 @@
 //! `atoll serve`: runs a node in this process until it is stopped.
 
 use super::exit_status::UsageError;
-use crate::logging;
+use crate::{
+    build_profile::{IS_QUICK_BUILD, QUICK_BUILD_NOTE},
+    logging,
+};
 use anstream::{eprintln, println};
 use anyhow::{Context as _, anyhow};
 use clap::Args;
@@ -74,6 +77,9 @@ pub async fn run(mut arguments: ServeArguments) -> anyhow::Result<()> {
             memory.check().map_err(StartError::Setting)?;
         }
         return Ok(());
+    }
+    if IS_QUICK_BUILD {
+        tracing::info!("{QUICK_BUILD_NOTE}");
     }
     let mut terminate = signal(SignalKind::terminate())?;
     let data_dir = settings.node.data_dir.clone();

@@ -1,6 +1,6 @@
 //! A broker that requires TLS and a password.
 
-use crate::{
+use super::{
     collect_delivery_reports, encode_number, ensure_topic, read_numbers, topic_config, wait_until,
 };
 use kafka::{BrokerAuthority, BrokerConfig, BrokerCredentials, BrokerSecurity, SaslMechanism};

@@ -1,6 +1,6 @@
 //! Topics that exist before Atoll needs them.
 
-use crate::{collect_delivery_reports, ensure_topic, topic_config, wait_until, write_numbers};
+use super::{collect_delivery_reports, ensure_topic, topic_config, wait_until, write_numbers};
 use kafka::BrokerConfig;
 use rdkafka::{
     ClientConfig,

@@ -38,6 +38,7 @@ fn unjoined_node_binds_its_ports_and_reports_what_it_waits_for() {
     node.init(&config).unwrap().expect_success();
     node.wait_until_ready(DEADLINE).unwrap();
     check_refuses_client_requests(port);
+    assert_eq!(node.read_log().contains("This is a quick build"), cfg!(debug_assertions));
 }
 
 /// Checks that the node is ready but refuses client requests. Gateways on other nodes serve them.

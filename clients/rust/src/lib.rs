@@ -15,7 +15,7 @@ pub mod key_column;
 pub mod replacement;
 pub mod request_id;
 pub mod rows;
-#[cfg(any(test, feature = "test-gateway"))]
+#[doc(hidden)]
 pub mod test_gateway;
 pub mod tls;
 pub mod token_source;

@@ -26,8 +26,8 @@ pub trait Call: Sized + Send + Sync + 'static {
     type Encoding: Encoding<Self> + Encoding<Self::Response>;
 }
 
-/// Answers the calls `C` of other nodes. Its futures are boxed, so that a handler is compiled in its own crate, at
-/// that crate's level of optimization.
+/// Answers the calls `C` of other nodes. Its futures are boxed, so that a handler is compiled only once, in its
+/// own crate.
 #[async_trait]
 pub trait Handler<C: Call>: Send + Sync + 'static {
     async fn call(&self, from: NodeId, call: C) -> Result<C::Response, PeerHandlerError>;

@@ -17,7 +17,6 @@ pub mod scans;
 pub mod shard;
 pub mod snapshot_transfer;
 
-/// The allocator of each program that contains a node. It is declared here, so that the calls to it are
-/// optimized.
+/// The allocator of each program that contains a node.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;

@@ -45,7 +45,7 @@ mod state_entries;
 
 pub mod backfill;
 pub mod catalog;
-#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
 pub mod testing;
 
 pub use catalog::Catalog;

@@ -64,7 +64,6 @@ impl IncarnationRecovery {
     }
 
     /// Disables a rule, for a test.
-    #[cfg(feature = "injected-bugs")]
     pub const fn inject_bug(&mut self, bug: InjectedBug) {
         self.injected_bug = BugInjection::with(bug);
     }

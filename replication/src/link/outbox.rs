@@ -137,7 +137,6 @@ impl Outbox {
     }
 
     /// Disables a rule, for a test.
-    #[cfg(feature = "injected-bugs")]
     pub const fn inject_bug(&mut self, bug: InjectedBug) {
         self.injected_bug = BugInjection::with(bug);
     }

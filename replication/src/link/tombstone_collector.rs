@@ -62,7 +62,6 @@ pub struct TombstoneCollector {
 
 impl TombstoneCollector {
     /// Disables a rule, for a test.
-    #[cfg(feature = "injected-bugs")]
     pub const fn inject_bug(&mut self, bug: InjectedBug) {
         self.injected_bug = BugInjection::with(bug);
     }

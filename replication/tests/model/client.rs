@@ -1,6 +1,6 @@
 //! Clients that send new write requests and repeat old ones, whether or not these were answered.
 
-use crate::{
+use super::{
     node::START_MILLIS,
     oracle::Oracle,
     simulation::{ReplicaSimulation, ReplicaSimulationAction},

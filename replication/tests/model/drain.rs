@@ -1,7 +1,7 @@
 //! Drains the region and ends the drain again. Each node learns of it at a different time, so the
 //! primary may use a drain state that is long outdated.
 
-use crate::{
+use super::{
     node::Node,
     simulation::{ReplicaSimulation, ReplicaSimulationAction},
 };

@@ -1,6 +1,6 @@
 //! Carries out the effects of replicas as a driver does, and passes their claims to the oracle.
 
-use crate::{
+use super::{
     node::{MemberIdentity, Node},
     oracle::CommitReporter,
     simulation::{ReplicaSimulation, ReplicaSimulationAction, ReplicaSimulationBug},
@@ -262,7 +262,7 @@ impl ReplicaSimulation {
         } else {
             StoreId(old_member.store.0 + 1)
         };
-        self.nodes[node].disk = crate::disk::ModelDisk::new(store);
+        self.nodes[node].disk = super::disk::ModelDisk::new(store);
         let member_ids: Vec<_> = self.nodes.iter().map(Node::member).collect();
         self.placement_group.update_joining(&member_ids);
     }

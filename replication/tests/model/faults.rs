@@ -4,7 +4,7 @@
 //! The faults have a limit: at least one disk of the in-sync set, and of every proposed in-sync
 //! set, keeps all data.
 
-use crate::{
+use super::{
     node::{MemberIdentity, Node},
     simulation::{ReplicaSimulation, ReplicaSimulationAction},
 };

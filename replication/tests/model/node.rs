@@ -1,6 +1,7 @@
 //! One simulated node: its disk, its clocks and its replica.
 
-use crate::{disk::ModelDisk, rng::Rng};
+use super::disk::ModelDisk;
+use crate::rng::Rng;
 use proto::{
     hlc::{Hlc, HybridClock},
     id::{NodeId, Position, ProcessRunId, RegionId, ReplicaId, ShardId, StoreId},

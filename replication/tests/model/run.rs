@@ -1,7 +1,7 @@
 //! One run: first a phase with faults, in which no claim may be wrong, then a phase without faults,
 //! in which all replicas must recover.
 
-use crate::simulation::{ReplicaSimulation, ReplicaSimulationAction, ReplicaSimulationBug};
+use super::simulation::{ReplicaSimulation, ReplicaSimulationAction, ReplicaSimulationBug};
 use replication::ReplicaProtocol;
 use std::collections::BTreeMap;
 

@@ -1,13 +1,13 @@
 //! The simulation of three nodes: time, network, the placement group, scheduled actions, and the
 //! rates of faults.
 
-use crate::{
+use super::{
     client::ModelClient,
     node::{MemberIdentity, Node},
     oracle::Oracle,
     placement_group::PlacementGroup,
-    rng::Rng,
 };
+use crate::rng::Rng;
 use proto::{
     hlc::Hlc,
     id::{NodeId, Position, ProcessRunId, ReplicaId},

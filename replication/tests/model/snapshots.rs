@@ -1,6 +1,6 @@
 //! Snapshots between replicas: started, received, and installed or aborted.
 
-use crate::simulation::{ReplicaSimulation, ReplicaSimulationAction, Snapshot};
+use super::simulation::{ReplicaSimulation, ReplicaSimulationAction, Snapshot};
 use proto::id::{ProcessRunId, ReplicaId};
 use replication::{FencingToken, ReplicaEvent};
 

@@ -67,7 +67,7 @@ impl RegionLinks {
         let mut effects = Vec::new();
         let mut link = RegionLink::open(watermark, committed_through, now, &mut effects);
         link.set_max_offset(shards.max_offset());
-        // Only tests inject bugs: without the feature `injected-bugs` this does nothing.
+        // Only tests inject bugs: in a release build this does nothing.
         link.inject_bug(self.injected_bug);
         let partition = self.partition(stream.origin, shard);
         let mut read_generation = 0;

@@ -5,11 +5,8 @@
 //!
 //! `ATOLL_SIM_REGIONS_SEEDS` sets the number of seeds.
 
-#[path = "../region/programs.rs"]
-mod programs;
-
+use crate::programs::{failure_dir, start_sim, wait_for_output};
 use peer::TrafficClass::Metadata;
-use programs::{failure_dir, start_sim, wait_for_output};
 use proto::limits::REFERENCE_SHARDS;
 use sim::{
     regions::{self, MultiRegionCoverage, MultiRegionScenario},

@@ -6,9 +6,7 @@
 //! serial, and because tokio's task ids are counted per process and influence the traces of later
 //! runs. `ATOLL_SIM_SEEDS` sets the number of seeds.
 
-mod programs;
-
-use programs::{failure_dir, start_sim, wait_for_output};
+use crate::programs::{failure_dir, start_sim, wait_for_output};
 use sim::region::{self, RareStateCounts, RegionScenario, coverage};
 use std::process::Child;
 

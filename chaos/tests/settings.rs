@@ -1,7 +1,5 @@
 //! The cluster and the load that the short forms of the scenarios share.
 
-#![allow(dead_code, reason = "each test program uses only some of the settings")]
-
 use chaos::{
     cluster::ClusterShape, degraded_node::DegradedNodeOptions, faults::FaultTarget,
     load::LoadConfig,

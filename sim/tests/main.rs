@@ -1,0 +1,10 @@
+//! The simulations, and tests of their checkers.
+//!
+//! They are modules of one program, because each further program is compiled and linked separately.
+
+mod echo_simulation;
+mod histories;
+mod one_node;
+mod programs;
+mod region;
+mod regions;
