@@ -5,6 +5,7 @@ use super::{
     load_meter::LoadMeter,
     shop::{Shop, transaction_line::TransactionLine},
     shop_views::{self, ShopViews},
+    throttle::Throttle,
 };
 use client::{
     gateway_client::GatewayClient,
@@ -62,18 +63,19 @@ impl EventStream {
         Self { lines, next: 0, shop, views, purchases, last_micros: 0 }
     }
 
-    /// Writes `events_per_second()` lines per second until the task is dropped.
+    /// Writes a `share` of all events, until the throttle stops and the last write has ended.
     pub async fn run(
         mut self,
         gateways: Arc<GatewayClient>,
         meter: Arc<LoadMeter>,
-        events_per_second: impl Fn() -> f64,
+        throttle: Arc<Throttle>,
+        share: f64,
     ) -> anyhow::Result<()> {
         let mut ticks = interval(TICK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut in_flight = JoinSet::new();
         let (mut due_events, mut last_tick_at) = (0.0, Instant::now());
-        loop {
+        while !throttle.is_stopped() {
             ticks.tick().await;
             while in_flight.len() >= MAX_REQUESTS_IN_FLIGHT {
                 in_flight.join_next().await;
@@ -81,7 +83,7 @@ impl EventStream {
             while in_flight.try_join_next().is_some() {}
             let elapsed = last_tick_at.elapsed().min(MAX_TICK);
             last_tick_at = Instant::now();
-            due_events += events_per_second() * elapsed.as_secs_f64();
+            due_events += f64::from(throttle.rates().events) * share * elapsed.as_secs_f64();
             let batch = self.next_batch(due_events as usize, now_micros())?;
             if batch.events == 0 {
                 continue;
@@ -89,6 +91,8 @@ impl EventStream {
             due_events -= batch.events as f64;
             in_flight.spawn(write(Arc::clone(&gateways), Arc::clone(&meter), batch));
         }
+        in_flight.join_all().await;
+        Ok(())
     }
 
     /// Applies the next `events` lines at the time `now_micros`, and returns their events and the rows

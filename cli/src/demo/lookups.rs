@@ -5,6 +5,7 @@
 use super::{
     definitions::{ARTICLE_SERVICE, ITEM_SERVICE, PROJECT},
     load_meter::{LoadMeter, LookupKind},
+    throttle::Throttle,
 };
 use client::{gateway_client::GatewayClient, key_column::KeyColumnBuilder};
 use proto::{random::split_mix, types::ScalarType, value::TypedValue};
@@ -95,22 +96,23 @@ impl LookupKeys {
     }
 }
 
-/// Makes `per_second()` lookups per second over one connection until the task is dropped. Lookups do
-/// not wait for earlier ones, as those of independent clients would not.
+/// Makes a `share` of all lookups over one connection, until the throttle stops and the last one has
+/// ended. Lookups do not wait for earlier ones, as those of independent clients would not.
 pub async fn run_lookups(
     gateways: Arc<GatewayClient>,
     lookup_keys: Arc<LookupKeys>,
     meter: Arc<LoadMeter>,
-    per_second: impl Fn() -> f64,
+    throttle: Arc<Throttle>,
+    share: f64,
     seed: u64,
 ) {
-    let period = || Duration::from_secs_f64(1.0 / per_second());
+    let period = || Duration::from_secs_f64(1.0 / (f64::from(throttle.rates().lookups) * share));
     let mut random = FastRandom::new(seed);
     // A random offset, so that the connections do not send at the same moments.
     let mut due = Instant::now() + period().mul_f64(random.next_below(1_000) as f64 / 1_000.0);
     let mut kind = LookupKind::Items;
     let mut pending = JoinSet::new();
-    loop {
+    while !throttle.is_stopped() {
         sleep_until(due).await;
         while pending.try_join_next().is_some() {}
         if pending.len() >= MAX_PENDING {
@@ -132,6 +134,7 @@ pub async fn run_lookups(
         // full length.
         due = (due + period()).max(Instant::now().checked_sub(MAX_BACKLOG).unwrap_or(due));
     }
+    pending.join_all().await;
 }
 
 #[cfg(test)]

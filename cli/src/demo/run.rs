@@ -53,8 +53,8 @@ const DEFINITIONS_TIMEOUT: Duration = Duration::from_mins(1);
 /// The interval between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Runs the demo on `cluster` until its duration is over or the user interrupts it. A second
-/// interrupt cancels the comparison of the replicas.
+/// Runs the demo on `cluster` until its duration is over or the user interrupts it. Further
+/// interrupts skip the wait for the last calls, and the comparison of the replicas.
 pub async fn run<Stopped: Future<Output = ()>>(
     cluster: &EmbeddedCluster,
     options: &DemoOptions,
@@ -95,9 +95,15 @@ pub async fn run<Stopped: Future<Output = ()>>(
         Some(result) = tasks.join_next() => result.context("stream or look up")??,
     }
     monitor.close_screen();
-    tasks.shutdown().await;
+    let elapsed = started.elapsed();
+    throttle.stop();
+    // Calls that are still in flight get their result, so that one that hangs counts as failed.
+    tokio::select! {
+        results = tasks.join_all() => results.into_iter().collect::<anyhow::Result<()>>()?,
+        () = wait_for_interrupt() => {}
+    }
     let total = monitor.total(&region_clients);
-    println!("\n{}", display::format_summary(started.elapsed(), &total));
+    println!("\n{}", display::format_summary(elapsed, &total));
     if let Some(limit) = throttle.describe_limit() {
         println!("{limit}");
     }
@@ -252,22 +258,19 @@ fn start_load(
     for (region_client, share) in region_clients.iter().zip(shares) {
         // The stream of each region ends at about the same time.
         let fraction = share.remaining_lines.len() as f64 / lines as f64;
-        let stream_throttle = Arc::clone(throttle);
-        let events_per_second = move || f64::from(stream_throttle.rates().events) * fraction;
         let (lines, views) = (share.remaining_lines, Arc::clone(&views));
         let stream = EventStream::new(share.shop, lines, views, purchases.take());
         let (gateways, meter) =
             (Arc::clone(&region_client.gateways), Arc::clone(&region_client.meter));
-        tasks.spawn(stream.run(gateways, meter, events_per_second));
+        tasks.spawn(stream.run(gateways, meter, Arc::clone(throttle), fraction));
         for _ in 0..LOOKUP_CONNECTIONS {
             let client = GatewayClient::new(std::slice::from_ref(&region_client.address), None)?;
             let (lookup_keys, meter) = (Arc::clone(lookup_keys), Arc::clone(&region_client.meter));
             let throttle = Arc::clone(throttle);
-            let per_connection =
-                move || f64::from(throttle.rates().lookups) / f64::from(connections);
+            let share = 1.0 / f64::from(connections);
             let seed = tasks.len() as u64;
             tasks.spawn(async move {
-                lookups::run_lookups(Arc::new(client), lookup_keys, meter, per_connection, seed)
+                lookups::run_lookups(Arc::new(client), lookup_keys, meter, throttle, share, seed)
                     .await;
                 Ok(())
             });

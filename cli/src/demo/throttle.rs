@@ -6,7 +6,7 @@
 
 use super::load_meter::LoadCounts;
 use std::{
-    sync::atomic::{AtomicU32, Ordering},
+    sync::atomic::{AtomicBool, AtomicU32, Ordering},
     time::Duration,
 };
 
@@ -31,11 +31,25 @@ pub struct LoadRates {
 pub struct Throttle {
     requested: LoadRates,
     percent: AtomicU32,
+    is_stopped: AtomicBool,
 }
 
 impl Throttle {
     pub const fn new(requested: LoadRates) -> Self {
-        Self { requested, percent: AtomicU32::new(INITIAL_PERCENT) }
+        Self {
+            requested,
+            percent: AtomicU32::new(INITIAL_PERCENT),
+            is_stopped: AtomicBool::new(false),
+        }
+    }
+
+    /// Tells the clients to send nothing more.
+    pub fn stop(&self) {
+        self.is_stopped.store(true, Ordering::Relaxed);
+    }
+
+    pub fn is_stopped(&self) -> bool {
+        self.is_stopped.load(Ordering::Relaxed)
     }
 
     /// The rates to send now.
