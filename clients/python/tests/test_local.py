@@ -32,7 +32,7 @@ def test_data_dir_keeps_rows_and_serves_one_server_at_a_time(tmp_path: Path) -> 
     with atoll.local(data_dir=tmp_path) as client:
         client.apply(DEFINITIONS)
         client.write("profile", {"id": 1, "age": 37})
-        with pytest.raises(atoll.Error, match=f"(?s)did not start.*{tmp_path}"):
+        with pytest.raises(atoll.Error, match=r"call close\(\) on its client"):
             atoll.local(data_dir=tmp_path)
     client.close()
     with atoll.local(data_dir=tmp_path) as client:
@@ -74,18 +74,31 @@ if os.fork() == 0:
 os.wait()
 client.apply({DEFINITIONS})
 assert os.listdir(os.environ["TMPDIR"])
+if os.fork() == 0:
+    os.read(0, 1)  # This worker outlives its parent.
 os.kill(os.getpid(), signal.SIGKILL)
 """
     variables = os.environ | {"TMPDIR": str(tmp_path)}
-    owner = subprocess.run([sys.executable, "-c", script], env=variables, start_new_session=True)
-    assert owner.returncode == -signal.SIGKILL
-    # The files are deleted only after the server has ended.
-    wait_for("the server's files to be deleted", lambda: not any(tmp_path.iterdir()))
+    command = [sys.executable, "-c", script]
+    with subprocess.Popen(command, env=variables, stdin=subprocess.PIPE, start_new_session=True) as owner:
+        assert owner.wait() == -signal.SIGKILL
+        # The files are deleted only after the server has ended.
+        wait_for("the server's files to be deleted", lambda: not any(tmp_path.iterdir()))
 
 
-def test_errors_say_how_to_get_the_program(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_proxy_is_not_used_for_the_local_server() -> None:
+    proxy = "http://127.0.0.1:9"
+    variables = os.environ | {"http_proxy": proxy, "https_proxy": proxy, "no_proxy": ""}
+    script = "import atoll; atoll.local().status(timeout=60)"
+    subprocess.run([sys.executable, "-c", script], env=variables, check=True)
+
+
+def test_errors_say_why_there_is_no_server(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     with pytest.raises(atoll.InvalidArgument, match="give the path of a folder"):
         atoll.local(data_dir="")
+    (tmp_path / "file").touch()
+    with pytest.raises(atoll.Error, match=f"(?s)did not start.*{tmp_path}"):
+        atoll.local(data_dir=tmp_path / "file")
     monkeypatch.setenv("ATOLL_BINARY", str(tmp_path / "atol"))
     with pytest.raises(atoll.Error, match="correct or unset"):
         atoll.local()

@@ -73,7 +73,11 @@ class ConnectionConfig:
             credentials = grpc.ssl_channel_credentials(self.certificates)
             target = address.removeprefix("https://")
             return library.secure_channel(target, credentials, options=CHANNEL_OPTIONS)
-        return library.insecure_channel(address.removeprefix("http://"), options=CHANNEL_OPTIONS)
+        target = address.removeprefix("http://")
+        # gRPC would send these to the proxy in `https_proxy` too, which cannot reach this machine's loopback.
+        is_loopback = target.rpartition(":")[0] in ("127.0.0.1", "localhost", "[::1]")
+        options = [*CHANNEL_OPTIONS, ("grpc.enable_http_proxy", int(not is_loopback))]
+        return library.insecure_channel(target, options=options)
 
     def metadata(self, call: Call) -> list[tuple[str, str]]:
         headers = [("authorization", f"Bearer {self.token.get()}")] if self.token else []

@@ -213,7 +213,8 @@ class DuckDbEngine:
             except (duckdb.Error, OSError) as error:
                 raise Error(
                     f"cannot compute the training set ({error}). If a file is missing, the history was"
-                    " compacted meanwhile: call training_set again. If space is, set TMPDIR or use Spark"
+                    " compacted meanwhile: call training_set again. (atoll.local() also deletes its files"
+                    " when it closes.) If the disk is full, set TMPDIR or use Spark"
                 ) from error
 
     def _run(

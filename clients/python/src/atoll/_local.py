@@ -102,12 +102,19 @@ class LocalServer:
             message = f"data_dir is {data_dir!r}; give the path of a folder, or None for a temporary one"
             raise InvalidArgument(message, argument="data_dir")
         program = find_program()
+        kept_data = None if data_dir is None else Path(data_dir).expanduser().resolve()
+        if any(server._data_dir == kept_data for server in list(_running_servers)):
+            raise Error(
+                f"an earlier atoll.local() still uses {kept_data}; call close() on its client, or"
+                " restart Python",
+                argument="data_dir",
+            )
         folder = Path(tempfile.mkdtemp(prefix="atoll-local-"))
-        data = folder / "data" if data_dir is None else Path(data_dir).expanduser().absolute()
+        data = kept_data or folder / "data"
         serve = [program, "serve", "--single", "--port", "0", "--data-dir", data]
         # Settings of a real cluster must not reach this server.
         variables = {name: value for name, value in os.environ.items() if not name.startswith("ATOLL_")}
-        self._owner_id = os.getpid()
+        self._data_dir = data
         self._folder = folder
         with open(folder / "log", "wb") as log:
             self._process = subprocess.Popen(
@@ -119,6 +126,7 @@ class LocalServer:
                 # Interrupting a notebook's cell signals its whole process group.
                 start_new_session=True,
             )
+        _running_servers.add(self)
         try:
             addresses = self._read_addresses(program)
             self._wait_until_ready(program, addresses["http"])
@@ -130,8 +138,9 @@ class LocalServer:
 
     def stop(self) -> None:
         """Stops the server and waits for its end. A forked process leaves its parent's server running."""
-        if os.getpid() != self._owner_id or self._process.returncode is not None:
+        if self not in _running_servers:
             return
+        _running_servers.discard(self)
         try:
             self._process.communicate(b"stop\n", STOP_SECONDS)
         except subprocess.TimeoutExpired:
@@ -171,6 +180,19 @@ class LocalServer:
     def _start_error(self, program: str, problem: str) -> Error:
         log = (self._folder / "log").read_text(errors="replace").splitlines()[-ERROR_LOG_LINES:]
         return Error("\n".join([f"the server {program} {problem}; its log ends with:", *log]))
+
+
+def _disown_servers() -> None:
+    """A forked worker must neither stop its parent's servers nor keep them alive through their input."""
+    while _running_servers:
+        pipe = _running_servers.pop()._process.stdin
+        assert pipe is not None
+        pipe.close()
+
+
+_running_servers: set[LocalServer] = set()
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_disown_servers)
 
 
 def find_program() -> str:
