@@ -36,7 +36,7 @@ pub fn init(default_filter: &str, format: LogFormat) {
 fn choose_filter(default_filter: &str) -> Targets {
     let default = || default_filter.parse().expect("the default filters are valid");
     match std::env::var("RUST_LOG") {
-        Ok(text) if !text.is_empty() => parse_filter(&text).unwrap_or_else(|error| {
+        Ok(text) if !text.trim().is_empty() => parse_filter(&text).unwrap_or_else(|error| {
             anstream::eprintln!(
                 "atoll: RUST_LOG is ignored ({error}); write it like this: info,shards=debug"
             );

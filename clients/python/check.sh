@@ -44,7 +44,7 @@ if [[ "$command" =~ ^(both|lint)$ ]]; then
     "$venv/bin/ruff" check .
     "$venv/bin/pyright" --pythonpath "$venv/bin/python"
 fi
-options=(-q -p no:cacheprovider --durations=5)
+options=(-q -rfEs -p no:cacheprovider --durations=5)
 case "$command" in
 both | test) "$venv/bin/pytest" "${options[@]}" "${@:2}" ;;
 test-without-spark) "$venv/bin/pytest" "${options[@]}" --ignore=tests/test_spark.py "${@:2}" ;;

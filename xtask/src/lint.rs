@@ -3,7 +3,7 @@
 use crate::{
     cargo::{WORKSPACE, cargo, kafka_tls_argument},
     crate_edges, shared_build,
-    steps::{self, BackgroundStep, GO, PYTHON, Steps, Tool, program},
+    steps::{self, APT_OR_GO, BackgroundStep, GO, PYTHON, Steps, Tool, program},
 };
 use anyhow::Result;
 use std::path::Path;
@@ -27,7 +27,7 @@ const OTHER_LINTERS: [(&str, &str, &[Tool]); 10] = [
     (
         "alert rules",
         "deploy/observability/check.sh install && deploy/observability/check.sh rules",
-        &[GO],
+        &[APT_OR_GO],
     ),
     ("console", "console/check.sh lint", &[PYTHON]),
     ("deploy/helm", "deploy/helm/check.sh lint", &[PYTHON]),

@@ -162,6 +162,8 @@ pub struct Tool {
 pub const JAVA: Tool = Tool { probe: &["java", "-version"], remedy: "install Java 17 or later" };
 pub const MAVEN: Tool = Tool { probe: &["mvn", "--version"], remedy: "install Maven" };
 pub const GO: Tool = Tool { probe: &["go", "version"], remedy: "install Go" };
+pub const APT_OR_GO: Tool =
+    Tool { probe: &["sh", "-c", "command -v apt-get || go version"], remedy: "install Go" };
 pub const NPM: Tool = Tool { probe: &["npm", "--version"], remedy: "install Node.js with npm" };
 pub const MICROMAMBA: Tool =
     Tool { probe: &["micromamba", "--version"], remedy: "install micromamba" };

@@ -4,8 +4,8 @@ use crate::{
     cargo::{WORKSPACE, cargo, kafka_tls_argument},
     docs::REWRITE_VARIABLE,
     steps::{
-        self, BackgroundStep, CHROMIUM, GO, JAVA, MAVEN, MICROMAMBA, NPM, PYTHON, Steps, Tool,
-        program,
+        self, APT_OR_GO, BackgroundStep, CHROMIUM, GO, JAVA, MAVEN, MICROMAMBA, NPM, PYTHON, Steps,
+        Tool, program,
     },
     test_lists::{self, TestLevel},
 };
@@ -23,7 +23,7 @@ const SERVERS: [Server; 5] = [
     ("a schema registry", &["deploy/dev/schema_registry.sh", "install"], &[JAVA, MAVEN]),
     ("an S3 server", &["deploy/dev/object-store.sh", "install", "s3"], &[GO]),
     ("an Azure server", &["deploy/dev/object-store.sh", "install", "azure"], &[NPM]),
-    ("promtool", &["deploy/observability/check.sh", "install"], &[GO]),
+    ("promtool", &["deploy/observability/check.sh", "install"], &[APT_OR_GO]),
 ];
 const SERVERS_OF_LONG_TESTS: [Server; 3] = [
     ("SeaweedFS", &["deploy/dev/object-store.sh", "install", "seaweedfs"], &[MICROMAMBA]),

@@ -244,6 +244,22 @@ mod tests {
         assert_eq!(TestLevel::of_test("store", "region::memory::kills"), TestLevel::Quick);
     }
 
+    /// Cargo does not look for test files in these crates, so a forgotten one would never run.
+    #[test]
+    fn each_test_file_is_a_module_of_its_program() {
+        for name in ["chaos", "cli", "replication", "sim"] {
+            let folder = crate::workspace_root().join(name).join("tests");
+            let main = std::fs::read_to_string(folder.join("main.rs")).unwrap();
+            for entry in folder.read_dir().unwrap() {
+                let file = entry.unwrap().file_name().into_string().unwrap();
+                if let Some(module) = file.strip_suffix(".rs").filter(|module| *module != "main") {
+                    let line = format!("mod {module};");
+                    assert!(main.contains(&line), "add `{line}` to {name}/tests/main.rs");
+                }
+            }
+        }
+    }
+
     #[test]
     fn entry_without_a_test_is_reported() {
         let entry = "cli::processes region \"memory::\"".to_owned();

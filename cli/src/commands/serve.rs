@@ -138,7 +138,7 @@ fn find_free_ports() -> anyhow::Result<u16> {
         let address = (Ipv4Addr::LOCALHOST, port);
         TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok()
     };
-    let mut candidates = (0..100).map(|_| 10_000 + (SystemEntropy.id() % 4_000) as u16 * 5);
+    let mut candidates = (0..100).map(|_| 17_000 + (SystemEntropy.id() % 2_000) as u16 * 5);
     candidates
         .find(|first| (*first..first + 5).all(is_free))
         .context("no free ports were found; name one with --port")
