@@ -26,7 +26,7 @@ use tokio::{
 use wire::{codec, v1};
 
 /// How often the lines that are due are written.
-const TICK_INTERVAL: Duration = Duration::from_millis(50);
+const TICK_INTERVAL: Duration = Duration::from_millis(100);
 /// After a longer stall, the stream skips the lines that were due, so that it does not write them
 /// in a burst.
 const MAX_TICK: Duration = Duration::from_millis(200);

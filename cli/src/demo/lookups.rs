@@ -113,12 +113,13 @@ pub async fn run_lookups(
     let mut kind = LookupKind::Items;
     let mut pending = JoinSet::new();
     while !throttle.is_stopped() {
+        // Choosing random keys is not part of a lookup, so it happens before the lookup is due.
+        let request = lookup_keys.build_request(kind, CANDIDATES, &mut random);
         sleep_until(due).await;
         while pending.try_join_next().is_some() {}
         if pending.len() >= MAX_PENDING {
             pending.join_next().await;
         }
-        let request = lookup_keys.build_request(kind, CANDIDATES, &mut random);
         let (gateways, meter) = (Arc::clone(&gateways), Arc::clone(&meter));
         pending.spawn(async move {
             match gateways.lookup(request, DEADLINE).await {
