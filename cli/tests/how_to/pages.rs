@@ -7,7 +7,7 @@ const BLOCK_BEGIN: &str = "```sh";
 /// Pages with tests of their own. The checks of the clients, the console and the chart run those that need Python, and
 /// `cli/tests/ingest.rs` runs the one that needs Kafka. The commands of the last page are tests
 /// themselves.
-const PAGES_WITH_OWN_TESTS: [&str; 12] = [
+const PAGES_WITH_OWN_TESTS: [&str; 13] = [
     "kubernetes.md",
     "single-sign-on.md",
     "use-the-console.md",
@@ -16,6 +16,7 @@ const PAGES_WITH_OWN_TESTS: [&str; 12] = [
     "test-a-model-server.md",
     "refresh-a-view.md",
     "your-own-data.md",
+    "run-atoll-from-python.md",
     "train-a-model.md",
     "from-feast-and-redis.md",
     "read-kafka-topics.md",
