@@ -25,7 +25,7 @@ def program(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def read_age(client: atoll.Client) -> object:
-    return client.lookup(features=["profile:age"], rows={"id": [1]}).to_dict()["profile:age"][0]
+    return client.lookup(features=["profile:age"], rows={"id": [1]}, timeout=30).to_dict()["profile:age"][0]
 
 
 def test_data_dir_keeps_rows_and_serves_one_server_at_a_time(tmp_path: Path) -> None:

@@ -303,6 +303,27 @@ def test_table_with_checkpoint_is_read_and_refused_after_another_tool_changed_it
             client.training_set(examples, features=["pair:*"])
 
 
+def test_commit_that_lands_while_a_table_is_opened_does_no_harm(
+    address: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with atoll.Client(address, project="racing_commit") as client:
+        define(client)
+        read_commits = DeltaTable.history
+
+        def add_commit() -> None:
+            row = {"user_id": 1, "code": "a", "clicks": 1}
+            client.backfill("pair", row, event_time=JANUARY, known_after="0s")
+
+        def read_commits_late(table: DeltaTable, limit: int) -> object:
+            add_commit()
+            return read_commits(table, limit)
+
+        add_commit()
+        monkeypatch.setattr(DeltaTable, "history", read_commits_late)
+        table = client.history("pair")
+        assert table.version() < DeltaTable(table.table_uri).version()
+
+
 def test_result_that_is_larger_than_the_memory_is_written_to_parquet(address: str, tmp_path: Path) -> None:
     entity = {"name": "item", "keys": [{"name": "id", "type": "int64"}]}
     view = {"name": "text", "entity": "item", "features": [{"name": "v", "type": "vector<float32, 512>"}]}

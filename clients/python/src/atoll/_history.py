@@ -129,7 +129,8 @@ def _open_table(url: str, endpoint: str, storage_options: StorageOptions) -> Del
     options = _complete_options(url, endpoint, storage_options or {})
     try:
         table = DeltaTable(url, storage_options=options)
-        [last_commit] = table.history(1)
+        # Despite the limit, deltalake 1.7 first lists the commits that have landed since the line above.
+        *_, last_commit = table.history(1)
     except TableNotFoundError as error:
         advice = "check the permission to list it, and `atoll history status`"
         if url.startswith("file:"):
