@@ -228,3 +228,37 @@ fn kafka_key_that_was_not_the_join_key_is_still_known_after_restarts() {
     });
     assert_eq!(node.row("orders", 2)["cents"][0], 6);
 }
+
+#[test]
+fn older_upsert_and_tombstone_with_a_binary_key_are_refused_with_the_setting_that_helps() {
+    let Some(broker) = KafkaBroker::start("ambiguous") else {
+        return;
+    };
+    let node = start_node(&broker, 1);
+    let row = |hour: u8, cents: i64| {
+        Some(json!({ "id": 1, "at": format!("2026-11-20T{hour}:00:00Z"), "cents": cents }))
+    };
+    let top_n = vec![row(15, 1), None, row(12, 2), row(11, 3)];
+    for (name, key, values, setting) in [
+        ("top", &br#"{"id":1}"#[..], top_n, "remove from.event_time"),
+        ("java", &1_i64.to_be_bytes(), vec![row(12, 2), None], "key_format: long"),
+    ] {
+        let topic = UserTopic::create(&broker, name, 1);
+        node.apply(&format!(
+            "{ENTITY}sources: [{{ name: {name}, topic: {name}, brokers: lab }}]\n\
+             views: [{{ name: {name}, entity: thing, from: {{ source: {name}, event_time: {{ field: at }} }}, \
+                        features: [{{ name: cents, type: int64 }}] }}]"
+        ));
+        for value in values {
+            let value = value.map(|value| STANDARD.encode(value.to_string()));
+            topic.send_recorded(
+                &json!({ "key": STANDARD.encode(key), "value": value, "headers": {} }),
+            );
+        }
+        wait_for(&format!("one refusal that names {setting}"), || {
+            let status = read_status(&node, name);
+            (status["refused"] == 1 && status.to_string().contains(setting)).then_some(())
+        });
+        wait_for_values(&node, name, 1, &json!({ "cents": 2 }));
+    }
+}

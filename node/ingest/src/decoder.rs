@@ -11,6 +11,7 @@ use crate::{
         schema_registry::{RegisteredSchema, SchemaRegistryClient, SchemaRegistryError},
     },
     topic::TopicRecord,
+    upsert_order::UpsertOrder,
 };
 use aggregate::Event;
 use anyhow::bail;
@@ -35,7 +36,7 @@ use raft::placement::source::SourceCheckpoint;
 use registry::{Catalog, catalog::CatalogView};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -61,6 +62,40 @@ struct ViewDecoder {
     /// Identifies the view with the settings that decide whether the Kafka key is its join key.
     key_check_id: String,
     decoder: RecordDecoder,
+    /// The first row with a Kafka key decides whether the topic has upserts whose order must be checked.
+    upsert_order: Arc<OnceLock<Option<UpsertOrder>>>,
+}
+
+impl ViewDecoder {
+    fn check_upsert_order(
+        &self,
+        outcome: &IngestOutcome,
+        record: &SourceRecord<'_>,
+        position: ChangelogPosition,
+        catalog: &Catalog,
+        now: EventTime,
+    ) -> Result<(), RequestError> {
+        if let (IngestOutcome::Delete { key, .. }, Some(Some(order))) =
+            (outcome, self.upsert_order.get())
+        {
+            order.record_deletion(key.as_bytes());
+        }
+        let IngestOutcome::Write(row) = outcome else {
+            return Ok(());
+        };
+        if record.key.is_none() {
+            return Ok(());
+        }
+        let order = self.upsert_order.get_or_init(|| {
+            let order_by = catalog.view(self.view).map(|view| view.view.order_by);
+            let is_checked =
+                order_by == Some(OrderBy::EventTime) && self.decoder.is_dated_upsert(record);
+            is_checked.then(UpsertOrder::new)
+        });
+        // The shard may reject a row from the future, which then must not make later rows look old.
+        let order = order.as_ref().filter(|_| row.event_time <= Some(now));
+        order.map_or(Ok(()), |order| order.check_row(row, position))
+    }
 }
 
 /// The decoded records of a batch.
@@ -88,6 +123,7 @@ impl SourceDecoder {
                 label: view.label.clone(),
                 key_check_id: key_check_id(plan, view),
                 decoder,
+                upsert_order: Arc::default(),
             })
         });
         let views = views.collect::<Result<Vec<_>, RequestError>>()?;
@@ -198,8 +234,16 @@ impl SourceDecoder {
                             unrelated.get_or_insert((view, error));
                         }
                         outcome => {
-                            if let Err(error) = batch.add_outcome(outcome, view, position, catalog)
-                            {
+                            let checked = view.check_upsert_order(
+                                &outcome,
+                                &source_record,
+                                position,
+                                catalog,
+                                now,
+                            );
+                            let added = checked
+                                .and_then(|()| batch.add_outcome(outcome, view, position, catalog));
+                            if let Err(error) = added {
                                 batch.refuse(view, error);
                             }
                         }

@@ -20,6 +20,7 @@ pub mod record;
 mod sample;
 mod supervisor;
 pub mod topic;
+mod upsert_order;
 mod watermarks;
 
 #[cfg(test)]

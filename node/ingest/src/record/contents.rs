@@ -202,7 +202,12 @@ impl ContentsReader {
         let text = std::str::from_utf8(key).ok();
         let text = text.filter(|text| self.key_format == KeyFormat::Auto && is_plain_text(text));
         let text = text.ok_or_else(|| {
-            invalid("the record's key is not text and names no schema; set key_format or key_schema in the source")
+            let hint = match key.len() {
+                8 => ", such as key_format: long for the 8 bytes of Kafka's LongSerializer",
+                4 => ", such as key_format: integer for the 4 bytes of Kafka's IntegerSerializer",
+                _ => "",
+            };
+            invalid(format!("the record's key is not text and names no schema; set key_format or key_schema in the source{hint}"))
         })?;
         let json = text.starts_with(['{', '"']).then(|| parse_json(key));
         Ok(match json {

@@ -148,6 +148,16 @@ impl RecordDecoder {
         self.observations.key_check()
     }
 
+    /// Whether a record is an upsert whose event time comes from a field. As in Flink's `upsert-kafka`,
+    /// its Kafka key is a structure that consists of the join keys.
+    pub fn is_dated_upsert(&self, record: &SourceRecord<'_>) -> bool {
+        self.mapping.event_time.is_some()
+            && self.tombstones == TombstoneHandling::Delete
+            && self.key_check() == KeyCheck::Same
+            && !self.observations.has_change_events.load(Ordering::Relaxed)
+            && self.reader.read_key(record).is_ok_and(|key| self.mapping.names_join_keys(&key))
+    }
+
     /// Adds what records have shown to another decoder of the same definitions.
     pub fn record_key_check(&self, check: KeyCheck) {
         self.observations.record_key_check(check);
@@ -247,6 +257,10 @@ impl RecordDecoder {
         let check = self.key_check();
         if check == KeyCheck::Different {
             self.observations.has_skipped_tombstone.store(true, Ordering::Relaxed);
+            // A key that cannot be read may well be the join key, so its tombstone is refused.
+            if record.key.is_some() {
+                self.reader.read_key(record)?;
+            }
             return Err(SkipReason::OtherKey.into());
         }
         let key = self.reader.read_key(record)?;
