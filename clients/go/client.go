@@ -140,6 +140,8 @@ type Error struct {
 	Field string
 	// RetryAfter says when a retry makes sense. It is zero if the gateway named no delay.
 	RetryAfter time.Duration
+	// RequestID is set if a write failed. Repeat the write with it, so that no event counts twice; see WriteRequest.
+	RequestID []byte
 
 	status *status.Status
 }
@@ -163,6 +165,9 @@ func newError(err error) *Error {
 
 // Error returns what happened and what to do.
 func (e *Error) Error() string {
+	if e.RequestID != nil && (e.Code() == codes.DeadlineExceeded || e.Code() == codes.Unavailable) {
+		return "atoll: " + e.status.Message() + "; the write may have been applied, so repeat it with the RequestID of this error"
+	}
 	return "atoll: " + e.status.Message()
 }
 

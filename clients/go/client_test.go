@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -453,6 +454,49 @@ services:
 		t.Fatal(err)
 	}
 	if matrix, _, err := result.Matrix(); fmt.Sprint(matrix) != "[7 64 1 0.5 7 64 NaN NaN]" {
+		t.Fatal(matrix, err)
+	}
+}
+
+func TestEventsThatAreRepeatedWithTheirRequestIDCountOnce(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "view.yaml")
+	view := `project: lab
+views:
+  - name: payments
+    entity: user
+    events: { fields: [{ name: cents, type: int64 }] }
+    features: [{ name: spend, aggregate: sum, of: cents, window: 1h }]`
+	if err := os.WriteFile(path, []byte(view), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	apply(path)
+	client, ctx := newClient(t)
+	keys := atoll.Columns{"user_id": []int64{1}}
+	request := atoll.WriteRequest{
+		View:       "payments",
+		Keys:       keys,
+		Features:   atoll.Columns{"cents": []int64{1<<24 + 1}},
+		EventTimes: []time.Time{time.Now()},
+	}
+	expired, cancel := context.WithTimeout(ctx, 0)
+	defer cancel()
+	var failure *atoll.Error
+	if _, err := client.Write(expired, request); !errors.As(err, &failure) {
+		t.Fatal(err)
+	}
+	request.RequestID = failure.RequestID
+	request.RequestID = write(t, client, ctx, request).RequestID
+	write(t, client, ctx, request)
+	if !slices.Equal(request.RequestID, failure.RequestID) {
+		t.Error("the error and the result name different requests")
+	}
+
+	result, err := client.Lookup(ctx, atoll.LookupRequest{Features: []string{"payments:spend"}, Rows: keys})
+	if err != nil {
+		t.Fatal(err)
+	}
+	// This amount does not fit into a float32.
+	if matrix, _, err := result.Matrix64(); !slices.Equal(matrix, []float64{1<<24 + 1}) {
 		t.Fatal(matrix, err)
 	}
 }

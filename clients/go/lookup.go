@@ -155,13 +155,24 @@ func (r *LookupResult) Statuses(feature string) ([]Status, error) {
 // are seconds since 1970, a string is its index among the feature's categories, and missing values and other strings
 // are NaN. Other types are an error.
 func (r *LookupResult) Matrix() (matrix []float32, width int, err error) {
+	return newMatrix[float32](r)
+}
+
+// Matrix64 is like Matrix, but does not round the values to float32. Use it for a model that was trained on float64.
+func (r *LookupResult) Matrix64() (matrix []float64, width int, err error) {
+	return newMatrix[float64](r)
+}
+
+type float interface{ float32 | float64 }
+
+func newMatrix[F float](r *LookupResult) (matrix []F, width int, err error) {
 	for _, column := range r.response.Columns {
 		width += matrixWidth(column)
 	}
-	matrix = make([]float32, r.Rows*width)
+	matrix = make([]F, r.Rows*width)
 	start := 0
 	for _, column := range r.response.Columns {
-		values, err := floats(column)
+		values, err := floats[F](column)
 		if err != nil {
 			return nil, 0, err
 		}
@@ -173,7 +184,7 @@ func (r *LookupResult) Matrix() (matrix []float32, width int, err error) {
 			cells := matrix[row*width+start:][:size]
 			if status := r.status(column, row); status != uint8(Present) && status < defaulted {
 				for i := range cells {
-					cells[i] = float32(math.NaN())
+					cells[i] = F(math.NaN())
 				}
 			} else if column.Shared {
 				copy(cells, values)
@@ -191,8 +202,8 @@ func matrixWidth(column *wire.Column) int {
 }
 
 // padLists gives each list the same length.
-func padLists(elements []float32, ends []uint32, length int) []float32 {
-	padded := slices.Repeat([]float32{float32(math.NaN())}, len(ends)*length)
+func padLists[F float](elements []F, ends []uint32, length int) []F {
+	padded := slices.Repeat([]F{F(math.NaN())}, len(ends)*length)
 	var start uint32
 	for row, end := range ends {
 		copy(padded[row*length:][:length], elements[start:end])
@@ -222,34 +233,34 @@ func (r *LookupResult) status(column *wire.Column, row int) uint8 {
 }
 
 // floats returns all elements of a numeric column.
-func floats(column *wire.Column) ([]float32, error) {
+func floats[F float](column *wire.Column) ([]F, error) {
 	if !column.List || column.MaxLength > 0 {
 		switch column.Type {
 		case wire.Type_TYPE_BOOL:
-			return convert(unpack[uint8](column.Bools), func(v uint8) float32 { return float32(v) }), nil
+			return convert(unpack[uint8](column.Bools), func(v uint8) F { return F(v) }), nil
 		case wire.Type_TYPE_INT32:
-			return convert(unpack[int32](column.I32), func(v int32) float32 { return float32(v) }), nil
+			return convert(unpack[int32](column.I32), func(v int32) F { return F(v) }), nil
 		case wire.Type_TYPE_INT64:
-			return convert(unpack[int64](column.I64), func(v int64) float32 { return float32(v) }), nil
+			return convert(unpack[int64](column.I64), func(v int64) F { return F(v) }), nil
 		case wire.Type_TYPE_FLOAT32:
-			return unpack[float32](column.F32), nil
+			return convert(unpack[float32](column.F32), func(v float32) F { return F(v) }), nil
 		case wire.Type_TYPE_FLOAT64:
-			return convert(unpack[float64](column.F64), func(v float64) float32 { return float32(v) }), nil
+			return convert(unpack[float64](column.F64), func(v float64) F { return F(v) }), nil
 		case wire.Type_TYPE_TIMESTAMP:
-			return convert(unpack[int64](column.I64), func(v int64) float32 { return float32(float64(v) / 1e6) }), nil
+			return convert(unpack[int64](column.I64), func(v int64) F { return F(float64(v) / 1e6) }), nil
 		case wire.Type_TYPE_STRING:
 			if len(column.Categories) > 0 {
-				return convert(column.Strings, func(v string) float32 {
+				return convert(column.Strings, func(v string) F {
 					if index := slices.Index(column.Categories, v); index >= 0 {
-						return float32(index)
+						return F(index)
 					}
-					return float32(math.NaN())
+					return F(math.NaN())
 				}), nil
 			}
 		case wire.Type_TYPE_INT8:
-			return convert(unpack[int8]([][]byte{column.Raw}), func(v int8) float32 { return float32(v) }), nil
+			return convert(unpack[int8]([][]byte{column.Raw}), func(v int8) F { return F(v) }), nil
 		case wire.Type_TYPE_FLOAT16:
-			return convert(unpack[uint16]([][]byte{column.Raw}), fromHalf), nil
+			return convert(unpack[uint16]([][]byte{column.Raw}), func(v uint16) F { return F(fromHalf(v)) }), nil
 		}
 	}
 	return nil, fmt.Errorf("atoll: a matrix has only numbers, and feature %s is not numeric; use Values", column.Feature)

@@ -40,6 +40,11 @@ type WriteRequest struct {
 	Ack Ack
 	// Token is the token of an earlier result that this write must follow.
 	Token []byte
+	// RequestID makes a write of events safe to repeat. After an error or with Unknown rows, set it to the RequestID of
+	// the Error or WriteResult, and send the same request to the same region within ten minutes. Each event then counts
+	// once. Keep the id also if a repeat rejects valid rows, because they may have counted the first time. Leave it empty
+	// for a new write.
+	RequestID []byte
 }
 
 // WriteResult says what happened to the rows of a write.
@@ -52,8 +57,11 @@ type WriteResult struct {
 	Expired int
 	// Rejected lists the rows that were not written.
 	Rejected []RejectedRow
-	// Unknown lists the rows without a result by the deadline. Write them again with the same event times.
+	// Unknown lists the rows without a result by the deadline. They may have been written. Repeat the whole request
+	// with RequestID, because events count again under a new id.
 	Unknown []int
+	// RequestID identifies the write; see WriteRequest.
+	RequestID []byte
 	// Token can be given to a later call that must see this write.
 	Token []byte
 }
@@ -87,10 +95,19 @@ func (c *Client) Write(ctx context.Context, request WriteRequest) (*WriteResult,
 	}
 	types, err := c.readTypes(ctx, request.View)
 	if err != nil {
-		return nil, err
+		return nil, withRequestID(err, request.RequestID)
 	}
 	c.viewTypes.Store(request.View, types)
 	return c.write(ctx, request, types)
+}
+
+// withRequestID tells the caller under which id to repeat a write that has failed.
+func withRequestID(err error, id []byte) error {
+	var failure *Error
+	if errors.As(err, &failure) {
+		failure.RequestID = id
+	}
+	return err
 }
 
 func (c *Client) write(ctx context.Context, request WriteRequest, types featureTypes) (*WriteResult, error) {
@@ -112,9 +129,12 @@ func (c *Client) write(ctx context.Context, request WriteRequest, types featureT
 	if len(request.EventTimes) > 0 {
 		rows.EventTimesUs = pack(convert(request.EventTimes, time.Time.UnixMicro))
 	}
-	id, err := newRequestID()
-	if err != nil {
-		return nil, err
+	id := request.RequestID
+	if len(id) == 0 {
+		var err error
+		if id, err = newRequestID(); err != nil {
+			return nil, err
+		}
 	}
 	message := &wire.WriteRequest{
 		Project:   c.project,
@@ -125,9 +145,10 @@ func (c *Client) write(ctx context.Context, request WriteRequest, types featureT
 	}
 	response := &wire.WriteResponse{}
 	if err := c.call(ctx, "FeatureService/Write", message, response); err != nil {
-		return nil, err
+		return nil, withRequestID(err, id)
 	}
 	return &WriteResult{
+		RequestID:  id,
 		Accepted:   int(response.Accepted),
 		Superseded: int(response.Superseded),
 		Expired:    int(response.Expired),

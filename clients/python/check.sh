@@ -4,7 +4,7 @@
 # folder of the virtual environment, target/dev. ATOLL_PACKAGE is the path from clients/ to another package that uses it.
 #
 #   check.sh [lint | test [ARGUMENT...]]        default: both
-#   check.sh test-without-spark [ARGUMENT...]   needs neither Java nor the large download of Spark
+#   check.sh test-without-spark [ARGUMENT...]   needs neither Java nor the large downloads of Spark and the model libraries
 set -euo pipefail
 command="${1:-both}"
 case "$command" in
@@ -47,5 +47,5 @@ fi
 options=(-q -rfEs -p no:cacheprovider --durations=5)
 case "$command" in
 both | test) "$venv/bin/pytest" "${options[@]}" "${@:2}" ;;
-test-without-spark) "$venv/bin/pytest" "${options[@]}" --ignore=tests/test_spark.py "${@:2}" ;;
+test-without-spark) "$venv/bin/pytest" "${options[@]}" --ignore=tests/test_{spark,models}.py "${@:2}" ;;
 esac

@@ -33,6 +33,7 @@ CLASSES = [
     atoll.Client,
     atoll.LocalClient,
     atoll.LookupResult,
+    atoll.Features,
     atoll.Status,
     atoll.TrainingSet,
     atoll.SkewReport,

@@ -174,6 +174,16 @@ pub struct GatewayServiceColumn {
     /// The column's type in responses: the one that the feature had when the service was created,
     /// or its present one if the request lists features.
     pub ty: FeatureType,
+    /// How many categories the feature had when the service was created. `None` means all of them.
+    pub category_count: Option<usize>,
+}
+
+impl GatewayServiceColumn {
+    /// The categories of the column, in the order of their codes.
+    pub fn categories(&self) -> &[String] {
+        let declared = &self.view.features[usize::from(self.feature.0)].categories;
+        &declared[..self.category_count.unwrap_or(declared.len())]
+    }
 }
 
 impl GatewayEntity {
@@ -426,6 +436,7 @@ impl GatewayProject {
                     feature,
                     label,
                     ty: view.type_of(feature),
+                    category_count: None,
                 });
             };
             if feature == "*" {

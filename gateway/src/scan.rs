@@ -247,6 +247,7 @@ fn select_features(
             feature: FeatureId(index),
             label: feature.name.as_str().into(),
             ty: view.type_of(FeatureId(index)),
+            category_count: None,
         })
         .collect();
     FeatureSelection::new(catalog, project, &columns)

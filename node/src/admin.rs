@@ -31,6 +31,7 @@ mod shard_status;
 pub(crate) mod test_fixtures;
 pub mod tokens;
 pub mod traffic;
+mod training_plan;
 mod upgrade;
 mod view_restore;
 pub mod view_stats;

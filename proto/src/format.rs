@@ -21,6 +21,9 @@ impl ClusterFormat {
     pub const PACKED_ROWS: Self = Self(3);
     /// Adds aggregate views.
     pub const AGGREGATES: Self = Self(4);
+    /// Adds what keeps training sets and lookups equal: reproducible sums of floats, services that keep
+    /// their categories, the delay of loaded events, and backfills that replace earlier ones.
+    pub const REPRODUCIBLE_TRAINING: Self = Self(5);
 
     /// For `skip_serializing_if`: releases that read only the first format know no such field.
     pub fn is_first(&self) -> bool {
@@ -70,7 +73,7 @@ pub enum FormatError {
 impl FormatRange {
     /// The formats of this release. `oldest` is at most the `newest` of the previous release.
     pub const SUPPORTED: Self =
-        Self { oldest: ClusterFormat::PACKED_ROWS, newest: ClusterFormat::AGGREGATES };
+        Self { oldest: ClusterFormat::PACKED_ROWS, newest: ClusterFormat::REPRODUCIBLE_TRAINING };
 
     /// Fails unless a release with this range can work in a cluster that uses the format `used`.
     pub fn check(self, used: ClusterFormat) -> Result<(), FormatError> {

@@ -9,6 +9,9 @@ use crate::{limits::MAX_CLOCK_OFFSET, time::EventTime};
 use serde::{Deserialize, Serialize};
 use std::{fmt, time::Duration};
 
+/// How far the counter advances for each microsecond in [`Hlc::from_micros`].
+const COUNTS_PER_MICROSECOND: u64 = 64;
+
 /// An HLC timestamp.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -21,6 +24,17 @@ impl Hlc {
     /// The first timestamp of a millisecond.
     pub const fn from_millis(millis: u64) -> Self {
         Self(millis << 16)
+    }
+
+    /// The first timestamp of a microsecond. Its counter starts at the position of that microsecond
+    /// within its millisecond, so the stored format stays the same.
+    pub const fn from_micros(micros: u64) -> Self {
+        Self(Self::from_millis(micros / 1_000).0 + micros % 1_000 * COUNTS_PER_MICROSECOND)
+    }
+
+    /// Microseconds since 1970, as [`Self::from_micros`] stores them.
+    pub fn micros(self) -> u64 {
+        self.millis() * 1_000 + (u64::from(self.counter()) / COUNTS_PER_MICROSECOND).min(999)
     }
 
     /// Milliseconds since 1970.
@@ -189,6 +203,15 @@ impl HybridClock {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn microseconds_are_kept_within_their_millisecond() {
+        for micros in [5_000, 5_001, 5_999] {
+            let timestamp = Hlc::from_micros(micros);
+            assert_eq!((timestamp.millis(), timestamp.micros()), (5, micros));
+        }
+        assert_eq!(Hlc(Hlc::from_millis(6).0 - 1).micros(), 5_999);
+    }
 
     #[test]
     fn timestamps_rise_while_the_wall_clock_stops_or_goes_back() {

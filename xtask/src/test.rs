@@ -161,7 +161,7 @@ fn print_omissions(level: TestLevel, test_levels: &[TestLevel]) {
     if level < TestLevel::All {
         println!(
             "- {} tests with real processes, Kafka and object stores, the doctests, and the tests of Spark,\n  \
-             Feast, the Go client, the console and the Helm chart: cargo xtask test --all",
+             model libraries, Feast, the Go client, the console and the Helm chart: cargo xtask test --all",
             count(TestLevel::All)
         );
     }

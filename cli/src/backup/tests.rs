@@ -14,7 +14,9 @@ use proto::{
 };
 use registry::Registry;
 use shards::backup::{
-    manifest::{BackupCluster, BackupManifest, BackupPart, FORMAT, MANIFEST, ManifestError},
+    manifest::{
+        BackupCluster, BackupManifest, BackupPart, FORMAT, MANIFEST, ManifestError, NEWEST_FORMAT,
+    },
     objects::{self, RowObjectBuilder},
 };
 use std::{fs, path::Path};
@@ -130,9 +132,9 @@ async fn damaged_or_truncated_manifest_is_refused() {
         assert!(BackupManifest::open(&damaged).is_err(), "byte {index}");
         assert!(BackupManifest::open(&sealed[..index]).is_err(), "truncated at {index}");
     }
-    let later = BackupManifest { format: FORMAT + 1, ..manifest };
+    let later = BackupManifest { format: NEWEST_FORMAT + 1, ..manifest };
     let error = BackupManifest::open(&later.seal()).unwrap_err();
-    assert_eq!(error, ManifestError::Newer(FORMAT + 1));
+    assert_eq!(error, ManifestError::Newer(NEWEST_FORMAT + 1));
 }
 
 #[test]

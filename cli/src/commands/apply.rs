@@ -38,7 +38,8 @@ pub struct ApplyArguments {
     #[arg(long)]
     pub prune: bool,
 
-    /// Apply the changes even if they break readers, because they remove services or views in use
+    /// Apply the changes even if they remove services or views in use, or add a version of a view
+    /// that writers must name from then on
     #[arg(long)]
     pub break_readers: bool,
 

@@ -47,6 +47,9 @@ const BYTES_PER_REQUEST: usize = 4 << 20;
 /// How many reasons for rejected rows the summary shows.
 const REASONS_SHOWN: usize = 5;
 
+const DATES_ADVICE: &str = "An example in the morning would then see the events of the whole day. Run the load with \
+     --known-after, such as --known-after 1d, to say when the events of a date were known";
+
 /// The arguments of `atoll load`.
 #[derive(Debug, Clone, Args)]
 pub struct LoadArguments {
@@ -102,8 +105,9 @@ pub struct LoadArguments {
     #[arg(long, value_name = "COLUMN", group = "known", requires = "backfill")]
     pub known_time: Option<String>,
 
-    /// With --backfill: the usual delay from a row's event until it could be looked up, such as 26h
-    #[arg(long, value_name = "DURATION", group = "known", requires = "backfill", value_parser = duration::parse)]
+    /// With --backfill, or for the events of an aggregate view: the usual delay from an event until
+    /// lookups could see it, such as 5s for a stream or 26h for a nightly job
+    #[arg(long, value_name = "DURATION", group = "known", conflicts_with = "replace", value_parser = duration::parse)]
     pub known_after: Option<Duration>,
 
     /// Maximum number of rows to load per second
@@ -188,17 +192,24 @@ async fn begin_event_backfill(
     let (project, view) = (arguments.project.clone(), arguments.view.clone());
     let schema = definition::load_view_schema(&context.gateways, &project, &view).await?;
     let Some(events) = schema.view.events else {
+        if arguments.known_after.is_some() && !arguments.backfill {
+            let message = format!(
+                "view {view} stores rows, so --known-after needs --backfill; leave it out to load current rows"
+            );
+            return Err(UsageError(message).into());
+        }
         return Ok(None);
     };
     if arguments.backfill {
         let message = format!(
-            "view {view} computes its features from events; load its past events without --backfill, --known-time and --known-after"
+            "view {view} computes its features from events; load its past events without --backfill and --known-time"
         );
         return Err(UsageError(message).into());
     }
     let (mut descriptions, mut oldest) = (Vec::new(), i64::MAX);
     // Spark leaves nulls out of JSON lines, so a field may be missing in some files.
     let mut unseen_fields = Vec::from_iter(events.fields.iter().map(|it| it.name.clone()));
+    let mut is_all_at_midnight = true;
     for file in files {
         let local_file = file.fetch().await?;
         // A view has only one backfill, so a mistake in the options must not begin it.
@@ -211,6 +222,12 @@ async fn begin_event_backfill(
         .await?;
         let summary =
             options.check_events().with_context(|| format!("load {}", file.display_name()))?;
+        if summary.has_only_dates && arguments.known_after.is_none() {
+            let message =
+                format!("the events in {} have only dates. {DATES_ADVICE}", file.display_name());
+            return Err(UsageError(message).into());
+        }
+        is_all_at_midnight &= summary.is_all_at_midnight;
         oldest = oldest.min(summary.oldest_micros.unwrap_or(oldest));
         unseen_fields.retain(|it| summary.unseen_fields.contains(it));
         descriptions.push(format!("{} {}", options.identity.fingerprint, options.identity.options));
@@ -226,7 +243,15 @@ async fn begin_event_backfill(
         return Err(LoadError::MissingEventFields { fields: unseen_fields.join(", ") }.into());
     }
     let fingerprint = state::combine_fingerprints(&descriptions);
-    let request = BackfillEventsRequest { project, view, fingerprint, sent_with: None };
+    if is_all_at_midnight && arguments.known_after.is_none() {
+        let note = format!(
+            "all events have the same time of day, so their times may be only dates. {DATES_ADVICE}"
+        );
+        context.output.print_note(&note);
+    }
+    let known_after_us = arguments.known_after.map(|delay| delay.as_micros() as u64);
+    let request =
+        BackfillEventsRequest { project, view, fingerprint, sent_with: None, known_after_us };
     let incarnations =
         context.gateways.backfill_events(request.clone(), CHANGE_DEADLINE).await?.incarnations;
     arguments.past_events = Some(EventFile { fingerprint, incarnations, index: 0 });
@@ -417,7 +442,7 @@ async fn build_load_options(
         max_in_flight: arguments.in_flight,
         retry_limits: RetryLimits::default(),
         value_region: cluster.region,
-        backfill: arguments.backfill.then_some(Backfill { known_after_us, sequence: 0 }),
+        backfill: arguments.backfill.then(|| Backfill { known_after_us, ..Backfill::default() }),
         past_events: arguments.past_events,
         rows_per_second: arguments.rows_per_second.map(f64::from),
         restart: arguments.restart,

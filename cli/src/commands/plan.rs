@@ -75,6 +75,11 @@ pub fn format_plan(plan: &PlanResponse, flags: PlanFlags) -> String {
         } else {
             change.read_by.join(", ")
         };
+        // Only the meaning of a view's name belongs to no version of that view.
+        if change.object.starts_with("view ") && !change.object.contains('@') {
+            let old = change.from();
+            return format!("breaks writers that name no version: {readers} still reads {old}, so let them write to {old} first");
+        }
         format!("breaks readers: {}, read by {readers}", change.object)
     }));
     if !plan.unlisted.is_empty() {
@@ -135,8 +140,8 @@ fn format_mapping(mapping: &SourceMapping) -> String {
 pub fn check_breaking(plan: &PlanResponse, is_allowed: bool) -> anyhow::Result<()> {
     if plan.breaks_readers && !is_allowed {
         bail!(
-            "nothing was changed: this breaks readers, as shown; keep what they read, or pass \
-             --break-readers if it is no longer used [INCOMPATIBLE_CHANGE]"
+            "nothing was changed: this breaks readers or writers, as shown; keep what they use, or pass \
+             --break-readers if they no longer need it [INCOMPATIBLE_CHANGE]"
         );
     }
     Ok(())

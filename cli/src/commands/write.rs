@@ -7,7 +7,7 @@ use super::{
 };
 use crate::output::write_output::WriteSummary;
 use anstream::eprintln;
-use anyhow::{Context as _, anyhow};
+use anyhow::{Context as _, anyhow, bail};
 use clap::{ArgGroup, Args, ValueEnum};
 use client::{
     calls::COMMAND_DEADLINE,
@@ -23,10 +23,12 @@ use client::{
     request_id,
     rows::{TypedRow, view_rows},
 };
+use proto::request::RequestId;
 use std::{
     fs::File,
     io::{BufRead, BufReader, stdin},
     path::PathBuf,
+    str::FromStr,
 };
 use wire::{codec, packed, v1};
 
@@ -58,8 +60,30 @@ pub struct WriteArguments {
     #[arg(long, value_enum, default_value_t = AckArgument::Region)]
     pub ack: AckArgument,
 
+    /// Continue a write of events that was not confirmed, so that no event counts twice; its error
+    /// gives the value
+    #[arg(long, value_name = "ROW:ID")]
+    pub resume: Option<UnconfirmedRequest>,
+
     #[command(flatten)]
     pub access: AccessArguments,
+}
+
+/// The request at which an earlier run has stopped.
+#[derive(Debug, Clone, Copy)]
+pub struct UnconfirmedRequest {
+    first_row: u64,
+    id: RequestId,
+}
+
+impl FromStr for UnconfirmedRequest {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> anyhow::Result<Self> {
+        let (row, id) =
+            text.split_once(':').context("copy the value from the error of the earlier run")?;
+        Ok(Self { first_row: row.parse()?, id: id.parse()? })
+    }
 }
 
 /// When a write is acknowledged.
@@ -101,7 +125,9 @@ pub async fn run(context: &CommandContext, arguments: WriteArguments) -> anyhow:
         total: WriteSummary::default(),
     };
     while let Some(row) = source.next_row().map_err(input_error)? {
-        writer.push_row(row).await?;
+        if arguments.resume.is_none_or(|resume| row.number >= resume.first_row) {
+            writer.push_row(row).await?;
+        }
     }
     writer.send().await?;
     let total = writer.total;
@@ -208,13 +234,20 @@ impl BatchWriter<'_> {
             &rows,
         )?;
         let rows = codec::pack(&rows);
+        let first_row = numbers[0];
+        let resumed = self.arguments.resume.filter(|resume| resume.first_row == first_row);
+        let id = resumed.map_or_else(request_id::new_request_id, |resume| resume.id);
         let request = packed::WriteRequest {
             ack: v1::Ack::from(self.arguments.ack).into(),
             token: self.total.token().to_vec().into(),
             value_region: self.value_region.clone(),
-            ..send::build_request(&self.arguments.project, rows, request_id::new_request_id())
+            ..send::build_request(&self.arguments.project, rows, id)
         };
-        let (gateways, limits) = (&self.context.gateways, RetryLimits::default());
+        // Another region does not know the request id, and would count the events again.
+        let has_events = self.view_schema.view.events.is_some();
+        let one_gateway = has_events.then(|| self.context.gateways.without_failover());
+        let gateways = one_gateway.as_ref().unwrap_or(&self.context.gateways);
+        let limits = RetryLimits::default();
         let mut last_reason = None;
         let report = |error: &GatewayError| {
             let reason = error.known_reason();
@@ -226,7 +259,25 @@ impl BatchWriter<'_> {
                 self.context.output.print_note(&note);
             }
         };
-        let response = send::send_and_report(gateways, request, limits, report).await?;
+        let outcome = send::send_and_report(gateways, request, limits, report).await;
+        let problem = match &outcome {
+            Ok(response) if !response.unknown.is_empty() => Some("no answer in time".to_owned()),
+            // A row that a shard refuses now may have counted in the earlier run.
+            Ok(response) if resumed.is_some() => {
+                send::find_refusal_of_valid_row(response).map(|refusal| refusal.to_string())
+            }
+            Ok(_) => None,
+            Err(error) => error.is_retryable().then(|| error.to_string()),
+        };
+        if let Some(problem) = problem.filter(|_| has_events) {
+            self.total.format_row_errors().iter().for_each(|line| eprintln!("{line}"));
+            bail!(
+                "the events from row {first_row} on are not confirmed ({problem}), and some may have counted. To count each \
+                 of them once, write the same input within a few minutes with --gateway {} --resume {first_row}:{id}",
+                gateways.preferred_address()
+            );
+        }
+        let response = outcome?;
         self.total.add(response, |row| numbers.get(row as usize).copied().unwrap_or_default());
         Ok(())
     }

@@ -25,6 +25,7 @@ async fn write(gateway: &TestGateway, rows: &str) -> anyhow::Result<()> {
         output: Output::new(OutputFormat::Json, true),
     };
     let arguments = WriteArguments {
+        resume: None,
         project: "shop".to_owned(),
         view: "activity".to_owned(),
         file: Some(file.path().to_owned()),
@@ -82,6 +83,7 @@ async fn missing_file_is_named_in_the_error() {
         output: Output::new(OutputFormat::Table, true),
     };
     let arguments = WriteArguments {
+        resume: None,
         project: "shop".to_owned(),
         view: "activity".to_owned(),
         file: Some(missing.clone()),

@@ -34,6 +34,7 @@ views:
       - { name: views_1d, aggregate: count, window: 1d, where: { action: view } }
       - { name: sum_30d, aggregate: sum, of: number, window: 30d }
       - { name: recent, aggregate: last_n, of: number, n: 3, window: 30d }
+      - { name: top_score, aggregate: max, of: score, window: 30d }
 ";
 const PARTITIONS: i64 = 4;
 const KEYS: i64 = 40;
@@ -121,7 +122,8 @@ fn look_up(
     max_staleness: &str,
 ) -> Option<(u16, Json)> {
     let body = json!({
-        "project": "lab", "features": ["engagement:*"], "rows": { "id": Vec::from_iter(0..KEYS) },
+        "project": "lab", "features": ["engagement:views_1d", "engagement:sum_30d", "engagement:recent"],
+        "rows": { "id": Vec::from_iter(0..KEYS) },
         "max_staleness": max_staleness, "on_stale": "fail",
     });
     cluster.try_post(region, "/v1/lookup", &body)

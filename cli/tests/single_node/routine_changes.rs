@@ -25,7 +25,13 @@ fn new_version_takes_no_writes_from_a_service_and_a_rollback_gives_the_name_back
     node.apply(FIRST);
     let body = json!({ "project": "lab", "service": "live", "rows": { "id": [1] } });
     let revision = node.post_ok("/v1/lookup", &body)["revision"].to_string();
-    node.apply(&FIRST.replace("name: stock,", "name: stock, version: 2,"));
+    let second =
+        node.write_file("second.yaml", &FIRST.replace("name: stock,", "name: stock, version: 2,"));
+    let second = second.to_str().unwrap();
+    let plan = node.atoll(&["plan", second]).expect_success();
+    assert!(plan.contains("breaks writers that name no version"), "{plan}");
+    node.atoll(&["apply", second, "--yes"]).expect_failure(1, &["--break-readers"]);
+    node.atoll(&["apply", second, "--yes", "--break-readers"]).expect_success();
 
     let words = ["stock@2", "service live reads stock@1"];
     node.expect_refusal("/v1/write", &write_body("stock", 5), 400, "INVALID_REQUEST", &words);

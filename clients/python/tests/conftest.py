@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 from server import run_server
+from shop import Shop
 
 import atoll
 
@@ -26,3 +27,10 @@ def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 def client(address: str) -> Iterator[atoll.Client]:
     with atoll.Client(address, project="lab") as client:
         yield client
+
+
+@pytest.fixture
+def store(address: str, tmp_path: Path) -> Iterator[Shop]:
+    shop = Shop(address, tmp_path)
+    with shop:
+        yield shop

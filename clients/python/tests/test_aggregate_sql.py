@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import random
 from pathlib import Path
 from typing import Any
@@ -10,11 +9,13 @@ from typing import Any
 import pyarrow as pa
 import pytest
 from deltalake import DeltaTable, write_deltalake
-from test_training_sql import REGION, REGIONS, SECOND, START
+from test_training_sql import REGION, REGIONS, SECOND, START, is_visible, run_on_duckdb
 
 from atoll import _messages as messages
-from atoll._engines import DuckDbEngine, Source, new_changes_schema, new_delays_schema
-from atoll._training_sql import Known, Query
+from atoll._plan import Primitive
+from atoll._sources import ViewHistory, new_changes_schema
+from atoll._sql import DUCKDB
+from atoll._training_sql import Known, ViewRead, Visibility
 
 FIELDS = {"action": "string", "amount": "int64", "price": "float64", "item": "string", "is_new": "bool"}
 ODD_ACTION = "it's {é}\\"
@@ -28,52 +29,51 @@ VALUES: dict[str, list[Any]] = {
 }
 
 
-def aggregate(
-    function: str, field: str, seconds: int, listed: list[str] | None = None, **where: list[Any]
-) -> messages.TrainingAggregate:
-    return messages.TrainingAggregate(
-        function=function,
+def step(
+    operation: str, field: str, seconds: int, listed: list[str] | None = None, **where: list[Any]
+) -> messages.PlanStep:
+    events = messages.WindowEvents(
         field=field,
         window_us=seconds * SECOND,
         hop_us=(10 if seconds < 600 else 60) * SECOND,
-        filters={name: json.dumps(values) for name, values in where.items()},
         n=3 if listed else 0,
         list_fields=listed,
     )
+    for name, values in where.items():
+        events.conditions.add(field=name, **{"strings" if FIELDS[name] == "string" else "integers": values})
+    return messages.PlanStep(operation=f"PLAN_OPERATION_{operation}", events=events)
 
 
-VIEWS = aggregate("count", "event_time", 125, action=["view"])
+VIEWS = step("COUNT", "event_time", 125, action=["view"])
+DIVIDE = messages.PlanStep(operation="PLAN_OPERATION_DIVIDE", operands=[0, 1])
 FEATURES = {
     "views": ("int64", [VIEWS]),
-    "odd": ("int64", [aggregate("count", "item", 600, action=["click", ODD_ACTION], is_new=[True])]),
-    "total": ("int64", [aggregate("sum", "amount", 125)]),
-    "revenue": ("float64", [aggregate("sum", "price", 125)]),
-    "mean": ("float64", [aggregate("avg", "amount", 600, amount=[1, -20])]),
-    "lowest": ("float64", [aggregate("min", "price", 600)]),
-    "latest": ("timestamp", [aggregate("max", "event_time", 125)]),
-    "rate": ("float64", [aggregate("sum", "amount", 600), VIEWS]),
-    "items": ("list<string>", [aggregate("last_n", "item", 125, ["item", "amount"])]),
-    "amounts": ("list<int64>", [aggregate("last_n", "amount", 125, ["item", "amount"])]),
-    "times": ("list<timestamp>", [aggregate("last_n", "event_time", 600, ["event_time"], action=["click"])]),
+    "odd": ("int64", [step("COUNT", "item", 600, action=["click", ODD_ACTION], is_new=[1])]),
+    "total": ("int64", [step("INTEGER_SUM", "amount", 125)]),
+    "revenue": ("float64", [step("FLOAT_SUM", "price", 125)]),
+    "mean": (
+        "float64",
+        [*(step(name, "amount", 600, amount=[1, -20]) for name in ("INTEGER_SUM", "COUNT")), DIVIDE],
+    ),
+    "lowest": ("float64", [step("MIN", "price", 600)]),
+    "latest": ("timestamp", [step("MAX", "event_time", 125)]),
+    "rate": ("float64", [step("INTEGER_SUM", "amount", 600), VIEWS, DIVIDE]),
+    "items": ("list<string>", [step("LAST_N", "item", 125, ["item", "amount"])]),
+    "amounts": ("list<int64>", [step("LAST_N", "amount", 125, ["item", "amount"])]),
+    "times": ("list<timestamp>", [step("LAST_N", "event_time", 600, ["event_time"], action=["click"])]),
 }
 
 
-def new_query(known: Known) -> Query:
+def new_read(known: Known) -> ViewRead:
     key = messages.TrainingKey(name="user_id", type="int64", table_column="user_id")
     view = messages.TrainingView(name="view@1", keys=[key], events=messages.TrainingEvents(fields=FIELDS))
     columns = [
         messages.TrainingColumn(
-            name=name,
-            table_column=name,
-            type=kind,
-            stored_type=kind,
-            combine="latest",
-            aggregates=aggregates,
-            default_json="-1" if name == "rate" else None,
+            name=name, type=kind, stored_type=kind, steps=steps, default_json="-1" if name == "rate" else None
         )
-        for name, (kind, aggregates) in FEATURES.items()
+        for name, (kind, steps) in FEATURES.items()
     ]
-    return Query([view], columns, known, REGION, REGIONS)
+    return ViewRead(view, dict(enumerate(columns)), Visibility(known, REGION, REGIONS), DUCKDB)
 
 
 def new_history(key: int) -> tuple[list[dict[str, Any]], list[dict[str, Any]]]:
@@ -106,37 +106,35 @@ def new_history(key: int) -> tuple[list[dict[str, Any]], list[dict[str, Any]]]:
     return rows, events
 
 
-def compute(it: messages.TrainingAggregate, events: list[dict[str, Any]], now: int) -> Any:
-    start = (now - it.window_us) // it.hop_us * it.hop_us
-    filters = {name: json.loads(values) for name, values in it.filters.items()}
+def compute(step: messages.PlanStep, events: list[dict[str, Any]], now: int) -> Any:
+    window = step.events
+    start = (now - window.window_us) // window.hop_us * window.hop_us
     events = [
         event
         for event in events
         if event["event_time"] >= start
-        and all(event[name] in values for name, values in filters.items())
-        and all(event[name] is not None for name in [it.field, *it.list_fields])
+        and all(event[where.field] in [*where.strings, *where.integers] for where in window.conditions)
+        and all(event[name] is not None for name in [window.field, *window.list_fields])
     ]
-    events.sort(key=lambda event: [event[name] for name in ["event_time", *it.list_fields]], reverse=True)
-    values = [event[it.field] for event in events]
+    events.sort(key=lambda event: [event[name] for name in ["event_time", *window.list_fields]], reverse=True)
+    values = [event[window.field] for event in events]
     return {
-        "count": lambda: len(values),
-        "sum": lambda: sum(values),
-        "avg": lambda: sum(values) / len(values) if values else None,
-        "min": lambda: min(values, default=None),
-        "max": lambda: max(values, default=None),
-        "last_n": lambda: values[: it.n],
-    }[it.function]()
+        Primitive.COUNT: lambda: len(values),
+        Primitive.INTEGER_SUM: lambda: sum(values),
+        Primitive.FLOAT_SUM: lambda: sum(values),
+        Primitive.MIN: lambda: min(values, default=None),
+        Primitive.MAX: lambda: max(values, default=None),
+        Primitive.LAST_N: lambda: values[: window.n],
+    }[Primitive(step.operation)]()
 
 
 def look_up(events: list[dict[str, Any]], known: Known, now: int) -> dict[str, Any]:
-    visible = [event for event in events if event["event_time" if known == "event" else "seen"] <= now]
+    visible = [event for event in events if is_visible(event, known, now)]
     row = {}
-    for name, (kind, aggregates) in FEATURES.items():
-        value, *divisor = (compute(it, visible, now) for it in aggregates)
+    for name, (kind, steps) in FEATURES.items():
+        value, *divisor = (compute(step, visible, now) for step in steps[:2])
         if divisor:
-            value = value / divisor[0] if divisor[0] else -1
-        if kind == "float64" and value is not None:
-            value = pytest.approx(value, rel=1e-12)
+            value = float(value) / divisor[0] if divisor[0] else -1 if name == "rate" else None
         row[name] = min(value, 2**63 - 1) if kind == "int64" else value
     return row
 
@@ -147,15 +145,14 @@ class EventHistories:
     def __init__(self, folder: Path, key_count: int) -> None:
         histories = [new_history(key) for key in range(key_count)]
         self._events = [events for _, events in histories]
-        schema = new_changes_schema(new_query("served"), 0)
+        schema = new_changes_schema(new_read("served"))
         write_deltalake(folder, pa.Table.from_pylist([row for rows, _ in histories for row in rows], schema))
-        self.sources = {
-            "changes_0": Source([DeltaTable(folder)], schema),
-            "delays": Source([], new_delays_schema()),
-        }
+        self.history = ViewHistory([DeltaTable(folder)])
         draw = random.Random(0)
         self._keys = [draw.randrange(key_count) for _ in range(20 * key_count)]
-        self._times = [START + draw.randint(-2, 500) * 5 * SECOND + draw.choice([0, -1]) for _ in self._keys]
+        self._times = [
+            START + draw.randint(-2, 500) * 5 * SECOND + draw.choice([0, -1, 1]) for _ in self._keys
+        ]
         self.examples = pa.table({"user_id": self._keys, "at": self._times})
 
     def check(self, result: pa.Table, known: Known) -> None:
@@ -168,5 +165,9 @@ class EventHistories:
 @pytest.mark.parametrize("known", ["available", "event"])
 def test_duckdb_equals_the_plain_count(tmp_path: Path, known: Known) -> None:
     histories = EventHistories(tmp_path, 150)
-    engine = DuckDbEngine(histories.examples, new_query(known), "at:us", progress=False)
-    histories.check(pa.Table.from_batches(engine.read_features(histories.sources)), known)
+    histories.check(run_on_duckdb(histories.examples, new_read(known), histories.history), known)
+
+
+def test_tables_are_streamed_as_from_an_object_store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("atoll._duckdb_engine.is_local", lambda uri: False)
+    test_duckdb_equals_the_plain_count(tmp_path, "available")

@@ -20,6 +20,9 @@ from server import find_binary
 import atoll
 from atoll.definitions import Entity, EventField, Events, Feature, Key, Project, Service, View
 
+# The views of these tests are younger than their windows.
+pytestmark = pytest.mark.filterwarnings("ignore:some features do not cover")
+
 ARTICLE = Entity("article", [Key("article_id", "int64")])
 FIELDS = [EventField("action", "string"), EventField("dwell", "int64")]
 ENGAGEMENT = View(
@@ -188,7 +191,7 @@ def test_backfill_fills_the_windows_once(feed: atoll.Client, address: str, tmp_p
 
     assert "row 1 is no event: it has no time" in load("--map", "ts=-")
     assert "no column for dwell" in load("--event-time", "ts", "--map", "dwell=-")
-    assert load("--event-time", "ts", "--backfill", "--known-after", "0s").endswith("and --known-after\n")
+    assert load("--event-time", "ts", "--backfill", "--known-after", "0s").endswith("and --known-time\n")
     past[:1].to_parquet(tmp_path / "new.parquet", index=False)
     assert "no event before" in load("--event-time", "ts", files=tmp_path / "new.parquet")
     expected = [41, (1_000 + past["dwell"][1:-1].sum()) / (len(past) - 1)]
@@ -202,8 +205,8 @@ def test_backfill_fills_the_windows_once(feed: atoll.Client, address: str, tmp_p
     times = [since - timedelta(minutes=19_990), since - timedelta(minutes=31), datetime.now(timezone.utc)]
     examples = pd.DataFrame({"article_id": 7, "at": times})
     available = feed.training_set(examples, "filled", time="at")
-    assert available.to_pandas()["filled:views_1h"].tolist() == [1, 10, 41]
-    with pytest.warns(atoll.HistoryWarning, match="precede all events"):
+    assert available.to_pandas()["filled:views_1h"].tolist() == [1, 9, 41]
+    with pytest.warns(atoll.HistoryWarning, match="miss past data"):
         as_served = feed.training_set(examples, "filled", time="at", known="served")
     assert as_served.to_pandas()["filled:views_1h"].tolist() == [0, 0, 41]
 

@@ -92,15 +92,10 @@ def test_function_gets_exact_values_from_a_matrix_or_none(site: atoll.Client) ->
     def compute(matrix: Any, function: Any) -> Any:
         return site.lookup("model", shared=SHARED, rows=ROWS, matrix=matrix).with_features(it=function)["it"]
 
-    for function in double_score, lambda r: r["request:score"] / 3, lambda r: r["request:hour"] >> 1:
+    for function in double_score, lambda r: r["request:score"] / 3, lambda r: r.values("request:hour") >> 1:
         np.testing.assert_array_equal(compute("float64", function), compute(None, function), strict=True)
-    for matrix, name in (
-        ("float64", "request:device"),
-        ("float64", "profile:joined"),
-        ("float32", "market:rate"),
-    ):
-        with pytest.raises(atoll.InvalidArgument, match=f"exact values of {name}"):
-            compute(matrix, lambda r, name=name: r[name] == "phone")
+    with pytest.raises(atoll.InvalidArgument, match="exact values of market:rate"):
+        compute("float32", lambda r: r["market:rate"])
 
 
 def test_anonymous_visitor_lacks_only_its_own_columns(site: atoll.Client) -> None:

@@ -15,6 +15,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 from server import find_binary, run_server
+from shop import Shop, now
 from test_documentation import PACKAGE, REPOSITORY
 from test_training_set import JANUARY, PROFILE, define, write_randomly
 
@@ -36,15 +37,6 @@ def log_all(client: atoll.Client) -> None:
     client.apply({"services": [service | {"log": "100%"}]})
 
 
-def wait_for_report(client: atoll.Client, values: int) -> atoll.SkewReport:
-    """Returns the first report that has all lookups. No flush waits for the gateway's buffer."""
-    for _ in range(20):
-        report = client.skew_report("ranking")
-        if report.to_pandas()["values"]["pair:clicks"] >= values:
-            return report
-    raise AssertionError("some lookups were not logged")
-
-
 def test_lookups_during_random_writes_have_no_unexplained_difference(own_address: str) -> None:
     with atoll.Client(own_address, project="busy") as client:
         log_all(client)
@@ -59,7 +51,7 @@ def test_lookups_during_random_writes_have_no_unexplained_difference(own_address
             "pair", {"user_id": 8, "code": "a", "clicks": 1}, event_time=JANUARY, known_after="0s"
         )
         client.lookup("ranking", shared={"user_id": 8, "code": "a"}, timeout=30)
-        report = wait_for_report(client, count + 2)
+        report = client.skew_report("ranking")
         summary = report.to_pandas()
         assert report.unexplained == 0, report.differences.to_pandas().query("cause == 'unexplained'")
         assert (len(summary), summary["values"]["pair:clicks"]) == (1 + len(PROFILE), count + 2)
@@ -79,10 +71,9 @@ def test_wrong_history_and_drift_fail_the_command(
         client.write("pair", keys | {"clicks": range(50)})
         client.lookup("ranking", rows=keys, timeout=30)
         between = datetime.now(timezone.utc)
-        assert wait_for_report(client, 50).drift["pair:clicks"] is None
+        assert client.skew_report("ranking").drift["pair:clicks"] is None
         client.write("pair", keys | {"clicks": range(100, 150)})
         client.lookup("ranking", rows=keys, timeout=30)
-        wait_for_report(client, 100)
         assert main(command) == 0
 
         since = between.isoformat()
@@ -132,3 +123,56 @@ def test_commands_of_the_guide_work(own_address: str, tmp_path: Path) -> None:
 
         examples = {"code": ["a"], "event_time": [JANUARY + timedelta(hours=26)]}
         assert client.training_set(examples, "item_ranking_v1").to_numpy().tolist() == [[5]]
+
+
+def test_busy_key_excuses_only_what_its_events_in_flight_can_change(own_address: str, tmp_path: Path) -> None:
+    store = Shop(own_address, tmp_path)
+    with store:
+        store.define("""
+views:
+  - name: sales
+    events: { fields: [{ name: amount, type: float64 }] }
+    features:
+      - { name: total, aggregate: sum, of: amount, window: 30d }
+      - { name: mean, aggregate: avg, of: amount, window: 30d }
+      - { name: top, aggregate: max, of: amount, window: 30d }
+      - { name: last, aggregate: last_n, of: amount, n: 200, window: 30d }
+services: [{ name: model, features: ["sales:*"], log: 100% }]""")
+        store.write("sales", {"id": 1, "amount": 5e6}, event_time=now())
+        [file] = store.history("sales").file_uris()
+
+        def sell() -> None:
+            for number in range(100):
+                store.write("sales", {"id": 1, "amount": number / 7}, event_time=now())
+
+        seller = threading.Thread(target=sell)
+        seller.start()
+        store.lookup("model", rows={"id": [1]}, timeout=30)
+        while seller.is_alive():
+            store.lookup("model", rows={"id": [1]}, timeout=30)
+        assert store.skew_report("model").unexplained == 0
+
+        rows = pq.read_table(file)
+        rewrite(Path(file), rows.set_column(rows.num_columns - 1, "amount", pa.array([1e3])))
+        summary = store.skew_report("model").to_pandas()
+        assert summary["unexplained"].tolist() == summary["values"].tolist()
+
+
+def test_extreme_in_flight_excuses_nothing_below_the_settled_one(own_address: str, tmp_path: Path) -> None:
+    store = Shop(own_address, tmp_path)
+    with store:
+        store.define("""
+views:
+  - name: sales
+    events: { fields: [{ name: amount, type: float64 }] }
+    features: [{ name: top, aggregate: max, of: amount, window: 30d }]
+services: [{ name: model, features: ["sales:*"], log: 100% }]""")
+        store.write("sales", {"id": [1, 1], "amount": [1.0, 2.0]}, event_time=now() - timedelta(hours=1))
+        store.lookup("model", rows={"id": [1]}, timeout=30)
+        [file] = store.history("sales").file_uris()
+        rows = pq.read_table(file)
+        # The lookup has returned 2. Now the history claims one old event, and a larger one in flight.
+        known_times = pa.array([now() - timedelta(hours=1), rows["_known_time"][0].as_py()])
+        rows = rows.set_column(rows.column_names.index("_known_time"), rows.field("_known_time"), known_times)
+        rewrite(Path(file), rows.set_column(rows.num_columns - 1, "amount", pa.array([5.0, 9.0])))
+        assert store.skew_report("model").unexplained == 1

@@ -6,7 +6,6 @@ import os
 import shutil
 import sys
 from collections.abc import Iterator
-from dataclasses import replace
 from datetime import datetime, timezone
 from pathlib import Path
 from typing import Any
@@ -17,18 +16,22 @@ import pyspark
 import pytest
 import test_aggregate_sql
 import test_requests
-from deltalake import DeltaTable
 from pyspark.sql import SparkSession
+from shop import Shop, now
+from test_conformance import CASES, run_case
 from test_training_set import JANUARY, define, write_randomly
-from test_training_sql import SECOND, Histories, new_query
+from test_training_sql import SECOND, Histories, new_read, run_queries, to_plan
 
 import atoll
 import atoll.spark
-from atoll._engines import SparkEngine
+from atoll._spark_engine import SparkEngine
 
 # Spark leaves its sockets to the garbage collector, and warns of pandas 3.
 pytestmark = pytest.mark.filterwarnings(
-    "ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning", "ignore:::pyspark"
+    "ignore::ResourceWarning",
+    "ignore::pytest.PytestUnraisableExceptionWarning",
+    "ignore:::pyspark",
+    "ignore:some features do not cover",
 )
 
 
@@ -61,19 +64,16 @@ def spark(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SparkSession]:
 
 def test_query_equals_the_replay(spark: SparkSession, tmp_path: Path) -> None:
     histories = Histories(tmp_path / "tables", 200)
-    folder = (tmp_path / "tables").rename(tmp_path / "not a [pattern]")
-    sources = {
-        name: replace(it, tables=[DeltaTable(folder / name)]) for name, it in histories.sources.items()
-    }
-    engine = SparkEngine(spark.createDataFrame(histories.examples), new_query("served", 10 * SECOND), "at:us")
-    histories.check(engine.to_frame(sources).toArrow(), "served", 10 * SECOND)
+    read = new_read("served", 10 * SECOND)
+    engine = SparkEngine(spark.createDataFrame(histories.examples), to_plan(read), "at:us")
+    histories.check(run_queries(engine, read, histories.history), "served", 10 * SECOND)
 
 
 def test_windows_equal_the_plain_count(spark: SparkSession, tmp_path: Path) -> None:
     histories = test_aggregate_sql.EventHistories(tmp_path, 60)
-    query = test_aggregate_sql.new_query("available")
-    engine = SparkEngine(spark.createDataFrame(histories.examples), query, "at:us")
-    histories.check(engine.to_frame(histories.sources).toArrow(), "available")
+    read = test_aggregate_sql.new_read("available")
+    engine = SparkEngine(spark.createDataFrame(histories.examples), to_plan(read), "at:us")
+    histories.check(run_queries(engine, read, histories.history), "available")
 
 
 def test_training_set_equals_that_of_duckdb(spark: SparkSession, address: str) -> None:
@@ -156,3 +156,27 @@ def test_frames_and_streams_are_written(spark: SparkSession, address: str, tmp_p
             writer.save()
         assert look_up().to_dict()["pair:clicks"] == [7, 5, 6]
         writer.option("on_rejected", "skip").save()
+
+
+@pytest.mark.parametrize("path", CASES, ids=lambda path: path.stem)
+def test_spark_conforms(spark: SparkSession, path: Path, address: str) -> None:
+    def train(client: atoll.Client, examples: pa.Table, **options: Any) -> pa.Table:
+        return client.training_set(spark.createDataFrame(examples), **options).to_spark().toArrow()
+
+    run_case(path, address, train)
+
+
+def test_own_columns_are_unchanged_without_ansi_mode(spark: SparkSession, store: Shop) -> None:
+    store.define("""
+views: [{ name: v, features: [{ name: x, type: int64 }] }]
+services: [{ name: model, features: ["v:x"], request: [{ name: hour, type: int32 }] }]""")
+    store.write("v", {"id": 1, "x": 5})
+    session = spark.newSession()
+    session.conf.set("spark.sql.ansi.enabled", False)
+    own = {"id": 1, "ID": "one", "a.b": 2**60 + 1, "_row": "mine", "hour": 7, "event_time": now()}
+    examples = session.createDataFrame([tuple(own.values())]).toDF(*own)
+    training = store.training_set(examples, "model").with_features(sum=lambda f: f["v:x"] + f["id"])
+    assert training.to_spark().toArrow().to_pylist() == [own | {"v:x": 5, "request:hour": 7, "sum": 6}]
+    too_large = session.createDataFrame([(1, 2**32 + 5, now())], ["id", "hour", "event_time"])
+    with pytest.raises(atoll.InvalidArgument, match="hour has type int32"):
+        store.training_set(too_large, "model")

@@ -110,7 +110,8 @@ def write_randomly(
 
 def test_training_set_has_what_lookups_returned(shop: atoll.Client, tmp_path: Path) -> None:
     examples, lookups = write_randomly(shop, seed=1, steps=120)
-    training = shop.training_set(examples, "ranking", time="at")
+    with pytest.warns(atoll.HistoryWarning, match="no key had a value for it"):
+        training = shop.training_set(examples, "ranking", time="at")
     assert (training.columns, training.matrix_columns) == (lookups[0].columns, lookups[0].matrix_columns)
 
     served = pa.concat_tables(lookup.to_arrow() for lookup in lookups)
@@ -151,9 +152,10 @@ def test_backfill_is_known_from_its_declared_time_and_never_served(shop: atoll.C
             *(0, 1, 1, 9, 2, 3)
         ]
     assert warned[0].filename == __file__
-    assert (
-        not shop.training_set(examples[1:], features=["pair:*"], time="at", known="served").to_numpy().any()
-    )
+    with pytest.warns(atoll.HistoryWarning, match="6 examples precede the first change"):
+        assert (
+            not shop.training_set(examples, features=["pair:*"], time="at", known="served").to_numpy().any()
+        )
     assert not shop.lookup(features=["pair:*"], rows=past[:1], timeout=30).to_numpy().any()
 
     with pytest.raises(atoll.InvalidArgument, match="either known_after"):
@@ -182,7 +184,7 @@ def test_last_row_of_a_large_backfill_wins(shop: atoll.Client, is_stream: bool) 
     rows = pd.DataFrame({"user_id": np.arange(25_000) % 2, "code": "a", "clicks": np.arange(25_000)})
     data = pa.table(rows).to_reader(max_chunksize=4_000) if is_stream else rows
     assert shop.backfill("pair", data, event_time=JANUARY, known_after="0s").accepted == 25_000
-    examples = {"user_id": [0, 1], "code": ["a", "a"], "at": [int(JANUARY.timestamp())] * 2}
+    examples = {"user_id": [0, 1], "code": ["a", "a"], "at": [int(JANUARY.timestamp()) + 1] * 2}
     assert shop.training_set(examples, features=["pair:*"], time="at:s").to_numpy().tolist() == [
         [24_998],
         [24_999],
@@ -201,7 +203,7 @@ def test_every_example_stays_in_its_place(shop: atoll.Client) -> None:
 
 def test_other_columns_of_the_examples_reach_each_format(shop: atoll.Client, tmp_path: Path) -> None:
     shop.backfill("pair", {"user_id": 1, "code": "a", "clicks": 1}, event_time=JANUARY, known_after="0s")
-    keys = {"user_id": [1], "code": ["a"], "event_time": [JANUARY]}
+    keys = {"user_id": [1], "code": ["a"], "event_time": [JANUARY + DAY]}
     polars = pl.DataFrame(keys | {"tags": [["x"]], "tier": pl.Series(["gold"], dtype=pl.Categorical)})
     pandas = pd.DataFrame(keys, index=pd.Index([7], name="click")).astype({"event_time": "category"})
     for examples, name, value in [(polars, "tags", ["x"]), (polars, "tier", "gold"), (pandas, "click", 7)]:
@@ -216,6 +218,7 @@ def test_other_columns_of_the_examples_reach_each_format(shop: atoll.Client, tmp
 def test_erasure_hides_the_past_at_once(shop: atoll.Client, address: str) -> None:
     rows = {"user_id": [1, 2], "code": ["a", "a"], "event_time": [JANUARY] * 2}
     shop.backfill("pair", rows | {"clicks": [5, 6]}, known_after="0s")
+    rows["event_time"] = [JANUARY + DAY] * 2
     assert shop.training_set(rows, features=["pair:*"]).to_numpy().tolist() == [[5], [6]]
     project = shop.definitions().content["project"]
     erase = ["erase", "--gateway", address, "--project", project, "--entity", "pair", "user_id=1", "code=a"]
@@ -284,7 +287,7 @@ def test_table_with_checkpoint_is_read_and_refused_after_another_tool_changed_it
         define(client)
         for day in range(105):
             row = {"user_id": 1, "code": "a", "clicks": day}
-            client.backfill("pair", row, event_time=JANUARY + day * DAY, known_after="0s")
+            client.backfill("pair", row, event_time=JANUARY + day * DAY, known_after="0s", replace=True)
         url = client.history("pair").table_uri
         log = Path(url.removeprefix("file://")) / "_delta_log"
         assert len(list(log.glob("*.checkpoint.parquet"))) == 1
@@ -293,7 +296,7 @@ def test_table_with_checkpoint_is_read_and_refused_after_another_tool_changed_it
         examples = {
             "user_id": [1, 1],
             "code": ["a", "a"],
-            "event_time": [JANUARY + 5 * DAY, JANUARY + 200 * DAY],
+            "event_time": [JANUARY + 5.5 * DAY, JANUARY + 200 * DAY],
         }
         assert client.training_set(examples, features=["pair:*"]).to_numpy().tolist() == [[5], [104]]
         assert len(pl.read_delta(url)) == 105
@@ -312,7 +315,7 @@ def test_commit_that_lands_while_a_table_is_opened_does_no_harm(
 
         def add_commit() -> None:
             row = {"user_id": 1, "code": "a", "clicks": 1}
-            client.backfill("pair", row, event_time=JANUARY, known_after="0s")
+            client.backfill("pair", row, event_time=JANUARY, known_after="0s", replace=True)
 
         def read_commits_late(table: DeltaTable, limit: int) -> object:
             add_commit()
@@ -332,7 +335,7 @@ def test_result_that_is_larger_than_the_memory_is_written_to_parquet(address: st
         client.apply({"entities": [entity], "views": [view]})
         vectors = np.arange(100, dtype="float32").repeat(512).reshape(100, 512)
         client.backfill("text", {"id": np.arange(100), "v": vectors}, event_time=JANUARY, known_after="0s")
-        examples = {"id": ids, "at": int(JANUARY.timestamp()) + np.arange(len(ids))}
+        examples = {"id": ids, "at": int(JANUARY.timestamp()) + 1 + np.arange(len(ids))}
         training = client.training_set(examples, features=["text:v"], time="at:s", memory_limit="250MB")
         training.to_parquet(tmp_path / "wide.parquet")
         with pytest.raises(atoll.InvalidArgument, match="a size with its unit"):

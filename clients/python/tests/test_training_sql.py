@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import math
 import random
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -14,8 +15,12 @@ import pytest
 from deltalake import DeltaTable, write_deltalake
 
 from atoll import _messages as messages
-from atoll._engines import DuckDbEngine, Source, new_changes_schema, new_delays_schema
-from atoll._training_sql import Known, Query
+from atoll._duckdb_engine import DuckDbEngine, open_database
+from atoll._examples import Examples
+from atoll._sources import ViewHistory, new_changes_schema, new_delays_schema
+from atoll._sql import DUCKDB
+from atoll._training import Engine, prepare_queries
+from atoll._training_sql import Known, ViewRead, Visibility
 
 SECOND = 1_000_000
 START = 1_700_000_000 * SECOND
@@ -32,7 +37,7 @@ FEATURES: dict[str, tuple[str, str, object, list[Any]]] = {
 }
 
 
-def new_query(known: Known, ttl: int | None) -> Query:
+def new_read(known: Known, ttl: int | None) -> ViewRead:
     key = messages.TrainingKey(name="user_id", type="int64", table_column="user_id")
     columns = [
         messages.TrainingColumn(
@@ -40,14 +45,34 @@ def new_query(known: Known, ttl: int | None) -> Query:
             table_column=name,
             type=kind,
             stored_type=kind,
-            combine=combine,
+            steps=[
+                messages.PlanStep(
+                    operation="PLAN_OPERATION_"
+                    + ("LATEST" if combine == "latest" else f"{combine.upper()}_OF_REGIONS")
+                )
+            ],
             default_json=None if default is None else json.dumps(default),
         )
         for name, (kind, combine, default, _) in FEATURES.items()
     ]
-    return Query(
-        [messages.TrainingView(name="view@1", keys=[key], ttl_us=ttl)], columns, known, REGION, REGIONS
-    )
+    view = messages.TrainingView(name="view@1", keys=[key], ttl_us=ttl)
+    return ViewRead(view, dict(enumerate(columns)), Visibility(known, REGION, REGIONS), DUCKDB)
+
+
+def to_plan(read: ViewRead) -> messages.DescribeTrainingSetResponse:
+    return messages.DescribeTrainingSetResponse(views=[read.view], columns=read.columns.values())
+
+
+def run_queries(engine: Engine, read: ViewRead, history: ViewHistory) -> pa.Table:
+    """Returns the features by their names."""
+    result: Any = engine.compute(prepare_queries(engine, replace(read, dialect=engine.dialect), history))
+    table = result if isinstance(result, pa.Table) else result.toArrow()
+    return pa.table({column.name: table[f"_value{position}"] for position, column in read.columns.items()})
+
+
+def run_on_duckdb(examples: pa.Table, read: ViewRead, history: ViewHistory) -> pa.Table:
+    with open_database() as database:
+        return run_queries(DuckDbEngine(database, Examples(examples, to_plan(read), "at:us")), read, history)
 
 
 def new_history(key: int) -> tuple[list[dict[str, Any]], dict[str, int]]:
@@ -84,12 +109,17 @@ def new_history(key: int) -> tuple[list[dict[str, Any]], dict[str, int]]:
     return changes, delay | {"first_known_time": cut, "last_known_time": last, "arrival_time": arrival}
 
 
+def is_visible(change: dict[str, Any], known: Known, now: int) -> bool:
+    has_arrived, is_earlier = change["seen"] <= now, change["event_time"] < now
+    return {"available": has_arrived and is_earlier, "served": has_arrived, "event": is_earlier}[known]
+
+
 def look_up(changes: list[dict[str, Any]], known: Known, ttl: int | None, now: int) -> dict[str, object]:
     """Applies the visible changes in the order of their versions, and answers as a gateway does."""
     cells: dict[tuple[str, int], tuple[int, Any]] = {}
     for change in sorted(changes, key=lambda it: (it["event_time"], it["_write_time"], it["_origin"])):
-        is_visible = change["_erased"] or change["event_time" if known == "event" else "seen"] <= now
-        if not is_visible or (known == "served" and change["_backfill"]):
+        is_counted = is_visible(change, known, now) and not (known == "served" and change["_backfill"])
+        if not is_counted and not change["_erased"]:
             continue
         if change["_deleted"]:
             cells.clear()
@@ -127,17 +157,17 @@ class Histories:
     def __init__(self, folder: Path, key_count: int) -> None:
         self._histories = [new_history(key) for key in range(key_count)]
         rows = {
-            "changes_0": [change for changes, _ in self._histories for change in changes],
+            "changes": [change for changes, _ in self._histories for change in changes],
             "delays": [delay for _, delay in self._histories],
         }
         schemas = {
-            "changes_0": new_changes_schema(new_query("served", None), 0),
+            "changes": new_changes_schema(new_read("served", None)),
             "delays": new_delays_schema(),
         }
-        self.sources = {}
         for name, schema in schemas.items():
             write_deltalake(folder / name, pa.Table.from_pylist(rows[name], schema))
-            self.sources[name] = Source([DeltaTable(folder / name)], schema)
+        folder = folder.rename(folder.with_name("not a [pattern]"))
+        self.history = ViewHistory([DeltaTable(folder / "changes")], [DeltaTable(folder / "delays")])
         draw = random.Random(0)
         self._keys = [draw.randrange(key_count) for _ in range(10 * key_count)]
         self._times = [START + draw.randint(-2, 80) * SECOND + draw.choice([0, 0, -1, 1]) for _ in self._keys]
@@ -154,6 +184,10 @@ class Histories:
     ("known", "ttl"), [("served", 10 * SECOND), ("served", None), ("available", None), ("event", 10 * SECOND)]
 )
 def test_duckdb_equals_the_replay(tmp_path: Path, known: Known, ttl: int | None) -> None:
-    histories = Histories(tmp_path, 500)
-    engine = DuckDbEngine(histories.examples, new_query(known, ttl), "at:us", progress=False)
-    histories.check(pa.Table.from_batches(engine.read_features(histories.sources)), known, ttl)
+    histories = Histories(tmp_path / "tables", 500)
+    histories.check(run_on_duckdb(histories.examples, new_read(known, ttl), histories.history), known, ttl)
+
+
+def test_tables_are_streamed_as_from_an_object_store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("atoll._duckdb_engine.is_local", lambda uri: False)
+    test_duckdb_equals_the_replay(tmp_path, "available", 10 * SECOND)

@@ -133,6 +133,16 @@ impl GatewayClient {
         }
     }
 
+    /// Returns a client of only the gateway that has answered last.
+    pub fn without_failover(&self) -> Self {
+        Self {
+            connections: vec![self.connections[self.preferred.load(Ordering::Relaxed)].clone()],
+            preferred: AtomicUsize::new(0),
+            token: self.token.clone(),
+            class: self.class,
+        }
+    }
+
     /// Whether there is more than one gateway.
     pub fn has_several(&self) -> bool {
         self.connections.len() > 1

@@ -109,8 +109,11 @@ struct StalenessJson {
 
 pub async fn show(request: Arc<PageRequest>) -> PageResult {
     let project = request.get("project");
-    let mut description =
-        v1::DescribeTrainingSetRequest { project: project.into(), ..Default::default() };
+    let mut description = v1::DescribeTrainingSetRequest {
+        project: project.into(),
+        plan_version: wire::TRAINING_PLAN_VERSION,
+        ..Default::default()
+    };
     let (kind, name, select) = match (request.get("service"), request.get("view")) {
         ("", "") => return offer_choices(&request).await,
         ("", view) => {

@@ -232,6 +232,7 @@ fn new_request_columns(features: &[RequestFeature]) -> impl Iterator<Item = Gate
         feature: FeatureId(id),
         label: format!("{}:{}", view.name, feature.name).into(),
         ty: FeatureType::Scalar(feature.ty),
+        category_count: None,
     })
 }
 
@@ -283,6 +284,7 @@ fn new_project(
             feature: column.source.feature,
             label: Arc::clone(&column.name),
             ty: column.ty,
+            category_count: Some(column.category_count),
         });
         columns.chain(new_request_columns(&service.request)).collect()
     };

@@ -6,20 +6,20 @@ use crate::{
     lookup::{assemble::has_value, plan::response_too_large_error},
 };
 use arrow_array::{
-    Array as _, ArrayRef, ArrowPrimitiveType, BinaryArray, BooleanArray, FixedSizeListArray,
-    ListArray, PrimitiveArray, RecordBatch, StringArray, make_array,
+    Array as _, ArrayRef, ArrowPrimitiveType, BinaryArray, BooleanArray, DictionaryArray,
+    FixedSizeListArray, ListArray, PrimitiveArray, RecordBatch, StringArray, make_array,
     types::{
         Float16Type, Float32Type, Float64Type, Int8Type, Int32Type, Int64Type,
         TimestampMicrosecondType,
     },
 };
-use arrow_buffer::OffsetBuffer;
+use arrow_buffer::{NullBuffer, OffsetBuffer};
 use arrow_ipc::writer::StreamWriter;
 use arrow_schema::{ArrowError, Field, Schema};
 use half::f16;
 use prost::Message as _;
 use proto::limits::MESSAGE_BYTES;
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 use wire::packed;
 
 /// Encodes the columns of a response. Shared features are repeated for each of the `row_count` rows,
@@ -52,7 +52,8 @@ fn encode_columns(
         let mut array = new_array(column, copies)?;
         if let Some(statuses) = statuses {
             let is_valid = statuses.repeat(copies).into_iter().map(has_value).collect();
-            let with_nulls = array.into_data().into_builder().nulls(Some(is_valid));
+            let nulls = NullBuffer::union(Some(&is_valid), array.nulls());
+            let with_nulls = array.into_data().into_builder().nulls(nulls);
             array = make_array(with_nulls.build()?);
         }
         fields.push(Field::new(&column.feature, array.data_type().clone(), true));
@@ -66,6 +67,9 @@ fn encode_columns(
 
 /// Creates the array of a column in which no value is missing, with `copies` copies of its rows.
 fn new_array(column: &packed::Column, copies: usize) -> Result<ArrayRef, ArrowError> {
+    if !column.categories.is_empty() {
+        return new_category_array(column, copies);
+    }
     let elements = new_element_array(column, copies);
     let field = || Arc::new(Field::new_list_field(elements.data_type().clone(), true));
     if column.list {
@@ -82,6 +86,16 @@ fn new_array(column: &packed::Column, copies: usize) -> Result<ArrayRef, ArrowEr
         return Ok(Arc::new(vectors));
     }
     Ok(elements)
+}
+
+/// Creates a dictionary of the declared categories. As in a matrix, any other string is missing.
+fn new_category_array(column: &packed::Column, copies: usize) -> Result<ArrayRef, ArrowError> {
+    let codes_by_name: BTreeMap<_, i32> = column.categories.iter().zip(0..).collect();
+    let texts = (0..copies).flat_map(|_| &column.strings);
+    let codes = texts.map(|text| codes_by_name.get(text).copied()).collect();
+    let names = column.categories.iter().map(|name| String::from_utf8_lossy(name));
+    let names = Arc::new(StringArray::from_iter_values(names));
+    Ok(Arc::new(DictionaryArray::<Int32Type>::try_new(codes, names)?))
 }
 
 /// Creates the array of a column's values, or of the elements of its lists and vectors.

@@ -202,6 +202,7 @@ fn parse_lookup(
         .into(),
         event_times: body.event_times,
         no_defaults: !body.defaults,
+        exact_values: false,
         matrix: match format {
             LookupFormat::Npy => match body.matrix {
                 MatrixNumbers::Float32 => packed::MatrixType::Float32,

@@ -463,6 +463,8 @@ const MAX_NAMED_FEATURES: usize = 10;
 #[derive(Debug)]
 pub struct MatrixLayout {
     pub(super) number_type: NumberType,
+    /// See [`packed::LookupRequest::exact_values`].
+    pub(super) includes_exact_values: bool,
     row_count: usize,
     /// The number of elements in each row.
     pub(super) row_length: usize,
@@ -577,7 +579,8 @@ impl MatrixLayout {
             );
             return Err(ApiError::for_field(ErrorReason::TooManyRows, "rows", message));
         }
-        Ok(Some(Self { number_type, row_count, row_length, columns }))
+        let includes_exact_values = request.exact_values;
+        Ok(Some(Self { number_type, includes_exact_values, row_count, row_length, columns }))
     }
 
     /// The size of the matrix in bytes.

@@ -312,7 +312,7 @@ impl FeatureSelection {
         let index = self.views[view].layout.column_index(column.feature);
         let column_index = index.expect("a view's layout has all its columns");
         let staged = self.views[view].layout.columns()[column_index];
-        let categories = &column.view.features[usize::from(column.feature.0)].categories;
+        let categories = column.categories();
         let max_length = column.view.max_length_of(column.feature);
         let encoding =
             ColumnEncoding::new(&column.label, column.ty, staged.ty, categories, max_length);

@@ -28,6 +28,16 @@ pub struct BackfillBatch {
     pub value_region: RegionId,
     /// The number of the request in its backfill.
     pub sequence: u64,
+    pub run: BackfillRun,
+}
+
+/// What all requests of one backfill have in common.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct BackfillRun {
+    /// When the backfill began. Of two rows with equal key and times, that of the later backfill wins.
+    pub began_at: EventTime,
+    /// Whether each row takes back the rows that earlier backfills have for its key and event time.
+    pub replaces: bool,
 }
 
 enum KnownTimes {
@@ -44,7 +54,7 @@ impl WriteExecutor {
         request: &packed::WriteRequest,
         cluster: &dyn ClusterBackend,
     ) -> Result<CompletedWrite, ApiError> {
-        let ([view_rows], Some(backfill)) = (&request.writes[..], request.backfill) else {
+        let ([view_rows], Some(backfill)) = (&request.writes[..], &request.backfill) else {
             let message = "a backfill has the rows of one view; send a request for each view";
             return Err(ApiError::for_field(ErrorReason::InvalidRequest, "writes", message));
         };
@@ -54,10 +64,24 @@ impl WriteExecutor {
         let mut view_rows = view_rows.clone();
         let known_times = take_known_times(&mut view_rows, backfill, row_count)?;
         let parser = RowParser { catalog, project };
-        let mut parsed = ParsedRows::default();
+        if backfill.deleted_rows.iter().any(|row| *row as usize >= row_count) {
+            let message =
+                format!("deleted_rows has an index beyond the {row_count} rows of the request");
+            return Err(ApiError::for_field(ErrorReason::InvalidRequest, "deleted_rows", message));
+        }
+        let mut parsed = ParsedRows::with_deletions(&backfill.deleted_rows);
         catch_async_decoder_panic(parser.parse_writes(0, &view_rows, &mut parsed)).await??;
 
         let now = EventTime::saturating(self.clock.now().wall_micros);
+        let began_at = backfill.backfill_time_us.map_or(now, EventTime::saturating);
+        if began_at > now.plus(MAX_FUTURE) {
+            let message = "backfill_time_us is in the future; use the one of the first response";
+            return Err(ApiError::for_field(
+                ErrorReason::InvalidRequest,
+                "backfill_time_us",
+                message,
+            ));
+        }
         let (mut rows, mut rejected) = (Vec::new(), parsed.rejected);
         for routed in parsed.rows {
             match known_times.for_row(&routed, now) {
@@ -71,10 +95,12 @@ impl WriteExecutor {
             accepted: rows.len() as u64,
             rejected: rejected.into_iter().map(encode_rejection).collect(),
             region: self.region.clone(),
+            backfill_time_us: Some(began_at.micros()),
             ..Default::default()
         };
         let value_region = self.value_region(catalog, &request.value_region)?;
-        let batch = BackfillBatch { rows, value_region, sequence: backfill.sequence };
+        let run = BackfillRun { began_at, replaces: backfill.replace };
+        let batch = BackfillBatch { rows, value_region, sequence: backfill.sequence, run };
         response.superseded = cluster.backfill(batch).await?;
         Ok(CompletedWrite { response, slowest: None })
     }
@@ -83,7 +109,7 @@ impl WriteExecutor {
 /// Returns the known times, and removes their column from the features.
 fn take_known_times(
     rows: &mut packed::ViewRows,
-    backfill: packed::Backfill,
+    backfill: &packed::Backfill,
     row_count: usize,
 ) -> Result<KnownTimes, ApiError> {
     let refuse = |message| ApiError::for_field(ErrorReason::InvalidRequest, KNOWN_TIME, message);
@@ -123,7 +149,7 @@ impl KnownTimes {
             )),
             Some(time) if time > now => Err(refuse(
                 KNOWN_TIME,
-                "the known time is in the future; a backfill is for past rows, so write this one as usual",
+                "the known time is in the future; a backfill is for the past, so leave this row out, and write or delete it as usual when it is due",
             )),
             // No write would have been accepted then, and an erasure would not hide it.
             Some(time) if event_time > time.plus(MAX_FUTURE) => Err(refuse(

@@ -46,13 +46,20 @@ pub struct ParsedRows {
     pub rejected: Vec<RowRejection>,
     /// Rows that were rejected before their columns were read, as (write, row).
     skipped: BTreeSet<(u32, u32)>,
+    /// The rows of a backfill that delete their key, whatever their features are.
+    deletions: BTreeSet<u32>,
 }
 
 impl ParsedRows {
     /// Starts with the rows that the protocol handler rejected because it could not parse them.
     pub fn with_rejected(rejected: Vec<RowRejection>) -> Self {
         let skipped = rejected.iter().map(|rejection| (rejection.write, rejection.row)).collect();
-        Self { rows: Vec::new(), rejected, skipped }
+        Self { rejected, skipped, ..Self::default() }
+    }
+
+    /// Starts a backfill in which the rows with these indexes are deletions.
+    pub fn with_deletions(rows: &[u32]) -> Self {
+        Self { deletions: rows.iter().copied().collect(), ..Self::default() }
     }
 }
 
@@ -192,6 +199,8 @@ impl RowParser<'_> {
             if out.skipped.contains(&(write, number)) {
                 continue;
             }
+            let changes =
+                if out.deletions.contains(&number) { &RowChanges::Delete } else { changes };
             let parsed_row = locator
                 .locate(|key_index, key| keys[key_index].append_to_key(row, key))
                 .and_then(|(key, shard)| {

@@ -8,7 +8,7 @@ use crate::{
     History,
     batch::{BatchWriter, Gap, PendingRows},
     collect::{Collector, LogRead},
-    list_removed_regions, run_in_background,
+    list_removed_regions, lookups, run_in_background,
 };
 use anyhow::{Context as _, ensure};
 use proto::id::{Incarnation, LogPosition, NodeId, RegionId, ShardId, ViewId};
@@ -101,6 +101,13 @@ pub(crate) async fn run(history: Arc<History>) -> anyhow::Result<()> {
         archiver.placement = Arc::clone(&placements.borrow_and_update());
         let candidates = archiver.list_candidates();
         if !archiver.placement.archive.is_full() && archiver.is_due(&candidates) {
+            // A skew report relies on a flush, so this batch must not overtake the logged lookups.
+            let archive = &archiver.placement.archive;
+            if archive.flush_through_millis > archive.published_through_millis
+                && let Err(error) = lookups::archive_buffered(&archiver.history).await
+            {
+                record_error(error);
+            }
             archiver.archive(candidates).await?;
         }
         let pause = async {

@@ -8,7 +8,10 @@ use crate::{
 };
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
-use gateway::write::{backfill::BackfillBatch, writer::WriteRow};
+use gateway::write::{
+    backfill::BackfillBatch,
+    writer::{RowChange, WriteRow},
+};
 use proto::{
     cell_list::CellList,
     hlc::Hlc,
@@ -28,13 +31,20 @@ pub enum BackfillError {
     #[error("view {0} has `history: none`; give it a history first")]
     NoHistory(String),
     #[error(
-        "view {0} computes its features from events, and has no rows to backfill; load its past events without --backfill"
+        "view {0} computes its features from events, and has no rows to backfill; load its past events with `atoll load`, without --backfill"
     )]
     Computed(String),
     #[error(
         "some rows are older than the `history` of view {0}, which has been replaced since; leave them out"
     )]
     BeforeHistory(String),
+    #[error(
+        "view {0} has `order_by: write_time` and keeps no event times, so a backfill cannot tell which rows to replace; \
+         repeat the backfill with the same known times, or define the next version of the view"
+    )]
+    NoEventTimes(String),
+    #[error("a backfill can replace rows only after `atoll upgrade finalize`")]
+    UpgradeNotFinalized,
     #[error("this region does not hold view {0}; send the backfill to one that does")]
     NotHeldHere(String),
     #[error("the history shares the disk of this node, and {0}")]
@@ -93,6 +103,13 @@ impl History {
         if !view.regions.contains(&self.region) {
             return Err(BackfillError::NotHeldHere(view.view.label()));
         }
+        if backfill.run.replaces && view.view.order_by == OrderBy::WriteTime {
+            return Err(BackfillError::NoEventTimes(view.view.label()));
+        }
+        // The compaction of an older node would drop the column that marks these rows.
+        if backfill.run.replaces && !batch.catalog.registry().has_reproducible_training() {
+            return Err(BackfillError::UpgradeNotFinalized);
+        }
         if self.root()?.url().starts_with("file:") {
             self.shards.store().check_disk().map_err(BackfillError::DiskFull)?;
         }
@@ -128,19 +145,24 @@ fn to_changes(
     let mut rows = BTreeMap::<_, (Row, &WriteRow)>::new();
     for (routed, known_time) in &backfill.rows {
         let write = &routed.row;
-        let write_time =
-            Hlc(Hlc::from_millis(known_time.micros() / 1_000).0 + backfill.sequence.min(0xffff));
+        let is_deletion = matches!(write.change, RowChange::Delete);
+        // Where one period of validity ends and the next one begins, the row must follow the deletion.
+        let order = if is_deletion { 0 } else { backfill.sequence.min(0xfffe) + 1 };
+        let write_time = Hlc(Hlc::from_millis(known_time.micros() / 1_000).0 + order);
+        let event_time = write.event_time.context("a row has no event time")?;
         let event_time = match view.view.order_by {
-            OrderBy::EventTime => write.event_time.context("a row has no event time")?,
-            OrderBy::WriteTime => write_time.event_time(),
+            OrderBy::EventTime => event_time,
+            OrderBy::WriteTime => event_time.max(*known_time),
         };
         let version = CellVersion { event_time, write_time, origin };
-        let (row, _) =
-            rows.entry((routed.shard, &write.key, version)).or_insert((Row::default(), write));
+        let empty_row = if is_deletion { Row::deleted(version) } else { Row::default() };
+        let (row, _) = rows
+            .entry((routed.shard, &write.key, version, *known_time))
+            .or_insert((empty_row, write));
         set_cells(row, write, schema_of(write)?, version, backfill.value_region);
     }
     let mut pending = PendingRows::default();
-    for ((shard, key, version), (row, write)) in rows {
+    for ((shard, key, version, known_time), (row, write)) in rows {
         let record =
             Bytes::from(encode(&row, RecordKind::Delta, key.as_bytes(), schema_of(write)?)?.bytes);
         // As a write of that time would, it lasts until the next replacement.
@@ -148,7 +170,7 @@ fn to_changes(
             generations.map_or(view.view.id, |it| it.served_at(version.write_time.millis()));
         pending.changes.entry(generation).or_default().push(Change {
             shard,
-            source: ChangeSource::Backfill,
+            source: ChangeSource::Backfill { known_micros: known_time.micros(), run: backfill.run },
             record,
         });
     }

@@ -11,6 +11,7 @@ use anyhow::Context as _;
 use arrow_array::RecordBatch;
 use bytes::Bytes;
 use column::ColumnBuilder;
+use gateway::write::backfill::BackfillRun;
 use proto::{
     codec::DecodeError,
     hlc::Hlc,
@@ -40,23 +41,30 @@ pub(crate) struct Change {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ChangeSource {
     /// The region accepted the record at this time.
-    Log { known_millis: u64 },
+    Log { known_micros: u64 },
     /// A stored row. Only the versions of this region count, each as known since its write time.
     Baseline(RegionId),
     /// A row that was copied from another region. Only its erasure counts.
     Copy,
-    /// Its version's write time has the declared known time.
-    Backfill,
+    /// A past row, with the known time that its backfill has declared.
+    Backfill { known_micros: u64, run: BackfillRun },
 }
 
 impl Change {
     /// Since when a version of the record with this write time is known.
-    const fn known_millis(&self, write_time: Hlc) -> u64 {
+    fn known_micros(&self, write_time: Hlc) -> u64 {
         match self.source {
-            ChangeSource::Log { known_millis } => known_millis,
-            ChangeSource::Baseline(_) | ChangeSource::Copy | ChangeSource::Backfill => {
-                write_time.millis()
+            ChangeSource::Log { known_micros } | ChangeSource::Backfill { known_micros, .. } => {
+                known_micros
             }
+            ChangeSource::Baseline(_) | ChangeSource::Copy => write_time.micros(),
+        }
+    }
+
+    const fn backfill(&self) -> Option<BackfillRun> {
+        match self.source {
+            ChangeSource::Backfill { run, .. } => Some(run),
+            ChangeSource::Log { .. } | ChangeSource::Baseline(_) | ChangeSource::Copy => None,
         }
     }
 }
@@ -140,8 +148,8 @@ struct RowBuilder<'a> {
     /// `None` for the first generation of the view.
     generation: Option<ViewId>,
     keys: KeyColumns,
-    /// From `event_time` to `_backfill`.
-    own: [ColumnBuilder; 10],
+    /// From `event_time` to `_replaces`.
+    own: [ColumnBuilder; 12],
     nulls: ColumnBuilder,
     features: Vec<ColumnBuilder>,
     /// Rows with all values, which are not in `features` yet. Copying column by column is several times faster.
@@ -158,8 +166,11 @@ impl<'a> RowBuilder<'a> {
             generation,
             keys: KeyColumns::new(view),
             complete_rows: Vec::new(),
-            own: [Timestamp, Timestamp, Int64, Int32, Int32, Int64, Int32, Bool, Bool, Bool]
-                .map(scalar),
+            own: [
+                Timestamp, Timestamp, Int64, Int32, Int32, Int64, Int32, Bool, Bool, Bool,
+                Timestamp, Bool,
+            ]
+            .map(scalar),
             nulls: ColumnBuilder::new(FeatureType::List(ScalarType::String)),
             features: view
                 .newest_schema()
@@ -175,11 +186,12 @@ impl<'a> RowBuilder<'a> {
         let is_wanted = |version: &CellVersion| match change.source {
             ChangeSource::Baseline(region) => version.origin == region,
             ChangeSource::Copy => false,
-            ChangeSource::Log { .. } | ChangeSource::Backfill => true,
+            ChangeSource::Log { .. } | ChangeSource::Backfill { .. } => true,
         };
         if let Some(version) = record.deletion() {
             // Each region erases its own files, whichever region accepted the erasure.
-            let is_erasure = record.is_erasure() || self.catalog.is_dated_as_erasure(version);
+            let is_erasure = change.backfill().is_none()
+                && (record.is_erasure() || self.catalog.is_dated_as_erasure(version));
             if is_erasure || is_wanted(&version) {
                 let kind = if is_erasure { RowKind::Erasure } else { RowKind::Deletion };
                 self.push_head(
@@ -230,7 +242,7 @@ impl<'a> RowBuilder<'a> {
     ) -> anyhow::Result<()> {
         self.keys.push(key)?;
         let CellVersion { event_time, write_time, origin } = head.version;
-        let known_millis = change.known_millis(write_time);
+        let known_micros = change.known_micros(write_time);
         let int32 = |number: u16| i32::from(number).to_le_bytes();
         let [
             event,
@@ -243,9 +255,11 @@ impl<'a> RowBuilder<'a> {
             deleted,
             erased,
             backfill,
+            backfill_times,
+            replaces,
         ] = &mut self.own;
         event.push(&event_time.micros().to_le_bytes())?;
-        known.push(&(known_millis * 1_000).to_le_bytes())?;
+        known.push(&known_micros.to_le_bytes())?;
         write.push(&write_time.0.to_le_bytes())?;
         origins.push(&int32(origin.0))?;
         shards.push(&int32(change.shard.0))?;
@@ -253,7 +267,10 @@ impl<'a> RowBuilder<'a> {
         value_regions.push_optional(head.value_region.map(|region| int32(region.0)))?;
         deleted.push(&[u8::from(kind != RowKind::Values)])?;
         erased.push(&[u8::from(kind == RowKind::Erasure)])?;
-        Ok(backfill.push(&[u8::from(change.source == ChangeSource::Backfill)])?)
+        let run = change.backfill();
+        backfill.push(&[u8::from(run.is_some())])?;
+        backfill_times.push_optional(run.map(|run| run.began_at.micros().to_le_bytes()))?;
+        Ok(replaces.push_optional(run.map(|run| [u8::from(run.replaces)]))?)
     }
 
     /// The usual case: each feature has a value of its present type.

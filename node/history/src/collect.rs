@@ -97,7 +97,7 @@ impl Collector {
             let has_events = record.kind() == RecordKind::Events;
             let source =
                 if is_own && (record.kind().is_shipped() || has_events) || record.is_erasure() {
-                    ChangeSource::Log { known_millis: header.hlc.millis() }
+                    ChangeSource::Log { known_micros: header.hlc.micros() }
                 } else if header.kind == EntryKind::Merged && self.erasure_of(&record).is_some() {
                     ChangeSource::Copy
                 } else {
@@ -194,8 +194,8 @@ impl Collector {
             "residency": header.residency,
             "shard": self.shard,
             "first_known_time": arrival.first_accepted_millis * 1_000,
-            "last_known_time": header.hlc.millis() * 1_000,
-            "arrival_time": arrival.arrived_millis * 1_000,
+            "last_known_time": header.hlc.millis() * 1_000 + 999,
+            "arrival_time": arrival.arrived_millis * 1_000 + 999,
         }));
     }
 

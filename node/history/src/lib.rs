@@ -117,6 +117,8 @@ pub struct History {
     /// When this process started, in milliseconds since 1970.
     pub started_at_millis: u64,
     pub lookup_log: Arc<LookupLog>,
+    /// Held while lookups are on their way from that buffer to the regional group.
+    pub lookup_archiving: tokio::sync::Mutex<()>,
     pub counters: HistoryCounters,
     pub injected_bug: BugInjection,
 }

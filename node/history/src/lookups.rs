@@ -46,13 +46,18 @@ pub(crate) async fn run(history: Arc<History>) -> anyhow::Result<()> {
             () = sleep(interval) => {}
         }
         flushed = placements.borrow().archive.flush_through_millis;
-        let lookups = history.lookup_log.take();
-        let count = lookups.len() as u64;
-        let count_as_dropped = |_: &_| {
-            history.lookup_log.dropped.fetch_add(count, Ordering::Relaxed);
-        };
-        archive(&history, lookups).await.inspect_err(count_as_dropped)?;
+        archive_buffered(&history).await?;
     }
+}
+
+/// Returns when all lookups that this node has logged so far are in an accepted batch, or were dropped.
+pub(crate) async fn archive_buffered(history: &History) -> anyhow::Result<()> {
+    let _turn = history.lookup_archiving.lock().await;
+    let lookups = history.lookup_log.take();
+    let count = lookups.len() as u64;
+    archive(history, lookups).await.inspect_err(|_| {
+        history.lookup_log.dropped.fetch_add(count, Ordering::Relaxed);
+    })
 }
 
 async fn archive(history: &History, lookups: Vec<LoggedLookup>) -> anyhow::Result<()> {

@@ -22,6 +22,8 @@ pub(crate) const DELETED_THROUGH: &str = "_deleted_through";
 pub(crate) const ERASED: &str = "_erased";
 pub(crate) const OFFSET: &str = "_offset";
 pub(crate) const BACKFILL: &str = "_backfill";
+pub(crate) const BACKFILL_TIME: &str = "_backfill_time";
+pub(crate) const REPLACES: &str = "_replaces";
 
 /// What a table of events has between its join keys and its fields.
 pub(crate) const EVENT_COLUMNS: [(&str, ScalarType); 14] = [
@@ -112,6 +114,8 @@ impl TableDefinition {
             (DELETED, DataType::Boolean),
             (ERASED, DataType::Boolean),
             (BACKFILL, DataType::Boolean),
+            (BACKFILL_TIME, time_type()),
+            (REPLACES, DataType::Boolean),
             (NULLS, list_type(DataType::Utf8)),
         ];
         Self::with_features(TableId::View(view.definition.id), &view_path(view, catalog), view, own)

@@ -12,7 +12,8 @@ impl AdminHandler {
         context: &AdminContext,
         request: &v1::BackfillEventsRequest,
     ) -> Result<v1::BackfillEventsResponse, ApiError> {
-        let v1::BackfillEventsRequest { project, view, fingerprint, sent_with } = request;
+        let v1::BackfillEventsRequest { project, view, fingerprint, sent_with, known_after_us } =
+            request;
         context.caller.require_in_project(Permission::Write, project)?;
         context.note.write(format!("view {project}/{view}"));
         let view = self.catalog_feed.current().project(project)?.view_to_write(view)?.definition;
@@ -28,6 +29,7 @@ impl AdminHandler {
             region,
             fingerprint: *fingerprint,
             is_complete,
+            known_after_micros: *known_after_us,
         };
         self.node.global.change(&context.caller, None, request).await?;
         Ok(v1::BackfillEventsResponse { incarnations })

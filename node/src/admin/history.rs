@@ -1,35 +1,22 @@
-//! Reports and flushes the history of all regions, and describes its tables to clients.
+//! Reports and flushes the history of all regions, and adds backfills to it.
 
-use super::{AdminHandler, nodes_with_store};
+use super::{AdminHandler, nodes_with_store, training_plan::list_archiving_regions};
 use crate::node::Node;
-use aggregate::{Operand, Window};
 use anyhow::Context as _;
 use async_trait::async_trait;
 use futures::future::join_all;
 use gateway::{
-    access::Permission,
-    admin::AdminContext,
-    catalog::{GatewayServiceColumn, GatewayView},
-    error::ApiError,
-    write::backfill::BackfillBatch,
+    access::Permission, admin::AdminContext, error::ApiError, write::backfill::BackfillBatch,
 };
-use history::{
-    BackfillError, BackfillKeys, WORKER_PREFIX,
-    table::{column_name, view_path},
-};
+use history::{BackfillError, BackfillKeys, WORKER_PREFIX, table::view_path};
 use net::object_location::ObjectLocation;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use proto::{
-    conversion::value_json,
-    id::{FeatureId, NodeId, RegionId},
-    name::EVENT_TIME,
+    id::{NodeId, RegionId},
     reason::ErrorReason,
     time::EventTime,
 };
-use registry::{
-    Catalog, aggregation::WindowComputation, catalog::CatalogView, generation::Switch,
-    region::Region,
-};
+use registry::{Catalog, catalog::CatalogView, region::Region};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Weak, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
@@ -376,61 +363,15 @@ impl AdminHandler {
             let reason = match error {
                 BackfillError::NoHistory(_)
                 | BackfillError::Computed(_)
+                | BackfillError::NoEventTimes(_)
                 | BackfillError::BeforeHistory(_) => ErrorReason::InvalidRequest,
+                BackfillError::UpgradeNotFinalized => ErrorReason::IncompatibleChange,
                 BackfillError::NotHeldHere(_) => ErrorReason::NotHeldHere,
                 BackfillError::DiskFull(_) => ErrorReason::NearlyFull,
                 BackfillError::Failed(_) => ErrorReason::NotReady,
             };
             ApiError::new(reason, error.to_string())
         })
-    }
-
-    pub(super) fn describe_training_set(
-        &self,
-        request: &v1::DescribeTrainingSetRequest,
-    ) -> Result<v1::DescribeTrainingSetResponse, ApiError> {
-        // The gateway's catalog selects and names the columns, as it does for a lookup.
-        let gateway_catalog = self.catalog_feed.subscribe().borrow().clone();
-        let project = gateway_catalog.project(&request.project)?;
-        let columns = match (request.service.as_str(), &request.features[..]) {
-            ("", features @ [_, ..]) => project.features(features)?,
-            (service, []) if !service.is_empty() => project.service(service)?.to_vec(),
-            _ => {
-                return Err(ApiError::new(
-                    ErrorReason::InvalidRequest,
-                    "name either a feature service or features",
-                ));
-            }
-        };
-        let (catalog, mut response) =
-            (self.node.global.catalog(), v1::DescribeTrainingSetResponse::default());
-        for column in &columns {
-            if column.view.is_request() {
-                let feature = &column.view.features[usize::from(column.feature.0)];
-                response.request.push(v1::TrainingColumn {
-                    name: column.label.to_string(),
-                    table_column: feature.name.to_string(),
-                    r#type: column.ty.to_string(),
-                    categories: feature.categories.clone(),
-                    ..Default::default()
-                });
-                continue;
-            }
-            let removed = || {
-                ApiError::new(ErrorReason::RevisionChanged, "a view was just removed; try again")
-            };
-            let view = catalog.view(column.view.id).ok_or_else(removed)?;
-            let described = describe_view(view, &column.view, &catalog);
-            let index =
-                response.views.iter().position(|it| *it == described).unwrap_or_else(|| {
-                    response.views.push(described);
-                    response.views.len() - 1
-                });
-            response
-                .columns
-                .push(v1::TrainingColumn { view: index as u32, ..describe_column(column, view) });
-        }
-        Ok(response)
     }
 }
 
@@ -456,104 +397,4 @@ fn list_tables(
         url: format!("{url}/{}", view_path(view, catalog)),
         regions,
     })
-}
-
-/// A decommissioned region no longer holds the view, but its tables have what it accepted.
-fn list_archiving_regions<'a>(view: &CatalogView, catalog: &'a Catalog) -> Vec<&'a Region> {
-    let residency = catalog.registry().residencies.get(&view.view.residency);
-    let regions = catalog.registry().regions.values().map(|it| &**it);
-    regions.filter(|it| residency.is_none_or(|set| set.contains(&it.id))).collect()
-}
-
-fn describe_view(view: &CatalogView, read: &GatewayView, catalog: &Catalog) -> v1::TrainingView {
-    let keys = view.entity.keys.iter().zip(&read.entity.keys);
-    let regions = list_archiving_regions(view, catalog);
-    let switches = catalog
-        .registry()
-        .generations
-        .get(&view.definition.id)
-        .into_iter()
-        .flat_map(|it| it.switches());
-    let describe_switch = |switch: &Switch| v1::TrainingSwitch {
-        generation: switch.generation.0,
-        at_us: switch.at_millis.cast_signed() * 1_000,
-        revision: switch.revision.0,
-    };
-    v1::TrainingView {
-        name: view.view.label(),
-        id: view.definition.id.0,
-        path: view.view.history().map(|_| view_path(view, catalog)).unwrap_or_default(),
-        keys: keys
-            .map(|(key, in_lookups)| v1::TrainingKey {
-                name: in_lookups.name.to_string(),
-                table_column: key.name.to_string(),
-                r#type: key.ty.as_str().into(),
-            })
-            .collect(),
-        ttl_us: view.view.settings.ttl.span().map(|ttl| ttl.millis() * 1_000),
-        regions: regions.iter().map(|region| region.settings.name.to_string()).collect(),
-        residency: view.view.residency.0.into(),
-        role: read.role.as_ref().map(ToString::to_string).unwrap_or_default(),
-        switches: switches.map(describe_switch).collect(),
-        events: view.view.aggregation.as_ref().map(|aggregation| v1::TrainingEvents {
-            fields: aggregation
-                .events
-                .fields
-                .iter()
-                .map(|it| (it.name.to_string(), it.ty.as_str().into()))
-                .collect(),
-            max_future_us: (catalog.max_future() + catalog.max_offset()).as_micros() as u64,
-        }),
-    }
-}
-
-fn describe_column(column: &GatewayServiceColumn, view: &CatalogView) -> v1::TrainingColumn {
-    let feature = &view.view.features[usize::from(column.feature.0)];
-    let default = feature.default.as_ref().and_then(|default| default.value(feature.ty()).ok());
-    v1::TrainingColumn {
-        name: column.label.to_string(),
-        view: 0,
-        table_column: column_name(feature).to_string(),
-        r#type: column.ty.to_string(),
-        stored_type: feature.ty().to_string(),
-        combine: format!("{:?}", feature.combine).to_lowercase(),
-        default_json: default
-            .map(|value| value_json::render(&value))
-            .filter(|it| !it.is_null())
-            .map(|it| it.to_string()),
-        default_for_null: feature.default_for_null,
-        categories: feature.categories.clone(),
-        feature: feature.name.to_string(),
-        aggregates: describe_aggregates(view, column.feature),
-    }
-}
-
-fn describe_aggregates(view: &CatalogView, feature: FeatureId) -> Vec<v1::TrainingAggregate> {
-    let (Some(aggregates), Some(aggregation)) = (&view.aggregates, &view.view.aggregation) else {
-        return Vec::new();
-    };
-    let name_of = |operand| match operand {
-        Operand::EventTime => EVENT_TIME.to_owned(),
-        Operand::Field(id) => aggregation.events.fields[usize::from(id.0)].name.to_string(),
-    };
-    let describe = |computation: WindowComputation| {
-        let window =
-            Window::new(computation.window.duration()).expect("the planner has checked it");
-        let filters = computation.filters.iter();
-        v1::TrainingAggregate {
-            function: computation.function.as_str().into(),
-            field: computation.of.unwrap_or_else(|| EVENT_TIME.into()),
-            window_us: window.length().as_micros() as u64,
-            hop_us: window.hop().as_micros() as u64,
-            filters: filters
-                .map(|(name, filter)| {
-                    (name.to_string(), serde_json::json!(filter.values()).to_string())
-                })
-                .collect(),
-            n: computation.n.unwrap_or(0) as u32,
-            list_fields: aggregates.schema.list_columns(feature).into_iter().map(name_of).collect(),
-        }
-    };
-    let name = &view.view.features[usize::from(feature.0)].name;
-    view.view.window_computations(name).into_iter().map(describe).collect()
 }

@@ -19,6 +19,7 @@ pub(super) fn create(node: &Node) -> Option<History> {
     };
     let root = store.map(|store| store.join(&format!("history/{}", node.cluster)));
     Some(History {
+        lookup_archiving: tokio::sync::Mutex::default(),
         node: node.region.node_id(),
         region: node.region.id(),
         root: root.map_err(|error| error.to_string()),

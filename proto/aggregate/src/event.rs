@@ -73,10 +73,58 @@ impl<'a> Event<'a> {
         }
         let mut fields = smallvec![None; schema.fields.len()];
         for (field, value) in cells.iter().filter_map(|(field, value)| Some((field, value?))) {
-            check_field(schema, field, value)?;
+            let ty = schema.fields.get(usize::from(field.0));
+            if ty.is_none_or(|ty| ty.width().is_some_and(|width| width != value.len())) {
+                return Err(EventError::WrongType(field));
+            }
             fields[usize::from(field.0)] = Some(value);
         }
-        Ok(Self { time, offset, fields })
+        let mut event = Self { time, offset, fields };
+        for (field, ty) in (0..).map(FeatureId).zip(&schema.fields) {
+            event.check_value(schema, field, *ty)?;
+        }
+        Ok(event)
+    }
+
+    /// Refuses a value that would harm a feature, but only if some feature reads it from this event.
+    fn check_value(
+        &mut self,
+        schema: &AggregateSchema,
+        field: FeatureId,
+        ty: ScalarType,
+    ) -> Result<(), EventError> {
+        let Some(value) = self.field(field) else {
+            return Ok(());
+        };
+        if value.len() > LIST_STRING_BYTES && self.is_read_by_list(schema, field) {
+            return Err(EventError::TooLong(field));
+        }
+        let is_float = matches!(ty, ScalarType::Float32 | ScalarType::Float64);
+        if is_float && !to_float(ty, to_ordered(ty, value)).is_finite() {
+            if self.is_read_by_total(schema, field) || self.is_read_by_list(schema, field) {
+                return Err(EventError::NotFinite(field));
+            }
+            // A feature that is added later will read this field from the history.
+            self.fields[usize::from(field.0)] = None;
+        }
+        Ok(())
+    }
+
+    fn is_read_by_total(&self, schema: &AggregateSchema, field: FeatureId) -> bool {
+        let mut totals = schema.totals.iter();
+        totals.any(|total| total.operand == Operand::Field(field) && self.matches(&total.filter))
+    }
+
+    fn is_read_by_list(&self, schema: &AggregateSchema, field: FeatureId) -> bool {
+        let has_value = |operand: &Operand| match operand {
+            Operand::EventTime => true,
+            Operand::Field(other) => self.field(*other).is_some(),
+        };
+        schema.lists.iter().any(|list| {
+            list.columns.iter().any(|(operand, _)| *operand == Operand::Field(field))
+                && list.columns.iter().all(|(operand, _)| has_value(operand))
+                && self.matches(&list.filter)
+        })
     }
 
     /// An event that an earlier version of the view has added, with the stored bytes of each field.
@@ -118,23 +166,5 @@ impl<'a> Event<'a> {
         filter
             .iter()
             .all(|(field, values)| self.field(*field).is_some_and(|it| values.contains(it)))
-    }
-}
-
-fn check_field(schema: &AggregateSchema, field: FeatureId, value: &[u8]) -> Result<(), EventError> {
-    let ty = schema.fields.get(usize::from(field.0)).copied();
-    let ty = ty.filter(|ty| ty.width().is_none_or(|width| width == value.len()));
-    let is_listed = || {
-        let mut columns = schema.lists.iter().flat_map(|list| &list.columns);
-        columns.any(|(operand, _)| *operand == Operand::Field(field))
-    };
-    match ty.ok_or(EventError::WrongType(field))? {
-        ty @ (ScalarType::Float32 | ScalarType::Float64)
-            if !to_float(ty, to_ordered(ty, value)).is_finite() =>
-        {
-            Err(EventError::NotFinite(field))
-        }
-        _ if value.len() > LIST_STRING_BYTES && is_listed() => Err(EventError::TooLong(field)),
-        _ => Ok(()),
     }
 }

@@ -10,6 +10,7 @@
 mod event;
 mod event_log;
 mod fill;
+mod float_sum;
 mod list;
 mod number;
 mod offsets;
@@ -25,8 +26,8 @@ pub use event_log::{decode_events, encode_events};
 pub use fill::{Fill, FilledKey};
 pub use read::{AggregateQuery, AggregateReader, ReadError};
 pub use schema::{
-    Aggregate, AggregateError, AggregateFunction, AggregateSchema, EventFilter, FillError, Operand,
-    WindowAggregate,
+    Aggregate, AggregateError, AggregateFunction, AggregateSchema, EventFilter, FillError,
+    FloatSums, Operand, WindowAggregate,
 };
 pub use update::{EventCounts, KeyRows, Layer, Update, UpdateContext, add_events};
 pub use window::{InvalidWindowError, Window};
@@ -49,7 +50,7 @@ pub mod limits {
     pub const SOURCES: usize = 8;
     /// Partitions of a topic. A partial aggregate has an offset for each.
     pub const PARTITIONS: usize = 256;
-    /// Bytes of a partial aggregate. A lookup reads them all.
+    /// Bytes of a partial aggregate, if each sum of floats counts as 8 bytes. A lookup reads them all.
     pub const PARTIAL_BYTES: usize = 32 << 10;
     /// How far the clock of a lookup may be behind that of a primary.
     pub const CLOCK_MARGIN: Duration = Duration::from_mins(1);

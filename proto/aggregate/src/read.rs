@@ -1,6 +1,7 @@
 //! Computes features from the rows of keys, at a replica.
 
 use crate::{
+    float_sum,
     list::ListEntry,
     number::{from_ordered, to_float},
     partial::{BaseId, PartialView},
@@ -295,12 +296,13 @@ impl KeyTotals<'_> {
     #[inline]
     fn evaluate(&self, number: Number) -> Option<([u8; 8], usize)> {
         let Number::Total(index) = number else {
-            return self.to_float(number).map(|mean| (mean.to_le_bytes(), 8));
+            return self.to_float(number).map(|float| (float.to_le_bytes(), 8));
         };
         let (total, Total { kind, ty, .. }) = self.get(index);
         Some(match kind {
             TotalKind::Count | TotalKind::IntegerSum => (saturate(total).to_le_bytes(), 8),
             TotalKind::FloatSum => (to_float_sum(total).to_le_bytes(), 8),
+            TotalKind::FloatBin(_) => unreachable!("the bins of a sum are read together"),
             TotalKind::Min | TotalKind::Max => (from_ordered(*ty, to_extreme(total)?), ty.width()?),
         })
     }
@@ -312,10 +314,14 @@ impl KeyTotals<'_> {
             match kind {
                 TotalKind::Count | TotalKind::IntegerSum => Some(integer_to_float(total)),
                 TotalKind::FloatSum => Some(to_float_sum(total)),
+                TotalKind::FloatBin(_) => unreachable!("the bins of a sum are read together"),
                 TotalKind::Min | TotalKind::Max => to_extreme(total).map(|it| to_float(*ty, it)),
             }
         };
+        let add_bins = |bins: [usize; 2]| Some(float_sum::to_sum(bins.map(|bin| self.get(bin).0)));
         match number {
+            Number::BinnedSum(bins) => add_bins(bins),
+            Number::BinnedMean { bins, count } => divide(add_bins(bins), total_to_float(count)),
             Number::Total(index) => total_to_float(index),
             Number::Mean { sum, count } => divide(total_to_float(sum), total_to_float(count)),
         }

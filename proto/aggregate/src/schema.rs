@@ -7,6 +7,7 @@
 //! get the earlier ones from a [`Fill`](crate::Fill).
 
 use crate::{
+    float_sum::BinParity,
     limits::{CLOCK_MARGIN, LIST_LENGTH},
     list::List,
     offsets,
@@ -48,6 +49,23 @@ impl AggregateFunction {
             Self::Max => "max",
             Self::LastN => "last_n",
         }
+    }
+}
+
+/// How a view adds floats. This decides the layout of its tiles, so it never changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FloatSums {
+    /// As in release 0.2.0: the last bits depend on the order in which events arrive.
+    #[default]
+    Plain,
+    /// Every order gives the same bits, and so does a training set.
+    Reproducible,
+}
+
+impl FloatSums {
+    pub fn is_plain(&self) -> bool {
+        *self == Self::Plain
     }
 }
 
@@ -121,6 +139,8 @@ pub(crate) struct WindowTotal {
 pub(crate) enum Number {
     Total(usize),
     Mean { sum: usize, count: usize },
+    BinnedSum([usize; 2]),
+    BinnedMean { bins: [usize; 2], count: usize },
 }
 
 /// How a feature follows from the partial aggregates.
@@ -140,8 +160,10 @@ impl Formula {
             Self::List { .. } => &[],
         };
         numbers.iter().flat_map(|number| match *number {
-            Number::Total(total) => [total, total],
-            Number::Mean { sum, count } => [sum, count],
+            Number::Total(total) => vec![total],
+            Number::Mean { sum, count } => vec![sum, count],
+            Number::BinnedSum([even, odd]) => vec![even, odd],
+            Number::BinnedMean { bins: [even, odd], count } => vec![even, odd, count],
         })
     }
 }
@@ -150,6 +172,7 @@ impl Formula {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AggregateSchema {
     pub(crate) fields: Vec<ScalarType>,
+    float_sums: FloatSums,
     pub(crate) totals: Vec<Total>,
     /// The windows that have totals, each with the version from which the tiles serve it.
     pub(crate) windows: BTreeMap<Window, SchemaVersion>,
@@ -168,6 +191,7 @@ impl AggregateSchema {
     pub fn new(fields: Vec<ScalarType>) -> Self {
         Self {
             fields,
+            float_sums: FloatSums::Reproducible,
             totals: Vec::new(),
             windows: BTreeMap::new(),
             lists: Vec::new(),
@@ -176,6 +200,12 @@ impl AggregateSchema {
             version: SchemaVersion(1),
             forgotten_before: EventTime::default(),
         }
+    }
+
+    /// Chooses how the features that are added next sum up floats.
+    #[must_use]
+    pub fn with_float_sums(self, float_sums: FloatSums) -> Self {
+        Self { float_sums, ..self }
     }
 
     /// The next features were added to the view by this version of its schema.
@@ -225,6 +255,8 @@ impl AggregateSchema {
             ScalarType::Float32 | ScalarType::Float64 => (TotalKind::FloatSum, ScalarType::Float64),
             _ => (TotalKind::IntegerSum, ScalarType::Int64),
         };
+        let is_binned = sum == TotalKind::FloatSum && self.float_sums == FloatSums::Reproducible;
+        let bins = [BinParity::Even, BinParity::Odd].map(TotalKind::FloatBin);
         let since = self.version;
         let mut add = |kind| {
             self.add_total(
@@ -234,6 +266,11 @@ impl AggregateSchema {
         };
         let (number, result_type) = match function {
             Count => (Number::Total(add(TotalKind::Count)), ScalarType::Int64),
+            Sum if is_binned => (Number::BinnedSum(bins.map(add)), sum_type),
+            Avg if is_binned => {
+                let bins = bins.map(&mut add);
+                (Number::BinnedMean { bins, count: add(TotalKind::Count) }, sum_type)
+            }
             Sum if is_number(ty) => (Number::Total(add(sum)), sum_type),
             Avg if is_number(ty) => {
                 (Number::Mean { sum: add(sum), count: add(TotalKind::Count) }, ScalarType::Float64)

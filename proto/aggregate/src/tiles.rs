@@ -12,6 +12,7 @@
 
 use crate::{
     event::Event,
+    float_sum::{self, BinParity},
     number::{read_signed, signed_width, to_float},
     schema::{AggregateSchema, EventFilter, Operand},
     window::to_ticks,
@@ -31,8 +32,10 @@ pub(crate) enum TotalKind {
     Count,
     /// Exact, so that it saturates at the same value in whatever order events arrive.
     IntegerSum,
-    /// The bits of a float64.
+    /// The bits of a float64, in views of release 0.2.0.
     FloatSum,
+    /// One half of a [reproducible sum](float_sum).
+    FloatBin(BinParity),
     /// An ordered integer, raised by one unless it is negative.
     Min,
     /// Like [`Self::Min`].
@@ -46,6 +49,7 @@ impl TotalKind {
             // It would take 2^64 events to overflow.
             Self::Count | Self::IntegerSum => one.wrapping_add(other),
             Self::FloatSum => from_float_sum(to_float_sum(one) + to_float_sum(other)),
+            Self::FloatBin(_) => float_sum::combine(one, other),
             Self::Min | Self::Max if one == 0 || other == 0 => one | other,
             Self::Min => one.min(other),
             Self::Max => one.max(other),
@@ -56,7 +60,7 @@ impl TotalKind {
         match self {
             Self::Count | Self::FloatSum => 8,
             Self::Min | Self::Max => 9,
-            Self::IntegerSum => 16,
+            Self::IntegerSum | Self::FloatBin(_) => 16,
         }
     }
 }
@@ -98,6 +102,9 @@ impl Total {
             (TotalKind::Count, Operand::Field(field)) => event.field(field).map(|_| 1),
             (TotalKind::IntegerSum, _) => number().map(i128::from),
             (TotalKind::FloatSum, _) => number().map(|it| from_float_sum(to_float(self.ty, it))),
+            (TotalKind::FloatBin(parity), _) => {
+                number().map(|number| float_sum::to_total(to_float(self.ty, number), parity))
+            }
             (TotalKind::Min | TotalKind::Max, _) => {
                 number().map(|it| i128::from(it) + i128::from(it >= 0))
             }

@@ -49,3 +49,6 @@ pub const PACKED_DESCRIPTORS: &[u8] =
 
 /// The paths of all gRPC methods, such as `/atoll.v1.FeatureService/Lookup`.
 pub const METHODS: &[&str] = include!(concat!(env!("OUT_DIR"), "/methods.rs"));
+
+/// The `plan_version` of the training sets that this release describes.
+pub const TRAINING_PLAN_VERSION: u32 = 1;

@@ -14,7 +14,7 @@ use super::{
 };
 use aggregate::{
     Aggregate, AggregateError, AggregateFunction, AggregateSchema, EventError, EventFilter,
-    InvalidWindowError, Operand, Window, WindowAggregate,
+    FloatSums, InvalidWindowError, Operand, Window, WindowAggregate,
     limits::{FIELDS, SOURCES},
 };
 use jiff::Timestamp;
@@ -120,6 +120,8 @@ pub struct Aggregation {
     pub events: EventsDefinition,
     /// The id under which the overlays are stored. The bases have the id of the view, which is smaller.
     pub overlay: ViewId,
+    #[serde(default, skip_serializing_if = "FloatSums::is_plain")]
+    pub float_sums: FloatSums,
     /// How long a row is stored after it was written.
     pub retention: Duration,
     /// The ids of [`EventsDefinition::sources`].
@@ -290,10 +292,11 @@ impl ViewDefinition {
 impl View {
     /// What the view stores and computes, if it is an aggregate view.
     pub fn aggregate_schema(&self) -> Result<Option<AggregateSchema>, ComputationError> {
-        let Some(Aggregation { events, forgotten_before, .. }) = &self.aggregation else {
+        let Some(Aggregation { events, forgotten_before, float_sums, .. }) = &self.aggregation
+        else {
             return Ok(None);
         };
-        let mut schema = events.empty_schema();
+        let mut schema = events.empty_schema().with_float_sums(*float_sums);
         schema.forgotten_before = *forgotten_before;
         for feature in &self.features {
             schema.begin_version(feature.types[0].0);

@@ -176,9 +176,20 @@ impl Registry {
             RegistryRequest::ChangeGeneration { view, change } => {
                 self.change_generation(view, change, at_millis)
             }
-            RegistryRequest::RecordBackfill { view, region, fingerprint, is_complete } => {
-                self.record_backfill(view, region, fingerprint, is_complete, at_millis)
-            }
+            RegistryRequest::RecordBackfill {
+                view,
+                region,
+                fingerprint,
+                is_complete,
+                known_after_micros,
+            } => self.record_backfill(
+                view,
+                region,
+                fingerprint,
+                is_complete,
+                known_after_micros,
+                at_millis,
+            ),
             RegistryRequest::RecordFill { view, version, origin, progress } => {
                 Ok(self.record_fill(view, version, origin, progress))
             }

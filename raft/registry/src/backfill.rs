@@ -23,6 +23,9 @@ pub struct EventBackfill {
     /// A hash of its files, and of how they are read.
     pub fingerprint: u32,
     pub is_complete: bool,
+    /// How long after its own time each event counts in training sets.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub known_after_micros: Option<u64>,
     /// Until then, no row with its offsets expires. In milliseconds since 1970.
     pub offsets_kept_until_millis: u64,
     /// Whether it was sent again after that, so that the history may have its events twice.
@@ -36,6 +39,7 @@ impl Registry {
         region: RegionId,
         fingerprint: u32,
         is_complete: bool,
+        known_after_micros: Option<u64>,
         now_millis: u64,
     ) -> Result<Vec<String>, RequestError> {
         let removed = || RequestError::new(ErrorReason::UnknownView, "the view was removed");
@@ -100,6 +104,7 @@ impl Registry {
             region,
             fingerprint,
             is_complete,
+            known_after_micros: known_after_micros.or_else(|| first?.known_after_micros),
             offsets_kept_until_millis,
             was_repeated_late,
         };

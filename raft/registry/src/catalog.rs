@@ -93,6 +93,8 @@ pub struct CatalogColumn {
     pub name: Arc<str>,
     /// The type in responses. The feature may have a wider one by now.
     pub ty: FeatureType,
+    /// How many of the feature's categories the service knows.
+    pub category_count: usize,
 }
 
 impl Catalog {
@@ -373,6 +375,7 @@ fn catalog_service(registry: &Registry, service: &Service) -> CatalogService {
         source: ServiceColumn { view: registry.current_generation(source.view), ..source.clone() },
         name: registry.column_name(source).into(),
         ty: service.types[index],
+        category_count: registry.count_categories(service, source),
     });
     CatalogService {
         log: service.log,

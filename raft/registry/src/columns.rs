@@ -119,6 +119,33 @@ impl Registry {
         }
     }
 
+    /// How many of its feature's categories a column of a service has. They are always the first ones.
+    pub(super) fn count_categories(&self, service: &Service, column: &ServiceColumn) -> usize {
+        let declared = self.feature_of(column).categories.len();
+        let kept = service.category_counts.get(&self.column_name(column));
+        kept.map_or(declared, |count| declared.min(*count))
+    }
+
+    /// Lets a service keep the categories that it had in an earlier registry. Its model was trained on
+    /// them, and would misread the code of a new category.
+    pub(super) fn keep_categories(&mut self, earlier: &Self, earlier_service: &Service) {
+        let present = self.service(earlier_service.project, earlier_service.name.as_str());
+        let Some(service) = present.filter(|_| self.has_reproducible_training()) else {
+            return;
+        };
+        let mut category_counts = BTreeMap::new();
+        for (column, earlier_column) in service.columns.iter().zip(&earlier_service.columns) {
+            let count = earlier.count_categories(earlier_service, earlier_column);
+            if count < self.feature_of(column).categories.len() {
+                category_counts.insert(self.column_name(column), count);
+            }
+        }
+        if category_counts != service.category_counts {
+            let service = Service { category_counts, ..Service::clone(service) };
+            self.services.insert(service.id, Arc::new(service));
+        }
+    }
+
     /// Returns references to a service's columns that name the view versions, so that they always
     /// select the same columns.
     pub fn column_references(&self, columns: &[ServiceColumn]) -> Vec<FeatureReference> {

@@ -181,7 +181,15 @@ pub enum RegistryRequest {
     /// Takes a step in the rotation of the certificate authority. Since version 11.
     RotateAuthority { change: RotationChange },
     /// Begins, continues or completes the backfill of an aggregate view. Since version 11.
-    RecordBackfill { view: ViewId, region: RegionId, fingerprint: u32, is_complete: bool },
+    RecordBackfill {
+        view: ViewId,
+        region: RegionId,
+        fingerprint: u32,
+        is_complete: bool,
+        /// Since version 12.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        known_after_micros: Option<u64>,
+    },
     /// Records that the new totals and lists of an aggregate view have the earlier events of a region. Since version 11.
     RecordFill { view: ViewId, version: SchemaVersion, origin: RegionId, progress: FillProgress },
 }
@@ -260,7 +268,7 @@ pub enum RegistryOutcome {
 }
 
 impl state_machine::VersionedCommand for RegistryCommand {
-    const VERSION: u8 = 11;
+    const VERSION: u8 = 12;
 
     fn required_format(&self) -> ClusterFormat {
         match &self.request {
@@ -272,17 +280,10 @@ impl state_machine::VersionedCommand for RegistryCommand {
             | RegistryRequest::ReviewProposal {
                 decision: ReviewDecision::Approve { definitions, .. },
                 ..
-            } if definitions
-                .iter()
-                .flat_map(|file| &file.views)
-                .any(|view| view.events.is_some()) =>
-            {
-                ClusterFormat::AGGREGATES
-            }
-            RegistryRequest::Restore { registry, .. }
-                if registry.views.values().any(|view| view.aggregation.is_some()) =>
-            {
-                ClusterFormat::AGGREGATES
+            } => definitions.iter().map(format_of_definitions).max().unwrap_or_default(),
+            RegistryRequest::Restore { registry, .. } => format_of_backup(registry),
+            RegistryRequest::RecordBackfill { known_after_micros: Some(_), .. } => {
+                ClusterFormat::REPRODUCIBLE_TRAINING
             }
             RegistryRequest::RecordBackfill { .. } | RegistryRequest::RecordFill { .. } => {
                 ClusterFormat::AGGREGATES
@@ -297,6 +298,38 @@ impl state_machine::VersionedCommand for RegistryCommand {
             | RegistryRequest::RaiseFormat { format } => format,
             _ => self.required_format(),
         };
-        if format.is_first() { 10 } else { Self::VERSION }
+        if format >= ClusterFormat::REPRODUCIBLE_TRAINING {
+            Self::VERSION
+        } else if format.is_first() {
+            10
+        } else {
+            11
+        }
+    }
+}
+
+fn format_of_definitions(file: &DefinitionFile) -> ClusterFormat {
+    if file.services.iter().any(|service| !service.category_counts.is_empty()) {
+        ClusterFormat::REPRODUCIBLE_TRAINING
+    } else if file.views.iter().any(|view| view.events.is_some()) {
+        ClusterFormat::AGGREGATES
+    } else {
+        ClusterFormat::FIRST
+    }
+}
+
+/// The format that a cluster needs to restore the definitions of a backup.
+pub fn format_of_backup(registry: &Registry) -> ClusterFormat {
+    let aggregations = || registry.views.values().filter_map(|view| view.aggregation.as_ref());
+    let mut loads = aggregations().filter_map(|aggregation| aggregation.backfill.as_ref());
+    if aggregations().any(|aggregation| !aggregation.float_sums.is_plain())
+        || loads.any(|load| load.known_after_micros.is_some())
+        || registry.services.values().any(|service| !service.category_counts.is_empty())
+    {
+        ClusterFormat::REPRODUCIBLE_TRAINING
+    } else if aggregations().next().is_some() {
+        ClusterFormat::AGGREGATES
+    } else {
+        ClusterFormat::FIRST
     }
 }

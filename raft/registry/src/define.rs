@@ -7,7 +7,7 @@ use super::{
     apply::ChangeSummary,
     command::BreakingChanges,
     object::ObjectRevisions,
-    plan::{DefinitionAction, OmittedObjects, RegistryChange, RegistryPlan},
+    plan::{DEFAULT_VERSION_FIELD, DefinitionAction, OmittedObjects, RegistryChange, RegistryPlan},
     state::Registry,
 };
 use proto::{
@@ -84,8 +84,14 @@ impl Registry {
         let past = self.at_revision(to).ok_or_else(|| self.revision_not_retained(to))?;
         let mut present = self.clone();
         let reinstated = present.reinstate_views(&past);
-        let (mut plan, next) =
+        let (mut plan, mut next) =
             present.draft(&past.export_differences(self), OmittedObjects::Deprecate);
+        for service in past.services.values() {
+            if plan.is_possible() && self.service(service.project, service.name.as_str()).is_none()
+            {
+                next.keep_categories(&past, service);
+            }
+        }
         plan.changes.splice(..0, reinstated);
         Ok((plan, next))
     }
@@ -164,6 +170,18 @@ fn changed_objects<'a, K: Ord + Copy, V>(
 fn breaking_change_errors(plan: &RegistryPlan) -> Vec<RequestError> {
     let broken = plan.changes.iter().filter(|change| change.breaks_readers);
     let refusal = |change: &RegistryChange| {
+        if let (DEFAULT_VERSION_FIELD, Some(old)) = (change.field.as_str(), &change.from) {
+            let message = format!(
+                "a new version of {} breaks writers that name no version; let them write to {old} first, \
+                 and then apply with --break-readers (break_readers)",
+                change.object
+            );
+            return RequestError::for_field(
+                ErrorReason::IncompatibleChange,
+                &change.object,
+                message,
+            );
+        }
         let readers = if !change.read_by.is_empty() {
             format!("services that read it: {}", change.read_by.join(", "))
         } else if change.object.starts_with("service ") {

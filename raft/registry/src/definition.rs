@@ -248,6 +248,10 @@ pub struct ServiceDefinition {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "schema::column_types")]
     pub types: BTreeMap<String, FeatureType>,
+    /// For each column whose feature got further categories after the service was created: how many
+    /// categories the service knows. Only `atoll registry export` writes it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub category_counts: BTreeMap<String, usize>,
     /// Whether this file may add columns at the end of a service that exists. By default, the
     /// columns of a service never change, so that a model gets what it was trained on. `atoll import
     /// feast` sets it, because services in Feast grow under one name.

@@ -111,6 +111,7 @@ impl Registry {
             columns: (!self.is_expansion_current(service))
                 .then(|| self.column_references(&service.columns)),
             types: self.narrower_column_types(service),
+            category_counts: service.category_counts.clone(),
             add_columns: false,
             log: Some(service.log).filter(|share| !share.is_zero()),
             owner,

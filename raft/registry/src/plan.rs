@@ -5,6 +5,9 @@ use proto::{id::Revision, name::Name, reason::RequestError};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
+/// The [`RegistryChange::field`] that says which version a view's name means.
+pub(super) const DEFAULT_VERSION_FIELD: &str = "without a version, the name means";
+
 /// What happens to objects and settings that the files omit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -131,6 +134,10 @@ impl fmt::Display for RegistryChange {
             (None, None) => {}
         }
         match (self.read_by.is_empty(), self.breaks_readers) {
+            (_, true) if self.field == DEFAULT_VERSION_FIELD => {
+                let services = self.read_by.join(", ");
+                write!(f, "; read by {services}; breaks writers that name no version")
+            }
             (true, true) => write!(f, "; breaks readers"),
             (false, true) => write!(f, "; breaks readers, of services {}", self.read_by.join(", ")),
             (false, false) => write!(f, "; read by {}", self.read_by.join(", ")),

@@ -42,6 +42,9 @@ impl Registry {
             files.iter().for_each(|file| draft.plan_views(file));
             files.iter().for_each(|file| draft.plan_services(file));
             draft.registry.add_column_types();
+            for service in self.services.values() {
+                draft.registry.keep_categories(self, service);
+            }
             draft.handle_omitted();
             draft.check_view_sources();
             draft.report_default_versions();

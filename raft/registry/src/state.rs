@@ -318,6 +318,9 @@ pub struct Service {
     pub columns: Vec<ServiceColumn>,
     /// The type of each column in responses. It stays the same if its feature is widened.
     pub types: Vec<FeatureType>,
+    /// For each column whose feature has got further categories since: how many of them the service knows.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub category_counts: BTreeMap<String, usize>,
     /// The columns that follow, whose values the caller gives.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub request: Vec<RequestFeature>,
@@ -481,6 +484,12 @@ pub fn feature_id(index: usize) -> FeatureId {
 }
 
 impl Registry {
+    /// Whether all nodes know the rules of [`ClusterFormat::REPRODUCIBLE_TRAINING`]. Until then, each node
+    /// must plan a change exactly as release 0.2.0 does, or their registries would diverge.
+    pub fn has_reproducible_training(&self) -> bool {
+        self.format >= ClusterFormat::REPRODUCIBLE_TRAINING
+    }
+
     /// Finds a project by name.
     pub fn project(&self, name: &str) -> Option<ProjectId> {
         self.projects.iter().find(|(_, project)| project.as_str() == name).map(|(id, _)| *id)

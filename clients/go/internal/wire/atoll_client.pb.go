@@ -759,7 +759,10 @@ type LookupRequest struct {
 	// `revision` applies.
 	OmitNames bool `protobuf:"varint,11,opt,name=omit_names,json=omitNames,proto3" json:"omit_names,omitempty"`
 	// Returns the values as one matrix of numbers, in the form that models take.
-	Matrix        MatrixType `protobuf:"varint,12,opt,name=matrix,proto3,enum=atoll.client.v1.MatrixType" json:"matrix,omitempty"`
+	Matrix MatrixType `protobuf:"varint,12,opt,name=matrix,proto3,enum=atoll.client.v1.MatrixType" json:"matrix,omitempty"`
+	// With `matrix`: strings, timestamps and lists also have their values in `columns`. So does a column
+	// of integers if the matrix has rounded one of them. On-demand functions need these exact values.
+	ExactValues   bool `protobuf:"varint,13,opt,name=exact_values,json=exactValues,proto3" json:"exact_values,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -889,6 +892,13 @@ func (x *LookupRequest) GetMatrix() MatrixType {
 	return MatrixType_NO_MATRIX
 }
 
+func (x *LookupRequest) GetExactValues() bool {
+	if x != nil {
+		return x.ExactValues
+	}
+	return false
+}
+
 type isLookupRequest_Select interface {
 	isLookupRequest_Select()
 }
@@ -933,7 +943,7 @@ type LookupResponse struct {
 	// `max_length` is filled up with NaN. A missing value is NaN,
 	// booleans are 0 and 1, and timestamps are seconds since 1970. A string with
 	// categories is its index among them, or NaN. If the request has no `rows`, the matrix has one row.
-	// `columns` describe the features as always, but have no values.
+	// `columns` describe the features as always, but have values only with `exact_values`.
 	Matrix        []byte `protobuf:"bytes,12,opt,name=matrix,proto3" json:"matrix,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1363,7 +1373,15 @@ type Backfill struct {
 	KnownAfterUs *uint64 `protobuf:"varint,1,opt,name=known_after_us,json=knownAfterUs,proto3,oneof" json:"known_after_us,omitempty"`
 	// The number of this request in its backfill. Of rows with equal key, event time and known time,
 	// that of the later request wins; within a request, the later row.
-	Sequence      uint64 `protobuf:"varint,2,opt,name=sequence,proto3" json:"sequence,omitempty"`
+	Sequence uint64 `protobuf:"varint,2,opt,name=sequence,proto3" json:"sequence,omitempty"`
+	// Absent in the first request of a backfill. Later requests repeat `backfill_time_us` of the first
+	// response. For equal key, event time and known time, the backfill with the later time wins.
+	BackfillTimeUs *uint64 `protobuf:"varint,3,opt,name=backfill_time_us,json=backfillTimeUs,proto3,oneof" json:"backfill_time_us,omitempty"`
+	// Whether each row also takes back all rows that earlier backfills have for its key and event time.
+	Replace bool `protobuf:"varint,4,opt,name=replace,proto3" json:"replace,omitempty"`
+	// The indexes of the rows that delete their key, in ascending order. Their features are ignored. A row
+	// of the same backfill with the same key and times follows the deletion.
+	DeletedRows   []uint32 `protobuf:"varint,5,rep,packed,name=deleted_rows,json=deletedRows,proto3" json:"deleted_rows,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1412,6 +1430,27 @@ func (x *Backfill) GetSequence() uint64 {
 	return 0
 }
 
+func (x *Backfill) GetBackfillTimeUs() uint64 {
+	if x != nil && x.BackfillTimeUs != nil {
+		return *x.BackfillTimeUs
+	}
+	return 0
+}
+
+func (x *Backfill) GetReplace() bool {
+	if x != nil {
+		return x.Replace
+	}
+	return false
+}
+
+func (x *Backfill) GetDeletedRows() []uint32 {
+	if x != nil {
+		return x.DeletedRows
+	}
+	return nil
+}
+
 type WriteResponse struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	RequestId []byte                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
@@ -1443,8 +1482,10 @@ type WriteResponse struct {
 	SupersededByUs *int64 `protobuf:"fixed64,12,opt,name=superseded_by_us,json=supersededByUs,proto3,oneof" json:"superseded_by_us,omitempty"`
 	// How many values of the accepted rows lost to newer ones, also in rows that changed other values.
 	SupersededValues uint64 `protobuf:"varint,13,opt,name=superseded_values,json=supersededValues,proto3" json:"superseded_values,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// For a backfill: when it began, in microseconds since 1970.
+	BackfillTimeUs *uint64 `protobuf:"varint,14,opt,name=backfill_time_us,json=backfillTimeUs,proto3,oneof" json:"backfill_time_us,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *WriteResponse) Reset() {
@@ -1564,6 +1605,13 @@ func (x *WriteResponse) GetSupersededByUs() int64 {
 func (x *WriteResponse) GetSupersededValues() uint64 {
 	if x != nil {
 		return x.SupersededValues
+	}
+	return 0
+}
+
+func (x *WriteResponse) GetBackfillTimeUs() uint64 {
+	if x != nil && x.BackfillTimeUs != nil {
+		return *x.BackfillTimeUs
 	}
 	return 0
 }
@@ -2424,7 +2472,7 @@ const file_atoll_client_proto_rawDesc = "" +
 	"\bFeatures\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\"\x1f\n" +
 	"\x05Times\x12\x16\n" +
-	"\x06micros\x18\x01 \x03(\fR\x06micros\"\x91\x04\n" +
+	"\x06micros\x18\x01 \x03(\fR\x06micros\"\xb4\x04\n" +
 	"\rLookupRequest\x12\x18\n" +
 	"\aproject\x18\x01 \x01(\tR\aproject\x12\x1a\n" +
 	"\aservice\x18\x02 \x01(\tH\x00R\aservice\x127\n" +
@@ -2441,7 +2489,8 @@ const file_atoll_client_proto_rawDesc = "" +
 	"noDefaults\x12\x1d\n" +
 	"\n" +
 	"omit_names\x18\v \x01(\bR\tomitNames\x123\n" +
-	"\x06matrix\x18\f \x01(\x0e2\x1b.atoll.client.v1.MatrixTypeR\x06matrixB\b\n" +
+	"\x06matrix\x18\f \x01(\x0e2\x1b.atoll.client.v1.MatrixTypeR\x06matrix\x12!\n" +
+	"\fexact_values\x18\r \x01(\bR\vexactValuesB\b\n" +
 	"\x06selectB\x13\n" +
 	"\x11_max_staleness_us\"\xb0\x03\n" +
 	"\x0eLookupResponse\x121\n" +
@@ -2482,11 +2531,15 @@ const file_atoll_client_proto_rawDesc = "" +
 	"PastEvents\x12 \n" +
 	"\vfingerprint\x18\x01 \x01(\aR\vfingerprint\x12\"\n" +
 	"\fincarnations\x18\x02 \x01(\x04R\fincarnations\x12\x18\n" +
-	"\aoffsets\x18\x03 \x03(\x04R\aoffsets\"d\n" +
+	"\aoffsets\x18\x03 \x03(\x04R\aoffsets\"\xe5\x01\n" +
 	"\bBackfill\x12)\n" +
 	"\x0eknown_after_us\x18\x01 \x01(\x04H\x00R\fknownAfterUs\x88\x01\x01\x12\x1a\n" +
-	"\bsequence\x18\x02 \x01(\x04R\bsequenceB\x11\n" +
-	"\x0f_known_after_us\"\xd0\x03\n" +
+	"\bsequence\x18\x02 \x01(\x04R\bsequence\x12-\n" +
+	"\x10backfill_time_us\x18\x03 \x01(\x04H\x01R\x0ebackfillTimeUs\x88\x01\x01\x12\x18\n" +
+	"\areplace\x18\x04 \x01(\bR\areplace\x12!\n" +
+	"\fdeleted_rows\x18\x05 \x03(\rR\vdeletedRowsB\x11\n" +
+	"\x0f_known_after_usB\x13\n" +
+	"\x11_backfill_time_us\"\x94\x04\n" +
 	"\rWriteResponse\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x1a\n" +
@@ -2504,8 +2557,10 @@ const file_atoll_client_proto_rawDesc = "" +
 	" \x03(\tR\vforwardedTo\x12\x18\n" +
 	"\aexpired\x18\v \x01(\x04R\aexpired\x12-\n" +
 	"\x10superseded_by_us\x18\f \x01(\x10H\x00R\x0esupersededByUs\x88\x01\x01\x12+\n" +
-	"\x11superseded_values\x18\r \x01(\x04R\x10supersededValuesB\x13\n" +
-	"\x11_superseded_by_us\"}\n" +
+	"\x11superseded_values\x18\r \x01(\x04R\x10supersededValues\x12-\n" +
+	"\x10backfill_time_us\x18\x0e \x01(\x04H\x01R\x0ebackfillTimeUs\x88\x01\x01B\x13\n" +
+	"\x11_superseded_by_usB\x13\n" +
+	"\x11_backfill_time_us\"}\n" +
 	"\vRejectedRow\x12\x14\n" +
 	"\x05write\x18\x01 \x01(\rR\x05write\x12\x10\n" +
 	"\x03row\x18\x02 \x01(\rR\x03row\x12\x16\n" +

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing
 from datetime import date, timedelta
 from typing import TYPE_CHECKING, Any
 
@@ -196,16 +197,18 @@ class AsyncClient:
     async def _run(self, operation: Operation[Result], stream: AsyncWriteStream | None = None) -> Result:
         """Carries out the steps of an operation. Only writers have a stream."""
         reply: object = None
-        while True:
-            try:
-                step = operation.send(reply)
-            except StopIteration as end:
-                return end.value
-            if isinstance(step, Call):
-                reply = await self._call(step, stream)
-            else:
-                await asyncio.sleep(step.seconds)
-                reply = None
+        # An operation that is cancelled or interrupted must learn of that at once.
+        with closing(operation):
+            while True:
+                try:
+                    step = operation.send(reply)
+                except StopIteration as end:
+                    return end.value
+                if isinstance(step, Call):
+                    reply = await self._call(step, stream)
+                else:
+                    await asyncio.sleep(step.seconds)
+                    reply = None
 
     async def _call(self, call: Call, stream: AsyncWriteStream | None) -> object:
         if self._is_closed:

@@ -15,7 +15,14 @@ from typing import Any, Generic, TypeVar
 
 from google.protobuf.message import Message
 
-from .errors import DEADLINE_EXCEEDED, UNAVAILABLE, CallFailure, Error, InvalidArgument, require_type
+from .errors import (
+    DEADLINE_EXCEEDED,
+    INTERNAL,
+    UNAVAILABLE,
+    CallFailure,
+    InvalidArgument,
+    require_type,
+)
 
 Response = TypeVar("Response", bound=Message | bytes)
 Result = TypeVar("Result")
@@ -77,6 +84,13 @@ class Pause:
     seconds: float
 
 
+@dataclass
+class Delivery:
+    """The address at which a write may have arrived. Only that gateway's region knows its request id."""
+
+    address: str | None = None
+
+
 Operation = Generator[Call | Pause, Any, Result]
 
 
@@ -134,10 +148,12 @@ class Caller:
         *,
         is_bulk: bool = False,
         only_first: bool = False,
+        delivery: Delivery | None = None,
     ) -> Operation[Response]:
         """Returns the response, or raises the error of the last attempt.
 
-        With `only_first`, the client calls only the first address, even if it fails.
+        With `only_first`, the client calls only the first address, even if it fails. A write keeps
+        `delivery` up to date, so that its caller can repeat it even after a cancellation.
         """
         require_type("timeout", timeout, (int, float), "give seconds")
         if not timeout > 0:
@@ -146,9 +162,13 @@ class Caller:
         tried: set[str] = set()
         address = self._addresses.addresses[0] if only_first else self._addresses.select(tried)
         is_unknown = False
+        if delivery is not None and delivery.address is not None:
+            address, is_unknown = delivery.address, True
         failures = 0
         while True:
             remaining = deadline - self._clock()
+            if delivery is not None:
+                delivery.address = address
             reply = yield Call(address, method, request, max(remaining, 0.001), is_bulk)
             if not isinstance(reply, CallFailure):
                 self._addresses.report_success(address)
@@ -163,11 +183,16 @@ class Caller:
             failures += reply.retry_after is None and not is_starting
             self._has_connected |= reply.reason != "NOT_READY" and NOT_SENT not in reply.message
             is_unknown = is_unknown or (method.is_write and _may_have_arrived(reply))
+            if delivery is not None and not is_unknown:
+                delivery.address = None
             following = address if is_unknown or only_first else self._addresses.select(tried)
             pause = self._pause_before_retry(reply, failures, is_other=following not in tried)
             remaining = deadline - self._clock()
             if pause is None or pause >= remaining or failures == MAX_ATTEMPTS:
-                raise _final_error(reply, address, is_unknown)
+                error = reply.to_error(address)
+                if is_unknown:
+                    error._reword(f"{error.message}. The write may have been applied")
+                raise error
             if pause > 0:
                 yield Pause(pause)
             address = following
@@ -198,18 +223,9 @@ def _is_connection_failure(failure: CallFailure) -> bool:
 
 def _may_have_arrived(failure: CallFailure) -> bool:
     """Whether a gateway may have executed the call although it failed."""
-    return _is_connection_failure(failure) and NOT_SENT not in failure.message
-
-
-def _final_error(failure: CallFailure, address: str, is_unknown: bool) -> Error:
-    error = failure.to_error(address)
-    if is_unknown:
-        error.message += (
-            ". The write may have been applied; it is safe to write the same rows with the same event"
-            " times again"
-        )
-        error.args = (error.message,)
-    return error
+    if failure.reason is None:
+        return NOT_SENT not in failure.message
+    return failure.code in (DEADLINE_EXCEEDED, INTERNAL)
 
 
 def parse_addresses(address: str | list[str]) -> list[str]:

@@ -2,29 +2,33 @@
 
 from __future__ import annotations
 
-import itertools
 import os
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing
 from datetime import date, datetime, timedelta
 from html import escape
 from typing import TYPE_CHECKING, Any
 
 import grpc
 
+from . import _messages as messages
 from ._calls import Call, Caller, Operation, Result
 from ._connection import FORK_BARRIER, Channels, ConnectionConfig, read_failure
-from ._core import Ack, Core, Nulls, WriteOptions
+from ._core import Ack, BackfillRun, Core, Nulls, WriteOptions
 from ._features import ViewSchema, datetime_to_micros
-from ._history import StorageOptions, open_tables, select_store
+from ._history import StorageOptions, open_tables, select_regions, select_store
 from ._load import ChangeLoader, Loader, LoadResult, is_stream
 from ._lookup_request import Matrix, OnStale, new_lookup_request, parse_seconds
 from ._lookup_result import LookupResult
+from ._manifest import Manifest
 from ._registry import ApplyResult, ClusterStatus, Definitions, Paths, Plan
 from ._replacement import LEASE_SECONDS, keep_alive, require_complete
+from ._restatements import count_restated_rows
 from ._skew import SkewCheck
 from ._skew_report import SkewReport
-from ._training_set import TrainingSet, new_training_set
+from ._training import TrainingJob
+from ._training_set import TrainingSet
 from ._training_sql import Known
 from ._view_stats import ViewStats
 from ._write_result import WriteResult
@@ -160,7 +164,8 @@ class Client:
         cannot be null. A date is its first moment in UTC.
 
         The rows of an aggregate view are events: the join keys, any of its fields, and an event time.
-        An event that you write again counts again.
+        An event that you write again counts again, unless you repeat a call that has failed: the client
+        remembers that call by its data, and continues it so that each event counts once.
 
         Args:
             view: "view" or "view@version".
@@ -185,11 +190,12 @@ class Client:
 
         Raises:
             NotFound: The project or view does not exist.
-            InvalidArgument: A column is missing, unknown or of the wrong type. The rows of earlier
-                requests remain written.
+            InvalidArgument: A column is missing, unknown or of the wrong type. The client checks all rows
+                before it sends any, so nothing is written.
             RowsRejected: Atoll rejected all rows.
             DeadlineExceeded, Overloaded, Unavailable: Some rows may be written. It is safe to write the
-                same rows with the same event times again, except to an aggregate view.
+                same rows with the same event times again. For events, repeat the whole call with the same
+                data and the same client within ten minutes.
         """
         options = WriteOptions(event_time, ack, nulls, token, value_region)
         return self._run(self._core.write(view, data, options, timeout))
@@ -355,22 +361,31 @@ class Client:
         event_time: str | date = "event_time",
         known_after: str | timedelta | None = None,
         known_time: str | None = None,
+        deleted: str | None = None,
+        replace: bool = False,
         nulls: Nulls = "value",
         value_region: str | None = None,
         timeout: float = 60.0,
     ) -> WriteResult | LoadResult:
         """Adds past rows to the history of a view, for training sets. Lookups never return them.
 
-        Say when each row could first have been looked up, so that no example sees its future. Give one of:
+        Say when each row could first have been looked up, so that no example sees its future. Give either
+        `known_after` or `known_time`.
 
         Args:
             known_after: The time from a row's event until then, such as "26h" for a nightly job, or "0s".
             known_time: The column with that time, named as `event_time` is.
+            deleted: A boolean column that is true in the rows that delete their key. Their features are
+                ignored. If the backfill also has a row with the same key and times, that row stays.
+            replace: Whether each row removes all rows that earlier backfills have for its key and event time.
+                Use it to repair a wrong known time.
 
         The other arguments, the result and the errors are those of `write`. `data` can also be a lake's table
         or a stream of any size, with the result of `load`. Rows of erased keys count as superseded.
 
-        A backfill can be repeated, but its rows cannot be taken back: correct them with a later known time.
+        If you repeat a backfill with the same event times and known times, the new values win. With later
+        known times it is a restatement, so examples before those times still get the old values. The result
+        counts such rows as `restated`.
         """
         if (known_after is None) == (known_time is None):
             raise InvalidArgument(
@@ -380,22 +395,45 @@ class Client:
         if known_after is not None:
             require_type("known_after", known_after, (str, timedelta), 'name its unit, such as "26h"')
         micros = None if known_after is None else round(parse_seconds(known_after, "known_after") * 1e6)
-        options = WriteOptions(
-            event_time,
-            nulls=nulls,
-            value_region=value_region,
-            known_after_us=micros,
-            known_time=known_time,
-            sequence=itertools.count(),
-        )
+        if deleted is not None:
+            require_type("deleted", deleted, str, "give the name of a boolean column")
+        require_type("replace", replace, bool, "give True or False")
+        # An older server would ignore both options.
+        if (deleted or replace) and not self._describe_view(view, timeout).plan_version:
+            raise Error(
+                "the server runs release 0.2.0, whose backfills neither delete nor replace; upgrade it"
+            )
+        run = BackfillRun(micros, known_time, deleted, replace)
+        options = WriteOptions(event_time, nulls=nulls, value_region=value_region, backfill=run)
 
         def write(rows: Any) -> WriteResult:
             return self._run(self._core.write(view, rows, options, timeout))
 
-        if not is_stream(data):
-            return write(data)
-        schema = self._read_schema(view, timeout)
-        return Loader(schema, write, event_time, known_time=known_time).load(data)
+        if is_stream(data):
+            schema = self._read_schema(view, timeout)
+            result = Loader(schema, write, event_time, known_time=known_time, deleted=deleted).load(data)
+        else:
+            result = write(data)
+        if result.accepted and not replace:
+            result.restated = self._count_restated_rows(view, run, timeout)
+        return result
+
+    def _count_restated_rows(self, view: str, run: BackfillRun, timeout: float) -> int | None:
+        """Returns None if the history cannot be read, since a backfill needs only the right to write."""
+        if run.began_at is None:
+            return None
+        try:
+            [described] = self._describe_view(view, timeout).views
+            status = self._run(self._core.history_status(timeout))
+            tables = open_tables(
+                select_regions(status, described, None, allow_gaps=True), described.path, None
+            )
+            return count_restated_rows(described, tables, run.began_at, run.event_times)
+        except Error:
+            return None
+
+    def _describe_view(self, view: str, timeout: float) -> messages.DescribeTrainingSetResponse:
+        return self._run(self._core.describe_training_set(None, [f"{view}:*"], timeout))
 
     def training_set(
         self,
@@ -403,8 +441,9 @@ class Client:
         service: str | None = None,
         *,
         features: Sequence[str] | None = None,
-        time: str = "event_time",
-        known: Known = "available",
+        manifest: Mapping[str, Any] | None = None,
+        time: str | None = None,
+        known: Known | None = None,
         allow_gaps: bool = False,
         storage_options: StorageOptions = None,
         progress: bool = True,
@@ -417,18 +456,22 @@ class Client:
             model.fit(training.to_numpy(), clicks["clicked"])
 
         It reads the history from the object store, with DuckDB or in the session of a Spark DataFrame.
-        Install the package with the extra `history` or `spark`. TTLs and defaults are those of today.
+        Install the package with the extra `history` or `spark`. TTLs and defaults are those of today, unless
+        you pass a `manifest`. A `HistoryWarning` tells of examples that the history does not cover.
 
         Args:
             examples: A table with the join keys, the request features, a time, and any other columns, such
                 as labels: a DataFrame of pandas, polars or Spark, an Arrow table, a dict of columns or a list
                 of dicts.
             service, features: As in `lookup`.
+            manifest: Instead of these, the `manifest` of an earlier training set. It also gives `known`, and
+                the default for `time`. A warning says if backfills, loads or retention have changed the past.
             time: The column with the time of each example. It needs a time zone. For integers name their
-                unit: "ts:ms" (s, ms, us, ns).
-            known: Which changes an example sees. "available": those that had reached the region, and
-                backfills from their declared time. "served": the same without backfills. "event": all with
-                an earlier event time, also if they arrived later; that leaks the future into a model.
+                unit: "ts:ms" (s, ms, us, ns). Default: "event_time".
+            known: Which changes an example sees. By default, "available", it sees those with an earlier event
+                time that had reached the region, and backfills from their declared time. With "event" it sees
+                all with an earlier event time, even if they arrived later, which leaks the future into a
+                model. "served" repeats what lookups returned: it goes by arrival alone and ignores backfills.
             allow_gaps: Whether to only warn if the history lacks changes for some examples.
             storage_options: Settings of the object store for `deltalake`. Default: from the environment.
             progress: Whether a long query shows its progress.
@@ -441,19 +484,40 @@ class Client:
             DeadlineExceeded: The history did not reach the last example.
             NotFound: The service, a view or a table does not exist.
         """
-        return new_training_set(
-            examples,
-            self._run(self._core.describe_training_set(service, features, timeout)),
-            self._run(self._core.history_status(timeout)),
-            lambda regions, through: self._run(self._core.flush_history(regions, through, timeout)),
-            lambda names, through: self._run(self._core.wait_for_arrivals(names, through, timeout)),
-            time=time,
-            known=known,
+        pinned = None if manifest is None else Manifest.from_dict(manifest)
+        if pinned is not None:
+            if (
+                features is not None
+                or service not in (None, pinned.service)
+                or known not in (None, pinned.known)
+            ):
+                message = "the manifest decides the service, the features and `known`; leave these out"
+                raise InvalidArgument(message, argument="manifest")
+            if pinned.project != self._core.project:
+                message = f"the manifest is from project {pinned.project}; use a client for that project"
+                raise InvalidArgument(message, argument="manifest")
+            service, known, time = pinned.service, pinned.known, time or pinned.time
+            plan = pinned.pin(
+                self._run(self._core.describe_training_set(None, pinned.list_features(), timeout))
+            )
+        else:
+            plan = self._run(self._core.describe_training_set(service, features, timeout))
+        job = TrainingJob(
+            project=self._core.project,
+            service=service,
+            plan=plan,
+            status=self._run(self._core.history_status(timeout)),
+            pinned=pinned,
+            flush=lambda regions, through: self._run(self._core.flush_history(regions, through, timeout)),
+            wait_for_arrivals=lambda names, through: self._run(
+                self._core.wait_for_arrivals(names, through, timeout)
+            ),
+            time="event_time" if time is None else time,
+            known="available" if known is None else known,
             allow_gaps=allow_gaps,
             storage_options=storage_options,
-            progress=progress,
-            memory_limit=memory_limit,
         )
+        return job.run(examples, progress=progress, memory_limit=memory_limit)
 
     def skew_report(
         self,
@@ -466,7 +530,8 @@ class Client:
     ) -> SkewReport:
         """Compares what a service with `log` has returned, in all regions, with what training sets give.
 
-        The logged lookups of both periods must fit into memory. Those of the last seconds may be missing.
+        The logged lookups of both periods must fit into memory. Those of the last seconds may be missing if
+        their gateway leads no shard.
 
         Args:
             since: The length of the period that ends now: "7d", "2h", or seconds. Or its start, with a zone.
@@ -510,7 +575,7 @@ class Client:
 
         The other arguments and the errors are those of `training_set`.
         """
-        [described] = self._run(self._core.describe_training_set(None, [f"{view}:*"], timeout)).views
+        [described] = self._describe_view(view, timeout).views
         status = self._run(self._core.history_status(timeout))
         regions = select_store(status, described, region, storage_options)
         self._run(self._core.flush_history(regions, None, timeout))
@@ -604,16 +669,18 @@ class Client:
     def _run(self, operation: Operation[Result], stream: WriteStream | None = None) -> Result:
         """Carries out the steps of an operation. Only writers have a stream."""
         reply: object = None
-        while True:
-            try:
-                step = operation.send(reply)
-            except StopIteration as end:
-                return end.value
-            if isinstance(step, Call):
-                reply = self._call(step, stream)
-            else:
-                time.sleep(step.seconds)
-                reply = None
+        # An operation that is cancelled or interrupted must learn of that at once.
+        with closing(operation):
+            while True:
+                try:
+                    step = operation.send(reply)
+                except StopIteration as end:
+                    return end.value
+                if isinstance(step, Call):
+                    reply = self._call(step, stream)
+                else:
+                    time.sleep(step.seconds)
+                    reply = None
 
     def _call(self, call: Call, stream: WriteStream | None) -> object:
         if self._is_closed:

@@ -8,15 +8,17 @@ from __future__ import annotations
 import json
 import os
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import date
 from functools import partial
 from typing import Any, Literal
 
+import numpy as np
+
 from . import _messages as messages
-from ._calls import Caller, Method, Operation, Pause, Result
+from ._calls import Caller, Delivery, Method, Operation, Pause, Result
 from ._features import (
     TIME_TYPES,
     TYPE_NAMES,
@@ -29,11 +31,13 @@ from ._features import (
     is_rounded,
     read_times,
     split_time_unit,
+    to_fixed_width,
     wrong_type,
 )
 from ._history import warn
 from ._lookup_request import LookupRequest, check_token
 from ._lookup_result import LookupResult
+from ._plan import PLAN_VERSION
 from ._registry import (
     ApplyResult,
     ClusterStatus,
@@ -46,12 +50,15 @@ from ._registry import (
     read_definitions,
 )
 from ._tables import Table, TableColumn, from_objects, is_scalar, read_table
+from ._unfinished_writes import EXPIRED_ADVICE, REPEAT_ADVICE, UnfinishedWrites, WriteProgress
 from ._view_stats import ViewStats, new_view_stats
 from ._write_result import RejectedRow, WriteResult, require_accepted_row
-from .errors import DeadlineExceeded, Error, InvalidArgument, Unavailable, require_type
+from .errors import DeadlineExceeded, Error, InvalidArgument, Unavailable, renumber_rows, require_type
 
 Ack = Literal["region", "one_other", "all"]
 Nulls = Literal["value", "skip"]
+
+Send = Callable[[messages.WriteRequest, Delivery], Operation[messages.WriteResponse]]
 
 LOOKUP = Method("/atoll.v1.FeatureService/Lookup", bytes)
 WRITE = Method("/atoll.v1.FeatureService/Write", messages.WriteResponse, is_write=True)
@@ -93,6 +100,16 @@ WRITE_BYTES = 8 * 1024 * 1024
 # Errors of a write that can come from a schema that is no longer current.
 OUTDATED_SCHEMA_REASONS = {"WRONG_TYPE", "MISSING_KEY", "UNKNOWN_FEATURE", "UNKNOWN_VIEW"}
 
+# The reasons for which a row is rejected because of its own content.
+ROW_FAULTS = {
+    "EVENT_TIME_IN_FUTURE",
+    "EVENT_TIME_TOO_OLD",
+    "INVALID_REQUEST",
+    "MISSING_KEY",
+    "TOO_LARGE",
+    "WRONG_TYPE",
+}
+
 # The client reads a schema again after this time, for the changes that no write reveals, such as
 # `combine` in a new version of a view.
 SCHEMA_SECONDS = 30.0
@@ -100,6 +117,39 @@ SCHEMA_SECONDS = 30.0
 # A gateway answers a flush after some seconds, also if it is not complete yet.
 FLUSH_CALL_SECONDS = 30.0
 FLUSH_PAUSE_SECONDS = 0.2
+
+
+@dataclass
+class BackfillRun:
+    """One call of `Client.backfill`: its arguments, and what its requests so far have in common.
+
+    Attributes:
+        began_at: The server's time of the first request, which orders this backfill among others.
+        event_times: The first and the last event time of its rows.
+    """
+
+    known_after_us: int | None
+    known_time: str | None
+    deleted: str | None
+    replace: bool
+    request_count: int = 0
+    began_at: int | None = None
+    event_times: tuple[int, int] = (2**62, 0)
+
+    def number_request(self, request: messages.WriteRequest) -> None:
+        request.backfill.sequence = self.request_count
+        if self.began_at is not None:
+            request.backfill.backfill_time_us = self.began_at
+        self.request_count += 1
+
+    def add_response(self, request: messages.WriteRequest, response: messages.WriteResponse) -> None:
+        self.began_at = response.backfill_time_us or None
+        times = np.frombuffer(b"".join(request.writes[0].event_times_us), "<i8")
+        if len(times) > 1:
+            times = np.delete(times, [rejected.row for rejected in response.rejected])
+        if response.accepted:
+            first, last = self.event_times
+            self.event_times = (min(first, int(times.min())), max(last, int(times.max())))
 
 
 @dataclass(frozen=True)
@@ -113,11 +163,7 @@ class WriteOptions:
     value_region: str | None = None
     is_streamed: bool = False
     is_bulk: bool = False
-    # One of these makes the write a backfill.
-    known_after_us: int | None = None
-    known_time: str | None = None
-    # Numbers the requests of a backfill, so that a later row wins over an equal one.
-    sequence: Iterator[int] | None = None
+    backfill: BackfillRun | None = None
 
 
 @dataclass(frozen=True)
@@ -136,6 +182,7 @@ class Core:
         self.project = project
         self._caller = caller
         self._schemas: dict[str, CachedSchema] = {}
+        self._unfinished_writes = UnfinishedWrites()
         # For each service, the names of the times in its last lookup that was checked.
         self._request_times: dict[str | None, set[str]] = {}
 
@@ -192,9 +239,8 @@ class Core:
     ) -> Operation[WriteResult]:
         data = _to_table_data(data, schema)
         table = read_table(data, "data")
-        result = WriteResult(_data=data)
         if not table.columns and not table.row_count:
-            return result
+            return WriteResult(_data=data)
         _check_columns(table, schema, options)
         if is_cached and _has_rounded_values(table, schema):
             # The feature may have been widened, and the gateway would accept the rounded values.
@@ -203,24 +249,54 @@ class Core:
         is_bulk = options.is_bulk or table.row_count > WRITE_ROWS
         # A gateway of another region would replace that region's value.
         only_first = options.value_region is None and not schema.combined.isdisjoint(table.columns)
-        send = self._write_on_stream if options.is_streamed else partial(self._caller.call, WRITE)
-        if options.sequence is not None:
-            _warn_of_times_without_zone(table, options)
+        if options.backfill is not None:
+            _warn_of_times_without_zone(table, [options.event_time, options.backfill.known_time])
+        # All rows are encoded first, so that a bad one leaves nothing written.
+        requests: dict[int, messages.WriteRequest] = {}
         for start in range(0, table.row_count, WRITE_ROWS):
-            part = table.slice(start, start + WRITE_ROWS)
-            for offset, request in _new_write_requests(self.project, schema, part, options):
-                if options.sequence is not None:
-                    request.backfill.sequence = next(options.sequence)
-                call = partial(send, request, timeout, is_bulk=is_bulk, only_first=only_first)
-                response = yield from _call_after(result.token, request, call)
-                _add_response(result, response, start + offset)
+            requests |= _new_write_requests(
+                self.project, schema, table.slice(start, start + WRITE_ROWS), start, options
+            )
+
+        def send(request: messages.WriteRequest, delivery: Delivery) -> Operation[messages.WriteResponse]:
+            method: Method[Any] = WRITE_STREAM if options.is_streamed else WRITE
+            reply = yield from self._caller.call(
+                method, request, timeout, is_bulk=is_bulk, only_first=only_first, delivery=delivery
+            )
+            return reply.response if options.is_streamed else reply
+
+        if schema.takes_events and options.backfill is None:
+            result = yield from self._send_events(requests, send)
+        else:
+            result = yield from _send_rows(requests, send, options.backfill)
+        result._data = data
         return result
 
-    def _write_on_stream(
-        self, request: messages.WriteRequest, timeout: float, *, is_bulk: bool, only_first: bool
-    ) -> Operation[messages.WriteResponse]:
-        call = self._caller.call(WRITE_STREAM, request, timeout, is_bulk=is_bulk, only_first=only_first)
-        return (yield from call).response
+    def _send_events(self, requests: dict[int, messages.WriteRequest], send: Send) -> Operation[WriteResult]:
+        """Sends the requests in order, and stops at the first one whose outcome is not known."""
+        progress = self._unfinished_writes.take(list(requests.values())) or WriteProgress(WriteResult())
+        try:
+            for start, request in list(requests.items())[progress.confirmed_requests :]:
+                if progress.delivery.address is None:
+                    progress.request_id = new_request_id()
+                request.request_id = progress.request_id
+                is_repeat = progress.delivery.address is not None
+                response = yield from _call_after(
+                    progress.result.token, request, partial(send, request, progress.delivery)
+                )
+                _require_known_outcome(response, is_repeat=is_repeat)
+                _add_response(progress.result, response, start)
+                progress = WriteProgress(progress.result, progress.confirmed_requests + 1)
+        except BaseException as error:
+            if progress.confirmed_requests or progress.delivery.address is not None:
+                self._unfinished_writes.add(list(requests.values()), progress)
+                if isinstance(error, Error):
+                    advice = EXPIRED_ADVICE if error.reason == "REQUEST_ID_EXPIRED" else REPEAT_ADVICE
+                    error._reword(
+                        f"{error.message}. {progress.result.accepted} events are confirmed. {advice}"
+                    )
+            raise
+        return progress.result
 
     def delete(
         self, view: str, keys: object, event_time: date | None, ack: Ack, timeout: float
@@ -245,6 +321,9 @@ class Core:
             message = f"view {schema.name} has no entity; to delete its one row for everybody, give keys={{}}"
             raise InvalidArgument(message, argument="keys")
         result = WriteResult(_data=keys)
+        if table.row_count > WRITE_ROWS:
+            # A bad key must be found before any row is deleted.
+            _encode_keys(table, schema)
         for start in range(0, table.row_count, WRITE_ROWS):
             part = table.slice(start, start + WRITE_ROWS)
             request = messages.DeleteRequest(
@@ -376,7 +455,7 @@ class Core:
         if features is not None:
             require_type("features", features, (list, tuple), 'give a list, such as ["view:*"]')
         request = messages.DescribeTrainingSetRequest(
-            project=self.project, service=service, features=features
+            project=self.project, service=service, features=features, plan_version=PLAN_VERSION
         )
         return (yield from self._caller.call(DESCRIBE_TRAINING_SET, request, timeout))
 
@@ -467,8 +546,7 @@ def _name_places(paths: Paths, call: Operation[Result]) -> Operation[Result]:
     try:
         return (yield from call)
     except Error as error:
-        error.message = name_places(paths, error.message)
-        error.args = (error.message,)
+        error._reword(name_places(paths, error.message))
         raise
 
 
@@ -478,6 +556,41 @@ def _has_rounded_values(table: Table, schema: ViewSchema) -> bool:
         for name, column in table.columns.items()
         if name in schema.features
     )
+
+
+def _send_rows(
+    requests: dict[int, messages.WriteRequest], send: Send, backfill: BackfillRun | None
+) -> Operation[WriteResult]:
+    result = WriteResult()
+    for start, request in requests.items():
+        request.request_id = new_request_id()
+        if backfill is not None:
+            backfill.number_request(request)
+        delivery = Delivery()
+        try:
+            response = yield from _call_after(result.token, request, partial(send, request, delivery))
+        except Error as error:
+            if delivery.address is not None:
+                error._reword(
+                    f"{error.message}; it is safe to write the same rows with the same event times again"
+                )
+            raise
+        if backfill is not None:
+            backfill.add_response(request, response)
+        _add_response(result, response, start)
+    return result
+
+
+def _require_known_outcome(response: messages.WriteResponse, *, is_repeat: bool) -> None:
+    """Raises an error if some events may or may not have counted."""
+    if response.unknown:
+        raise DeadlineExceeded(
+            f"{len(response.unknown)} events had no result by the deadline", reason="DEADLINE"
+        )
+    # A shard that refuses a repeat, for example while it has no primary, may have accepted the first attempt.
+    for row in response.rejected if is_repeat else []:
+        if row.reason not in ROW_FAULTS:
+            raise Unavailable(row.message, reason=row.reason)
 
 
 def _call_after(
@@ -519,6 +632,8 @@ def _to_table_data(data: object, schema: ViewSchema) -> object:
     """Returns a table. One row can be a plain dict, which becomes a list of one row."""
     if not isinstance(data, Mapping):
         return data
+    if schema.takes_events and not schema.keys:
+        return [data] if all(map(is_scalar, data.values())) else data
     # A view without an entity has only one row, whose lists are values.
     return (
         [data] if not schema.keys or any(is_scalar(data[key]) for key in schema.keys if key in data) else data
@@ -537,8 +652,10 @@ def _split_event_time(options: WriteOptions) -> tuple[str, str | None]:
 def _unknown_columns(table: Table, schema: ViewSchema, options: WriteOptions) -> list[str]:
     time_column, _ = _split_event_time(options)
     known = {*schema.keys, *schema.features, time_column}
-    if options.known_time is not None:
-        known.add(split_time_unit(options.known_time, "known_time")[0])
+    if options.backfill is not None and options.backfill.known_time is not None:
+        known.add(split_time_unit(options.backfill.known_time, "known_time")[0])
+    if options.backfill is not None and options.backfill.deleted is not None:
+        known.add(options.backfill.deleted)
     return [name for name in table.columns if name not in known]
 
 
@@ -585,12 +702,11 @@ def _check_columns(table: Table, schema: ViewSchema, options: WriteOptions) -> N
         raise InvalidArgument(f'nulls is {options.nulls!r}; use "value" or "skip"', argument="nulls")
 
 
-def _warn_of_times_without_zone(table: Table, options: WriteOptions) -> None:
-    names = [
-        split_time_unit(it, "time")[0] for it in (options.event_time, options.known_time) if type(it) is str
-    ]
+def _warn_of_times_without_zone(table: Table, times: list[str | date | None]) -> None:
+    """Each of `times` is the name of a column, or one time for all rows."""
+    names = [split_time_unit(time, "time")[0] for time in times if isinstance(time, str)]
     columns = [table.columns[name] for name in names if name in table.columns]
-    if any(it.has_times_without_zone for it in [*columns, from_objects([options.event_time])]):
+    if any(column.has_times_without_zone for column in [*columns, from_objects(times)]):
         warn(
             "the backfill has times without a time zone, which are taken as UTC. If they are in a zone west"
             ' of it, examples see their future; name the zone, in pandas with .dt.tz_localize("UTC")'
@@ -609,9 +725,23 @@ def _parse_ack(ack: Ack) -> Any:
 
 
 def _new_write_requests(
+    project: str, schema: ViewSchema, table: Table, start: int, options: WriteOptions
+) -> dict[int, messages.WriteRequest]:
+    """Returns requests of limited size, by the index of their first row. That of `table` is `start`."""
+    with renumber_rows(lambda row: start + row):
+        request = _new_write_request(project, schema, table, options)
+    if request.ByteSize() <= WRITE_BYTES or table.row_count == 1:
+        return {start: request}
+    half = table.row_count // 2
+    first = _new_write_requests(project, schema, table.slice(0, half), start, options)
+    return first | _new_write_requests(
+        project, schema, table.slice(half, table.row_count), start + half, options
+    )
+
+
+def _new_write_request(
     project: str, schema: ViewSchema, table: Table, options: WriteOptions
-) -> Iterator[tuple[int, messages.WriteRequest]]:
-    """Yields requests of limited size, each with the index of its first row."""
+) -> messages.WriteRequest:
     rows = messages.ViewRows(
         view=schema.name,
         keys=_encode_keys(table, schema),
@@ -622,26 +752,32 @@ def _new_write_requests(
         ],
         event_times_us=_encode_event_times(table, options),
     )
-    if options.known_time is not None:
-        rows.features.append(_encode_known_times(table, options.known_time))
-    is_backfill = options.known_time is not None or options.known_after_us is not None
-    request = messages.WriteRequest(
+    backfill = None
+    if (run := options.backfill) is not None:
+        if run.known_time is not None:
+            rows.features.append(_encode_known_times(table, run.known_time))
+        deleted_rows = [] if run.deleted is None else _find_deleted_rows(table, run.deleted)
+        backfill = messages.Backfill(
+            known_after_us=run.known_after_us, replace=run.replace, deleted_rows=deleted_rows
+        )
+    return messages.WriteRequest(
         project=project,
-        request_id=new_request_id(),
         writes=[rows],
         ack=_parse_ack(options.ack),
         token=options.token,
         value_region=options.value_region,
-        backfill=messages.Backfill(known_after_us=options.known_after_us) if is_backfill else None,
+        backfill=backfill,
     )
-    if request.ByteSize() <= WRITE_BYTES or table.row_count == 1:
-        yield 0, request
-        return
-    half = table.row_count // 2
-    for start, end in ((0, half), (half, table.row_count)):
-        part = table.slice(start, end)
-        for offset, smaller in _new_write_requests(project, schema, part, options):
-            yield start + offset, smaller
+
+
+def _find_deleted_rows(table: Table, name: str) -> list[int]:
+    if name not in table.columns:
+        message = f"the data has no column {name!r} for deletions; its columns are {', '.join(table.columns)}"
+        raise InvalidArgument(message, argument="deleted")
+    column = table.columns[name]
+    if column.nulls is not None:
+        raise wrong_type(name, "bool", f"row {np.argmax(column.nulls)} is null", "give True or False")
+    return np.flatnonzero(to_fixed_width(name, column.values, None, FeatureType("bool"))).tolist()
 
 
 def _encode_event_times(table: Table, options: WriteOptions) -> list[bytes]:

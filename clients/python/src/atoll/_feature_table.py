@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -9,11 +10,22 @@ import numpy as np
 import numpy.typing as npt
 
 from ._features import FeatureColumn, FeatureType
+from ._tables import Mask
 from .errors import InvalidArgument, NotFound, require_type
+
+# Finds a feature or a join key by its name.
+ReadColumn = Callable[[str], FeatureColumn | None]
+
+
+class _NoKey(Exception):
+    """A function reads a join key that is null in all rows. A lookup does not know the type of such a key."""
 
 
 class Features:
-    """The features of some rows, by their names.
+    """The features and join keys of some rows, as an on-demand function gets them.
+
+    The type of each array follows from the definitions alone, so a function computes the same for a row in
+    training and in serving, whatever the other rows contain. Each array is a copy that you may change.
 
     Attributes:
         columns: The name of each feature, as "view:feature".
@@ -23,9 +35,11 @@ class Features:
     columns: list[str]
     row_count: int
 
-    def __init__(self, columns: list[FeatureColumn], row_count: int) -> None:
-        self._by_name = {column.name: column for column in columns}
-        self.columns, self.row_count = list(self._by_name), row_count
+    def __init__(self, columns: list[str], row_count: int, read: ReadColumn) -> None:
+        self.columns = columns
+        self.row_count = row_count
+        self._read = read
+        self._lacks_key = np.zeros(row_count, np.bool_)
 
     def __len__(self) -> int:
         return self.row_count
@@ -34,72 +48,99 @@ class Features:
         return feature in self.columns
 
     def __getitem__(self, feature: str) -> npt.NDArray[Any]:
-        """Returns one feature for all rows, for example `result["item_sales:units_24h"]`.
+        """Returns a feature or a join key for all rows, for example `features["item_sales:units_24h"]`.
 
-        The array has the feature's type; vectors have shape (rows, elements). If a value is missing,
-        numbers become float64 with NaN, datetimes have NaT, and other types None. `values` and the
-        frames have types that do not depend on the values, and keep integers above 2^53 exact.
+        Integers and booleans are float64, so that a missing value can be NaN. Floats keep their type, and
+        vectors have the shape (rows, elements). A missing time is NaT, and a missing text or list is None.
+        A join key is exact, as in `values`.
+        """
+        if feature not in self.columns:
+            return self.values(feature)
+        return mark_missing(self._column(feature), self.row_count)
+
+    def values(self, feature: str) -> npt.NDArray[Any]:
+        """Returns a feature or a join key for all rows in its exact type. A missing value is zero or empty.
+
+        Use it for logic on booleans and for integers above 2^53. Join keys of integers and booleans are
+        int64. If a function reads a join key, its result is missing in the rows where that key is null.
         """
         column = self._column(feature)
         values, missing = column.expand(self.row_count)
+        is_key = feature not in self.columns
+        values = values.astype(np.int64) if is_key and column.type.is_numeric else values.copy()
         if missing is None or not missing.any():
             return values
-        if column.type.is_numeric:
-            values = values.astype(np.float64 if values.dtype.kind != "f" else values.dtype)
-            values[missing] = np.nan
-        elif values.dtype.kind == "M":
-            values = np.where(missing, np.datetime64("NaT", "us"), values)
+        if is_key:
+            self._lacks_key |= missing
+            if missing.all():
+                raise _NoKey
+        if column.type.is_list:
+            for row in np.flatnonzero(missing):
+                values[row] = []
         else:
-            values = values.copy()
-            values[missing] = None
+            values[missing] = {"string": "", "bytes": b""}.get(column.type.element, 0)
         return values
 
-    def values(self, feature: str) -> npt.NDArray[Any]:
-        """Returns one feature for all rows in its exact type. A missing value is zero or empty.
-
-        `statuses` tells where values are missing.
-        """
-        return self._column(feature).expand(self.row_count)[0]
+    def missing(self, feature: str) -> Mask:
+        """Returns for each row whether a feature has no value, not even a default, or a join key is null."""
+        _, missing = self._column(feature).expand(self.row_count)
+        return np.zeros(self.row_count, np.bool_) if missing is None else missing.copy()
 
     def _column(self, name: str) -> FeatureColumn:
         require_type("feature", name, str, 'give one name, such as "view:feature", or use to_numpy()')
-        if name not in self._by_name:
+        if (column := self._read(name)) is None:
             raise self._unknown_feature(name)
-        return self._by_name[name]
+        return column
 
     def _unknown_feature(self, name: str) -> NotFound:
         known = ", ".join(self.columns[:10]) + (", …" if len(self.columns) > 10 else "")
         return NotFound(f"the result has no feature {name!r}; it has {known}", argument=name)
 
-    def _compute(self, functions: Mapping[str, FeatureFunction]) -> list[FeatureColumn]:
-        columns: list[FeatureColumn] = []
-        for name, function in functions.items():
-            if not callable(function):
-                raise InvalidArgument(
-                    f"{name} is not a function; give one, such as {name}=lambda result: …", argument=name
-                )
-            values = np.asarray(function(self))
-            if values.shape not in ((), (self.row_count,)) or values.dtype.kind not in "biuf":
-                raise InvalidArgument(
-                    f"the function for {name} returned shape {values.shape} of {values.dtype}; it must"
-                    f" return one number for each of the {self.row_count} rows",
-                    argument=name,
-                )
-            if name in self.columns:
-                raise InvalidArgument(f"there already is a column {name}", argument=name)
-            floats = np.broadcast_to(values.astype(np.float64), (self.row_count,))
-            columns.append(FeatureColumn(name, FeatureType("float64"), floats, np.isnan(floats), False))
-        return columns
-
 
 FeatureFunction = Callable[[Features], npt.ArrayLike]
 
 
+def mark_missing(column: FeatureColumn, row_count: int) -> npt.NDArray[Any]:
+    """Returns a copy of the values in a type that has NaN, NaT or None for a missing one."""
+    values, missing = column.expand(row_count)
+    values = values.astype(np.float64 if values.dtype.kind in "biu" else values.dtype, order="C")
+    if missing is not None:
+        # numpy converts None to NaN and to NaT.
+        values[missing] = None
+    return values
+
+
 def compute_features(
-    columns: list[FeatureColumn], row_count: int, steps: list[dict[str, FeatureFunction]]
-) -> list[FeatureColumn]:
-    """Returns the columns that calls of `with_features` add. Each call sees those of the earlier ones."""
-    added: list[FeatureColumn] = []
-    for functions in steps:
-        added += Features(columns + added, row_count)._compute(functions)
-    return added
+    functions: Mapping[str, FeatureFunction], names: list[str], row_count: int, read: ReadColumn
+) -> dict[str, FeatureColumn]:
+    """Returns the columns that one call of `with_features` adds to the features with these names."""
+    columns = {}
+    for name, function in functions.items():
+        if not callable(function):
+            raise InvalidArgument(
+                f"{name} is not a function; give one, such as {name}=lambda result: …", argument=name
+            )
+        if name in names:
+            raise InvalidArgument(f"there already is a column {name}", argument=name)
+        features = Features(names, row_count, read)
+        try:
+            values = np.asarray(function(features))
+        except _NoKey:
+            values = np.asarray(np.nan)
+        except TypeError as error:
+            if not re.match(r"ufunc '(invert|bitwise_|\w+_shift)", str(error)):
+                raise
+            raise InvalidArgument(
+                f"the function for {name} uses ~, &, | or a shift on floats. Integers and booleans are floats"
+                ' there, so that they can be missing; use features.values("view:feature") for the exact type',
+                argument=name,
+            ) from error
+        if values.shape not in ((), (row_count,)) or values.dtype.kind not in "biuf":
+            raise InvalidArgument(
+                f"the function for {name} returned shape {values.shape} of {values.dtype}; it must"
+                f" return one number for each of the {row_count} rows",
+                argument=name,
+            )
+        floats = np.where(features._lacks_key, np.nan, values.astype(np.float64))
+        columns[name] = FeatureColumn(name, FeatureType("float64"), floats, np.isnan(floats), False)
+    return columns

@@ -19,7 +19,7 @@ import numpy.typing as npt
 
 from . import _messages as messages
 from ._tables import Mask, TableColumn, from_objects, is_scalar, library_of, read_column, with_nan_as_null
-from .errors import InvalidArgument, describe, require_type
+from .errors import InvalidArgument, describe, renumber_rows, require_type
 
 # The number of each element type in the schema.
 TYPE_NUMBERS = {
@@ -228,7 +228,9 @@ def encode_column(
         values, ends = _flatten(name, column.values, nulls, feature)
         if feature.is_list:
             encoded.ends.extend(ends.tolist())
-        _fill(encoded, name, values, None, feature)
+        row_ends = ends if feature.is_list else np.arange(1, len(ends) + 1) * feature.dimension
+        with renumber_rows(lambda element: int(np.searchsorted(row_ends, element, side="right"))):
+            _fill(encoded, name, values, None, feature)
     else:
         _fill(encoded, name, column.values, nulls, feature)
     if nulls is not None:
@@ -340,7 +342,10 @@ def _to_numbers(
         row = next(row for row, item in enumerate(items) if type(item) in wrong)
         raise wrong_type(name, feature, f"row {row} is {describe(items[row])}", "give numbers")
     if feature.element.startswith("float"):
-        floats = [item if type(item) is float else _to_float(name, item, feature) for item in items]
+        floats = [
+            item if type(item) is float else _to_float(name, row, item, feature)
+            for row, item in enumerate(items)
+        ]
         return np.array(floats, np.float64)
     integers = [_to_integer(item) for item in items]
     if None in integers:
@@ -348,13 +353,13 @@ def _to_numbers(
     return np.array(integers, np.int64)
 
 
-def _to_float(name: str, number: Any, feature: FeatureType) -> float:
+def _to_float(name: str, row: int, number: Any, feature: FeatureType) -> float:
     try:
         result = float(number)
     except OverflowError:
         result = math.inf
     if math.isinf(result) and number != result:
-        raise _too_large(name, describe(number), feature)
+        raise _too_large(name, row, describe(number), feature)
     return result
 
 
@@ -374,9 +379,9 @@ def exact_limit(dtype: np.dtype[Any]) -> int:
     return 2 ** (np.finfo(dtype).nmant + 1)
 
 
-def _too_large(name: str, number: str, feature: FeatureType) -> InvalidArgument:
+def _too_large(name: str, row: int, number: str, feature: FeatureType) -> InvalidArgument:
     advice = "scale the values, or use a feature with larger floats"
-    return wrong_type(name, feature, f"{number} is too large for it", advice)
+    return wrong_type(name, feature, f"{number} is too large for it in row {row}", advice)
 
 
 def _check_floats(name: str, values: npt.NDArray[Any], feature: FeatureType) -> None:
@@ -386,7 +391,7 @@ def _check_floats(name: str, values: npt.NDArray[Any], feature: FeatureType) -> 
     with np.errstate(over="ignore"):
         is_wrong = np.isinf(values.astype(feature.element)) & np.isfinite(values)
     if is_wrong.any():
-        raise _too_large(name, str(values[is_wrong][0]), feature)
+        raise _too_large(name, int(np.argmax(is_wrong)), str(values[is_wrong][0]), feature)
 
 
 def _integer_range(feature: FeatureType) -> tuple[int, int]:
@@ -449,6 +454,11 @@ def datetime_to_micros(value: date | np.datetime64) -> int:
     return (value - EPOCH) // timedelta(microseconds=1)
 
 
+def parse_micros(text: str) -> int:
+    """Reads a time in UTC that `format_micros` or the server has written."""
+    return int(np.datetime64(text.removesuffix("Z"), "us").astype(np.int64))
+
+
 def format_micros(micros: int) -> str:
     return f"{np.datetime64(micros, 'us')}Z"
 
@@ -478,6 +488,9 @@ def read_times(name: str, column: TableColumn, unit: str | None, argument: str) 
                 argument=argument,
             )
         return to_fixed_width(name, column.values, None, FeatureType("timestamp"))
+    if column.values.dtype.kind == "f" and (column.values != np.trunc(column.values)).any():
+        advice = f'convert it, for example with pandas.to_datetime(column, unit="{unit}", utc=True)'
+        raise wrong_type(name, "timestamp", "its numbers have fractions", advice)
     numbers = to_fixed_width(name, column.values, None, FeatureType("int64"))
     # An overflow would give an arbitrary time, which Atoll may accept.
     if unit != "ns" and (np.abs(numbers) > (2**63 - 1) // MICROS_PER_UNIT[unit]).any():

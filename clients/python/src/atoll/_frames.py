@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import importlib
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING, Any, Literal
 
 import numpy as np
@@ -26,26 +26,93 @@ ColumnNames = Literal["view:feature", "view__feature", "feature"]
 
 
 def rename_columns(
-    columns: list[FeatureColumn], names: ColumnNames, keys: Collection[str]
+    columns: list[FeatureColumn], names: ColumnNames | None, keys: Collection[str]
 ) -> dict[str, FeatureColumn]:
     """Returns the columns by their new names, which differ from each other and from `keys`."""
-    if names not in ("view:feature", "view__feature", "feature"):
-        raise InvalidArgument(
-            f'names is {names!r}; use "view:feature", "view__feature" or "feature"', argument="names"
-        )
     renamed: dict[str, FeatureColumn] = {}
     for column in columns:
-        name = column.name
-        if names == "view__feature":
-            name = re.sub(r"@(\d+):", r"_v\1:", name).replace(":", "__")
-        elif names == "feature":
-            name = name.rpartition(":")[2]
+        name = _rename(column.name, names or "view:feature")
         if name in keys or renamed.setdefault(name, column) is not column:
-            other = "another column" if name in keys else renamed[name].name
-            raise InvalidArgument(
-                f"{column.name} and {other} would both be named {name!r}; use other `names`", argument="names"
-            )
+            raise _same_name(column.name, "another column" if name in keys else renamed[name].name, name)
     return renamed
+
+
+def name_for_model(features: Iterable[tuple[str, FeatureType]], names: ColumnNames | None) -> list[str]:
+    """Names each column of the matrix without colons and brackets, which LightGBM and XGBoost refuse."""
+    features_by_name: dict[str, str] = {}
+    for feature, kind in features:
+        if not kind.fits_matrix:
+            raise InvalidArgument(
+                f"a model-ready frame has only numbers, and {feature} is {kind}; give a string `categories`,"
+                " or use a service without this feature",
+                argument="model_ready",
+            )
+        stem = _rename(feature, names or "view__feature")
+        for name in [stem] if kind.width == 1 else [f"{stem}__{index}" for index in range(kind.width)]:
+            if name in features_by_name:
+                raise _same_name(feature, features_by_name[name], name)
+            features_by_name[name] = feature
+    return list(features_by_name)
+
+
+def _rename(name: str, names: ColumnNames) -> str:
+    if names == "view:feature":
+        return name
+    if names == "view__feature":
+        return re.sub(r"@(\d+):", r"_v\1:", name).replace(":", "__")
+    if names == "feature":
+        return name.rpartition(":")[2]
+    raise InvalidArgument(
+        f'names is {names!r}; use "view:feature", "view__feature" or "feature"', argument="names"
+    )
+
+
+def _same_name(one: str, other: str, name: str) -> InvalidArgument:
+    return InvalidArgument(
+        f"{one} and {other} would both be named {name!r}; use other `names`", argument="names"
+    )
+
+
+def refuse_dtype(dtype: npt.DTypeLike | None) -> None:
+    if dtype is not None:
+        raise InvalidArgument("only a frame with model_ready=True has one dtype", argument="dtype")
+
+
+def new_model_pandas_frame(names: list[str], matrix: npt.NDArray[Any]) -> pandas.DataFrame:
+    require_package("pandas")
+    import pandas as pd
+
+    return pd.DataFrame(matrix, columns=pd.Index(names), copy=False)
+
+
+def new_model_polars_frame(names: list[str], matrix: npt.NDArray[Any]) -> polars.DataFrame:
+    require_package("polars")
+    import polars as pl
+
+    return pl.DataFrame(matrix, schema=names, orient="row")
+
+
+def new_arrow_field(name: str, feature: FeatureType) -> pyarrow.Field:
+    """Returns the field for a result of `with_categories`."""
+    import pyarrow as pa
+
+    if not feature.categories:
+        return pa.field(name, to_arrow_type(feature))
+    # Without this, Polars would forget the categories that no row has, and the order of the others.
+    enum = "".join(f"{len(category.encode())};{category}" for category in feature.categories)
+    return pa.field(name, pa.dictionary(pa.int32(), pa.string()), metadata={"_PL_ENUM_VALUES2": enum})
+
+
+def with_categories(values: pyarrow.ChunkedArray, feature: FeatureType) -> pyarrow.ChunkedArray:
+    """Encodes a string that has categories with their declared list. Any other string becomes null."""
+    import pyarrow as pa
+    import pyarrow.compute as pc
+
+    if not feature.categories:
+        return values
+    categories = pa.array(feature.categories, pa.string())
+    codes = pc.call_function("index_in", [values], pc.SetLookupOptions(categories)).combine_chunks()
+    return pa.chunked_array([pa.DictionaryArray.from_arrays(codes, categories)])
 
 
 def to_arrow_type(feature: FeatureType) -> pyarrow.DataType:
@@ -90,18 +157,25 @@ def new_arrow_table(columns: list[FeatureColumn], row_count: int) -> pyarrow.Tab
     for column in columns:
         values, missing = column.expand(row_count)
         items: Any = values if values.ndim == 1 else list(values)
-        arrays.append(pa.array(items, to_arrow_type(column.type), mask=missing, from_pandas=False))
-    return pa.table(arrays, names=[column.name for column in columns])
+        array = pa.array(items, to_arrow_type(column.type), mask=missing, from_pandas=False)
+        arrays.append(with_categories(pa.chunked_array([array]), column.type))
+    return pa.Table.from_arrays(
+        arrays, schema=pa.schema(new_arrow_field(column.name, column.type) for column in columns)
+    )
 
 
 def new_pandas_frame(
-    keys: dict[str, npt.NDArray[Any]], columns: dict[str, FeatureColumn], row_count: int
+    keys: dict[str, FeatureColumn], columns: dict[str, FeatureColumn], row_count: int
 ) -> pandas.DataFrame:
     require_package("pandas")
     import pandas as pd
 
     series: dict[str, Any] = {}
-    for name, values in keys.items():
+    for name, column in keys.items():
+        values = column.values
+        if column.missing is not None:
+            values = values.astype(values.dtype if values.dtype.kind == "M" else object)
+            values[column.missing] = None
         key = pd.Series(values)
         series[name] = key.dt.tz_localize("UTC") if values.dtype.kind == "M" else key
     # "str" from pandas 3 on, and objects before.
@@ -136,7 +210,7 @@ def _new_pandas_series(values: npt.NDArray[Any], missing: Mask) -> Any:
     return np.where(missing, values.dtype.type("nan"), values)
 
 
-def new_polars_frame(columns: list[FeatureColumn], row_count: int) -> polars.DataFrame:
+def new_polars_frame(columns: dict[str, FeatureColumn], row_count: int) -> polars.DataFrame:
     require_package("polars")
     import polars as pl
 
@@ -151,19 +225,21 @@ def new_polars_frame(columns: list[FeatureColumn], row_count: int) -> polars.Dat
         "timestamp": pl.Datetime("us", "UTC"),
     }
     series = []
-    for column in columns:
+    for name, column in columns.items():
         values, missing = column.expand(row_count)
         if values.dtype.kind == "M":
-            item = pl.Series(column.name, values).dt.replace_time_zone("UTC")
+            item = pl.Series(name, values).dt.replace_time_zone("UTC")
         elif values.dtype.kind == "O":
             element = element_types[column.type.element]
             kind = pl.List(element) if column.type.is_list else element
-            item = pl.Series(column.name, values.tolist(), dtype=kind)
+            item = pl.Series(name, values.tolist(), dtype=kind)
         else:
-            item = pl.Series(column.name, values)
+            item = pl.Series(name, values)
         if missing is not None and missing.any():
-            nulls = pl.Series(column.name, [None] * row_count, dtype=item.dtype)
+            nulls = pl.Series(name, [None] * row_count, dtype=item.dtype)
             item = item.zip_with(pl.Series(~missing), nulls)
+        if column.type.categories:
+            item = item.cast(pl.Enum(column.type.categories), strict=False)
         series.append(item)
     return pl.DataFrame(series)
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import inspect
 import os
+import re
 import warnings
 from collections.abc import Mapping
 from contextlib import suppress
@@ -14,9 +15,9 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from . import _messages as messages
-from ._aggregate_sql import reach_micros
 from ._features import format_micros
 from ._frames import require_package
+from ._plan import reach_micros
 from .errors import Error, HistoryWarning, IncompleteHistory, InvalidArgument, NotFound
 
 if TYPE_CHECKING:
@@ -35,6 +36,10 @@ class Gap:
     start: int
     end: int
     reason: str
+
+    @property
+    def is_from_retention(self) -> bool:
+        return "older than" in self.reason
 
     def __str__(self) -> str:
         start = f"from {format_micros(self.start)} " if self.start > 0 else ""
@@ -127,6 +132,11 @@ def _open_table(url: str, endpoint: str, storage_options: StorageOptions) -> Del
     from deltalake.exceptions import DeltaError, TableNotFoundError
 
     options = _complete_options(url, endpoint, storage_options or {})
+    # deltalake 1.7 misreads such a path, whether it is escaped or not.
+    if url.startswith("file:") and (special := re.search("#|%[0-9a-fA-F]{2}", url)):
+        raise Error(
+            f"deltalake cannot read {url}; move the data to a folder without {special[0]!r} in its path"
+        )
     try:
         table = DeltaTable(url, storage_options=options)
         # Despite the limit, deltalake 1.7 first lists the commits that have landed since the line above.
@@ -192,6 +202,8 @@ def read_gaps(
     found = [Gap(0, switch.at_us - 1, reason) for switch in view.switches[:1] if switch.at_us]
     aftermath = reach_micros(columns) + view.events.max_future_us
     for table in tables:
+        if not table.file_uris():
+            continue
         rows = pa.table(table.scan(predicate=f"view_id = {view.id}"))
         starts, ends = (rows[name].cast(pa.int64()).to_pylist() for name in ("start_time", "end_time"))
         for origin, start, end, reason in zip(
@@ -224,6 +236,7 @@ def read_statistics(tables: list[DeltaTable], name: str) -> list[int]:
 def warn(message: str) -> None:
     """Warns in the name of the code that called the client."""
     package = os.path.dirname(__file__)
-    frames = (frame.filename for frame in inspect.stack(0))
-    level = next((depth for depth, name in enumerate(frames, 1) if os.path.dirname(name) != package), 1)
+    frame, level = inspect.currentframe(), 1
+    while frame is not None and os.path.dirname(frame.f_code.co_filename) == package:
+        frame, level = frame.f_back, level + 1
     warnings.warn(message, HistoryWarning, stacklevel=level)

@@ -14,8 +14,8 @@ from ._features import ViewSchema, read_times, split_time_unit
 from ._frames import require_package, without_views
 from ._lookup_request import parse_seconds
 from ._tables import library_of, read_column
-from ._write_result import RejectedRow, WriteResult, require_accepted_row
-from .errors import DeadlineExceeded, Error, InvalidArgument, RowsRejected
+from ._write_result import RejectedRow, WriteResult, describe_restated, require_accepted_row
+from .errors import DeadlineExceeded, Error, InvalidArgument, RowsRejected, renumber_rows
 
 if TYPE_CHECKING:
     import pyarrow
@@ -33,7 +33,7 @@ class LoadResult:
     """What happened to the rows of a load.
 
     Attributes:
-        accepted, expired: As in `WriteResult`.
+        accepted, expired, restated: As in `WriteResult`.
         superseded: The number of rows and deletions that changed nothing, because a newer event was stored.
         deleted: The number of keys that were deleted because a change feed removed their rows.
         rejected: The number of rows and deletions that Atoll rejected.
@@ -49,6 +49,14 @@ class LoadResult:
     rejected: int = 0
     rejected_rows: list[RejectedRow] = field(default_factory=list, repr=False)
     position: str | None = None
+    restated: int | None = 0
+
+    def __repr__(self) -> str:
+        return (
+            f"LoadResult(accepted={self.accepted}, superseded={self.superseded}, expired={self.expired},"
+            f" deleted={self.deleted}, rejected={self.rejected}, position={self.position!r}"
+            f"{describe_restated(self.restated)})"
+        )
 
 
 @dataclass
@@ -58,6 +66,7 @@ class Loader:
     Attributes:
         columns: The columns to load; None for all.
         known_time: The column with the known times of a backfill.
+        deleted: The column that marks the deletions of a backfill.
     """
 
     schema: ViewSchema
@@ -65,6 +74,7 @@ class Loader:
     event_time: str | date | None
     columns: Sequence[str] | None = None
     known_time: str | None = None
+    deleted: str | None = None
     result: LoadResult = field(default_factory=LoadResult)
     _sent_rows: int = 0
 
@@ -103,6 +113,7 @@ class Loader:
             times = [self._split_event_time(batch.column_names)]
             times.append(split_time_unit(self.known_time, "known_time") if self.known_time else None)
             names = list(dict.fromkeys([*self.schema.keys, *(time[0] for time in times if time)]))
+            names += [self.deleted] if self.deleted else []
             parts.append(without_views(_select(batch, names)))
             if (row_count := row_count + len(batch)) >= MAX_COMPARED_ROWS:
                 break
@@ -127,7 +138,8 @@ class Loader:
 
     def _send(self, row_count: int, call: Callable[..., WriteResult], *arguments: object) -> WriteResult:
         try:
-            result = call(*arguments)
+            with renumber_rows(lambda row: self._sent_rows + row):
+                result = call(*arguments)
         except RowsRejected as error:
             result = error.result
         if result.unknown:

@@ -52,8 +52,7 @@ def local(*, project: str = "default", data_dir: str | os.PathLike[str] | None =
     Args:
         project: The project of all calls. If your definition files name a project, give that name.
         data_dir: A folder that keeps the definitions, rows and history for the next start. Only one server
-            can use it at a time. By default, the data is deleted when the server stops, so read your
-            training sets before then.
+            can use it at a time. By default, the data is deleted when the server stops.
 
     Raises:
         Error: The program was not found, or the server did not start. The message says why.

@@ -12,13 +12,12 @@ from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from functools import lru_cache
-from typing import Any, Literal, NamedTuple
+from typing import Literal, NamedTuple
 
 import numpy as np
-import numpy.typing as npt
 
 from . import _messages as messages
-from ._features import FeatureType, encode_key, infer_key_type
+from ._features import FeatureColumn, FeatureType, encode_key, infer_key_type
 from ._tables import TableColumn, from_objects, is_scalar, read_table
 from .errors import InvalidArgument, require_type
 
@@ -50,24 +49,23 @@ class LookupRequest(NamedTuple):
     omitted: dict[str, InvalidArgument]
     service: str | None = None
 
-    def decode_keys(self) -> dict[str, npt.NDArray[Any]]:
-        """Returns the values of each key that was sent, with one value for each row."""
+    def decode_keys(self) -> dict[str, FeatureColumn]:
+        """Returns each key that was sent, with one value for each row."""
         request = messages.LookupRequest.FromString(self.encoded)
-        keys: dict[str, npt.NDArray[Any]] = {}
+        keys = {}
         for column in [*request.shared, *request.rows]:
             if column.floats:
                 continue
             if column.strings or column.blobs:
+                kind = "string" if column.strings else "bytes"
                 values = np.fromiter(column.strings or column.blobs, object)
             else:
-                dtype = "datetime64[us]" if column.name in self.time_keys else "<i8"
-                values = np.frombuffer(b"".join(column.ints), dtype)
-            values = np.resize(values, self.row_count)
-            if column.nulls:
-                nulls = np.resize(np.frombuffer(column.nulls, np.bool_), self.row_count)
-                values = values if values.dtype.kind == "M" else values.astype(object)
-                values[nulls] = None
-            keys[column.name] = values
+                kind = "timestamp" if column.name in self.time_keys else "int64"
+                values = np.frombuffer(b"".join(column.ints), "<i8" if kind == "int64" else "datetime64[us]")
+            nulls = np.resize(np.frombuffer(column.nulls, np.bool_), self.row_count) if column.nulls else None
+            keys[column.name] = FeatureColumn(
+                column.name, FeatureType(kind), np.resize(values, self.row_count), nulls, False
+            )
         return keys
 
 
@@ -149,6 +147,7 @@ def _encode_options(
         on_stale=int(on_stale == "serve"),  # type: ignore[arg-type]
         event_times=bool(event_times),
         no_defaults=not defaults,
+        exact_values=matrix is not None,
         matrix=MATRIX_TYPES[matrix],  # type: ignore[arg-type]
     )
     if max_staleness is not None:

@@ -6,20 +6,25 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from enum import IntEnum
 from functools import cached_property
+from itertools import accumulate
 from typing import TYPE_CHECKING, Any, NoReturn
 
 import numpy as np
 import numpy.typing as npt
 
 from . import _messages as messages
-from ._feature_table import FeatureFunction, Features
+from ._feature_table import FeatureFunction, Features, compute_features, mark_missing
 from ._features import EPOCH, PACKED_FIELDS, TYPE_NAMES, TYPE_NUMBERS, FeatureColumn, FeatureType, exact_limit
 from ._frames import (
     ColumnNames,
+    name_for_model,
     new_arrow_table,
+    new_model_pandas_frame,
+    new_model_polars_frame,
     new_pandas_frame,
     new_polars_frame,
     parse_matrix_type,
+    refuse_dtype,
     refuse_non_numeric,
     rename_columns,
 )
@@ -139,6 +144,25 @@ class LookupResult(Features):
     def __repr__(self) -> str:
         return f"<LookupResult: {self.row_count} rows × {len(self.columns)} features>"
 
+    def __getitem__(self, feature: str) -> npt.NDArray[Any]:
+        """Returns one feature for all rows, for example `result["item_sales:units_24h"]`.
+
+        The array has the feature's type; vectors have shape (rows, elements). If a value is missing,
+        numbers become float64 with NaN, datetimes have NaT, and other types None. `values` and the
+        frames have types that do not depend on the values, and keep integers above 2^53 exact.
+        """
+        column = self._column(feature)
+        if column.missing is None or not column.missing.any():
+            return column.expand(self.row_count)[0]
+        return mark_missing(column, self.row_count)
+
+    def values(self, feature: str) -> npt.NDArray[Any]:
+        """Returns one feature for all rows in its exact type. A missing value is zero or empty.
+
+        `statuses` tells where values are missing.
+        """
+        return self._column(feature).expand(self.row_count)[0]
+
     def __array__(self, dtype: object = None, copy: object = None) -> NoReturn:
         raise InvalidArgument("a LookupResult is not an array; call to_numpy() and pass that matrix")
 
@@ -178,7 +202,7 @@ class LookupResult(Features):
     def with_features(self, **functions: FeatureFunction) -> LookupResult:
         """Returns a result with more columns, which plain functions compute from this one.
 
-        Each function receives this result and returns one number for each row:
+        Each function receives the features and join keys as `Features`, and returns one number for each row:
 
             result.with_features(basket=lambda r: r["activity:spend_30d"] / r["activity:orders_30d"])
 
@@ -186,14 +210,13 @@ class LookupResult(Features):
         takes the same functions, so each row's number must depend on that row alone.
 
         Raises:
-            InvalidArgument: A function reads a feature that the lookup's `matrix` has converted or rounded.
+            InvalidArgument: A function reads a float64 feature, but the lookup has rounded it with
+                `matrix="float32"`.
         """
+        added = compute_features(functions, self.columns, self.row_count, self._read_exactly)
         result = LookupResult(self._encoded, self._request)
-        result._added = dict(self._added)
-        result.columns = list(self.columns)
-        for column in (_ExactFeatures(self) if self._matrix_type else self)._compute(functions):
-            result._added[column.name] = column
-            result.columns.append(column.name)
+        result._added = self._added | added
+        result.columns = [*self.columns, *added]
         return result
 
     def to_numpy(
@@ -230,8 +253,11 @@ class LookupResult(Features):
         target = self._select_dtype(dtype, columns)
         # Any other number for missing values must not replace a NaN that was written.
         numbers = self._matrix
-        if numbers is not None and columns is None and not self._added and missing != missing:
-            return numbers.astype(target)
+        if numbers is not None and columns is None and missing != missing:
+            if not self._added:
+                return numbers.astype(target)
+            added = (column.values[:, None] for column in self._added.values())
+            return np.concatenate([numbers, *added], axis=1, dtype=target)
         layout = self._lay_out(self.columns if columns is None else columns)
         matrix = np.empty((self.row_count, layout.width), target)
         for (number, _), (positions, data) in layout.scalars.items():
@@ -325,10 +351,20 @@ class LookupResult(Features):
         return result
 
     def to_arrow(self) -> pyarrow.Table:
-        """Returns an Arrow table with the exact types; missing values are null."""
+        """Returns an Arrow table with the exact types; missing values are null.
+
+        A string with `categories` is a dictionary of these, in their order; any other value is missing.
+        """
         return new_arrow_table([self._column(name) for name in self.columns], self.row_count)
 
-    def to_pandas(self, *, names: ColumnNames = "view:feature", keys: bool = False) -> pandas.DataFrame:
+    def to_pandas(
+        self,
+        *,
+        names: ColumnNames | None = None,
+        keys: bool = False,
+        model_ready: bool = False,
+        dtype: npt.DTypeLike | None = None,
+    ) -> pandas.DataFrame:
         """Returns a DataFrame with one column for each feature.
 
         Integers and booleans have the types "Int64", "Int32" and "boolean", which keep them exact if
@@ -337,19 +373,60 @@ class LookupResult(Features):
 
         Args:
             names: The form of the column names: "view:feature", "view__feature" as in Feast, or
-                "feature". LightGBM refuses the first.
+                "feature". The default is the first form, and with `model_ready` the second one.
             keys: Whether the keys in `shared` and `rows` of the lookup precede the features.
+            model_ready: Whether to return the matrix of `to_numpy` as a frame, which LightGBM, XGBoost,
+                CatBoost, scikit-learn and an MLflow signature all accept. Each column is a float, times are
+                seconds, categories are their codes, and vectors and lists have a column for each element.
+            dtype: With `model_ready`: "float64", which is the default, or "float32".
 
         Raises:
-            InvalidArgument: Two columns would have the same name.
+            InvalidArgument: Two columns would have the same name, or `model_ready` meets a feature that is
+                not numeric.
         """
-        key_values = self._request.decode_keys() if keys else {}
+        if model_ready and keys:
+            raise InvalidArgument(
+                "a model-ready frame has only features; leave out keys=True", argument="keys"
+            )
+        if model_ready:
+            return new_model_pandas_frame(*self._read_for_model(names, dtype))
+        refuse_dtype(dtype)
+        key_values = self._keys if keys else {}
         columns = rename_columns([self._column(name) for name in self.columns], names, key_values)
         return new_pandas_frame(key_values, columns, self.row_count)
 
-    def to_polars(self) -> polars.DataFrame:
-        """Returns a DataFrame with the exact types; missing values are null."""
-        return new_polars_frame([self._column(name) for name in self.columns], self.row_count)
+    def to_polars(
+        self,
+        *,
+        names: ColumnNames | None = None,
+        model_ready: bool = False,
+        dtype: npt.DTypeLike | None = None,
+    ) -> polars.DataFrame:
+        """Returns a DataFrame with the exact types; missing values are null.
+
+        A string with `categories` is an Enum of these. The arguments and errors are those of `to_pandas`.
+        """
+        if model_ready:
+            return new_model_polars_frame(*self._read_for_model(names, dtype))
+        refuse_dtype(dtype)
+        return new_polars_frame(
+            rename_columns([self._column(name) for name in self.columns], names, ()), self.row_count
+        )
+
+    def _read_for_model(
+        self, names: ColumnNames | None, dtype: npt.DTypeLike | None
+    ) -> tuple[list[str], npt.NDArray[Any]]:
+        types = [*map(_type_of, self._response.columns), *(column.type for column in self._added.values())]
+        return name_for_model(zip(self.columns, types), names), self.to_numpy(dtype or "float64")
+
+    @cached_property
+    def _keys(self) -> dict[str, FeatureColumn]:
+        return self._request.decode_keys()
+
+    @cached_property
+    def _matrix_starts(self) -> list[int]:
+        """Where each feature begins in a row of the matrix."""
+        return list(accumulate(map(_width_of, self._response.columns), initial=0))
 
     @cached_property
     def _response(self) -> messages.LookupResponse:
@@ -400,32 +477,59 @@ class LookupResult(Features):
         if index is None:
             raise self._unknown_feature(name)
         if index not in self._decoded:
-            self._decoded[index] = self._decode(index)
+            matrix = self._matrix
+            self._decoded[index] = self._decode(index) if matrix is None else self._slice(matrix, index)
         return self._decoded[index]
+
+    def _read_exactly(self, name: str) -> FeatureColumn | None:
+        """Returns a feature or a join key with the type that it has in a training set."""
+        index = self._positions.get(name)
+        if index is None:
+            return self._added.get(name) or self._keys.get(name)
+        described = self._response.columns[index]
+        if not self._matrix_type or not self.row_count or _has_values(described):
+            return self._decode(index)
+        kind, column = _type_of(described), self._column(name)
+        if kind.element == "float64" and self._matrix_type == "float32":
+            raise InvalidArgument(
+                f"a float32 matrix does not have the exact values of {name}, which the function gets in"
+                ' training; look up with matrix="float64", and call to_numpy("float32")',
+                argument=name,
+            )
+        values = column.values
+        if not kind.is_numeric or (
+            kind.element.startswith("int") and (np.abs(values) >= exact_limit(values.dtype)).any()
+        ):
+            message = f"the server has not sent the exact values of {name}; upgrade it, or use no `matrix`"
+            raise InvalidArgument(message, argument=name)
+        if not kind.element.startswith("float"):
+            values = np.where(np.isnan(values), 0, values)
+        return FeatureColumn(
+            name, kind, values.astype(kind.element, copy=False), column.missing, column.is_shared
+        )
+
+    def _slice(self, matrix: npt.NDArray[Any], index: int) -> FeatureColumn:
+        """Returns a feature as the numbers that the matrix has for it."""
+        column = self._response.columns[index]
+        missing = self._missing[column.statuses - 1] if column.statuses else None
+        start, end = self._matrix_starts[index : index + 2]
+        values = (matrix[:1] if column.shared else matrix)[:, start:end]
+        kind = FeatureType(matrix.dtype.name, column.list, column.dimension, max_length=column.max_length)
+        if column.list:
+            is_item = ~np.isnan(values)
+            values = _split_lists(values[is_item], is_item.sum(axis=1).cumsum().tolist())
+        elif not column.dimension:
+            values = values[:, 0]
+        if _type_of(column).element == "string":
+            # An undeclared category has the status PRESENT, but no number.
+            missing = np.isnan(values)
+        return FeatureColumn(column.feature, kind, values, missing, column.shared)
 
     def _decode(self, index: int) -> FeatureColumn:
         column = self._response.columns[index]
-        element = TYPE_NAMES.get(column.type)
-        if element is None:
-            raise Error(f"feature {column.feature} has type {column.type}, which this client does not know")
-        feature_type = FeatureType(
-            element, column.list, column.dimension, tuple(column.categories), column.max_length
-        )
+        feature_type = _type_of(column)
+        element = feature_type.element
         missing = self._missing[column.statuses - 1] if column.statuses else None
-        is_shared = column.shared
-        matrix = self._matrix
-        if matrix is not None:
-            start = sum(map(_width_of, self._response.columns[:index]))
-            rows = matrix[:1] if is_shared else matrix
-            if column.list:
-                padded = rows[:, start : start + column.max_length]
-                is_item = ~np.isnan(padded)
-                values = _split_lists(padded[is_item], is_item.sum(axis=1).cumsum().tolist())
-                feature_type = FeatureType(padded.dtype.name, True, max_length=column.max_length)
-                return FeatureColumn(column.feature, feature_type, values, missing, is_shared)
-            values = rows[:, start : start + column.dimension] if column.dimension else rows[:, start]
-            feature_type = FeatureType(values.dtype.name, dimension=column.dimension)
-            return FeatureColumn(column.feature, feature_type, values, missing, is_shared)
         if element in PACKED_FIELDS:
             field_name, dtype = PACKED_FIELDS[element]
             data = getattr(column, field_name)
@@ -440,37 +544,19 @@ class LookupResult(Features):
             values = values.reshape(-1, column.dimension)
         elif column.list:
             values = _split_lists(values, column.ends)
-        return FeatureColumn(column.feature, feature_type, values, missing, is_shared)
+        return FeatureColumn(column.feature, feature_type, values, missing, column.shared)
 
 
-class _ExactFeatures(Features):
-    """The features of a matrix with their own types, as a function gets them in training."""
+def _type_of(column: messages.Column) -> FeatureType:
+    element = TYPE_NAMES.get(column.type)
+    if element is None:
+        raise Error(f"feature {column.feature} has type {column.type}, which this client does not know")
+    return FeatureType(element, column.list, column.dimension, tuple(column.categories), column.max_length)
 
-    def __init__(self, result: LookupResult) -> None:
-        self._result, self.columns, self.row_count = result, result.columns, result.row_count
 
-    def _column(self, name: str) -> FeatureColumn:
-        column = self._result._column(name)
-        if name in self._result._added:
-            return column
-        number = self._result._response.columns[self._result._positions[name]].type
-        element, values = TYPE_NAMES[number], column.values.copy()
-        if column.missing is not None:
-            values[column.missing] = 0
-        if column.type.is_list:
-            is_rounded = True
-        elif element.startswith("int"):
-            is_rounded = (np.abs(values) >= exact_limit(values.dtype)).any()
-        else:
-            is_rounded = element == "float64" and values.dtype == np.float32
-        if is_rounded or element in ("string", "timestamp"):
-            raise InvalidArgument(
-                f"a {values.dtype} matrix does not have the exact values of {name}, which the function gets"
-                " in training; look up without `matrix`",
-                argument=name,
-            )
-        kind = FeatureType(element, dimension=column.type.dimension)
-        return FeatureColumn(name, kind, values.astype(element), column.missing, column.is_shared)
+def _has_values(column: messages.Column) -> bool:
+    """Whether a column has its own values beside a matrix; see `LookupRequest.exact_values`."""
+    return bool(column.ends or column.strings or column.i64 or column.i32)
 
 
 def _width_of(column: messages.Column) -> int:

@@ -55,6 +55,21 @@ class ChangeAction(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     DEPRECATE: _ClassVar[ChangeAction]
     REMOVE: _ClassVar[ChangeAction]
 
+class PlanOperation(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    PLAN_OPERATION_UNSPECIFIED: _ClassVar[PlanOperation]
+    PLAN_OPERATION_LATEST: _ClassVar[PlanOperation]
+    PLAN_OPERATION_SUM_OF_REGIONS: _ClassVar[PlanOperation]
+    PLAN_OPERATION_MIN_OF_REGIONS: _ClassVar[PlanOperation]
+    PLAN_OPERATION_MAX_OF_REGIONS: _ClassVar[PlanOperation]
+    PLAN_OPERATION_COUNT: _ClassVar[PlanOperation]
+    PLAN_OPERATION_INTEGER_SUM: _ClassVar[PlanOperation]
+    PLAN_OPERATION_FLOAT_SUM: _ClassVar[PlanOperation]
+    PLAN_OPERATION_MIN: _ClassVar[PlanOperation]
+    PLAN_OPERATION_MAX: _ClassVar[PlanOperation]
+    PLAN_OPERATION_LAST_N: _ClassVar[PlanOperation]
+    PLAN_OPERATION_DIVIDE: _ClassVar[PlanOperation]
+
 class VerifyResult(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     VERIFY_RESULT_UNSPECIFIED: _ClassVar[VerifyResult]
@@ -91,6 +106,18 @@ CREATE: ChangeAction
 ALTER: ChangeAction
 DEPRECATE: ChangeAction
 REMOVE: ChangeAction
+PLAN_OPERATION_UNSPECIFIED: PlanOperation
+PLAN_OPERATION_LATEST: PlanOperation
+PLAN_OPERATION_SUM_OF_REGIONS: PlanOperation
+PLAN_OPERATION_MIN_OF_REGIONS: PlanOperation
+PLAN_OPERATION_MAX_OF_REGIONS: PlanOperation
+PLAN_OPERATION_COUNT: PlanOperation
+PLAN_OPERATION_INTEGER_SUM: PlanOperation
+PLAN_OPERATION_FLOAT_SUM: PlanOperation
+PLAN_OPERATION_MIN: PlanOperation
+PLAN_OPERATION_MAX: PlanOperation
+PLAN_OPERATION_LAST_N: PlanOperation
+PLAN_OPERATION_DIVIDE: PlanOperation
 VERIFY_RESULT_UNSPECIFIED: VerifyResult
 VERIFY_RESULT_EQUAL: VerifyResult
 VERIFY_RESULT_DIFFERENT: VerifyResult
@@ -171,7 +198,7 @@ class Times(_message.Message):
     def __init__(self, micros: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class LookupRequest(_message.Message):
-    __slots__ = ("project", "service", "features", "shared", "rows", "token", "max_staleness_us", "on_stale", "event_times", "no_defaults", "omit_names", "matrix")
+    __slots__ = ("project", "service", "features", "shared", "rows", "token", "max_staleness_us", "on_stale", "event_times", "no_defaults", "omit_names", "matrix", "exact_values")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     SERVICE_FIELD_NUMBER: _ClassVar[int]
     FEATURES_FIELD_NUMBER: _ClassVar[int]
@@ -184,6 +211,7 @@ class LookupRequest(_message.Message):
     NO_DEFAULTS_FIELD_NUMBER: _ClassVar[int]
     OMIT_NAMES_FIELD_NUMBER: _ClassVar[int]
     MATRIX_FIELD_NUMBER: _ClassVar[int]
+    EXACT_VALUES_FIELD_NUMBER: _ClassVar[int]
     project: str
     service: str
     features: Features
@@ -196,7 +224,8 @@ class LookupRequest(_message.Message):
     no_defaults: bool
     omit_names: bool
     matrix: MatrixType
-    def __init__(self, project: _Optional[str] = ..., service: _Optional[str] = ..., features: _Optional[_Union[Features, _Mapping]] = ..., shared: _Optional[_Iterable[_Union[KeyColumn, _Mapping]]] = ..., rows: _Optional[_Iterable[_Union[KeyColumn, _Mapping]]] = ..., token: _Optional[bytes] = ..., max_staleness_us: _Optional[int] = ..., on_stale: _Optional[_Union[OnStale, str]] = ..., event_times: _Optional[bool] = ..., no_defaults: _Optional[bool] = ..., omit_names: _Optional[bool] = ..., matrix: _Optional[_Union[MatrixType, str]] = ...) -> None: ...
+    exact_values: bool
+    def __init__(self, project: _Optional[str] = ..., service: _Optional[str] = ..., features: _Optional[_Union[Features, _Mapping]] = ..., shared: _Optional[_Iterable[_Union[KeyColumn, _Mapping]]] = ..., rows: _Optional[_Iterable[_Union[KeyColumn, _Mapping]]] = ..., token: _Optional[bytes] = ..., max_staleness_us: _Optional[int] = ..., on_stale: _Optional[_Union[OnStale, str]] = ..., event_times: _Optional[bool] = ..., no_defaults: _Optional[bool] = ..., omit_names: _Optional[bool] = ..., matrix: _Optional[_Union[MatrixType, str]] = ..., exact_values: _Optional[bool] = ...) -> None: ...
 
 class LookupResponse(_message.Message):
     __slots__ = ("columns", "statuses", "times", "row_count", "region", "revision", "stale", "staleness", "token", "fetched_from", "excluded_regions", "matrix")
@@ -277,15 +306,21 @@ class PastEvents(_message.Message):
     def __init__(self, fingerprint: _Optional[int] = ..., incarnations: _Optional[int] = ..., offsets: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Backfill(_message.Message):
-    __slots__ = ("known_after_us", "sequence")
+    __slots__ = ("known_after_us", "sequence", "backfill_time_us", "replace", "deleted_rows")
     KNOWN_AFTER_US_FIELD_NUMBER: _ClassVar[int]
     SEQUENCE_FIELD_NUMBER: _ClassVar[int]
+    BACKFILL_TIME_US_FIELD_NUMBER: _ClassVar[int]
+    REPLACE_FIELD_NUMBER: _ClassVar[int]
+    DELETED_ROWS_FIELD_NUMBER: _ClassVar[int]
     known_after_us: int
     sequence: int
-    def __init__(self, known_after_us: _Optional[int] = ..., sequence: _Optional[int] = ...) -> None: ...
+    backfill_time_us: int
+    replace: bool
+    deleted_rows: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, known_after_us: _Optional[int] = ..., sequence: _Optional[int] = ..., backfill_time_us: _Optional[int] = ..., replace: _Optional[bool] = ..., deleted_rows: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class WriteResponse(_message.Message):
-    __slots__ = ("request_id", "accepted", "superseded", "rejected", "unknown", "region", "copies", "confirmed", "token", "forwarded_to", "expired", "superseded_by_us", "superseded_values")
+    __slots__ = ("request_id", "accepted", "superseded", "rejected", "unknown", "region", "copies", "confirmed", "token", "forwarded_to", "expired", "superseded_by_us", "superseded_values", "backfill_time_us")
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     ACCEPTED_FIELD_NUMBER: _ClassVar[int]
     SUPERSEDED_FIELD_NUMBER: _ClassVar[int]
@@ -299,6 +334,7 @@ class WriteResponse(_message.Message):
     EXPIRED_FIELD_NUMBER: _ClassVar[int]
     SUPERSEDED_BY_US_FIELD_NUMBER: _ClassVar[int]
     SUPERSEDED_VALUES_FIELD_NUMBER: _ClassVar[int]
+    BACKFILL_TIME_US_FIELD_NUMBER: _ClassVar[int]
     request_id: bytes
     accepted: int
     superseded: int
@@ -312,7 +348,8 @@ class WriteResponse(_message.Message):
     expired: int
     superseded_by_us: int
     superseded_values: int
-    def __init__(self, request_id: _Optional[bytes] = ..., accepted: _Optional[int] = ..., superseded: _Optional[int] = ..., rejected: _Optional[_Iterable[_Union[RejectedRow, _Mapping]]] = ..., unknown: _Optional[_Iterable[int]] = ..., region: _Optional[str] = ..., copies: _Optional[int] = ..., confirmed: _Optional[_Iterable[str]] = ..., token: _Optional[bytes] = ..., forwarded_to: _Optional[_Iterable[str]] = ..., expired: _Optional[int] = ..., superseded_by_us: _Optional[int] = ..., superseded_values: _Optional[int] = ...) -> None: ...
+    backfill_time_us: int
+    def __init__(self, request_id: _Optional[bytes] = ..., accepted: _Optional[int] = ..., superseded: _Optional[int] = ..., rejected: _Optional[_Iterable[_Union[RejectedRow, _Mapping]]] = ..., unknown: _Optional[_Iterable[int]] = ..., region: _Optional[str] = ..., copies: _Optional[int] = ..., confirmed: _Optional[_Iterable[str]] = ..., token: _Optional[bytes] = ..., forwarded_to: _Optional[_Iterable[str]] = ..., expired: _Optional[int] = ..., superseded_by_us: _Optional[int] = ..., superseded_values: _Optional[int] = ..., backfill_time_us: _Optional[int] = ...) -> None: ...
 
 class RejectedRow(_message.Message):
     __slots__ = ("write", "row", "reason", "field", "message")
@@ -1207,24 +1244,28 @@ class HistoryTable(_message.Message):
     def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., version: _Optional[int] = ..., url: _Optional[str] = ..., regions: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class DescribeTrainingSetRequest(_message.Message):
-    __slots__ = ("project", "service", "features")
+    __slots__ = ("project", "service", "features", "plan_version")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     SERVICE_FIELD_NUMBER: _ClassVar[int]
     FEATURES_FIELD_NUMBER: _ClassVar[int]
+    PLAN_VERSION_FIELD_NUMBER: _ClassVar[int]
     project: str
     service: str
     features: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, project: _Optional[str] = ..., service: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ...) -> None: ...
+    plan_version: int
+    def __init__(self, project: _Optional[str] = ..., service: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., plan_version: _Optional[int] = ...) -> None: ...
 
 class DescribeTrainingSetResponse(_message.Message):
-    __slots__ = ("views", "columns", "request")
+    __slots__ = ("views", "columns", "request", "plan_version")
     VIEWS_FIELD_NUMBER: _ClassVar[int]
     COLUMNS_FIELD_NUMBER: _ClassVar[int]
     REQUEST_FIELD_NUMBER: _ClassVar[int]
+    PLAN_VERSION_FIELD_NUMBER: _ClassVar[int]
     views: _containers.RepeatedCompositeFieldContainer[TrainingView]
     columns: _containers.RepeatedCompositeFieldContainer[TrainingColumn]
     request: _containers.RepeatedCompositeFieldContainer[TrainingColumn]
-    def __init__(self, views: _Optional[_Iterable[_Union[TrainingView, _Mapping]]] = ..., columns: _Optional[_Iterable[_Union[TrainingColumn, _Mapping]]] = ..., request: _Optional[_Iterable[_Union[TrainingColumn, _Mapping]]] = ...) -> None: ...
+    plan_version: int
+    def __init__(self, views: _Optional[_Iterable[_Union[TrainingView, _Mapping]]] = ..., columns: _Optional[_Iterable[_Union[TrainingColumn, _Mapping]]] = ..., request: _Optional[_Iterable[_Union[TrainingColumn, _Mapping]]] = ..., plan_version: _Optional[int] = ...) -> None: ...
 
 class TrainingView(_message.Message):
     __slots__ = ("name", "id", "path", "keys", "ttl_us", "regions", "residency", "switches", "role", "events")
@@ -1251,7 +1292,7 @@ class TrainingView(_message.Message):
     def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., path: _Optional[str] = ..., keys: _Optional[_Iterable[_Union[TrainingKey, _Mapping]]] = ..., ttl_us: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ..., residency: _Optional[int] = ..., switches: _Optional[_Iterable[_Union[TrainingSwitch, _Mapping]]] = ..., role: _Optional[str] = ..., events: _Optional[_Union[TrainingEvents, _Mapping]] = ...) -> None: ...
 
 class TrainingEvents(_message.Message):
-    __slots__ = ("fields", "max_future_us")
+    __slots__ = ("fields", "max_future_us", "known_after_us", "has_plain_float_sums")
     class FieldsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -1261,9 +1302,49 @@ class TrainingEvents(_message.Message):
         def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     FIELDS_FIELD_NUMBER: _ClassVar[int]
     MAX_FUTURE_US_FIELD_NUMBER: _ClassVar[int]
+    KNOWN_AFTER_US_FIELD_NUMBER: _ClassVar[int]
+    HAS_PLAIN_FLOAT_SUMS_FIELD_NUMBER: _ClassVar[int]
     fields: _containers.ScalarMap[str, str]
     max_future_us: int
-    def __init__(self, fields: _Optional[_Mapping[str, str]] = ..., max_future_us: _Optional[int] = ...) -> None: ...
+    known_after_us: int
+    has_plain_float_sums: bool
+    def __init__(self, fields: _Optional[_Mapping[str, str]] = ..., max_future_us: _Optional[int] = ..., known_after_us: _Optional[int] = ..., has_plain_float_sums: _Optional[bool] = ...) -> None: ...
+
+class PlanStep(_message.Message):
+    __slots__ = ("operation", "operands", "events")
+    OPERATION_FIELD_NUMBER: _ClassVar[int]
+    OPERANDS_FIELD_NUMBER: _ClassVar[int]
+    EVENTS_FIELD_NUMBER: _ClassVar[int]
+    operation: PlanOperation
+    operands: _containers.RepeatedScalarFieldContainer[int]
+    events: WindowEvents
+    def __init__(self, operation: _Optional[_Union[PlanOperation, str]] = ..., operands: _Optional[_Iterable[int]] = ..., events: _Optional[_Union[WindowEvents, _Mapping]] = ...) -> None: ...
+
+class WindowEvents(_message.Message):
+    __slots__ = ("field", "window_us", "hop_us", "conditions", "n", "list_fields")
+    FIELD_FIELD_NUMBER: _ClassVar[int]
+    WINDOW_US_FIELD_NUMBER: _ClassVar[int]
+    HOP_US_FIELD_NUMBER: _ClassVar[int]
+    CONDITIONS_FIELD_NUMBER: _ClassVar[int]
+    N_FIELD_NUMBER: _ClassVar[int]
+    LIST_FIELDS_FIELD_NUMBER: _ClassVar[int]
+    field: str
+    window_us: int
+    hop_us: int
+    conditions: _containers.RepeatedCompositeFieldContainer[EventCondition]
+    n: int
+    list_fields: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, field: _Optional[str] = ..., window_us: _Optional[int] = ..., hop_us: _Optional[int] = ..., conditions: _Optional[_Iterable[_Union[EventCondition, _Mapping]]] = ..., n: _Optional[int] = ..., list_fields: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class EventCondition(_message.Message):
+    __slots__ = ("field", "strings", "integers")
+    FIELD_FIELD_NUMBER: _ClassVar[int]
+    STRINGS_FIELD_NUMBER: _ClassVar[int]
+    INTEGERS_FIELD_NUMBER: _ClassVar[int]
+    field: str
+    strings: _containers.RepeatedScalarFieldContainer[str]
+    integers: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, field: _Optional[str] = ..., strings: _Optional[_Iterable[str]] = ..., integers: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class TrainingAggregate(_message.Message):
     __slots__ = ("function", "field", "window_us", "hop_us", "filters", "n", "list_fields")
@@ -1347,16 +1428,18 @@ class CompleteReplacementResponse(_message.Message):
     def __init__(self, revision: _Optional[int] = ..., rows: _Optional[int] = ..., previous_rows: _Optional[int] = ...) -> None: ...
 
 class BackfillEventsRequest(_message.Message):
-    __slots__ = ("project", "view", "fingerprint", "sent_with")
+    __slots__ = ("project", "view", "fingerprint", "sent_with", "known_after_us")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     VIEW_FIELD_NUMBER: _ClassVar[int]
     FINGERPRINT_FIELD_NUMBER: _ClassVar[int]
     SENT_WITH_FIELD_NUMBER: _ClassVar[int]
+    KNOWN_AFTER_US_FIELD_NUMBER: _ClassVar[int]
     project: str
     view: str
     fingerprint: int
     sent_with: int
-    def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., fingerprint: _Optional[int] = ..., sent_with: _Optional[int] = ...) -> None: ...
+    known_after_us: int
+    def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., fingerprint: _Optional[int] = ..., sent_with: _Optional[int] = ..., known_after_us: _Optional[int] = ...) -> None: ...
 
 class BackfillEventsResponse(_message.Message):
     __slots__ = ("incarnations",)
@@ -1399,7 +1482,7 @@ class TrainingKey(_message.Message):
     def __init__(self, name: _Optional[str] = ..., type: _Optional[str] = ..., table_column: _Optional[str] = ...) -> None: ...
 
 class TrainingColumn(_message.Message):
-    __slots__ = ("name", "view", "table_column", "type", "stored_type", "combine", "default_json", "default_for_null", "categories", "feature", "aggregates")
+    __slots__ = ("name", "view", "table_column", "type", "stored_type", "combine", "default_json", "default_for_null", "categories", "feature", "aggregates", "steps")
     NAME_FIELD_NUMBER: _ClassVar[int]
     VIEW_FIELD_NUMBER: _ClassVar[int]
     TABLE_COLUMN_FIELD_NUMBER: _ClassVar[int]
@@ -1411,6 +1494,7 @@ class TrainingColumn(_message.Message):
     CATEGORIES_FIELD_NUMBER: _ClassVar[int]
     FEATURE_FIELD_NUMBER: _ClassVar[int]
     AGGREGATES_FIELD_NUMBER: _ClassVar[int]
+    STEPS_FIELD_NUMBER: _ClassVar[int]
     name: str
     view: int
     table_column: str
@@ -1422,7 +1506,8 @@ class TrainingColumn(_message.Message):
     categories: _containers.RepeatedScalarFieldContainer[str]
     feature: str
     aggregates: _containers.RepeatedCompositeFieldContainer[TrainingAggregate]
-    def __init__(self, name: _Optional[str] = ..., view: _Optional[int] = ..., table_column: _Optional[str] = ..., type: _Optional[str] = ..., stored_type: _Optional[str] = ..., combine: _Optional[str] = ..., default_json: _Optional[str] = ..., default_for_null: _Optional[bool] = ..., categories: _Optional[_Iterable[str]] = ..., feature: _Optional[str] = ..., aggregates: _Optional[_Iterable[_Union[TrainingAggregate, _Mapping]]] = ...) -> None: ...
+    steps: _containers.RepeatedCompositeFieldContainer[PlanStep]
+    def __init__(self, name: _Optional[str] = ..., view: _Optional[int] = ..., table_column: _Optional[str] = ..., type: _Optional[str] = ..., stored_type: _Optional[str] = ..., combine: _Optional[str] = ..., default_json: _Optional[str] = ..., default_for_null: _Optional[bool] = ..., categories: _Optional[_Iterable[str]] = ..., feature: _Optional[str] = ..., aggregates: _Optional[_Iterable[_Union[TrainingAggregate, _Mapping]]] = ..., steps: _Optional[_Iterable[_Union[PlanStep, _Mapping]]] = ...) -> None: ...
 
 class ListWorkersRequest(_message.Message):
     __slots__ = ()

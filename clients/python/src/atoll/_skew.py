@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import suppress
 from copy import deepcopy
 from dataclasses import dataclass, replace
@@ -10,13 +11,19 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from . import _messages as messages
-from ._engines import DuckDbEngine, Source, new_changes_schema, new_delays_schema, scan, to_stored_type
+from ._aggregate_sql import is_selected
+from ._duckdb_engine import DuckDbEngine, open_database, select_source
+from ._examples import Examples
 from ._features import FeatureType, format_micros
 from ._frames import require_package
 from ._history import Gap, StorageOptions, open_tables, read_gaps, select_regions
+from ._in_flight import StepEvidence, can_explain_combination, can_explain_window
+from ._plan import Primitive, check_plan, list_fields
 from ._skew_report import FeatureSkew, Histogram, SkewReport
-from ._training_set import Flush
-from ._training_sql import Query
+from ._sources import Source, ViewHistory, new_changes_schema, to_stored_type
+from ._sql import DUCKDB, floor_to
+from ._training import Flush, prepare_queries
+from ._training_sql import ViewRead, Visibility
 from .errors import NotFound
 
 if TYPE_CHECKING:
@@ -30,8 +37,8 @@ MARGIN_MICROS = 2_000_000
 # A gateway that is cut off from the registry can serve the rows before a replacement for this long.
 GRACE_MICROS = 86_400_000_000
 
-# By how much two sums of the same floats may differ, relative to their size or to 1.
-ROUNDING = 1e-9
+# The writes in flight are collected for so many lookups at a time, because a hot key has thousands for each.
+LOOKUPS_PER_BATCH = 256
 
 HISTOGRAM_BINS = 10
 
@@ -60,6 +67,7 @@ class SkewCheck:
             require_package(package, extra="history")
         import pyarrow as pa
 
+        check_plan(self.described)
         views = [_ViewCheck(self, number) for number in range(len(self.described.views))]
         regions = [region for view in views for region in view.regions]
         # This lets the gateways write their lookups, and has the changes that any of those can have seen.
@@ -90,20 +98,19 @@ class _ViewCheck:
             if column.view == number
         ]
         region_ids = sorted(region.id for region in check.status.regions)
-        self._query = Query([self._view], self._columns, "available", 0, region_ids)
+        # This is known="served", except that it includes backfills, so that the report can point them out.
+        self._visibility = Visibility("available", 0, region_ids, sees_early_arrivals=True)
+        self._read = ViewRead(self._view, dict(enumerate(self._columns)), self._visibility, DUCKDB)
         self._keys = [f'"{key.name}"' for key in self._view.keys]
         self._is_same_key = " AND ".join(f"c.{key} = d.{key}" for key in self._keys) or "TRUE"
 
     def run(self) -> tuple[list[FeatureSkew], list[pyarrow.Table]]:
-        import duckdb
-
-        with duckdb.connect() as self._database:
+        with open_database() as self._database:
             self._database.execute("SET TimeZone = 'UTC'")
             self._read_logged_lookups()
-            tables = self._open(self._view.path)
-            changes = Source(tables, new_changes_schema(self._query, 0))
+            self._tables = self._open(self._view.path)
             gaps = read_gaps(self._open("gaps"), self._view, self.regions, self._columns)
-            differences = [table for region in self.regions for table in self._compare(region, changes, gaps)]
+            differences = [table for region in self.regions for table in self._compare(region, gaps)]
             return [self._summarize(number, differences) for number in range(len(self._columns))], differences
 
     def _open(self, path: str, regions: list[messages.HistoryRegion] | None = None) -> list[DeltaTable]:
@@ -123,18 +130,15 @@ class _ViewCheck:
         )
         features = names[names.index("_statuses") + 1 :] if names else []
 
-        stored = new_changes_schema(self._query, 0)
+        stored = new_changes_schema(self._read)
         own = dict.fromkeys(["_region", "_revision", "_staleness_us", "_ttl_us"], pa.int64())
         own |= {"_lookup_time": pa.timestamp("us", tz="UTC"), "_statuses": pa.list_(pa.int8())}
         own["_role"] = pa.string()
         keys = {key.name: stored.field(key.name).type for key in self._view.keys}
         values = {column.table_column: to_stored_type(column) for column in self._columns}
-        source = Source(tables, pa.schema(keys | values | own))
         since = format_micros(self._check.baseline_start)
         predicate = f"_service = '{self._check.service}' AND _lookup_time >= '{since}'"
-        self._database.register(
-            "log", pa.RecordBatchReader.from_batches(source.schema, scan(source, predicate))
-        )
+        self._database.register("log", Source(tables, pa.schema(keys | values | own), predicate).to_stream())
         served = []
         for number, column in enumerate(self._columns):
             name = column.table_column
@@ -150,67 +154,222 @@ class _ViewCheck:
             WHERE epoch_us(_lookup_time) <= {self._check.status.now_us}
               AND coalesce(_role, '') = '{self._view.role}'""")
 
-    def _compare(
-        self, region: messages.HistoryRegion, changes: Source, gaps: list[Gap]
-    ) -> list[pyarrow.Table]:
+    def _compare(self, region: messages.HistoryRegion, gaps: list[Gap]) -> list[pyarrow.Table]:
         """Returns the differences of each column among the lookups of one region."""
-        import pyarrow as pa
-
-        query, sources = replace(self._query, region=region.id), {"changes_0": changes}
-        if query.needs_delays:
-            sources["delays"] = Source(self._open("delays", [region]), new_delays_schema())
+        visibility = replace(self._visibility, region=region.id)
+        self._history = ViewHistory(
+            self._tables, self._open("delays", [region]) if visibility.needs_delays else []
+        )
         rows = self._select(f"FROM logged WHERE _region = {region.id} AND _t >= {self._check.start}")
-        self._database.register("compared", _add_features(rows, "_trained", query, "_t", sources))
+        self._database.register("compared", self._add_features(rows, "_trained", self._columns, visibility))
+        any_differs = " OR ".join(map(_differs, range(len(self._columns))))
         rows = self._select(
-            f"FROM compared WHERE {' OR '.join(map(self._differs, range(len(self._columns))))}"
+            f"SELECT *, row_number() OVER (ORDER BY _t) AS _id FROM compared WHERE {any_differs}"
         )
 
-        # Without defaults and backfills: the values at the lookup's time, and those that it had to reflect.
-        stored = replace(
-            query, known="served", columns=[_copy(column, default_json=None) for column in self._columns]
-        )
-        rows = _add_features(rows, "_stored", stored, "_t", sources)
-        rows = _add_features(
-            rows, "_settled", replace(stored, has_delays=False), "_settled", {"changes_0": changes}
-        )
+        without_defaults = [_copy(column, default_json=None) for column in self._columns]
+        served = replace(visibility, known="served")
+        rows = self._add_features(rows, "_stored", without_defaults, served)
+        accepted = replace(served, has_delays=False)
+        if self._read.has_events:
+            rows = self._add_step_values(rows, accepted)
+        else:
+            rows = self._add_settled_values(rows, without_defaults, accepted)
         self._database.register("differing", rows)
-        batches = scan(changes) if len(rows) else iter([])
-        self._database.register("stream", pa.RecordBatchReader.from_batches(changes.schema, batches))
+        history = select_source(
+            self._database,
+            "history",
+            Source(self._tables if len(rows) else [], new_changes_schema(self._read)),
+        )
         self._database.execute(f"""
-            CREATE OR REPLACE TABLE changes AS
-            FROM stream AS c SEMI JOIN differing AS d ON {self._is_same_key}""")
+            CREATE OR REPLACE TABLE key_changes AS
+            FROM ({history}) AS c SEMI JOIN differing AS d ON {self._is_same_key}""")
         return [self._explain(number, region.name, gaps) for number in range(len(self._columns))]
 
-    def _differs(self, number: int) -> str:
-        # The status is 0 in lookups from before the service had the column.
-        return (
-            f"(_status{number} > 0 AND NOT {self._is_same(number, f'_served{number}', f'_trained{number}')})"
-        )
+    def _add_features(
+        self,
+        rows: pyarrow.Table,
+        prefix: str,
+        columns: list[messages.TrainingColumn],
+        visibility: Visibility,
+        time: str = "_t",
+    ) -> pyarrow.Table:
+        """Adds the Nth column of a training set for these rows as `{prefix}N`."""
+        import pyarrow as pa
 
-    def _is_same(self, number: int, one: str, other: str) -> str:
-        """Sums of floats are added in another order than at a gateway, so they differ by rounding."""
-        column, is_equal = self._columns[number], f"{one} IS NOT DISTINCT FROM {other}"
-        if column.stored_type == "float64" and any(it.function in ("sum", "avg") for it in column.aggregates):
-            return (
-                f"coalesce({is_equal} OR abs({one} - {other}) <= {ROUNDING} * greatest(abs({one}), 1), FALSE)"
+        result = None
+        if len(rows):
+            examples = Examples(rows, messages.DescribeTrainingSetResponse(views=[self._view]), f"{time}:us")
+            engine = DuckDbEngine(self._database, examples)
+            read = replace(self._read, columns=dict(enumerate(columns)), visibility=visibility)
+            result = engine.compute(prepare_queries(engine, read, self._history))
+        for number, column in enumerate(columns):
+            values = pa.nulls(0) if result is None else result[f"_value{number}"]
+            rows = rows.append_column(f"{prefix}{number}", values.cast(to_stored_type(column)))
+        return rows
+
+    def _add_settled_values(
+        self, rows: pyarrow.Table, columns: list[messages.TrainingColumn], accepted: Visibility
+    ) -> pyarrow.Table:
+        """Adds the values that each lookup had to reflect, and for `combine` also those of each region."""
+        rows = self._add_features(rows, "_settled", columns, accepted, "_settled")
+        if any(column.steps[0].operation != Primitive.LATEST for column in columns):
+            for region in accepted.regions:
+                own = replace(accepted, regions=[region])
+                rows = self._add_features(rows, f"_settled_in{region}_", columns, own, "_settled")
+                rows = self._add_features(rows, f"_latest_in{region}_", columns, own)
+        return rows
+
+    def _add_step_values(self, rows: pyarrow.Table, accepted: Visibility) -> pyarrow.Table:
+        """Adds the result of each step that reads events, and what bounds the rounding of sums of floats."""
+        fields = list_fields(self._view, self._columns)
+        columns: dict[str, messages.TrainingColumn] = {}
+        for number, column in enumerate(self._columns):
+            for index, step in _list_event_steps(column):
+                if step.operation in (Primitive.MIN, Primitive.MAX):
+                    rows = self._add_settled_extreme(rows, f"_extreme{number}_{index}", step, accepted)
+                operations = {"value": Primitive(step.operation)}
+                if step.operation == Primitive.FLOAT_SUM:
+                    operations |= {"count": Primitive.COUNT, "min": Primitive.MIN, "max": Primitive.MAX}
+                for name, operation in operations.items():
+                    columns[f"_{name}{number}_{index}"] = _to_column(
+                        operation, step.events, fields[step.events.field]
+                    )
+        added = self._add_features(rows, "_step", list(columns.values()), accepted)
+        return added.rename_columns([*rows.column_names, *columns])
+
+    def _add_settled_extreme(
+        self, rows: pyarrow.Table, name: str, step: messages.PlanStep, accepted: Visibility
+    ) -> pyarrow.Table:
+        """Adds the extreme at the time `_settled`, without the events that will soon leave the window."""
+        events = deepcopy(step.events)
+        events.window_us -= _leaving_micros(events)
+        kind = list_fields(self._view, self._columns)[events.field]
+        column = _to_column(Primitive(step.operation), events, kind)
+        added = self._add_features(rows, "_step", [column], accepted, "_settled")
+        return added.rename_columns([*rows.column_names, name])
+
+    def _collect_in_flight(self, number: int, results: list[str]) -> Iterator[dict[str, Any]]:
+        """Yields `results` for each lookup `d` that differs in a column. They can aggregate the writes `c`
+        that were on their way during that lookup."""
+        ids = self._select(f"SELECT _id FROM differing WHERE {_differs(number)} ORDER BY _id")[
+            "_id"
+        ].to_pylist()
+        served = _to_plain(
+            f"CASE WHEN _status{number} = 1 THEN _served{number} END", self._columns[number].type
+        )
+        # A lookup is logged with the time of its end, so its windows may have begun one hop earlier.
+        periods = {("epoch_us(c._known_time)", "_settled", f"_t + {MARGIN_MICROS}")}
+        for _, step in _list_event_steps(self._columns[number]):
+            first, last = _window_starts(step.events)
+            periods.add(("epoch_us(c.event_time)", first, f"{last} - 1"))
+        is_in_flight = " OR ".join(f"{time} BETWEEN {first} AND {last}" for time, first, last in periods)
+        is_near = " OR ".join(
+            f"{time} BETWEEN (SELECT min({first}) FROM batch) AND (SELECT max({last}) FROM batch)"
+            for time, first, last in periods
+        )
+        for start in range(0, len(ids), LOOKUPS_PER_BATCH):
+            batch = ids[start : start + LOOKUPS_PER_BATCH]
+            yield from self._select(f"""
+                WITH batch AS (
+                  FROM differing WHERE {_differs(number)} AND _id BETWEEN {batch[0]} AND {batch[-1]})
+                SELECT _id, {served} AS served, {", ".join(results)}
+                FROM (FROM key_changes AS c WHERE {is_near}) AS c
+                RIGHT JOIN batch AS d ON {self._is_same_key} AND ({is_in_flight})
+                GROUP BY ALL""").to_pylist()
+
+    def _explain_windows(self, number: int) -> dict[int, str]:
+        """Returns the cause of each lookup whose value the events in flight or rounding can explain."""
+        column = self._columns[number]
+        fields = list_fields(self._view, self._columns)
+        results = []
+        for index, step in _list_event_steps(column):
+            events, kind = step.events, fields[step.events.field]
+            first_start, start = _window_starts(events)
+            values = f"list({_to_plain(self._read.column(events.field), kind)})"
+            is_read = (
+                f"{is_selected(self._read, events)} AND epoch_us(c.event_time) >= {first_start}"
+                f" AND epoch_us(c._known_time) <= _t + {MARGIN_MICROS}"
             )
-        return f"({is_equal})"
+            is_counted = f"(epoch_us(c.event_time) >= {start} AND epoch_us(c._known_time) <= _t)"
+            is_recent = "epoch_us(c._known_time) >= _settled"
+            result_type = _to_column(Primitive(step.operation), events, kind).type
+            results += [
+                f"{_to_plain(f'_value{number}_{index}', result_type)} AS value{index}",
+                f"{values} FILTER ({is_read} AND {is_counted} AND {is_recent}) AS counted{index}",
+                f"{values} FILTER ({is_read} AND NOT {is_counted}) AS uncounted{index}",
+            ]
+            if step.operation == Primitive.FLOAT_SUM:
+                results += [f"_{name}{number}_{index} AS {name}{index}" for name in ("count", "min", "max")]
+            if step.operation in (Primitive.MIN, Primitive.MAX):
+                extreme = _to_plain(f"_extreme{number}_{index}", kind)
+                is_in_window = f"_t - _settled <= {_leaving_micros(events)}"
+                results.append(f"CASE WHEN {is_in_window} THEN {extreme} END AS settled{index}")
+        causes = {}
+        for row in self._collect_in_flight(number, results):
+            evidence = {index: _read_evidence(row, index) for index, _ in _list_event_steps(column)}
+            if not can_explain_window(row["served"], column.steps, evidence):
+                continue
+            if any(step.counted or step.uncounted for step in evidence.values()):
+                causes[row["_id"]] = "in_flight"
+            elif self._view.events.has_plain_float_sums and any(step.rounding for step in evidence.values()):
+                causes[row["_id"]] = "rounding"
+        return causes
+
+    def _explain_combinations(self, number: int) -> dict[int, str]:
+        """Returns the lookups whose value the regional values in flight can explain."""
+        column = self._columns[number]
+        regions = self._visibility.regions
+        value = _to_plain(self._read.column(column.table_column), column.type)
+        results = []
+        for region in regions:
+            known = (_to_plain(f"_{name}_in{region}_{number}", column.type) for name in ("settled", "latest"))
+            is_own = f"NOT _backfill AND (_deleted OR _value_region = {region} AND {_is_set(column)})"
+            results += [
+                f"[{', '.join(known)}] AS known{region}",
+                f"list({value}) FILTER ({is_own}) AS recent{region}",
+            ]
+        causes = {}
+        for row in self._collect_in_flight(number, results):
+            values = [row[f"known{region}"] + (row[f"recent{region}"] or []) for region in regions]
+            if any(row[f"recent{region}"] for region in regions) and can_explain_combination(
+                row["served"], column, values
+            ):
+                causes[row["_id"]] = "in_flight"
+        return causes
+
+    def _explain_latest_values(self, number: int) -> dict[int, str]:
+        """Returns the lookups that got the value of a write in flight, or the one before those writes."""
+        column = self._columns[number]
+        served = f"(CASE WHEN _status{number} = 1 THEN _served{number} END)"
+        # The log does not have the value of a write that had expired.
+        is_served = f'c."{column.table_column}" IS NOT DISTINCT FROM {served} OR _status{number} % 16 = 4'
+        explained = self._select(f"""
+            SELECT _id FROM differing AS d WHERE {_differs(number)} AND (
+              {served} IS NOT DISTINCT FROM _settled{number} AND {served} IS DISTINCT FROM _stored{number}
+              OR EXISTS (
+                FROM key_changes AS c WHERE {self._is_same_key} AND NOT _backfill
+                  AND epoch_us(_known_time) BETWEEN _settled AND _t + {MARGIN_MICROS}
+                  AND (_deleted OR {_is_set(column)}) AND ({is_served})))""")
+        return dict.fromkeys(explained["_id"].to_pylist(), "in_flight")
 
     def _explain(self, number: int, region: str, gaps: list[Gap]) -> pyarrow.Table:
+        import pyarrow as pa
+
         column, status, stored = self._columns[number], f"_status{number}", f"_stored{number}"
         served = f"(CASE WHEN {status} = 1 THEN _served{number} END)"
-        changes_of_key = f"FROM changes AS c WHERE {self._is_same_key}"
-        changed = f'c."{column.table_column}"'
-        is_set = f"_deleted OR {changed} IS NOT NULL OR list_contains(_nulls, '{column.table_column}')"
-        is_combined = column.combine != "latest"
-        # Any regional value can have changed a combination, and an expired value is not logged.
-        is_served = f"{changed} IS NOT DISTINCT FROM {served} OR {is_combined} OR {status} % 16 = 4"
-        # Any event can have changed a window.
-        is_cause = "TRUE" if column.aggregates else f"({is_set}) AND ({is_served})"
-        is_recent = f"NOT _backfill AND epoch_us(_known_time) BETWEEN _settled AND _t + {MARGIN_MICROS}"
-        was_settled = (
-            f"{self._is_same(number, served, f'_settled{number}')} AND {served} IS DISTINCT FROM {stored}"
-        )
+        changes_of_key = f"FROM key_changes AS c WHERE {self._is_same_key}"
+        is_combined = not self._read.has_events and column.steps[0].operation != Primitive.LATEST
+        if self._read.has_events:
+            causes = self._explain_windows(number)
+        else:
+            causes = (self._explain_combinations if is_combined else self._explain_latest_values)(number)
+        explained = {
+            "_id": pa.array(list(causes), pa.int64()),
+            "_cause": pa.array(list(causes.values()), pa.string()),
+        }
+        self._database.register("explained", pa.table(explained))
+        is_later_erasure = "_erased AND epoch_us(greatest(c._known_time, c.event_time)) >= _settled"
         is_in_gap = " OR ".join(f"_t BETWEEN {gap.start} AND {gap.end}" for gap in gaps) or "FALSE"
         has_other_default = f"{status} IN (3, 4) OR {status} > 1 AND _revision < {self._check.revision}"
         switches = (
@@ -225,19 +384,17 @@ class _ViewCheck:
               '{region}' AS region, _served{number}::VARCHAR AS served, _trained{number}::VARCHAR AS trained,
               CASE
                 WHEN {status} = 5 THEN 'unavailable'
-                WHEN EXISTS ({changes_of_key} AND _erased) THEN 'erased'
+                WHEN EXISTS ({changes_of_key} AND {is_later_erasure}) THEN 'erased'
                 WHEN {is_in_gap} THEN 'gap'
                 WHEN {is_switching or "FALSE"} THEN 'in_flight'
                 WHEN {served} IS NOT DISTINCT FROM {stored} AND EXISTS ({changes_of_key} AND _backfill)
                   THEN 'backfill'
-                WHEN {was_settled} THEN 'in_flight'
-                WHEN EXISTS ({changes_of_key} AND {is_recent} AND {is_cause})
-                  THEN 'in_flight'
+                WHEN _cause IS NOT NULL THEN _cause
                 WHEN {stored} IS NULL AND ({has_other_default}) THEN 'definitions'
                 WHEN _ttl_us IS DISTINCT FROM {ttl} AND ({may_have_expired}) THEN 'definitions'
                 ELSE 'unexplained'
               END AS cause
-            FROM differing AS d WHERE {self._differs(number)} ORDER BY _t""")
+            FROM differing AS d LEFT JOIN explained USING (_id) WHERE {_differs(number)} ORDER BY _t""")
 
     def _summarize(self, number: int, differences: list[pyarrow.Table]) -> FeatureSkew:
         column = self._columns[number]
@@ -263,19 +420,67 @@ def _copy(column: messages.TrainingColumn, **changes: Any) -> messages.TrainingC
     return messages.TrainingColumn(**fields | changes)
 
 
-def _add_features(
-    rows: pyarrow.Table, prefix: str, query: Query, time: str, sources: dict[str, Source]
-) -> pyarrow.Table:
-    """Adds the Nth column of a training set for these rows as `{prefix}N`."""
-    import pyarrow as pa
+def _differs(number: int) -> str:
+    # The status is 0 in lookups from before the service had the column.
+    return f"(_status{number} > 0 AND _served{number} IS DISTINCT FROM _trained{number})"
 
-    engine = DuckDbEngine(rows, query, f"{time}:us", progress=False)
-    batches = list(engine.read_features(sources)) if len(rows) else []
-    for number, column in enumerate(query.columns):
-        kind = to_stored_type(column)
-        values = pa.chunked_array([batch[number].cast(kind) for batch in batches], kind)
-        rows = rows.append_column(f"{prefix}{number}", values)
-    return rows
+
+def _is_set(column: messages.TrainingColumn) -> str:
+    return f"""(c."{column.table_column}" IS NOT NULL OR list_contains(_nulls, '{column.table_column}'))"""
+
+
+def _to_plain(value: str, kind: str) -> str:
+    """Turns timestamps into numbers, which can be compared with the ends of a range."""
+    if kind == "list<timestamp>":
+        return f"[epoch_us(_item) FOR _item IN {value}]"
+    return f"epoch_us({value})" if kind == "timestamp" else value
+
+
+def _window_starts(events: messages.WindowEvents) -> tuple[str, str]:
+    """Returns where a window began when a lookup started, at the earliest, and where when it ended."""
+    earliest = floor_to(f"_t - {events.window_us + MARGIN_MICROS}", events.hop_us)
+    return earliest, floor_to(f"_t - {events.window_us}", events.hop_us)
+
+
+def _leaving_micros(events: messages.WindowEvents) -> int:
+    """How far a window may move between `_settled` and the lookup, for its settled extreme to be known."""
+    return min(events.window_us // 2, 60_000_000)
+
+
+def _list_event_steps(column: messages.TrainingColumn) -> list[tuple[int, messages.PlanStep]]:
+    return [(index, step) for index, step in enumerate(column.steps) if step.HasField("events")]
+
+
+def _to_column(
+    operation: Primitive, events: messages.WindowEvents, field_type: str
+) -> messages.TrainingColumn:
+    """Returns a column that has one step."""
+    types = {
+        Primitive.COUNT: "int64",
+        Primitive.INTEGER_SUM: "int64",
+        Primitive.FLOAT_SUM: "float64",
+        Primitive.LAST_N: f"list<{field_type}>",
+    }
+    kind = types.get(operation, field_type)
+    step = messages.PlanStep(operation=f"PLAN_OPERATION_{operation.name}", events=events)
+    return messages.TrainingColumn(type=kind, stored_type=kind, steps=[step])
+
+
+def _read_evidence(row: dict[str, Any], index: int) -> StepEvidence:
+    evidence = StepEvidence(
+        row[f"value{index}"],
+        row[f"counted{index}"] or [],
+        row[f"uncounted{index}"] or [],
+        row.get(f"settled{index}"),
+    )
+    if f"count{index}" not in row:
+        return evidence
+    # In any order, a sum of n floats is off by less than n^2 * 2^-52 times the largest of them.
+    count = row[f"count{index}"] + len(evidence.uncounted)
+    largest = max(
+        abs(value or 0.0) for value in [row[f"min{index}"], row[f"max{index}"], *evidence.uncounted]
+    )
+    return replace(evidence, rounding=count**2 * 2**-52 * largest)
 
 
 def _measure(feature: FeatureType, value: str) -> tuple[str, str]:

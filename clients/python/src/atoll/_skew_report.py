@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     import pandas
     import pyarrow
 
-CAUSES = ("unexplained", "backfill", "in_flight", "unavailable", "gap", "definitions", "erased")
+CAUSES = ("unexplained", "backfill", "in_flight", "unavailable", "gap", "definitions", "erased", "rounding")
 
 # The page lists this many unexplained differences.
 LISTED_DIFFERENCES = 100
@@ -76,10 +76,12 @@ class SkewReport:
     """How the values that a service returned differ from those in training sets, and how they drift.
 
     Each difference has one of these causes. `backfill`: the training set has a backfilled value, which no
-    lookup returns; write the current rows too. `in_flight`: a write was on its way, within the staleness of
-    the lookup and two seconds. `unavailable`: the lookup could not read the value. `gap`: the history lacks
-    changes of that time. `definitions`: the TTL or the default has changed since, or the lookup asked for
-    no defaults. `erased`: the key was erased. `unexplained`: none of these; please report it as a bug.
+    lookup returns; write the current rows too. `in_flight`: the writes that were on their way, within the
+    staleness of the lookup and two seconds, are enough to explain the value. `unavailable`: the lookup could
+    not read the value. `gap`: the history lacks changes of that time. `definitions`: the TTL or the default
+    has changed since, or the lookup asked for no defaults. `erased`: the key was erased. `rounding`: a view
+    of release 0.2.0 has added floats in another order. `unexplained`: none of these; please report it as a
+    bug.
 
     Attributes:
         unexplained: The number of differences without a cause.

@@ -54,7 +54,7 @@ class TableColumn:
 
     def slice(self, start: int, end: int) -> TableColumn:
         def cut(mask: Mask | None) -> Mask | None:
-            return None if mask is None else mask[start:end]
+            return mask[start:end] if mask is not None and mask[start:end].any() else None
 
         return TableColumn(self.values[start:end], cut(self.nulls), cut(self.absent), self.had_zone)
 

@@ -1,81 +1,99 @@
-"""Training sets: checks that the history covers the examples, and converts the result."""
+"""The result of `Client.training_set`, and its conversions."""
 
 from __future__ import annotations
 
+import copy
 import os
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
 import numpy.typing as npt
 
-from . import _messages as messages
-from ._engines import DuckDbEngine, Source, SparkEngine, is_spark_frame, new_changes_schema, new_delays_schema
+from ._coverage import Coverage
+from ._examples import Examples, list_keys, list_request_features
 from ._feature_table import FeatureFunction, compute_features
-from ._features import FeatureColumn, FeatureType, format_micros
+from ._features import FeatureColumn, FeatureType
 from ._frames import (
     ColumnNames,
+    name_for_model,
+    new_arrow_field,
+    new_model_pandas_frame,
+    new_model_polars_frame,
     new_pandas_frame,
     new_polars_frame,
     parse_matrix_type,
+    refuse_dtype,
     refuse_non_numeric,
     rename_columns,
     require_package,
     to_arrow_type,
-    without_views,
+    with_categories,
 )
-from ._history import Gap, StorageOptions, open_tables, read_gaps, read_statistics, select_regions, warn
-from ._tables import library_of, read_column
-from ._training_sql import TIME, Known, Query
-from .errors import IncompleteHistory, InvalidArgument, NotFound
+from ._manifest import Manifest
+from ._plan import type_of
+from ._spark_engine import SparkEngine
+from ._tables import read_column
+from .errors import InvalidArgument, NotFound
 
 if TYPE_CHECKING:
     import pandas
     import polars
     import pyarrow
 
-# The clock that stamped the examples may be this far ahead of the gateway's.
-CLOCK_MARGIN_MICROS = 5_000_000
-
-# Waits until these regions have archived all writes before a time, or before now.
-Flush = Callable[[list[messages.HistoryRegion], int | None], None]
+# On-demand functions and Parquet files get the rows in pieces of about this size.
+PIECE_BYTES = 32 << 20
 
 
 class TrainingSet:
     """The examples with the features that a lookup would have returned at the time of each.
 
     Rows are in the order of the examples. The columns of the examples come first, then the features in
-    the order of a lookup. Each conversion runs the query, on the tables as they were when this object
-    was made. Convert it within hours, before their files are compacted and deleted.
+    the order of a lookup. The features are already computed, so no conversion reads the history again. They
+    wait in a temporary file, or on Spark's executors, until this object and its results are gone.
 
     Attributes:
         columns: The name of each feature, as "view:feature".
+        sql: The queries that computed the features, in the dialect of their engine.
     """
 
     def __init__(
-        self,
-        engine: DuckDbEngine | SparkEngine,
-        query: Query,
-        sources: dict[str, Source],
-        steps: Sequence[dict[str, FeatureFunction]] = (),
+        self, examples: Examples | SparkEngine, result: Any, manifest: Manifest, coverage: Coverage, sql: str
     ) -> None:
-        self._engine, self._query, self._sources, self._steps = engine, query, sources, list(steps)
-        self._given = {
-            it.name: FeatureType.parse(it.type, it.categories, sum(part.n for part in it.aggregates))
-            for it in [*query.columns, *query.request]
-        }
-        computed = [name for functions in steps for name in functions]
-        self._types = [*self._given.values(), *[FeatureType("float64")] * len(computed)]
-        self.columns = [*self._given, *computed]
+        self._examples = examples
+        self._result = result
+        self._manifest = manifest
+        self._coverage = coverage
+        self._plan = plan = manifest.plan
+        self._types = [type_of(column) for column in [*plan.columns, *plan.request]]
+        self.columns = [column.name for column in [*plan.columns, *plan.request]]
+        self.sql = sql
+        keys = [(name, FeatureType(kind)) for name, kind in list_keys(plan)]
+        self._functions = _Functions(list(zip(self.columns, self._types)), keys, [])
 
     def __repr__(self) -> str:
         return f"<TrainingSet: {len(self.columns)} features>"
 
     @property
-    def sql(self) -> str:
-        """The query, in the dialect of the engine that runs it."""
-        return self._query.to_sql(self._engine.dialect)
+    def coverage(self) -> pyarrow.Table:
+        """Which features are missing or incomplete for some examples, the worst first.
+
+        It is an Arrow table with the columns `feature`, `reason` and `share`, the fraction of the examples
+        from 0 to 1. A feature has a row for each reason, and none if it covers all examples. The guide
+        "Train a model" explains the reasons.
+        """
+        return self._coverage.to_arrow()
+
+    @property
+    def manifest(self) -> dict[str, Any]:
+        """The definitions that this training set was built with, as a dict that JSON can hold.
+
+        Store it with the model. `client.training_set(examples, manifest=…)` then gives the same values, even
+        after defaults, TTLs or categories have changed. It contains neither data nor on-demand functions.
+        """
+        return self._manifest.to_dict()
 
     @property
     def matrix_columns(self) -> list[str]:
@@ -92,37 +110,66 @@ class TrainingSet:
         Each function gets some rows at a time, as `Features`. With Spark it runs on the executors.
         """
         for name in functions:
-            if name in self.columns or name in self._engine.example_names:
+            if name in self.columns or name in self._examples.names:
                 raise InvalidArgument(f"there already is a column {name}", argument=name)
-        return TrainingSet(self._engine, self._query, self._sources, [*self._steps, functions])
+        extended = copy.copy(self)
+        extended.columns = [*self.columns, *functions]
+        extended._types = [*self._types, *[FeatureType("float64")] * len(functions)]
+        extended._functions = replace(self._functions, calls=[*self._functions.calls, functions])
+        return extended
 
     def to_arrow(self) -> pyarrow.Table:
-        """Returns an Arrow table with the exact types; missing values are null."""
-        return _beside(self._examples_as_arrow(), self._read_features())
+        """Returns an Arrow table with the types of `LookupResult.to_arrow`."""
+        import pyarrow as pa
 
-    def to_pandas(self, *, names: ColumnNames = "view:feature") -> pandas.DataFrame:
-        """Returns a DataFrame with the types of `LookupResult.to_pandas`, and the index of the examples.
+        examples = self._local_examples().to_arrow()
+        features = map(with_categories, self._read_arrays(), self._types)
+        schema = pa.schema([*examples.schema, *map(new_arrow_field, self.columns, self._types)])
+        return pa.Table.from_arrays([*examples.columns, *features], schema=schema)
 
-        Args:
-            names: The form of the features' names: "view:feature", "view__feature" or "feature".
+    def to_pandas(
+        self,
+        *,
+        names: ColumnNames | None = None,
+        model_ready: bool = False,
+        dtype: npt.DTypeLike | None = None,
+    ) -> pandas.DataFrame:
+        """Returns a DataFrame with the index of the examples.
+
+        It takes the arguments of `LookupResult.to_pandas`, and gives the features the same names and types.
+        With `model_ready`, it has only the features, and none of the examples' own columns.
         """
         require_package("pandas")
         import pandas as pd
 
-        examples = self._local_engine().examples
-        if library_of(examples) != "pandas":
-            examples = self._examples_as_arrow().to_pandas()
-        columns = rename_columns(self._read_columns(), names, examples.columns)
-        features = new_pandas_frame({}, columns, len(examples))
-        return pd.concat([examples.reset_index(drop=True), features], axis=1).set_axis(examples.index)
+        examples = self._local_examples()
+        if model_ready:
+            return new_model_pandas_frame(*self._read_for_model(names, dtype)).set_axis(examples.index)
+        refuse_dtype(dtype)
+        features = new_pandas_frame(
+            {}, rename_columns(self._read_columns(), names, examples.names), len(examples)
+        )
+        return pd.concat([examples.to_pandas().reset_index(drop=True), features], axis=1).set_axis(
+            examples.index
+        )
 
-    def to_polars(self) -> polars.DataFrame:
-        """Returns a DataFrame with the exact types; missing values are null."""
+    def to_polars(
+        self,
+        *,
+        names: ColumnNames | None = None,
+        model_ready: bool = False,
+        dtype: npt.DTypeLike | None = None,
+    ) -> polars.DataFrame:
+        """Returns a DataFrame with the types of `LookupResult.to_polars`, and takes the same arguments."""
         require_package("polars")
-        import polars as pl
-
-        examples = pl.DataFrame(self._examples_as_arrow())
-        return examples.hstack(new_polars_frame(self._read_columns(), len(examples)))
+        examples = self._local_examples()
+        if model_ready:
+            return new_model_polars_frame(*self._read_for_model(names, dtype))
+        refuse_dtype(dtype)
+        features = new_polars_frame(
+            rename_columns(self._read_columns(), names, examples.names), len(examples)
+        )
+        return examples.to_polars().hstack(features)
 
     def to_numpy(
         self,
@@ -139,18 +186,23 @@ class TrainingSet:
         for name in columns or []:
             if name not in positions:
                 raise NotFound(f"the training set has no feature {name!r}; see its `columns`", argument=name)
-        selected = range(len(self.columns)) if columns is None else [positions[name] for name in columns]
-        types = {self.columns[index]: self._types[index] for index in selected}
-        refuse_non_numeric([f"{name} ({kind})" for name, kind in types.items() if not kind.fits_matrix])
-        is_wide = any(kind.element in ("int32", "int64", "float64", "timestamp") for kind in types.values())
+        selected = [
+            (name, self._types[positions[name]]) for name in (self.columns if columns is None else columns)
+        ]
+        refuse_non_numeric([f"{name} ({kind})" for name, kind in selected if not kind.fits_matrix])
+        is_wide = any(kind.element in ("int32", "int64", "float64", "timestamp") for _, kind in selected)
         target = parse_matrix_type(dtype if dtype is not None else "float64" if is_wide else "float32")
-        features, parts = self._read_columns(), []
-        for column in (features[index].to_numbers() for index in selected):
-            part = column.values.astype(target).reshape(-1, column.width)
+        arrays = self._read_arrays()
+        matrix = np.empty((len(self._local_examples()), sum(kind.width for _, kind in selected)), target)
+        start = 0
+        for name, kind in selected:
+            column = _to_feature_column(name, kind, arrays[positions[name]]).to_numbers()
+            part = matrix[:, start : start + kind.width]
+            part[...] = column.values.reshape(-1, kind.width)
             if column.missing is not None:
                 part[column.missing] = missing
-            parts.append(part)
-        return np.hstack(parts)
+            start += kind.width
+        return matrix
 
     def to_parquet(self, path: str | os.PathLike[str]) -> None:
         """Writes one Parquet file, piece by piece: only the examples must fit into memory.
@@ -160,16 +212,17 @@ class TrainingSet:
         import pyarrow as pa
         import pyarrow.parquet as pq
 
-        examples, start = self._examples_as_arrow(), 0
-        types = (to_arrow_type(FeatureType(it.element, it.is_list or it.dimension > 0)) for it in self._types)
-        features = pa.schema(zip(self.columns, types))
-        schema = pa.schema([*examples.schema, *features])
+        table = self.to_arrow()
+        stored_types = (
+            FeatureType(kind.element, is_list=True) if kind.dimension else kind for kind in self._types
+        )
+        own_fields = list(table.schema)[: -len(self.columns)]
+        schema = pa.schema([*own_fields, *map(new_arrow_field, self.columns, stored_types)])
         unfinished = Path(f"{os.fspath(path)}.unfinished")
         try:
             with pq.ParquetWriter(unfinished, schema, compression="zstd") as writer:
-                for part in self._stream_features(features):
-                    writer.write_table(_beside(examples.slice(start, len(part)), part))
-                    start += len(part)
+                for piece in _split(table):
+                    writer.write_table(piece.cast(schema))
             unfinished.replace(path)
         except pa.ArrowNotImplementedError as error:
             message = f"a column of the examples has no type in Parquet ({error}); convert it to text"
@@ -178,86 +231,112 @@ class TrainingSet:
             unfinished.unlink(missing_ok=True)
 
     def to_spark(self) -> Any:
-        """Returns a Spark DataFrame, if the examples are one. Vectors are arrays, and float16 is float."""
-        if not isinstance(self._engine, SparkEngine):
-            raise InvalidArgument("the examples are not a Spark DataFrame; use to_pandas() or to_parquet()")
-        frame = self._engine.to_frame(self._sources)
-        if not self._steps:
-            return frame
-        from pyspark.sql.types import DoubleType, StructField, StructType
+        """Returns a Spark DataFrame, if the examples are one. Vectors are arrays, and float16 is float.
 
-        given, steps, computed = self._given, self._steps, self.columns[len(self._given) :]
+        Spark has no type for categories, so they are strings. An undeclared one is null, as in other frames.
+        """
+        engine = self._examples
+        if not isinstance(engine, SparkEngine):
+            raise InvalidArgument("the examples are not a Spark DataFrame; use to_pandas() or to_parquet()")
+        from pyspark.sql.functions import col, when
+
+        stored = [f"_value{position}" for position in range(len(self._plan.columns))]
+        inputs = map(engine.select_input, [*list_request_features(self._plan), *list_keys(self._plan)])
+        arguments = [f"{value} AS _argument{index}" for index, value in enumerate([*stored, *inputs])]
+        frame = self._result.selectExpr(*engine.own_columns, *arguments)
+        given = [f"_argument{index}" for index in range(len(self._functions.features))]
+        computed = [f"_computed{index}" for index in range(len(self.columns) - len(given))]
+        if computed:
+            frame = self._functions.add_to_spark_frame(frame, computed)
+        features = [
+            when(col(name).isin(list(kind.categories)), col(name)) if kind.categories else col(name)
+            for name, kind in zip([*given, *computed], self._types)
+        ]
+        return frame.select(*engine.own_columns, *features).toDF(*engine.names, *self.columns)
+
+    def _local_examples(self) -> Examples:
+        if not isinstance(self._examples, Examples):
+            raise InvalidArgument(
+                "the examples are a Spark DataFrame; use to_spark(), and then Spark's methods"
+            )
+        return self._examples
+
+    def _read_arrays(self) -> list[pyarrow.ChunkedArray]:
+        """Returns the values of each of `columns`."""
+        import pyarrow as pa
+
+        inputs = self._local_examples().inputs
+        arrays = [self._result[f"_value{position}"] for position in range(len(self._plan.columns))]
+        arrays += [pa.chunked_array([inputs[item]]) for item in list_request_features(self._plan)]
+        computed_count = len(self.columns) - len(arrays)
+        if not computed_count:
+            return arrays
+        arguments = [*arrays, *(inputs[key] for key in list_keys(self._plan))]
+        table = pa.table(arguments, names=list(map(str, range(len(arguments)))))
+        pieces = [self._functions.compute(piece.columns) for piece in _split(table)]
+        return arrays + [
+            pa.chunked_array([piece[index] for piece in pieces], pa.float64())
+            for index in range(computed_count)
+        ]
+
+    def _read_columns(self) -> list[FeatureColumn]:
+        return list(map(_to_feature_column, self.columns, self._types, self._read_arrays()))
+
+    def _read_for_model(
+        self, names: ColumnNames | None, dtype: npt.DTypeLike | None
+    ) -> tuple[list[str], npt.NDArray[Any]]:
+        return name_for_model(zip(self.columns, self._types), names), self.to_numpy(dtype or "float64")
+
+
+@dataclass(frozen=True)
+class _Functions:
+    """The functions of each call of `with_features`, and the columns that they can read."""
+
+    features: list[tuple[str, FeatureType]]
+    keys: list[tuple[str, FeatureType]]
+    calls: list[dict[str, FeatureFunction]]
+
+    def compute(self, arrays: list[pyarrow.ChunkedArray]) -> list[pyarrow.Array]:
+        """Returns the result of each function. `arrays` are the features and then the keys of some rows."""
+        import pyarrow as pa
+
+        inputs = {
+            name: (kind, array)
+            for (name, kind), array in zip([*self.features, *self.keys], arrays, strict=True)
+        }
+        computed: dict[str, FeatureColumn] = {}
+
+        def read(name: str) -> FeatureColumn | None:
+            return _to_feature_column(name, *inputs[name]) if name in inputs else computed.get(name)
+
+        for functions in self.calls:
+            names = [*(name for name, _ in self.features), *computed]
+            computed |= compute_features(functions, names, len(arrays[0]), read)
+        return [pa.array(column.values, mask=column.missing) for column in computed.values()]
+
+    def add_to_spark_frame(self, frame: Any, names: list[str]) -> Any:
+        """Adds the results under these names to a frame whose last columns are the features and the keys."""
+        from pyspark.sql.types import DoubleType, StructField, StructType
 
         def add_columns(batches: Iterator[pyarrow.RecordBatch]) -> Iterator[pyarrow.RecordBatch]:
             import pyarrow as pa
 
             for batch in batches:
-                added = _compute(given, [batch[name] for name in given], steps)
-                yield pa.RecordBatch.from_arrays(batch.columns + added, batch.schema.names + computed)
+                arguments = batch.columns[-len(self.features) - len(self.keys) :]
+                added = self.compute([pa.chunked_array([array]) for array in arguments])
+                yield pa.RecordBatch.from_arrays(batch.columns + added, batch.schema.names + names)
 
-        fields = [*frame.schema, *(StructField(name, DoubleType()) for name in computed)]
+        fields = [*frame.schema, *(StructField(name, DoubleType()) for name in names)]
         return frame.mapInArrow(add_columns, StructType(fields))
 
-    def _local_engine(self) -> DuckDbEngine:
-        if not isinstance(self._engine, DuckDbEngine):
-            raise InvalidArgument(
-                "the examples are a Spark DataFrame; use to_spark(), and then Spark's methods"
-            )
-        return self._engine
 
-    def _examples_as_arrow(self) -> pyarrow.Table:
-        import pyarrow as pa
-
-        examples = self._local_engine().examples
-        try:
-            if library_of(examples) != "pandas":
-                return without_views(pa.table(examples))
-            # An index with a name is data, such as the id of a click.
-            has_name = any(name is not None and name not in examples for name in examples.index.names)
-            frame = examples.reset_index() if has_name else examples
-            return pa.Table.from_pandas(frame, preserve_index=False).replace_schema_metadata(None)
-        except (pa.ArrowException, TypeError) as error:
-            message = (
-                f"a column of the examples has no type in Arrow ({error}); drop it, or convert it to text"
-            )
-            raise InvalidArgument(message, argument="examples") from error
-
-    def _stream_features(self, schema: pyarrow.Schema) -> Iterator[pyarrow.Table]:
-        import pyarrow as pa
-
-        for batch in self._local_engine().read_features(self._sources):
-            arrays = batch.columns + _compute(self._given, batch.columns, self._steps)
-            yield pa.Table.from_arrays([it.cast(to) for it, to in zip(arrays, schema.types)], schema=schema)
-
-    def _read_features(self) -> pyarrow.Table:
-        import pyarrow as pa
-
-        schema = pa.schema(zip(self.columns, map(to_arrow_type, self._types)))
-        return pa.concat_tables([schema.empty_table(), *self._stream_features(schema)])
-
-    def _read_columns(self) -> list[FeatureColumn]:
-        return list(map(_to_feature_column, self.columns, self._types, self._read_features().columns))
-
-
-def _beside(left: pyarrow.Table, right: pyarrow.Table) -> pyarrow.Table:
-    import pyarrow as pa
-
-    return pa.Table.from_arrays(left.columns + right.columns, schema=pa.schema([*left.schema, *right.schema]))
-
-
-def _compute(
-    types: dict[str, FeatureType], arrays: list[pyarrow.Array], steps: list[dict[str, FeatureFunction]]
-) -> list[pyarrow.Array]:
-    import pyarrow as pa
-
-    if not steps:
-        return []
-    exact = (pa.chunked_array([it.cast(to_arrow_type(kind))]) for it, kind in zip(arrays, types.values()))
-    columns = list(map(_to_feature_column, types, types.values(), exact))
-    return [pa.array(it.values, mask=it.missing) for it in compute_features(columns, len(arrays[0]), steps)]
+def _split(table: pyarrow.Table) -> Iterator[pyarrow.Table]:
+    piece_rows = max(PIECE_BYTES * len(table) // max(table.nbytes, 1), 1)
+    return (table.slice(start, piece_rows) for start in range(0, len(table), piece_rows))
 
 
 def _to_feature_column(name: str, feature: FeatureType, array: pyarrow.ChunkedArray) -> FeatureColumn:
+    array = array.cast(to_arrow_type(feature))
     if not feature.dimension:
         column = read_column(array, name)
         return FeatureColumn(name, feature, column.values, column.nulls, False)
@@ -265,140 +344,3 @@ def _to_feature_column(name: str, feature: FeatureType, array: pyarrow.ChunkedAr
     values = np.zeros((len(array), feature.dimension), feature.element)
     values[~missing] = array.combine_chunks().flatten().to_numpy().reshape(-1, feature.dimension)
     return FeatureColumn(name, feature, values, missing, False)
-
-
-def new_training_set(
-    examples: object,
-    described: messages.DescribeTrainingSetResponse,
-    status: messages.HistoryStatusResponse,
-    flush: Flush,
-    wait_for_arrivals: Callable[[set[str], int], None],
-    *,
-    time: str,
-    known: Known,
-    allow_gaps: bool,
-    storage_options: StorageOptions,
-    progress: bool,
-    memory_limit: str | None,
-) -> TrainingSet:
-    """Checks the examples, waits for the history, and opens its tables; see `Client.training_set`."""
-    if known not in ("available", "served", "event"):
-        raise InvalidArgument(f'known is {known!r}; use "available", "served" or "event"', argument="known")
-    [own] = [region for region in status.regions if region.name == status.region]
-    region_ids = sorted(region.id for region in status.regions)
-    query = Query(
-        list(described.views),
-        list(described.columns),
-        known,
-        own.id,
-        region_ids,
-        request=list(described.request),
-    )
-    if is_spark_frame(examples):
-        engine = SparkEngine(examples, query, time)
-    else:
-        engine = DuckDbEngine(examples, query, time, progress=progress, memory_limit=memory_limit)
-    last_time = _check_examples(engine, query, status.now_us)
-
-    holders = [select_regions(status, view, storage_options, allow_gaps=allow_gaps) for view in query.views]
-    regions = list({region.name: region for regions in holders for region in regions}.values())
-    for region in regions:
-        if not region.is_writing and not region.is_removed:
-            warn(f"region {region.name} archives no more, so its last writes may be missing")
-
-    def open_sources() -> dict[str, Source]:
-        sources = {
-            f"changes_{number}": Source(
-                open_tables(holders[number], view.path, storage_options), new_changes_schema(query, number)
-            )
-            for number, view in enumerate(query.views)
-        }
-        if query.needs_delays:
-            tables = open_tables([own] if own.url else [], "delays", storage_options)
-            sources["delays"] = Source(tables, new_delays_schema())
-        return sources
-
-    if query.needs_delays:
-        wait_for_arrivals({region.name for region in regions}, last_time)
-    # Old examples also need what is new: arrivals, erasures and gaps. A region that holds the views knows
-    # of these, so the others may be away. By its event time, any new write can belong to an old example.
-    is_holder = all(own in regions for regions in holders)
-    flush([own] if is_holder and known != "event" else [*regions, own] if own.url else regions, None)
-    flush(regions, last_time)
-    try:
-        sources = open_sources()
-    except NotFound:
-        # A new view gets its table with the next batch.
-        flush(regions, None)
-        sources = open_sources()
-    # A gap is published before its baseline, so it is read after the changes.
-    tables = open_tables(regions, "gaps", storage_options)
-    gaps = [
-        (view, gap)
-        for number, view in enumerate(query.views)
-        for gap in read_gaps(tables, view, holders[number], list(query.columns_of(number).values()))
-    ]
-    _check_gaps(engine, query, gaps, allow_gaps=allow_gaps)
-    _warn_of_early_examples(engine, query, sources)
-    return TrainingSet(engine, query, sources)
-
-
-def _check_examples(engine: DuckDbEngine | SparkEngine, query: Query, now: int) -> int:
-    """Returns the time of the last example."""
-    keys = list({key.name: None for view in query.views for key in view.keys})
-    null_counts = [f"count_if({name} IS NULL)" for name in [TIME, *map(engine.dialect.name.format, keys)]]
-    last_time, null_times, *null_keys = engine.aggregate([f"max({TIME})", *null_counts])
-    if null_times:
-        raise InvalidArgument(f"{null_times} examples have no time; drop them", argument="time")
-    if last_time is not None and last_time > now + CLOCK_MARGIN_MICROS:
-        raise InvalidArgument(
-            f"the last example is at {format_micros(last_time)}, but it is only {format_micros(now)};"
-            " check the"
-            " zone and the unit of their times",
-            argument="time",
-        )
-    for name, count in zip(keys, null_keys):
-        if count:
-            warn(f"{count} examples have no {name}, so the views with this key give them only their defaults")
-    return last_time or 0
-
-
-def _check_gaps(
-    engine: DuckDbEngine | SparkEngine,
-    query: Query,
-    gaps: list[tuple[messages.TrainingView, Gap]],
-    *,
-    allow_gaps: bool,
-) -> None:
-    if not gaps:
-        return
-    # The events of the missing changes can be older than the gap.
-    starts = [0 if query.known == "event" else gap.start for _, gap in gaps]
-    counts = [f"count_if({TIME} BETWEEN {start} AND {gap.end})" for start, (_, gap) in zip(starts, gaps)]
-    for (view, gap), count in zip(gaps, engine.aggregate(counts)):
-        message = f"the history of view {view.name} lacks changes {gap}. {count} examples may get old values"
-        if count and not allow_gaps:
-            raise IncompleteHistory(f"{message}; drop them, or pass allow_gaps=True")
-        if count:
-            warn(message)
-
-
-def _warn_of_early_examples(
-    engine: DuckDbEngine | SparkEngine, query: Query, sources: dict[str, Source]
-) -> None:
-    firsts = []
-    for number, view in enumerate(query.views):
-        is_by_event = query.known == "event" or (query.known == "available" and view.HasField("events"))
-        statistic = "min.event_time" if is_by_event else "min._known_time"
-        firsts.append(min(read_statistics(sources[f"changes_{number}"].tables, statistic), default=None))
-    counts = ["count(*)" if first is None else f"count_if({TIME} < {first})" for first in firsts]
-    for view, first, count in zip(query.views, firsts, engine.aggregate(counts)):
-        if count and view.HasField("events"):
-            warn(f"{count} examples precede all events of view {view.name}, so their windows are empty")
-        elif count:
-            change = "any change" if first is None else f"the first change ({format_micros(first)})"
-            warn(
-                f"{count} examples precede {change} of view {view.name}, so they have only its defaults."
-                " A write"
-                " is known from when it arrives, whatever its event time; add past rows with client.backfill"
-            )

@@ -34,10 +34,14 @@ class WriteResult:
     Attributes:
         accepted: The number of durable rows, including superseded and expired ones.
         superseded: How many of them changed nothing, because a newer event was stored already.
-        expired: How many of them are older than the ttl of the view, so that lookups ignore them.
+        expired: How many of them are older than the ttl of the view, or than all its windows, so that
+            lookups ignore them.
+        restated: For a backfill: how many rows of earlier backfills have the key and the event time of a new
+            row, but another known time. Some examples still see them, unless you pass `replace=True`. None
+            if this process cannot read the history.
         rejected_rows: The rows that were not written.
         unknown: Indexes of the rows without a result by the deadline. Write them again with the same
-            event times.
+            event times. A write of events raises `DeadlineExceeded` instead.
         token: Pass it to a later call that must see this write.
         region: The region that accepted the write.
         confirmed: The regions that have the complete write.
@@ -51,12 +55,14 @@ class WriteResult:
     token: bytes = b""
     region: str = ""
     confirmed: list[str] = field(default_factory=list)
+    restated: int | None = 0
     _data: Any = field(default=None, repr=False)
 
     def __repr__(self) -> str:
         return (
             f"<WriteResult: accepted {self.accepted}, superseded {self.superseded}, expired {self.expired},"
-            f" rejected {len(self.rejected_rows)}, unknown {len(self.unknown)}>"
+            f" rejected {len(self.rejected_rows)}, unknown {len(self.unknown)}"
+            f"{describe_restated(self.restated)}>"
         )
 
     @property
@@ -97,6 +103,15 @@ class WriteResult:
             | {name: value for name, value in _row_of(data, row).items() if name not in reasons}
             for index, row in enumerate(rows)
         ]
+
+
+def describe_restated(count: int | None) -> str:
+    if not count:
+        return ""
+    return (
+        f", restated {count} (these earlier rows keep their own known times; replace=True removes them with"
+        " all their features)"
+    )
 
 
 def require_accepted_row(result: WriteResult, view: str) -> WriteResult:

@@ -16,6 +16,7 @@ from typing import Any
 
 import numpy as np
 
+from ._unfinished_writes import REPEAT_ADVICE
 from ._write_result import WriteResult
 from .errors import Error, InvalidArgument, describe
 
@@ -56,6 +57,9 @@ class WriteTotals:
         rejected_count: The number of rejected rows.
         rejected: The first 10,000 of them, each with `reason`, `field` and `message`.
         token: Pass it to a later call that must see the last batch.
+        unconfirmed: The rows of the batch that failed. To count each of these events once, pass this list to
+            `write` of the same client, with the writer's `event_time` and `nulls`.
+        unsent: The rows that were waiting behind that batch. Write them in a call of their own.
     """
 
     def __init__(self) -> None:
@@ -65,6 +69,8 @@ class WriteTotals:
         self.rejected_count = 0
         self.rejected: list[dict[str, Any]] = []
         self.token = b""
+        self.unconfirmed: list[Row] = []
+        self.unsent: list[Row] = []
         self.error: Exception | None = None
         self._was_reported = False
 
@@ -85,6 +91,17 @@ class WriteTotals:
                 f"{len(result.unknown)} rows had no result by the deadline; use a longer timeout, and write"
                 " the last rows again"
             )
+
+    def _fail(self, rows: list[Row], error: Exception) -> None:
+        if isinstance(error, Error) and REPEAT_ADVICE in error.message:
+            advice = (
+                "To count each event exactly once, call client.write with writer.result.unconfirmed within"
+                " ten minutes, and then with writer.result.unsent"
+            )
+            error._reword(error.message.replace(REPEAT_ADVICE, advice))
+        self.unconfirmed = rows
+        self._was_reported = False
+        self.error = error
 
     def _check(self, row: object) -> None:
         """Raises the error of an earlier batch, or an error if `row` is not a row."""
@@ -214,13 +231,14 @@ class Writer:
             batch = self._next_batch()
             rows = [row for row in batch if isinstance(row, Mapping)]
             is_open = batch[-1] is not None
-            # After an error the rest is discarded, so that no caller waits for ever.
+            # After an error the rest is set aside, so that no caller waits for ever.
             if rows and self.result.error is None:
                 try:
                     self.result._add(self._send(rows))
                 except Exception as error:
-                    self.result._was_reported = False
-                    self.result.error = error
+                    self.result._fail(rows, error)
+            else:
+                self.result.unsent += rows
             if not is_open or self.result.error is not None:
                 self._close_stream()
             if isinstance(batch[-1], threading.Event):
@@ -353,7 +371,9 @@ class AsyncWriter:
                 try:
                     self.result._add(await self._send(rows))
                 except Exception as error:
-                    self.result.error = error
+                    self.result._fail(rows, error)
+            else:
+                self.result.unsent += rows
             if not is_open or self.result.error is not None:
                 self._close_stream()
             for _ in batch:

@@ -6,6 +6,9 @@ name of the error, such as "UNKNOWN_SERVICE"; the reference of the HTTP interfac
 
 from __future__ import annotations
 
+import re
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -39,6 +42,10 @@ class Error(Exception):
         self.reason = reason
         self.argument = argument
         self.retry_after = retry_after
+
+    def _reword(self, message: str) -> None:
+        self.message = message
+        self.args = (message,)
 
     def __reduce__(self) -> tuple[object, ...]:
         # Exceptions with keyword arguments need this to travel between processes.
@@ -74,7 +81,7 @@ class IncompleteHistory(Error):
 
 
 class HistoryWarning(UserWarning):
-    """A training set is right, but some of its examples may have fewer values than you expect."""
+    """Some examples got defaults or incomplete windows, or the history may not be what you expect."""
 
 
 class Overloaded(Error):
@@ -99,6 +106,16 @@ def describe(value: object) -> str:
     return f"{text if len(text) <= 40 else text[:40] + '…'} ({type(value).__name__})"
 
 
+@contextmanager
+def renumber_rows(to_row: Callable[[int], int]) -> Iterator[None]:
+    """Corrects the row that an error names, for code that sees only a part of the caller's data."""
+    try:
+        yield
+    except InvalidArgument as error:
+        error._reword(re.sub(r"(?<= row )\d+", lambda row: str(to_row(int(row[0]))), error.message, count=1))
+        raise
+
+
 def require_type(argument: str, value: object, kinds: type | tuple[type, ...], advice: str) -> None:
     """Raises `InvalidArgument` if an argument has another type than `kinds`."""
     if not isinstance(value, kinds):
@@ -113,6 +130,7 @@ def require_type(argument: str, value: object, kinds: type | tuple[type, ...], a
 INVALID_ARGUMENT = 3
 DEADLINE_EXCEEDED = 4
 UNIMPLEMENTED = 12
+INTERNAL = 13
 UNAVAILABLE = 14
 
 _CLASSES: dict[int, type[Error]] = {

@@ -65,6 +65,17 @@ pub struct LoadOptions {
     pub quiet: bool,
 }
 
+const HOUR_MICROS: i64 = 3_600_000_000;
+
+/// Whether both times can be midnight in the same zone, which summer time may shift by an hour.
+const fn may_both_be_midnight(one_micros: i64, other_micros: i64) -> bool {
+    let difference = one_micros.saturating_sub(other_micros);
+    let is_zone_offset = one_micros % (HOUR_MICROS / 4) == 0;
+    is_zone_offset
+        && difference % HOUR_MICROS == 0
+        && matches!((difference / HOUR_MICROS).rem_euclid(24), 0 | 1 | 23)
+}
+
 impl LoadOptions {
     /// Reads the whole file as events. Fails at the first row that is none, or if a field has no column,
     /// because a backfill cannot be corrected.
@@ -75,6 +86,8 @@ impl LoadOptions {
         }
         let mut reader = BatchReader::new(source, self.view.clone(), self.limits, NO_EVENT_TIME, 0);
         let mut oldest = None;
+        let mut first = None;
+        let mut is_all_at_midnight = true;
         while let Some(batch) = reader.next(None)? {
             if let Some((row, _, error)) = batch.row_errors.into_iter().next() {
                 let problem = match error.field.as_str() {
@@ -95,10 +108,15 @@ impl LoadOptions {
                     let problem = "it has no time; name its column with --event-time".into();
                     return Err(LoadError::NotAnEvent { row, problem });
                 }
+                is_all_at_midnight &= may_both_be_midnight(time, *first.get_or_insert(time));
                 oldest = Some(time.min(oldest.unwrap_or(time)));
             }
         }
+        let has_only_dates = is_all_at_midnight
+            && RowSource::open(&self.file, self.binding.clone(), 0, 1)?.begins_with_date()?;
         Ok(EventFileSummary {
+            is_all_at_midnight,
+            has_only_dates,
             oldest_micros: oldest,
             unseen_fields: reader.source.unseen_features(),
         })
@@ -110,6 +128,10 @@ impl LoadOptions {
 pub struct EventFileSummary {
     /// The time of its oldest event since 1970; `None` without events.
     pub oldest_micros: Option<i64>,
+    /// Whether each event is at midnight in some time zone.
+    pub is_all_at_midnight: bool,
+    /// Whether the file gives the events' dates without a time of day.
+    pub has_only_dates: bool,
     /// The fields that none of its JSON lines has.
     pub unseen_fields: Vec<String>,
 }
@@ -422,6 +444,7 @@ impl LoadRun {
             backfill: self
                 .options
                 .backfill
+                .clone()
                 .map(|backfill| packed::Backfill { sequence, ..backfill }),
             past_events: self.options.past_events.map(|file| file.place(&batch.sent)),
             ..send::build_request(&self.options.view_schema.project, rows, id)

@@ -152,7 +152,7 @@ impl RejectsFile {
     }
 }
 
-fn row_to_json(raw: &OriginalRow) -> Json {
+pub(super) fn row_to_json(raw: &OriginalRow) -> Json {
     match raw {
         OriginalRow::Arrow(batch, row) => {
             let schema = batch.schema();

@@ -76,16 +76,23 @@ pub fn find_refusal_of_valid_row(response: &v1::WriteResponse) -> Option<ClientE
 /// replaced by a new one.
 pub async fn send(
     gateways: &GatewayClient,
-    request: packed::WriteRequest,
+    mut request: packed::WriteRequest,
     limits: RetryLimits,
 ) -> Result<v1::WriteResponse, ClientError> {
-    send_and_report(gateways, request, limits, |_| {}).await
+    match send_and_report(gateways, request.clone(), limits, |_| {}).await {
+        Err(error) if error.reason() == Some(ErrorReason::RequestIdExpired) => {
+            request.request_id = request_id::to_bytes(request_id::new_request_id());
+            send_and_report(gateways, request, limits, |_| {}).await
+        }
+        outcome => outcome,
+    }
 }
 
-/// Like [`send`], and passes each refusal that is retried to `report`, for people who wait.
+/// Like [`send`], and passes each refusal that is retried to `report`, for people who wait. It never
+/// replaces the request id, because events would then count again.
 pub async fn send_and_report(
     gateways: &GatewayClient,
-    mut request: packed::WriteRequest,
+    request: packed::WriteRequest,
     limits: RetryLimits,
     mut report: impl FnMut(&GatewayError),
 ) -> Result<v1::WriteResponse, ClientError> {
@@ -104,10 +111,6 @@ pub async fn send_and_report(
                 if let Some(row) = temporary_refusals(&response).next() {
                     report(&row_refusal(row));
                 }
-                None
-            }
-            Err(error) if error.reason() == Some(ErrorReason::RequestIdExpired) => {
-                request.request_id = request_id::to_bytes(request_id::new_request_id());
                 None
             }
             Err(error) if !error.is_retryable() || started.elapsed() >= limits.total_timeout => {

@@ -6,9 +6,11 @@ use super::{
     csv::{self, CsvSource},
     jsonl::JsonlSource,
     parquet::ParquetSource,
-    source_row::{BatchLimits, FormatError, SourceRow},
+    rejects_file::row_to_json,
+    source_row::{BatchLimits, FormatError, OriginalRow, SourceRow},
 };
 use arrow_array::RecordBatch;
+use arrow_schema::DataType;
 use flate2::read::MultiGzDecoder;
 use proto::panic_guard::catch_decoder_panic;
 use std::{
@@ -194,6 +196,30 @@ impl RowSource {
             FormatReader::Jsonl(source) => source.unseen_features(),
             FormatReader::Parquet(_) | FormatReader::Csv(_) => Vec::new(),
         }
+    }
+
+    /// Whether the event time of the first row is a date without a time of day.
+    pub fn begins_with_date(mut self) -> Result<bool, SourceError> {
+        let Some(first) = self.next_row()? else {
+            return Ok(false);
+        };
+        let binding = self.binding();
+        // The name of a partition's folder gives all its rows one time.
+        if binding.constant_event_time.is_some() {
+            return Ok(true);
+        }
+        if let OriginalRow::Arrow(batch, _) = &first.raw
+            && let Some(times) = batch.column_by_name(&binding.event_time.column)
+            && matches!(times.data_type(), DataType::Date32 | DataType::Date64)
+        {
+            return Ok(true);
+        }
+        let fields = row_to_json(&first.raw);
+        let is_event_time =
+            |name: &str| binding.target_of(name).is_some_and(|target| target.event_time);
+        let time = fields.as_object().into_iter().flatten().find(|(name, _)| is_event_time(name));
+        let text = time.and_then(|(_, value)| value.as_str());
+        Ok(binding.event_time.unit.is_none() && text.is_some_and(|text| !text.contains(':')))
     }
 
     /// The number of rows, if it is known without reading the file.

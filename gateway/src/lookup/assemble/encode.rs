@@ -69,7 +69,7 @@ pub(super) fn encode_columns(
     Ok(EncodedColumns::new(selection, views, bytes, &status_indexes, arrays))
 }
 
-/// Encodes the values as a matrix, and the columns of `selection` without values. The matrix is the
+/// Encodes the values as a matrix, and most columns of `selection` without values. The matrix is the
 /// first field, so that a client finds it without decoding the others.
 pub(super) fn encode_matrix(
     selection: &FeatureSelection,
@@ -91,9 +91,16 @@ pub(super) fn encode_matrix(
     let matrix = bytes.len()..bytes.len() + layout.byte_count();
     bytes.resize(matrix.end, 0);
     let mut status_indexes = Vec::with_capacity(selection.columns.len());
-    for column in &selection.columns {
+    for (column, in_matrix) in selection.columns.iter().zip(&layout.columns) {
         let encoder = ColumnEncoder::new(selection, column, views, options);
-        status_indexes.push(encoder.encode_without_values(&mut bytes, &mut arrays)?);
+        status_indexes.push(if layout.needs_values(in_matrix, encoder.view) {
+            encoder.encode_with_values(&mut bytes, &mut arrays)?
+        } else {
+            encoder.encode_without_values(&mut bytes, &mut arrays)?
+        });
+        if bytes.len() > MESSAGE_BYTES {
+            return Err(response_too_large_error());
+        }
     }
     layout.fill(&mut bytes[matrix], views, &status_indexes, &arrays.statuses);
     Ok(EncodedColumns::new(selection, views, bytes, &status_indexes, arrays))
@@ -173,6 +180,23 @@ impl<'a> ColumnEncoder<'a> {
         }
         self.put_column(out, indexes, 0, |_| ());
         Ok(indexes.statuses)
+    }
+
+    /// Appends the column and all its values at once. Returns the index of the column's statuses.
+    fn encode_with_values(
+        &self,
+        out: &mut Vec<u8>,
+        arrays: &mut ResponseArrays,
+    ) -> Result<u32, ApiError> {
+        let mut offset = 0;
+        let statuses = self.encode(out, &mut offset, arrays)?;
+        if matches!(self.column.encoding.values, ValueEncoding::Copied(_)) {
+            let targets = out[offset..].chunks_exact_mut(self.staged.width);
+            for (target, cell) in targets.zip(self.collect_cells()?) {
+                target[..cell.len()].copy_from_slice(cell);
+            }
+        }
+        Ok(statuses)
     }
 
     /// Appends the column. If its values are copied from rows later, `offset` becomes their place

@@ -8,8 +8,39 @@ use super::{ResolvedView, has_value};
 use crate::lookup::plan::{MatrixColumn, MatrixLayout, NumberFormat, NumberType};
 use bytes::Bytes;
 use half::f16;
+use proto::codec::array_at;
 
 impl MatrixLayout {
+    /// Whether the response must contain the values of a column beside their numbers in the matrix.
+    pub(super) fn needs_values(&self, column: &MatrixColumn, view: &ResolvedView<'_>) -> bool {
+        if !self.includes_exact_values {
+            return false;
+        }
+        let exact_limit = match self.number_type {
+            NumberType::Float32 => 1_u64 << f32::MANTISSA_DIGITS,
+            NumberType::Float64 => 1 << f64::MANTISSA_DIGITS,
+        };
+        let mut rows = view.rows_by_node.iter().flat_map(|(_, staging)| {
+            staging.fixed_bytes().chunks_exact(staging.layout().row_bytes())
+        });
+        let offset = column.staged.offset;
+        match column.format {
+            _ if column.staged.is_variable() => true,
+            NumberFormat::Timestamp | NumberFormat::Category(_) => true,
+            NumberFormat::Int32 => rows.any(|row| {
+                u64::from(i32::from_le_bytes(array_at(row, offset)).unsigned_abs()) >= exact_limit
+            }),
+            NumberFormat::Int64 => rows
+                .any(|row| i64::from_le_bytes(array_at(row, offset)).unsigned_abs() >= exact_limit),
+            NumberFormat::Bool
+            | NumberFormat::Int8
+            | NumberFormat::Float16
+            | NumberFormat::Float32
+            | NumberFormat::Float64
+            | NumberFormat::Float64AsFloat32 => false,
+        }
+    }
+
     /// Fills `matrix`, which has [`Self::byte_count`] bytes. `status_indexes` has a 1-based index
     /// into `statuses` for each column; 0 means that the column has no missing values.
     pub(super) fn fill(

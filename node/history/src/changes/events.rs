@@ -135,7 +135,7 @@ impl EventRows {
             backfill,
         ] = &mut self.own;
         event.push(&head.event_time.micros().to_le_bytes())?;
-        known.push(&(change.known_millis(write_time) * 1_000).to_le_bytes())?;
+        known.push(&change.known_micros(write_time).to_le_bytes())?;
         write.push(&write_time.0.to_le_bytes())?;
         origins.push(&i32::from(origin.0).to_le_bytes())?;
         shards.push(&i32::from(change.shard.0).to_le_bytes())?;

@@ -3,8 +3,8 @@
 use crate::{
     data_file::times,
     table::{
-        BACKFILL, DELETED, DELETED_THROUGH, ERASED, NULLS, ORIGIN, TableDefinition, VALUE_REGION,
-        WRITE_TIME,
+        BACKFILL, BACKFILL_TIME, DELETED, DELETED_THROUGH, ERASED, NULLS, ORIGIN, REPLACES,
+        TableDefinition, VALUE_REGION, WRITE_TIME,
     },
 };
 use arrow_array::{
@@ -102,12 +102,36 @@ struct FoldedRow {
     group: (u128, bool),
     version: Version,
     known_micros: i64,
+    /// When its backfill began. Other rows have none, and neither do the backfills of release 0.2.0.
+    backfill_micros: Option<i64>,
+    /// Whether it takes back the rows of earlier backfills with its key and event time.
+    replaces: bool,
     value_region: Option<i32>,
     /// An erasure always is.
     is_needed: bool,
     features: FeatureSet,
     file: usize,
     row: usize,
+}
+
+impl FoldedRow {
+    /// The order in which rows win. Among backfills, the known time counts first, and then the later backfill.
+    const fn precedence(&self) -> (i64, i64, Option<i64>, Version) {
+        let (_, is_backfill) = self.group;
+        let known_micros = if is_backfill { self.known_micros } else { 0 };
+        (self.version.0, known_micros, self.backfill_micros, self.version)
+    }
+}
+
+/// Among the rows of one key and event time, those that a backfill has taken back neither set nor delete anything.
+fn disable_replaced_rows(rows: &mut [FoldedRow]) {
+    let replacing = rows.iter().filter(|row| row.replaces);
+    let replaced_before = replacing.filter_map(|row| row.backfill_micros).max();
+    for row in rows.iter_mut().filter(|row| row.backfill_micros < replaced_before) {
+        let (.., is_deletion) = &mut row.version;
+        *is_deletion = false;
+        row.features.fill(0);
+    }
 }
 
 /// A row that decides the values of some features.
@@ -180,12 +204,18 @@ impl Fold {
         let known_times = times(batch, KNOWN_TIME).expect("the table of a view has it");
         let (backfill, erased) = (batch[BACKFILL].as_boolean(), batch[ERASED].as_boolean());
         let value_regions = batch[VALUE_REGION].as_primitive::<Int32Type>();
+        let backfill_times = batch[BACKFILL_TIME].as_primitive::<TimestampMicrosecondType>();
+        let replaces = batch[REPLACES].as_boolean();
         for (row, (key, version)) in identify(batch, self.key_count).enumerate() {
             if key % self.pass_count == self.remaining_passes {
                 self.rows.push(FoldedRow {
                     group: (key, backfill.value(row)),
                     version,
                     known_micros: known_times[row],
+                    backfill_micros: backfill_times
+                        .is_valid(row)
+                        .then(|| backfill_times.value(row)),
+                    replaces: replaces.is_valid(row) && replaces.value(row),
                     value_region: value_regions.is_valid(row).then(|| value_regions.value(row)),
                     is_needed: erased.value(row),
                     features: self.find_set_features(batch, row),
@@ -234,8 +264,11 @@ impl Fold {
     /// Leaves each row of the pass the features that it decides, and gives it the last known time of its key.
     fn decide_rows(&mut self) -> Vec<FoldedRow> {
         let mut rows = mem::take(&mut self.rows);
-        rows.sort_unstable_by_key(|row| (row.group, Reverse(row.version), row.known_micros));
+        rows.sort_unstable_by_key(|row| (row.group, Reverse(row.precedence()), row.known_micros));
         for group in rows.chunk_by_mut(|one, other| one.group == other.group) {
+            group
+                .chunk_by_mut(|one, other| one.version.0 == other.version.0)
+                .for_each(disable_replaced_rows);
             let (mut decided, mut is_deleted) = (BTreeMap::<Option<i32>, FeatureSet>::new(), false);
             let last_known_micros = group.iter().map(|row| row.known_micros).max().unwrap_or(0);
             for row in group {
@@ -257,7 +290,7 @@ impl Fold {
 
     /// From this known time on, the remaining rows give the same values as all rows. `None` if all remain.
     pub fn last_replacement_millis(&self) -> Option<u64> {
-        self.last_replacement_micros.map(|micros| micros.cast_unsigned() / 1_000)
+        self.last_replacement_micros.map(|micros| micros.cast_unsigned().div_ceil(1_000))
     }
 
     pub fn find_remaining(&self, file: usize, first_row: usize, count: usize) -> BooleanArray {

@@ -273,3 +273,21 @@ async fn generations_are_neither_merged_nor_folded_together_and_abandoned_ones_a
     fixture.on_day(9).await.drop_generations(ViewId(1), &registry).await.unwrap();
     assert_eq!(fixture.table_rows().await, [(7, 1), (7, 4)]);
 }
+
+#[tokio::test]
+async fn fold_keeps_the_later_backfill_and_drops_the_rows_that_it_replaced() {
+    let backfill = |id, known: i64, began: i64, replaces: bool| {
+        let fields = json!({
+            "a": 1, "event_time": 1, "_backfill": true, "_backfill_time": began, "_replaces": replaces,
+            "_known_time": known, "_write_time": 100 - began,
+        });
+        change(id, 0, fields)
+    };
+    let fixture = Fixture::new().await;
+    let repeated = [backfill(1, 5, 1, false), backfill(1, 5, 2, false)];
+    let known_earlier = [backfill(2, 9, 1, false), backfill(2, 5, 2, false)];
+    let replaced = [backfill(3, 9, 1, false), backfill(3, 5, 2, true)];
+    fixture.add(1, 0, &[repeated, known_earlier, replaced].concat()).await;
+    fixture.on_day(9).await.fold(Duration::from_millis(DAY), async |_| Ok(())).await.unwrap();
+    assert_eq!(fixture.table_rows().await, [(1, 98), (2, 99), (3, 98)]);
+}

@@ -8,8 +8,11 @@ use xxhash_rust::xxh3::xxh3_64;
 pub const MANIFEST: &str = "manifest.json";
 /// The folder with the records of finished parts while the backup is incomplete.
 pub const FINISHED_PARTS: &str = "_progress";
-/// The format version that this program writes, and the newest that it reads.
+/// The format version of snapshots, and of the backups that release 0.2.0 can restore.
 pub const FORMAT: u32 = 1;
+/// The format version of a backup with definitions that release 0.2.0 would misread, such as
+/// reproducible sums. It is the newest one that this program reads.
+pub const NEWEST_FORMAT: u32 = 2;
 
 /// The content of a manifest. Only complete backups have one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,7 +89,7 @@ pub struct BackupObject {
 pub enum ManifestError {
     /// A newer program wrote the manifest.
     #[error(
-        "the backup has format version {0}, but this program supports only up to {FORMAT}; install a newer atoll version"
+        "the backup has format version {0}, but this program supports only up to {NEWEST_FORMAT}; install a newer atoll version"
     )]
     Newer(u32),
     #[error("{MANIFEST} is damaged ({0}); use another backup")]
@@ -126,7 +129,7 @@ pub fn open_sealed<T: DeserializeOwned>(text: &[u8]) -> Result<(T, String), Mani
     }
     let text = sealed.backup.get();
     let ManifestFormat { format } = serde_json::from_str(text).map_err(damaged)?;
-    if format > FORMAT {
+    if format > NEWEST_FORMAT {
         return Err(ManifestError::Newer(format));
     }
     Ok((serde_json::from_str(text).map_err(damaged)?, id))

@@ -264,7 +264,7 @@ mod tests {
             // The file has nothing but the sealed text and the seal.
             assert!(read(&damaged).is_err(), "{index}");
         }
-        let newer = SnapshotManifest { format: FORMAT + 1, ..manifest };
+        let newer = SnapshotManifest { format: u32::MAX, ..manifest };
         assert!(read(&seal(&newer)).is_err());
     }
 }

@@ -4,8 +4,8 @@ use crate::support::{TestEvent, TestKey, TestView, aggregate, at, last_n, versio
 use aggregate::{
     Aggregate, AggregateError,
     AggregateFunction::{Count, Max, Sum},
-    AggregateReader, AggregateSchema, Event, EventCounts, EventError, KeyRows, Layer, ReadError,
-    TopicOffset, UpdateContext, add_events,
+    AggregateReader, AggregateSchema, Event, EventCounts, EventError, FloatSums, KeyRows, Layer,
+    ReadError, TopicOffset, UpdateContext, add_events,
 };
 use proto::{
     id::{FeatureId, SchemaVersion, SourceId, SourcePartition, ViewId},
@@ -21,6 +21,7 @@ use std::time::Duration;
 const FIELDS: [ScalarType; 2] = [ScalarType::String, ScalarType::Float64];
 const SOURCE: EventWriter = EventWriter::Source(SourceId(7));
 
+/// A view of release 0.2.0, which wrote the golden files.
 fn view() -> TestView {
     let features = [
         aggregate(Count, None, 60),
@@ -28,7 +29,8 @@ fn view() -> TestView {
         aggregate(Max, Some(1), 60),
         last_n(0, 3, 60),
     ];
-    TestView::new(&FIELDS, features.map(Aggregate::Window))
+    let schema = AggregateSchema::new(FIELDS.to_vec()).with_float_sums(FloatSums::Plain);
+    TestView::from_empty_schema(schema, &FIELDS, &[features.map(Aggregate::Window).into()])
 }
 
 fn event(seconds: i64, topic: u32, partition: u32, offset: u64) -> TestEvent {

@@ -99,8 +99,17 @@ impl TestView {
         versions: &[Vec<Aggregate>],
         forgotten_before: EventTime,
     ) -> Self {
-        let (mut schema, mut types) = (AggregateSchema::new(fields.to_vec()), Vec::new());
+        let mut schema = AggregateSchema::new(fields.to_vec());
         schema.forgotten_before = forgotten_before;
+        Self::from_empty_schema(schema, fields, versions)
+    }
+
+    pub fn from_empty_schema(
+        mut schema: AggregateSchema,
+        fields: &[ScalarType],
+        versions: &[Vec<Aggregate>],
+    ) -> Self {
+        let mut types = Vec::new();
         for (version, features) in (1..).zip(versions) {
             schema.begin_version(SchemaVersion(version));
             types.extend(features.iter().map(|it| schema.add_feature(it).unwrap()));

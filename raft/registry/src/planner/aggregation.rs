@@ -11,7 +11,7 @@ use super::{
     },
     draft::PlanDraft,
 };
-use aggregate::{AggregateSchema, limits::PARTIAL_BYTES};
+use aggregate::{AggregateSchema, FloatSums, limits::PARTIAL_BYTES};
 use proto::{
     id::ViewId, limits::MAX_FUTURE, reason::ErrorReason, time::EventTime, version::OrderBy,
 };
@@ -35,8 +35,14 @@ impl PlanDraft {
         let overlay = self.registry.next_ids.view;
         self.registry.next_ids.view = ViewId(overlay.0 + 1);
         view.order_by = OrderBy::WriteTime;
+        let float_sums = if self.registry.has_reproducible_training() {
+            FloatSums::Reproducible
+        } else {
+            FloatSums::Plain
+        };
         view.aggregation = Some(Aggregation {
             events,
+            float_sums,
             overlay,
             retention: Duration::ZERO,
             sources: BTreeSet::new(),
@@ -60,7 +66,13 @@ impl PlanDraft {
     fn fit_rows(&mut self, view: &mut View, schema: &AggregateSchema, object: &str) {
         let max_future = self.max_future();
         view.aggregation.iter_mut().for_each(|it| it.retention = schema.retention(max_future));
-        let bytes = schema.max_partial_bytes(max_future);
+        // Reproducible sums need more space, but every view that release 0.2.0 accepted must still fit.
+        let mut plain_view = view.clone();
+        if let Some(aggregation) = &mut plain_view.aggregation {
+            aggregation.float_sums = FloatSums::Plain;
+        }
+        let plain_schema = plain_view.aggregate_schema().ok().flatten();
+        let bytes = plain_schema.as_ref().unwrap_or(schema).max_partial_bytes(max_future);
         if bytes > PARTIAL_BYTES {
             let message = format!(
                 "{object}: what one region stores for a key could grow to {bytes} bytes, and the limit is {PARTIAL_BYTES}; \

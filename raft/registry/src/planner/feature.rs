@@ -311,13 +311,18 @@ impl PlanDraft {
             return self.require_new_version(view, object, reason);
         };
         let read_by = self.readers_of(view, feature);
+        let field = if self.registry.has_reproducible_training() && !read_by.is_empty() {
+            "new categories, which only new services get"
+        } else {
+            "new categories"
+        };
         let change = self.add_change(
             view.project,
             DefinitionAction::Alter,
             feature_label(object, &feature.name),
         );
         (change.field, change.to, change.read_by) =
-            ("new categories".to_owned(), Some(shorten_list(&added.join(", "))), read_by);
+            (field.to_owned(), Some(shorten_list(&added.join(", "))), read_by);
         feature.categories.clone_from(categories);
     }
 

@@ -81,7 +81,7 @@ impl PlanDraft {
         service
     }
 
-    /// Request features are columns too, so they never change, except that they can get more categories.
+    /// Request features are columns too, so they never change. Release 0.2.0 let them get more categories.
     fn merge_request_features(
         &mut self,
         present: &Service,
@@ -100,7 +100,8 @@ impl PlanDraft {
             };
             Vec::from_iter(features.iter().map(describe)).join(", ")
         };
-        if old.len() == new.len() && old.iter().zip(new).all(continues) {
+        let can_change = old == new || !self.registry.has_reproducible_training();
+        if can_change && old.len() == new.len() && old.iter().zip(new).all(continues) {
             self.add_setting_change(
                 present.project,
                 object,
@@ -115,7 +116,7 @@ impl PlanDraft {
         if !is_earlier || self.omitted_objects != OmittedObjects::Deprecate {
             let message = format!(
                 "the request features of {object} are [{}] and never change, so that a model gets what it was trained \
-                 on; only categories can be added at the end. Define a service with another name",
+                 on. That includes their categories. Define a service with another name",
                 describe(old)
             );
             self.refuse(ErrorReason::IncompatibleChange, object, message);
@@ -131,6 +132,11 @@ impl PlanDraft {
         object: String,
     ) {
         let types = self.resolve_column_types(definition, &columns, &object);
+        let column_names = self.column_names(&columns);
+        for name in definition.category_counts.keys().filter(|name| !column_names.contains(name)) {
+            let message = format!("{object} has no column {name}; remove it from category_counts");
+            self.refuse(ErrorReason::InvalidDefinition, &object, message);
+        }
         let id = self.registry.next_ids.service;
         self.registry.next_ids.service = ServiceId(id.0 + 1);
         let mut version_counts = BTreeMap::<_, usize>::new();
@@ -156,6 +162,7 @@ impl PlanDraft {
             references,
             columns,
             types,
+            category_counts: definition.category_counts.clone(),
             request: definition.request.clone(),
             log: definition.log.unwrap_or_default(),
             info: new_object_info(object_info_input(definition)),

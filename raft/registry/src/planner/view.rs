@@ -8,7 +8,7 @@ use super::{
     super::{
         definition::{DefinitionFile, ViewDefinition, ViewResidency},
         duration::DurationLimit,
-        plan::{DefinitionAction, OmittedObjects},
+        plan::{DEFAULT_VERSION_FIELD, DefinitionAction, OmittedObjects},
         state::{ALL_REGIONS, Entity, Registry, View, ViewOptions},
     },
     draft::{PlanDraft, describe_tags},
@@ -79,18 +79,24 @@ impl PlanDraft {
         for (name, old) in default_versions(&self.original_registry) {
             if let Some(new) = after.get(&name).filter(|new| new.version != old.version) {
                 let read_by = self.registry.readers(old.id);
-                let effect = if read_by.is_empty() {
-                    ""
-                } else {
+                let is_added =
+                    new.version > old.version && self.registry.has_reproducible_training();
+                // Gateways refuse a write without a version while a service reads another version.
+                let breaks_writers = is_added && !read_by.is_empty();
+                let effect = if !read_by.is_empty() {
                     ", so writes must name their version while the old one is read"
+                } else if is_added {
+                    ", which breaks writers that name no version unless their rows fit the new one"
+                } else {
+                    ""
                 };
                 let change = self.add_change(
                     old.project,
                     DefinitionAction::Alter,
                     format!("view {}", old.name),
                 );
-                (change.field, change.read_by) =
-                    ("without a version, the name means".to_owned(), read_by);
+                (change.field, change.read_by) = (DEFAULT_VERSION_FIELD.to_owned(), read_by);
+                change.breaks_readers = breaks_writers;
                 (change.from, change.to) = (Some(old.label()), Some(new.label() + effect));
             }
         }

@@ -534,7 +534,7 @@ fn categories_are_only_appended_and_request_features_never_change() {
             registry,
             &define(categories, request),
             ErrorReason::IncompatibleChange,
-            &["at the end"],
+            &["categories"],
         );
     }
     let (earlier, more) = (registry.revision, define("x, y, z", &device.replace("[a]", "[a, b]")));
@@ -546,4 +546,53 @@ fn categories_are_only_appended_and_request_features_never_change() {
         "a rollback keeps the categories"
     );
     assert_eq!(Registry::from_entries(&registry.entries()).unwrap(), *registry);
+}
+
+fn finalize_upgrade(registry: &mut Registry) {
+    let format = proto::format::ClusterFormat::REPRODUCIBLE_TRAINING;
+    registry.apply(command(RegistryRequest::RaiseFormat { format }));
+}
+
+#[test]
+fn service_keeps_its_categories_through_an_upgrade_and_a_rollback() {
+    let define = |categories: &str, service: &str| {
+        format!(
+            "project: p\nviews: [{{ name: v, features: [{{ name: tier, type: string, categories: [{categories}] }}] }}]\n\
+             services: [{{ name: {service}, features: ['v:*'] }}]"
+        )
+    };
+    let count = |registry: &Registry, name| {
+        let service = registry.service(registry.project("p").unwrap(), name).unwrap();
+        registry.count_categories(service, &service.columns[0])
+    };
+    let registry = &mut empty_registry();
+    apply(registry, &define("a", "old")).unwrap();
+    apply(registry, &define("a, b", "old")).unwrap();
+    assert_eq!(count(registry, "old"), 2, "nodes of release 0.2.0 must get the same registry");
+
+    finalize_upgrade(registry);
+    let with_two = registry.revision;
+    apply(registry, &define("a, b, c", "new")).unwrap();
+    assert_eq!([count(registry, "old"), count(registry, "new")], [2, 3]);
+    assert_eq!(Registry::from_entries(&registry.entries()).unwrap(), *registry);
+
+    apply_with(registry, &define("a, b, c, d", "new"), true).unwrap();
+    assert_eq!(count(registry, "new"), 3);
+    assert!(matches!(rollback(registry, with_two.0), RegistryOutcome::Done { .. }));
+    assert_eq!(count(registry, "old"), 2);
+}
+
+#[test]
+fn second_version_of_a_view_breaks_writers_once_all_nodes_agree_on_that() {
+    let second = "project: shop\n\
+        views: [{ name: activity, version: 2, entity: customer, features: [{ name: x, type: int64 }] }]";
+    let second = parse_yaml("second.yaml", second).unwrap();
+    let registry = &mut shop_registry();
+    assert!(!registry.plan(&second, OmittedObjects::Keep).breaks_readers());
+    finalize_upgrade(registry);
+    let plan = registry.plan(&second, OmittedObjects::Keep);
+    assert!(plan.breaks_readers());
+    assert!(
+        plan.changes.last().unwrap().to_string().ends_with("breaks writers that name no version")
+    );
 }

@@ -184,6 +184,7 @@ async fn send_backfill(
             project: PROJECT.into(),
             view: "events".into(),
             fingerprint: FINGERPRINT,
+            known_after_us: None,
             sent_with,
         };
         Ok(timeout(CALL_TIMEOUT, admin.backfill_events(request)).await??.into_inner().incarnations)

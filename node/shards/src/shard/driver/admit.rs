@@ -47,6 +47,11 @@ impl ShardDriver {
             return;
         }
         self.clock.observe(write.after_hlc, self.now.wall_millis());
+        // The write time becomes the known time in the history. With only milliseconds, an example
+        // from just before the write would see it.
+        if !self.clock.is_stopped() {
+            self.clock.observe(Hlc::from_micros(self.now.wall_micros), self.now.wall_millis());
+        }
         let part_id = self.next_part_id;
         self.next_part_id += 1;
         let pieces = PartPieces::default();

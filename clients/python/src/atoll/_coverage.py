@@ -1,0 +1,115 @@
+"""Says for which examples a feature is missing or incomplete, and warns if the user can repair that."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import Enum
+from typing import TYPE_CHECKING
+
+from . import _messages as messages
+
+if TYPE_CHECKING:
+    import pyarrow
+
+# A warning names so many problems, and so many features for each of them.
+WARNED_PROBLEMS = 5
+WARNED_FEATURES = 3
+
+
+class Reason(Enum):
+    """Why an example lacks a value. `docs/how-to/train-a-model.md` explains each reason."""
+
+    COMPLETE = 0
+    NO_KEY = 1
+    BEFORE_HISTORY = 2
+    BEFORE_FEATURE = 3
+    WRITTEN_LATER = 4
+    KNOWN_AFTER_TTL = 5
+    INCOMPLETE_WINDOW = 6
+    # A lookup gives the same result in these cases, so they cause no warning.
+    NOT_FOUND = 7
+    NOT_FOUND_OR_EXPIRED = 8
+    NULL_VALUE = 9
+    EMPTY_WINDOW = 10
+
+
+@dataclass(frozen=True)
+class Shortfall:
+    """How many examples lack a feature for one reason."""
+
+    feature: str
+    view: messages.TrainingView
+    reason: Reason
+    count: int
+
+    def explain(self) -> str | None:
+        """Continues the words "N examples" with the problem and its remedy. None if nothing is wrong."""
+        view = self.view.name
+        add_past = "Add past rows with client.backfill"
+        if self.view.HasField("events"):
+            add_past = "Add past events with `atoll load` (which needs `events.since`)"
+        keys = " or ".join(key.name for key in self.view.keys)
+        explanations = {
+            Reason.NO_KEY: f"have no {keys}, so they got defaults. Fill it in if the model server has it",
+            Reason.BEFORE_HISTORY: (
+                f"precede the first change of view {view}, so they got defaults. A backfill counts from its"
+                f" known time, and a write only from its arrival. {add_past}, or drop these examples"
+            ),
+            Reason.BEFORE_FEATURE: (
+                f"are from a time when no key had a value for it, so they got defaults. {add_past}, or drop"
+                " these examples"
+            ),
+            Reason.WRITTEN_LATER: (
+                f"miss past data that was written to view {view} after their time. A write counts only"
+                f" from its arrival. {add_past} instead of writing them"
+            ),
+            Reason.KNOWN_AFTER_TTL: (
+                f"got defaults because backfilled rows were older than the ttl of view {view} when they"
+                " became known. Raise the ttl above known_after plus the time between two rows of a key, or"
+                " repeat the backfill with replace=True and an earlier known time"
+            ),
+            Reason.INCOMPLETE_WINDOW: (
+                f"have a window that begins before the first event of view {view} that they can read, so it"
+                f" may undercount. {add_past}, or drop these examples"
+            ),
+        }
+        return explanations.get(self.reason)
+
+
+class Coverage:
+    """The shortfalls of a training set, the largest first."""
+
+    def __init__(self, shortfalls: list[Shortfall], example_count: int) -> None:
+        self._shortfalls = sorted(shortfalls, key=lambda shortfall: -shortfall.count)
+        self._example_count = example_count
+
+    def to_arrow(self) -> pyarrow.Table:
+        import pyarrow as pa
+
+        rows = [
+            {
+                "feature": item.feature,
+                "reason": item.reason.name.lower(),
+                "share": item.count / self._example_count,
+            }
+            for item in self._shortfalls
+        ]
+        schema = pa.schema({"feature": pa.string(), "reason": pa.string(), "share": pa.float64()})
+        return pa.Table.from_pylist(rows, schema)
+
+    def to_warning(self) -> str | None:
+        problems: dict[str, list[Shortfall]] = {}
+        for shortfall in self._shortfalls:
+            if explanation := shortfall.explain():
+                problems.setdefault(explanation, []).append(shortfall)
+        if not problems:
+            return None
+        lines = [f"some features do not cover all {self._example_count} examples; `coverage` lists them all:"]
+        for explanation, shortfalls in list(problems.items())[:WARNED_PROBLEMS]:
+            count = shortfalls[0].count
+            worst = [shortfall.feature for shortfall in shortfalls if shortfall.count == count]
+            names = ", ".join(worst[:WARNED_FEATURES])
+            if len(worst) > WARNED_FEATURES:
+                names += f" and {len(worst) - WARNED_FEATURES} more"
+            lines.append(f"- {names}: {count} examples {explanation}.")
+        return "\n".join(lines)

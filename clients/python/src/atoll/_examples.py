@@ -1,0 +1,190 @@
+"""Reads the examples of a training set, and gives their own columns back unchanged."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+
+from . import _messages as messages
+from ._features import FeatureType, read_times, split_time_unit, to_fixed_width, to_text
+from ._frames import to_arrow_type, without_views
+from ._tables import library_of, read_column, with_nan_as_null
+from .errors import InvalidArgument
+
+if TYPE_CHECKING:
+    import pandas
+    import polars
+    import pyarrow
+
+# The name of a column of the examples, and the type as which it is read. Views may read one column as
+# different types, so the name alone is not enough.
+Input = tuple[str, str]
+
+
+def list_keys(plan: messages.DescribeTrainingSetResponse) -> list[Input]:
+    return list(dict.fromkeys((key.name, key.type) for view in plan.views for key in view.keys))
+
+
+def list_request_features(plan: messages.DescribeTrainingSetResponse) -> list[Input]:
+    return [(column.table_column, column.type) for column in plan.request]
+
+
+def check_names(
+    plan: messages.DescribeTrainingSetResponse, names: Sequence[object], time_column: str
+) -> None:
+    """Checks that the examples have each column that the plan needs exactly once, and none that it adds."""
+    advice = {
+        name: "it is a join key, so use reset_index() if it is the index" for name, _ in list_keys(plan)
+    }
+    advice |= {name: "it is a request feature of the service" for name, _ in list_request_features(plan)}
+    advice[time_column] = "name the column with their times as `time`"
+    for name in advice:
+        if (count := names.count(name)) != 1:
+            raise InvalidArgument(
+                f"the examples have {count or 'no'} columns named {name!r}; {advice[name]}. Their columns are"
+                f" {', '.join(map(str, names)) or 'none'}",
+                reason=None if name == time_column else "MISSING_KEY",
+                argument="time" if name == time_column else name,
+            )
+    for column in [*plan.columns, *plan.request]:
+        if column.name in names:
+            raise InvalidArgument(
+                f"the examples have a column {column.name!r} already; drop it", argument="examples"
+            )
+
+
+def without_zone(name: str, advice: str) -> InvalidArgument:
+    return InvalidArgument(
+        f"column {name!r} has times without a time zone, and a wrong guess would let the future into the"
+        f" training set; {advice}",
+        argument="time",
+    )
+
+
+class Examples:
+    """A copy of examples that are in this process's memory.
+
+    Attributes:
+        names: The names of all their columns.
+        times: The time of each example, in microseconds since 1970.
+        inputs: The join keys and the request features.
+    """
+
+    def __init__(self, data: Any, plan: messages.DescribeTrainingSetResponse, time: str) -> None:
+        import pyarrow as pa
+
+        self._data = data = _copy_examples(data)
+        self.names: list[Any] = list(
+            data
+            if isinstance(data, dict)
+            else data.column_names
+            if isinstance(data, pa.Table)
+            else data.columns
+        )
+        time_column, unit = split_time_unit(time, "time")
+        check_names(plan, self.names, time_column)
+        self.inputs = {
+            (name, kind): _read_input(name, data[name], FeatureType(kind))
+            for name, kind in [*list_keys(plan), *list_request_features(plan)]
+        }
+        times = read_column(data[time_column], time_column)
+        if times.has_times_without_zone:
+            advice = f'name their zone, in pandas with frame["{time_column}"].dt.tz_localize("UTC")'
+            raise without_zone(time_column, advice)
+        self.times = read_times(time_column, times, unit, "time")
+        if any(len(values) != len(self.times) for values in self.inputs.values()):
+            message = "the columns of the examples have different lengths; give one value for each row"
+            raise InvalidArgument(message, reason="UNEQUAL_LENGTHS", argument="examples")
+
+    def __len__(self) -> int:
+        return len(self.times)
+
+    @property
+    def index(self) -> pandas.Index:
+        import pandas as pd
+
+        return self._data.index if library_of(self._data) == "pandas" else pd.RangeIndex(len(self))
+
+    def to_arrow(self) -> pyarrow.Table:
+        import pyarrow as pa
+
+        try:
+            if library_of(self._data) != "pandas":
+                return without_views(pa.table(self._data))
+            frame = self._data
+            # An index with a name is data, such as the id of a click.
+            levels = [name for name in frame.index.names if name is not None and name not in frame]
+            frame = frame.reset_index(levels) if levels else frame
+            arrays = [pa.array(column) for _, column in frame.items()]
+            return pa.table(arrays, names=list(map(str, frame.columns)))
+        except (pa.ArrowException, TypeError, OverflowError) as error:
+            message = (
+                f"a column of the examples has no type in Arrow ({error}); drop it, or convert it to text"
+            )
+            raise InvalidArgument(message, argument="examples") from error
+
+    def to_pandas(self) -> pandas.DataFrame:
+        import pandas as pd
+
+        if library_of(self._data) == "pandas":
+            return self._data
+        table = self.to_arrow()
+        return pd.concat(map(_to_exact_series, table.columns), axis=1, keys=table.column_names)
+
+    def to_polars(self) -> polars.DataFrame:
+        import polars as pl
+
+        return self._data if library_of(self._data) == "polars" else pl.DataFrame(self.to_arrow())
+
+
+def _copy_examples(examples: Any) -> Any:
+    """Returns a DataFrame, an Arrow table or a dict of columns that later changes of the caller miss."""
+    import pyarrow as pa
+
+    if library_of(examples) == "pandas" and hasattr(examples, "columns"):
+        return examples.copy()
+    if library_of(examples) == "polars" and hasattr(examples, "get_columns"):
+        return examples.clone()
+    if isinstance(examples, Mapping):
+        return {
+            name: column.copy() if hasattr(column, "copy") else copy.copy(column)
+            for name, column in examples.items()
+        }
+    if hasattr(examples, "__arrow_c_stream__"):
+        return pa.table(examples)
+    if isinstance(examples, (list, tuple)) and all(isinstance(row, Mapping) for row in examples):
+        names = dict.fromkeys(name for row in examples for name in row)
+        return {name: [row.get(name) for row in examples] for name in names}
+    raise InvalidArgument(
+        f"examples is a {type(examples).__name__}; give a DataFrame of pandas, polars or Spark, an Arrow"
+        " table, a dict of columns or a list of dicts",
+        argument="examples",
+    )
+
+
+def _read_input(name: str, data: object, kind: FeatureType) -> pyarrow.Array:
+    import pyarrow as pa
+
+    column = read_column(data, name)
+    nulls = with_nan_as_null(column).nulls
+    convert = to_text if kind.element in ("string", "bytes") else to_fixed_width
+    values: Any = convert(name, column.values, nulls, kind)
+    if kind.element.startswith("float"):
+        values = values.astype(np.float64).astype(kind.element)
+    return pa.array(values, to_arrow_type(kind), mask=nulls)
+
+
+def _to_exact_series(column: pyarrow.ChunkedArray) -> pandas.Series:
+    """By default, Arrow converts integers to floats if one of them is null, which rounds large ids."""
+    import pandas as pd
+    import pyarrow as pa
+
+    if column.null_count and pa.types.is_integer(column.type):
+        name = f"{'UInt' if pa.types.is_unsigned_integer(column.type) else 'Int'}{column.type.bit_width}"
+        return column.to_pandas(types_mapper=lambda _: pd.api.types.pandas_dtype(name))
+    if column.null_count and pa.types.is_boolean(column.type):
+        return column.to_pandas(types_mapper=lambda _: pd.BooleanDtype())
+    return column.to_pandas(integer_object_nulls=True)

@@ -1,0 +1,173 @@
+"""The inputs of a training set's queries: which rows and columns of which Delta tables they read."""
+
+from __future__ import annotations
+
+import base64
+import json
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING, Any
+
+from . import _messages as messages
+from ._features import FeatureType, format_micros, parse_micros
+from ._frames import to_arrow_type
+from ._plan import list_fields, reach_micros
+from ._training_sql import ViewRead
+
+if TYPE_CHECKING:
+    import pyarrow
+    from deltalake import DeltaTable
+
+
+@dataclass(frozen=True)
+class Source:
+    """Some columns of the tables of all regions. A file that lacks one of the columns gives nulls.
+
+    Attributes:
+        period: A condition on the times of the rows. Files without such rows are not opened.
+        flag: If set, only the rows in which this column is true are read.
+    """
+
+    tables: list[DeltaTable]
+    schema: pyarrow.Schema
+    period: str | None = None
+    flag: str | None = None
+
+    @property
+    def condition(self) -> str | None:
+        """The SQL that selects the rows. deltalake, DuckDB and Spark all understand it."""
+        return " AND ".join(filter(None, [self.flag, self.period])) or None
+
+    def select(self, names: Iterable[str]) -> Source:
+        import pyarrow as pa
+
+        return replace(self, schema=pa.schema(map(self.schema.field, names)))
+
+    def list_files(self) -> list[str]:
+        return [uri for table in self.tables for uri in table.file_uris(file_pruning_predicate=self.period)]
+
+    def to_stream(self) -> pyarrow.RecordBatchReader:
+        import pyarrow as pa
+
+        return pa.RecordBatchReader.from_batches(self.schema, self._scan())
+
+    def _scan(self) -> Iterator[pyarrow.RecordBatch]:
+        import pyarrow as pa
+
+        for table in self.tables:
+            present = {column.name for column in table.schema().fields}
+            if self.flag is not None and self.flag not in present:
+                continue
+            names = [name for name in self.schema.names if name in present]
+            for batch in pa.RecordBatchReader.from_stream(table.scan(names, self.condition)):
+                columns = (
+                    batch[name] if name in present else pa.nulls(len(batch)) for name in self.schema.names
+                )
+                arrays = [column.cast(kind) for column, kind in zip(columns, self.schema.types)]
+                yield pa.RecordBatch.from_arrays(arrays, schema=self.schema)
+
+
+@dataclass(frozen=True)
+class ViewHistory:
+    """The tables with the changes of one view, and the table with the delays of the reading region."""
+
+    tables: list[DeltaTable]
+    delays: list[DeltaTable] = field(default_factory=list)
+
+    def list_sources(self, read: ViewRead, earliest: int, latest: int) -> dict[str, Source]:
+        """Returns the inputs of a query whose examples are between two times, by their names in its SQL."""
+        everything = Source(self.tables, new_changes_schema(read))
+        keys = [key.table_column for key in read.view.keys]
+        end = format_micros(latest)
+        period = f"(event_time <= '{end}' OR _known_time <= '{end}')"
+        is_recent = None
+        if (oldest := find_oldest_needed_time(read, earliest)) > 0:
+            is_recent = f"event_time >= '{format_micros(oldest)}'"
+            if not read.has_events:
+                # The coverage tells of rows that had expired by the time they became known.
+                is_recent = f"({is_recent} OR _known_time >= '{format_micros(oldest)}')"
+            period += f" AND {is_recent}"
+        sources = {"changes": replace(everything, period=period)}
+        if read.has_events:
+            erasures = everything.select([*keys, "_deleted_through", "_erased", "event_time", "_known_time"])
+            # An old erasure also hides the newer events of a region that had not heard of it yet.
+            has_one_region = len(read.visibility.regions) == 1
+            sources["erasures"] = replace(
+                erasures, flag="_erased", period=is_recent if has_one_region else None
+            )
+        else:
+            erasures = everything.select([*keys, "_write_time", "_erased", "event_time", "_known_time"])
+            sources["erasures"] = replace(erasures, flag="_erased", period=is_recent)
+            replacements = everything.select(
+                [*keys, "_backfill_time", "_replaces", "event_time", "_known_time"]
+            )
+            sources["replacements"] = replace(replacements, flag="_replaces", period=period)
+        if read.visibility.needs_delays:
+            sources["delays"] = Source(self.delays, new_delays_schema())
+        return sources
+
+
+def find_oldest_needed_time(read: ViewRead, earliest: int) -> int:
+    """Returns the event time before which nothing can matter to the examples from `earliest` on."""
+    if read.has_events:
+        return earliest - reach_micros(read.columns.values())
+    return earliest - read.view.ttl_us if read.view.HasField("ttl_us") else 0
+
+
+def new_changes_schema(read: ViewRead) -> pyarrow.Schema:
+    import pyarrow as pa
+
+    time = pa.timestamp("us", tz="UTC")
+    fields = {key.table_column: to_arrow_type(FeatureType(key.type)) for key in read.view.keys}
+    fields |= {"event_time": time, "_known_time": time, "_origin": pa.int32(), "_shard": pa.int32()}
+    fields |= {"_erased": pa.bool_(), "_backfill": pa.bool_()}
+    if read.has_events:
+        fields |= dict.fromkeys(["_source", "_topic", "_offset"], pa.int64())
+        fields |= {"_partition": pa.int32(), "_deleted_through": time}
+        types = list_fields(read.view, read.columns.values())
+        return pa.schema(fields | {name: to_arrow_type(FeatureType(kind)) for name, kind in types.items()})
+    fields |= {
+        "_write_time": pa.int64(),
+        "_deleted": pa.bool_(),
+        "_backfill_time": time,
+        "_replaces": pa.bool_(),
+    }
+    fields |= {"_value_region": pa.int32(), "_generation": pa.int64(), "_nulls": pa.list_(pa.string())}
+    return pa.schema(
+        fields | {column.table_column: to_stored_type(column) for column in read.columns.values()}
+    )
+
+
+def new_delays_schema() -> pyarrow.Schema:
+    import pyarrow as pa
+
+    times = ["first_known_time", "last_known_time", "arrival_time"]
+    integers = dict.fromkeys(["region", "origin", "residency", "shard"], pa.int32())
+    return pa.schema(integers | dict.fromkeys(times, pa.timestamp("us", tz="UTC")))
+
+
+def to_stored_type(column: messages.TrainingColumn) -> pyarrow.DataType:
+    feature = FeatureType.parse(column.stored_type)
+    element = "float32" if feature.element == "float16" else feature.element
+    return to_arrow_type(FeatureType(element, feature.is_list or feature.dimension > 0))
+
+
+def new_defaults(read: ViewRead) -> pyarrow.Table:
+    """Returns the table `defaults`. It has no rows if no column has a default."""
+    import pyarrow as pa
+
+    def parse(value: Any, element: str) -> object:
+        if isinstance(value, list):
+            return [parse(item, element) for item in value]
+        if element == "timestamp":
+            return parse_micros(value)
+        if element == "bytes":
+            return base64.b64decode(value)
+        return float(value) if element.startswith("float") else value
+
+    defaults = {}
+    for position, column in read.columns.items():
+        if column.HasField("default_json"):
+            value = parse(json.loads(column.default_json), FeatureType.parse(column.stored_type).element)
+            defaults[f"_default{position}"] = pa.array([value], to_stored_type(column))
+    return pa.table(defaults)

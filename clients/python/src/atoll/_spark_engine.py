@@ -1,0 +1,151 @@
+"""Runs the queries of a training set in the session of a Spark DataFrame."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any
+
+from . import _messages as messages
+from ._examples import Input, check_names, list_keys, list_request_features, without_zone
+from ._features import MICROS_PER_UNIT, split_time_unit, wrong_type
+from ._sources import Source, new_defaults
+from ._sql import SPARK, exceeds_float32, listed
+from ._training_sql import Query, ViewRead
+from .errors import InvalidArgument
+
+INTEGERS = ("tinyint", "smallint", "int", "bigint")
+
+# For each type of an input: Spark's name for it, and the types of Spark that may be converted to it. Spark
+# would convert any other type too, which can make different keys equal.
+INPUT_TYPES = {
+    "bool": ("boolean", ["boolean"]),
+    "int32": ("int", INTEGERS),
+    "int64": ("bigint", INTEGERS),
+    "float32": ("float", [*INTEGERS, "float", "double"]),
+    "float64": ("double", [*INTEGERS, "float", "double"]),
+    "string": ("string", ["string"]),
+    "bytes": ("binary", ["binary"]),
+    "timestamp": ("timestamp", ["timestamp"]),
+}
+
+
+def is_spark_frame(examples: object) -> bool:
+    return type(examples).__module__.startswith("pyspark.sql")
+
+
+class SparkEngine:
+    """The executors read the files of the tables, and the driver reads only their logs.
+
+    Spark ignores the case of names and splits them at dots. So the columns of the examples are named by their
+    positions, as `_own0`, `_own1` …, until the training set is complete.
+
+    Attributes:
+        names: The real names of these columns.
+    """
+
+    dialect = SPARK
+
+    def __init__(self, examples: Any, plan: messages.DescribeTrainingSetResponse, time: str) -> None:
+        self._session = examples.sparkSession
+        self.names: list[str] = examples.columns
+        self._types = dict(examples.dtypes)
+        time_column, unit = split_time_unit(time, "time")
+        check_names(plan, self.names, time_column)
+        inputs = [*list_keys(plan), *list_request_features(plan)]
+        for name, kind in inputs:
+            if self._types[name] not in INPUT_TYPES[kind][1]:
+                raise wrong_type(name, kind, f"the examples have {self._types[name]}", "cast the column")
+        self.own_columns = [f"_own{index}" for index in range(len(self.names))]
+        added = ["monotonically_increasing_id() AS _row", f"{self._to_micros(time_column, unit)} AS _time"]
+        # The queries read the examples several times. A sample, also with a seed, can differ each time.
+        self._examples = examples.toDF(*self.own_columns).selectExpr("*", *added).localCheckpoint()
+
+        checks = [f"count_if({self._is_out_of_range(item)})" for item in inputs]
+        summary = self._examples.selectExpr("count(*)", "count(_time)", "min(_time)", "max(_time)", *checks)
+        self.example_count, time_count, earliest, latest, *misfit_counts = summary.first()
+        self.period = (earliest or 0, latest or 0)
+        if missing := self.example_count - time_count:
+            message = f"{missing} examples have no time, or one that is too large for its unit; drop them"
+            raise InvalidArgument(message, argument="time")
+        for (name, kind), count in zip(inputs, misfit_counts):
+            if count:
+                raise wrong_type(name, kind, f"{count} examples have a value that is too large for it")
+
+    def count_examples(self, periods: list[tuple[int, int]]) -> list[int]:
+        """Returns how many examples are in each period, including its ends."""
+        counts = [f"count_if(_time BETWEEN {start} AND {end})" for start, end in periods]
+        return list(self._examples.selectExpr(*counts).first()) if counts else []
+
+    def select_row(self, sql: str, read: ViewRead, sources: Mapping[str, Source]) -> dict[str, Any]:
+        """Runs a query that returns one row."""
+        return self._run(sql, read, sources).first().asDict()
+
+    def compute(self, queries: list[tuple[Query, dict[str, Source]]]) -> Any:
+        """Returns the examples and the results of all queries side by side. The executors keep that frame."""
+        frame = self._examples
+        for query, sources in queries:
+            frame = frame.join(self._run(query.sql, query.read, sources), "_row")
+        return frame.orderBy("_row").localCheckpoint()
+
+    def count_values(self, result: Any, names: list[str]) -> dict[str, dict[int, int]]:
+        """Returns how often each value occurs in these columns of the result of `compute`."""
+        counts: dict[str, dict[int, int]] = {name: {} for name in names}
+        values = result.selectExpr(f"posexplode(array({listed(names)}))")
+        for index, value, count in values.groupBy("pos", "col").count().collect():
+            counts[names[index]][value] = count
+        return counts
+
+    def select_input(self, item: Input) -> str:
+        """Returns the SQL for a join key or a request feature. As in a lookup, NaN is null."""
+        name, kind = item
+        value = self._own_column(name)
+        if kind.startswith("float"):
+            value = f"nanvl(CAST({value} AS DOUBLE), NULL)"
+        return f"CAST({value} AS {INPUT_TYPES[kind][0]})"
+
+    def _own_column(self, name: str) -> str:
+        return self.own_columns[self.names.index(name)]
+
+    def _is_out_of_range(self, item: Input) -> str:
+        """Without ANSI mode, Spark casts a number that does not fit to another number."""
+        name, kind = item
+        if kind == "int32":
+            return f"{self._own_column(name)} NOT BETWEEN {-(2**31)} AND {2**31 - 1}"
+        return exceeds_float32(f"CAST({self._own_column(name)} AS DOUBLE)") if kind == "float32" else "FALSE"
+
+    def _to_micros(self, name: str, unit: str | None) -> str:
+        column, kind = self._own_column(name), self._types[name]
+        if kind == "timestamp" and unit is None:
+            return f"unix_micros({column})"
+        if kind in INTEGERS and unit == "ns":
+            return f"{column} DIV 1000"
+        if kind in INTEGERS and unit is not None:
+            return f"try_multiply(CAST({column} AS BIGINT), {MICROS_PER_UNIT[unit]})"
+        if kind in ("timestamp_ntz", "date"):
+            raise without_zone(name, "cast it to `timestamp`, which uses the zone of the session")
+        advice = f'give timestamps, or integers with their unit: time="{name}:ms"'
+        raise wrong_type(name, "timestamp", f"the examples have {kind}", advice)
+
+    def _run(self, sql: str, read: ViewRead, sources: Mapping[str, Source]) -> Any:
+        keys = (
+            f"{self.select_input((key.name, key.type))} AS _k{index}"
+            for index, key in enumerate(read.view.keys)
+        )
+        tables = {name: self._read(source) for name, source in sources.items()}
+        tables["examples"] = self._examples.selectExpr("_row", "_time", *keys)
+        if defaults := new_defaults(read):
+            tables["defaults"] = self._session.createDataFrame(defaults)
+        return self._session.sql(sql, **tables)
+
+    def _read(self, source: Source) -> Any:
+        from pyspark.sql.pandas.types import from_arrow_schema
+
+        schema = from_arrow_schema(source.schema)
+        # The tables have no deletion vectors, so Spark needs no JAR for Delta. Hadoop calls S3 s3a.
+        files = [uri.replace("s3://", "s3a://", 1) for uri in source.list_files()]
+        if not files:
+            return self._session.createDataFrame([], schema).limit(0)
+        # Spark takes each path for a pattern.
+        patterns = (re.sub(r"[][{}*?\\]", r"\\\g<0>", file) for file in files)
+        return self._session.read.schema(schema).parquet(*patterns).where(source.condition or "TRUE")

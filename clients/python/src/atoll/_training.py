@@ -1,0 +1,313 @@
+"""Builds a training set: waits for the history, runs the queries, and warns of what the examples lack."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from typing import Any
+
+from . import _aggregate_sql, _stored_sql
+from . import _messages as messages
+from ._coverage import Coverage, Reason, Shortfall
+from ._duckdb_engine import DuckDbEngine, open_database
+from ._examples import Examples
+from ._features import format_micros
+from ._history import StorageOptions, open_tables, read_gaps, read_statistics, select_regions, warn
+from ._manifest import Manifest
+from ._plan import Primitive, check_plan
+from ._sources import Source, ViewHistory, find_oldest_needed_time
+from ._spark_engine import SparkEngine, is_spark_frame
+from ._training_set import TrainingSet
+from ._training_sql import NEVER, Known, Query, ViewRead, Visibility
+from .errors import IncompleteHistory, InvalidArgument, NotFound
+
+# The clock that stamped the examples may be this far ahead of the gateway's.
+CLOCK_MARGIN_MICROS = 5_000_000
+
+# The time to plan a query grows faster than the number of its columns.
+COLUMNS_PER_QUERY = 128
+
+# Waits until these regions have archived all writes before a time, or before now.
+Flush = Callable[[list[messages.HistoryRegion], int | None], None]
+
+Engine = DuckDbEngine | SparkEngine
+
+
+def prepare_queries(
+    engine: Engine, read: ViewRead, history: ViewHistory
+) -> list[tuple[Query, dict[str, Source]]]:
+    """Surveys the history of a view, and returns the queries for its columns, each with its inputs."""
+    columns = list(read.columns.items())
+    queries = []
+    for start in range(0, len(columns), COLUMNS_PER_QUERY):
+        part = replace(read, columns=dict(columns[start : start + COLUMNS_PER_QUERY]))
+        sources = history.list_sources(part, *engine.period)
+        queries += (_prepare_events if read.has_events else _prepare_rows)(engine, part, sources)
+    return [(query, history.list_sources(query.read, *engine.period)) for query in queries]
+
+
+def _prepare_rows(engine: Engine, read: ViewRead, sources: dict[str, Source]) -> list[Query]:
+    changes = sources["changes"]
+    surveyed = {"changes": changes, "replacements": sources["replacements"]}
+    row = engine.select_row(_stored_sql.write_survey(read), read, surveyed)
+    first_known = min(read_statistics(changes.tables, "min._known_time"), default=NEVER)
+    has_older_changes = first_known < find_oldest_needed_time(read, engine.period[0])
+    return _stored_sql.write_queries(
+        read, _stored_sql.read_survey(read, row, has_older_changes=has_older_changes)
+    )
+
+
+def _prepare_events(engine: Engine, read: ViewRead, sources: dict[str, Source]) -> list[Query]:
+    changes = sources["changes"]
+    surveyed = _aggregate_sql.list_surveyed_columns(read)
+    row = engine.select_row(_aggregate_sql.write_survey(read), read, {"changes": changes.select(surveyed)})
+    first_event = min(read_statistics(changes.tables, "min.event_time"), default=NEVER)
+    survey = _aggregate_sql.read_survey(read, row, first_event, engine.period[0])
+    if read.view.events.has_plain_float_sums:
+        _warn_of_canceling_divisors(read, survey.signed_fields)
+    return [_aggregate_sql.write_query(read, survey)]
+
+
+def _warn_of_canceling_divisors(read: ViewRead, signed_fields: set[str]) -> None:
+    for column in read.columns.values():
+        if column.steps[-1].operation != Primitive.DIVIDE:
+            continue
+        divisor = column.steps[column.steps[-1].operands[1]]
+        parts = [divisor, *(column.steps[index] for index in divisor.operands)]
+        if any(
+            step.operation == Primitive.FLOAT_SUM and step.events.field in signed_fields for step in parts
+        ):
+            warn(
+                f"{column.name} divides by a sum that can cancel, and view {read.view.name} adds floats as"
+                " release 0.2.0 did. Where a training set divides by 0, a lookup may return a huge number."
+                " Run `atoll upgrade finalize`, and define the next version of the view"
+            )
+
+
+@dataclass(frozen=True)
+class TrainingJob:
+    """One call of `Client.training_set`, which describes most of these attributes.
+
+    Attributes:
+        pinned: The manifest, if this rebuilds an earlier training set.
+        wait_for_arrivals: Waits until the gateway's region has the writes of these regions before a time.
+    """
+
+    project: str
+    service: str | None
+    plan: messages.DescribeTrainingSetResponse
+    status: messages.HistoryStatusResponse
+    pinned: Manifest | None
+    flush: Flush
+    wait_for_arrivals: Callable[[set[str], int], None]
+    time: str
+    known: Known
+    allow_gaps: bool
+    storage_options: StorageOptions
+
+    def run(self, examples: object, *, progress: bool, memory_limit: str | None) -> TrainingSet:
+        if self.known not in ("available", "served", "event"):
+            raise InvalidArgument(
+                f'known is {self.known!r}; use "available", "served" or "event"', argument="known"
+            )
+        check_plan(self.plan)
+        if is_spark_frame(examples):
+            return self._build(SparkEngine(examples, self.plan, self.time))
+        with open_database(memory_limit) as database:
+            return self._build(
+                DuckDbEngine(database, Examples(examples, self.plan, self.time), progress=progress)
+            )
+
+    def _build(self, engine: Engine) -> TrainingSet:
+        _, latest = engine.period
+        if latest > self.status.now_us + CLOCK_MARGIN_MICROS:
+            raise InvalidArgument(
+                f"the last example is at {format_micros(latest)}, but it is only"
+                f" {format_micros(self.status.now_us)}; check the zone and the unit of their times",
+                argument="time",
+            )
+        own = self._find_region()
+        visibility = Visibility(self.known, own.id, sorted(region.id for region in self.status.regions))
+        reads = [ViewRead(view, {}, visibility, engine.dialect) for view in self.plan.views]
+        for position, column in enumerate(self.plan.columns):
+            reads[column.view].columns[position] = column
+        holders = [
+            select_regions(self.status, view, self.storage_options, allow_gaps=self.allow_gaps)
+            for view in self.plan.views
+        ]
+        histories = self._open_histories(own, holders, visibility, latest)
+        # A gap is published before its baseline, so it is read after the changes.
+        self._check_gaps(engine, reads, holders)
+        manifest = self._write_manifest(engine, reads, histories)
+
+        queries = [query for pair in zip(reads, histories) for query in prepare_queries(engine, *pair)]
+        result = engine.compute(queries)
+        coverage = _measure_coverage(engine, result, [query for query, _ in queries])
+        if warning := coverage.to_warning():
+            warn(warning)
+        sql = ";\n\n".join(query.sql for query, _ in queries)
+        examples = engine.examples if isinstance(engine, DuckDbEngine) else engine
+        return TrainingSet(examples, result, manifest, coverage, sql)
+
+    def _find_region(self) -> messages.HistoryRegion:
+        """Returns the region whose lookups the training set repeats."""
+        name = self.pinned.region if self.pinned else self.status.region
+        for region in self.status.regions:
+            if region.name == name:
+                return region
+        raise NotFound(
+            f"the manifest is from region {name}, which this cluster does not have", argument="manifest"
+        )
+
+    def _open_histories(
+        self,
+        own: messages.HistoryRegion,
+        holders: list[list[messages.HistoryRegion]],
+        visibility: Visibility,
+        latest: int,
+    ) -> list[ViewHistory]:
+        regions = _list_distinct(holders)
+        for region in regions:
+            if not region.is_writing and not region.is_removed:
+                warn(f"region {region.name} archives no more, so its last writes may be missing")
+        if visibility.needs_delays:
+            self.wait_for_arrivals({region.name for region in regions}, latest)
+        # Old examples also need what is new: arrivals, erasures and gaps. A region that holds the views knows
+        # of these, so the others may be away. By its event time, any new write can belong to an old example.
+        if self.known != "event" and all(own in of_view for of_view in holders):
+            self.flush([own], None)
+        else:
+            self.flush([*regions, own] if own.url else regions, None)
+        self.flush(regions, latest)
+
+        def open_all() -> list[ViewHistory]:
+            delays = open_tables(
+                [own] if own.url and visibility.needs_delays else [], "delays", self.storage_options
+            )
+            return [
+                ViewHistory(open_tables(of_view, view.path, self.storage_options), delays)
+                for view, of_view in zip(self.plan.views, holders)
+            ]
+
+        try:
+            return open_all()
+        except NotFound:
+            # A new view gets its table with the next batch.
+            self.flush(regions, None)
+            return open_all()
+
+    def _check_gaps(
+        self, engine: Engine, reads: list[ViewRead], holders: list[list[messages.HistoryRegion]]
+    ) -> None:
+        tables = open_tables(_list_distinct(holders), "gaps", self.storage_options)
+        gaps = [
+            (read.view, gap)
+            for read, regions in zip(reads, holders)
+            for gap in read_gaps(tables, read.view, regions, list(read.columns.values()))
+        ]
+        # The events of the missing changes can be older than the gap.
+        periods = [(0 if self.known == "event" else gap.start, gap.end) for _, gap in gaps]
+        for (view, gap), count in zip(gaps, engine.count_examples(periods)):
+            if not count:
+                continue
+            message = (
+                f"the history of view {view.name} lacks changes {gap}. {count} examples may get old values"
+            )
+            # In time, retention reaches the examples of every model.
+            if not self.allow_gaps and not (self.pinned and gap.is_from_retention):
+                raise IncompleteHistory(f"{message}; drop them, or pass allow_gaps=True")
+            warn(message)
+
+    def _write_manifest(
+        self, engine: Engine, reads: list[ViewRead], histories: list[ViewHistory]
+    ) -> Manifest:
+        """Returns the manifest of this training set. A rebuild keeps its manifest unless the past differs."""
+        tables = [sorted(str(table.metadata().id) for table in history.tables) for history in histories]
+        manifest = Manifest(
+            project=self.project,
+            service=self.service,
+            region=self._find_region().name,
+            known=self.known,
+            time=self.time,
+            built_at=self.status.now_us,
+            period=engine.period,
+            plan=self.plan,
+            tables=tables,
+            backfilled_rows=[],
+        )
+        for read, history in zip(reads, histories):
+            manifest.backfilled_rows.append(_count_backfilled_rows(engine, read, history, manifest))
+        if self.pinned is None:
+            return manifest
+        changes = {}
+        for number, (read, history) in enumerate(zip(reads, histories)):
+            if not set(self.pinned.tables[number]) <= set(tables[number]):
+                changes[read.view.name] = "its history has begun again"
+            elif self.pinned.plan.views[number].events.known_after_us != read.view.events.known_after_us:
+                changes[read.view.name] = "a load has set another --known-after"
+            elif count := _count_added_rows(engine, read, history, self.pinned.built_at):
+                cause = "a load" if read.has_events else "a backfill"
+                late_writes = " or a late write" if self.known == "event" else ""
+                changes[read.view.name] = (
+                    f"{cause}{late_writes} has added {count} rows for the examples' keys"
+                )
+            elif (
+                _count_backfilled_rows(engine, read, history, self.pinned)
+                > self.pinned.backfilled_rows[number]
+            ):
+                changes[read.view.name] = "a backfill was still running then"
+        for view, change in changes.items():
+            warn(
+                f"the past of view {view} has changed since the manifest was written: {change}. The values"
+                " may differ from those that the model was trained on"
+            )
+        return manifest if changes else self.pinned
+
+
+def _count_backfilled_rows(engine: Engine, read: ViewRead, history: ViewHistory, manifest: Manifest) -> int:
+    """Counts the rows for the period of a manifest whose backfills had begun when it was written."""
+    if read.has_events or read.visibility.known == "served":
+        return 0
+    rows = history.list_sources(read, *manifest.period)["changes"]
+    rows = replace(rows, flag="_backfill").select(
+        ["_backfill", "_backfill_time", "event_time", "_known_time"]
+    )
+    had_begun = f"{read.dialect.micros}(_backfill_time) <= {manifest.built_at}"
+    sql = f"SELECT count(*) AS backfilled FROM {read.table('changes')} WHERE {had_begun}"
+    return engine.select_row(sql, read, {"changes": rows})["backfilled"]
+
+
+def _count_added_rows(engine: Engine, read: ViewRead, history: ViewHistory, since: int) -> int:
+    """Counts the rows that were added after a time, although they belong to the examples' past."""
+    if read.visibility.known == "served":
+        return 0
+    added_at = read.known_time
+    is_seen = f"{read.visible_time()} <= _latest"
+    if not read.has_events:
+        added_at = f"coalesce({read.dialect.micros}(c._backfill_time), {added_at})"
+        is_seen += f" OR c._replaces AND {read.event_time} < _latest"
+    is_past = f"{read.event_time} < {since}" if read.visibility.known == "event" else "c._backfill"
+    sql = read.begin_query().finish(
+        "SELECT count(*) AS added",
+        read.from_changes_of_examples(),
+        f"WHERE {added_at} > {since} AND {is_past} AND ({is_seen})",
+    )
+    without_values = read if read.has_events else replace(read, columns={})
+    return engine.select_row(sql, read, history.list_sources(without_values, *engine.period))["added"]
+
+
+def _measure_coverage(engine: Engine, result: Any, queries: list[Query]) -> Coverage:
+    names = sorted({name for query in queries for name in query.reason_columns.values()})
+    counts = engine.count_values(result, names)
+    shortfalls = [
+        Shortfall(query.read.columns[position].name, query.read.view, reason, counts[name][reason.value])
+        for query in queries
+        for position, name in query.reason_columns.items()
+        for reason in Reason
+        if reason != Reason.COMPLETE and reason.value in counts[name]
+    ]
+    return Coverage(shortfalls, engine.example_count)
+
+
+def _list_distinct(holders: list[list[messages.HistoryRegion]]) -> list[messages.HistoryRegion]:
+    return list({region.name: region for regions in holders for region in regions}.values())

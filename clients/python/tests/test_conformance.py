@@ -1,0 +1,100 @@
+"""Runs the cases of `conformance/` against a real server and DuckDB, and shows the SQL that they need."""
+
+from __future__ import annotations
+
+import os
+import re
+import uuid
+from collections.abc import Callable
+from dataclasses import replace
+from datetime import datetime, timedelta, timezone
+from pathlib import Path
+from typing import Any
+
+import pyarrow as pa
+import pytest
+import test_aggregate_sql
+import test_training_sql
+import yaml
+
+import atoll
+from atoll import _aggregate_sql, _stored_sql
+from atoll._sql import DUCKDB, SPARK
+
+CASES = sorted((Path(__file__).parents[3] / "conformance").glob("*.yaml"))
+assert CASES
+
+UNITS = {"d": timedelta(days=1), "us": timedelta(microseconds=1)}
+
+# Builds a training set from a client, examples, and the other arguments of `training_set`.
+Train = Callable[..., pa.Table]
+
+
+def last_midnight() -> datetime:
+    return datetime.now(timezone.utc).replace(hour=0, minute=0, second=0, microsecond=0)
+
+
+def read_time(text: str, midnight: datetime) -> datetime:
+    assert re.fullmatch(r"([+-]\d+(d|us))+", text), text
+    offsets = (int(count) * UNITS[unit] for count, unit in re.findall(r"([+-]\d+)([a-z]+)", text))
+    return midnight + sum(offsets, timedelta())
+
+
+def check_rows(result: pa.Table, expected_rows: list[dict[str, Any]]) -> None:
+    for row, expected in zip(result.to_pylist(), expected_rows, strict=True):
+        found = {name: expected[name] if name in ("id", "at") else row[f"case:{name}"] for name in expected}
+        # As texts, 0.0 differs from -0.0 and from 0.
+        assert repr(found) == repr(expected)
+
+
+def run_case(path: Path, address: str, train: Train) -> None:
+    case = yaml.safe_load(path.read_text())
+    midnight = last_midnight()
+    with atoll.Client(address, project=f"case_{uuid.uuid4().hex}") as client:
+        entity = {"name": "thing", "keys": [{"name": "id", "type": "int64"}]}
+        client.apply({"entities": [entity], "views": [case["view"] | {"name": "case", "entity": "thing"}]})
+        for row in case["input"]:
+            send = client.delete if row.pop("delete", False) else client.write
+            send("case", row, event_time=read_time(row.pop("at"), midnight))
+        ids = [row["id"] for row in case["served"]]
+        served = client.lookup(features=["case:*"], rows={"id": ids}, timeout=30)
+        times = [datetime.now(timezone.utc)] * len(ids)
+        if last_midnight() != midnight:
+            # The windows have moved meanwhile.
+            return run_case(path, address, train)
+        check_rows(served.to_arrow(), case["served"])
+
+        ids += [row["id"] for row in case["past"]]
+        times += [read_time(row["at"], midnight) for row in case["past"]]
+        trained = train(
+            client, pa.table({"id": ids, "event_time": times}), features=["case:*"], known="event"
+        )
+        check_rows(trained, case["served"] + case["past"])
+
+
+@pytest.mark.filterwarnings("ignore::atoll.HistoryWarning")
+@pytest.mark.parametrize("path", CASES, ids=lambda path: path.stem)
+def test_lookups_and_duckdb_conform(path: Path, address: str) -> None:
+    run_case(path, address, lambda client, rows, **options: client.training_set(rows, **options).to_arrow())
+
+
+@pytest.mark.parametrize("engine", ["duckdb", "spark"])
+def test_sql_matches_the_golden_files(engine: str) -> None:
+    dialect = DUCKDB if engine == "duckdb" else SPARK
+    rows = replace(test_training_sql.new_read("available", 60_000_000), dialect=dialect)
+    rows = replace(rows, columns={position: rows.columns[position] for position in (0, 1, 2)})
+    numbers = dict.fromkeys(rows.columns, 1_000)
+    change_survey = _stored_sql.ChangeSurvey(1_000, 1_000, numbers, numbers, [[0, 1], [2]], numbers)
+    events = replace(test_aggregate_sql.new_read("available"), dialect=dialect)
+    events = replace(events, columns={position: events.columns[position] for position in (0, 3, 5, 7, 8)})
+    event_survey = _aggregate_sql.EventSurvey(1_000, 3_000, 2_000, {}, {"price": range(-1, 1)}, set(), set())
+    queries = {
+        "rows": [_stored_sql.write_survey(rows), _stored_sql.write_queries(rows, change_survey)[0].sql],
+        "events": [_aggregate_sql.write_survey(events), _aggregate_sql.write_query(events, event_survey).sql],
+    }
+    for name, texts in queries.items():
+        path = Path(__file__).parent / "golden" / f"{name}.{engine}.sql"
+        text = ";\n\n".join(texts) + "\n"
+        if os.environ.get("ATOLL_REWRITE_GOLDEN_SQL"):
+            path.write_text(text)
+        assert path.read_text() == text, "if the change is intended, run this with ATOLL_REWRITE_GOLDEN_SQL=1"

@@ -1,0 +1,308 @@
+//! The plan of a training set: the tables of its views, and the steps that compute each column. Clients
+//! translate the steps to SQL, so they need to know nothing about definitions.
+
+use super::AdminHandler;
+use aggregate::{AggregateFunction, Operand, Window};
+use gateway::{
+    catalog::{GatewayServiceColumn, GatewayView},
+    error::ApiError,
+};
+use history::table::{column_name, view_path};
+use proto::{
+    conversion::value_json,
+    id::FeatureId,
+    name::{EVENT_TIME, Name},
+    reason::ErrorReason,
+    schema::Combine,
+    source::{FieldFilter, FilterValue},
+    types::ScalarType,
+};
+use registry::{
+    Catalog, aggregation::WindowComputation, catalog::CatalogView, generation::Switch,
+    region::Region,
+};
+use wire::{
+    TRAINING_PLAN_VERSION,
+    v1::{self, PlanOperation},
+};
+
+impl AdminHandler {
+    pub(super) fn describe_training_set(
+        &self,
+        request: &v1::DescribeTrainingSetRequest,
+    ) -> Result<v1::DescribeTrainingSetResponse, ApiError> {
+        // The gateway's catalog selects and names the columns, as it does for a lookup.
+        let gateway_catalog = self.catalog_feed.subscribe().borrow().clone();
+        let project = gateway_catalog.project(&request.project)?;
+        let columns = match (request.service.as_str(), &request.features[..]) {
+            ("", features @ [_, ..]) => project.features(features)?,
+            (service, []) if !service.is_empty() => project.service(service)?.to_vec(),
+            _ => {
+                return Err(ApiError::new(
+                    ErrorReason::InvalidRequest,
+                    "name either a feature service or features",
+                ));
+            }
+        };
+        let catalog = self.node.global.catalog();
+        let mut response = v1::DescribeTrainingSetResponse {
+            plan_version: TRAINING_PLAN_VERSION,
+            ..Default::default()
+        };
+        for column in &columns {
+            if column.view.is_request() {
+                let feature = &column.view.features[usize::from(column.feature.0)];
+                response.request.push(v1::TrainingColumn {
+                    name: column.label.to_string(),
+                    table_column: feature.name.to_string(),
+                    r#type: column.ty.to_string(),
+                    categories: column.categories().to_vec(),
+                    ..Default::default()
+                });
+                continue;
+            }
+            let removed = || {
+                ApiError::new(ErrorReason::RevisionChanged, "a view was just removed; try again")
+            };
+            let view = catalog.view(column.view.id).ok_or_else(removed)?;
+            let described = describe_view(view, &column.view, &catalog);
+            let has_delay =
+                described.events.as_ref().is_some_and(|events| events.known_after_us > 0);
+            if has_delay && request.plan_version == 0 {
+                let message = format!(
+                    "the events of view {} were loaded with --known-after, which this client would ignore; upgrade the client",
+                    described.name
+                );
+                return Err(ApiError::for_field(
+                    ErrorReason::InvalidRequest,
+                    "plan_version",
+                    message,
+                ));
+            }
+            let index =
+                response.views.iter().position(|it| *it == described).unwrap_or_else(|| {
+                    response.views.push(described);
+                    response.views.len() - 1
+                });
+            response
+                .columns
+                .push(v1::TrainingColumn { view: index as u32, ..describe_column(column, view) });
+        }
+        Ok(response)
+    }
+}
+
+/// A decommissioned region no longer holds the view, but its tables have what it accepted.
+pub(super) fn list_archiving_regions<'a>(
+    view: &CatalogView,
+    catalog: &'a Catalog,
+) -> Vec<&'a Region> {
+    let residency = catalog.registry().residencies.get(&view.view.residency);
+    let regions = catalog.registry().regions.values().map(|it| &**it);
+    regions.filter(|it| residency.is_none_or(|set| set.contains(&it.id))).collect()
+}
+
+fn describe_view(view: &CatalogView, read: &GatewayView, catalog: &Catalog) -> v1::TrainingView {
+    let keys = view.entity.keys.iter().zip(&read.entity.keys);
+    let regions = list_archiving_regions(view, catalog);
+    let switches = catalog
+        .registry()
+        .generations
+        .get(&view.definition.id)
+        .into_iter()
+        .flat_map(|it| it.switches());
+    let describe_switch = |switch: &Switch| v1::TrainingSwitch {
+        generation: switch.generation.0,
+        at_us: switch.at_millis.cast_signed() * 1_000,
+        revision: switch.revision.0,
+    };
+    v1::TrainingView {
+        name: view.view.label(),
+        id: view.definition.id.0,
+        path: view.view.history().map(|_| view_path(view, catalog)).unwrap_or_default(),
+        keys: keys
+            .map(|(key, in_lookups)| v1::TrainingKey {
+                name: in_lookups.name.to_string(),
+                table_column: key.name.to_string(),
+                r#type: key.ty.as_str().into(),
+            })
+            .collect(),
+        ttl_us: view.view.settings.ttl.span().map(|ttl| ttl.millis() * 1_000),
+        regions: regions.iter().map(|region| region.settings.name.to_string()).collect(),
+        residency: view.view.residency.0.into(),
+        role: read.role.as_ref().map(ToString::to_string).unwrap_or_default(),
+        switches: switches.map(describe_switch).collect(),
+        events: view.view.aggregation.as_ref().map(|aggregation| v1::TrainingEvents {
+            fields: aggregation
+                .events
+                .fields
+                .iter()
+                .map(|it| (it.name.to_string(), it.ty.as_str().into()))
+                .collect(),
+            max_future_us: (catalog.max_future() + catalog.max_offset()).as_micros() as u64,
+            known_after_us: aggregation
+                .backfill
+                .as_ref()
+                .and_then(|load| load.known_after_micros)
+                .unwrap_or(0),
+            has_plain_float_sums: aggregation.float_sums.is_plain(),
+        }),
+    }
+}
+
+fn describe_column(column: &GatewayServiceColumn, view: &CatalogView) -> v1::TrainingColumn {
+    let feature = &view.view.features[usize::from(column.feature.0)];
+    let default = feature.default.as_ref().and_then(|default| default.value(feature.ty()).ok());
+    let windows = view.view.window_computations(&feature.name);
+    let describe =
+        |window| describe_for_old_clients(window, select_events(view, column.feature, window));
+    v1::TrainingColumn {
+        name: column.label.to_string(),
+        view: 0,
+        table_column: column_name(feature).to_string(),
+        r#type: column.ty.to_string(),
+        stored_type: feature.ty().to_string(),
+        combine: format!("{:?}", feature.combine).to_lowercase(),
+        default_json: default
+            .map(|value| value_json::render(&value))
+            .filter(|it| !it.is_null())
+            .map(|it| it.to_string()),
+        default_for_null: feature.default_for_null,
+        categories: column.categories().to_vec(),
+        feature: feature.name.to_string(),
+        aggregates: windows.iter().map(describe).collect(),
+        steps: plan_steps(view, column.feature, &windows),
+    }
+}
+
+/// `windows` is empty for a stored feature, and has the dividend and the divisor for a ratio.
+fn plan_steps(
+    view: &CatalogView,
+    feature: FeatureId,
+    windows: &[WindowComputation],
+) -> Vec<v1::PlanStep> {
+    let mut steps = Steps::default();
+    let results: Vec<_> =
+        windows.iter().map(|window| steps.add_window(view, feature, window)).collect();
+    if let [dividend, divisor] = results[..] {
+        steps.divide(dividend, divisor);
+    }
+    if windows.is_empty() {
+        let operation = match view.view.features[usize::from(feature.0)].combine {
+            Combine::Latest => PlanOperation::Latest,
+            Combine::Sum => PlanOperation::SumOfRegions,
+            Combine::Min => PlanOperation::MinOfRegions,
+            Combine::Max => PlanOperation::MaxOfRegions,
+        };
+        steps.add(operation, Vec::new(), None);
+    }
+    steps.0
+}
+
+/// The steps of one column. Each method returns the index of the step that has its result.
+#[derive(Default)]
+struct Steps(Vec<v1::PlanStep>);
+
+impl Steps {
+    fn add(
+        &mut self,
+        operation: PlanOperation,
+        operands: Vec<u32>,
+        events: Option<v1::WindowEvents>,
+    ) -> u32 {
+        self.0.push(v1::PlanStep { operation: operation.into(), operands, events });
+        self.0.len() as u32 - 1
+    }
+
+    fn divide(&mut self, dividend: u32, divisor: u32) -> u32 {
+        self.add(PlanOperation::Divide, vec![dividend, divisor], None)
+    }
+
+    fn add_window(
+        &mut self,
+        view: &CatalogView,
+        feature: FeatureId,
+        window: &WindowComputation,
+    ) -> u32 {
+        let events = select_events(view, feature, window);
+        let mut fields =
+            view.view.aggregation.iter().flat_map(|aggregation| &aggregation.events.fields);
+        let is_float = fields.any(|field| {
+            field.name.as_str() == events.field
+                && matches!(field.ty, ScalarType::Float32 | ScalarType::Float64)
+        });
+        let sum = if is_float { PlanOperation::FloatSum } else { PlanOperation::IntegerSum };
+        let mut read = |operation| self.add(operation, Vec::new(), Some(events.clone()));
+        match window.function {
+            AggregateFunction::Count => read(PlanOperation::Count),
+            AggregateFunction::Sum => read(sum),
+            AggregateFunction::Min => read(PlanOperation::Min),
+            AggregateFunction::Max => read(PlanOperation::Max),
+            AggregateFunction::LastN => read(PlanOperation::LastN),
+            AggregateFunction::Avg => {
+                let total = read(sum);
+                let count = read(PlanOperation::Count);
+                self.divide(total, count)
+            }
+        }
+    }
+}
+
+fn select_events(
+    view: &CatalogView,
+    feature: FeatureId,
+    computation: &WindowComputation,
+) -> v1::WindowEvents {
+    let (aggregates, aggregation) = (view.aggregates.as_ref())
+        .zip(view.view.aggregation.as_ref())
+        .expect("only an aggregate view has windows");
+    let name_of = |operand| match operand {
+        Operand::EventTime => EVENT_TIME.to_owned(),
+        Operand::Field(id) => aggregation.events.fields[usize::from(id.0)].name.to_string(),
+    };
+    let window = Window::new(computation.window.duration()).expect("the planner has checked it");
+    v1::WindowEvents {
+        field: computation.of.clone().unwrap_or_else(|| EVENT_TIME.into()),
+        window_us: window.length().as_micros() as u64,
+        hop_us: window.hop().as_micros() as u64,
+        conditions: computation.filters.iter().map(to_condition).collect(),
+        n: computation.n.unwrap_or(0) as u32,
+        list_fields: aggregates.schema.list_columns(feature).into_iter().map(name_of).collect(),
+    }
+}
+
+fn to_condition((field, filter): (&Name, &FieldFilter)) -> v1::EventCondition {
+    let mut condition = v1::EventCondition { field: field.to_string(), ..Default::default() };
+    for value in filter.values() {
+        match value {
+            FilterValue::Bool(flag) => condition.integers.push((*flag).into()),
+            FilterValue::Integer(number) => condition.integers.push(*number),
+            FilterValue::Text(text) => condition.strings.push(text.clone()),
+        }
+    }
+    condition
+}
+
+fn describe_for_old_clients(
+    computation: &WindowComputation,
+    events: v1::WindowEvents,
+) -> v1::TrainingAggregate {
+    use AggregateFunction::{Avg, Count, LastN, Max, Min, Sum};
+    // A new function stops the build here, because requests without a `plan_version` must be refused for it.
+    let function @ (Count | Sum | Avg | Min | Max | LastN) = computation.function;
+    let v1::WindowEvents { field, window_us, hop_us, n, list_fields, conditions: _ } = events;
+    let filters = computation.filters.iter();
+    v1::TrainingAggregate {
+        function: function.as_str().into(),
+        field,
+        window_us,
+        hop_us,
+        filters: filters
+            .map(|(name, filter)| {
+                (name.to_string(), serde_json::json!(filter.values()).to_string())
+            })
+            .collect(),
+        n,
+        list_fields,
+    }
+}
