@@ -81,7 +81,8 @@ def write_randomly(
     client: atoll.Client, seed: int, steps: int
 ) -> tuple[pd.DataFrame, list[atoll.LookupResult]]:
     """Returns examples, and what lookups returned for them between partial, late and deleting writes."""
-    draw, start = random.Random(seed), datetime.now(timezone.utc)
+    # No write is dated ahead, because lookups would return it before examples may see it.
+    draw, start = random.Random(seed), datetime.now(timezone.utc) - timedelta(hours=1)
     keys = {"user_id": [0, 1, 2, 2, 3], "code": ["a", "b", "a", "b", "a"]}
     examples, lookups = [], []
     for step in range(steps):
