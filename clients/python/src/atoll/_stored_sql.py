@@ -238,6 +238,9 @@ class _QueryWriter:
     def _join_values(self, cell: _Cell) -> str:
         name = f"cell{cell.number}"
         is_winner = f"{name}._key = winners._key AND {name}._rank = _winner{cell.number}"
+        # An engine that does not keep shared steps would find the winners again for each cell.
+        if not self._read.dialect.materialized:
+            return f"LEFT JOIN ranked_changes AS {name} ON {is_winner}"
         self._steps.add(
             name,
             "The values of the changes that win this cell for some example.",

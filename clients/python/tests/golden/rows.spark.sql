@@ -91,27 +91,7 @@ leaders AS (
   WINDOW so_far AS (PARTITION BY _key ORDER BY _time, _row NULLS FIRST ROWS UNBOUNDED PRECEDING)),
 -- For each example and cell, the rank of the change that wins.
 winners AS (
-  SELECT * FROM leaders WHERE _row IS NOT NULL),
--- The values of the changes that win this cell for some example.
-cell0 AS (
-  SELECT _key, _rank, _at, _deleted,
-    _f0, _f1
-  FROM ranked_changes AS cell0 SEMI JOIN winners ON cell0._key = winners._key AND cell0._rank = _winner0),
--- The values of the changes that win this cell for some example.
-cell1 AS (
-  SELECT _key, _rank, _at, _deleted,
-    _f2
-  FROM ranked_changes AS cell1 SEMI JOIN winners ON cell1._key = winners._key AND cell1._rank = _winner1),
--- The values of the changes that win this cell for some example.
-cell2 AS (
-  SELECT _key, _rank, _at, _deleted,
-    _f2
-  FROM ranked_changes AS cell2 SEMI JOIN winners ON cell2._key = winners._key AND cell2._rank = _winner2),
--- The values of the changes that win this cell for some example.
-cell3 AS (
-  SELECT _key, _rank, _at, _deleted,
-    _f2
-  FROM ranked_changes AS cell3 SEMI JOIN winners ON cell3._key = winners._key AND cell3._rank = _winner3)
+  SELECT * FROM leaders WHERE _row IS NOT NULL)
 SELECT _row,
   CASE WHEN NOT coalesce(NOT cell0._deleted AND cell0._at >= _time - 60000000, FALSE) THEN _default0 ELSE CASE WHEN NOT cell0._deleted AND cell0._at >= _time - 60000000 THEN cell0._f0 END END AS _value0,
   CASE WHEN NOT cell0._deleted AND cell0._at >= _time - 60000000 THEN cell0._f1 END AS _value1,
@@ -133,8 +113,8 @@ SELECT _row,
     WHEN _time <= _expired_until THEN 5
     WHEN TRUE THEN 8 END AS TINYINT) AS _reason2
 FROM winners
-LEFT JOIN cell0 ON cell0._key = winners._key AND cell0._rank = _winner0
-LEFT JOIN cell1 ON cell1._key = winners._key AND cell1._rank = _winner1
-LEFT JOIN cell2 ON cell2._key = winners._key AND cell2._rank = _winner2
-LEFT JOIN cell3 ON cell3._key = winners._key AND cell3._rank = _winner3
+LEFT JOIN ranked_changes AS cell0 ON cell0._key = winners._key AND cell0._rank = _winner0
+LEFT JOIN ranked_changes AS cell1 ON cell1._key = winners._key AND cell1._rank = _winner1
+LEFT JOIN ranked_changes AS cell2 ON cell2._key = winners._key AND cell2._rank = _winner2
+LEFT JOIN ranked_changes AS cell3 ON cell3._key = winners._key AND cell3._rank = _winner3
 CROSS JOIN {defaults}
