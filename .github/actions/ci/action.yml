@@ -26,6 +26,8 @@ runs:
       shell: bash
       env:
         ARGUMENTS: ${{ inputs.arguments }}
+        # The data of incremental builds would not fit into GitHub's cache.
+        CARGO_INCREMENTAL: "0"
     - if: always()
       run: sudo chown -R "$USER" ~/.cache/atoll ~/.cargo
       shell: bash
