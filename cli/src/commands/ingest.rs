@@ -158,6 +158,13 @@ fn format_sources(sources: &[SourceStatus]) -> String {
         for problem in &source.problems {
             text.push_str(&format!("\n! {}", format_problem(source, problem)));
         }
+        if source.superseded > 0 {
+            text.push_str(&format!(
+                "\nThe superseded rows of {} lost to a newer event or a deletion. If the last record of a key must win, \
+                 as behind a Top-N, its view must not have from.event_time.",
+                source.name
+            ));
+        }
         if let Some(refusal) = &source.last_refusal {
             let refusal = format_problem(source, refusal);
             text.push_str(&format!("\nlast refused record of {refusal}"));

@@ -49,6 +49,18 @@ views:
     features: [{ name: orders, type: int64 }]
 ";
 
+/// The mistake of dating the rows of the Top-N by their own field, which would keep replaced rows.
+const DATED_TOP_N: &str = "
+project: lab
+sources:
+  - { name: dated_ranks, topic: ranked, brokers: lab }
+views:
+  - name: dated_ranks
+    entity: shop_place
+    from: { source: dated_ranks, event_time: { field: at_ms, unit: ms } }
+    features: [{ name: user_id, type: int64 }, { name: cents, type: int64 }]
+";
+
 /// A view and a key in it.
 type RowKey = (String, Vec<i64>);
 
@@ -225,5 +237,11 @@ fn each_key_ends_as_flink_computes_it_and_no_live_key_is_missing_while_a_node_is
         let status = cluster.run_command(0, &["ingest", "status", source]);
         assert!(status["deleted"] != 0 && status["refused"] == 0, "{status}");
     }
+    cluster.apply(DATED_TOP_N);
+    wait_for("a refusal that names the setting", || {
+        let status = cluster.run_command(0, &["ingest", "status", "dated_ranks"]);
+        (status["refused"] != 0 && status.to_string().contains("remove from.event_time"))
+            .then_some(())
+    });
     eprintln!("{} orders, {} reads of live rows", shop.order_count, shop.live_read_count);
 }
