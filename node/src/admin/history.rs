@@ -9,14 +9,15 @@ use gateway::{
     access::Permission, admin::AdminContext, error::ApiError, write::backfill::BackfillBatch,
 };
 use history::{BackfillError, BackfillKeys, WORKER_PREFIX, table::view_path};
+use metadata::registry_client::outcome_to_revision;
 use net::object_location::ObjectLocation;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use proto::{
-    id::{NodeId, RegionId},
+    id::{NodeId, RegionId, ViewId},
     reason::ErrorReason,
     time::EventTime,
 };
-use registry::{Catalog, catalog::CatalogView, region::Region};
+use registry::{Catalog, RegistryRequest, catalog::CatalogView, region::Region};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Weak, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
@@ -132,6 +133,17 @@ impl Node {
             batch.rows.extend(remaining.map(|(row, _)| row));
         }
         Ok((row_count - batch.rows.len()) as u64)
+    }
+
+    /// Lets all regions refuse the clients that would still read the rows which a backfill has taken back.
+    async fn record_replaced_backfill(&self, view: ViewId) -> anyhow::Result<()> {
+        let catalog = self.global.catalog();
+        let definition = &catalog.view(view).context("the view was removed")?.definition;
+        if !definition.has_replaced_backfills {
+            let request = RegistryRequest::RecordReplacedBackfill { view: definition.id };
+            outcome_to_revision(self.global.propose("atoll", None, request).await?)?;
+        }
+        Ok(())
     }
 
     async fn report_archive(&self, request: &ReportArchive) -> ArchiveReport {
@@ -353,7 +365,13 @@ impl AdminHandler {
         };
         let backfill = async {
             let erased_count = self.node.remove_erased_rows(&mut batch).await?;
-            history.backfill(batch).await.map(|()| erased_count)
+            let view = batch.rows.first().map(|(routed, _)| routed.row.view);
+            let replaced_view = view.filter(|_| batch.run.replaces);
+            history.backfill(batch).await?;
+            if let Some(view) = replaced_view {
+                self.node.record_replaced_backfill(view).await?;
+            }
+            Ok(erased_count)
         };
         let Ok(result) = timeout(BACKFILL_TIMEOUT, backfill).await else {
             let message = "the history has not got the rows in time; see `atoll history status`, and send them again";

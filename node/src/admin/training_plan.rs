@@ -66,18 +66,8 @@ impl AdminHandler {
             };
             let view = catalog.view(column.view.id).ok_or_else(removed)?;
             let described = describe_view(view, &column.view, &catalog);
-            let has_delay =
-                described.events.as_ref().is_some_and(|events| events.known_after_us > 0);
-            if has_delay && request.plan_version == 0 {
-                let message = format!(
-                    "the events of view {} were loaded with --known-after, which this client would ignore; upgrade the client",
-                    described.name
-                );
-                return Err(ApiError::for_field(
-                    ErrorReason::InvalidRequest,
-                    "plan_version",
-                    message,
-                ));
+            if request.plan_version == 0 {
+                check_readable_by_old_clients(view, &described)?;
             }
             let index =
                 response.views.iter().position(|it| *it == described).unwrap_or_else(|| {
@@ -90,6 +80,25 @@ impl AdminHandler {
         }
         Ok(response)
     }
+}
+
+/// Fails if the view uses an option that the client of release 0.2.0 would silently ignore.
+fn check_readable_by_old_clients(
+    view: &CatalogView,
+    described: &v1::TrainingView,
+) -> Result<(), ApiError> {
+    let option = if described.events.as_ref().is_some_and(|events| events.known_after_us > 0) {
+        "was loaded with --known-after"
+    } else if view.definition.has_replaced_backfills {
+        "was backfilled with replace=True"
+    } else {
+        return Ok(());
+    };
+    let message = format!(
+        "view {} {option}, which this client would ignore; upgrade the client",
+        described.name
+    );
+    Err(ApiError::for_field(ErrorReason::InvalidRequest, "plan_version", message))
 }
 
 /// A decommissioned region no longer holds the view, but its tables have what it accepted.

@@ -193,12 +193,24 @@ impl Registry {
             RegistryRequest::RecordFill { view, version, origin, progress } => {
                 Ok(self.record_fill(view, version, origin, progress))
             }
+            RegistryRequest::RecordReplacedBackfill { view } => {
+                Ok(self.record_replaced_backfill(view))
+            }
             RegistryRequest::RecordNodeRemoval { node } => Ok(self.access.record_removal(node)),
             RegistryRequest::UseJoinToken { id, node } => {
                 self.access.use_join_token(id, node, at_millis)
             }
         };
         descriptions.map(|words| (words, None)).map_err(|error| vec![error])
+    }
+
+    fn record_replaced_backfill(&mut self, id: ViewId) -> Vec<String> {
+        let Some(view) = self.views.get_mut(&id).filter(|view| !view.has_replaced_backfills) else {
+            return Vec::new();
+        };
+        Arc::make_mut(view).has_replaced_backfills = true;
+        let project = &self.projects[&view.project];
+        vec![format!("replace backfilled rows of view {project}/{}", view.label())]
     }
 
     fn create_cluster(

@@ -192,6 +192,8 @@ pub enum RegistryRequest {
     },
     /// Records that the new totals and lists of an aggregate view have the earlier events of a region. Since version 11.
     RecordFill { view: ViewId, version: SchemaVersion, origin: RegionId, progress: FillProgress },
+    /// Records that a backfill of a view has taken back rows of earlier ones. Since version 12.
+    RecordReplacedBackfill { view: ViewId },
 }
 
 impl RegistryRequest {
@@ -212,6 +214,7 @@ impl RegistryRequest {
             | Self::RaiseFormat { .. }
             | Self::RecordBackfill { .. }
             | Self::RecordFill { .. }
+            | Self::RecordReplacedBackfill { .. }
             | Self::RotateAuthority { .. }
             | Self::AddRegion { .. }
             | Self::SetRegionState { .. }
@@ -282,7 +285,8 @@ impl state_machine::VersionedCommand for RegistryCommand {
                 ..
             } => definitions.iter().map(format_of_definitions).max().unwrap_or_default(),
             RegistryRequest::Restore { registry, .. } => format_of_backup(registry),
-            RegistryRequest::RecordBackfill { known_after_micros: Some(_), .. } => {
+            RegistryRequest::RecordBackfill { known_after_micros: Some(_), .. }
+            | RegistryRequest::RecordReplacedBackfill { .. } => {
                 ClusterFormat::REPRODUCIBLE_TRAINING
             }
             RegistryRequest::RecordBackfill { .. } | RegistryRequest::RecordFill { .. } => {
@@ -324,6 +328,7 @@ pub fn format_of_backup(registry: &Registry) -> ClusterFormat {
     let mut loads = aggregations().filter_map(|aggregation| aggregation.backfill.as_ref());
     if aggregations().any(|aggregation| !aggregation.float_sums.is_plain())
         || loads.any(|load| load.known_after_micros.is_some())
+        || registry.views.values().any(|view| view.has_replaced_backfills)
         || registry.services.values().any(|service| !service.category_counts.is_empty())
     {
         ClusterFormat::REPRODUCIBLE_TRAINING

@@ -195,6 +195,10 @@ pub struct View {
     /// step may be larger by that much, because no clock is the cause.
     #[serde(default, skip_serializing_if = "Duration::is_zero")]
     pub retention_cut: Duration,
+    /// Whether a backfill has taken back rows of earlier ones. Those rows stay in the history, and the
+    /// client of release 0.2.0 does not know that it must skip them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_replaced_backfills: bool,
     /// The settings that may change at any time.
     pub settings: ViewOptions,
     #[serde(default)]

@@ -156,6 +156,7 @@ impl PlanDraft {
             longest_max_late: max_late,
             expiry_watermark: EventTime::default(),
             retention_cut: std::time::Duration::ZERO,
+            has_replaced_backfills: false,
             settings,
             revisions: Default::default(),
         };
