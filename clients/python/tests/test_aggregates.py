@@ -245,6 +245,7 @@ def test_backfill_names_mistakes_in_its_files_before_it_begins(
     assert found.to_numpy().tolist() == [[2, 5]]
 
 
+@pytest.mark.filterwarnings("ignore:some events are older than all windows")
 @pytest.mark.parametrize("is_loaded_first", [True, False])
 @pytest.mark.parametrize("has_hole", [True, False])
 def test_plan_warns_of_events_between_the_backfill_and_the_first_windows(

@@ -219,6 +219,44 @@ def test_coverage_of_windows_notices_a_new_field_but_not_the_writes_of_other_key
     }
 
 
+def test_coverage_notices_a_field_that_began_within_the_only_window(store: Shop) -> None:
+    store.define(RIDES)
+    times = [PAST + hour * HOUR for hour in range(720)]
+    store.load_events("rides", {"id": [1] * 720, "fare": [None] * 600 + [1.0] * 120, "event_time": times})
+    with pytest.warns(atoll.HistoryWarning, match="rides:spend"):
+        training = store.training_set([{"id": 1, "event_time": times[-1]}], features=["rides:*"])
+    assert coverage_of(training) == {("rides:spend", "incomplete_window"): 1}
+
+
+def test_write_warns_of_events_that_no_training_set_will_have(store: Shop) -> None:
+    store.define(RIDES.replace("since: SINCE, ", ""))
+    with pytest.warns(atoll.HistoryWarning, match="training sets will lack them"):
+        result = store.write("rides", {"id": [1, 1], "event_time": [now() - 20 * DAY, now()]})
+    assert result.expired == 1
+
+
+def test_old_client_is_refused_only_once_it_would_ignore_an_option(
+    store: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def describe_as_old_client(view: str) -> None:
+        with monkeypatch.context() as patch:
+            patch.setattr("atoll._core.PLAN_VERSION", 0)
+            store._describe_view(view, 30)
+
+    store.define(RIDES)
+    store.define(PLANS)
+    store.backfill("plans", {"id": 1, "price": 5}, event_time=PAST, known_after="0s")
+    describe_as_old_client("plans")
+    describe_as_old_client("rides")
+
+    store.backfill("plans", {"id": 1, "price": 5}, event_time=PAST, known_after="1d", replace=True)
+    store.load_events("rides", {"id": [1], "fare": [1.0], "event_time": [PAST]}, "--known-after", "1d")
+    store.define(PLANS.replace("default: -1 }", "default: -1 }, { name: seats, type: int32 }"))
+    for view, option in [("plans", "replace=True"), ("rides", "--known-after")]:
+        with pytest.raises(atoll.InvalidArgument, match=f"{option}.*upgrade the client"):
+            describe_as_old_client(view)
+
+
 def test_manifest_notices_a_backfill_that_was_running(store: Shop) -> None:
     store.define(PLANS)
     examples = [{"id": 0, "event_time": PAST + DAY}]

@@ -20,7 +20,9 @@ from test_documentation import PACKAGE, REPOSITORY
 from test_training_set import JANUARY, PROFILE, define, write_randomly
 
 import atoll
+from atoll import _messages as messages
 from atoll.__main__ import main
+from atoll._in_flight import StepEvidence, can_explain_window
 
 
 @pytest.fixture(scope="module")
@@ -156,6 +158,23 @@ services: [{ name: model, features: ["sales:*"], log: 100% }]""")
         rewrite(Path(file), rows.set_column(rows.num_columns - 1, "amount", pa.array([1e3])))
         summary = store.skew_report("model").to_pandas()
         assert summary["unexplained"].tolist() == summary["values"].tolist()
+
+
+@pytest.mark.parametrize(
+    ("costs", "explained", "unexplained"),
+    [([2.0, 0.5], [None, 4.0, 5.0, 20.0], [3.0, 21.0, 1e16, -5.0]), ([0.1, 0.2, -0.3], [None, 3.6e17], [])],
+)
+def test_divisor_that_may_have_been_zero_excuses_any_ratio_only_if_it_can_cancel(
+    costs: list[float], explained: list[float | None], unexplained: list[float]
+) -> None:
+    total = messages.PlanStep(operation="PLAN_OPERATION_FLOAT_SUM")
+    steps = [total, total, messages.PlanStep(operation="PLAN_OPERATION_DIVIDE", operands=[0, 1])]
+    evidence = {
+        0: StepEvidence(10.0, counted=[], uncounted=[], smallest=10.0),
+        1: StepEvidence(sum(costs), counted=costs, uncounted=[], rounding=1e-15, smallest=min(costs)),
+    }
+    served = [*explained, *unexplained]
+    assert [ratio for ratio in served if can_explain_window(ratio, steps, evidence)] == explained
 
 
 def test_extreme_in_flight_excuses_nothing_below_the_settled_one(own_address: str, tmp_path: Path) -> None:

@@ -210,7 +210,7 @@ pub async fn describe_expired_rows(
     let view = loaded.ok().map(|(view, _)| view);
     if view.as_ref().is_some_and(|it| it.events.is_some()) {
         return Some(format!(
-            "{count} events are older than all windows of the view and are not served"
+            "{count} events are older than all windows of the view and are not served. Training sets have them only if they came from `atoll load`"
         ));
     }
     let ttl = view.and_then(|it| it.ttl);

@@ -21,6 +21,9 @@ from ._training_sql import NEVER, FeatureSql, Query, ViewRead, finish_query
 
 LIST_STRING_BYTES = 64
 
+# If only a few events at the beginning lack a field, that may be chance.
+MIN_EVENTS_BEFORE_NEW_FIELD = 20
+
 
 @dataclass(frozen=True)
 class EventSurvey:
@@ -32,6 +35,7 @@ class EventSurvey:
             example precedes that.
         first_read: The time of the oldest event that the query reads.
         first_values: For each field, the time of the oldest of those events that has it.
+        new_fields: The fields that all of those events lack up to some time, and have from then on.
         top_bins: For each field of floats that is summed up, the result of `find_top_bins`.
         signed_fields: Those of these fields that have negative values.
         fields_without_nulls: The counted fields that every event has. Their counts equal that of all events.
@@ -41,6 +45,7 @@ class EventSurvey:
     first_arrival: int | None
     first_read: int
     first_values: dict[str, int]
+    new_fields: set[str]
     top_bins: dict[str, range]
     signed_fields: set[str]
     fields_without_nulls: set[str]
@@ -69,26 +74,34 @@ def write_survey(read: ViewRead) -> str:
     for number, name in enumerate(_list_operands(read, *Primitive)):
         time = f"CASE WHEN {read.column(name)} IS NOT NULL THEN c.event_time END"
         results.append(f"{micros}(min({time})) AS first_value{number}")
+        time = f"CASE WHEN {read.column(name)} IS NULL THEN c.event_time END"
+        results.append(f"{micros}(max({time})) AS last_null{number}, count({time}) AS nulls{number}")
     for number, name in enumerate(_list_operands(read, Primitive.FLOAT_SUM)):
         size = f"nullif(abs({read.column(name)}), 0)"
         results.append(f"min({size}) AS smallest{number}, max({size}) AS largest{number}")
         results.append(f"min({read.column(name)}) < 0 AS is_signed{number}")
-    for number, name in enumerate(_list_operands(read, Primitive.COUNT)):
-        results.append(f"count({read.column(name)}) < count(*) AS has_nulls{number}")
     return f"{select(*results)}\nFROM {read.table('changes')} AS c WHERE NOT _erased"
 
 
 def read_survey(read: ViewRead, row: Mapping[str, Any], first_event: int, first_example: int) -> EventSurvey:
-    fields = enumerate(_list_operands(read, *Primitive))
+    fields = list(enumerate(_list_operands(read, *Primitive)))
     can_miss_writes = first_example < (row["first_arrival"] or 0)
     floats = list(enumerate(_list_operands(read, Primitive.FLOAT_SUM)))
-    counted = enumerate(_list_operands(read, Primitive.COUNT))
+    counted = _list_operands(read, Primitive.COUNT)
     return EventSurvey(
-        fields_without_nulls={name for number, name in counted if not row[f"has_nulls{number}"]},
+        fields_without_nulls={
+            name for number, name in fields if name in counted and not row[f"nulls{number}"]
+        },
         first_event=first_event,
         first_arrival=row["first_arrival"] if can_miss_writes else None,
         first_read=row["first_read"] or NEVER,
         first_values={name: row[f"first_value{number}"] or NEVER for number, name in fields},
+        new_fields={
+            name
+            for number, name in fields
+            if row[f"nulls{number}"] >= MIN_EVENTS_BEFORE_NEW_FIELD
+            and row[f"last_null{number}"] <= (row[f"first_value{number}"] or NEVER)
+        },
         top_bins={
             name: find_top_bins(row[f"smallest{number}"] or 1.0, row[f"largest{number}"] or 1.0)
             for number, name in floats
@@ -506,8 +519,9 @@ class _QueryWriter:
             )
         first_event = survey.first_event
         first_value = max(survey.first_values.get(step.events.field, 0) for step in column.steps)
-        # A field may be rare. It counts as new only if all events of a whole window lack it.
-        if first_value > survey.first_read + longest_window:
+        # A field that some later events lack may just be rare, unless all events of a whole window lack it.
+        is_new = any(step.events.field in survey.new_fields for step in column.steps)
+        if is_new or first_value > survey.first_read + longest_window:
             reasons.append((f"_time > {survey.first_read} AND _time <= {first_value}", Reason.BEFORE_FEATURE))
             first_event = first_value
         reasons.append((f"_time < {first_event + longest_window}", Reason.INCOMPLETE_WINDOW))

@@ -267,6 +267,9 @@ class Core:
 
         if schema.takes_events and options.backfill is None:
             result = yield from self._send_events(requests, send)
+            # A writer only counts them, because its thread could turn a warning into a failed batch.
+            if result.expired and not options.is_streamed:
+                _warn_of_expired_events(schema.name)
         else:
             result = yield from _send_rows(requests, send, options.backfill)
         result._data = data
@@ -700,6 +703,15 @@ def _check_columns(table: Table, schema: ViewSchema, options: WriteOptions) -> N
         )
     if options.nulls not in ("value", "skip"):
         raise InvalidArgument(f'nulls is {options.nulls!r}; use "value" or "skip"', argument="nulls")
+
+
+def _warn_of_expired_events(view: str) -> None:
+    """The text has no count, so that Python shows it only once for many writes."""
+    warn(
+        f"some events are older than all windows of view {view}, so they were skipped as `expired`, and"
+        " training sets will lack them too. The rest of the write is not affected. Add past events with"
+        " `atoll load` (which needs `events.since`) instead of writing them"
+    )
 
 
 def _warn_of_times_without_zone(table: Table, times: list[str | date | None]) -> None:

@@ -18,11 +18,16 @@ from ._plan import Primitive
 
 @dataclass(frozen=True)
 class Range:
-    """The numbers from `low` to `high`, and perhaps null. It has no number if `low` is above `high`."""
+    """The numbers from `low` to `high`, and perhaps null. It has no number if `low` is above `high`.
+
+    Attributes:
+        gap: No number but 0 itself is closer to 0 than this. That limits a quotient if the divisor may be 0.
+    """
 
     low: float
     high: float
     may_be_null: bool = False
+    gap: float = 0
 
     @classmethod
     def of(cls, values: Sequence[float | None]) -> Range:
@@ -35,7 +40,7 @@ class Range:
         return self.may_be_null if value is None else self == ANY_VALUE or self.low <= value <= self.high
 
     def widen(self, margin: float) -> Range:
-        return Range(self.low - margin, self.high + margin, self.may_be_null)
+        return Range(self.low - margin, self.high + margin, self.may_be_null, max(self.gap - margin, 0))
 
     def divide(self, divisor: Range) -> Range:
         if self.low > self.high or divisor.low > divisor.high or divisor.low == divisor.high == 0:
@@ -43,9 +48,12 @@ class Range:
         may_be_null = self.may_be_null or divisor.may_be_null or 0 in divisor
         divisors = [divisor.low, divisor.high]
         if 0 in divisor:
-            if not isinstance(divisor.low, int):
+            gap = 1 if isinstance(divisor.low, int) else divisor.gap
+            if not gap:
                 return ANY_VALUE
-            divisors = [number for number in [*divisors, -1, 1] if number and number in divisor]
+            divisors = [
+                number for number in [*divisors, -gap, gap] if abs(number) >= gap and number in divisor
+            ]
         quotients = [float(top) / float(bottom) for top in (self.low, self.high) for bottom in divisors]
         return Range.of([*quotients, *[None] * may_be_null])
 
@@ -64,6 +72,7 @@ class StepEvidence:
             left the window.
         settled: For an extreme, a value that the lookup must have reached without the events in flight.
         rounding: How far a sum of floats may be off.
+        smallest: For a sum of floats, the least value of all events that had been accepted.
     """
 
     value: Any
@@ -71,6 +80,7 @@ class StepEvidence:
     uncounted: list[Any]
     settled: Any = None
     rounding: float = 0
+    smallest: float | None = None
 
 
 def can_explain_window(
@@ -95,7 +105,7 @@ def _bound_step(operation: Primitive, step: StepEvidence) -> Range:
         changes = [*step.uncounted, *(-value for value in step.counted)]
         losses = sum(change for change in changes if change < 0)
         gains = sum(change for change in changes if change > 0)
-        return Range(step.value + losses, step.value + gains).widen(step.rounding)
+        return Range(step.value + losses, step.value + gains, gap=_find_gap(step)).widen(step.rounding)
     reached = Range.of([step.value, *step.uncounted])
     if step.value is None:
         return reached
@@ -103,6 +113,14 @@ def _bound_step(operation: Primitive, step: StepEvidence) -> Range:
     if operation == Primitive.MIN:
         return Range(reached.low, math.inf if certain is None else certain, certain is None)
     return Range(-math.inf if certain is None else certain, reached.high, certain is None)
+
+
+def _find_gap(step: StepEvidence) -> float:
+    """Returns the least positive value that a sum can have had, or 0 if its values can cancel."""
+    values = [step.smallest or 0, *step.counted, *step.uncounted]
+    if min(values) < 0:
+        return 0
+    return min((value for value in values if value > 0), default=0)
 
 
 def _can_explain_list(served: list[Any], step: StepEvidence, n: int) -> bool:

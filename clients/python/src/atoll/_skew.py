@@ -480,7 +480,7 @@ def _read_evidence(row: dict[str, Any], index: int) -> StepEvidence:
     largest = max(
         abs(value or 0.0) for value in [row[f"min{index}"], row[f"max{index}"], *evidence.uncounted]
     )
-    return replace(evidence, rounding=count**2 * 2**-52 * largest)
+    return replace(evidence, rounding=count**2 * 2**-52 * largest, smallest=row[f"min{index}"])
 
 
 def _measure(feature: FeatureType, value: str) -> tuple[str, str]:
