@@ -87,9 +87,7 @@ def test_sql_matches_the_golden_files(engine: str) -> None:
     change_survey = _stored_sql.ChangeSurvey(1_000, 1_000, numbers, numbers, [[0, 1], [2]], numbers)
     events = replace(test_aggregate_sql.new_read("available"), dialect=dialect)
     events = replace(events, columns={position: events.columns[position] for position in (0, 3, 5, 7, 8)})
-    event_survey = _aggregate_sql.EventSurvey(
-        1_000, 3_000, 2_000, {}, set(), {"price": range(-1, 1)}, set(), set()
-    )
+    event_survey = _aggregate_sql.EventSurvey(1_000, 3_000, 2_000, {}, {"price": range(-1, 1)}, set(), set())
     queries = {
         "rows": [_stored_sql.write_survey(rows), _stored_sql.write_queries(rows, change_survey)[0].sql],
         "events": [_aggregate_sql.write_survey(events), _aggregate_sql.write_query(events, event_survey).sql],

@@ -222,17 +222,31 @@ def test_coverage_of_windows_notices_a_new_field_but_not_the_writes_of_other_key
 def test_coverage_notices_a_field_that_began_within_the_only_window(store: Shop) -> None:
     store.define(RIDES)
     times = [PAST + hour * HOUR for hour in range(720)]
-    store.load_events("rides", {"id": [1] * 720, "fare": [None] * 600 + [1.0] * 120, "event_time": times})
+    store.load_events(
+        "rides", {"id": [1] * 720, "fare": [None] * 600 + [1.0, None] * 60, "event_time": times}
+    )
     with pytest.warns(atoll.HistoryWarning, match="rides:spend"):
         training = store.training_set([{"id": 1, "event_time": times[-1]}], features=["rides:*"])
     assert coverage_of(training) == {("rides:spend", "incomplete_window"): 1}
 
 
+def test_coverage_does_not_take_a_field_that_paused_for_a_new_one(store: Shop) -> None:
+    store.define(RIDES)
+    times = [PAST + hour * HOUR for hour in range(720)]
+    fares = [1.0] * 100 + [None] * 500 + [1.0] * 120
+    store.load_events("rides", {"id": [1] * 720, "fare": fares, "event_time": times})
+    assert not coverage_of(store.training_set([{"id": 1, "event_time": times[-1]}], features=["rides:*"]))
+
+
+@pytest.mark.filterwarnings("error::atoll.HistoryWarning")
 def test_write_warns_of_events_that_no_training_set_will_have(store: Shop) -> None:
     store.define(RIDES.replace("since: SINCE, ", ""))
+    events = {"id": [1, 1], "event_time": [now() - 20 * DAY, now()]}
+    with pytest.raises(atoll.HistoryWarning):
+        store.write("rides", events)
     with pytest.warns(atoll.HistoryWarning, match="training sets will lack them"):
-        result = store.write("rides", {"id": [1, 1], "event_time": [now() - 20 * DAY, now()]})
-    assert result.expired == 1
+        assert store.write("rides", events).expired == 1
+    assert store.lookup(features=["rides:count"], rows={"id": [1]}, timeout=30).to_numpy().tolist() == [[1]]
 
 
 def test_old_client_is_refused_only_once_it_would_ignore_an_option(

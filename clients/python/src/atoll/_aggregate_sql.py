@@ -21,8 +21,8 @@ from ._training_sql import NEVER, FeatureSql, Query, ViewRead, finish_query
 
 LIST_STRING_BYTES = 64
 
-# If only a few events at the beginning lack a field, that may be chance.
-MIN_EVENTS_BEFORE_NEW_FIELD = 20
+# If the first events lack a field, that may be chance, unless so many of them should have had it.
+MIN_MISSING_VALUES = 20
 
 
 @dataclass(frozen=True)
@@ -34,8 +34,7 @@ class EventSurvey:
         first_arrival: When the first event arrived that counts only from its arrival. None unless an
             example precedes that.
         first_read: The time of the oldest event that the query reads.
-        first_values: For each field, the time of the oldest of those events that has it.
-        new_fields: The fields that all of those events lack up to some time, and have from then on.
+        new_fields: The fields that began later than that, each with the time of its first value.
         top_bins: For each field of floats that is summed up, the result of `find_top_bins`.
         signed_fields: Those of these fields that have negative values.
         fields_without_nulls: The counted fields that every event has. Their counts equal that of all events.
@@ -44,8 +43,7 @@ class EventSurvey:
     first_event: int
     first_arrival: int | None
     first_read: int
-    first_values: dict[str, int]
-    new_fields: set[str]
+    new_fields: dict[str, int]
     top_bins: dict[str, range]
     signed_fields: set[str]
     fields_without_nulls: set[str]
@@ -69,13 +67,13 @@ def write_survey(read: ViewRead) -> str:
     micros = read.dialect.micros
     results = [
         f"{micros}(min(c.event_time)) AS first_read",
+        f"{micros}(max(c.event_time)) AS last_read, count(*) AS events",
         f"{micros}(min(CASE WHEN {_counts_from_arrival(read)} THEN c._known_time END)) AS first_arrival",
     ]
     for number, name in enumerate(_list_operands(read, *Primitive)):
         time = f"CASE WHEN {read.column(name)} IS NOT NULL THEN c.event_time END"
         results.append(f"{micros}(min({time})) AS first_value{number}")
-        time = f"CASE WHEN {read.column(name)} IS NULL THEN c.event_time END"
-        results.append(f"{micros}(max({time})) AS last_null{number}, count({time}) AS nulls{number}")
+        results.append(f"count({read.column(name)}) AS values{number}")
     for number, name in enumerate(_list_operands(read, Primitive.FLOAT_SUM)):
         size = f"nullif(abs({read.column(name)}), 0)"
         results.append(f"min({size}) AS smallest{number}, max({size}) AS largest{number}")
@@ -90,17 +88,15 @@ def read_survey(read: ViewRead, row: Mapping[str, Any], first_event: int, first_
     counted = _list_operands(read, Primitive.COUNT)
     return EventSurvey(
         fields_without_nulls={
-            name for number, name in fields if name in counted and not row[f"nulls{number}"]
+            name for number, name in fields if name in counted and row[f"values{number}"] == row["events"]
         },
         first_event=first_event,
         first_arrival=row["first_arrival"] if can_miss_writes else None,
         first_read=row["first_read"] or NEVER,
-        first_values={name: row[f"first_value{number}"] or NEVER for number, name in fields},
         new_fields={
-            name
+            name: row[f"first_value{number}"] or NEVER
             for number, name in fields
-            if row[f"nulls{number}"] >= MIN_EVENTS_BEFORE_NEW_FIELD
-            and row[f"last_null{number}"] <= (row[f"first_value{number}"] or NEVER)
+            if _seems_new(read, row, number, name)
         },
         top_bins={
             name: find_top_bins(row[f"smallest{number}"] or 1.0, row[f"largest{number}"] or 1.0)
@@ -108,6 +104,20 @@ def read_survey(read: ViewRead, row: Mapping[str, Any], first_event: int, first_
         },
         signed_fields={name for number, name in floats if row[f"is_signed{number}"]},
     )
+
+
+def _seems_new(read: ViewRead, row: Mapping[str, Any], number: int, field: str) -> bool:
+    """Whether the first events of a survey lack a field for longer than chance would explain."""
+    value_count = row[f"values{number}"]
+    if not value_count:
+        return row["events"] > 0
+    first_value = row[f"first_value{number}"]
+    absence = first_value - row["first_read"]
+    steps = list_window_steps(read.columns.values())
+    if absence > max(step.events.window_us for step in steps if step.events.field == field):
+        return True
+    later_rate = (value_count - 1) / max(row["last_read"] - first_value, 1)
+    return min(absence * later_rate, row["events"] - value_count) >= MIN_MISSING_VALUES
 
 
 def write_query(read: ViewRead, survey: EventSurvey) -> Query:
@@ -518,10 +528,7 @@ class _QueryWriter:
                 (f"_time > _oldest_write AND _time < {survey.first_arrival}", Reason.WRITTEN_LATER)
             )
         first_event = survey.first_event
-        first_value = max(survey.first_values.get(step.events.field, 0) for step in column.steps)
-        # A field that some later events lack may just be rare, unless all events of a whole window lack it.
-        is_new = any(step.events.field in survey.new_fields for step in column.steps)
-        if is_new or first_value > survey.first_read + longest_window:
+        if first_value := max(survey.new_fields.get(step.events.field, 0) for step in column.steps):
             reasons.append((f"_time > {survey.first_read} AND _time <= {first_value}", Reason.BEFORE_FEATURE))
             first_event = first_value
         reasons.append((f"_time < {first_event + longest_window}", Reason.INCOMPLETE_WINDOW))

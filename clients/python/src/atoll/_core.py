@@ -266,16 +266,15 @@ class Core:
             return reply.response if options.is_streamed else reply
 
         if schema.takes_events and options.backfill is None:
-            result = yield from self._send_events(requests, send)
-            # A writer only counts them, because its thread could turn a warning into a failed batch.
-            if result.expired and not options.is_streamed:
-                _warn_of_expired_events(schema.name)
+            result = yield from self._send_events(schema.name, requests, send, options)
         else:
             result = yield from _send_rows(requests, send, options.backfill)
         result._data = data
         return result
 
-    def _send_events(self, requests: dict[int, messages.WriteRequest], send: Send) -> Operation[WriteResult]:
+    def _send_events(
+        self, view: str, requests: dict[int, messages.WriteRequest], send: Send, options: WriteOptions
+    ) -> Operation[WriteResult]:
         """Sends the requests in order, and stops at the first one whose outcome is not known."""
         progress = self._unfinished_writes.take(list(requests.values())) or WriteProgress(WriteResult())
         try:
@@ -290,6 +289,10 @@ class Core:
                 _require_known_outcome(response, is_repeat=is_repeat)
                 _add_response(progress.result, response, start)
                 progress = WriteProgress(progress.result, progress.confirmed_requests + 1)
+            # A filter can turn the warning into an exception. The write must then be safe to repeat, and a
+            # writer must not stop.
+            if progress.result.expired and not options.is_streamed:
+                _warn_of_expired_events(view)
         except BaseException as error:
             if progress.confirmed_requests or progress.delivery.address is not None:
                 self._unfinished_writes.add(list(requests.values()), progress)

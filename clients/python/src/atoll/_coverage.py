@@ -69,8 +69,8 @@ class Shortfall:
                 " repeat the backfill with replace=True and an earlier known time"
             ),
             Reason.INCOMPLETE_WINDOW: (
-                f"have a window that begins before the first event of view {view} that they can read, so it"
-                f" may undercount. {add_past}, or drop these examples"
+                f"have a window that begins before the first event of view {view} with the fields that they"
+                f" read, so it may undercount. {add_past}, or drop these examples"
             ),
         }
         return explanations.get(self.reason)

@@ -63,9 +63,22 @@ def _prepare_events(engine: Engine, read: ViewRead, sources: dict[str, Source]) 
     row = engine.select_row(_aggregate_sql.write_survey(read), read, {"changes": changes.select(surveyed)})
     first_event = min(read_statistics(changes.tables, "min.event_time"), default=NEVER)
     survey = _aggregate_sql.read_survey(read, row, first_event, engine.period[0])
+    if survey.new_fields and first_event < survey.first_read:
+        older = replace(changes, period=f"event_time < '{format_micros(survey.first_read)}'")
+        survey = replace(survey, new_fields=_confirm_new_fields(engine, read, older, survey.new_fields))
     if read.view.events.has_plain_float_sums:
         _warn_of_canceling_divisors(read, survey.signed_fields)
     return [_aggregate_sql.write_query(read, survey)]
+
+
+def _confirm_new_fields(
+    engine: Engine, read: ViewRead, older: Source, fields: dict[str, int]
+) -> dict[str, int]:
+    """Leaves out the fields that `older` events have. Those are rare, or have only paused, as at night."""
+    counts = ", ".join(f"count({read.column(name)}) AS values{number}" for number, name in enumerate(fields))
+    sql = f"SELECT {counts} FROM {read.table('changes')} AS c"
+    row = engine.select_row(sql, read, {"changes": older.select(["event_time", *fields])})
+    return {name: fields[name] for number, name in enumerate(fields) if not row[f"values{number}"]}
 
 
 def _warn_of_canceling_divisors(read: ViewRead, signed_fields: set[str]) -> None:

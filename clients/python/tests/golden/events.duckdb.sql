@@ -1,11 +1,12 @@
 SELECT epoch_us(min(c.event_time)) AS first_read,
+  epoch_us(max(c.event_time)) AS last_read, count(*) AS events,
   epoch_us(min(CASE WHEN NOT _backfill THEN c._known_time END)) AS first_arrival,
   epoch_us(min(CASE WHEN c."amount" IS NOT NULL THEN c.event_time END)) AS first_value0,
-  epoch_us(max(CASE WHEN c."amount" IS NULL THEN c.event_time END)) AS last_null0, count(CASE WHEN c."amount" IS NULL THEN c.event_time END) AS nulls0,
+  count(c."amount") AS values0,
   epoch_us(min(CASE WHEN c."item" IS NOT NULL THEN c.event_time END)) AS first_value1,
-  epoch_us(max(CASE WHEN c."item" IS NULL THEN c.event_time END)) AS last_null1, count(CASE WHEN c."item" IS NULL THEN c.event_time END) AS nulls1,
+  count(c."item") AS values1,
   epoch_us(min(CASE WHEN c."price" IS NOT NULL THEN c.event_time END)) AS first_value2,
-  epoch_us(max(CASE WHEN c."price" IS NULL THEN c.event_time END)) AS last_null2, count(CASE WHEN c."price" IS NULL THEN c.event_time END) AS nulls2,
+  count(c."price") AS values2,
   min(nullif(abs(c."price"), 0)) AS smallest0, max(nullif(abs(c."price"), 0)) AS largest0,
   min(c."price") < 0 AS is_signed0
 FROM changes AS c WHERE NOT _erased;
