@@ -269,7 +269,23 @@ fn region_that_lost_data_adds_events_only_to_what_it_has_recovered() {
     assert_eq!(accepted, 0, "{refusal}");
 
     (0..cluster.region(2).len()).for_each(|node| cluster.node_mut(2, node).resume());
-    write_present_views(&cluster, 1);
+    // A recovery can outlast the deadline of a write. Rejected events have not counted, so they are sent again.
+    let mut unsent = rows;
+    wait_for("each shard to take events", || {
+        let body =
+            json!({ "project": "lab", "view": "engagement", "rows": unsent, "deadline": "30s" });
+        let (status, response) = cluster.post(1, "/v1/write", &body);
+        if status != 200 {
+            assert!(response.to_string().contains("the shard has lost data"), "{response}");
+            return None;
+        }
+        let rejected = response["rejected"].as_array().unwrap();
+        assert!(rejected.iter().all(|row| row["reason"] == "NOT_READY"), "{response}");
+        assert_eq!(response["accepted"], unsent.len() - rejected.len(), "{response}");
+        let indexes = rejected.iter().map(|row| row["row"].as_u64().unwrap() as usize);
+        unsent = indexes.map(|index| unsent[index].clone()).collect();
+        unsent.is_empty().then_some(())
+    });
     wait_for_count(&cluster, "views_1h", 11);
     wait_for_count(&cluster, "views_30d", 3 * 20 + 11);
     wait_until_equal(&cluster);
