@@ -17,7 +17,7 @@ const FAST_MEDIAN: Duration = Duration::from_millis(7);
 const SLOW_MEDIAN: Duration = Duration::from_millis(9);
 /// Lower rates would leave nothing to see. If even these are too high, the limits on requests in
 /// flight slow the clients down.
-const MIN_RATES: LoadRates = LoadRates { events: 20, lookups: 10 };
+const MIN_RATES: LoadRates = LoadRates { events: 40, lookups: 16 };
 
 /// Rates per second, over all regions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -119,7 +119,7 @@ mod tests {
     fn failed_or_unanswered_lookups_lower_the_rates() {
         let failing = LoadCounts { failed_lookups: 1, ..second_with_latency(1) };
         for second in [failing, LoadCounts::default()] {
-            assert_eq!(repeat(&Throttle::new(REQUESTED), &second, 3), MIN_RATES);
+            assert_eq!(repeat(&Throttle::new(REQUESTED), &second, 2), MIN_RATES);
         }
     }
 
