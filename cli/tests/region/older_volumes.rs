@@ -183,6 +183,11 @@ fn volume_from_before_the_second_node_joined_costs_no_row_even_if_both_restart()
         cluster.add_node(ALL_ROLES);
         cluster.wait_until_fully_replicated();
         write(&cluster, 1, ROWS / 2..ROWS);
+        if !restarts_both {
+            // A secondary that keeps running may answer from the last commit point that it has heard of.
+            // The next write tells it that these rows are committed.
+            write(&cluster, 1, ROWS / 2..ROWS);
+        }
         cluster[0].kill();
         cluster[0].restore_volume(&snapshot).unwrap();
 
