@@ -412,7 +412,9 @@ impl Gateway {
         let permission = caller.require_in_project(Permission::Write, &request.project);
         let completed_write = match permission.and_then(|()| self.catalog()) {
             Ok(catalog) if request.backfill.is_some() => {
-                let write = Box::pin(self.writes.backfill(&catalog, request, &*self.cluster));
+                let write = Box::pin(
+                    self.writes.backfill(&catalog, request, |batch| self.cluster.backfill(batch)),
+                );
                 self.write_within_quota(&catalog, &request.project, request, write).await
             }
             Ok(catalog) => {

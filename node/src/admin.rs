@@ -27,6 +27,7 @@ pub mod replica_positions;
 pub mod row_explainer;
 mod shard_counts;
 mod shard_status;
+mod sources;
 #[cfg(test)]
 pub(crate) mod test_fixtures;
 pub mod tokens;

@@ -6,7 +6,7 @@ use super::{
     merge::encode_rejection,
     rows::{ParsedRows, RoutedRow, RowParser, count_written_rows},
 };
-use crate::{catalog::GatewayCatalog, cluster::ClusterBackend, error::ApiError};
+use crate::{catalog::GatewayCatalog, error::ApiError};
 use proto::{
     id::RegionId,
     limits::MAX_FUTURE,
@@ -47,12 +47,13 @@ enum KnownTimes {
 }
 
 impl WriteExecutor {
-    /// Executes a write request that has [`packed::WriteRequest::backfill`].
-    pub async fn backfill(
+    /// Executes a write request that has [`packed::WriteRequest::backfill`]. `store` adds the rows to
+    /// the history, and returns how many of them were superseded.
+    pub async fn backfill<Stored: Future<Output = Result<u64, ApiError>>>(
         &self,
         catalog: &GatewayCatalog,
         request: &packed::WriteRequest,
-        cluster: &dyn ClusterBackend,
+        store: impl FnOnce(BackfillBatch) -> Stored,
     ) -> Result<CompletedWrite, ApiError> {
         let ([view_rows], Some(backfill)) = (&request.writes[..], &request.backfill) else {
             let message = "a backfill has the rows of one view; send a request for each view";
@@ -101,7 +102,7 @@ impl WriteExecutor {
         let value_region = self.value_region(catalog, &request.value_region)?;
         let run = BackfillRun { began_at, replaces: backfill.replace };
         let batch = BackfillBatch { rows, value_region, sequence: backfill.sequence, run };
-        response.superseded = cluster.backfill(batch).await?;
+        response.superseded = store(batch).await?;
         Ok(CompletedWrite { response, slowest: None })
     }
 }

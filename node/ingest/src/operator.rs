@@ -1,5 +1,5 @@
 //! Answers `atoll ingest …`: shows the sources of a region, pauses, resumes and replays them, and
-//! decodes their next records without writing them.
+//! decodes their next records without writing them. The node has checked the caller's permissions before.
 
 use super::{
     assignment::plan_source,
@@ -11,11 +11,7 @@ use super::{
 use crate::{record::RecordExplanation, topic::TopicRecord};
 use async_trait::async_trait;
 use futures::future::join_all;
-use gateway::{
-    access::{Caller, Permission},
-    error::ApiError,
-    routing::region_view::RegionView,
-};
+use gateway::{error::ApiError, routing::region_view::RegionView};
 use metadata::{
     group::MetadataGroup,
     registry_client::{RegistryClient, idempotency_key},
@@ -24,7 +20,6 @@ use peer::{Call, Handler, Json, Mesh, PeerHandlerError, TrafficClass};
 use proto::{
     id::{NodeId, SourceId, SourcePartition},
     reason::ErrorReason,
-    suggestion,
     time::EventTime,
     version::OrderBy,
 };
@@ -58,56 +53,31 @@ pub struct SourceOperator {
 }
 
 impl SourceOperator {
-    /// Lists the sources of the projects that the caller may see.
-    pub async fn list(
-        &self,
-        caller: &Caller,
-        request: &v1::ListSourcesRequest,
-    ) -> Result<v1::ListSourcesResponse, ApiError> {
-        if !request.project.is_empty() {
-            caller.require_in_project(Permission::See, &request.project)?;
-        }
-        let catalog = self.global.catalog();
+    /// Returns the status of each of the sources, from the reports of all nodes of the region.
+    pub async fn list(&self, catalog: &Catalog, sources: &[&Arc<Source>]) -> Vec<v1::SourceStatus> {
         let reports = self.collect_reports().await;
-        let registry = catalog.registry();
-        let sources = registry.sources.values().filter(|source| {
-            let project = registry.projects[&source.project].as_str();
-            caller.can_see(project) && (request.project.is_empty() || request.project == project)
-        });
-        Ok(v1::ListSourcesResponse {
-            region: self.region.name(),
-            sources: sources
-                .map(|source| self.describe(caller, source, &catalog, &reports))
-                .collect(),
-        })
+        sources.iter().map(|source| self.describe(source, catalog, &reports)).collect()
     }
 
-    /// Pauses, resumes or replays a source.
+    /// Pauses, resumes or replays a source of this region.
     pub async fn operate(
         &self,
-        caller: &Caller,
+        catalog: &Catalog,
+        source: &Arc<Source>,
         request: &v1::OperateSourceRequest,
     ) -> Result<v1::SourceStatus, ApiError> {
         let key = idempotency_key(&request.request_id, request)?;
-        let catalog = self.global.catalog();
-        let source = self.find_own_source(
-            &catalog,
-            caller,
-            Permission::Define,
-            &request.project,
-            &request.source,
-        )?;
         let command = match request.operation.as_str() {
             "pause" => SourceCommand::Pause,
             "resume" => SourceCommand::Resume {
                 accepted_refusals: if request.skip_invalid {
-                    self.find_end_offsets(&catalog, source).await?
+                    self.find_end_offsets(catalog, source).await?
                 } else {
                     BTreeMap::new()
                 },
             },
             "replay" => {
-                check_replay(&catalog, source, request)?;
+                check_replay(catalog, source, request)?;
                 SourceCommand::Replay {
                     from_millis: u64::try_from(request.from_us / 1_000).unwrap_or(0),
                 }
@@ -126,7 +96,7 @@ impl SourceOperator {
         let is_applied = placements.wait_for(|placement| placement.revision >= revision);
         // The change is committed in any case. Without it, the response shows the previous state.
         let _ = timeout(PROPOSE_TIMEOUT, is_applied).await;
-        Ok(self.describe(caller, source, &catalog, &self.collect_reports().await))
+        Ok(self.describe(source, catalog, &self.collect_reports().await))
     }
 
     /// The offset after the last record of each partition.
@@ -151,18 +121,11 @@ impl SourceOperator {
     /// Decodes the next records of a source, and says what they would change.
     pub async fn peek(
         &self,
-        caller: &Caller,
+        catalog: &Catalog,
+        source: &Arc<Source>,
         request: &v1::PeekSourceRequest,
     ) -> Result<v1::PeekSourceResponse, ApiError> {
-        let catalog = self.global.catalog();
-        let source = self.find_own_source(
-            &catalog,
-            caller,
-            Permission::Read,
-            &request.project,
-            &request.source,
-        )?;
-        let plan = plan_source(&catalog, source);
+        let plan = plan_source(catalog, source);
         let limit = match request.limit as usize {
             0 => DEFAULT_PEEK_RECORDS,
             limit => limit.min(MAX_PEEK_RECORDS),
@@ -177,7 +140,7 @@ impl SourceOperator {
         let records = records.map_err(unavailable)?;
         let now = EventTime::saturating(self.connector.clock.now().wall_micros);
         let contents = Vec::from_iter(records.iter().map(|(_, record)| record));
-        let explanations = decoder.explain(&contents, &catalog, now).await;
+        let explanations = decoder.explain(&contents, catalog, now).await;
         let records = records
             .iter()
             .zip(explanations.map_err(unavailable)?)
@@ -185,55 +148,8 @@ impl SourceOperator {
         Ok(v1::PeekSourceResponse { records: records.collect() })
     }
 
-    /// Finds a source that this region reads, and for whose project the caller has `permission`. No
-    /// error reveals a source that the caller may not see.
-    fn find_own_source<'a>(
-        &self,
-        catalog: &'a Catalog,
-        caller: &Caller,
-        permission: Permission,
-        project: &str,
-        name: &str,
-    ) -> Result<&'a Arc<Source>, ApiError> {
-        if !project.is_empty() {
-            caller.require_in_project(permission, project)?;
-        }
-        let registry = catalog.registry();
-        let is_in_project = |source: &&Arc<Source>| {
-            let owner = registry.projects[&source.project].as_str();
-            caller.can_see(owner) && (project.is_empty() || owner == project)
-        };
-        let sources = registry.sources.values().filter(is_in_project);
-        let mut named = sources.clone().filter(|source| source.name.as_str() == name);
-        let invalid =
-            |message: String| ApiError::for_field(ErrorReason::InvalidRequest, "source", message);
-        let Some(source) = named.next() else {
-            let names = sources.map(|source| source.name.as_str());
-            let hint = suggestion::suggest_names(name, names, "sources");
-            return Err(invalid(format!("there is no source {name:?}; {hint}")));
-        };
-        if named.next().is_some() {
-            return Err(invalid(format!(
-                "several projects have a source {name}; name the project with --project"
-            )));
-        }
-        caller.require_in_project(permission, registry.projects[&source.project].as_str())?;
-        if source.region != self.region.id() {
-            let region = &registry.regions[&source.region].settings.name;
-            return Err(ApiError::for_field(
-                ErrorReason::NotHeldHere,
-                "source",
-                format!(
-                    "region {region} reads source {name}; send the command to one of its gateways (`atoll region list`)"
-                ),
-            ));
-        }
-        Ok(source)
-    }
-
     fn describe(
         &self,
-        caller: &Caller,
         source: &Source,
         catalog: &Catalog,
         reports: &NodeReports,
@@ -254,16 +170,7 @@ impl SourceOperator {
         let is_remote = source.region != self.region.id();
         let (state, reason) = describe_state(state, is_remote, status.views.is_empty());
         state.clone_into(&mut status.state);
-        // The reasons of refusals may quote values of records.
-        let permission = caller.require_in_project(Permission::Read, &status.project);
-        let redact = |reason: String| {
-            if permission.is_ok() || reason.is_empty() {
-                reason
-            } else {
-                "the reason needs a token with the role reader".to_owned()
-            }
-        };
-        status.reason = redact(reason);
+        status.reason = reason;
         let of_source = reports.iter().filter_map(|(node, sources)| {
             let name = placement.nodes.get(node).map(|member| member.name.clone());
             Some((name.unwrap_or_else(|| node.to_string()), sources.get(&source.id)?))
@@ -276,10 +183,7 @@ impl SourceOperator {
         let mut refusals = Vec::from_iter(refusals);
         refusals.sort_by_key(|(_, refusal)| refusal.refused_at_millis);
         for (node, refusal) in refusals.into_iter().rev().take(REPORTED_REFUSALS) {
-            let refusal = describe_problem(&node, &refusal.record);
-            status
-                .recent_refusals
-                .push(v1::SourceProblem { message: redact(refusal.message), ..refusal });
+            status.recent_refusals.push(describe_problem(&node, &refusal.record));
         }
         status.last_refusal = status.recent_refusals.first().cloned();
         if is_remote {

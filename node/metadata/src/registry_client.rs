@@ -1,7 +1,7 @@
 //! Reads the newest committed registry on this node, and proposes changes to it.
 
 use super::group::MetadataGroup;
-use gateway::{access::Caller, error::ApiError};
+use gateway::error::ApiError;
 use proto::{
     environment::Clock, id::Revision, reason::ErrorReason, request::RequestId,
     state_machine::IdempotencyKey,
@@ -57,11 +57,11 @@ impl RegistryClient {
     /// of its refusal.
     pub async fn change(
         &self,
-        caller: &Caller,
+        author: &str,
         key: Option<IdempotencyKey>,
         request: RegistryRequest,
     ) -> Result<Revision, ApiError> {
-        outcome_to_revision(self.propose(&caller.author(), key, request).await?)
+        outcome_to_revision(self.propose(author, key, request).await?)
     }
 
     /// The result of [`Self::change`] for a request that an earlier attempt has carried out. A

@@ -45,7 +45,7 @@ impl AdminHandler {
     ) -> Result<v1::AuthorityStatus, ApiError> {
         let key = idempotency_key(&request.request_id, request)?;
         let request = RegistryRequest::RotateAuthority { change: RotationChange::Request };
-        self.node.global.change(caller, key, request).await?;
+        self.node.global.change(&caller.author(), key, request).await?;
         self.describe_authority().await
     }
 

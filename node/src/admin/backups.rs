@@ -166,7 +166,7 @@ impl AdminHandler {
         key: Option<IdempotencyKey>,
         request: RegistryRequest,
     ) -> Result<v1::RestoreState, ApiError> {
-        let revision = self.node.global.change(caller, key, request).await?;
+        let revision = self.node.global.change(&caller.author(), key, request).await?;
         self.catalog_feed.wait_for_revision(revision).await;
         let catalog = self.node.global.catalog();
         let record = founding(catalog.cluster_settings())?;

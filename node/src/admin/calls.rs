@@ -372,7 +372,7 @@ impl AdminCallHandler<v1::ListSourcesRequest> for AdminHandler {
         context: &AdminContext,
         request: v1::ListSourcesRequest,
     ) -> Result<v1::ListSourcesResponse> {
-        self.source_operator.list(&context.caller, &request).await
+        self.list_sources(&context.caller, &request).await
     }
 }
 
@@ -383,7 +383,7 @@ impl AdminCallHandler<v1::OperateSourceRequest> for AdminHandler {
         request: v1::OperateSourceRequest,
     ) -> Result<v1::SourceStatus> {
         context.note.write(format!("{} source {}", request.operation, request.source));
-        self.source_operator.operate(&context.caller, &request).await
+        self.operate_source(&context.caller, &request).await
     }
 }
 
@@ -393,7 +393,7 @@ impl AdminCallHandler<v1::PeekSourceRequest> for AdminHandler {
         context: &AdminContext,
         request: v1::PeekSourceRequest,
     ) -> Result<v1::PeekSourceResponse> {
-        self.source_operator.peek(&context.caller, &request).await
+        self.peek_source(&context.caller, &request).await
     }
 }
 

@@ -31,7 +31,7 @@ impl AdminHandler {
             is_complete,
             known_after_micros: *known_after_us,
         };
-        self.node.global.change(&context.caller, None, request).await?;
+        self.node.global.change(&context.caller.author(), None, request).await?;
         Ok(v1::BackfillEventsResponse { incarnations })
     }
 }

@@ -159,7 +159,7 @@ impl AdminHandler {
         if !response.dry_run {
             let region = region.id;
             let request = RegistryRequest::StartRegionOperation { region, change };
-            response.revision = self.node.global.change(caller, key, request).await?.0;
+            response.revision = self.node.global.change(&caller.author(), key, request).await?.0;
         }
         Ok(response)
     }
@@ -194,7 +194,7 @@ impl AdminHandler {
         if !add_region_request.dry_run && !is_known {
             let settings = region_settings(&region, Durability::Fsync);
             let request = RegistryRequest::AddRegion { settings };
-            operation.revision = self.node.global.change(caller, key, request).await?.0;
+            operation.revision = self.node.global.change(&caller.author(), key, request).await?.0;
         }
         Ok(operation)
     }

@@ -415,7 +415,7 @@ pub async fn set_quota(
     };
     note.write(format!("project {project}: {quota}"));
     let request = RegistryRequest::SetQuota { project, quota };
-    let revision = global.change(caller, key, request).await?.0;
+    let revision = global.change(&caller.author(), key, request).await?.0;
     Ok(v1::SetQuotaResponse { revision })
 }
 

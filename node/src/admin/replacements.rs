@@ -214,7 +214,7 @@ impl AdminHandler {
         for view in views {
             let request =
                 RegistryRequest::ChangeGeneration { view, change: GenerationChange::Purge };
-            revision = self.node.global.change(&context.caller, None, request).await?;
+            revision = self.node.global.change(&context.caller.author(), None, request).await?;
         }
         self.catalog_feed.wait_for_revision(revision).await;
         Ok(revision)
@@ -280,7 +280,7 @@ impl AdminHandler {
     ) -> Result<Revision, ApiError> {
         let request =
             RegistryRequest::ChangeGeneration { view: target.current.definition.id, change };
-        let revision = self.node.global.change(&context.caller, key, request).await?;
+        let revision = self.node.global.change(&context.caller.author(), key, request).await?;
         // The caller's next request through this gateway sees the change.
         self.catalog_feed.wait_for_revision(revision).await;
         Ok(revision)

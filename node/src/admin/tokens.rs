@@ -147,7 +147,7 @@ impl TokenHandler {
         key: Option<IdempotencyKey>,
         request: RegistryRequest,
     ) -> Result<(), ApiError> {
-        let revision = self.global.change(caller, key, request).await?;
+        let revision = self.global.change(&caller.author(), key, request).await?;
         self.guard.wait_for_revision(revision).await;
         Ok(())
     }

@@ -42,7 +42,7 @@ impl AdminHandler {
         }
         self.node
             .global
-            .change(caller, key, RegistryRequest::RaiseFormat { format: NEWEST })
+            .change(&caller.author(), key, RegistryRequest::RaiseFormat { format: NEWEST })
             .await?;
         Ok(v1::UpgradeStatus { format: status.newest_format, ..status })
     }

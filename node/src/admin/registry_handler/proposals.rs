@@ -62,7 +62,7 @@ impl RegistryHandler {
             changes: plan.changes,
         };
         let command = RegistryRequest::CreateProposal { change: change.clone() };
-        let revision = self.global.change(caller, key, command).await?;
+        let revision = self.global.change(&caller.author(), key, command).await?;
         self.summarize_proposal(
             self.catalog().registry().find_equal_proposal(&change).unwrap_or(revision),
         )
@@ -158,7 +158,7 @@ impl RegistryHandler {
             reviewer: person(caller),
             comment: request.comment,
         };
-        self.global.change(caller, key, command).await?;
+        self.global.change(&caller.author(), key, command).await?;
         self.summarize_proposal(id)
     }
 
@@ -177,7 +177,7 @@ impl RegistryHandler {
             files: Some(request.files).filter(|it| !it.is_empty()),
         };
         Ok(v1::ManageProjectResponse {
-            revision: self.global.change(caller, key, command).await?.0,
+            revision: self.global.change(&caller.author(), key, command).await?.0,
         })
     }
 
