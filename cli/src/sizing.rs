@@ -7,7 +7,7 @@
 
 mod measurements;
 
-use gateway::admission::MAX_PENDING_RESPONSE_BYTES;
+use datapath::admission::MAX_PENDING_RESPONSE_BYTES;
 use measurements::{
     EVENT_LINK_BYTES, EVENT_LOG_BYTES, EVENT_SECONDS, REMOTE_LOOKUP_FACTOR, REPORT, UPSERT_SECONDS,
     VOLUME_REPORT, WINDOWS_REPORT, lookup_seconds,

@@ -15,7 +15,8 @@ use axum::{
     http::{HeaderMap, HeaderValue, Method, StatusCode, header, request::Parts},
     response::{AppendHeaders, Html, IntoResponse as _, Redirect, Response},
 };
-use gateway::{access::Permission, error::ApiError, http::check_origin, local_client::LocalClient};
+use datapath::error::ApiError;
+use gateway::{access::Permission, http::check_origin, local_client::LocalClient};
 use proto::reason::ErrorReason;
 use std::sync::Arc;
 

@@ -10,7 +10,8 @@ use axum::{
     http::{StatusCode, header},
     response::{Html, IntoResponse as _, Redirect, Response},
 };
-use gateway::{access::Permission, error::ApiError};
+use datapath::error::ApiError;
+use gateway::access::Permission;
 use proto::reason::ErrorReason;
 use std::{ops::Range, sync::Arc};
 use wire::v1;

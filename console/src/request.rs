@@ -7,7 +7,8 @@ use axum::{
     http::{Method, Uri, request::Parts},
     response::Response,
 };
-use gateway::{access::Permission, error::ApiError, http::check_origin, local_client::LocalClient};
+use datapath::error::ApiError;
+use gateway::{access::Permission, http::check_origin, local_client::LocalClient};
 use proto::reason::ErrorReason;
 use serde::de::DeserializeOwned;
 use std::{str::FromStr, sync::Arc, time::Duration};

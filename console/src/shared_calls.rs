@@ -2,7 +2,8 @@
 //!
 //! Each of these calls asks all nodes. Shared, they cost the same for one console as for a hundred.
 
-use gateway::{error::ApiError, local_client::LocalClient};
+use datapath::error::ApiError;
+use gateway::local_client::LocalClient;
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::Mutex, time::Instant};
 use wire::{admin::AdminCall, v1};

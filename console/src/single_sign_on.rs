@@ -13,7 +13,7 @@ use axum::{
     http::{header, request::Parts},
     response::{AppendHeaders, IntoResponse as _, Redirect, Response},
 };
-use gateway::error::ApiError;
+use datapath::error::ApiError;
 use oidc::{
     Issuer,
     login::{LoginFlow, new_secret},

@@ -14,11 +14,11 @@ pub use endpoints::{AccessRequirement, AuditLogging, Endpoint, grpc_endpoints};
 
 pub(crate) use endpoints::find_endpoint;
 
-use crate::{
+use axum::http::{HeaderMap, header::AUTHORIZATION};
+use datapath::{
     admission::RejectionMetrics, api_method::ApiMethod, call_log::LogWindow,
     deadline::MonotonicInstant, error::ApiError, trace::TraceContext,
 };
-use axum::http::{HeaderMap, header::AUTHORIZATION};
 use oidc::{Identity, TokenError, Verifier};
 use parking_lot::{Mutex, RwLock};
 use proto::{

@@ -3,11 +3,9 @@
 //! A call has its method in `proto/atoll/v1/admin.proto`, one [`AdminCallHandler`], and one line in
 //! `access/endpoints.rs` that says who may call it and whether it is audited. Without any of the three, the build fails.
 
-use crate::{
-    access::{AccessGuard, AccessRequirement, AuditNote, Caller, Permission, find_endpoint},
-    error::{ApiError, guard},
-};
+use crate::access::{AccessGuard, AccessRequirement, AuditNote, Caller, Permission, find_endpoint};
 use bytes::Bytes;
+use datapath::error::{ApiError, guard};
 use futures::{
     StreamExt as _, TryStreamExt as _,
     future::BoxFuture,

@@ -1,7 +1,7 @@
 //! The time limit of a request body. A sender that stalls or sends a byte now and then must not
 //! hold memory, capacity and a connection for ever.
 
-use crate::error::ApiError;
+use datapath::error::ApiError;
 use proto::reason::ErrorReason;
 use std::time::Duration;
 

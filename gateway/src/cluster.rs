@@ -4,8 +4,8 @@
 pub mod json;
 pub mod lag_json;
 
-use crate::{error::ApiError, write::backfill::BackfillBatch};
 use async_trait::async_trait;
+use datapath::{error::ApiError, write::backfill::BackfillBatch};
 use proto::id::ResidencyId;
 use std::{collections::BTreeSet, time::Duration};
 use wire::v1;

@@ -1,6 +1,7 @@
 //! The receipt of an erasure: when the data is removed from each region.
 
-use crate::{cluster::ErasureRetention, error::ApiError, write::CompletedErasure};
+use crate::cluster::ErasureRetention;
+use datapath::{error::ApiError, write::CompletedErasure};
 use proto::reason::{ErrorReason, RequestError};
 use std::time::Duration;
 use wire::packed;

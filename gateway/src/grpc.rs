@@ -14,9 +14,8 @@ mod status;
 
 pub use status::to_status;
 
-use crate::{
-    ClientTraffic, Gateway, Readiness, access::AccessGuard, admission::AdmissionController,
-};
+use crate::{ClientTraffic, Gateway, Readiness, access::AccessGuard};
+use datapath::admission::AdmissionController;
 use middleware::Middleware;
 use proto::limits::MESSAGE_BYTES;
 use std::{future::Future, sync::Arc};

@@ -34,7 +34,6 @@ pub use server::serve;
 use crate::{
     Gateway, Readiness,
     access::{Caller, Endpoint},
-    error::ApiError,
 };
 pub use axum::{Router, serve::Listener};
 use axum::{
@@ -44,6 +43,7 @@ use axum::{
     routing::get,
 };
 use body::TextBody;
+use datapath::error::ApiError;
 use error::HttpError;
 use lookup_format::LookupFormat;
 use std::sync::Arc;

@@ -1,9 +1,8 @@
 //! Runs the gateway's gRPC and HTTP servers on the listeners of `components`.
 
-use crate::{
-    access::AccessGuard, admission::AdmissionController, grpc::GrpcServices, http::Router,
-};
+use crate::{access::AccessGuard, grpc::GrpcServices, http::Router};
 use async_trait::async_trait;
+use datapath::admission::AdmissionController;
 use futures::{future::BoxFuture, stream};
 use net::network::{Connection, Listener, accept_next};
 use std::{

@@ -5,12 +5,11 @@ use crate::{
     Gateway,
     access::{AuditLogging, AuditNote, AuditOutcome, Caller, Endpoint, find_endpoint},
     admin::{AdminContext, max_request_bytes},
-    admission::RequestClass,
-    error::ApiError,
     http::{lookup::KeyValueBuffer, lookup_response::LookupJsonResponse, values::JsonStyle},
     registry::file_names,
 };
 use axum::http::HeaderMap;
+use datapath::{admission::RequestClass, error::ApiError};
 use futures::TryStreamExt as _;
 use prost::Message as _;
 use proto::{reason::ErrorReason, types::ScalarType, value::TypedValue};

@@ -4,8 +4,9 @@
 
 pub mod json;
 
-use crate::{access::Caller, error::ApiError};
+use crate::access::Caller;
 use async_trait::async_trait;
+use datapath::error::ApiError;
 use futures::stream::BoxStream;
 use proto::id::Revision;
 use wire::v1;

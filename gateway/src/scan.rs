@@ -4,21 +4,21 @@
 //! rows whose values are all past their ttl. Pages are limited, and the next page is read only when
 //! the caller has received the previous one.
 
-use crate::{
+use crate::http::values::{ColumnValues, JsonStyle};
+use bytes::Bytes;
+use datapath::{
     catalog::{GatewayCatalog, GatewayProject, GatewayServiceColumn, GatewayView},
     error::ApiError,
-    http::values::{ColumnValues, JsonStyle},
     lookup::{
         FeatureSelection,
         assemble::{EventTimeLimits, LookupOptions, assemble_rows},
         staging::StagedRows,
     },
+    scan::{RecordStream, ViewScanner},
 };
-use async_trait::async_trait;
-use bytes::Bytes;
 use proto::{
     conversion::value_json,
-    id::{FeatureId, Position, ShardId, ViewId},
+    id::{FeatureId, ShardId},
     key::read_values,
     reason::ErrorReason,
     record::{self, RecordView},
@@ -29,27 +29,8 @@ use proto::{
     value::TypedValue,
 };
 use serde_json::Value as Json;
-use std::ops::Range;
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 use wire::packed;
-
-/// Scans the rows of a view.
-#[async_trait]
-pub trait ViewScanner: Send + Sync {
-    /// Starts a scan of all rows of a view in a shard. Those of an aggregate view have its computed features.
-    async fn scan(&self, view: ViewId, shard: ShardId) -> Result<Box<dyn RecordStream>, ApiError>;
-    /// Provides the schemas with which records were written.
-    fn schemas(&self) -> Arc<dyn SchemaProvider + Send + Sync>;
-}
-
-/// The rows of one view in one shard at one position.
-#[async_trait]
-pub trait RecordStream: Send {
-    /// Returns the log position that the rows reflect.
-    fn applied(&self) -> Position;
-    /// Returns the next records, concatenated; `None` at the end.
-    async fn next(&mut self) -> Result<Option<Bytes>, ApiError>;
-}
 
 /// One part of a scan: the rows of one shard.
 pub struct ShardScan {

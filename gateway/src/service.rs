@@ -4,6 +4,12 @@
 use crate::{
     access::{AccessGuard, Caller, Permission},
     admin::AdminCalls,
+    cluster::ClusterBackend,
+    erase,
+    registry::RegistryBackend,
+    scan::ShardScan,
+};
+use datapath::{
     admission::{
         AdmissionController, AdmissionMetrics, CallMemory, LookupMemory, PendingRequest,
         quota::{QuotaLimiter, QuotaUnit},
@@ -11,18 +17,14 @@ use crate::{
     api_method::ApiMethod,
     call_log::SlowLog,
     catalog::GatewayCatalog,
-    cluster::ClusterBackend,
     deadline::Deadline,
-    erase,
     error::ApiError,
-    lookup::source_watermarks::SourceWatermarks,
     lookup::{
         CompletedLookup, EncodedResponse, FeatureSelection, LookupCounts, LookupExecutor,
-        fetch::ReplicaReader, log::LookupLog,
+        fetch::ReplicaReader, log::LookupLog, source_watermarks::SourceWatermarks,
     },
     metrics::GatewayMetrics,
-    registry::RegistryBackend,
-    scan::{ShardScan, ViewScanner},
+    scan::ViewScanner,
     trace::TraceContext,
     traffic::TrafficLog,
     write::{CompletedWrite, WriteExecutor, writer::ShardWriter},
@@ -323,7 +325,7 @@ impl Gateway {
 
     /// All metrics of the process as Prometheus text.
     pub fn metrics_text(&self) -> Result<String, std::fmt::Error> {
-        crate::metrics::format_metrics(&self.all_metrics)
+        datapath::metrics::format_metrics(&self.all_metrics)
     }
 
     /// Whether clients' lookups and writes are accepted.

@@ -49,7 +49,8 @@ use crate::{
     },
     node::Node,
 };
-use gateway::{access::AuditLog, cluster::lag_json, lookup::LookupCounts, traffic::TrafficLog};
+use datapath::{lookup::LookupCounts, traffic::TrafficLog};
+use gateway::{access::AuditLog, cluster::lag_json};
 use ingest::SourceOperator;
 #[cfg(test)]
 pub(crate) use lag::OutboxBacklog;

@@ -16,9 +16,8 @@ use net::{
     network::{Network, TcpNetwork},
     object_location::{ObjectLocation, ObjectStoreError},
 };
-use raft::group::BlockingExecutor;
-use replication::injected_bug::BugInjection;
-use runtime::clock::SystemClock;
+use proto::injected_bug::BugInjection;
+use runtime::{BlockingExecutor, clock::SystemClock};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::{path::Path, sync::Arc};
 

@@ -5,7 +5,7 @@ use crate::{
     config::{MemoryBudget, NodeConfig},
     membership::clock_offsets::ClockOffsets,
 };
-use gateway::{
+use datapath::{
     admission::CallMemory,
     routing::{other_regions::OtherRegions, region_view::RegionView},
     write::primaries::confirmations::Confirmations,

@@ -31,12 +31,12 @@ use crate::{
 };
 use anyhow::anyhow;
 use bound_listeners::{ClientListeners, PreJoinServers};
-use futures::future::BoxFuture;
-use gateway::{
-    Readiness,
+use datapath::{
     admission::{CallMemory, PendingRequests, PendingResponses},
     routing::{other_regions::OtherRegions, region_view::RegionView},
 };
+use futures::future::BoxFuture;
+use gateway::Readiness;
 use metadata::{
     MetadataGroups, raft_groups::LocalRaftGroups, region_directory::RegionDirectory,
     registry_client::RegistryClient,

@@ -44,7 +44,7 @@ pub enum StartError {
     Setting(anyhow::Error),
     /// The gateway cannot load the definitions.
     #[error("could not load the definitions into the gateway: {0}")]
-    Definitions(#[from] gateway::error::ApiError),
+    Definitions(#[from] datapath::error::ApiError),
     /// A key or a certificate cannot be used.
     #[error(transparent)]
     Security(#[from] CredentialsError),

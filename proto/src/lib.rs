@@ -7,6 +7,7 @@
 
 pub mod format;
 pub mod id;
+pub mod injected_bug;
 pub mod limits;
 pub mod name;
 pub mod panic_guard;

@@ -30,7 +30,6 @@ pub use config::{RaftGroupConfig, RaftGroupStorage, RaftTiming};
 pub use handle::RaftGroup;
 pub use network::{PeerNetwork, RaftCallError, RaftRequest, RaftResponse};
 pub use outcome::{AppliedCommand, ProposeError, RaftGroupError, RaftGroupStatus};
-pub use runtime::BlockingExecutor;
 pub use types::{PeerAddress, RaftGroupId};
 
 /// What to do about a node whose metadata is damaged.

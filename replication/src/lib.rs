@@ -54,7 +54,6 @@ pub mod link;
 pub mod failover;
 
 pub mod codec;
-pub mod injected_bug;
 
 pub use checkpoint::{RecoveredLog, ShardCheckpoint};
 pub use configuration::{ConfigProposal, FencingToken, PrimaryId, ReplicaSetConfig};

@@ -11,7 +11,6 @@ use crate::{
     context::StepContext,
     effect::{InvariantViolation, ReplicaEffect},
     entry::LogEntry,
-    injected_bug::InjectedBug,
     limits::MAX_CLOSE_ROUNDS,
     message::{
         AppendAck, AppendRequest, ClockEcho, CompleteRound, IgnoreReason, LogMismatch,
@@ -22,6 +21,7 @@ use crate::{
 use proto::{
     hlc::Hlc,
     id::{LogPosition, NodeId, Position},
+    injected_bug::InjectedBug,
 };
 use std::{cmp::Ordering, collections::VecDeque};
 

@@ -10,7 +10,6 @@ use crate::{
     effect::{InvariantViolation, ReplicaEffect},
     event::ReplicaEvent,
     idle::IdleReplica,
-    injected_bug::{BugInjection, InjectedBug},
     log::ReplicaLog,
     log_receiver::LogReceiver,
     message::{IgnoreReason, LogEndReport, ReplicaMessage, ReplicaMessageBody},
@@ -22,6 +21,7 @@ use crate::{
 use proto::{
     hlc::Hlc,
     id::{NodeId, RegionId, ReplicaId},
+    injected_bug::{BugInjection, InjectedBug},
 };
 
 #[derive(Debug)]

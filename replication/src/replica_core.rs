@@ -7,13 +7,13 @@ use crate::{
     context::StepContext,
     effect::{InvariantViolation, ReplicaEffect},
     entry::LogEntry,
-    injected_bug::{BugInjection, InjectedBug},
     log::ReplicaLog,
     message::{ReplicaMessage, ReplicaMessageBody},
 };
 use proto::{
     hlc::Hlc,
     id::{NodeId, Position, ProcessRunId, RegionId, ReplicaId, ShardId, StoreId},
+    injected_bug::{BugInjection, InjectedBug},
 };
 
 /// The identity of a replica.

@@ -21,11 +21,11 @@ use self::{
 use proto::{
     hlc::Hlc,
     id::{FeatureId, RegionId},
+    injected_bug::{BugInjection, InjectedBug},
     row::{Cell, CellValue, Row},
     time::EventTime,
     version::CellVersion,
 };
-use replication::injected_bug::{BugInjection, InjectedBug};
 
 const SEEDS: u64 = 2_000;
 

@@ -29,7 +29,7 @@ use self::{
     run::run,
     simulation::{LinkSimulationBug, RunFocus},
 };
-use replication::injected_bug::InjectedBug;
+use proto::injected_bug::InjectedBug;
 use std::collections::BTreeMap;
 
 const SEEDS: u64 = 240;

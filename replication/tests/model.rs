@@ -24,7 +24,7 @@ mod run;
 mod simulation;
 mod snapshots;
 
-use replication::injected_bug::InjectedBug;
+use proto::injected_bug::InjectedBug;
 use run::run;
 use simulation::ReplicaSimulationBug;
 use std::collections::BTreeMap;

@@ -4,7 +4,7 @@ use anyhow::{Result, bail};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use node::config::Durability;
 use peer::TrafficClass;
-use replication::injected_bug::InjectedBug;
+use proto::injected_bug::InjectedBug;
 use sim::{
     history::HistoryEvent,
     one_node,

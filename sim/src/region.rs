@@ -48,8 +48,10 @@ use fault_triggers::FaultTriggers;
 use faults::NODES;
 pub use faults::RegionFaults;
 use net::object_location::ObjectLocation;
-use proto::limits::REQUEST_ID_WINDOW;
-use replication::injected_bug::{BugInjection, InjectedBug};
+use proto::{
+    injected_bug::{BugInjection, InjectedBug},
+    limits::REQUEST_ID_WINDOW,
+};
 use scenario_driver::ScenarioDriver;
 use scripted_scenarios::ScriptedScenario;
 use std::{cell::RefCell, rc::Rc, sync::Arc, time::Duration};

@@ -34,8 +34,10 @@ use faults::DataLoss;
 use net::object_location::ObjectLocation;
 use operator::MultiRegionOperator;
 use peer::links::PlainLinkNetwork;
-use proto::limits::MAX_FUTURE;
-use replication::injected_bug::{BugInjection, InjectedBug};
+use proto::{
+    injected_bug::{BugInjection, InjectedBug},
+    limits::MAX_FUTURE,
+};
 use std::{
     cell::Cell,
     ops::Range,

@@ -16,14 +16,15 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("store", &["proto"]),
     ("replication", &["proto"]),
     ("registry", &["aggregate"]),
-    ("raft", &["store"]),
-    ("peer", &["net", "registry", "replication"]),
+    ("runtime", &["replication"]),
+    ("raft", &["runtime", "store"]),
+    ("peer", &["net", "registry"]),
     ("kafka", &["registry"]),
     ("oidc", &["net", "registry"]),
-    ("runtime", &["replication"]),
-    ("gateway", &["oidc", "peer", "raft", "wire"]),
+    ("datapath", &["peer", "raft", "wire"]),
+    ("gateway", &["datapath", "oidc"]),
     ("web-console", &["gateway"]),
-    ("metadata", &["gateway", "runtime"]),
+    ("metadata", &["datapath"]),
     ("shards", &["kafka", "metadata"]),
     ("ingest", &["kafka", "metadata"]),
     ("history", &["shards"]),
@@ -89,6 +90,13 @@ mod tests {
             find_forbidden_edges(tree),
             ["proto may not use store", "store may not use tokio"]
         );
+    }
+
+    #[test]
+    fn change_of_the_api_does_not_rebuild_storage_ingestion_or_history() {
+        for user in ["shards", "ingest", "history"] {
+            assert!(!may_use(user, "gateway"), "{user}");
+        }
     }
 
     #[test]

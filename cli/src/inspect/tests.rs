@@ -24,12 +24,13 @@ use proto::{
 };
 use raft::{
     group::{
-        BlockingExecutor, PeerAddress, PeerNetwork, RaftCallError, RaftGroup, RaftGroupConfig,
-        RaftGroupId, RaftGroupStorage, RaftRequest, applied::MemoryState, network::RaftCallFuture,
+        PeerAddress, PeerNetwork, RaftCallError, RaftGroup, RaftGroupConfig, RaftGroupId,
+        RaftGroupStorage, RaftRequest, applied::MemoryState, network::RaftCallFuture,
     },
     placement::{Placement, PlacementCommand, state::PlacementPolicy},
 };
 use registry::Registry;
+use runtime::BlockingExecutor;
 use serde_json::{Value as Json, json};
 use shards::backup::{
     manifest::{BackupCluster, BackupManifest, BackupPart, FORMAT, MANIFEST},

@@ -6,7 +6,8 @@ use crate::{
     request::PageRequest,
 };
 use askama::Template;
-use gateway::{access::Permission, error::ApiError};
+use datapath::error::ApiError;
+use gateway::access::Permission;
 use proto::{name::Name, reason::ErrorReason};
 use registry::DefinitionFile;
 use serde::Deserialize;

@@ -7,7 +7,7 @@ use crate::{
     request::{PageRequest, Parameters},
 };
 use askama::Template;
-use gateway::error::ApiError;
+use datapath::error::ApiError;
 use proto::reason::ErrorReason;
 use registry::definition::{EntityDefinition, ViewDefinition};
 use std::sync::Arc;

@@ -6,8 +6,9 @@ use crate::{
     request::PageRequest,
 };
 use askama::Template;
+use datapath::error::ApiError;
 use futures::future::join_all;
-use gateway::{error::ApiError, local_client::new_key_column};
+use gateway::local_client::new_key_column;
 use prost::Message as _;
 use proto::{
     conversion::{table_text::parse_argument, value_text::parse_micros},

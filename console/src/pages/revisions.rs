@@ -6,7 +6,8 @@ use crate::{
     request::PageRequest,
 };
 use askama::Template;
-use gateway::{access::Permission, error::ApiError};
+use datapath::error::ApiError;
+use gateway::access::Permission;
 use proto::reason::ErrorReason;
 use std::sync::Arc;
 use wire::v1;

@@ -7,7 +7,7 @@ use crate::{
     request::PageRequest,
 };
 use askama::Template;
-use gateway::error::ApiError;
+use datapath::error::ApiError;
 use proto::reason::ErrorReason;
 use std::sync::Arc;
 use wire::v1;

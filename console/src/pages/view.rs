@@ -7,7 +7,7 @@ use crate::{
     request::PageRequest,
 };
 use askama::Template;
-use gateway::error::ApiError;
+use datapath::error::ApiError;
 use proto::types::{FeatureType, ScalarType};
 use registry::{
     definition::{

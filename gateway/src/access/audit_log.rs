@@ -1,6 +1,6 @@
 //! The audit log: which caller made which administrative call, when, and with what outcome.
 
-use crate::error::ApiError;
+use datapath::error::ApiError;
 use parking_lot::Mutex;
 use proto::id::TokenId;
 use serde::{Deserialize, Serialize};

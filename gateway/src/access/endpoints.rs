@@ -3,9 +3,9 @@
 //! forgotten.
 
 use super::{Caller, Permission};
-use crate::{admission::EndpointLoad, api_method::ApiMethod, error::ApiError};
 use AccessRequirement::{InCluster, InProject, Open, Token};
 use Permission::{Administer, Define, Propose, Read, See, Write};
+use datapath::{admission::EndpointLoad, api_method::ApiMethod, error::ApiError};
 use std::fmt;
 
 /// The access that an endpoint requires of its caller.

@@ -307,7 +307,8 @@ impl<C: AsyncWrite + Unpin> AsyncWrite for CoalescingConnection<C> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{admission::StartLimiter, grpc::lookup::InlineLookups};
+    use crate::grpc::lookup::InlineLookups;
+    use datapath::admission::StartLimiter;
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _, BufWriter, duplex},
         task::yield_now,

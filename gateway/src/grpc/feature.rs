@@ -4,6 +4,8 @@ use super::status::{parse_request_timeout, parse_timeout, to_grpc_code, to_statu
 use crate::{
     Gateway,
     access::{AuditNote, Caller},
+};
+use datapath::{
     admission::{AdmissionPermit, PendingRequest, RequestClass},
     api_method::ApiMethod,
     error::ApiError,

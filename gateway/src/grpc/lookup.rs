@@ -4,16 +4,15 @@
 //! A few small lookups run inline, on the task of their connection: see [`InlineRunner`].
 
 use super::status::{parse_timeout, to_status};
-use crate::{
-    Gateway,
-    access::Caller,
+use crate::{Gateway, access::Caller};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header::CONTENT_TYPE};
+use bytes::{Bytes, BytesMut};
+use datapath::{
     admission::{ResponseSize, StartLimiter},
     api_method::ApiMethod,
     keys::count_values,
     lookup::FRAME_HEADER_BYTES,
 };
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header::CONTENT_TYPE};
-use bytes::{Bytes, BytesMut};
 use futures::{future::BoxFuture, stream};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};

@@ -12,16 +12,18 @@ use crate::{
         AccessGuard, AuditLogging, AuditNote, AuditOutcome, Caller, Endpoint, RejectedCall,
         find_endpoint,
     },
-    admission::{
-        AdmissionController, AdmissionDecision, AdmissionPermit, EndpointLoad, PendingRequest,
-        RequestClass, ResponseSize, TrackedResponseBody, overloaded_error,
-    },
     body_time_limit::{MIN_TIME_LIMIT, time_limit, timeout_error},
-    error::ApiError,
     service::DEFAULT_DEADLINE,
 };
 use axum::http::{HeaderMap, Request, Response};
 use bytes::Bytes;
+use datapath::{
+    admission::{
+        AdmissionController, AdmissionDecision, AdmissionPermit, EndpointLoad, PendingRequest,
+        RequestClass, ResponseSize, TrackedResponseBody, overloaded_error,
+    },
+    error::ApiError,
+};
 use futures::future::{BoxFuture, Either, Ready, ready};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use hyper::body::Incoming;

@@ -13,8 +13,8 @@ use super::{
     lookup::{InlineLookups, InlineRunner},
     middleware::with_limits,
 };
-use crate::admission::{PendingRequests, StartLimiter};
 use axum::http::{Request, Response};
+use datapath::admission::{PendingRequests, StartLimiter};
 use futures::{TryFutureExt as _, future::BoxFuture};
 use http_body_util::BodyExt as _;
 use hyper::{

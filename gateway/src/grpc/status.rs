@@ -1,8 +1,8 @@
 //! Converts between gRPC's headers and the gateway's types: errors become statuses with
 //! machine-readable details, and timeout headers become durations.
 
-use crate::error::ApiError;
 use axum::http::HeaderMap;
+use datapath::error::ApiError;
 use proto::reason::GrpcCode;
 use std::{collections::HashMap, time::Duration};
 use tonic::Status;

@@ -5,8 +5,6 @@ use super::{error::HttpError, operation::HttpOperation};
 use crate::{
     Gateway,
     access::{AuditLogging, AuditNote, AuditOutcome, Caller, Endpoint, RejectedCall},
-    admission::RequestClass,
-    error::ApiError,
 };
 use axum::{
     extract::{FromRequestParts, Request, State},
@@ -15,6 +13,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::MethodRouter,
 };
+use datapath::{admission::RequestClass, error::ApiError};
 use proto::reason::ErrorReason;
 use std::{convert::Infallible, sync::Arc};
 

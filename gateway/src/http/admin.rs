@@ -11,8 +11,6 @@ use crate::{
     Gateway,
     access::{Endpoint, find_endpoint},
     admin::{AdminContext, max_request_bytes},
-    api_method::ADMIN_ERRORS,
-    error::{ApiError, guard},
 };
 use axum::{
     Json,
@@ -21,6 +19,10 @@ use axum::{
     http::header,
     response::{IntoResponse as _, Response},
     routing::post,
+};
+use datapath::{
+    api_method::ADMIN_ERRORS,
+    error::{ApiError, guard},
 };
 use futures::TryStreamExt as _;
 use prost_reflect::{FieldDescriptor, FileDescriptor, Kind, MessageDescriptor};

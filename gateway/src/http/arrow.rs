@@ -1,10 +1,6 @@
 //! Encodes a lookup response as an Arrow IPC stream with one record batch.
 
 use super::values::concat_fixed_bytes;
-use crate::{
-    error::ApiError,
-    lookup::{assemble::has_value, plan::response_too_large_error},
-};
 use arrow_array::{
     Array as _, ArrayRef, ArrowPrimitiveType, BinaryArray, BooleanArray, DictionaryArray,
     FixedSizeListArray, ListArray, PrimitiveArray, RecordBatch, StringArray, make_array,
@@ -16,6 +12,10 @@ use arrow_array::{
 use arrow_buffer::{NullBuffer, OffsetBuffer};
 use arrow_ipc::writer::StreamWriter;
 use arrow_schema::{ArrowError, Field, Schema};
+use datapath::{
+    error::ApiError,
+    lookup::{assemble::has_value, plan::response_too_large_error},
+};
 use half::f16;
 use prost::Message as _;
 use proto::limits::MESSAGE_BYTES;

@@ -6,15 +6,15 @@
 //! duplicates.
 
 use super::{error::HttpError, read_body};
-use crate::{
-    Gateway,
-    admission::PendingRequest,
-    error::{ApiError, guard},
-};
+use crate::Gateway;
 use axum::{
     body::Bytes,
     extract::{FromRequest, Request},
     http::Version,
+};
+use datapath::{
+    admission::PendingRequest,
+    error::{ApiError, guard},
 };
 use proto::{
     limits::{FEATURES_PER_VIEW, KEYS_PER_ENTITY, ROW_BYTES},

@@ -21,11 +21,6 @@ use crate::{
         Endpoint,
         Permission::{Define, Read, See, Write},
     },
-    admission::EndpointLoad,
-    api_method::{
-        CLUSTER_ERRORS, DEFINITION_CHANGE_ERRORS, DEFINITION_READ_ERRORS, LOOKUP_ERRORS,
-        WRITE_ERRORS,
-    },
     cluster::{json, lag_json::LagJson},
 };
 use axum::{
@@ -34,6 +29,13 @@ use axum::{
     http::header,
     response::{IntoResponse as _, Response},
     routing::MethodRouter,
+};
+use datapath::{
+    admission::EndpointLoad,
+    api_method::{
+        CLUSTER_ERRORS, DEFINITION_CHANGE_ERRORS, DEFINITION_READ_ERRORS, LOOKUP_ERRORS,
+        WRITE_ERRORS,
+    },
 };
 use proto::reason::ErrorReason;
 use serde_json::{Value, json};

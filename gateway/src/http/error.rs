@@ -1,11 +1,12 @@
 //! HTTP error responses: `{"error": {"code", "reason", "message", "fields"}}`.
 
-use crate::{access::AuditOutcome, error::ApiError, grpc::to_status};
+use crate::{access::AuditOutcome, grpc::to_status};
 use axum::{
     Json,
     http::{HeaderMap, HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
+use datapath::error::ApiError;
 use proto::reason::{ErrorReason, GrpcCode, RequestError};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::Serialize;

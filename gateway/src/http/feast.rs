@@ -21,8 +21,6 @@ use super::error::HttpError;
 use crate::{
     FeastCompatibility, Gateway,
     access::{Caller, Permission},
-    catalog::{GatewayProject, GatewayView},
-    error::ApiError,
 };
 use axum::{
     Json,
@@ -30,6 +28,10 @@ use axum::{
     extract::{FromRequestParts, RawPathParams, State},
     http::{StatusCode, request::Parts},
     response::{IntoResponse, Response},
+};
+use datapath::{
+    catalog::{GatewayProject, GatewayView},
+    error::ApiError,
 };
 use error::FeastError;
 use proto::name::Name;

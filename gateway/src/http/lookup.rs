@@ -11,6 +11,13 @@ use super::{
 use crate::{
     Gateway,
     access::{Caller, Permission},
+};
+use axum::{
+    http::header,
+    response::{IntoResponse, Response},
+};
+use bytes::Bytes;
+use datapath::{
     admission::PendingRequest,
     error::{ApiError, guard},
     lookup::{
@@ -18,11 +25,6 @@ use crate::{
         plan::{as_request_feature_error, check_row_count},
     },
 };
-use axum::{
-    http::header,
-    response::{IntoResponse, Response},
-};
-use bytes::Bytes;
 use proto::{
     conversion::{InvalidValueError, value_json},
     limits::{FEATURES_PER_LOOKUP, ROWS_PER_LOOKUP},

@@ -2,12 +2,13 @@
 //! stream.
 
 use super::error::HttpError;
-use crate::{Gateway, error::ApiError};
+use crate::Gateway;
 use axum::{
     extract::FromRequestParts,
     http::{header, request::Parts},
     response::{IntoResponse, Response},
 };
+use datapath::error::ApiError;
 use prost::Message as _;
 use proto::{conversion::value_text::encode_bytes, reason::ErrorReason};
 use std::sync::Arc;

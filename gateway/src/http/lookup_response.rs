@@ -1,7 +1,7 @@
 //! The JSON of a lookup's response.
 
 use super::values::{ColumnValues, JsonStyle};
-use crate::{error::ApiError, lookup::assemble::ValueStatus};
+use datapath::{error::ApiError, lookup::assemble::ValueStatus};
 use proto::{
     conversion::value_text::{encode_bytes, format_timestamp},
     duration::format_seconds,

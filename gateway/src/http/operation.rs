@@ -1,10 +1,8 @@
 //! Describes the request, response and errors of an endpoint for the OpenAPI document.
 
-use crate::{
-    access::{AccessRequirement, AuditLogging, Endpoint},
-    admission::EndpointLoad,
-};
+use crate::access::{AccessRequirement, AuditLogging, Endpoint};
 use axum::routing::MethodRouter;
+use datapath::admission::EndpointLoad;
 use proto::reason::ErrorReason;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Value, json};

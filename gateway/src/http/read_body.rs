@@ -1,11 +1,8 @@
 //! Reads HTTP request bodies within limits of size and time.
 
-use crate::{
-    admission::PendingRequest,
-    body_time_limit::{MIN_TIME_LIMIT, time_limit, timeout_error},
-    error::ApiError,
-};
+use crate::body_time_limit::{MIN_TIME_LIMIT, time_limit, timeout_error};
 use axum::body::{Body, Bytes, HttpBody};
+use datapath::{admission::PendingRequest, error::ApiError};
 use http_body_util::BodyExt;
 use proto::{limits::MESSAGE_BYTES, reason::ErrorReason};
 use std::{pin::pin, time::Duration};
@@ -76,7 +73,7 @@ fn too_large() -> ApiError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admission::{MAX_PENDING_REQUEST_BYTES, PendingRequests};
+    use datapath::admission::{MAX_PENDING_REQUEST_BYTES, PendingRequests};
     use futures::stream;
     use std::convert::Infallible;
 

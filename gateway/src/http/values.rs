@@ -1,7 +1,7 @@
 //! Serializes a column of a response as JSON: one value per row, or null if there is none.
 
-use crate::lookup::assemble::has_value;
 use bytes::Bytes;
+use datapath::lookup::assemble::has_value;
 use half::f16;
 use proto::conversion::{
     value_json::non_finite_name,

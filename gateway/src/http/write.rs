@@ -19,12 +19,14 @@ use super::{
 use crate::{
     Gateway,
     access::{Caller, Permission},
+};
+use bytes::Bytes;
+use columns::{KeyColumnsBuilder, ViewRowsBuilder};
+use datapath::{
     admission::PendingRequest,
     error::{ApiError, guard},
     write::check_row_total,
 };
-use bytes::Bytes;
-use columns::{KeyColumnsBuilder, ViewRowsBuilder};
 use proto::{
     conversion::value_json,
     limits::{ROW_BYTES, ROWS_PER_WRITE},

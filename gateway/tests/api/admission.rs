@@ -1,13 +1,12 @@
 //! Admission control under overload: which calls run, wait or are rejected, and with which errors.
 
-use crate::support;
 use crate::support::{
-    GatewayHarness,
+    self, GatewayHarness,
     clients::{Client, check_refused, int64s, ints, lookup, write},
 };
 use axum::{body::Body, http};
+use datapath::{admission::RequestClass, deadline::Deadline};
 use futures::{future::join_all, stream};
-use gateway::{admission::RequestClass, deadline::Deadline};
 use prost::Message as _;
 use proto::reason::ErrorReason;
 use std::{convert::Infallible, sync::Arc, time::Duration};

@@ -1,12 +1,11 @@
 //! Compares the assemble step with an oracle that computes each cell separately.
 
-use crate::support;
 use crate::support::{
-    GatewayHarness, START_MICROS,
+    self, GatewayHarness, START_MICROS,
     catalog::{catalog, combined, entity, feature, view, with_default},
 };
 use bytes::Bytes;
-use gateway::{catalog::GatewayView, deadline::Deadline};
+use datapath::{catalog::GatewayView, deadline::Deadline};
 use proptest::{collection::vec, option, prelude::*};
 use prost::Message as _;
 use proto::{
@@ -352,9 +351,9 @@ fn lookup(harness: &GatewayHarness, request: &packed::LookupRequest) -> packed::
     let clock =
         std::sync::Arc::clone(&harness.clock) as std::sync::Arc<dyn proto::environment::Clock>;
     let rows = std::sync::Arc::clone(&harness.rows)
-        as std::sync::Arc<dyn gateway::lookup::fetch::ReplicaReader>;
-    let responses = gateway::admission::CallMemory::largest(&clock).responses;
-    let lookups = gateway::lookup::LookupExecutor::new(rows, clock, "eu".into(), responses);
+        as std::sync::Arc<dyn datapath::lookup::fetch::ReplicaReader>;
+    let responses = datapath::admission::CallMemory::largest(&clock).responses;
+    let lookups = datapath::lookup::LookupExecutor::new(rows, clock, "eu".into(), responses);
     let catalog = harness.gateway.catalog().unwrap();
     let response = lookups.lookup(&catalog, request, Deadline(u64::MAX), None);
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();

@@ -2,12 +2,15 @@
 //! its responses recorded; here Atoll must give the same responses. `deploy/dev/feast/record.sh`
 //! records them again.
 
-use crate::admission::late_body;
-use crate::support::{
-    GatewayHarness, START_MICROS,
-    catalog::{catalog, entity, feature, view},
+use crate::{
+    admission::late_body,
+    support::{
+        GatewayHarness, START_MICROS,
+        catalog::{catalog, entity, feature, view},
+    },
 };
-use gateway::{FeastCompatibility, FeastConfig, admission::RequestClass, deadline::Deadline};
+use datapath::{admission::RequestClass, deadline::Deadline};
+use gateway::{FeastCompatibility, FeastConfig};
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, time::Duration};
 

@@ -1,15 +1,14 @@
 //! Lookups whose response is a matrix, over gRPC and as binary formats over HTTP.
 
-use crate::support;
 use crate::support::{
-    GatewayHarness,
+    self, GatewayHarness,
     catalog::{catalog, entity, feature, view},
     clients::{check_refused, ints, lookup, statuses, texts},
 };
 use arrow_array::{Array, RecordBatch, cast::AsArray, types::*};
 use arrow_ipc::reader::StreamReader;
 use axum::{body::Body, http::Request};
-use gateway::{
+use datapath::{
     admission::{LookupMemory, PendingResponses},
     deadline::Deadline,
     lookup::{LookupExecutor, fetch::ReplicaReader},

@@ -1,7 +1,7 @@
 //! Serves definitions from YAML files, from the registry through to lookups.
 
 use crate::support::{GatewayHarness, START_MICROS, catalog::name};
-use gateway::{catalog::GatewayCatalog, lookup::SelectionCache};
+use datapath::{catalog::GatewayCatalog, lookup::SelectionCache};
 use proto::{
     id::{ClusterId, Revision, ViewId},
     shard::{ShardHashAlgorithm, Sharding},

@@ -11,14 +11,17 @@ use crate::{
     list_removed_regions, lookups, run_in_background,
 };
 use anyhow::{Context as _, ensure};
-use proto::id::{Incarnation, LogPosition, NodeId, RegionId, ShardId, ViewId};
+use proto::{
+    id::{Incarnation, LogPosition, NodeId, RegionId, ShardId, ViewId},
+    injected_bug::InjectedBug,
+};
 use raft::placement::{
     Placement,
     archive::{ArchivePosition, ArchiveRange},
     command::PlacementError,
 };
 use registry::Catalog;
-use replication::{ReplicaRole, injected_bug::InjectedBug};
+use replication::ReplicaRole;
 use runtime::{wait_for_next_period, workers::record_error};
 use std::{
     collections::{BTreeMap, BTreeSet},

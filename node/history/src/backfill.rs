@@ -8,7 +8,7 @@ use crate::{
 };
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
-use gateway::write::{
+use datapath::write::{
     backfill::BackfillBatch,
     writer::{RowChange, WriteRow},
 };

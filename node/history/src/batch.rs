@@ -10,8 +10,8 @@ use crate::{
     table::{TableDefinition, TableId, view_path},
 };
 use anyhow::Context as _;
+use datapath::lookup::log::LoggedLookup;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use gateway::lookup::log::LoggedLookup;
 use net::object_location::ObjectLocation;
 use proto::id::{RegionId, ShardId, ViewId};
 use raft::placement::{

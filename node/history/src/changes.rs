@@ -11,7 +11,7 @@ use anyhow::Context as _;
 use arrow_array::RecordBatch;
 use bytes::Bytes;
 use column::ColumnBuilder;
-use gateway::write::backfill::BackfillRun;
+use datapath::write::backfill::BackfillRun;
 use proto::{
     codec::DecodeError,
     hlc::Hlc,

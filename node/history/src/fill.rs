@@ -29,8 +29,8 @@ use proto::{
     types::FeatureType,
     version::CellVersion,
 };
-use raft::group::BlockingExecutor;
 use registry::{Catalog, catalog::CatalogView, fill::FillProgress};
+use runtime::BlockingExecutor;
 use std::{
     collections::{BTreeMap, btree_map::Entry},
     ops::RangeInclusive,

@@ -34,23 +34,19 @@ pub use fill::EarlierEvents;
 pub use restore::{PastRows, RestoreError};
 
 use anyhow::{Context as _, anyhow};
-use gateway::lookup::log::LookupLog;
+use datapath::lookup::log::LookupLog;
 use metadata::group::MetadataGroup;
 use net::object_location::ObjectLocation;
 use proto::{
     environment::{Clock, Entropy},
     id::{NodeId, RegionId},
+    injected_bug::BugInjection,
 };
-use raft::{
-    group::BlockingExecutor,
-    placement::{
-        Placement, PlacementCommand, PlacementOutcome, archive::ArchiveCommand,
-        command::PlacementError,
-    },
+use raft::placement::{
+    Placement, PlacementCommand, PlacementOutcome, archive::ArchiveCommand, command::PlacementError,
 };
 use registry::Catalog;
-use replication::injected_bug::BugInjection;
-use runtime::workers::Workers;
+use runtime::{BlockingExecutor, workers::Workers};
 use shards::{
     local_reads::LocalShardReader, maintenance::store_maintenance::lower_thread_priority,
     shard::ShardStatusTable,

@@ -9,7 +9,7 @@ use crate::{
     table::TableDefinition,
 };
 use anyhow::Context as _;
-use gateway::lookup::{
+use datapath::lookup::{
     assemble::{ValueStatus, has_value},
     log::LoggedLookup,
     staging::{StagedColumn, StagedRows},

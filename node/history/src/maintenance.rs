@@ -26,10 +26,10 @@ use proto::{
     environment::Clock,
     id::{RegionId, ViewId},
 };
-use raft::{group::BlockingExecutor, placement::archive::ArchiveCommand};
+use raft::placement::archive::ArchiveCommand;
 use registry::Registry;
 use rows::{Erasures, Fold};
-use runtime::workers::record_error;
+use runtime::{BlockingExecutor, workers::record_error};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,

@@ -12,10 +12,9 @@ use crate::{
 };
 use anyhow::{Context as _, bail, ensure};
 use net::object_location::ObjectLocation;
-use proto::id::ViewId;
+use proto::{id::ViewId, injected_bug::InjectedBug};
 use raft::placement::{Placement, archive::ArchiveCommand};
 use registry::Catalog;
-use replication::injected_bug::InjectedBug;
 use runtime::wait_for_next_period;
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},

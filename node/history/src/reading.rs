@@ -17,8 +17,8 @@ use arrow_array::{
 use bytes::Bytes;
 use net::object_location::ObjectLocation;
 use proto::{id::ViewId, key::EntityKey, name::KNOWN_TIME, types::ScalarType, value::TypedValue};
-use raft::group::BlockingExecutor;
 use registry::catalog::CatalogView;
+use runtime::BlockingExecutor;
 use std::ops::RangeInclusive;
 
 pub(crate) type Batches = Box<dyn Iterator<Item = anyhow::Result<RecordBatch>> + Send>;

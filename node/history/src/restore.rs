@@ -34,8 +34,8 @@ use proto::{
     value::TypedValue,
     version::CellVersion,
 };
-use raft::group::BlockingExecutor;
 use registry::{Catalog, catalog::CatalogView};
+use runtime::BlockingExecutor;
 use std::{collections::VecDeque, sync::Arc};
 
 /// The most rows, and cells, that one call returns.

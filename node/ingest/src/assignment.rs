@@ -3,9 +3,10 @@
 //! A partition belongs to a shard of the region, and the shard's primary reads it (decision 0120).
 
 use crate::{record::ViewFeature, topic::TopicDescription};
-use gateway::write::writer::ReaderToken;
+use datapath::write::writer::ReaderToken;
 use proto::{
     id::{RegionId, SchemaVersion, SourceId, SourcePartition, ViewId},
+    injected_bug::{BugInjection, InjectedBug},
     name::Name,
     time::EventTime,
     types::{FeatureType, ScalarType},
@@ -21,10 +22,7 @@ use registry::{
     source::{Source, ViewSourceDefinition},
     state::Feature,
 };
-use replication::{
-    PrimaryId,
-    injected_bug::{BugInjection, InjectedBug},
-};
+use replication::PrimaryId;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,

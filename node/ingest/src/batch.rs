@@ -10,7 +10,7 @@
 //! No event hides another. Those of a key become adjacent, so that its primary adds them together. They
 //! are never added up here: a batch that is read again has other bounds.
 
-use gateway::write::{
+use datapath::write::{
     group::group,
     rows::RoutedRow,
     writer::{RowChange, WritePart, WritePartOutcome},

@@ -15,7 +15,7 @@ use crate::{
 };
 use aggregate::Event;
 use anyhow::bail;
-use gateway::write::{
+use datapath::write::{
     event_time_limits::check_event_time,
     primaries::rpc::shard_of,
     rows::{RoutedRow, measure_row},

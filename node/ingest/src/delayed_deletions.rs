@@ -6,7 +6,7 @@
 
 use super::{batch::RecordChange, decoder::DecodedBatch};
 use crate::topic::TopicRecord;
-use gateway::write::writer::RowChange;
+use datapath::write::writer::RowChange;
 use std::collections::{BTreeSet, HashSet};
 
 /// How long a deletion waits for its row. A producer may send the two in different requests.

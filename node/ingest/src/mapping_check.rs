@@ -17,8 +17,8 @@ use crate::record::{
     schema_registry::RegisteredSchema,
 };
 use anyhow::{anyhow, bail};
+use datapath::write::event_time_limits::is_too_old;
 use futures::{StreamExt as _, stream};
-use gateway::write::event_time_limits::is_too_old;
 use proto::{
     hlc::Hlc,
     id::SourcePartition,

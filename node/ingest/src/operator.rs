@@ -10,8 +10,8 @@ use super::{
 };
 use crate::{record::RecordExplanation, topic::TopicRecord};
 use async_trait::async_trait;
+use datapath::{error::ApiError, routing::region_view::RegionView};
 use futures::future::join_all;
-use gateway::{error::ApiError, routing::region_view::RegionView};
 use metadata::{
     group::MetadataGroup,
     registry_client::{RegistryClient, idempotency_key},

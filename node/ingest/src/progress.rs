@@ -6,7 +6,7 @@ use super::{
     decoder::SourceDecoder,
     watermarks::PartitionWatermark,
 };
-use gateway::deadline::MonotonicInstant;
+use datapath::deadline::MonotonicInstant;
 use parking_lot::Mutex;
 use proto::{
     id::{SourceId, SourcePartition, ViewId},
@@ -579,7 +579,7 @@ fn seconds_since(since_millis: Option<u64>, now_millis: u64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use gateway::write::writer::ReaderToken;
+    use datapath::write::writer::ReaderToken;
     use proto::id::{Epoch, Incarnation, ShardId};
     use raft::placement::source::TopicIdentity;
 

@@ -19,7 +19,7 @@ use crate::topic::{
     TopicPass, TopicRecord,
 };
 use bytes::Bytes;
-use gateway::{
+use datapath::{
     admission::{AdmissionController, AdmissionPermit, RequestClass},
     deadline::Deadline,
     traffic::TrafficLog,
@@ -28,14 +28,14 @@ use gateway::{
 use proto::{
     environment::{Clock, Entropy},
     id::{Revision, SourceId, SourcePartition},
+    injected_bug::{BugInjection, InjectedBug},
     reason::{ErrorReason, RequestError},
     request::RequestId,
     row::EventWriter,
     time::EventTime,
 };
-use raft::group::BlockingExecutor;
 use registry::Catalog;
-use replication::injected_bug::{BugInjection, InjectedBug};
+use runtime::BlockingExecutor;
 use std::{pin::pin, sync::Arc, time::Duration};
 use tokio::{
     sync::{Semaphore, watch},

@@ -12,7 +12,7 @@ mod region;
 use super::{IngestService, ReaderEnvironment, SourceConnector, SourceProgressTable};
 use crate::topic::{MemoryTopics, SourceTopicError, TopicRecord};
 use anyhow::bail;
-use gateway::{
+use datapath::{
     admission::{AdmissionController, RejectionMetrics},
     write::writer::RowChange,
 };
@@ -23,11 +23,10 @@ use proto::{
     key::EntityKey,
     row::CellValue,
 };
-use raft::group::BlockingExecutor;
 use region::{InjectedError, NODES, SimulatedProposer, SimulatedRegion, SimulatedWriter};
 use registry::{Catalog, region::KafkaConfig, testing::catalog_with};
 use replication::PrimaryId;
-use runtime::workers::Workers;
+use runtime::{BlockingExecutor, workers::Workers};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{
     sync::{Semaphore, watch},

@@ -17,17 +17,17 @@ use super::{
     reader::{PartitionReader, ReaderExit},
 };
 use crate::topic::{SourceTopic, TopicDescription};
-use gateway::deadline::MonotonicInstant;
+use datapath::deadline::MonotonicInstant;
 use kafka::settings::CredentialsWatch;
 use proto::{
     id::{SourceId, SourcePartition},
+    injected_bug::InjectedBug,
     time::EventTime,
 };
 use raft::placement::{
     Placement, PlacementCommand,
     source::{SourceCommand, SourceState},
 };
-use replication::injected_bug::InjectedBug;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{
     sync::watch,

@@ -11,11 +11,11 @@
 
 use crate::SourceProgressTable;
 use async_trait::async_trait;
-use futures::future::join_all;
-use gateway::{
+use datapath::{
     deadline::MonotonicInstant,
     lookup::source_watermarks::{SourceWatermark, SourceWatermarks},
 };
+use futures::future::join_all;
 use metadata::region_directory::RegionDirectory;
 use peer::{Call, Handler, Mesh, PeerHandlerError, Postcard, TrafficClass};
 use proto::{

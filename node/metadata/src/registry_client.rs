@@ -1,7 +1,7 @@
 //! Reads the newest committed registry on this node, and proposes changes to it.
 
 use super::group::MetadataGroup;
-use gateway::error::ApiError;
+use datapath::error::ApiError;
 use proto::{
     environment::Clock, id::Revision, reason::ErrorReason, request::RequestId,
     state_machine::IdempotencyKey,

@@ -7,7 +7,7 @@ mod sink;
 use crate::shard::{self, ShardStatusTable};
 use aggregate_cache::AggregateCache;
 use async_trait::async_trait;
-use gateway::lookup::{
+use datapath::lookup::{
     fetch::{FetchRequest, NodeRows},
     replicas::{
         node_fetch::{
@@ -24,12 +24,12 @@ use proto::{
     time::EventTime,
     token::{ConsistencyToken, StreamPosition},
 };
-use raft::group::BlockingExecutor;
 use registry::Catalog;
 use replication::{
     streams::StreamHead,
     token::{TokenCoverage, check_coverage},
 };
+use runtime::BlockingExecutor;
 use sink::LookupSink;
 use std::{sync::Arc, time::Duration};
 use store::{ReadRequest, Store, StoredWatermark};

@@ -19,7 +19,7 @@ pub use backup_reader::{BackupPartReader, BackupReader};
 use bytes::Bytes;
 use codec::{ShardScanRequest, ShardScanResponse};
 pub use computed_rows::FeatureScan;
-use gateway::{
+use datapath::{
     error::ApiError,
     routing::region_view::RegionView,
     scan::{RecordStream, ViewScanner},
@@ -31,8 +31,8 @@ use proto::{
     reason::ErrorReason,
     schema::SchemaProvider,
 };
-use raft::group::BlockingExecutor;
 pub use region_copy::RegionCopyFetcher;
+use runtime::BlockingExecutor;
 pub use snapshot_uploader::SnapshotUploader;
 use std::{sync::Arc, time::Duration};
 use store::Store;

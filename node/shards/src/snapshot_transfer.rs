@@ -19,8 +19,8 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use peer::{Dispatcher, Mesh};
 use proto::id::{NodeId, ShardId};
-use raft::group::BlockingExecutor;
 use receiver::SnapshotReceiver;
+use runtime::BlockingExecutor;
 use sender::SnapshotSender;
 use serde::{Deserialize, Serialize};
 use std::{

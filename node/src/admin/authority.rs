@@ -1,7 +1,8 @@
 //! `atoll authority`: shows the certificate authority, and requests its rotation.
 
 use super::AdminHandler;
-use gateway::{access::Caller, error::ApiError};
+use datapath::error::ApiError;
+use gateway::access::Caller;
 use metadata::registry_client::idempotency_key;
 use proto::reason::ErrorReason;
 use registry::{

@@ -2,8 +2,9 @@
 
 use super::AdminHandler;
 use bytes::Bytes;
+use datapath::error::ApiError;
 use futures::{StreamExt as _, stream};
-use gateway::{access::Caller, admin::Responses, error::ApiError};
+use gateway::{access::Caller, admin::Responses};
 use metadata::registry_client::idempotency_key;
 use proto::{
     hlc::Hlc,

@@ -4,11 +4,11 @@ use super::{
     AdminHandler, dry_run_suffix, failure_impact::ImpactInputs, node_name, registry_handler,
 };
 use crate::endpoints::audit_log;
+use datapath::error::ApiError;
 use gateway::{
     access::Permission,
     admin::{AdminCallHandler, AdminCalls, AdminContext, AdminStreamHandler, Responses},
     cluster::ClusterBackend,
-    error::ApiError,
     registry::file_names,
 };
 use proto::id::Revision;

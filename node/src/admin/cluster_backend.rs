@@ -4,12 +4,8 @@ use super::{
     AdminHandler, failure_tolerance, nodes_with_store, replica_positions::LogValidity,
     shard_counts::ShardCounts, shard_status,
 };
-use gateway::{
-    cluster::{ClusterBackend, ErasureRetention},
-    error::ApiError,
-    lookup::replicas::RemoteRowCache,
-    write::backfill::BackfillBatch,
-};
+use datapath::{error::ApiError, lookup::replicas::RemoteRowCache, write::backfill::BackfillBatch};
+use gateway::cluster::{ClusterBackend, ErasureRetention};
 use proto::{
     id::{NodeId, RegionId, ResidencyId, ShardId},
     reason::ErrorReason,

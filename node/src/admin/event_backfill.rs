@@ -1,7 +1,8 @@
 //! Records the backfill of an aggregate view. Its events are sent as writes.
 
 use super::AdminHandler;
-use gateway::{access::Permission, admin::AdminContext, error::ApiError};
+use datapath::error::ApiError;
+use gateway::{access::Permission, admin::AdminContext};
 use proto::reason::ErrorReason;
 use registry::RegistryRequest;
 use wire::v1;

@@ -2,8 +2,8 @@
 
 use super::{AdminHandler, AdminPeerHandler, REPORT_TIMEOUT};
 use async_trait::async_trait;
+use datapath::lookup::replicas::node_fetch::LocalReplicas as _;
 use futures::future::join_all;
-use gateway::lookup::replicas::node_fetch::LocalReplicas as _;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use proto::id::{NodeId, ShardId, ViewId};
 use serde::{Deserialize, Serialize};

@@ -4,10 +4,9 @@ use super::{AdminHandler, nodes_with_store, training_plan::list_archiving_region
 use crate::node::Node;
 use anyhow::Context as _;
 use async_trait::async_trait;
+use datapath::{error::ApiError, write::backfill::BackfillBatch};
 use futures::future::join_all;
-use gateway::{
-    access::Permission, admin::AdminContext, error::ApiError, write::backfill::BackfillBatch,
-};
+use gateway::{access::Permission, admin::AdminContext};
 use history::{BackfillError, BackfillKeys, WORKER_PREFIX, table::view_path};
 use metadata::registry_client::outcome_to_revision;
 use net::object_location::ObjectLocation;

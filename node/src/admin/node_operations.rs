@@ -7,7 +7,7 @@ use super::{
     node_actions::{self, NodeAction, NodeActionPlan, RegionSnapshot},
 };
 use crate::membership::enrollment::has_authority_key;
-use gateway::error::ApiError;
+use datapath::error::ApiError;
 use metadata::registry_client::idempotency_key;
 use proto::{
     id::{NodeId, Revision},

@@ -7,7 +7,7 @@ use super::{
     replica_positions::{LogValidity, ReplicaPosition, ReplicaPositions},
 };
 use anyhow::bail;
-use gateway::error::ApiError;
+use datapath::error::ApiError;
 use metadata::registry_client::idempotency_key;
 use proto::{
     id::{Epoch, Incarnation, NodeId, Position, ProcessRunId, ReplicaId, ShardId, StoreId},

@@ -2,7 +2,7 @@
 //! from the survivor with the longest log. An operator must accept the loss first.
 
 use super::AdminHandler;
-use gateway::error::ApiError;
+use datapath::error::ApiError;
 use metadata::{
     group::{MetadataGroup, RebuildPlan},
     region_directory::peer_address,

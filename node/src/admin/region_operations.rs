@@ -7,10 +7,8 @@ use crate::{
     config::{RegionConfigFile, RegionSection},
     membership::cluster_init::{check_transport, region_settings},
 };
-use gateway::{
-    access::{AuditNote, Caller},
-    error::ApiError,
-};
+use datapath::error::ApiError;
+use gateway::access::{AuditNote, Caller};
 use metadata::registry_client::idempotency_key;
 use proto::{
     id::Revision,

@@ -7,10 +7,10 @@ mod responses;
 
 use crate::endpoints::catalog_feed::CatalogFeed;
 use async_trait::async_trait;
+use datapath::error::ApiError;
 use futures::stream::{self, BoxStream, StreamExt};
 use gateway::{
     access::{AuditNote, Caller, Permission},
-    error::ApiError,
     registry::RegistryBackend,
 };
 use ingest::{SourceConnector, check_mappings};

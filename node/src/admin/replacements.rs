@@ -3,16 +3,17 @@
 
 use super::{AdminHandler, AdminPeerHandler, REPORT_TIMEOUT};
 use async_trait::async_trait;
+use datapath::error::ApiError;
 use futures::future::join_all;
 use gateway::{
     access::{Caller, Permission},
     admin::AdminContext,
-    error::ApiError,
 };
 use metadata::registry_client::idempotency_key;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use proto::{
     id::{NodeId, RegionId, Revision, ViewId},
+    injected_bug::InjectedBug,
     reason::ErrorReason,
     state_machine::IdempotencyKey,
 };
@@ -21,7 +22,6 @@ use registry::{
     catalog::CatalogView,
     generation::{GenerationChange, Replacement, ended_replacement_error},
 };
-use replication::injected_bug::InjectedBug;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};

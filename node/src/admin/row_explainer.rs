@@ -7,14 +7,13 @@ mod report;
 use super::AdminHandler;
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::future::join_all;
-use gateway::{
-    access::Permission,
-    admin::AdminContext,
+use datapath::{
     error::ApiError,
     lookup::replicas::node_fetch::LocalReplicas as _,
     write::rows::{ParsedRows, RoutedRow, RowParser},
 };
+use futures::future::join_all;
+use gateway::{access::Permission, admin::AdminContext};
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use prost::Message as _;
 use proto::{

@@ -4,7 +4,7 @@ use super::{
     node_name,
     replica_positions::{PositionReport, ReplicaPosition},
 };
-use gateway::routing::region_view;
+use datapath::routing::region_view;
 use proto::id::{NodeId, ReplicaId, ShardId};
 use raft::placement::{Placement, ShardConfig};
 use std::collections::BTreeMap;

@@ -2,10 +2,8 @@
 //! [`ingest::SourceOperator`].
 
 use super::AdminHandler;
-use gateway::{
-    access::{Caller, Permission},
-    error::ApiError,
-};
+use datapath::error::ApiError;
+use gateway::access::{Caller, Permission};
 use proto::{reason::ErrorReason, suggestion};
 use registry::{Catalog, source::Source};
 use std::sync::Arc;

@@ -2,10 +2,8 @@
 //! everything that a token grants.
 
 use crate::endpoints::access_guard::GuardRevision;
-use gateway::{
-    access::{AuditNote, Caller, Permission},
-    error::ApiError,
-};
+use datapath::error::ApiError;
+use gateway::access::{AuditNote, Caller, Permission};
 use metadata::registry_client::{RegistryClient, idempotency_key};
 use peer::security::{JoinToken, random_bits};
 use proto::{

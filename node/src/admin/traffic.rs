@@ -2,12 +2,12 @@
 
 use super::{AdminHandler, AdminPeerHandler, REPORT_TIMEOUT, node_name};
 use async_trait::async_trait;
-use futures::future::join_all;
-use gateway::{
+use datapath::{
     error::ApiError,
     lookup::ServedValues,
     traffic::{LatencyHistogram, Resolution, TrafficSteps},
 };
+use futures::future::join_all;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use proto::{
     id::{NodeId, ProjectId},

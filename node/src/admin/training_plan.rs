@@ -3,7 +3,7 @@
 
 use super::AdminHandler;
 use aggregate::{AggregateFunction, Operand, Window};
-use gateway::{
+use datapath::{
     catalog::{GatewayServiceColumn, GatewayView},
     error::ApiError,
 };

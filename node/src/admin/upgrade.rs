@@ -1,7 +1,8 @@
 //! `atoll upgrade`: raises the cluster format once all nodes read the new one.
 
 use super::AdminHandler;
-use gateway::{access::Caller, error::ApiError};
+use datapath::error::ApiError;
+use gateway::access::Caller;
 use metadata::registry_client::idempotency_key;
 use proto::{
     format::{ClusterFormat, FormatRange},

@@ -2,11 +2,9 @@
 
 use super::{AdminHandler, history::NO_OBJECT_STORE};
 use crate::node::Node;
+use datapath::error::ApiError;
 use futures::{FutureExt as _, StreamExt as _, stream};
-use gateway::{
-    admin::{AdminContext, Responses},
-    error::ApiError,
-};
+use gateway::admin::{AdminContext, Responses};
 use history::{PastRows, RestoreError};
 use proto::{conversion::value_text::format_micros, reason::ErrorReason};
 use registry::catalog::CatalogView;

@@ -4,10 +4,9 @@ mod histogram;
 
 use super::{AdminHandler, AdminPeerHandler, REPORT_TIMEOUT};
 use async_trait::async_trait;
+use datapath::{error::ApiError, lookup::replicas::node_fetch::LocalReplicas as _};
 use futures::future::{join_all, try_join_all};
-use gateway::{
-    error::ApiError, lookup::replicas::node_fetch::LocalReplicas as _, scan::to_json_columns,
-};
+use gateway::scan::to_json_columns;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use proto::{
     codec::bytes_field,

@@ -4,7 +4,7 @@
 
 use super::{node::NodeConfig, units::ByteSize};
 use anyhow::bail;
-use gateway::admission::{MAX_PENDING_REQUEST_BYTES, MAX_PENDING_RESPONSE_BYTES, MAX_SCANS};
+use datapath::admission::{MAX_PENDING_REQUEST_BYTES, MAX_PENDING_RESPONSE_BYTES, MAX_SCANS};
 use store::StoreConfig;
 
 const MIB: u64 = 1 << 20;

@@ -4,7 +4,7 @@
 
 use crate::shard_list::format_shards;
 use async_trait::async_trait;
-use gateway::routing::region_view;
+use datapath::routing::region_view;
 use metadata::group::MetadataGroup;
 use peer::{
     Call, ConnectionEvent, Dispatcher, Handler, Json, Mesh, PeerHandlerError, TrafficClass,

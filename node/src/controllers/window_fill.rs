@@ -5,7 +5,7 @@
 
 use crate::node::Node;
 use anyhow::ensure;
-use gateway::write::writer::EventOrigin;
+use datapath::write::writer::EventOrigin;
 use history::{EarlierEvents, History};
 use metadata::registry_client::outcome_to_revision;
 use proto::{

@@ -3,8 +3,10 @@
 
 use crate::config::LogSection;
 use gateway::access::{AuditLog, AuditLogEntry, AuditOutcome};
-use raft::group::BlockingExecutor;
-use runtime::workers::{Workers, record_error};
+use runtime::{
+    BlockingExecutor,
+    workers::{Workers, record_error},
+};
 use std::{
     collections::VecDeque,
     fs::{self, File},

@@ -1,7 +1,7 @@
 //! Passes the newest definitions to the gateway. The node's shards receive them first, so that no
 //! write reaches a primary in this process with a schema that the primary does not know.
 
-use gateway::{catalog::GatewayCatalog, error::ApiError};
+use datapath::{catalog::GatewayCatalog, error::ApiError};
 use metadata::registry_client::RegistryClient;
 use proto::id::Revision;
 use runtime::workers::{Workers, record_error};

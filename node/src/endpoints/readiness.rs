@@ -4,9 +4,10 @@ use crate::{
     config::CutOffReadiness,
     membership::{clock_offsets::ClockOffsets, departures::find_successors},
 };
-use gateway::{
-    Readiness, lookup::replicas::replica_status::ReplicaStatusMap, routing::region_view::RegionView,
+use datapath::{
+    lookup::replicas::replica_status::ReplicaStatusMap, routing::region_view::RegionView,
 };
+use gateway::Readiness;
 use metadata::group::MetadataGroup;
 use proto::id::{NodeId, ProcessRunId, ShardId};
 use raft::placement::Placement;
@@ -247,7 +248,7 @@ pub fn count_unreadable_shards(
 mod tests {
     use super::*;
     use crate::admin::test_fixtures::region;
-    use gateway::lookup::replicas::replica_status::ReplicaStatus;
+    use datapath::lookup::replicas::replica_status::ReplicaStatus;
     use replication::ReplicaRole;
 
     #[test]

@@ -13,7 +13,7 @@ use chitchat::{
     Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, ProtocolVersion,
     spawn_chitchat, transport::Transport,
 };
-use gateway::routing::region_view::RegionView;
+use datapath::routing::region_view::RegionView;
 use liveness::{Liveness, NodeLiveness};
 use node_info::{NodeInfo, NodeUsage};
 use parking_lot::Mutex;

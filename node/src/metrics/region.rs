@@ -2,7 +2,7 @@
 //! roles, and what projects store.
 
 use crate::admin::AdminHandler;
-use gateway::routing::other_regions::CrossRegionCallKind;
+use datapath::routing::other_regions::CrossRegionCallKind;
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},

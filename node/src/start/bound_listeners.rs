@@ -10,12 +10,8 @@ use crate::{
     start_error::{StartError, io},
     storage::NodeStorage,
 };
-use gateway::{
-    Readiness,
-    access::AccessGuard,
-    admission::{AdmissionController, RejectionMetrics},
-    listeners::SharedListener,
-};
+use datapath::admission::{AdmissionController, RejectionMetrics};
+use gateway::{Readiness, access::AccessGuard, listeners::SharedListener};
 use net::{connection_limits::MAX_CONNECTIONS, network::Listener};
 use peer::{datagrams::Socket, security::GossipAuthentication};
 use runtime::workers::Workers;

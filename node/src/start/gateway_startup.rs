@@ -30,15 +30,14 @@ use crate::{
     start_error::StartError,
     storage::NodeStorage,
 };
-use gateway::{
-    ClientTraffic, FeastCompatibility, FeastConfig, Gateway, GatewayConfig, GatewayDependencies,
-    Readiness,
-    access::AccessGuard,
-    lookup::replicas::{
-        CrossRegionFetchHandler, FetchClient, HedgeMetrics, RemoteRowCache, RemoteRowCacheCapacity,
-        ReplicaFetcher,
+use datapath::{
+    lookup::{
+        replicas::{
+            CrossRegionFetchHandler, FetchClient, HedgeMetrics, RemoteRowCache,
+            RemoteRowCacheCapacity, ReplicaFetcher,
+        },
+        source_watermarks::SourceWatermarks,
     },
-    lookup::source_watermarks::SourceWatermarks,
     write::primaries::{
         confirmations::ConfirmationWaiter,
         forwarding::ForwardedWriteHandler,
@@ -46,13 +45,16 @@ use gateway::{
         rpc::{WriteClient, WriteForwarder},
     },
 };
+use gateway::{
+    ClientTraffic, FeastCompatibility, FeastConfig, Gateway, GatewayConfig, GatewayDependencies,
+    Readiness, access::AccessGuard,
+};
 use ingest::{
     IngestService, MAX_IN_FLIGHT_KIB, ReaderEnvironment, SourceConnector, SourceMetrics,
     SourceOperator, SourceProgressTable, WatermarkPoller, WatermarkReporter,
 };
-use raft::group::BlockingExecutor;
 use replication::PrimaryId;
-use runtime::workers::Workers;
+use runtime::{BlockingExecutor, workers::Workers};
 use shards::{
     backup::restore::{RestoreHandler, RestoreWriter},
     maintenance::consistency_check::ConsistencyChecker,

@@ -1,7 +1,7 @@
 //! Chooses where the region keeps its history.
 
 use crate::node::Node;
-use gateway::lookup::log::LookupLog;
+use datapath::lookup::log::LookupLog;
 use history::{History, HistoryConfig};
 use net::object_location::ObjectLocation;
 use std::sync::Arc;

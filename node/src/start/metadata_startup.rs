@@ -25,6 +25,7 @@ use only_voter::{OnlyVoterCheck, other_seeds};
 use peer::{LocalNode, Mesh};
 use proto::{
     id::{NodeId, RegionId},
+    injected_bug::InjectedBug,
     state_machine::StateMachine,
 };
 use raft::{
@@ -32,7 +33,6 @@ use raft::{
     placement::{Placement, PlacementCommand, PlacementOutcome},
 };
 use registry::{Registry, RegistryCommand, RegistryOutcome, RegistryRequest};
-use replication::injected_bug::InjectedBug;
 use runtime::workers::Workers;
 use std::{
     collections::BTreeMap,

@@ -6,13 +6,13 @@ use crate::{
     node::Node,
     start_error::{StartError, io},
 };
-use gateway::{
+use datapath::{
     lookup::replicas::FetchHandler,
     write::primaries::{confirmations::ConfirmationHandler, rpc::WriteHandler},
 };
-use raft::{group::BlockingExecutor, placement::Placement};
+use raft::placement::Placement;
 use registry::region::LinkTransport;
-use runtime::workers::Workers;
+use runtime::{BlockingExecutor, workers::Workers};
 use shards::{
     maintenance::{
         corruption_repair::{CorruptionRepairer, RepairHandler},

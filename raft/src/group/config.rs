@@ -1,10 +1,8 @@
 //! The settings with which a group starts, and the components that it uses.
 
-use super::{
-    applied::AppliedState,
-    runtime::{BlockingExecutor, CALL_TIMEOUT_FACTOR},
-};
+use super::{applied::AppliedState, runtime::CALL_TIMEOUT_FACTOR};
 use openraft::{Config, SnapshotPolicy};
+use runtime::BlockingExecutor;
 use std::{sync::Arc, time::Duration};
 use store::disk::Disk;
 

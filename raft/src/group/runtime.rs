@@ -1,14 +1,10 @@
-//! The runtime that openraft uses: tasks, time, randomness, and where blocking IO runs. In
-//! production all of it comes from tokio. In the simulator, time is tokio's paused clock,
-//! randomness comes from a seed, and IO runs inline.
-#![expect(
-    clippy::disallowed_methods,
-    reason = "the only place that uses threads and randomness in production"
-)]
+//! The runtime that openraft uses: tasks, time and randomness. In production all of it comes from
+//! tokio. In the simulator, time is tokio's paused clock, and randomness comes from a seed.
+#![expect(clippy::disallowed_methods, reason = "the only place that uses randomness in production")]
 
 use openraft::{AsyncRuntime, OptionalSend, TokioInstant, TokioRuntime};
 use rand::RngCore;
-use std::{any::Any, cell::Cell, future::Future, time::Duration};
+use std::{cell::Cell, future::Future, time::Duration};
 
 /// How much later than configured openraft's ticks come.
 const TICK_DELAY: Duration = Duration::from_millis(1_400);
@@ -27,40 +23,6 @@ thread_local! {
 pub fn seed_thread(seed: u64) {
     SEED.set(Some(seed));
 }
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BlockingExecutor {
-    /// On tokio's thread pool for blocking work.
-    Threads,
-    /// On the calling task. The simulator's disk does not block, and its order of operations must
-    /// not depend on threads.
-    Inline,
-}
-
-impl BlockingExecutor {
-    /// Runs `work` and waits for its result.
-    pub async fn run<T: Send + 'static>(self, work: impl FnOnce() -> T + Send + 'static) -> T {
-        match self {
-            Self::Inline => work(),
-            Self::Threads => {
-                let result = run_on_thread(Box::new(move || Box::new(work()))).await;
-                *result.downcast().expect("it is the result of `work`")
-            }
-        }
-    }
-}
-
-/// Not generic, because tokio's task machinery is compiled again for each type of work.
-async fn run_on_thread(work: Box<dyn FnOnce() -> AnyResult + Send>) -> AnyResult {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(result) => result,
-        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        // The runtime shuts down, and nothing waits for the result.
-        Err(_) => std::future::pending().await,
-    }
-}
-
-type AnyResult = Box<dyn Any + Send>;
 
 /// tokio's runtime, with a random number generator that can be seeded.
 #[derive(Debug, Default, PartialEq, Eq)]

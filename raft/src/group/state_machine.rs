@@ -4,7 +4,7 @@ use super::{
     REPLACE_ADVICE,
     applied::{AppliedMarker, AppliedState, MemoryState},
     log::DurableSnapshotIndex,
-    runtime::{BlockingExecutor, RaftRuntime},
+    runtime::RaftRuntime,
     snapshot::{
         SnapshotFiles, SnapshotReadError, decode_state_entries, encode_state_entries, last_index,
     },
@@ -19,6 +19,7 @@ use openraft::{
 };
 use parking_lot::Mutex;
 use proto::state_machine::{InvalidStateEntryError, StateEntryMap, StateMachine, VersionedCommand};
+use runtime::BlockingExecutor;
 use std::{
     collections::BTreeMap,
     io::{self, Cursor},

@@ -12,7 +12,6 @@ use super::{
     RaftGroupId,
     applied::AppliedState,
     log::{DurableSnapshotIndex, RaftLog},
-    runtime::BlockingExecutor,
     snapshot::SnapshotFiles,
     state_machine::StateMachineStore,
     types::{EncodedCommand, LogId, RaftEntry},
@@ -20,6 +19,7 @@ use super::{
 use crate::placement::{Placement, PlacementCommand, state::PlacementPolicy};
 use openraft::{CommittedLeaderId, EntryPayload};
 use proto::{id::RegionId, state_machine::VersionedCommand};
+use runtime::BlockingExecutor;
 use std::sync::Arc;
 use store::{disk::Disk, segment::SegmentLogConfig};
 

@@ -4,12 +4,12 @@
 use proto::state_machine::{StateMachine, VersionedCommand as _};
 use raft::{
     group::{
-        BlockingExecutor,
         log::{DurableSnapshotIndex, LogRecord, RaftLog},
         snapshot,
     },
     placement::Placement,
 };
+use runtime::BlockingExecutor;
 use std::sync::Arc;
 use store::{
     disk::{Disk, FaultDisk},

@@ -6,14 +6,11 @@
 //! of two readings of one clock, and the clocks of two machines are never compared.
 
 use super::freshness::ReceivedClosedTimestamp;
-use crate::{
-    context::MonotonicMicros,
-    injected_bug::{BugInjection, InjectedBug},
-    limits::CLOCK_ECHO_RETENTION,
-};
+use crate::{context::MonotonicMicros, limits::CLOCK_ECHO_RETENTION};
 use proto::{
     hlc::Hlc,
     id::{ClusterId, NodeId, ProcessRunId, RegionId, ResidencyId, ShardId, StreamId},
+    injected_bug::{BugInjection, InjectedBug},
     limits::{LINK_CLOSED_TIMESTAMPS, LINK_ECHOES, LINK_REPORTS},
     link::{DurabilityReport, Heartbeat, HeartbeatClosedTimestamp, NodeClockEcho},
     token::StreamPosition,

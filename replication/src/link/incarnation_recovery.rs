@@ -7,9 +7,9 @@
 //! is done for every region, a closed timestamp would wrongly claim that everything acknowledged
 //! long ago is everywhere, and tombstones would be collected that must still hide cells in transit.
 
-use crate::injected_bug::{BugInjection, InjectedBug};
 use proto::{
     id::{Incarnation, RegionId},
+    injected_bug::{BugInjection, InjectedBug},
     token::StreamPosition,
 };
 use std::collections::BTreeMap;

@@ -11,13 +11,13 @@ mod window;
 use crate::{
     context::MonotonicMicros,
     entry::LogEntry,
-    injected_bug::{BugInjection, InjectedBug},
     limits::{MAX_LINK_IN_FLIGHT_BYTES, MAX_MESSAGE_BYTES, MAX_WAITING_CLOSED_TIMESTAMPS},
 };
 use proto::{
     entry::EntryKind,
     hlc::Hlc,
     id::{Position, Sequence},
+    injected_bug::{BugInjection, InjectedBug},
     token::StreamPosition,
 };
 use window::OutboxWindow;

@@ -29,11 +29,15 @@ use super::{
 };
 use crate::{
     context::{MonotonicMicros, StepTime},
-    injected_bug::{BugInjection, InjectedBug},
     limits::{MAX_LINK_UNCOMMITTED_BYTES, TRANSPORT_POSITION_INTERVAL},
 };
 use proto::{
-    entry::EntryKind, hlc::Hlc, limits::MAX_CLOCK_OFFSET, link::LinkEntry, token::StreamPosition,
+    entry::EntryKind,
+    hlc::Hlc,
+    injected_bug::{BugInjection, InjectedBug},
+    limits::MAX_CLOCK_OFFSET,
+    link::LinkEntry,
+    token::StreamPosition,
 };
 use serde::{Deserialize, Serialize};
 use state::{LossEvidence, ReceiverState};

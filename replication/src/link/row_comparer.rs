@@ -5,8 +5,11 @@
 //! without newer cells. A tombstone that one replica has collected must also lie below that value,
 //! so that all replicas have already applied it. Otherwise no row can be compared.
 
-use crate::injected_bug::{BugInjection, InjectedBug};
-use proto::{hlc::Hlc, tombstone::TombstoneWatermarks};
+use proto::{
+    hlc::Hlc,
+    injected_bug::{BugInjection, InjectedBug},
+    tombstone::TombstoneWatermarks,
+};
 use serde::{Deserialize, Serialize};
 
 /// A row of one replica, as a digest.

@@ -1,12 +1,10 @@
 //! Checks whether an entry is the next one of its stream.
 
-use crate::{
-    injected_bug::{BugInjection, InjectedBug},
-    streams::decode_incarnations,
-};
+use crate::streams::decode_incarnations;
 use proto::{
     entry::EntryKind,
     id::{Incarnation, Sequence},
+    injected_bug::{BugInjection, InjectedBug},
     link::LinkEntry,
     token::StreamPosition,
 };

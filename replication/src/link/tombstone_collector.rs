@@ -16,10 +16,14 @@
 
 use crate::{
     context::MonotonicMicros,
-    injected_bug::{BugInjection, InjectedBug},
     limits::{WATERMARKS_INTERVAL_MAX, WATERMARKS_INTERVAL_MIN},
 };
-use proto::{hlc::Hlc, id::RegionId, tombstone::TombstoneWatermarks};
+use proto::{
+    hlc::Hlc,
+    id::RegionId,
+    injected_bug::{BugInjection, InjectedBug},
+    tombstone::TombstoneWatermarks,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,

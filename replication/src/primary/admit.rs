@@ -9,7 +9,6 @@ use crate::{
     deduplication::WriteReceipt,
     effect::{InvariantViolation, ReplicaEffect},
     entry::LogEntry,
-    injected_bug::InjectedBug,
     limits::MAX_UNCOMMITTED_BYTES,
     replica_core::ReplicaCore,
     streams::StreamHead,
@@ -22,6 +21,7 @@ use proto::{
     entry::{EntryBuilder, EntryHeader, EntryKind},
     hlc::Hlc,
     id::Sequence,
+    injected_bug::InjectedBug,
     limits::{ENTRY_BYTES, ROWS_PER_ENTRY},
     record,
 };

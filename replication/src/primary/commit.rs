@@ -6,7 +6,6 @@ use crate::{
     deduplication::WriteReceipt,
     effect::ReplicaEffect,
     entry::LogEntry,
-    injected_bug::InjectedBug,
     message::{AppendAck, CompleteRound, IgnoreReason},
     replica_core::ReplicaCore,
     write::ShardWriteOutcome,
@@ -14,6 +13,7 @@ use crate::{
 use proto::{
     hlc::Hlc,
     id::{Position, Sequence},
+    injected_bug::InjectedBug,
 };
 
 impl Primary {

@@ -13,7 +13,6 @@ use crate::{
     context::StepContext,
     effect::{InvariantViolation, ReplicaEffect},
     entry::LogEntry,
-    injected_bug::InjectedBug,
     replica_core::ReplicaCore,
     streams::{DrainState, StreamHead},
 };
@@ -21,6 +20,7 @@ use proto::{
     entry::{EntryBuilder, EntryKind},
     hlc::Hlc,
     id::{ResidencyId, Sequence},
+    injected_bug::InjectedBug,
 };
 
 impl Primary {

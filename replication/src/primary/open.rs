@@ -5,7 +5,6 @@ use crate::{
     context::StepContext,
     effect::{InvariantViolation, ReplicaEffect},
     entry::LogEntry,
-    injected_bug::InjectedBug,
     replica_core::ReplicaCore,
     streams::StreamHead,
 };
@@ -13,6 +12,7 @@ use proto::{
     entry::{EntryBuilder, EntryHeader, EntryKind},
     hlc::{Hlc, NextTimestampError},
     id::{ResidencyId, Sequence},
+    injected_bug::InjectedBug,
     request::{RequestId, RequestPartNumber},
 };
 

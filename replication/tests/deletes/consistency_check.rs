@@ -1,11 +1,10 @@
 //! Compares regions while streams are active, and merges lost rows back.
 
 use super::region::{DeletionModelRegion, KEYS};
-use proto::{hlc::Hlc, id::RegionId, row::Row, tombstone::TombstoneWatermarks};
-use replication::{
-    injected_bug::BugInjection,
-    link::{RowComparer, RowDifference, RowDigest, can_repair},
+use proto::{
+    hlc::Hlc, id::RegionId, injected_bug::BugInjection, row::Row, tombstone::TombstoneWatermarks,
 };
+use replication::link::{RowComparer, RowDifference, RowDigest, can_repair};
 
 /// The versions of a row in two regions, to be merged into a region that may lack some of its
 /// cells.

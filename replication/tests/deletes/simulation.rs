@@ -8,13 +8,13 @@ use crate::rng::Rng;
 use proto::{
     hlc::Hlc,
     id::{FeatureId, RegionId},
+    injected_bug::{BugInjection, InjectedBug},
     row::{Cell, CellValue, RegionalValue, Row},
     time::EventTime,
     version::CellVersion,
 };
 use replication::{
     MonotonicMicros,
-    injected_bug::{BugInjection, InjectedBug},
     link::{
         InvalidCopyError, LatenessBounds, RegionCopy, TombstoneCollector, TombstoneCollectorInput,
     },

@@ -357,9 +357,7 @@ impl LinkSimulation {
         };
         let (id, committed) = (self.regions[origin].id, link.committed());
         let accepts_older = self.bug
-            == LinkSimulationBug::Core(
-                replication::injected_bug::InjectedBug::OlderRegionCopyAccepted,
-            );
+            == LinkSimulationBug::Core(proto::injected_bug::InjectedBug::OlderRegionCopyAccepted);
         let sources: Vec<_> = (0..self.regions.len())
             .filter(|source| *source != region)
             .map(|source| (source, self.watermarks_of(source)))

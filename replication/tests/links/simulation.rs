@@ -11,11 +11,11 @@ use bytes::Bytes;
 use proto::{
     hlc::Hlc,
     id::{Incarnation, RegionId},
+    injected_bug::InjectedBug,
     token::StreamPosition,
 };
 use replication::{
     MonotonicMicros,
-    injected_bug::InjectedBug,
     link::{AppliedWatermark, OutboxEvent},
 };
 use std::collections::BTreeMap;

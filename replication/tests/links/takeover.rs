@@ -7,11 +7,9 @@ use super::{
 use proto::{
     entry::EntryKind,
     id::{Incarnation, RegionId},
-};
-use replication::{
     injected_bug::BugInjection,
-    link::{Audience, IncarnationRecovery, LinkEffect, Outbox, RegionLink},
 };
+use replication::link::{Audience, IncarnationRecovery, LinkEffect, Outbox, RegionLink};
 
 type LinkEffects = Vec<(RegionId, Vec<LinkEffect>)>;
 

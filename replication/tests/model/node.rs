@@ -5,11 +5,12 @@ use crate::rng::Rng;
 use proto::{
     hlc::{Hlc, HybridClock},
     id::{NodeId, Position, ProcessRunId, RegionId, ReplicaId, ShardId, StoreId},
+    injected_bug::BugInjection,
 };
 use replication::{
     FencingToken, InFlightBudget, LogWriteId, MonotonicMicros, ReplicaEffect, ReplicaEvent,
     ReplicaProtocol, ShardReplicaId, StepContext, StepTime, closed_timestamps::ClosedTimestamp,
-    injected_bug::BugInjection, streams::DrainState,
+    streams::DrainState,
 };
 use std::{collections::BTreeMap, time::Duration};
 

@@ -11,10 +11,10 @@ use crate::rng::Rng;
 use proto::{
     hlc::Hlc,
     id::{NodeId, Position, ProcessRunId, ReplicaId},
+    injected_bug::{BugInjection, InjectedBug},
 };
 use replication::{
     ConfigProposal, FencingToken, LogWriteId, ReplicaEvent, ReplicaSetConfig, ShardCheckpoint,
-    injected_bug::{BugInjection, InjectedBug},
     streams::DrainState,
 };
 use std::collections::BTreeMap;

@@ -8,9 +8,11 @@ use ingest::topic::MemoryTopics;
 use net::network::{Connection, Listener, Network};
 use node::{components::Components, storage::StorageProvider};
 use peer::links::PlainLinkNetwork;
-use proto::environment::{Clock, ClockReading, Entropy};
-use raft::group::BlockingExecutor;
-use replication::injected_bug::BugInjection;
+use proto::{
+    environment::{Clock, ClockReading, Entropy},
+    injected_bug::BugInjection,
+};
+use runtime::BlockingExecutor;
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},

@@ -100,8 +100,8 @@ fn is_recorded(metadata: &Metadata<'_>) -> bool {
                 "ingest::",
                 "runtime::",
                 "peer::",
-                "gateway::lookup::replicas",
-                "gateway::write::primaries",
+                "datapath::lookup::replicas",
+                "datapath::write::primaries",
                 "raft::placement",
             ]
             .iter()

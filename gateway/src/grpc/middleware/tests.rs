@@ -1,7 +1,7 @@
 //! Tests the limits of request bodies, and the timeouts of calls.
 
 use super::*;
-use crate::admission::PendingRequests;
+use datapath::admission::PendingRequests;
 use futures::stream;
 use http_body_util::{BodyExt as _, StreamBody};
 use tonic_types::StatusExt as _;

@@ -1,8 +1,9 @@
 //! The data frames of Feast's writes: converts named columns into the rows of a view.
 
 use super::{error::FeastError, time, value};
-use crate::{FeastCompatibility, catalog::GatewayView, http::body::JsonObject, suggestion};
-use proto::{name::Name, types::FeatureType};
+use crate::{FeastCompatibility, http::body::JsonObject};
+use datapath::catalog::GatewayView;
+use proto::{name::Name, suggestion, types::FeatureType};
 use serde_json::{Map, Value, map::Entry};
 
 /// Feast's name of the event time column.

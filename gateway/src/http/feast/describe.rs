@@ -9,13 +9,13 @@ use crate::{
         Endpoint,
         Permission::{Read, Write},
     },
-    admission::EndpointLoad,
     http::operation::{
         BodyDescription, ErrorFormat, HttpOperation, OperationDescription, get,
         json_body_with_schema, object, post, text_body,
     },
 };
 use axum::routing::MethodRouter;
+use datapath::admission::EndpointLoad;
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
 

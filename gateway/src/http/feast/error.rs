@@ -1,12 +1,13 @@
 //! Errors in the form of Feast's server: a JSON string that contains an exception, or the
 //! validation details of a body.
 
-use crate::{FeastCompatibility, error::ApiError};
+use crate::FeastCompatibility;
 use axum::{
     Json,
     http::StatusCode,
     response::{IntoResponse, Response},
 };
+use datapath::error::ApiError;
 use serde_json::{Value, json};
 
 /// Why a request was rejected.

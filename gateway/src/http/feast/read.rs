@@ -9,16 +9,18 @@ use super::{
 };
 use crate::{
     FeastCompatibility, Gateway,
-    catalog::{GatewayCatalog, GatewayJoinKey, GatewayProject, GatewayView},
-    error::{ApiError, guard},
-    http::lookup_format::estimate_converted_bytes,
     http::{
         lookup::new_typed_key_column,
+        lookup_format::estimate_converted_bytes,
         values::{ColumnValues, JsonStyle},
     },
-    lookup::assemble::ValueStatus,
 };
 use axum::{body::Body, http::StatusCode};
+use datapath::{
+    catalog::{GatewayCatalog, GatewayJoinKey, GatewayProject, GatewayView},
+    error::{ApiError, guard},
+    lookup::assemble::ValueStatus,
+};
 use prost::Message as _;
 use proto::{
     name::Name,
@@ -119,7 +121,7 @@ fn service_features(
     })?;
     let is_whole =
         columns.iter().any(|column| column.view.role.is_some() || column.view.is_request());
-    let column = |column: &crate::catalog::GatewayServiceColumn| {
+    let column = |column: &datapath::catalog::GatewayServiceColumn| {
         let feature = &column.view.features[usize::from(column.feature.0)].name;
         RequestedFeature {
             view: Arc::clone(&column.view),

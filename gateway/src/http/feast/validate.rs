@@ -1,8 +1,9 @@
 //! Validates Feast request bodies in the same way as Feast's server, with the same error details.
 
 use super::error::FeastError;
-use crate::{Gateway, admission::PendingRequest, error::guard, http::read_body};
+use crate::{Gateway, http::read_body};
 use axum::body::Body;
+use datapath::{admission::PendingRequest, error::guard};
 use serde_json::{Map, Value, json};
 
 /// The memory that a value needs in addition to its text. Feast's error details repeat the input, so

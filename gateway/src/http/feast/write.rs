@@ -11,14 +11,13 @@ use super::{
     find_foreign_view,
     validate::{BodyValidator, Flag},
 };
-use crate::{
-    FeastCompatibility, Gateway,
+use crate::{FeastCompatibility, Gateway, http::write::columns::ViewRowsBuilder};
+use axum::{body::Body, http::StatusCode};
+use datapath::{
     admission::PendingRequest,
     catalog::GatewayView,
     error::{ApiError, guard},
-    http::write::columns::ViewRowsBuilder,
 };
-use axum::{body::Body, http::StatusCode};
 use proto::{limits::ROWS_PER_WRITE, reason::ErrorReason};
 use std::{ops::Range, sync::Arc, time::Duration};
 use tokio::time::sleep;

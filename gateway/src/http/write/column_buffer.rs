@@ -1,7 +1,7 @@
 //! The buffer for the values of one feature, and its conversion to a protobuf column.
 
-use crate::{error::ApiError, lookup::type_number};
 use bytes::Bytes;
+use datapath::{error::ApiError, lookup::type_number};
 use proto::{
     types::{ElementType, FeatureType, ScalarType},
     value::list_items,

@@ -1,21 +1,21 @@
 //! Converts JSON rows into the columns of a write.
 
 use super::column_buffer::ColumnBuffer;
-use crate::{
-    catalog::{GatewayEntity, GatewayView},
-    error::ApiError,
-    http::{
-        body::JsonObject,
-        lookup::{KeyValueBuffer, parse_key_value},
-    },
-    suggestion,
+use crate::http::{
+    body::JsonObject,
+    lookup::{KeyValueBuffer, parse_key_value},
 };
 use bytes::Bytes;
+use datapath::{
+    catalog::{GatewayEntity, GatewayView},
+    error::ApiError,
+};
 use proto::{
     conversion::value_json,
     id::FeatureId,
     name::{EVENT_TIME, Name},
     reason::{ErrorReason, RequestError},
+    suggestion,
     time::NO_EVENT_TIME,
     value::TypedValue,
 };

@@ -1,6 +1,6 @@
 //! Small catalogs for tests.
 
-use gateway::catalog::{
+use datapath::catalog::{
     GatewayCatalog, GatewayEntity, GatewayFeature, GatewayJoinKey, GatewayProject,
     GatewayServiceColumn, GatewayView,
 };

@@ -7,12 +7,11 @@ pub mod clients;
 pub mod openapi;
 pub mod rows;
 
+use datapath::{catalog::GatewayCatalog, error::ApiError};
 use gateway::{
     FeastConfig, Gateway, GatewayConfig, GatewayDependencies, Readiness,
     access::{AccessGuard, Caller},
-    catalog::GatewayCatalog,
     cluster::{ClusterBackend, ErasureRetention},
-    error::ApiError,
     registry::RegistryBackend,
 };
 use proto::{
@@ -72,12 +71,12 @@ impl Entropy for SequentialEntropy {
 struct FailingScanner;
 
 #[tonic::async_trait]
-impl gateway::scan::ViewScanner for FailingScanner {
+impl datapath::scan::ViewScanner for FailingScanner {
     async fn scan(
         &self,
         _: proto::id::ViewId,
         shard: proto::id::ShardId,
-    ) -> Result<Box<dyn gateway::scan::RecordStream>, ApiError> {
+    ) -> Result<Box<dyn datapath::scan::RecordStream>, ApiError> {
         let message = format!("shard {shard} cannot be scanned now");
         Err(ApiError::new(ErrorReason::NoPrimary, message))
     }
@@ -239,7 +238,7 @@ impl ClusterBackend for SingleNodeCluster {
         1
     }
 
-    async fn backfill(&self, _: gateway::write::backfill::BackfillBatch) -> Result<u64, ApiError> {
+    async fn backfill(&self, _: datapath::write::backfill::BackfillBatch) -> Result<u64, ApiError> {
         Err(ApiError::internal("this cluster has no history"))
     }
 
@@ -295,15 +294,15 @@ impl GatewayHarness {
             traffic: Arc::default(),
             region: "eu".into(),
             catalogs: catalogs.subscribe(),
-            replicas: Arc::clone(&rows) as Arc<dyn gateway::lookup::fetch::ReplicaReader>,
-            writer: Arc::clone(&rows) as Arc<dyn gateway::write::writer::ShardWriter>,
+            replicas: Arc::clone(&rows) as Arc<dyn datapath::lookup::fetch::ReplicaReader>,
+            writer: Arc::clone(&rows) as Arc<dyn datapath::write::writer::ShardWriter>,
             scanner: Arc::new(FailingScanner),
             registry: Arc::new(EchoRegistry),
             cluster: Arc::new(SingleNodeCluster),
             admin: Default::default(),
             clock: Arc::clone(&clock) as Arc<dyn Clock>,
             entropy: Arc::new(SequentialEntropy(AtomicU64::new(1))),
-            memory: gateway::admission::CallMemory::largest(
+            memory: datapath::admission::CallMemory::largest(
                 &(Arc::clone(&clock) as Arc<dyn Clock>),
             ),
             guard: AccessGuard::unrestricted(Arc::clone(&clock) as Arc<dyn Clock>),

@@ -2,7 +2,7 @@
 //! like real ones.
 
 use super::ManualGatewayClock;
-use gateway::{
+use datapath::{
     catalog::GatewayCatalog,
     deadline::{Deadline, MonotonicInstant},
     lookup::{

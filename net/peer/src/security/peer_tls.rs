@@ -18,8 +18,8 @@ use parking_lot::RwLock;
 use proto::{
     environment::Clock,
     id::{ClusterId, NodeId},
+    injected_bug::BugInjection,
 };
-use replication::injected_bug::BugInjection;
 use rustls::{
     ClientConfig, RootCertStore, ServerConfig,
     client::Resumption,

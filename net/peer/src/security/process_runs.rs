@@ -4,8 +4,10 @@
 //! so a restart is not delayed for long. A process that stays refused stops.
 
 use parking_lot::Mutex;
-use proto::id::{NodeId, ProcessRunId};
-use replication::injected_bug::{BugInjection, InjectedBug};
+use proto::{
+    id::{NodeId, ProcessRunId},
+    injected_bug::{BugInjection, InjectedBug},
+};
 use std::{
     collections::BTreeSet,
     sync::{Arc, Weak},

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{decoder::DecodedBatch, delayed_deletions::DelayedDeletions};
-use gateway::write::writer::WriteRow;
+use datapath::write::writer::WriteRow;
 use proptest::prelude::*;
 use proto::{
     changelog::date_change,

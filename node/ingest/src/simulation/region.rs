@@ -3,7 +3,7 @@
 use super::super::PlacementProposer;
 use async_trait::async_trait;
 use bytes::Bytes;
-use gateway::write::writer::{
+use datapath::write::writer::{
     RowChange, ShardWriter, WriteBatch, WriteBatchOutcome, WritePartOutcome, WriteRow,
 };
 use parking_lot::Mutex;

@@ -6,7 +6,7 @@
 use crate::state_feed::{GroupInfo, MetadataStateResponse};
 use parking_lot::Mutex;
 use proto::{id::Revision, state_machine::StateMachine};
-use raft::group::BlockingExecutor;
+use runtime::BlockingExecutor;
 use serde::{Deserialize, Serialize};
 use std::{io, sync::Arc};
 use store::disk::{Disk, read_file, replace_file};

@@ -5,7 +5,7 @@
 
 use super::{RegionDirectory, RegionMembers, RegionMembersVersion};
 use async_trait::async_trait;
-use gateway::routing::other_regions::OtherRegions;
+use datapath::routing::other_regions::OtherRegions;
 use peer::{Call, Handler, Json, Mesh, PeerCallError, PeerHandlerError, TrafficClass};
 use proto::id::{NodeId, RegionId};
 use runtime::{wait_for_next_period, workers::record_error};

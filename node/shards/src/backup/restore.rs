@@ -6,8 +6,7 @@ pub mod view_rows;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::future::BoxFuture;
-use gateway::{
+use datapath::{
     deadline::Deadline,
     error::ApiError,
     routing::region_view::RegionView,
@@ -17,6 +16,7 @@ use gateway::{
         writer::{AckLevel, EventOrigin, ShardWriter, WriteBatch, WritePartOutcome},
     },
 };
+use futures::future::BoxFuture;
 use metadata::{region_directory::RegionDirectory, registry_client::RegistryClient};
 use peer::{Call, Handler, Mesh, PeerHandlerError, Postcard, TrafficClass};
 use proto::{

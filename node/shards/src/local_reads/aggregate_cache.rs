@@ -3,7 +3,7 @@
 //! Features follow from a key's two records and from the starts of their windows. An entry has the locations of those
 //! records, and counts only while the index has the same ones. So a write needs to remove nothing, and no value is stale.
 
-use gateway::lookup::staging::AggregateLayout;
+use datapath::lookup::staging::AggregateLayout;
 use quick_cache::{
     OptionsBuilder, Weighter,
     sync::{Cache, DefaultLifecycle},
@@ -42,7 +42,7 @@ struct Entry {
 #[derive(Clone)]
 struct EntryWeight;
 
-/// The values of a key, as [`StagedRows::copy_aggregates`](gateway::lookup::staging::StagedRows::copy_aggregates) gave them.
+/// The values of a key, as [`StagedRows::copy_aggregates`](datapath::lookup::staging::StagedRows::copy_aggregates) gave them.
 pub(super) struct CachedValues(Entry);
 
 pub(super) struct AggregateCache(Cache<u64, Entry, EntryWeight, BuildHasherDefault<DefaultHasher>>);

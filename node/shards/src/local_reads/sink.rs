@@ -5,7 +5,7 @@ use super::{
     aggregate_cache::{AggregateCache, CachedValues, Inputs},
 };
 use aggregate::{AggregateReader, Layer};
-use gateway::{
+use datapath::{
     admission::LookupMemory,
     lookup::{
         fetch::{EntityRows, FetchRequest, NodeRows},

@@ -3,7 +3,7 @@
 
 use super::*;
 use bytes::Bytes;
-use gateway::{
+use datapath::{
     admission::LookupMemory, deadline::Deadline, lookup::replicas::replica_status::ReplicaStatus,
 };
 use proto::{

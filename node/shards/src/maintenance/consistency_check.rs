@@ -22,11 +22,11 @@ use anyhow::bail;
 use comparison::{
     ListingComparison, RegionsByResidency, compare_digests, compare_rows, is_compared,
 };
+use datapath::routing::region_view::RegionView;
 use futures::{
     future::BoxFuture,
     stream::{self, StreamExt},
 };
-use gateway::routing::region_view::RegionView;
 use local_digests::DigestCache;
 use messages::{ConsistencyRequest, ConsistencyResponse, RowListing, ShardDigest};
 use metadata::{region_directory::RegionDirectory, registry_client::RegistryClient};
@@ -37,9 +37,8 @@ use proto::{
     hlc::Hlc,
     id::{NodeId, ResidencyId, ShardId},
 };
-use raft::group::BlockingExecutor;
 use registry::state::ALL_REGIONS;
-use runtime::workers::Workers;
+use runtime::{BlockingExecutor, workers::Workers};
 use std::{
     collections::BTreeMap,
     sync::{

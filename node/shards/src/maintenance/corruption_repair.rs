@@ -18,9 +18,8 @@ use proto::{
     id::{NodeId, ShardId},
     limits::ROW_BYTES,
 };
-use raft::group::BlockingExecutor;
 use runtime::{
-    wait_for_next_period,
+    BlockingExecutor, wait_for_next_period,
     workers::{Workers, record_error},
 };
 use std::{

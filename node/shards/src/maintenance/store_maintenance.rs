@@ -2,8 +2,7 @@
 //! follows the writes, and sweeps rows that are no longer needed.
 
 use crate::shard::ShardStatusTable;
-use raft::group::BlockingExecutor;
-use runtime::workers::Workers;
+use runtime::{BlockingExecutor, workers::Workers};
 use std::{sync::Arc, time::Duration};
 use store::{LoadProgress, MaintenanceError, Store};
 use tokio::time::sleep;

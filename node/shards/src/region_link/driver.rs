@@ -26,15 +26,17 @@ use crate::{
     region_log::{LogPartition, PartitionFlow, RegionLogs},
     shard::{PrimaryEvent, ShardDriver},
 };
-use gateway::write::primaries::confirmations::Confirmations;
+use datapath::write::primaries::confirmations::Confirmations;
 use incoming_stream::IncomingStream;
 use outgoing_stream::{OutgoingLog, OutgoingStream};
-use proto::id::{ClusterId, RegionId, ResidencyId, ShardId, StreamKey};
+use proto::{
+    id::{ClusterId, RegionId, ResidencyId, ShardId, StreamKey},
+    injected_bug::BugInjection,
+};
 use raft::placement::Placement;
 use remote_log::RemoteLog;
 use replication::{
     MonotonicMicros,
-    injected_bug::BugInjection,
     limits::HEARTBEAT_INTERVAL,
     link::{HeartbeatProtocol, LinkEvent},
 };

@@ -17,12 +17,12 @@ use proto::{
     record::RecordView,
     tombstone::TombstoneWatermarks,
 };
-use raft::group::BlockingExecutor;
 use registry::regions::StreamCopyRequest;
 use replication::{
     FencingToken,
     link::{AppliedWatermark, InvalidCopyError, RegionCopy},
 };
+use runtime::BlockingExecutor;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
 use store::{ScanError, Store, UncachedRows};

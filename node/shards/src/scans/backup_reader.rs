@@ -10,8 +10,8 @@ use super::{
 };
 use anyhow::bail;
 use bytes::Bytes;
+use datapath::{error::ApiError, routing::region_view::RegionView};
 use futures::future::BoxFuture;
-use gateway::{error::ApiError, routing::region_view::RegionView};
 use metadata::{region_directory::RegionDirectory, registry_client::RegistryClient};
 use peer::{Mesh, PeerCallError};
 use proto::{

@@ -13,7 +13,7 @@ use proto::{
     id::{NodeId, ShardId, StreamKey, ViewId},
     token::StreamPosition,
 };
-use raft::group::BlockingExecutor;
+use runtime::BlockingExecutor;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,

@@ -26,10 +26,9 @@ use proto::{
     id::{ClusterId, NodeId, ViewId},
     record::RecordView,
 };
-use raft::group::BlockingExecutor;
 use registry::Catalog;
 use replication::link::{AppliedWatermark, RegionCopy};
-use runtime::workers::Workers;
+use runtime::{BlockingExecutor, workers::Workers};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::backup::objects::{self, RowObjectBuilder};
 use anyhow::anyhow;
-use gateway::routing::region_view::RegionView;
+use datapath::routing::region_view::RegionView;
 use net::object_location::ObjectLocation;
 use proto::{
     environment::Clock,

@@ -36,19 +36,20 @@ use crate::{
     hlc_bound::{BoundWriteQueue, HlcBound},
     move_pace::MovePace,
 };
+use datapath::write::writer::WritePartOutcome;
 use disk_batches::PendingLogWrites;
-use gateway::write::writer::WritePartOutcome;
 use proto::{
     environment::ClockReading,
     hlc::HybridClock,
     id::{NodeId, Position, ProcessRunId, RegionId, ShardId, StoreId, ViewId},
+    injected_bug::BugInjection,
     time::EventTime,
 };
 use registry::Catalog;
 use replication::{
     ConfigProposal, FencingToken, InFlightBudget, MonotonicMicros, ReplicaEffect, ReplicaEvent,
     ReplicaMessage, ReplicaProtocol, ReplicaRole, ReplicaSetConfig, ShardReplicaId, StepContext,
-    injected_bug::BugInjection, write::ReplyId,
+    write::ReplyId,
 };
 use reports::UnpublishedChanges;
 use snapshots::PendingSnapshots;

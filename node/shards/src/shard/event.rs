@@ -4,9 +4,11 @@ use super::{
     log_reads::LogReadResult, snapshot_event::SnapshotEvent, storage_quota::StorageQuotaCheck,
     write_preparer::PreparedWrite,
 };
-use crate::hlc_bound::BoundWrite;
-use crate::region_link::{RegionLinkEvent, StreamProblem};
-use gateway::write::writer::{ReaderToken, WriteBatch, WritePart, WritePartOutcome};
+use crate::{
+    hlc_bound::BoundWrite,
+    region_link::{RegionLinkEvent, StreamProblem},
+};
+use datapath::write::writer::{ReaderToken, WriteBatch, WritePart, WritePartOutcome};
 use proto::{
     hlc::Hlc,
     id::{NodeId, RegionId, ResidencyId, ShardId},

@@ -3,7 +3,7 @@
 //! The events of a key may be in all partitions of a topic, and each update of a key rewrites a row. So all readers
 //! send once a second, and the primary writes each key once for all of them.
 
-use gateway::write::{
+use datapath::write::{
     primaries::part_attempt::PartAttempt,
     writer::{EventOrigin, ReaderToken, WriteBatch, WritePart, WritePartOutcome, WriteRow},
 };

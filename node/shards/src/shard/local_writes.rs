@@ -6,7 +6,7 @@ use super::{
     write_preparer::WritePreparer,
 };
 use async_trait::async_trait;
-use gateway::write::{
+use datapath::write::{
     primaries::part_attempt::{LocalPrimaries, PartAttempt, overloaded_response},
     writer::{ReaderToken, WritePartOutcome},
 };

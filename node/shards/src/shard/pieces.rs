@@ -10,7 +10,7 @@
 //! A repeated request has the same fingerprint; other rows under the same request id have a
 //! different one. The fingerprint is stored with the piece, so its definition must never change.
 
-use gateway::write::writer::{RowChange, WritePart, WritePartOutcome, WriteRow};
+use datapath::write::writer::{RowChange, WritePart, WritePartOutcome, WriteRow};
 use proto::reason::RequestError;
 use replication::deduplication::WriteReceipt;
 use std::{ops::Range, time::Duration};

@@ -7,7 +7,7 @@
 
 mod events;
 
-use gateway::write::{
+use datapath::write::{
     event_time_limits::{check_event_time, check_lateness, is_too_old},
     writer::{EventOrigin, RowChange, WriteRow},
 };
@@ -16,6 +16,7 @@ use proto::{
     changelog::date_change,
     hlc::Hlc,
     id::{RegionId, ViewId},
+    injected_bug::BugInjection,
     limits::ENTRY_BYTES,
     merge::merge,
     reason::{ErrorReason, RequestError},
@@ -30,10 +31,7 @@ use proto::{
     version::{CellVersion, OrderBy},
 };
 use registry::catalog::{Catalog, CatalogView};
-use replication::{
-    injected_bug::BugInjection,
-    write::{EntryCapacity, PreparedRow, WriteOrder},
-};
+use replication::write::{EntryCapacity, PreparedRow, WriteOrder};
 use smallvec::{SmallVec, smallvec};
 use std::ops::ControlFlow;
 

@@ -12,7 +12,7 @@ use super::{
 use crate::hlc_bound::BoundWrite;
 use futures::FutureExt as _;
 use proto::environment::Clock;
-use raft::group::BlockingExecutor;
+use runtime::BlockingExecutor;
 use std::{
     sync::{
         Arc,

@@ -2,7 +2,7 @@
 //! with each tick, and when a shard becomes readable.
 
 use crate::region_link::ReplicationCounters;
-use gateway::lookup::replicas::replica_status::ReplicaStatusMap;
+use datapath::lookup::replicas::replica_status::ReplicaStatusMap;
 use parking_lot::{Mutex, RwLock};
 use proto::id::ShardId;
 use replication::IgnoreReason;

@@ -4,7 +4,7 @@
 //! The usage of other nodes is a few seconds old, so a project can exceed its quota by what it writes
 //! in that time.
 
-use gateway::write::writer::{RowChange, WritePart, WriteRow};
+use datapath::write::writer::{RowChange, WritePart, WriteRow};
 use proto::{
     id::{ProjectId, ShardId},
     reason::{ErrorReason, RequestError},

@@ -15,18 +15,18 @@ use super::{
     },
 };
 use bytes::Bytes;
-use gateway::write::writer::{RowChange, WriteBatch, WritePart, WriteRow};
+use datapath::write::writer::{RowChange, WriteBatch, WritePart, WriteRow};
 use proto::{
     environment::Clock,
     hlc::Hlc,
     id::{RegionId, Revision, ShardId},
+    injected_bug::BugInjection,
     reason::{ErrorReason, RequestError},
     time::EventTime,
     version::OrderBy,
 };
-use raft::group::BlockingExecutor;
 use registry::Catalog;
-use replication::injected_bug::BugInjection;
+use runtime::BlockingExecutor;
 use std::{cell::Cell, sync::Arc};
 use store::{ReadRequest, RowLocation, RowState, StagingBuffer, Store, StoreWriter};
 use tokio::sync::{Semaphore, watch};

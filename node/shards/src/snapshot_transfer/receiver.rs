@@ -10,8 +10,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use peer::{Call, Handler, PeerHandlerError, TrafficClass, UnversionedPostcard};
 use proto::id::{NodeId, ProcessRunId};
-use raft::group::BlockingExecutor;
 use replication::codec::{decode_checkpoint, encode_checkpoint};
+use runtime::BlockingExecutor;
 use std::{collections::BTreeMap, time::Duration};
 use store::SnapshotInstaller;
 use tokio::{

@@ -11,8 +11,8 @@ use crate::{
 };
 use bytes::Bytes;
 use peer::{Mesh, PeerCallError};
-use raft::group::BlockingExecutor;
 use replication::codec::encode_checkpoint;
+use runtime::BlockingExecutor;
 use std::{sync::Arc, time::Duration};
 use store::ScanError;
 use tokio::{

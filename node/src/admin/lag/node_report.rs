@@ -1,6 +1,6 @@
 //! One node's report on the staleness and the replication streams of its shards.
 
-use gateway::lookup::replicas::replica_status::{ReplicaStatus, ReplicaStatusMap};
+use datapath::lookup::replicas::replica_status::{ReplicaStatus, ReplicaStatusMap};
 use proto::{
     id::{Incarnation, RegionId, ResidencyId, ShardId},
     token::StreamPosition,

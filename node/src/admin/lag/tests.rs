@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::admin::test_fixtures::region;
-use gateway::{cluster::lag_json, lookup::replicas::replica_status::ReplicaStatus};
+use datapath::lookup::replicas::replica_status::ReplicaStatus;
+use gateway::cluster::lag_json;
 use proto::{
     id::{ClusterId, Incarnation, Sequence},
     shard::{ShardHashAlgorithm, Sharding},

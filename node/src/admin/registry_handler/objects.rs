@@ -1,6 +1,6 @@
 //! Converts the registry's objects for listings and searches, with their definitions as in definition files.
 
-use gateway::error::ApiError;
+use datapath::error::ApiError;
 use proto::{id::ProjectId, name::Name, reason::ErrorReason};
 use registry::{
     Registry,

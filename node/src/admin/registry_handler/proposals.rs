@@ -4,10 +4,8 @@ use super::{
     RegistryHandler, breaking_changes, check_expected_revision, omitted_objects,
     require_in_projects, responses,
 };
-use gateway::{
-    access::{Caller, Permission},
-    error::ApiError,
-};
+use datapath::error::ApiError;
+use gateway::access::{Caller, Permission};
 use metadata::registry_client::idempotency_key;
 use proto::{id::Revision, name::Name, reason::ErrorReason};
 use registry::{

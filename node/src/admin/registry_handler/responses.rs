@@ -1,7 +1,7 @@
 //! Converts plans and refusals of the registry to responses. A refusal names the line in the
 //! definition file that it is about.
 
-use gateway::error::ApiError;
+use datapath::error::ApiError;
 use proto::{
     name::Name,
     reason::{ErrorReason, RequestError},

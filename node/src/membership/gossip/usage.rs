@@ -3,7 +3,7 @@
 
 use super::{liveness::Liveness, node_info::NodeUsage};
 use crate::membership::clock_offsets::ClockOffsets;
-use gateway::routing::region_view::RegionView;
+use datapath::routing::region_view::RegionView;
 use proto::{environment::Clock as _, id::NodeId};
 use raft::placement::Placement;
 use registry::Catalog;

@@ -9,7 +9,7 @@ use super::{
     file::{DurableSnapshotIndex, LogFile, LogFileError, SharedLogFile},
 };
 use crate::group::{
-    runtime::{BlockingExecutor, RaftRuntime},
+    runtime::RaftRuntime,
     types::{LogId, RaftEntry, StorageError, StorageIoError, Types, Vote},
 };
 use openraft::{
@@ -19,6 +19,7 @@ use openraft::{
     storage::{LogFlushed, RaftLogStorage},
 };
 use parking_lot::{Mutex, RwLock};
+use runtime::BlockingExecutor;
 use std::{
     collections::{BTreeMap, VecDeque},
     fmt::Debug,

@@ -5,13 +5,14 @@ use super::cluster_harness::{
 };
 use crate::{
     group::{
-        BlockingExecutor, ProposeError, RaftGroup, RaftGroupClient, RaftGroupConfig, RaftGroupId,
-        RaftGroupStorage, RaftRequest, RaftResponse, applied::SledState,
-        network::LeaderRequestError, types::EncodedCommand,
+        ProposeError, RaftGroup, RaftGroupClient, RaftGroupConfig, RaftGroupId, RaftGroupStorage,
+        RaftRequest, RaftResponse, applied::SledState, network::LeaderRequestError,
+        types::EncodedCommand,
     },
     placement::Placement,
 };
 use proto::id::{NodeId, Revision};
+use runtime::BlockingExecutor;
 use std::{sync::Arc, time::Duration};
 use store::disk::RealDisk;
 use tempfile::TempDir;

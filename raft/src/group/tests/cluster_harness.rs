@@ -3,14 +3,14 @@
 
 use crate::{
     group::{
-        BlockingExecutor, PeerAddress, PeerNetwork, RaftCallError, RaftGroup, RaftGroupConfig,
-        RaftGroupId, RaftGroupStorage, RaftRequest, RaftTiming, applied::MemoryState,
-        network::RaftCallFuture,
+        PeerAddress, PeerNetwork, RaftCallError, RaftGroup, RaftGroupConfig, RaftGroupId,
+        RaftGroupStorage, RaftRequest, RaftTiming, applied::MemoryState, network::RaftCallFuture,
     },
     placement::{Placement, PlacementCommand, state::PlacementPolicy},
 };
 use parking_lot::Mutex;
 use proto::id::{NodeId, RegionId};
+use runtime::BlockingExecutor;
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
     collections::{BTreeMap, BTreeSet},

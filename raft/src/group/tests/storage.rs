@@ -7,7 +7,7 @@ use crate::{
         RaftGroupId, RaftRequest,
         applied::{AppliedState, MemoryState, SledState},
         log::{DurableSnapshotIndex, LogFileError, LogRecord, RaftLog},
-        runtime::{BlockingExecutor, RaftRuntime, seed_thread},
+        runtime::{RaftRuntime, seed_thread},
         snapshot::{self, SnapshotFiles, SnapshotReadError, encode_state_entries},
         state_machine::StateMachineStore,
         types::{EncodedCommand, StorageError, Types},
@@ -21,6 +21,7 @@ use openraft::{
 };
 use proto::state_machine::StateMachine;
 use rand::RngCore;
+use runtime::BlockingExecutor;
 use std::{sync::Arc, time::Duration};
 use store::{
     disk::{Disk, FaultDisk},

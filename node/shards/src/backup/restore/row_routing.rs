@@ -3,7 +3,7 @@
 //! This cluster may have another number of shards than the backup, and its regions have other ids.
 
 use bytes::{Bytes, BytesMut};
-use gateway::write::{
+use datapath::write::{
     primaries::rpc::shard_of,
     rows::RoutedRow,
     writer::{RowChange, WriteRow},

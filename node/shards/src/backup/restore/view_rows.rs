@@ -4,7 +4,7 @@
 //! would seem to have deleted them.
 
 use super::{RestoreWriter, row_routing::route_row};
-use gateway::{error::ApiError, write::writer::EventOrigin};
+use datapath::{error::ApiError, write::writer::EventOrigin};
 use proto::{
     codec::DecodeError,
     id::{FeatureId, Position, SchemaVersion},

@@ -7,11 +7,10 @@ use super::{
     messages::{RowListing, RowSetDigest, ShardDigest},
 };
 use anyhow::ensure;
-use proto::{hlc::Hlc, id::ResidencyId, tombstone::TombstoneWatermarks};
-use replication::{
-    injected_bug::BugInjection,
-    link::{RowComparer, RowDifference, RowDigest},
+use proto::{
+    hlc::Hlc, id::ResidencyId, injected_bug::BugInjection, tombstone::TombstoneWatermarks,
 };
+use replication::link::{RowComparer, RowDifference, RowDigest};
 use std::collections::{BTreeMap, BTreeSet};
 use store::{HASH_RANGES, HashRangeSet};
 

@@ -4,7 +4,7 @@ use super::ROWS_PER_REQUEST;
 use async_trait::async_trait;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use proto::id::{NodeId, Position, ShardId};
-use raft::group::BlockingExecutor;
+use runtime::BlockingExecutor;
 use serde::{Deserialize, Serialize};
 use std::{io, sync::Arc};
 use store::Store;

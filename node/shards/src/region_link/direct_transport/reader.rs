@@ -21,8 +21,8 @@ use proto::{
     id::{ClusterId, NodeId, RegionId, ResidencyId, ShardId},
     link::{LinkRecord, decode},
 };
-use raft::group::BlockingExecutor;
 use replication::link::ReadStart;
+use runtime::BlockingExecutor;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,

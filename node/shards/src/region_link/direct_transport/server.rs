@@ -5,7 +5,7 @@
 use super::protocol::{FrameReader, ReaderFrame, ServerFrame, VERSION};
 use crate::region_link::OwnStreamTable;
 use bytes::{Bytes, BytesMut};
-use gateway::routing::region_view::RegionView;
+use datapath::routing::region_view::RegionView;
 use net::network::Connection;
 use peer::links::LinkEndpoint;
 use proto::{
@@ -14,9 +14,11 @@ use proto::{
     limits::SHARDS,
     link::encode_entry,
 };
-use raft::group::BlockingExecutor;
 use replication::{limits::HEARTBEAT_INTERVAL, link::ReadStart};
-use runtime::workers::{Workers, record_error};
+use runtime::{
+    BlockingExecutor,
+    workers::{Workers, record_error},
+};
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 use store::{LogReadError, Store};
 use tokio::{

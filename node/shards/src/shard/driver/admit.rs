@@ -8,12 +8,13 @@ use crate::shard::{
     prepare::{IndexedRowKey, PreparedPart, ValidationContext, prepare},
     write_preparer::{PreparedWrite, PrimaryRows, locate_rows},
 };
-use gateway::write::writer::{
+use datapath::write::writer::{
     EventOrigin, ReaderToken, RowChange, WritePart, WritePartOutcome, WriteRow,
 };
 use proto::{
     hlc::{Hlc, HybridClock},
     id::{Incarnation, ShardId},
+    injected_bug::InjectedBug,
     reason::{ErrorReason, RequestError},
     request::{RequestFingerprint, RequestId, RequestPartNumber},
     row::EventWriter,
@@ -21,7 +22,6 @@ use proto::{
 };
 use replication::{
     FencingToken, ReplicaEvent, ReplicaProtocol,
-    injected_bug::InjectedBug,
     write::{ReplyId, ShardWrite, ShardWriteError, ShardWriteOutcome},
 };
 use std::{cmp::Ordering, collections::BTreeMap, ops::Range, time::Duration};

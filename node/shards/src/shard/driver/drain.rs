@@ -2,7 +2,7 @@
 //! log the state, so that later primaries know it too.
 
 use super::ShardDriver;
-use gateway::write::writer::WritePartOutcome;
+use datapath::write::writer::WritePartOutcome;
 use proto::{
     id::ShardId,
     reason::{ErrorReason, RequestError},

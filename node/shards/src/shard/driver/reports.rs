@@ -3,7 +3,7 @@
 
 use super::ShardDriver;
 use crate::shard::event::{NodeReport, ShardReport};
-use gateway::lookup::replicas::replica_status::ReplicaStatus;
+use datapath::lookup::replicas::replica_status::ReplicaStatus;
 use proto::id::ShardId;
 use raft::placement::controller::DiskSpace;
 use replication::{MonotonicMicros, ReplicaProtocol};

@@ -1,14 +1,14 @@
 use super::*;
 use crate::shard::prepare::tests::{catalog, row};
 use bytes::Bytes;
-use futures::future::join_all;
-use gateway::{
+use datapath::{
     deadline::Deadline,
     write::{
         primaries::part_attempt::deadline_response,
         writer::{AckLevel, RowChange},
     },
 };
+use futures::future::join_all;
 use proto::{
     cell_list::CellList,
     environment::ClockReading,

@@ -10,12 +10,13 @@ use aggregate::{
     Event, EventCounts, KeyRows, Layer, TopicOffset, UpdateContext, add_events, encode_events,
     limits::SMALL_PARTIAL_BYTES,
 };
-use gateway::write::{
+use datapath::write::{
     event_time_limits::check_event_time,
     writer::{RowChange, WriteRow},
 };
 use proto::{
     id::SourcePartition,
+    injected_bug::InjectedBug,
     merge::merge,
     reason::{ErrorReason, RequestError},
     record::RecordKind,
@@ -24,10 +25,7 @@ use proto::{
     version::CellVersion,
 };
 use registry::{aggregation::ViewAggregates, catalog::CatalogView};
-use replication::{
-    injected_bug::InjectedBug,
-    write::{EntryCapacity, PreparedRow, WriteOrder},
-};
+use replication::write::{EntryCapacity, PreparedRow, WriteOrder};
 use smallvec::SmallVec;
 use std::ops::ControlFlow;
 

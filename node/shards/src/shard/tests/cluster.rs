@@ -15,7 +15,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use gateway::{
+use datapath::{
     deadline::Deadline,
     write::writer::{AckLevel, ReaderToken, RowChange, WriteBatch, WritePart, WritePartOutcome},
 };

@@ -9,7 +9,7 @@ use crate::{
     region_link::{RegionCopyCommand, RegionCopyEvent},
     shard::prepare::tests::set,
 };
-use gateway::write::writer::RowChange;
+use datapath::write::writer::RowChange;
 use proto::{hlc::Hlc, id::ResidencyId, tombstone::TombstoneWatermarks};
 use replication::link::RegionCopy;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};

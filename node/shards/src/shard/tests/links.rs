@@ -12,7 +12,7 @@ use crate::{
     shard::prepare::tests::{catalog_of, set},
 };
 use bytes::Bytes;
-use gateway::write::writer::{RowChange, WritePartOutcome};
+use datapath::write::writer::{RowChange, WritePartOutcome};
 use proto::{
     entry::EntryKind,
     id::{Incarnation, RegionId},

@@ -23,7 +23,7 @@ use crate::{
     },
     snapshot_transfer,
 };
-use gateway::write::{primaries::confirmations::Confirmations, writer::WriteRow};
+use datapath::write::{primaries::confirmations::Confirmations, writer::WriteRow};
 use net::network::Network;
 use parking_lot::Mutex;
 use peer::{ClusterMembership, Dispatcher, LocalNode, Mesh};
@@ -34,11 +34,12 @@ use proto::{
         ClusterId, NodeId, ProcessRunId, RegionId, ReplicaId, ResidencyId, ShardId, StoreId,
         StreamKey,
     },
+    injected_bug::BugInjection,
     token::StreamPosition,
 };
-use raft::group::BlockingExecutor;
 use registry::Catalog;
-use replication::{MonotonicMicros, injected_bug::BugInjection, link::AppliedWatermark};
+use replication::{MonotonicMicros, link::AppliedWatermark};
+use runtime::BlockingExecutor;
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 use store::{
     ReadRequest, RowState, SnapshotChunk, StagingBuffer, Store, StoreConfig,

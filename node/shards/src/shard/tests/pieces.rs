@@ -3,7 +3,7 @@
 
 use super::{cluster::TestCluster, node::SHARD};
 use crate::shard::prepare::tests::set;
-use gateway::write::writer::WriteBatch;
+use datapath::write::writer::WriteBatch;
 use proto::{id::Revision, limits::ROWS_PER_ENTRY};
 use replication::deduplication::WriteReceipt;
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 
 use super::{cluster::TestCluster, node::SHARD};
 use crate::shard::check_no_loss_since;
-use gateway::write::writer::{EventOrigin, ReaderToken, WriteBatch, WritePartOutcome};
+use datapath::write::writer::{EventOrigin, ReaderToken, WriteBatch, WritePartOutcome};
 use proto::{
     id::{Epoch, Incarnation, ShardId},
     reason::ErrorReason,

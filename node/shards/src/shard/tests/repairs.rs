@@ -57,7 +57,7 @@ async fn corrupt_row_that_is_not_repaired_by_the_deadline_is_rejected_alone() {
     let mut cluster = new_cluster().await;
     cluster.nodes[0].corrupt_rows(&[7]);
     let mut batch = cluster.request(6..9, &|_| set(&[(0, 5)]));
-    std::sync::Arc::get_mut(&mut batch).unwrap().deadline = gateway::deadline::Deadline(0);
+    std::sync::Arc::get_mut(&mut batch).unwrap().deadline = datapath::deadline::Deadline(0);
     let outcome = cluster.send(&batch).await.outcome;
     assert_eq!((outcome.accepted, outcome.rejected.len()), (2, 1));
 }

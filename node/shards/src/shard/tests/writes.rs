@@ -2,7 +2,7 @@
 
 use super::cluster::TestCluster;
 use crate::shard::prepare::tests::set;
-use gateway::write::writer::WritePartOutcome;
+use datapath::write::writer::WritePartOutcome;
 use proto::{
     environment::Clock as _,
     hlc::Hlc,

@@ -4,10 +4,10 @@ use super::ValidationContext;
 use aggregate::{Event, KeyRows, Update, UpdateContext, limits::CLOCK_MARGIN};
 use proto::{
     codec::DecodeError,
+    injected_bug::InjectedBug,
     row::{Cell, Row},
     time::EventTime,
 };
-use replication::injected_bug::InjectedBug;
 
 /// Takes the place of [`aggregate::add_events`]. Returns `None` unless one of its rules is disabled.
 pub(super) fn add_events(

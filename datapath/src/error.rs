@@ -50,7 +50,7 @@ impl ApiError {
 }
 
 /// Runs a decoder of a request, and refuses the request if the decoder panics.
-pub(crate) fn guard<T, E: From<ApiError>>(decode: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
+pub fn guard<T, E: From<ApiError>>(decode: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
     catch_decoder_panic(decode).map_err(ApiError::from)?
 }
 

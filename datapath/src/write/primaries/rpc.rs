@@ -51,7 +51,7 @@ pub struct WriteClient(pub Arc<Mesh>);
 
 impl WriteClient {
     /// Sends a part to `node` and waits for the outcome.
-    pub(crate) async fn send(
+    pub async fn send(
         &self,
         node: NodeId,
         part: PartAttempt<'_>,
@@ -314,4 +314,4 @@ impl Handler<WritePartCall> for WriteHandler {
 }
 
 #[cfg(test)]
-pub(crate) mod tests;
+pub mod tests;

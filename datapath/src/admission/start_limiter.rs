@@ -15,11 +15,11 @@ use tokio::{runtime::Handle, sync::Semaphore, task::yield_now};
 
 /// Hands out the start permits. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct StartLimiter(Arc<OnceLock<Semaphore>>);
+pub struct StartLimiter(Arc<OnceLock<Semaphore>>);
 
 impl StartLimiter {
     /// Runs `work` once a start permit is free.
-    pub(crate) async fn run<W: Future>(&self, work: W) -> W::Output {
+    pub async fn run<W: Future>(&self, work: W) -> W::Output {
         let mut permit = self.permits().acquire().await.ok();
         yield_now().await;
         let mut work = pin!(work);
@@ -32,7 +32,7 @@ impl StartLimiter {
     }
 
     /// The permits. Callers get them in the order in which they ask.
-    pub(crate) fn permits(&self) -> &Semaphore {
+    pub fn permits(&self) -> &Semaphore {
         self.0.get_or_init(|| {
             let threads = Handle::current().metrics().num_workers();
             Semaphore::new(threads)

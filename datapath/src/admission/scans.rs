@@ -92,7 +92,7 @@ impl ScanLimiter {
 
 impl AdmissionController {
     /// Admits a scan, after waiting if necessary.
-    pub(crate) async fn admit_scan(&self) -> Result<OwnedSemaphorePermit, ApiError> {
+    pub async fn admit_scan(&self) -> Result<OwnedSemaphorePermit, ApiError> {
         let permit = self.scans.wait_for_permit(self.now_micros()).await;
         permit.ok_or_else(|| {
             self.rejections.record_rejection(ApiMethod::Other, ErrorReason::Overloaded);
@@ -105,11 +105,7 @@ impl AdmissionController {
     }
 
     /// Holds the permit of a scan until its pages are read, or until the scan is ended.
-    pub(crate) fn track_scan(
-        self: &Arc<Self>,
-        permit: OwnedSemaphorePermit,
-        pages: Body,
-    ) -> ScanBody {
+    pub fn track_scan(self: &Arc<Self>, permit: OwnedSemaphorePermit, pages: Body) -> ScanBody {
         let slot = Arc::new(Mutex::new(Some(RunningScan {
             content: ResponseContent::new(pages),
             read_at_micros: self.now_micros(),
@@ -123,7 +119,7 @@ impl AdmissionController {
 }
 
 /// The pages of a running scan.
-pub(crate) struct ScanBody {
+pub struct ScanBody {
     controller: Arc<AdmissionController>,
     slot: Arc<ScanSlot>,
 }

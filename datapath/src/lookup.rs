@@ -15,7 +15,7 @@ pub use select::{
     EntityGroup, FeatureSelection, LookupCounts, SelectedColumn, SelectedView, SelectionCache,
     ServedValues,
 };
-pub(crate) use select::{check_feature_count, type_number};
+pub use select::{check_feature_count, type_number};
 
 use crate::{
     admission::{LookupMemory, PendingResponses},
@@ -149,7 +149,7 @@ impl LookupExecutor {
     }
 
     /// Returns the features that a request selects by a feature service or by their names.
-    pub(crate) fn select(
+    pub fn select(
         &self,
         catalog: &GatewayCatalog,
         project: &str,

@@ -39,7 +39,7 @@ pub struct SlowLog {
 
 /// Counts the lines of one second.
 #[derive(Debug, Default)]
-pub(crate) struct LogWindow {
+pub struct LogWindow {
     started_micros: u64,
     lines: u32,
     omitted_lines: u64,
@@ -48,7 +48,7 @@ pub(crate) struct LogWindow {
 impl LogWindow {
     /// Returns `None` if the limit is reached, otherwise the number of lines that were dropped
     /// since the last line.
-    pub(crate) fn next(&mut self, now_micros: u64) -> Option<u64> {
+    pub fn next(&mut self, now_micros: u64) -> Option<u64> {
         if now_micros.saturating_sub(self.started_micros) >= SECOND_MICROS {
             (self.started_micros, self.lines) = (now_micros, 0);
         }
@@ -92,7 +92,7 @@ impl SlowLog {
     }
 
     /// Logs a slow lookup: the time of each step and the statuses of its values, or why it failed.
-    pub(crate) fn record_lookup(
+    pub fn record_lookup(
         &self,
         request: &LookupRequest,
         trace: Option<TraceContext>,
@@ -141,7 +141,7 @@ impl SlowLog {
     }
 
     /// Logs a slow write or deletion.
-    pub(crate) fn record_write(
+    pub fn record_write(
         &self,
         project: &str,
         trace: Option<TraceContext>,

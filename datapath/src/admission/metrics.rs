@@ -12,7 +12,7 @@ use std::{fmt, sync::Arc};
 
 /// Collects the metrics of an admission controller.
 #[derive(Clone)]
-pub(crate) struct AdmissionMetrics(pub Arc<AdmissionController>);
+pub struct AdmissionMetrics(pub Arc<AdmissionController>);
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ClassLabels {

@@ -135,7 +135,7 @@ const MAX_WHOLE_RESPONSES: usize = 256;
 
 /// The size of a response that is not encoded yet. The handler attaches it.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct ResponseSize(pub usize);
+pub struct ResponseSize(pub usize);
 
 /// The responses that a node builds, for clients and for other nodes, and those that clients have not
 /// read yet.
@@ -297,7 +297,7 @@ impl PendingResponses {
 }
 
 /// The body of a response that is counted until the client has read it.
-pub(crate) struct TrackedResponseBody {
+pub struct TrackedResponseBody {
     controller: Arc<AdmissionController>,
     number: u64,
     slot: Arc<ResponseSlot>,
@@ -306,7 +306,7 @@ pub(crate) struct TrackedResponseBody {
 impl TrackedResponseBody {
     /// Counts a response of `bytes` until it is read. It holds the call's permit until then, but
     /// not for long.
-    pub(crate) fn new(
+    pub fn new(
         controller: &Arc<AdmissionController>,
         bytes: usize,
         permit: Option<AdmissionPermit>,

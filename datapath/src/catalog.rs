@@ -9,13 +9,14 @@
 
 mod from_registry;
 
-use crate::{admission::quota::ProjectQuota, error::ApiError, suggestion};
+use crate::{admission::quota::ProjectQuota, error::ApiError};
 use proto::{
     id::{EntityId, FeatureId, ProjectId, RegionId, ResidencyId, Revision, SourceId, ViewId},
     name::Name,
     reason::ErrorReason,
     schema::RowSchema,
     shard::{EntityDistribution, Sharding},
+    suggestion,
     time::EventTime,
     types::{FeatureType, ScalarType},
 };
@@ -326,7 +327,7 @@ impl GatewayCatalog {
     }
 
     /// The quota of a project, if it limits requests.
-    pub(crate) fn project_quota(&self, project: &str) -> Option<ProjectQuota<'_>> {
+    pub fn project_quota(&self, project: &str) -> Option<ProjectQuota<'_>> {
         let project = self.projects.get(project)?;
         project.quota.limits_requests().then(|| project.quota())
     }
@@ -334,7 +335,7 @@ impl GatewayCatalog {
 
 impl GatewayProject {
     /// The project's quota, with the name and id that it applies to.
-    pub(crate) fn quota(&self) -> ProjectQuota<'_> {
+    pub fn quota(&self) -> ProjectQuota<'_> {
         ProjectQuota { id: self.id, name: &self.name, quota: &self.quota }
     }
 

@@ -9,7 +9,6 @@ use crate::{
     catalog::{GatewayCatalog, GatewayProject, GatewayView, ViewKind},
     error::ApiError,
     keys::{self, KeyValues, ShardLocator},
-    suggestion,
 };
 use proto::{
     cell_list::CellListBuilder,
@@ -19,6 +18,7 @@ use proto::{
     reason::{ErrorReason, RequestError},
     request::RowRejection,
     schema::RowSchema,
+    suggestion,
     time::{EventTime, NO_EVENT_TIME, TimeUnit},
 };
 use std::collections::BTreeSet;

@@ -43,7 +43,7 @@ pub struct LookupOptions {
 
 /// The event times that decide whether data of a view is served.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct EventTimeLimits {
+pub struct EventTimeLimits {
     /// Data before this time no longer exists.
     expiry_watermark: EventTime,
     /// Data before this time is older than the view's ttl.
@@ -51,7 +51,7 @@ pub(crate) struct EventTimeLimits {
 }
 
 impl EventTimeLimits {
-    pub(crate) fn for_view(catalog: &GatewayCatalog, view: &GatewayView, now: EventTime) -> Self {
+    pub fn for_view(catalog: &GatewayCatalog, view: &GatewayView, now: EventTime) -> Self {
         let cutoff = view.ttl.map_or(EventTime::default(), |ttl| now.minus(ttl));
         Self { expiry_watermark: catalog.expiry_watermark(view.id), cutoff }
     }
@@ -69,7 +69,7 @@ impl EventTimeLimits {
     }
 
     /// Returns the earliest event time whose data has not expired.
-    pub(crate) fn earliest_served_time(self) -> EventTime {
+    pub fn earliest_served_time(self) -> EventTime {
         self.expiry_watermark.max(self.cutoff)
     }
 }
@@ -151,7 +151,7 @@ pub fn assemble(
 
 /// Creates the columns for rows of a selection with a single view, as a response that has nothing
 /// else. Each staged row becomes the row with the same index.
-pub(crate) fn assemble_rows(
+pub fn assemble_rows(
     selection: &FeatureSelection,
     staging: &mut StagedRows,
     limits: EventTimeLimits,

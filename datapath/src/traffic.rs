@@ -58,11 +58,11 @@ pub type TrafficSteps = BTreeMap<u64, TrafficCounts>;
 pub struct TrafficLog(Mutex<[TrafficSteps; 2]>);
 
 impl TrafficLog {
-    pub(crate) fn record_lookup(&self, now_millis: u64, elapsed: Duration) {
+    pub fn record_lookup(&self, now_millis: u64, elapsed: Duration) {
         self.record(now_millis, |counts| counts.lookups.record(elapsed));
     }
 
-    pub(crate) fn record_write(&self, now_millis: u64, elapsed: Duration, rows: u64) {
+    pub fn record_write(&self, now_millis: u64, elapsed: Duration, rows: u64) {
         self.record(now_millis, |counts| {
             counts.writes.record(elapsed);
             counts.rows += rows;

@@ -24,11 +24,11 @@ pub use memory::{
     MAX_PENDING_REQUEST_BYTES, MAX_PENDING_RESPONSE_BYTES, PendingRequest, PendingRequests,
     PendingResponses,
 };
-pub(crate) use memory::{ResponseSize, TrackedResponseBody};
-pub(crate) use metrics::AdmissionMetrics;
+pub use memory::{ResponseSize, TrackedResponseBody};
+pub use metrics::AdmissionMetrics;
 pub use metrics::RejectionMetrics;
 pub use scans::MAX_SCANS;
-pub(crate) use start_limiter::StartLimiter;
+pub use start_limiter::StartLimiter;
 
 use crate::{api_method::ApiMethod, deadline::MonotonicInstant, error::ApiError};
 use axum::{
@@ -105,7 +105,7 @@ impl RequestClass {
     }
 
     /// Returns the class in which a call is admitted, or `None` if it is in none.
-    pub(crate) fn for_endpoint(load: EndpointLoad, headers: &HeaderMap) -> Option<Self> {
+    pub fn for_endpoint(load: EndpointLoad, headers: &HeaderMap) -> Option<Self> {
         match load {
             EndpointLoad::Unrestricted | EndpointLoad::WriteStream | EndpointLoad::Scan => None,
             EndpointLoad::Lookup => Some(Self::Lookup),
@@ -195,7 +195,7 @@ pub struct ConcurrencyStatus {
 }
 
 /// The decision about a new call.
-pub(crate) enum AdmissionDecision {
+pub enum AdmissionDecision {
     /// The call may run.
     Admitted(AdmissionPermit),
     /// The call waits in the queue.
@@ -238,20 +238,20 @@ impl AdmissionController {
     }
 
     /// The request bodies that the gateway is receiving or working on.
-    pub(crate) fn pending_requests(&self) -> &PendingRequests {
+    pub fn pending_requests(&self) -> &PendingRequests {
         &self.pending_requests
     }
 
-    pub(crate) fn start_limiter(&self) -> &StartLimiter {
+    pub fn start_limiter(&self) -> &StartLimiter {
         &self.start_limiter
     }
 
-    pub(crate) fn now(&self) -> MonotonicInstant {
+    pub fn now(&self) -> MonotonicInstant {
         MonotonicInstant(self.clock.now().monotonic_micros())
     }
 
     /// Decides about a call that must be answered within `timeout`.
-    pub(crate) fn request_admission(
+    pub fn request_admission(
         self: &Arc<Self>,
         class: RequestClass,
         timeout: Duration,
@@ -326,7 +326,7 @@ impl AdmissionController {
 
     /// Runs an admitted call once a start permit is free; there is one for each worker thread.
     /// Fails if the deadline of the call has passed by then.
-    pub(crate) async fn run<W: Future>(
+    pub async fn run<W: Future>(
         &self,
         permit: &AdmissionPermit,
         work: W,
@@ -362,7 +362,7 @@ impl AdmissionController {
     }
 
     /// Counts the bytes of a response until its caller has read it.
-    pub(crate) fn track_response(
+    pub fn track_response(
         self: &Arc<Self>,
         permit: AdmissionPermit,
         response: Response<Body>,
@@ -376,12 +376,12 @@ impl AdmissionController {
     }
 
     /// Returns the responses that callers have not read yet.
-    pub(crate) fn pending_responses(&self) -> &Arc<PendingResponses> {
+    pub fn pending_responses(&self) -> &Arc<PendingResponses> {
         &self.pending_responses
     }
 
     /// Returns the time of the clock that deadlines refer to.
-    pub(crate) fn now_micros(&self) -> u64 {
+    pub fn now_micros(&self) -> u64 {
         self.clock.now().monotonic_micros()
     }
 
@@ -437,7 +437,7 @@ fn yielding_bulk_limit() -> usize {
 }
 
 /// The error for a call that finds the queue full.
-pub(crate) fn overloaded_error(class: RequestClass, retry_micros: u64) -> ApiError {
+pub fn overloaded_error(class: RequestClass, retry_micros: u64) -> ApiError {
     let message = format!(
         "this gateway is overloaded with {} calls; try again later, or use another gateway",
         class.as_str()
@@ -455,7 +455,7 @@ pub struct AdmissionPermit {
 
 impl AdmissionPermit {
     /// Fails if the deadline passed before the call started.
-    pub(crate) fn check_deadline(&self) -> Result<(), ApiError> {
+    pub fn check_deadline(&self) -> Result<(), ApiError> {
         let now_micros = self.controller.clock.now().monotonic_micros();
         if now_micros < self.deadline_micros {
             return Ok(());
@@ -492,7 +492,7 @@ impl Drop for AdmissionPermit {
 }
 
 /// A call that waits in the admission queue.
-pub(crate) struct QueuedCall {
+pub struct QueuedCall {
     controller: Arc<AdmissionController>,
     class: RequestClass,
     ticket: QueueTicket,

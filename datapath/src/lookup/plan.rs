@@ -294,7 +294,7 @@ pub fn plan(
 
 /// Creates the error for a response that exceeds the message limit. The plan step returns it if the
 /// columns of fixed width alone are too large.
-pub(crate) fn response_too_large_error() -> ApiError {
+pub fn response_too_large_error() -> ApiError {
     let message = format!(
         "the response exceeds the {MESSAGE_BYTES} bytes of a message; request fewer rows or features"
     );
@@ -388,7 +388,7 @@ impl<'a> EntityKeys<'a> {
 }
 
 /// Request features are read as join keys are.
-pub(crate) fn as_request_feature_error(error: RequestError) -> ApiError {
+pub fn as_request_feature_error(error: RequestError) -> ApiError {
     let message = match error.message.strip_prefix("join key ") {
         Some(rest) => format!("request feature {rest}"),
         None => format!("request feature {}: {}", error.field, error.message),

@@ -221,7 +221,7 @@ impl SelectedView {
 }
 
 impl FeatureSelection {
-    pub(crate) fn new(
+    pub fn new(
         catalog: &GatewayCatalog,
         project: &GatewayProject,
         columns: &[GatewayServiceColumn],
@@ -442,7 +442,7 @@ fn cache_key(project: &str, select: &Select) -> String {
 }
 
 /// Checks the number of a lookup's features.
-pub(crate) fn check_feature_count(count: usize) -> Result<(), ApiError> {
+pub fn check_feature_count(count: usize) -> Result<(), ApiError> {
     if count <= FEATURES_PER_LOOKUP {
         return Ok(());
     }

@@ -152,13 +152,13 @@ pub(crate) fn shard_writer(shards: mpsc::Sender<PartWriteRequest>) -> Arc<dyn Lo
 
 /// A node whose parts are answered by the test.
 pub(crate) struct FakeNode {
-    pub(crate) address: String,
+    pub address: String,
     shards: mpsc::Receiver<PartWriteRequest>,
     catalogs: watch::Sender<Arc<Catalog>>,
 }
 
 impl FakeNode {
-    pub(crate) async fn start(node: u64) -> Self {
+    pub async fn start(node: u64) -> Self {
         let listener = TcpNetwork.listen("127.0.0.1:0".parse().unwrap()).await;
         let listener = listener.unwrap();
         let address = listener.address().unwrap().to_string();
@@ -277,7 +277,7 @@ pub(crate) fn batch_with(catalog: &Catalog, parts: u16, timeout: Duration) -> Wr
     }
 }
 
-pub(crate) fn written(sequence: u64) -> WritePartOutcome {
+pub fn written(sequence: u64) -> WritePartOutcome {
     let receipt = WriteReceipt {
         position: Position(sequence + 10),
         residency: ResidencyId(0),
