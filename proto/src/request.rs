@@ -146,10 +146,10 @@ pub struct RowRejection {
     pub error: RequestError,
 }
 
-/// The outcome for the rows of one part of a request. The entry's extras contain it, so the log,
+/// What became of the rows of one part of a request. The entry's extras contain it, so the log,
 /// the secondaries and snapshots all have the first response.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct WriteOutcome {
+pub struct RowSummary {
     /// The number of rows that are durable.
     pub accepted: u32,
     /// How many of these had no effect, because a newer event exists.
@@ -220,7 +220,7 @@ const HAS_DETAILS: u32 = 1 << 31;
 /// Likewise, if the number of superseded values follows.
 const HAS_SUPERSEDED_VALUES: u32 = 1 << 30;
 
-impl WriteOutcome {
+impl RowSummary {
     /// The maximum size of an encoded outcome without rejections, in bytes.
     pub const HEAD_BYTES: usize = 28;
 
@@ -360,7 +360,7 @@ mod tests {
     #[test]
     fn outcomes_round_trip_with_their_rejections() {
         let error = RequestError::for_field(ErrorReason::WrongType, "spend_30d", "ä".repeat(200));
-        let outcome = WriteOutcome {
+        let outcome = RowSummary {
             accepted: 3,
             superseded: 1,
             expired: 2,
@@ -371,24 +371,24 @@ mod tests {
         let mut bytes = Vec::new();
         outcome.encode(&mut bytes);
         let mut reader = ByteReader::new(&bytes, "outcome");
-        let decoded = WriteOutcome::decode(&mut reader).unwrap();
+        let decoded = RowSummary::decode(&mut reader).unwrap();
         assert_eq!(
             decoded.rejected[0].error.message,
             "ä".repeat(128),
             "messages are truncated at the limit"
         );
         assert_eq!(
-            WriteOutcome { rejected: Vec::new(), ..decoded },
-            WriteOutcome { rejected: Vec::new(), ..outcome }
+            RowSummary { rejected: Vec::new(), ..decoded },
+            RowSummary { rejected: Vec::new(), ..outcome }
         );
     }
 
     #[test]
     fn outcome_without_details_has_three_numbers() {
-        let outcome = WriteOutcome { accepted: 3, superseded: 1, ..WriteOutcome::default() };
+        let outcome = RowSummary { accepted: 3, superseded: 1, ..RowSummary::default() };
         let bytes = [3_u32, 1, 0].map(u32::to_le_bytes).concat();
         let mut reader = ByteReader::new(&bytes, "outcome");
-        assert_eq!(WriteOutcome::decode(&mut reader).unwrap(), outcome);
+        assert_eq!(RowSummary::decode(&mut reader).unwrap(), outcome);
         let mut encoded = Vec::new();
         outcome.encode(&mut encoded);
         assert_eq!(encoded, bytes);

@@ -10,7 +10,7 @@ use proto::{
     entry::{EntryHead, EntryHeader},
     hlc::Hlc,
     id::{Incarnation, Position, ResidencyId, Sequence},
-    request::{RequestFingerprint, RequestId, RequestPartNumber, WriteOutcome},
+    request::{RequestFingerprint, RequestId, RequestPartNumber, RowSummary},
 };
 use std::collections::BTreeMap;
 
@@ -31,7 +31,7 @@ pub struct WriteReceipt {
     /// The largest write time of the rows.
     pub hlc: Hlc,
     /// The outcome of each row.
-    pub outcome: WriteOutcome,
+    pub outcome: RowSummary,
     /// The fingerprint of the rows as the client sent them. None if it is unknown or withheld from
     /// the holder of this receipt.
     pub fingerprint: Option<RequestFingerprint>,

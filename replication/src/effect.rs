@@ -1,17 +1,7 @@
 //! The effects that a shard's replica protocol requests. The driver carries them out in order.
 
-use crate::{
-    closed_timestamps::CloseRound,
-    configuration::{ConfigProposal, FencingToken},
-    context::MonotonicMicros,
-    entry::LogEntry,
-    message::{IgnoreReason, ReplicaMessage},
-    write::{ReplyId, ShardWriteOutcome},
-};
-use proto::{
-    hlc::Hlc,
-    id::{LogPosition, NodeId, Position, ProcessRunId, ReplicaId},
-};
+use crate::{closed_timestamps::CloseRound, configuration::{ConfigProposal, FencingToken}, context::MonotonicMicros, entry::LogEntry, message::{IgnoreReason, ReplicaMessage}, write::{ReplyId, WriteOutcome, ShardWriteError}};
+use proto::{hlc::Hlc, id::{LogPosition, NodeId, Position, ProcessRunId, ReplicaId}};
 
 /// Identifies one write to the store's log. Reports of written or durable data name the last write
 /// that they cover. A log position could not serve for this, because a position can be assigned
@@ -48,7 +38,7 @@ pub enum ReplicaEffect {
     /// Send a message to a node, over the only connection between the two nodes.
     Send { to: NodeId, message: ReplicaMessage },
     /// Send a caller the outcome of its write.
-    Reply { to: ReplyId, outcome: ShardWriteOutcome },
+    Reply { to: ReplyId, outcome: WriteOutcome<ShardWriteError> },
     /// Propose a configuration to the regional Raft group. If the group accepts it, it arrives as a
     /// configuration event.
     Propose(ConfigProposal),

@@ -5,7 +5,7 @@ use proto::{
     codec::{ByteReader, DecodeError},
     entry::{EntryBuilder, EntryHead, EntryHeader, EntryKind, EntryView},
     id::{LogPosition, Position},
-    request::{RequestFingerprint, WriteOutcome},
+    request::{RequestFingerprint, RowSummary},
 };
 
 /// An entry that every replica of the shard stores.
@@ -59,7 +59,7 @@ impl LogEntry {
 
     /// The outcome of the write request that this entry carries out, if it carries out one, and the
     /// fingerprint of its rows.
-    pub fn request_outcome(&self) -> Option<(WriteOutcome, RequestFingerprint)> {
+    pub fn request_outcome(&self) -> Option<(RowSummary, RequestFingerprint)> {
         decode_outcome(&self.header, EntryHead::parse(&self.bytes).ok()?.extras())
     }
 }
@@ -68,11 +68,11 @@ impl LogEntry {
 pub(crate) fn decode_outcome(
     header: &EntryHeader,
     extras: &[u8],
-) -> Option<(WriteOutcome, RequestFingerprint)> {
+) -> Option<(RowSummary, RequestFingerprint)> {
     if header.kind != EntryKind::Rows {
         return None;
     }
     let mut reader = ByteReader::new(extras, "write outcome");
-    let outcome = WriteOutcome::decode(&mut reader).ok()?;
+    let outcome = RowSummary::decode(&mut reader).ok()?;
     Some((outcome, RequestFingerprint::decode(&mut reader).ok()?))
 }

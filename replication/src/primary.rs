@@ -25,7 +25,7 @@ use crate::{
     limits::PROPOSAL_RETRY,
     message::{CompleteRound, IgnoreReason, LogEndReport, ReplicaMessage, ReplicaMessageBody},
     replica_core::ReplicaCore,
-    write::{ReplyId, ShardWriteOutcome},
+    write::{ReplyId, WriteOutcome},
 };
 use peer::{JoinProgress, Peer};
 use proto::id::{Position, RegionId, ReplicaId};
@@ -149,7 +149,7 @@ impl Primary {
     /// Tells waiting callers that the outcome of their writes is unknown.
     pub(crate) fn report_unknown_outcomes(&mut self, effects: &mut Vec<ReplicaEffect>) {
         for to in std::mem::take(&mut self.pending_replies).into_values().flatten() {
-            let outcome = ShardWriteOutcome::Unknown;
+            let outcome = WriteOutcome::Unknown;
             effects.push(ReplicaEffect::Reply { to, outcome });
         }
     }

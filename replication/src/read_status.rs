@@ -18,7 +18,7 @@ use crate::{
 use proto::{
     hlc::Hlc,
     id::{LogPosition, RegionId, ResidencyId},
-    request::WriteOutcome,
+    request::RowSummary,
     token::StreamPosition,
 };
 
@@ -52,7 +52,7 @@ impl ReplicaProtocol {
     }
 
     /// The outcome of one part of a request that is in the log, committed or not.
-    pub fn outcome_of(&self, key: &RequestKey) -> Option<WriteOutcome> {
+    pub fn outcome_of(&self, key: &RequestKey) -> Option<RowSummary> {
         if let Some(receipt) = self.core.log.find_committed_request(key) {
             return Some(receipt.outcome.clone());
         }

@@ -16,7 +16,7 @@ use crate::{
     primary::Primary,
     replica_core::{PendingSnapshot, ReplicaCore, ReplicaRole, ShardReplicaId},
     secondary::Secondary,
-    write::{ShardWrite, ShardWriteError, ShardWriteOutcome},
+    write::{ShardWrite, ShardWriteError, WriteOutcome},
 };
 use proto::{
     hlc::Hlc,
@@ -212,7 +212,7 @@ impl ReplicaProtocol {
             .filter(|node| *node != self.core.me.node);
         effects.push(ReplicaEffect::Reply {
             to: write.reply_to,
-            outcome: ShardWriteOutcome::Refused(ShardWriteError::NotPrimary { primary }),
+            outcome: WriteOutcome::refused(ShardWriteError::NotPrimary { primary }),
         });
     }
 

@@ -1,17 +1,9 @@
 //! The write request that a shard's protocol receives, and its outcome.
 
 use crate::{configuration::FencingToken, deduplication::WriteReceipt};
-use proto::{
-    entry::HEADER_BYTES,
-    hlc::Hlc,
-    id::{NodeId, ResidencyId},
-    limits::{ENTRY_BYTES, ROWS_PER_ENTRY},
-    reason::ErrorReason,
-    record::UnsealedRecord,
-    request::{RequestFingerprint, RequestId, RequestPartNumber, RowRejection, WriteOutcome},
-};
+use proto::{entry::HEADER_BYTES, hlc::Hlc, id::{NodeId, ResidencyId, RegionId}, limits::{ENTRY_BYTES, ROWS_PER_ENTRY}, reason::{ErrorReason, RequestError}, record::UnsealedRecord, request::{RequestFingerprint, RequestId, RequestPartNumber, RowRejection, RowSummary}};
 use smallvec::SmallVec;
-use std::time::Duration;
+use std::{time::Duration, collections::BTreeSet};
 
 /// The size of an entry's header plus the length and padding of its extras, which take less than
 /// two alignments.
@@ -36,7 +28,7 @@ pub struct ShardWrite {
     /// The rows, in the order of the request.
     pub rows: Vec<PreparedRow>,
     /// The outcome that the caller receives once the entry is committed.
-    pub outcome: WriteOutcome,
+    pub outcome: RowSummary,
     /// The fingerprint of the rows as the client sent them.
     pub fingerprint: RequestFingerprint,
     /// The largest write time at which the rows are still admitted (`max_late`). Admission depends
@@ -66,7 +58,7 @@ impl Default for EntryCapacity {
         Self {
             bytes: ENTRY_BYTES
                 - ENTRY_OVERHEAD_BYTES
-                - WriteOutcome::HEAD_BYTES
+                - RowSummary::HEAD_BYTES
                 - RequestFingerprint::BYTES,
             records: ROWS_PER_ENTRY,
         }
@@ -118,18 +110,69 @@ pub enum WriteOrder {
     AfterWriteTime(Duration),
 }
 
-/// How a write ended.
+/// How a write to one shard ended. The same type travels from the replica to the gateway, also from another
+/// region. A replica refuses with a [`ShardWriteError`], which its driver turns into the error for the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ShardWriteOutcome {
+pub enum WriteOutcome<E = RequestError> {
     /// The write is committed. Every repeat of the request gets the same receipt.
-    Written(WriteReceipt),
+    Written { receipt: WriteReceipt, copies: Copies },
     /// The write was refused and has no effect.
-    Refused(ShardWriteError),
-    /// This replica lost its primary role while the entry was uncommitted, so the entry may be
-    /// committed or not. Repeat the write with the same request id.
+    Refused {
+        error: E,
+        /// When to retry, if a retry can help.
+        retry_after: Option<Duration>,
+    },
+    /// The write may be committed or not, for example because the replica lost its primary role
+    /// meanwhile. Repeat the write with the same request id.
     Unknown,
-    /// The primary's write time would exceed [`ShardWrite::max_write_time`]: admit the rows again.
-    Retry,
+}
+
+impl<E> WriteOutcome<E> {
+    /// A refusal that does not say when to retry.
+    pub const fn refused(error: E) -> Self {
+        Self::Refused { error, retry_after: None }
+    }
+}
+
+impl WriteOutcome {
+    /// Whether the same rows may be written later, if the client repeats the request.
+    pub fn can_be_repeated(&self) -> bool {
+        match self {
+            Self::Written { .. } => false,
+            Self::Refused { error, .. } => error.reason.is_temporary(),
+            Self::Unknown => true,
+        }
+    }
+}
+
+/// Where a committed write is known to be stored.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Copies {
+    /// The number of replicas that hold the write in the region that accepted it.
+    pub replicas: u32,
+    /// The region that accepted the write, unless this region did.
+    pub forwarded_to: Option<RegionId>,
+    /// The regions that have confirmed the write, if the request asked to wait for them.
+    pub confirmed_by: BTreeSet<RegionId>,
+}
+
+impl Copies {
+    /// The copies of a write that this region has just committed.
+    pub const fn in_own_region(replicas: u32) -> Self {
+        Self { replicas, forwarded_to: None, confirmed_by: BTreeSet::new() }
+    }
+
+    /// The region that accepted the write.
+    pub fn origin(&self, own_region: RegionId) -> RegionId {
+        self.forwarded_to.unwrap_or(own_region)
+    }
+
+    /// All regions that are known to hold the write, including its origin.
+    pub fn regions(&self, own_region: RegionId) -> BTreeSet<RegionId> {
+        let mut regions = self.confirmed_by.clone();
+        regions.insert(self.origin(own_region));
+        regions
+    }
 }
 
 /// Why a shard refuses a write.
@@ -168,6 +211,9 @@ pub enum ShardWriteError {
         /// The uncommitted bytes on this node.
         pending_bytes: usize,
     },
+    /// The primary's write time would exceed [`ShardWrite::max_write_time`], so the rows must be admitted again.
+    #[error("the clock advanced too fast to admit the rows; try again")]
+    AdmissionExpired,
     /// The request id is older than the deduplication window.
     #[error("the request id was not issued within the last ten minutes; make a new one")]
     RequestIdExpired,
@@ -200,7 +246,7 @@ impl ShardWriteError {
             Self::NotPrimary { .. } | Self::EpochMismatch { .. } => ErrorReason::NoPrimary,
             Self::NotReady | Self::RequestIdAhead => ErrorReason::NotReady,
             Self::UnderReplicated { .. } => ErrorReason::UnderReplicated,
-            Self::Overloaded { .. } => ErrorReason::Overloaded,
+            Self::Overloaded { .. } | Self::AdmissionExpired => ErrorReason::Overloaded,
             Self::RequestIdExpired => ErrorReason::RequestIdExpired,
             Self::RequestIdReused { .. } => ErrorReason::RequestIdReused,
             Self::RegionDrained => ErrorReason::NoWritesHere,

@@ -2,7 +2,7 @@
 #![no_main]
 
 use proto::{
-    codec::ByteReader, id::ClusterId, key::EntityKey, request::WriteOutcome,
+    codec::ByteReader, id::ClusterId, key::EntityKey, request::RowSummary,
     token::ConsistencyToken, types::ScalarType, value::TypedValue,
 };
 
@@ -13,7 +13,7 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     let _ = ConsistencyToken::decode(bytes, ClusterId(7));
     let key = [ScalarType::Int32, ScalarType::String, ScalarType::Bytes];
     let _ = EntityKey::from_canonical(bytes).values(&key);
-    let _ = WriteOutcome::decode(&mut ByteReader::new(bytes, "outcome"));
+    let _ = RowSummary::decode(&mut ByteReader::new(bytes, "outcome"));
     for name in TYPES {
         let _ = TypedValue::decode(name.parse().expect("these are types"), bytes);
     }

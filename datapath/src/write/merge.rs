@@ -1,9 +1,9 @@
 //! Step 5 of a write: acknowledges it. Combines the outcomes of the parts into one response.
 
-use super::writer::{WriteBatchOutcome, WritePart, WritePartOutcome};
+use super::writer::{WriteBatchOutcome, WritePart};
+use replication::{write::{WriteOutcome, Copies}, deduplication::WriteReceipt};
 use crate::error::ApiError;
-use proto::request::{RequestId, RowRejection, WriteOutcome};
-use replication::deduplication::WriteReceipt;
+use proto::request::{RequestId, RowRejection, RowSummary};
 use wire::packed;
 
 /// The request, as far as its response depends on it.
@@ -43,20 +43,20 @@ pub fn build_response(
         token: write_batch_outcome.token,
         ..Default::default()
     };
-    let mut total = WriteOutcome { rejected: request.rejected, ..WriteOutcome::default() };
+    let mut total = RowSummary { rejected: request.rejected, ..RowSummary::default() };
     let mut copies: Option<u32> = None;
     let mut outcomes = write_batch_outcome.parts.into_iter();
     for part in request.parts {
         // A missing outcome is an unknown outcome.
-        match outcomes.next().unwrap_or(WritePartOutcome::Unknown) {
-            WritePartOutcome::Written {
+        match outcomes.next().unwrap_or(WriteOutcome::Unknown) {
+            WriteOutcome::Written {
                 receipt: WriteReceipt { outcome, .. },
-                copies: part_copies,
+                copies: Copies { replicas: part_copies, .. },
             } => {
                 total.add(outcome);
                 copies = Some(copies.map_or(part_copies, |fewest| fewest.min(part_copies)));
             }
-            WritePartOutcome::Refused { error, .. } => {
+            WriteOutcome::Refused { error, .. } => {
                 let new_rejection = |row: &super::writer::WriteRow| RowRejection {
                     write: row.write,
                     row: row.row,
@@ -64,7 +64,7 @@ pub fn build_response(
                 };
                 total.rejected.extend(part.rows.iter().map(new_rejection));
             }
-            WritePartOutcome::Unknown => {
+            WriteOutcome::Unknown => {
                 response
                     .unknown
                     .extend(part.rows.iter().map(|row| row_number(row, request.row_counts)));
@@ -96,7 +96,7 @@ fn find_error_of_all_parts(
     let mut first_error = None;
     let mut longest_delay = None;
     for outcome in &write_batch_outcome.parts {
-        let WritePartOutcome::Refused { error, retry_after } = outcome else {
+        let WriteOutcome::Refused { error, retry_after } = outcome else {
             return None;
         };
         first_error.get_or_insert_with(|| error.clone());

@@ -6,6 +6,6 @@ pub mod codec;
 pub mod confirmations;
 pub mod forwarding;
 pub mod part_attempt;
-pub(crate) mod region_response;
+mod batch_outcome;
 pub mod router;
 pub mod rpc;

@@ -6,20 +6,8 @@
 use crate::{deadline::Deadline, trace::TraceContext};
 use async_trait::async_trait;
 use bytes::Bytes;
-use proto::{
-    cell_list::CellList,
-    id::{
-        Epoch, Incarnation, NodeId, ProjectId, RegionId, ResidencyId, Revision, SchemaVersion,
-        ShardId, ViewId,
-    },
-    key::{EntityKey, KeyHash},
-    reason::RequestError,
-    request::{RequestId, RequestPartNumber},
-    row::EventWriter,
-    time::EventTime,
-    version::ChangelogPosition,
-};
-use replication::deduplication::WriteReceipt;
+use proto::{cell_list::CellList, id::{Epoch, Incarnation, NodeId, ProjectId, RegionId, ResidencyId, Revision, SchemaVersion, ShardId, ViewId}, key::{EntityKey, KeyHash}, request::{RequestId, RequestPartNumber}, row::EventWriter, time::EventTime, version::ChangelogPosition};
+use replication::write::WriteOutcome;
 use std::{sync::Arc, time::Duration};
 
 /// Writes rows to their shards.
@@ -184,7 +172,7 @@ impl RowChange {
 #[derive(Debug)]
 pub struct WriteBatchOutcome {
     /// The outcome of each part.
-    pub parts: Vec<WritePartOutcome>,
+    pub parts: Vec<WriteOutcome>,
     /// The regions that accepted any of the parts, this one first.
     pub regions: Vec<String>,
     /// The regions that hold all accepted rows.
@@ -205,33 +193,3 @@ pub struct SlowestShard {
     pub elapsed: Duration,
 }
 
-/// The primary's response to a part of a write.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum WritePartOutcome {
-    /// The part is committed.
-    Written {
-        /// The receipt. A repeated request gets the same one.
-        receipt: WriteReceipt,
-        /// The number of replicas that hold the write.
-        copies: u32,
-    },
-    /// The part changed nothing.
-    Refused {
-        error: RequestError,
-        /// When to retry, if a retry can help.
-        retry_after: Option<Duration>,
-    },
-    /// The part may or may not have been written.
-    Unknown,
-}
-
-impl WritePartOutcome {
-    /// Whether the same part may be written later, if the client repeats the request.
-    pub fn can_be_repeated(&self) -> bool {
-        match self {
-            Self::Written { .. } => false,
-            Self::Refused { error, .. } => error.reason.is_temporary(),
-            Self::Unknown => true,
-        }
-    }
-}

@@ -10,24 +10,12 @@
 //! No event hides another. Those of a key become adjacent, so that its primary adds them together. They
 //! are never added up here: a batch that is read again has other bounds.
 
-use datapath::write::{
-    group::group,
-    rows::RoutedRow,
-    writer::{RowChange, WritePart, WritePartOutcome},
-};
+use datapath::write::{group::group, rows::RoutedRow, writer::{RowChange, WritePart}};
+use replication::{write::WriteOutcome, deduplication::WriteReceipt};
 use hashbrown::{HashTable, hash_table::Entry};
-use proto::{
-    cell_list::CellList,
-    id::ViewId,
-    reason::{ErrorReason, RequestError},
-    version::{ChangelogPosition, OrderBy},
-};
-use replication::deduplication::WriteReceipt;
+use proto::{cell_list::CellList, id::ViewId, reason::{ErrorReason, RequestError}, version::{ChangelogPosition, OrderBy}};
 use serde::{Deserialize, Serialize};
-use std::{
-    collections::{BTreeMap, HashSet},
-    time::Duration,
-};
+use std::{collections::{BTreeMap, HashSet}, time::Duration};
 
 /// A source stops after this many successive records that cannot be used. A wrong schema would
 /// otherwise turn the whole topic into dead letters.
@@ -214,31 +202,31 @@ impl PendingWrite {
     pub fn record_outcomes(
         &mut self,
         sent: &[WritePart],
-        outcomes: Vec<WritePartOutcome>,
+        outcomes: Vec<WriteOutcome>,
         refusals: &mut RefusalMap,
     ) -> AttemptOutcome {
         let mut next = AttemptOutcome::Complete;
         let mut outcomes = outcomes.into_iter();
         for part in sent {
             // A missing outcome is an unknown outcome.
-            match outcomes.next().unwrap_or(WritePartOutcome::Unknown) {
-                WritePartOutcome::Written { receipt: WriteReceipt { outcome, .. }, .. } => {
+            match outcomes.next().unwrap_or(WriteOutcome::Unknown) {
+                WriteOutcome::Written { receipt: WriteReceipt { outcome, .. }, .. } => {
                     self.unserved.superseded += u64::from(outcome.superseded);
                     self.unserved.expired += u64::from(outcome.expired);
                     for rejection in outcome.rejected {
                         self.refuse_row(rejection.row, rejection.error, refusals);
                     }
                 }
-                WritePartOutcome::Refused { error, .. }
+                WriteOutcome::Refused { error, .. }
                     if error.reason == ErrorReason::TooLarge && part.rows.len() == 1 =>
                 {
                     self.refuse_row(part.rows[0].row, error, refusals);
                 }
-                WritePartOutcome::Refused { error, retry_after } => {
+                WriteOutcome::Refused { error, retry_after } => {
                     next = next.combine(AttemptOutcome::for_refused_part(error, retry_after));
                     self.parts.push(part.clone());
                 }
-                WritePartOutcome::Unknown => {
+                WriteOutcome::Unknown => {
                     self.may_be_written = true;
                     let message = "the rows were not acknowledged in time";
                     let error = RequestError::new(ErrorReason::Deadline, message);

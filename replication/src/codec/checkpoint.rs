@@ -10,7 +10,7 @@ use proto::{
     codec::{ByteReader, DecodeError},
     hlc::Hlc,
     id::{Incarnation, Position, ResidencyId, Sequence},
-    request::{RequestFingerprint, RequestId, RequestPartNumber, WriteOutcome},
+    request::{RequestFingerprint, RequestId, RequestPartNumber, RowSummary},
 };
 
 /// The version that is written and read.
@@ -98,7 +98,7 @@ fn read_requests(reader: &mut ByteReader<'_>) -> Result<DeduplicationTable, Deco
             incarnation: Incarnation(reader.u32()?),
             sequence: Sequence(reader.u64()?),
             hlc: Hlc(reader.u64()?),
-            outcome: WriteOutcome::decode(reader)?,
+            outcome: RowSummary::decode(reader)?,
             fingerprint: if reader.u8()? > 0 {
                 Some(RequestFingerprint::decode(reader)?)
             } else {

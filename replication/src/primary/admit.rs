@@ -1,30 +1,8 @@
 //! Admission of a write, and the append step. A refused write has no effect.
 
-use super::{
-    Primary,
-    open::{assign_timestamps, next_entry_header},
-};
-use crate::{
-    context::StepContext,
-    deduplication::WriteReceipt,
-    effect::{InvariantViolation, ReplicaEffect},
-    entry::LogEntry,
-    limits::MAX_UNCOMMITTED_BYTES,
-    replica_core::ReplicaCore,
-    streams::StreamHead,
-    write::{
-        ENTRY_OVERHEAD_BYTES, PreparedRow, ReplyId, ShardWrite, ShardWriteError, ShardWriteOutcome,
-        WriteOrder,
-    },
-};
-use proto::{
-    entry::{EntryBuilder, EntryHeader, EntryKind},
-    hlc::Hlc,
-    id::Sequence,
-    injected_bug::InjectedBug,
-    limits::{ENTRY_BYTES, ROWS_PER_ENTRY},
-    record,
-};
+use super::{Primary, open::{assign_timestamps, next_entry_header}, commit::written};
+use crate::{context::StepContext, deduplication::WriteReceipt, effect::{InvariantViolation, ReplicaEffect}, entry::LogEntry, limits::MAX_UNCOMMITTED_BYTES, replica_core::ReplicaCore, streams::StreamHead, write::{ENTRY_OVERHEAD_BYTES, PreparedRow, ReplyId, ShardWrite, ShardWriteError, WriteOutcome, WriteOrder}};
+use proto::{entry::{EntryBuilder, EntryHeader, EntryKind}, hlc::Hlc, id::Sequence, injected_bug::InjectedBug, limits::{ENTRY_BYTES, ROWS_PER_ENTRY}, record};
 
 /// The space for the outcome and the fingerprint of a write without rejected rows.
 const USUAL_EXTRAS_BYTES: usize = 48;
@@ -45,7 +23,7 @@ impl Primary {
         write.outcome.encode(&mut extras);
         write.fingerprint.encode(&mut extras);
         if let Err(error) = self.admit(core, ctx, &write, extras.len()) {
-            let outcome = ShardWriteOutcome::Refused(error);
+            let outcome = WriteOutcome::refused(error);
             effects.push(ReplicaEffect::Reply { to, outcome });
             return Ok(());
         }
@@ -66,7 +44,7 @@ impl Primary {
             let outcome = if write.fingerprint.conflicts_with(receipt.fingerprint) {
                 request_id_reused(write)
             } else {
-                ShardWriteOutcome::Written(receipt.clone())
+                written(core, receipt.clone())
             };
             effects.push(ReplicaEffect::Reply { to, outcome });
             return true;
@@ -83,7 +61,7 @@ impl Primary {
         if core.injected_bug.has(InjectedBug::DuplicateAnsweredBeforeCommit)
             && let Some(receipt) = WriteReceipt::from_entry(original)
         {
-            let outcome = ShardWriteOutcome::Written(receipt);
+            let outcome = written(core, receipt);
             effects.push(ReplicaEffect::Reply { to, outcome });
             return true;
         }
@@ -169,13 +147,13 @@ impl Primary {
         let start_count = usize::from(sequence.is_none());
         let timestamp_count = start_count + write.rows.len().max(1);
         let Some(first_hlc) = assign_timestamps(core, ctx, timestamp_count, effects) else {
-            let outcome = ShardWriteOutcome::Refused(ShardWriteError::NotReady);
+            let outcome = WriteOutcome::refused(ShardWriteError::NotReady);
             effects.push(ReplicaEffect::Reply { to, outcome });
             return Ok(());
         };
         // Check `max_late` against the clock, not against the log's timestamps, which may be ahead.
         if ctx.clock.last() > write.max_write_time {
-            let outcome = ShardWriteOutcome::Retry;
+            let outcome = WriteOutcome::refused(ShardWriteError::AdmissionExpired);
             effects.push(ReplicaEffect::Reply { to, outcome });
             return Ok(());
         }
@@ -236,9 +214,9 @@ fn push_row(builder: &mut EntryBuilder, row: PreparedRow, write_time: Hlc, heade
     }
 }
 
-fn request_id_reused(write: &ShardWrite) -> ShardWriteOutcome {
+fn request_id_reused(write: &ShardWrite) -> WriteOutcome<ShardWriteError> {
     let request = write.request;
-    ShardWriteOutcome::Refused(ShardWriteError::RequestIdReused { request })
+    WriteOutcome::refused(ShardWriteError::RequestIdReused { request })
 }
 
 fn record_count(write: &ShardWrite) -> usize {

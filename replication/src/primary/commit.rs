@@ -1,20 +1,8 @@
 //! Commits entries and completes close rounds: the commit step of a write.
 
 use super::{Primary, SentCloseRound, peer::Peer, ship};
-use crate::{
-    context::StepContext,
-    deduplication::WriteReceipt,
-    effect::ReplicaEffect,
-    entry::LogEntry,
-    message::{AppendAck, CompleteRound, IgnoreReason},
-    replica_core::ReplicaCore,
-    write::ShardWriteOutcome,
-};
-use proto::{
-    hlc::Hlc,
-    id::{Position, Sequence},
-    injected_bug::InjectedBug,
-};
+use crate::{context::StepContext, deduplication::WriteReceipt, effect::ReplicaEffect, entry::LogEntry, message::{AppendAck, CompleteRound, IgnoreReason}, replica_core::ReplicaCore, write::{WriteOutcome, Copies, ShardWriteError}};
+use proto::{hlc::Hlc, id::{Position, Sequence}, injected_bug::InjectedBug};
 
 impl Primary {
     pub(super) fn on_ack(
@@ -58,7 +46,7 @@ impl Primary {
         let before = (core.log.committed(), self.last_complete_round);
         if let Some(through) = self.last_committable_position(core) {
             for entry in core.commit(ctx, through, effects) {
-                self.reply_to_writers(&entry, effects);
+                self.reply_to_writers(core, &entry, effects);
                 if entry.header().sequence > Sequence(0) {
                     effects.push(ReplicaEffect::StreamEntryCommitted(entry));
                 }
@@ -92,7 +80,7 @@ impl Primary {
         self.peers.values().filter(is_required)
     }
 
-    fn reply_to_writers(&mut self, entry: &LogEntry, effects: &mut Vec<ReplicaEffect>) {
+    fn reply_to_writers(&mut self, core: &ReplicaCore, entry: &LogEntry, effects: &mut Vec<ReplicaEffect>) {
         let Some(reply_ids) = self.pending_replies.remove(&entry.header().position) else {
             return;
         };
@@ -100,7 +88,7 @@ impl Primary {
             return;
         };
         for to in reply_ids {
-            let outcome = ShardWriteOutcome::Written(receipt.clone());
+            let outcome = written(core, receipt.clone());
             effects.push(ReplicaEffect::Reply { to, outcome });
         }
     }
@@ -145,4 +133,10 @@ impl Primary {
         let committed = core.log.committed().position;
         self.epoch_entry_position.is_some_and(|position| position <= committed)
     }
+}
+
+/// The reply to a committed write, which all replicas of the in-sync set hold.
+pub(super) fn written(core: &ReplicaCore, receipt: WriteReceipt) -> WriteOutcome<ShardWriteError> {
+    let replicas = core.configuration.as_ref().map_or(0, |config| config.in_sync.len() as u32);
+    WriteOutcome::Written { receipt, copies: Copies::in_own_region(replicas) }
 }

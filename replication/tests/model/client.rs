@@ -1,25 +1,9 @@
 //! Clients that send new write requests and repeat old ones, whether or not these were answered.
 
-use super::{
-    node::START_MILLIS,
-    oracle::Oracle,
-    simulation::{ReplicaSimulation, ReplicaSimulationAction},
-};
+use super::{node::START_MILLIS, oracle::Oracle, simulation::{ReplicaSimulation, ReplicaSimulationAction}};
 use bytes::Bytes;
-use proto::{
-    hlc::Hlc,
-    id::{FeatureId, RegionId, ResidencyId, Revision, SchemaVersion, ViewId},
-    record::{RecordKind, UNKNOWN_WRITE_TIME, UnsealedRecord, encode},
-    request::{RequestFingerprint, RequestId, RequestPartNumber, WriteOutcome},
-    row::{Cell, CellValue, Row},
-    schema::{Column, RowSchema},
-    time::EventTime,
-    version::CellVersion,
-};
-use replication::{
-    ReplicaEvent,
-    write::{PreparedRow, ReplyId, ShardWrite, ShardWriteOutcome, WriteOrder},
-};
+use proto::{hlc::Hlc, id::{FeatureId, RegionId, ResidencyId, Revision, SchemaVersion, ViewId}, record::{RecordKind, UNKNOWN_WRITE_TIME, UnsealedRecord, encode}, request::{RequestFingerprint, RequestId, RequestPartNumber, RowSummary}, row::{Cell, CellValue, Row}, schema::{Column, RowSchema}, time::EventTime, version::CellVersion};
+use replication::{ReplicaEvent, write::{PreparedRow, ReplyId, ShardWrite, WriteOutcome, WriteOrder, ShardWriteError}};
 
 pub struct Request {
     id: RequestId,
@@ -47,17 +31,16 @@ impl ModelClient {
         now: u64,
         oracle: &mut Oracle,
         to: ReplyId,
-        outcome: ShardWriteOutcome,
+        outcome: WriteOutcome<ShardWriteError>,
     ) -> Result<(), String> {
         let request = &mut self.requests[self.replies[to.0 as usize]];
         match outcome {
-            ShardWriteOutcome::Written(receipt) => {
+            WriteOutcome::Written { receipt, .. } => {
                 request.is_done = true;
                 oracle.record_acknowledgement(now, (request.id, request.part), &receipt)
             }
-            ShardWriteOutcome::Refused(_)
-            | ShardWriteOutcome::Unknown
-            | ShardWriteOutcome::Retry => Ok(()),
+            WriteOutcome::Refused { .. }
+            | WriteOutcome::Unknown => Ok(()),
         }
     }
 }
@@ -123,7 +106,7 @@ impl ReplicaSimulation {
             part: request.part,
             residency: request.residency,
             rows: (0..request.rows).map(|_| row()).collect(),
-            outcome: WriteOutcome { accepted: request.rows, ..WriteOutcome::default() },
+            outcome: RowSummary { accepted: request.rows, ..RowSummary::default() },
             fingerprint: RequestFingerprint { revision: Revision(1), digest: number as u64 },
             max_write_time: Hlc(u64::MAX),
         }

@@ -11,7 +11,7 @@ use proto::{
 };
 use replication::{
     ConfigProposal, FencingToken, LogWriteId, ReadLogResponse, ReplicaEffect, ReplicaEvent,
-    ReplicaMessage, ReplicaRole, message::ReplicaMessageBody, write::ShardWriteOutcome,
+    ReplicaMessage, ReplicaRole, message::ReplicaMessageBody, write::WriteOutcome,
 };
 
 impl ReplicaSimulation {
@@ -109,7 +109,7 @@ impl ReplicaSimulation {
             ReplicaEffect::Commit { through } => return self.check_applied(node, through.position),
             ReplicaEffect::Send { to, message } => self.send(node, to, message),
             ReplicaEffect::Reply { to, outcome } => {
-                if outcome == ShardWriteOutcome::Unknown {
+                if outcome == WriteOutcome::Unknown {
                     self.record_state("write outcome unknown");
                 }
                 return self.client.record_outcome(self.now, &mut self.oracle, to, outcome);

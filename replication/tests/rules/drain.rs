@@ -10,7 +10,7 @@ use proto::{
 use replication::{
     LogEntry, ReplicaEffect, ReplicaEvent,
     streams::DrainState,
-    write::{ShardWriteError, ShardWriteOutcome},
+    write::{ShardWriteError, WriteOutcome},
 };
 
 const OTHER_RESIDENCY: ResidencyId = ResidencyId(2);
@@ -40,7 +40,7 @@ fn kinds(effects: &[ReplicaEffect]) -> Vec<(EntryKind, ResidencyId)> {
 fn is_refused(effects: &[ReplicaEffect]) -> bool {
     matches!(
         replies(effects)[..],
-        [(_, ShardWriteOutcome::Refused(ShardWriteError::RegionDrained))]
+        [(_, WriteOutcome::Refused { error: ShardWriteError::RegionDrained, .. })]
     )
 }
 
@@ -68,7 +68,7 @@ fn all_streams_end_and_writes_are_refused_until_they_resume() {
     assert!(is_refused(&harness.step(ReplicaEvent::Write(new_stream))));
     // A repeat of an earlier write still gets its receipt.
     let repeat = harness.step(ReplicaEvent::Write(first));
-    assert!(matches!(replies(&repeat)[..], [(1, ShardWriteOutcome::Written(_))]));
+    assert!(matches!(replies(&repeat)[..], [(1, WriteOutcome::Written { .. })]));
     assert!(change_drain_state(&mut harness, 5, true).is_empty(), "the end is recorded once");
     let resumed = change_drain_state(&mut harness, 7, false);
     assert_eq!(kinds(&resumed), [(Resume, RESIDENCY), (Resume, OTHER_RESIDENCY)]);

@@ -1,27 +1,8 @@
 //! Test harness: one replica with a controlled clock, and helpers to send it events.
 
 use bytes::Bytes;
-use proto::{
-    entry::{EntryBuilder, EntryHeader, EntryKind},
-    hlc::{Hlc, HybridClock},
-    id::{
-        Epoch, Incarnation, LogPosition, NodeId, Position, ProcessRunId, RegionId, ReplicaId,
-        ResidencyId, Revision, Sequence, ShardId, StoreId,
-    },
-    record::UnsealedRecord,
-    request::{RequestFingerprint, RequestId, RequestPartNumber, WriteOutcome},
-};
-use replication::{
-    FencingToken, InFlightBudget, LogEntry, LogWriteId, MonotonicMicros, PrimaryId, RecoveredLog,
-    ReplicaEffect, ReplicaEvent, ReplicaMessage, ReplicaProtocol, ReplicaSetConfig, ShardReplicaId,
-    StepContext, StepTime,
-    closed_timestamps::CloseRound,
-    message::{
-        AppendAck, AppendRequest, ClockEcho, CompleteRound, LogEndReport, LogMismatch,
-        ReplicaMessageBody,
-    },
-    write::{PreparedRow, ReplyId, ShardWrite, ShardWriteOutcome, WriteOrder},
-};
+use proto::{entry::{EntryBuilder, EntryHeader, EntryKind}, hlc::{Hlc, HybridClock}, id::{Epoch, Incarnation, LogPosition, NodeId, Position, ProcessRunId, RegionId, ReplicaId, ResidencyId, Revision, Sequence, ShardId, StoreId}, record::UnsealedRecord, request::{RequestFingerprint, RequestId, RequestPartNumber, RowSummary}};
+use replication::{FencingToken, InFlightBudget, LogEntry, LogWriteId, MonotonicMicros, PrimaryId, RecoveredLog, ReplicaEffect, ReplicaEvent, ReplicaMessage, ReplicaProtocol, ReplicaSetConfig, ShardReplicaId, StepContext, StepTime, closed_timestamps::CloseRound, message::{AppendAck, AppendRequest, ClockEcho, CompleteRound, LogEndReport, LogMismatch, ReplicaMessageBody}, write::{PreparedRow, ReplyId, ShardWrite, WriteOutcome, WriteOrder, ShardWriteError}};
 
 /// The wall clock of every test.
 pub const WALL_MILLIS: u64 = 1_795_000_000_000;
@@ -345,7 +326,7 @@ pub fn write(epoch: u32, request: RequestId, rows: usize, reply_to: u64) -> Shar
         part: RequestPartNumber(0),
         residency: RESIDENCY,
         rows: (0..rows).map(|_| row()).collect(),
-        outcome: WriteOutcome { accepted: rows as u32, ..WriteOutcome::default() },
+        outcome: RowSummary { accepted: rows as u32, ..RowSummary::default() },
         fingerprint: fingerprint(1, rows as u64),
         max_write_time: Hlc(u64::MAX),
     }
@@ -424,7 +405,7 @@ pub fn acks(effects: &[ReplicaEffect]) -> Vec<(u64, u64)> {
 }
 
 /// The outcomes that callers receive, each with the caller's reply id.
-pub fn replies(effects: &[ReplicaEffect]) -> Vec<(u64, &ShardWriteOutcome)> {
+pub fn replies(effects: &[ReplicaEffect]) -> Vec<(u64, &WriteOutcome<ShardWriteError>)> {
     let mut replies = Vec::new();
     for effect in effects {
         if let ReplicaEffect::Reply { to, outcome } = effect {

@@ -12,7 +12,7 @@ use proto::{
 };
 use replication::{
     RecoveredLog, ReplicaEffect, ReplicaEvent, ShardCheckpoint,
-    write::{PreparedRow, ShardWrite, ShardWriteError, ShardWriteOutcome, WriteOrder},
+    write::{PreparedRow, ShardWrite, ShardWriteError, WriteOutcome, WriteOrder},
 };
 
 fn primary(in_sync: &[u64]) -> ReplicaHarness {
@@ -24,7 +24,7 @@ fn primary(in_sync: &[u64]) -> ReplicaHarness {
 
 fn refused(effects: &[ReplicaEffect]) -> Option<ShardWriteError> {
     match replies(effects)[..] {
-        [(_, ShardWriteOutcome::Refused(error))] => Some(*error),
+        [(_, WriteOutcome::Refused { error, .. })] => Some(*error),
         _ => None,
     }
 }
@@ -38,7 +38,7 @@ fn write_without_rows_is_answered_only_after_earlier_writes_are_committed() {
     let effects = harness.complete_syncs();
     assert!(matches!(
         replies(&effects)[..],
-        [(1, ShardWriteOutcome::Written(_)), (2, ShardWriteOutcome::Written(_))]
+        [(1, WriteOutcome::Written { .. }), (2, WriteOutcome::Written { .. })]
     ));
 }
 
@@ -67,7 +67,7 @@ fn old_request_id_is_refused_only_if_the_request_may_be_forgotten() {
     assert_eq!(write_id(&mut harness, id(first)), None);
     harness.advance_time(655_000);
     let effects = harness.write(2, id(first), 1, 1);
-    assert!(matches!(replies(&effects)[..], [(1, ShardWriteOutcome::Written(_))]));
+    assert!(matches!(replies(&effects)[..], [(1, WriteOutcome::Written { .. })]));
     harness.advance_time(10_000);
     let old = Some(ShardWriteError::RequestIdExpired);
     assert_eq!(write_id(&mut harness, id(first)), old);
@@ -90,7 +90,7 @@ fn shard_whose_log_is_two_hours_ahead_accepts_writes_and_newer_ones_win() {
     assert!(closed.hlc.millis() <= harness.wall_millis);
     // Ids of the present are never forgotten early, although the log is ahead.
     let repeated = harness.write(2, request_id(1), 2, 1);
-    assert!(matches!(replies(&repeated)[..], [(1, ShardWriteOutcome::Written(_))]));
+    assert!(matches!(replies(&repeated)[..], [(1, WriteOutcome::Written { .. })]));
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn new_primary_recognizes_repeats_of_inherited_writes() {
     successor.complete_syncs();
     assert!(replies(&successor.write(3, request_id(1), 1, 7)).is_empty());
     let effects = successor.ack(member(2), 3, 4, 0);
-    assert!(matches!(replies(&effects)[..], [(7, ShardWriteOutcome::Written(_))]));
+    assert!(matches!(replies(&effects)[..], [(7, WriteOutcome::Written { .. })]));
 }
 
 #[test]
@@ -194,7 +194,7 @@ fn replaced_primary_reports_uncommitted_writes_as_unknown() {
     let mut harness = primary(&[1, 2]);
     harness.write(2, request_id(1), 1, 1);
     let effects = harness.configure(configuration(3, 2, &[1, 2]));
-    assert_eq!(replies(&effects), [(1, &ShardWriteOutcome::Unknown)]);
+    assert_eq!(replies(&effects), [(1, &WriteOutcome::Unknown)]);
     let error = refused(&harness.write(3, request_id(1), 1, 2)).unwrap();
     let primary = Some(NodeId(2));
     assert_eq!(error, ShardWriteError::NotPrimary { primary });
@@ -263,7 +263,7 @@ fn rows_admitted_for_an_earlier_write_time_must_be_admitted_again() {
         ..write(2, request_id(1), 1, 1)
     };
     let effects = harness.step(ReplicaEvent::Write(stale));
-    assert_eq!(replies(&effects), [(1, &ShardWriteOutcome::Retry)]);
+    assert_eq!(replies(&effects), [(1, &WriteOutcome::refused(ShardWriteError::AdmissionExpired))]);
     assert!(appended_headers(&effects).is_empty());
     assert!(harness.replica.head(RESIDENCY).is_none());
 }

@@ -10,7 +10,7 @@
 //! tried only while no attempt may have reached a primary. Once the part may have been written in a
 //! region, it is attempted only there.
 
-use crate::write::writer::WritePartOutcome;
+use replication::write::WriteOutcome;
 use proto::reason::ErrorReason;
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ pub const MAX_BACKOFF: Duration = Duration::from_millis(200);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RetryDecision {
     /// Respond with this outcome: it is final, or there is no time for another attempt.
-    Respond(WritePartOutcome),
+    Respond(WriteOutcome),
     /// Attempt the part again after this delay, or as soon as the configuration of its shard
     /// changes.
     Retry { after: Duration },
@@ -75,7 +75,7 @@ impl WriteAttempts {
     /// Records the outcome of an attempt and decides what to do next.
     pub fn record_response(
         &mut self,
-        response: WritePartOutcome,
+        response: WriteOutcome,
         remaining: RemainingTime,
     ) -> RetryDecision {
         if self.must_try_next_region(&response) {
@@ -85,12 +85,12 @@ impl WriteAttempts {
         }
         let mut lacks_primary = false;
         let is_final = match &response {
-            WritePartOutcome::Written { .. } => return RetryDecision::Respond(response),
-            WritePartOutcome::Unknown => {
+            WriteOutcome::Written { .. } => return RetryDecision::Respond(response),
+            WriteOutcome::Unknown => {
                 self.may_be_written = true;
                 false
             }
-            WritePartOutcome::Refused { error, .. } => {
+            WriteOutcome::Refused { error, .. } => {
                 lacks_primary = means_no_primary(error.reason);
                 !is_transient(error.reason)
             }
@@ -109,7 +109,7 @@ impl WriteAttempts {
         }
         // The refusal applies to the last attempt only. An earlier one may still succeed.
         RetryDecision::Respond(if self.may_be_written {
-            WritePartOutcome::Unknown
+            WriteOutcome::Unknown
         } else {
             response
         })
@@ -117,10 +117,10 @@ impl WriteAttempts {
 
     /// Whether the region accepts no writes at all and another one may accept the part, so that
     /// waiting is useless.
-    fn must_try_next_region(&self, response: &WritePartOutcome) -> bool {
+    fn must_try_next_region(&self, response: &WriteOutcome) -> bool {
         let refuses_all_writes = matches!(
             response,
-            WritePartOutcome::Refused { error, .. } if error.reason == ErrorReason::NoWritesHere
+            WriteOutcome::Refused { error, .. } if error.reason == ErrorReason::NoWritesHere
         );
         refuses_all_writes && !self.may_be_written && self.region_index + 1 < self.region_count
     }
@@ -145,13 +145,8 @@ fn means_no_primary(reason: ErrorReason) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::{
-        hlc::Hlc,
-        id::{Incarnation, Position, ResidencyId, Sequence},
-        reason::RequestError,
-        request::WriteOutcome,
-    };
-    use replication::deduplication::WriteReceipt;
+    use proto::{hlc::Hlc, id::{Incarnation, Position, ResidencyId, Sequence}, reason::RequestError, request::RowSummary};
+    use replication::{deduplication::WriteReceipt, write::Copies};
 
     const LONG: RemainingTime = remaining_time(5_000, 5_000);
     const NONE: RemainingTime = remaining_time(0, 0);
@@ -163,26 +158,26 @@ mod tests {
         }
     }
 
-    fn refused(reason: ErrorReason) -> WritePartOutcome {
-        WritePartOutcome::Refused { error: RequestError::new(reason, "refused"), retry_after: None }
+    fn refused(reason: ErrorReason) -> WriteOutcome {
+        WriteOutcome::Refused { error: RequestError::new(reason, "refused"), retry_after: None }
     }
 
-    fn written() -> WritePartOutcome {
+    fn written() -> WriteOutcome {
         let receipt = WriteReceipt {
             position: Position(7),
             residency: ResidencyId(0),
             incarnation: Incarnation(1),
             sequence: Sequence(3),
             hlc: Hlc(9),
-            outcome: WriteOutcome::default(),
+            outcome: RowSummary::default(),
             fingerprint: None,
         };
-        WritePartOutcome::Written { receipt, copies: 2 }
+        WriteOutcome::Written { receipt, copies: Copies::in_own_region(2) }
     }
 
     /// Returns the response to the client after attempts with these responses. Only after the last
     /// one, no time remains.
-    fn outcome(attempts: &[WritePartOutcome]) -> WritePartOutcome {
+    fn outcome(attempts: &[WriteOutcome]) -> WriteOutcome {
         let mut part = WriteAttempts::new(1);
         for (index, response) in attempts.iter().enumerate() {
             let is_last = index + 1 == attempts.len();
@@ -209,15 +204,15 @@ mod tests {
         for reason in
             [ErrorReason::NoPrimary, ErrorReason::RequestIdExpired, ErrorReason::NearlyFull]
         {
-            let attempts = [WritePartOutcome::Unknown, refused(reason)];
-            assert_eq!(outcome(&attempts), WritePartOutcome::Unknown, "{reason}");
+            let attempts = [WriteOutcome::Unknown, refused(reason)];
+            assert_eq!(outcome(&attempts), WriteOutcome::Unknown, "{reason}");
         }
     }
 
     #[test]
     fn unknown_attempt_is_repeated_until_its_outcome_is_known() {
         let attempts = [
-            WritePartOutcome::Unknown,
+            WriteOutcome::Unknown,
             refused(ErrorReason::NoPrimary),
             refused(ErrorReason::NotReady),
             written(),
@@ -256,7 +251,7 @@ mod tests {
 
     /// Returns which of three regions is tried after each attempt. The second number of an attempt
     /// is the time, in milliseconds, that remains to wait for a primary.
-    fn regions_tried(attempts: &[(WritePartOutcome, u64)]) -> Vec<usize> {
+    fn regions_tried(attempts: &[(WriteOutcome, u64)]) -> Vec<usize> {
         let mut part = WriteAttempts::new(3);
         let regions = attempts.iter().map(|(response, primary_wait_millis)| {
             let next =
@@ -285,14 +280,14 @@ mod tests {
     fn part_that_may_be_written_in_a_region_stays_there() {
         let no_primary = refused(ErrorReason::NoPrimary);
         let tried_regions = regions_tried(&[
-            (WritePartOutcome::Unknown, 0),
+            (WriteOutcome::Unknown, 0),
             (no_primary.clone(), 0),
             (no_primary.clone(), 0),
         ]);
         assert_eq!(tried_regions, [0, 0, 0]);
         let tried_regions = regions_tried(&[
             (no_primary.clone(), 0),
-            (WritePartOutcome::Unknown, 0),
+            (WriteOutcome::Unknown, 0),
             (no_primary, 0),
         ]);
         assert_eq!(tried_regions, [1, 1, 1]);
@@ -335,7 +330,7 @@ mod tests {
         let mut part = WriteAttempts::new(3);
         part.record_response(refused(ErrorReason::NoPrimary), remaining_time(1_000, 0));
         assert_eq!(part.time_for_attempt(second), second / 2);
-        part.record_response(WritePartOutcome::Unknown, remaining_time(1_000, 0));
+        part.record_response(WriteOutcome::Unknown, remaining_time(1_000, 0));
         assert_eq!(part.time_for_attempt(second), second);
     }
 }

@@ -1,20 +1,15 @@
 //! Writes the parts of writes that other regions forward. A forwarded part is not forwarded again.
 //! The sender is [`super::rpc::WriteForwarder`].
 
-use super::{
-    codec::decode_part,
-    part_attempt::{overloaded_response, refused_response},
-    region_response::RegionWriteResponse,
-    router::WriteRouter,
-    rpc::{ForwardPart, ForwardedOutcome, check_request, into_write_batch},
-};
+use super::{codec::decode_part, part_attempt::overloaded_response, router::WriteRouter, rpc::{ForwardPart, ForwardedOutcome, check_request, into_write_batch}};
 use crate::routing::row_encoding::EncodedRows;
 use async_trait::async_trait;
 use peer::{Handler, PeerHandlerError};
 use proto::{environment::Clock, id::NodeId};
 use registry::Catalog;
-use std::sync::Arc;
+use std::{sync::Arc, collections::BTreeSet};
 use tokio::sync::{Semaphore, watch};
+use replication::write::WriteOutcome;
 
 /// The maximum size, in KiB, of other regions' parts that are in progress on this node. Further
 /// parts are refused.
@@ -60,14 +55,11 @@ impl Handler<ForwardPart> for ForwardedWriteHandler {
             self.in_flight_kib.try_acquire_many(kib),
             check_request(&message, &catalog, now),
         ) {
-            (Err(_), _) => RegionWriteResponse::from_region(
-                own_region_id,
-                overloaded_response(
+            (Err(_), _) => overloaded_response(
                     "this node has too many writes of other regions in progress; try again later",
                 ),
-            ),
             (Ok(_), Err(request_error)) => {
-                RegionWriteResponse::from_region(own_region_id, refused_response(request_error))
+                WriteOutcome::refused(request_error)
             }
             (Ok(_permits), Ok(())) => {
                 let after_hlc = message.after_hlc;
@@ -75,7 +67,11 @@ impl Handler<ForwardPart> for ForwardedWriteHandler {
                 self.write_router.write_in_own_region(&batch, after_hlc).await
             }
         };
-        Ok((response.response, response.confirmed_regions))
+        let regions = match &response {
+WriteOutcome::Written { copies, .. } => copies.regions(own_region_id),
+WriteOutcome::Refused { .. } | WriteOutcome::Unknown => BTreeSet::new(),
+};
+Ok((response, regions))
     }
 }
 

@@ -1,17 +1,10 @@
 //! Passes parts of writes to the shards of this process, and builds the responses of failed
 //! attempts.
 
-use crate::write::{
-    primaries::attempts::MAX_BACKOFF,
-    writer::{WriteBatch, WritePartOutcome},
-};
+use crate::write::{primaries::attempts::MAX_BACKOFF, writer::WriteBatch};
+use replication::{write::WriteOutcome, FencingToken};
 use async_trait::async_trait;
-use proto::{
-    hlc::Hlc,
-    id::ShardId,
-    reason::{ErrorReason, RequestError},
-};
-use replication::FencingToken;
+use proto::{hlc::Hlc, id::ShardId, reason::{ErrorReason, RequestError}};
 use std::{sync::Arc, time::Duration};
 
 /// The approximate memory that a row uses besides its key and values.
@@ -40,38 +33,34 @@ impl PartAttempt<'_> {
 #[async_trait]
 pub trait LocalPrimaries: Send + Sync {
     /// Passes a part to its shard, and waits for the outcome without a time limit.
-    async fn submit(&self, part: PartAttempt<'_>) -> WritePartOutcome;
+    async fn submit(&self, part: PartAttempt<'_>) -> WriteOutcome;
 }
 
 impl dyn LocalPrimaries {
     /// Passes a part to its shard. Without a response in time, the outcome is unknown.
-    pub async fn write(&self, part: PartAttempt<'_>, timeout: Duration) -> WritePartOutcome {
-        tokio::time::timeout(timeout, self.submit(part)).await.unwrap_or(WritePartOutcome::Unknown)
+    pub async fn write(&self, part: PartAttempt<'_>, timeout: Duration) -> WriteOutcome {
+        tokio::time::timeout(timeout, self.submit(part)).await.unwrap_or(WriteOutcome::Unknown)
     }
 }
 
-pub fn no_primary_response(shard: ShardId, reason: &str) -> WritePartOutcome {
+pub fn no_primary_response(shard: ShardId, reason: &str) -> WriteOutcome {
     let message = format!("shard {shard} has no reachable primary now: {reason}");
-    WritePartOutcome::Refused {
+    WriteOutcome::Refused {
         error: RequestError::new(ErrorReason::NoPrimary, message),
         retry_after: Some(MAX_BACKOFF),
     }
 }
 
-pub fn overloaded_response(message: &str) -> WritePartOutcome {
-    WritePartOutcome::Refused {
+pub fn overloaded_response(message: &str) -> WriteOutcome {
+    WriteOutcome::Refused {
         error: RequestError::new(ErrorReason::Overloaded, message),
         retry_after: Some(MAX_BACKOFF),
     }
 }
 
-pub fn refused_response(error: RequestError) -> WritePartOutcome {
-    WritePartOutcome::Refused { error, retry_after: None }
-}
-
-pub fn deadline_response() -> WritePartOutcome {
+pub fn deadline_response() -> WriteOutcome {
     let message = "no time was left to send the rows; give the call a longer deadline";
-    refused_response(RequestError::new(ErrorReason::Deadline, message))
+    WriteOutcome::refused(RequestError::new(ErrorReason::Deadline, message))
 }
 
 /// The approximate memory that the rows of a batch use.

@@ -4,39 +4,16 @@
 //! passes. If this region does not hold a part's views, or has no primary for its shard, the part
 //! goes to another region.
 
-use super::{
-    attempts::{RemainingTime, RetryDecision, WriteAttempts},
-    confirmations::ConfirmationWaiter,
-    part_attempt::{
-        self, LocalPrimaries, PartAttempt, deadline_response, no_primary_response, refused_response,
-    },
-    region_response::{self, RegionWriteResponse},
-    rpc::{WriteClient, WriteForwarder},
-};
-use crate::{
-    routing::region_view::{RegionView, WriteTarget},
-    write::writer::{
-        AckLevel, RowChange, ShardWriter, SlowestShard, WriteBatch, WriteBatchOutcome,
-        WritePartOutcome,
-    },
-};
+use super::{attempts::{RemainingTime, RetryDecision, WriteAttempts}, confirmations::ConfirmationWaiter, part_attempt::{self, LocalPrimaries, PartAttempt, deadline_response, no_primary_response}, batch_outcome, rpc::{WriteClient, WriteForwarder}};
+use crate::{routing::region_view::{RegionView, WriteTarget}, write::writer::{AckLevel, RowChange, ShardWriter, SlowestShard, WriteBatch, WriteBatchOutcome}};
+use replication::{write::WriteOutcome, FencingToken, failover::PrimaryOutageMap};
 use async_trait::async_trait;
 use futures::future::join_all;
 use parking_lot::Mutex;
-use proto::{
-    environment::Clock,
-    hlc::Hlc,
-    id::{ClusterId, RegionId, ResidencyId, ShardId},
-    reason::{ErrorReason, RequestError},
-    token::ConsistencyToken,
-};
+use proto::{environment::Clock, hlc::Hlc, id::{ClusterId, RegionId, ResidencyId, ShardId}, reason::{ErrorReason, RequestError}, token::ConsistencyToken};
 use registry::Catalog;
-use replication::{FencingToken, failover::PrimaryOutageMap};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
-use tokio::{
-    sync::{Semaphore, watch},
-    time::sleep,
-};
+use tokio::{sync::{Semaphore, watch}, time::sleep};
 
 /// The maximum size of the rows, in KiB, whose writes are in progress in this gateway. Further
 /// writes are refused.
@@ -158,37 +135,36 @@ impl WriteRouter {
         mut after_hlc: Hlc,
         accepting_regions: &AcceptingRegions,
         token: &Mutex<ConsistencyToken>,
-    ) -> Vec<(usize, RegionWriteResponse)> {
+    ) -> Vec<(usize, WriteOutcome)> {
         let mut responses = Vec::with_capacity(part_indexes.len());
         // The last part that the client may repeat, because its outcome is unknown or its refusal
         // is temporary. Later parts with rows of the same views are not sent. Otherwise a repeat
         // could give two rows with the same key write times in the wrong order, and the offsets of
         // later events would hide the earlier ones. A sequential sender repeats any part that can fit.
-        let is_repeated = |response: &WritePartOutcome| match response {
-            WritePartOutcome::Refused { error, .. } if batch.is_sequential() => {
+        let is_repeated = |response: &WriteOutcome| match response {
+            WriteOutcome::Refused { error, .. } if batch.is_sequential() => {
                 error.reason != ErrorReason::TooLarge
             }
             _ => response.can_be_repeated(),
         };
-        let mut repeatable: Option<(ResidencyId, WritePartOutcome)> = None;
+        let mut repeatable: Option<(ResidencyId, WriteOutcome)> = None;
         for index in part_indexes {
             let part = &batch.parts[index];
             let earlier = repeatable.as_ref().filter(|(residency, _)| *residency == part.residency);
             let response = match earlier {
                 Some((_, response)) => {
-                    RegionWriteResponse::from_region(self.region.id(), response.clone())
+                    response.clone()
                 }
                 None => {
                     let region_ids = &accepting_regions[&part.residency];
                     self.write_part(batch, index, after_hlc, region_ids).await
                 }
             };
-            if is_repeated(&response.response) {
-                repeatable = Some((part.residency, response.response.clone()));
+            if is_repeated(&response) {
+                repeatable = Some((part.residency, response.clone()));
             }
-            response.add_to_token(part.shard, &mut token.lock());
-            if let WritePartOutcome::Written { receipt, .. } = &response.response
-                && response.region != self.region.id()
+            batch_outcome::add_to_token(self.region.id(), &response, part.shard, &mut token.lock());
+            if let WriteOutcome::Written { receipt, copies } = &response && copies.forwarded_to.is_some()
             {
                 // The next part may be written in this region, whose HLC may be behind.
                 after_hlc = after_hlc.max(receipt.hlc);
@@ -207,7 +183,7 @@ impl WriteRouter {
     async fn wait_for_other_regions(
         &self,
         batch: &WriteBatch,
-        responses: &mut [RegionWriteResponse],
+        responses: &mut [WriteOutcome],
     ) {
         let own_region_id = self.region.id();
         let Some(cross_region) =
@@ -215,15 +191,17 @@ impl WriteRouter {
         else {
             return;
         };
-        let positions = region_response::last_positions(own_region_id, &batch.parts, responses);
+        let positions = batch_outcome::last_positions(own_region_id, &batch.parts, responses);
         if positions.is_empty() {
             return;
         }
         let confirmation =
             cross_region.confirmation_waiter.wait(&positions, batch.ack, batch.deadline);
         let confirmed_regions = confirmation.await;
-        for part in responses.iter_mut().filter(|part| part.region == own_region_id) {
-            part.confirmed_regions.extend(&confirmed_regions);
+        for response in responses {
+            if let WriteOutcome::Written { copies, .. } = response && copies.forwarded_to.is_none() {
+                copies.confirmed_by.extend(&confirmed_regions);
+            }
         }
     }
 
@@ -232,7 +210,7 @@ impl WriteRouter {
         &self,
         batch: &Arc<WriteBatch>,
         after_hlc: Hlc,
-    ) -> RegionWriteResponse {
+    ) -> WriteOutcome {
         let own_region_ids = [self.region.id()];
         let mut responses = [self.write_part(batch, 0, after_hlc, &own_region_ids).await];
         self.wait_for_other_regions(batch, &mut responses).await;
@@ -255,7 +233,7 @@ impl ShardWriter for WriteRouter {
     async fn write(&self, batch: Arc<WriteBatch>) -> WriteBatchOutcome {
         let request_token = match self.decode_token(&batch) {
             Ok(token) => token,
-            Err(error) => return region_response::refuse_all(&batch, &error),
+            Err(error) => return batch_outcome::refuse_all(&batch, &error),
         };
         let kib = (part_attempt::size_bytes(&batch) >> 10).clamp(1, MAX_IN_FLIGHT_KIB);
         let kib = u32::try_from(kib).expect("the limit is less than 2^32");
@@ -264,7 +242,7 @@ impl ShardWriter for WriteRouter {
                 ErrorReason::Overloaded,
                 "this gateway has too many writes in progress; try again later",
             );
-            return region_response::refuse_all(&batch, &error);
+            return batch_outcome::refuse_all(&batch, &error);
         };
         let mut part_indexes_by_shard: BTreeMap<ShardId, Vec<usize>> = BTreeMap::new();
         for (index, part) in batch.parts.iter().enumerate() {
@@ -286,13 +264,13 @@ impl ShardWriter for WriteRouter {
             primary: self.region.write_target(*shard).map(|target| target.primary.node),
             elapsed: *elapsed,
         });
-        let mut indexed_responses: Vec<(usize, RegionWriteResponse)> =
+        let mut indexed_responses: Vec<(usize, WriteOutcome)> =
             written_shards.into_iter().flat_map(|(responses, ..)| responses).collect();
         indexed_responses.sort_unstable_by_key(|(index, _)| *index);
-        let mut responses: Vec<RegionWriteResponse> =
+        let mut responses: Vec<WriteOutcome> =
             indexed_responses.into_iter().map(|(_, response)| response).collect();
         self.wait_for_other_regions(&batch, &mut responses).await;
-        let mut outcome = region_response::merge_responses(self.region.id(), responses, |region| {
+        let mut outcome = batch_outcome::merge_responses(self.region.id(), responses, |region| {
             self.region_name(region)
         });
         outcome.slowest = slowest;
@@ -315,10 +293,10 @@ impl WriteRouter {
         index: usize,
         after_hlc: Hlc,
         region_ids: &[RegionId],
-    ) -> RegionWriteResponse {
+    ) -> WriteOutcome {
         let own_region_id = self.region.id();
         if region_ids.is_empty() {
-            return RegionWriteResponse::from_region(own_region_id, no_region_response());
+            return no_batch_outcome();
         }
         let shard = batch.parts[index].shard;
         // Only the region of the first attempt knows a repeated request, and events would count in each.
@@ -341,16 +319,16 @@ impl WriteRouter {
                 fence: target.map_or(FencingToken::default(), |target| target.fence),
                 after_hlc,
             };
-            let mut region_write_response = if region == own_region_id {
+            let outcome = if region == own_region_id {
                 let response = self.attempt_in_own_region(part, target).await;
                 self.record_primary_state(shard, &response);
-                RegionWriteResponse::from_region(own_region_id, response)
+                response
             } else {
                 let timeout = attempts.time_for_attempt(self.remaining_time(batch));
                 Box::pin(self.forward(part, region, timeout)).await
             };
-            if let WritePartOutcome::Written { .. } = region_write_response.response {
-                return region_write_response;
+            if let WriteOutcome::Written { .. } = outcome {
+                return outcome;
             }
             let total = self.remaining_time(batch);
             let remaining = RemainingTime {
@@ -361,11 +339,8 @@ impl WriteRouter {
                     Duration::ZERO
                 },
             };
-            match attempts.record_response(region_write_response.response, remaining) {
-                RetryDecision::Respond(response) => {
-                    region_write_response.response = response;
-                    return region_write_response;
-                }
+            match attempts.record_response(outcome, remaining) {
+                RetryDecision::Respond(outcome) => return outcome,
                 RetryDecision::Retry { after } if region == own_region_id => {
                     Box::pin(self.region.wait_for_change(shard, target, after)).await;
                 }
@@ -380,7 +355,7 @@ impl WriteRouter {
         &self,
         part: PartAttempt<'_>,
         target: Option<WriteTarget>,
-    ) -> WritePartOutcome {
+    ) -> WriteOutcome {
         let remaining = self.remaining_time(part.batch);
         let Some(WriteTarget { primary, .. }) = target else {
             return no_primary_response(part.shard(), "no node is its primary");
@@ -397,7 +372,7 @@ impl WriteRouter {
         };
         tokio::select! {
             response = attempt => response,
-            () = self.region.wait_for_other_primary(part.shard(), primary) => WritePartOutcome::Unknown,
+            () = self.region.wait_for_other_primary(part.shard(), primary) => WriteOutcome::Unknown,
         }
     }
 
@@ -407,12 +382,12 @@ impl WriteRouter {
         part: PartAttempt<'_>,
         region: RegionId,
         timeout: Duration,
-    ) -> RegionWriteResponse {
+    ) -> WriteOutcome {
         match &self.other_regions {
             Some(cross_region) if !timeout.is_zero() => {
                 cross_region.forwarder.forward(region, part, timeout).await
             }
-            Some(_) | None => RegionWriteResponse::from_region(region, deadline_response()),
+            Some(_) | None => deadline_response(),
         }
     }
 
@@ -424,8 +399,8 @@ impl WriteRouter {
     }
 
     /// Records whether the shard has a primary in this region.
-    fn record_primary_state(&self, shard: ShardId, response: &WritePartOutcome) {
-        let has_no_primary = matches!(response, WritePartOutcome::Refused { error, .. } if error.reason == ErrorReason::NoPrimary);
+    fn record_primary_state(&self, shard: ShardId, response: &WriteOutcome) {
+        let has_no_primary = matches!(response, WriteOutcome::Refused { error, .. } if error.reason == ErrorReason::NoPrimary);
         let mut outages = self.primary_outages.lock();
         if has_no_primary {
             outages.record_missing_primary(shard, self.clock.now().monotonic_micros());
@@ -435,7 +410,7 @@ impl WriteRouter {
     }
 }
 
-fn no_region_response() -> WritePartOutcome {
+fn no_batch_outcome() -> WriteOutcome {
     let message = "no region that holds the view accepts writes now; see `atoll region list`";
-    refused_response(RequestError::new(ErrorReason::NoPrimary, message))
+    WriteOutcome::refused(RequestError::new(ErrorReason::NoPrimary, message))
 }

@@ -9,35 +9,13 @@ mod check;
 
 pub use check::shard_of;
 
-use super::{
-    codec::{
-        PartWriteMessage, decode_forwarded, decode_part, decode_response, encode_forwarded,
-        encode_part, encode_response,
-    },
-    part_attempt::{
-        LocalPrimaries, PartAttempt, no_primary_response, overloaded_response, refused_response,
-    },
-    region_response::RegionWriteResponse,
-};
-use crate::{
-    call_log::SlowLog,
-    deadline::Deadline,
-    routing::{
-        other_regions::{CrossRegionCallKind, OtherRegions},
-        row_encoding::{RowEncoding, encoded_rows},
-    },
-    write::writer::{WriteBatch, WritePartOutcome},
-};
+use super::{codec::{PartWriteMessage, decode_forwarded, decode_part, decode_response, encode_forwarded, encode_part, encode_response}, part_attempt::{LocalPrimaries, PartAttempt, no_primary_response, overloaded_response}};
+use crate::{call_log::SlowLog, deadline::Deadline, routing::{other_regions::{CrossRegionCallKind, OtherRegions}, row_encoding::{RowEncoding, encoded_rows}}, write::writer::WriteBatch};
+use replication::write::WriteOutcome;
 use async_trait::async_trait;
 use bytes::Bytes;
-use peer::{
-    Call, Encoding, Handler, Mesh, PeerCallError, PeerDecodeError, PeerHandlerError, TrafficClass,
-};
-use proto::{
-    environment::{Clock, ClockReading},
-    id::{NodeId, RegionId, ShardId},
-    reason::{ErrorReason, RequestError},
-};
+use peer::{Call, Encoding, Handler, Mesh, PeerCallError, PeerDecodeError, PeerHandlerError, TrafficClass};
+use proto::{environment::{Clock, ClockReading}, id::{NodeId, RegionId, ShardId}, reason::{ErrorReason, RequestError}};
 use registry::Catalog;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::sync::{Semaphore, watch};
@@ -56,11 +34,11 @@ impl WriteClient {
         node: NodeId,
         part: PartAttempt<'_>,
         timeout: Duration,
-    ) -> WritePartOutcome {
+    ) -> WriteOutcome {
         let PartAttempt { batch, index, fence, after_hlc } = part;
         let payload = match encode_part(batch, index, fence, after_hlc, timeout) {
             Ok(payload) => payload,
-            Err(request_error) => return refused_response(request_error),
+            Err(request_error) => return WriteOutcome::refused(request_error),
         };
         let response = self.0.call(node, &WritePartCall(payload), timeout).await;
         response
@@ -73,12 +51,12 @@ pub(crate) fn response_for_call_error(
     error: &PeerCallError,
     node: NodeId,
     shard: ShardId,
-) -> WritePartOutcome {
+) -> WriteOutcome {
     match error {
-        PeerCallError::ConnectionLost | PeerCallError::Deadline => WritePartOutcome::Unknown,
+        PeerCallError::ConnectionLost | PeerCallError::Deadline => WriteOutcome::Unknown,
         PeerCallError::MalformedResponse(error) => {
             tracing::warn!(%node, %error, "the response to a part of a write cannot be decoded; its outcome is unknown");
-            WritePartOutcome::Unknown
+            WriteOutcome::Unknown
         }
         PeerCallError::Busy => overloaded_response(
             "the shard's primary has too many calls in progress; try again later",
@@ -102,7 +80,7 @@ impl Call for ForwardPart {
 }
 
 /// The outcome of a forwarded part, and the regions that have it.
-pub type ForwardedOutcome = (WritePartOutcome, BTreeSet<RegionId>);
+pub type ForwardedOutcome = (WriteOutcome, BTreeSet<RegionId>);
 
 impl Encoding<ForwardedOutcome> for RowEncoding {
     fn encode((outcome, confirmed_regions): &ForwardedOutcome) -> Bytes {
@@ -136,7 +114,7 @@ impl WriteForwarder {
         region: RegionId,
         part: PartAttempt<'_>,
         timeout: Duration,
-    ) -> RegionWriteResponse {
+    ) -> WriteOutcome {
         // The other region must respond before this call times out. Its timeout is therefore
         // shorter by the round trip and a margin.
         let round_trip = self.other_regions.round_trip(region).unwrap_or_default();
@@ -145,10 +123,7 @@ impl WriteForwarder {
             match encode_part(part.batch, part.index, part.fence, part.after_hlc, remote_timeout) {
                 Ok(payload) => ForwardPart(payload),
                 Err(request_error) => {
-                    return RegionWriteResponse::from_region(
-                        region,
-                        refused_response(request_error),
-                    );
+                    return WriteOutcome::refused(request_error);
                 }
             };
         let mut last_response = no_primary_response(
@@ -157,9 +132,13 @@ impl WriteForwarder {
         );
         for node in self.other_regions.nodes_to_call(region) {
             match self.mesh.call(node, &call, timeout).await {
-                Ok((response, confirmed_regions)) => {
+                Ok((mut outcome, confirmed_regions)) => {
                     self.other_regions.record_success(region, CrossRegionCallKind::Write);
-                    return RegionWriteResponse { response, region, confirmed_regions };
+                    if let WriteOutcome::Written { copies, .. } = &mut outcome {
+copies.forwarded_to = Some(region);
+copies.confirmed_by = confirmed_regions;
+}
+return outcome;
                 }
                 // The part was not sent, or the other node could not accept it. Another node may
                 // accept it.
@@ -176,15 +155,12 @@ impl WriteForwarder {
                     | PeerCallError::Deadline
                     | PeerCallError::MalformedResponse(_)),
                 ) => {
-                    return RegionWriteResponse::from_region(
-                        region,
-                        response_for_call_error(&error, node, part.shard()),
-                    );
+                    return response_for_call_error(&error, node, part.shard());
                 }
             }
         }
         self.other_regions.mark_unreachable(region);
-        RegionWriteResponse::from_region(region, last_response)
+        last_response
     }
 }
 
@@ -216,7 +192,7 @@ impl WriteHandler {
         }
     }
 
-    async fn write(&self, message: PartWriteMessage, size_bytes: usize) -> WritePartOutcome {
+    async fn write(&self, message: PartWriteMessage, size_bytes: usize) -> WriteOutcome {
         let kib = u32::try_from((size_bytes >> 10).max(1)).expect("the size of a part is limited");
         let Ok(_permits) = self.in_flight_kib.try_acquire_many(kib) else {
             return overloaded_response(
@@ -226,7 +202,7 @@ impl WriteHandler {
         let now = self.clock.now();
         let catalog = Arc::clone(&self.catalogs.borrow());
         if let Err(error) = check_request(&message, &catalog, now) {
-            return refused_response(error);
+            return WriteOutcome::refused(error);
         }
         let (fence, after_hlc, timeout) = (message.fence, message.after_hlc, message.timeout);
         let batch = Arc::new(into_write_batch(message, now));
@@ -279,16 +255,16 @@ encoded_rows! {
 impl Call for WritePartCall {
     const NUMBER: u8 = 3;
     const CLASS: TrafficClass = TrafficClass::Request;
-    type Response = WritePartOutcome;
+    type Response = WriteOutcome;
     type Encoding = RowEncoding;
 }
 
-impl Encoding<WritePartOutcome> for RowEncoding {
-    fn encode(response: &WritePartOutcome) -> Bytes {
+impl Encoding<WriteOutcome> for RowEncoding {
+    fn encode(response: &WriteOutcome) -> Bytes {
         encode_response(response)
     }
 
-    fn decode(bytes: Bytes) -> Result<WritePartOutcome, PeerDecodeError> {
+    fn decode(bytes: Bytes) -> Result<WriteOutcome, PeerDecodeError> {
         Ok(decode_response(&bytes)?)
     }
 }
@@ -299,7 +275,7 @@ impl Handler<WritePartCall> for WriteHandler {
         &self,
         sender: NodeId,
         WritePartCall(payload): WritePartCall,
-    ) -> Result<WritePartOutcome, PeerHandlerError> {
+    ) -> Result<WriteOutcome, PeerHandlerError> {
         let message = decode_part(&payload).map_err(|error| {
             tracing::warn!(from = %sender, %error, "refusing a part of a write that cannot be decoded");
             PeerHandlerError(error.to_string())

@@ -2,40 +2,11 @@
 //! like real ones.
 
 use super::ManualGatewayClock;
-use datapath::{
-    catalog::GatewayCatalog,
-    deadline::{Deadline, MonotonicInstant},
-    lookup::{
-        fetch::{EntityRead, EntityRows, FetchRequest, FetchResponse, NodeRows, ReplicaReader},
-        staging::{RowLayout, StagedRows},
-    },
-    write::writer::{
-        RowChange, ShardWriter, WriteBatch, WriteBatchOutcome, WritePart, WritePartOutcome,
-        WriteRow,
-    },
-};
+use datapath::{catalog::GatewayCatalog, deadline::{Deadline, MonotonicInstant}, lookup::{fetch::{EntityRead, EntityRows, FetchRequest, FetchResponse, NodeRows, ReplicaReader}, staging::{RowLayout, StagedRows}}, write::writer::{RowChange, ShardWriter, WriteBatch, WriteBatchOutcome, WritePart, WriteRow}};
+use replication::{write::{WriteOutcome, Copies}, deduplication::WriteReceipt};
 use parking_lot::Mutex;
-use proto::{
-    environment::Clock,
-    hlc::Hlc,
-    id::{RegionId, SchemaVersion, ShardId, ViewId},
-    key::EntityKey,
-    limits::MAX_FUTURE,
-    merge::merge,
-    reason::{ErrorReason, RequestError},
-    record::{self, RecordKind, RecordView},
-    request::{RequestId, RequestPartNumber, RowRejection, WriteOutcome},
-    row::{Cell, RegionalValue, Row},
-    schema::{Combine, RowSchema},
-    time::EventTime,
-    version::CellVersion,
-};
-use replication::deduplication::WriteReceipt;
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use proto::{environment::Clock, hlc::Hlc, id::{RegionId, SchemaVersion, ShardId, ViewId}, key::EntityKey, limits::MAX_FUTURE, merge::merge, reason::{ErrorReason, RequestError}, record::{self, RecordKind, RecordView}, request::{RequestId, RequestPartNumber, RowRejection, RowSummary}, row::{Cell, RegionalValue, Row}, schema::{Combine, RowSchema}, time::EventTime, version::CellVersion};
+use std::{collections::{BTreeMap, BTreeSet}, sync::Arc, time::Duration};
 use tokio::sync::{Semaphore, watch};
 
 /// How the shards respond to writes.
@@ -51,7 +22,7 @@ pub enum WriteBehavior {
 struct RowStoreState {
     rows: BTreeMap<(ViewId, Vec<u8>), (ShardId, SchemaVersion, Row)>,
     schemas: BTreeMap<(ViewId, SchemaVersion), Arc<RowSchema>>,
-    outcomes: BTreeMap<(RequestId, ShardId, RequestPartNumber), WriteOutcome>,
+    outcomes: BTreeMap<(RequestId, ShardId, RequestPartNumber), RowSummary>,
     last_write_time: u64,
     failed_shards: BTreeSet<ShardId>,
     adds_extra_row: bool,
@@ -253,12 +224,12 @@ impl RowStoreState {
         by_record
     }
 
-    fn write(&mut self, part: &WritePart, batch: &WriteBatch, now: EventTime) -> WriteOutcome {
+    fn write(&mut self, part: &WritePart, batch: &WriteBatch, now: EventTime) -> RowSummary {
         let part_id = (batch.id, part.shard, part.number);
         if let Some(previous_outcome) = self.outcomes.get(&part_id) {
             return previous_outcome.clone();
         }
-        let mut outcome = WriteOutcome::default();
+        let mut outcome = RowSummary::default();
         for row in &part.rows {
             let event_time = row.event_time.unwrap_or(now);
             if event_time > now.plus(MAX_FUTURE) {
@@ -330,15 +301,15 @@ impl ShardWriter for InMemoryReplicas {
         let mut state = self.state.lock();
         state.last_deadline = Some(batch.deadline);
         let parts = batch.parts.iter().map(|part| match state.write_behavior.clone() {
-            WriteBehavior::Accept => WritePartOutcome::Written {
+            WriteBehavior::Accept => WriteOutcome::Written {
                 receipt: WriteReceipt {
                     outcome: state.write(part, &batch, now),
                     ..Default::default()
                 },
-                copies: 2,
+                copies: Copies::in_own_region(2),
             },
-            WriteBehavior::NoResponse => WritePartOutcome::Unknown,
-            WriteBehavior::Reject(reason) => WritePartOutcome::Refused {
+            WriteBehavior::NoResponse => WriteOutcome::Unknown,
+            WriteBehavior::Reject(reason) => WriteOutcome::Refused {
                 error: RequestError::new(
                     reason,
                     "the store is nearly full; add disk, or wait for compaction",

@@ -4,20 +4,8 @@ use super::*;
 use crate::{decoder::DecodedBatch, delayed_deletions::DelayedDeletions};
 use datapath::write::writer::WriteRow;
 use proptest::prelude::*;
-use proto::{
-    changelog::date_change,
-    hlc::Hlc,
-    id::{FeatureId, RegionId, ResidencyId, SchemaVersion, ShardId},
-    key::EntityKey,
-    merge::merge,
-    request::{RowRejection, WriteOutcome},
-    row::{Cell, CellValue, Row},
-    schema::{Column, RowSchema},
-    time::EventTime,
-    types::{FeatureType, ScalarType},
-    version::CellVersion,
-};
-use replication::deduplication::WriteReceipt;
+use proto::{changelog::date_change, hlc::Hlc, id::{FeatureId, RegionId, ResidencyId, SchemaVersion, ShardId}, key::EntityKey, merge::merge, request::{RowRejection, RowSummary}, row::{Cell, CellValue, Row}, schema::{Column, RowSchema}, time::EventTime, types::{FeatureType, ScalarType}, version::CellVersion};
+use replication::{deduplication::WriteReceipt, write::Copies};
 
 const VIEW: ViewId = ViewId(1);
 const FEATURES: u16 = 3;
@@ -102,13 +90,13 @@ fn values(row: &Row) -> Vec<Option<CellValue>> {
     (0..FEATURES).map(value).collect()
 }
 
-fn durable(rejected: Vec<RowRejection>) -> WritePartOutcome {
-    WritePartOutcome::Written {
+fn durable(rejected: Vec<RowRejection>) -> WriteOutcome {
+    WriteOutcome::Written {
         receipt: WriteReceipt {
-            outcome: WriteOutcome { rejected, ..WriteOutcome::default() },
+            outcome: RowSummary { rejected, ..RowSummary::default() },
             ..Default::default()
         },
-        copies: 1,
+        copies: Copies::in_own_region(1),
     }
 }
 
@@ -204,7 +192,7 @@ fn parts_without_an_outcome_are_repeated_with_their_numbers() {
     let retry_after = Some(Duration::from_millis(50));
     let error = RequestError::new(ErrorReason::NotReady, "the shard has no primary");
     let outcomes =
-        vec![durable(Vec::new()), WritePartOutcome::Refused { error: error.clone(), retry_after }];
+        vec![durable(Vec::new()), WriteOutcome::Refused { error: error.clone(), retry_after }];
     let after = pending.record_outcomes(&parts, outcomes, &mut RefusalMap::new());
     assert_eq!(after, AttemptOutcome::Retry { after: Duration::from_millis(50), error });
     assert!(pending.may_be_written());

@@ -3,38 +3,14 @@
 use super::super::PlacementProposer;
 use async_trait::async_trait;
 use bytes::Bytes;
-use datapath::write::writer::{
-    RowChange, ShardWriter, WriteBatch, WriteBatchOutcome, WritePartOutcome, WriteRow,
-};
+use datapath::write::writer::{RowChange, ShardWriter, WriteBatch, WriteBatchOutcome, WriteRow};
+use replication::{write::{WriteOutcome, Copies}, FencingToken};
 use parking_lot::Mutex;
-use proto::{
-    environment::Entropy,
-    id::{NodeId, ProcessRunId, RegionId, ReplicaId, ShardId, SourceId, StoreId, ViewId},
-    key::EntityKey,
-    reason::{ErrorReason, RequestError},
-    request::{RequestId, RequestPartNumber},
-};
-use raft::{
-    group::ProposeError,
-    placement::{
-        Placement, PlacementCommand, RegisteredNode, ShardChange, ShardConfig,
-        state::{NodeAddresses, PlacementPolicy},
-    },
-};
-use replication::FencingToken;
+use proto::{environment::Entropy, id::{NodeId, ProcessRunId, RegionId, ReplicaId, ShardId, SourceId, StoreId, ViewId}, key::EntityKey, reason::{ErrorReason, RequestError}, request::{RequestId, RequestPartNumber}};
+use raft::{group::ProposeError, placement::{Placement, PlacementCommand, RegisteredNode, ShardChange, ShardConfig, state::{NodeAddresses, PlacementPolicy}}};
 use shards::shard::check_reader;
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
-};
-use tokio::{
-    sync::watch,
-    time::{Instant, sleep, sleep_until, timeout},
-};
+use std::{collections::{BTreeMap, BTreeSet}, sync::{Arc, atomic::{AtomicU64, Ordering}}, time::Duration};
+use tokio::{sync::watch, time::{Instant, sleep, sleep_until, timeout}};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub const NODES: usize = 3;
@@ -247,7 +223,7 @@ impl SimulatedRegion {
     }
 
     /// Handles a part of a write at the node that the sender takes for the shard's primary.
-    fn write(&self, sent_to: &ShardConfig, batch: &WriteBatch, part: usize) -> WritePartOutcome {
+    fn write(&self, sent_to: &ShardConfig, batch: &WriteBatch, part: usize) -> WriteOutcome {
         let part = &batch.parts[part];
         let mut state = self.state.lock();
         let node = sent_to.primary.node.0 as usize;
@@ -268,7 +244,7 @@ impl SimulatedRegion {
         };
         let fences = placement.shards.iter().map(|(shard, config)| (*shard, fence(config)));
         if self.error != Some(InjectedError::UncheckedWrites)
-            && let Err(WritePartOutcome::Refused { error, retry_after }) =
+            && let Err(WriteOutcome::Refused { error, retry_after }) =
                 check_reader(&fences.collect(), batch.reader.unwrap())
         {
             return refused(error, retry_after);
@@ -276,7 +252,7 @@ impl SimulatedRegion {
         // Replicas that know a newer epoch acknowledge nothing of this one.
         let epoch = |node: &SimulatedNode| node.placement.borrow().shards[&part.shard].epoch;
         if self.nodes.iter().any(|node| epoch(node) > sent_to.epoch) {
-            return WritePartOutcome::Unknown;
+            return WriteOutcome::Unknown;
         }
         log.push(LoggedPart { request: batch.id, number: part.number, rows: part.rows.clone() });
         written()
@@ -307,12 +283,12 @@ impl Entropy for SimulatedRegion {
     }
 }
 
-const fn refused(error: RequestError, retry_after: Option<Duration>) -> WritePartOutcome {
-    WritePartOutcome::Refused { error, retry_after }
+const fn refused(error: RequestError, retry_after: Option<Duration>) -> WriteOutcome {
+    WriteOutcome::Refused { error, retry_after }
 }
 
-fn written() -> WritePartOutcome {
-    WritePartOutcome::Written { receipt: Default::default(), copies: 1 }
+fn written() -> WriteOutcome {
+    WriteOutcome::Written { receipt: Default::default(), copies: Copies::in_own_region(1) }
 }
 
 /// Sends the writes of one node.
@@ -323,7 +299,7 @@ pub struct SimulatedWriter {
 
 impl SimulatedWriter {
     /// Sends a part. It may arrive after the writer has given up.
-    async fn write_part(&self, batch: &Arc<WriteBatch>, part: usize) -> WritePartOutcome {
+    async fn write_part(&self, batch: &Arc<WriteBatch>, part: usize) -> WriteOutcome {
         let (region, node, batch) = (Arc::clone(&self.region), self.node, Arc::clone(batch));
         let call = tokio::spawn(async move {
             region.wait_until_awake(node).await;
@@ -336,7 +312,7 @@ impl SimulatedWriter {
         });
         match timeout(WRITE_TIMEOUT, call).await {
             Ok(outcome) => outcome.unwrap(),
-            Err(_) => WritePartOutcome::Unknown,
+            Err(_) => WriteOutcome::Unknown,
         }
     }
 }
@@ -344,15 +320,15 @@ impl SimulatedWriter {
 #[async_trait]
 impl ShardWriter for SimulatedWriter {
     async fn write(&self, batch: Arc<WriteBatch>) -> WriteBatchOutcome {
-        let mut parts: Vec<WritePartOutcome> = Vec::new();
+        let mut parts: Vec<WriteOutcome> = Vec::new();
         // The parts of a shard after one that was not written are not sent, as by the real router.
-        let mut failures: BTreeMap<ShardId, WritePartOutcome> = BTreeMap::new();
+        let mut failures: BTreeMap<ShardId, WriteOutcome> = BTreeMap::new();
         for (index, part) in batch.parts.iter().enumerate() {
             let outcome = match failures.get(&part.shard) {
                 Some(failure) => failure.clone(),
                 None => self.write_part(&batch, index).await,
             };
-            if !matches!(outcome, WritePartOutcome::Written { .. }) {
+            if !matches!(outcome, WriteOutcome::Written { .. }) {
                 failures.insert(part.shard, outcome.clone());
             }
             parts.push(outcome);

@@ -6,28 +6,13 @@ pub mod view_rows;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use datapath::{
-    deadline::Deadline,
-    error::ApiError,
-    routing::region_view::RegionView,
-    write::{
-        group::group,
-        rows::RoutedRow,
-        writer::{AckLevel, EventOrigin, ShardWriter, WriteBatch, WritePartOutcome},
-    },
-};
+use datapath::{deadline::Deadline, error::ApiError, routing::region_view::RegionView, write::{group::group, rows::RoutedRow, writer::{AckLevel, EventOrigin, ShardWriter, WriteBatch}}};
+use replication::{write::WriteOutcome, deduplication::WriteReceipt};
 use futures::future::BoxFuture;
 use metadata::{region_directory::RegionDirectory, registry_client::RegistryClient};
 use peer::{Call, Handler, Mesh, PeerHandlerError, Postcard, TrafficClass};
-use proto::{
-    codec::bytes_field,
-    environment::{Clock, Entropy},
-    id::{NodeId, ProjectId, RegionId},
-    reason::ErrorReason,
-    request::RequestId,
-};
+use proto::{codec::bytes_field, environment::{Clock, Entropy}, id::{NodeId, ProjectId, RegionId}, reason::ErrorReason, request::RequestId};
 use registry::{Catalog, restore::RestoreProgress};
-use replication::deduplication::WriteReceipt;
 use row_routing::{RoutedRows, route_rows};
 use serde::{Deserialize, Serialize};
 use std::{sync::Arc, time::Duration};
@@ -157,18 +142,18 @@ impl RestoreWriter {
 
 /// Checks that all rows are durable. If not, the caller sends them again, which is safe because a
 /// restored row can be written twice.
-fn check_outcome(part: WritePartOutcome) -> Result<(), ApiError> {
+fn check_outcome(part: WriteOutcome) -> Result<(), ApiError> {
     match part {
-        WritePartOutcome::Written { receipt: WriteReceipt { outcome, .. }, .. } => {
+        WriteOutcome::Written { receipt: WriteReceipt { outcome, .. }, .. } => {
             match outcome.rejected.into_iter().next() {
                 Some(rejection) => Err(rejection.error.into()),
                 None => Ok(()),
             }
         }
-        WritePartOutcome::Refused { error, retry_after } => {
+        WriteOutcome::Refused { error, retry_after } => {
             Err(ApiError { retry_after, ..error.into() })
         }
-        WritePartOutcome::Unknown => {
+        WriteOutcome::Unknown => {
             let message = "restored rows were not durable in time; send them again";
             Err(ApiError::new(ErrorReason::Deadline, message))
         }

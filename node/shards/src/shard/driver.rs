@@ -19,45 +19,15 @@ mod snapshots;
 pub use admit::{check_no_loss_since, check_reader};
 pub use primaries::{Origins, PrimaryEvent};
 
-use super::{
-    disk_schedule::{DiskSchedule, SyncPolicy},
-    disk_space::DiskSpaceCheck,
-    event::PartWriteRequest,
-    log_reads::LogReadQueue,
-    log_retention::LogRetention,
-    peer_messages::PeerMessageBuffer,
-    pieces::PartPieces,
-    recovery::RecoveredShards,
-    snapshot_event::SnapshotRequest,
-    status_table::ShardStatusTable,
-    storage_quota::StorageQuotaCheck,
-};
-use crate::{
-    hlc_bound::{BoundWriteQueue, HlcBound},
-    move_pace::MovePace,
-};
-use datapath::write::writer::WritePartOutcome;
+use super::{disk_schedule::{DiskSchedule, SyncPolicy}, disk_space::DiskSpaceCheck, event::PartWriteRequest, log_reads::LogReadQueue, log_retention::LogRetention, peer_messages::PeerMessageBuffer, pieces::PartPieces, recovery::RecoveredShards, snapshot_event::SnapshotRequest, status_table::ShardStatusTable, storage_quota::StorageQuotaCheck};
+use crate::{hlc_bound::{BoundWriteQueue, HlcBound}, move_pace::MovePace};
+use replication::{write::{WriteOutcome, ReplyId}, ConfigProposal, FencingToken, InFlightBudget, MonotonicMicros, ReplicaEffect, ReplicaEvent, ReplicaMessage, ReplicaProtocol, ReplicaRole, ReplicaSetConfig, ShardReplicaId, StepContext};
 use disk_batches::PendingLogWrites;
-use proto::{
-    environment::ClockReading,
-    hlc::HybridClock,
-    id::{NodeId, Position, ProcessRunId, RegionId, ShardId, StoreId, ViewId},
-    injected_bug::BugInjection,
-    time::EventTime,
-};
+use proto::{environment::ClockReading, hlc::HybridClock, id::{NodeId, Position, ProcessRunId, RegionId, ShardId, StoreId, ViewId}, injected_bug::BugInjection, time::EventTime};
 use registry::Catalog;
-use replication::{
-    ConfigProposal, FencingToken, InFlightBudget, MonotonicMicros, ReplicaEffect, ReplicaEvent,
-    ReplicaMessage, ReplicaProtocol, ReplicaRole, ReplicaSetConfig, ShardReplicaId, StepContext,
-    write::ReplyId,
-};
 use reports::UnpublishedChanges;
 use snapshots::PendingSnapshots;
-use std::{
-    collections::{BTreeMap, VecDeque},
-    ops::Range,
-    sync::Arc,
-};
+use std::{collections::{BTreeMap, VecDeque}, ops::Range, sync::Arc};
 use store::{StoreWriteBatch, StoreWriter, segment::SegmentWriteError};
 use tokio::sync::{Notify, mpsc, oneshot};
 
@@ -139,7 +109,7 @@ pub struct ShardDriver {
     next_part_id: u64,
     /// The responses that are sent at the end of the current event. The task of a request then wakes
     /// up once, and not for each of its shards.
-    answered_parts: Vec<(oneshot::Sender<WritePartOutcome>, WritePartOutcome)>,
+    answered_parts: Vec<(oneshot::Sender<WriteOutcome>, WriteOutcome)>,
     pending_pieces: BTreeMap<ReplyId, PendingPiece>,
     next_reply_id: u64,
     pub(super) disk_space: DiskSpaceCheck,

@@ -3,24 +3,12 @@
 //! The events of a key may be in all partitions of a topic, and each update of a key rewrites a row. So all readers
 //! send once a second, and the primary writes each key once for all of them.
 
-use datapath::write::{
-    primaries::part_attempt::PartAttempt,
-    writer::{EventOrigin, ReaderToken, WriteBatch, WritePart, WritePartOutcome, WriteRow},
-};
+use datapath::write::{primaries::part_attempt::PartAttempt, writer::{EventOrigin, ReaderToken, WriteBatch, WritePart, WriteRow}};
+use replication::{write::WriteOutcome, FencingToken, deduplication::WriteReceipt};
 use parking_lot::Mutex;
-use proto::{
-    environment::{Clock, Entropy},
-    id::{ResidencyId, Revision, ShardId},
-    limits::ROWS_PER_ENTRY,
-    request::{RequestId, RequestPartNumber, RowRejection, WriteOutcome},
-    row::EventWriter,
-};
-use replication::{FencingToken, deduplication::WriteReceipt};
+use proto::{environment::{Clock, Entropy}, id::{ResidencyId, Revision, ShardId}, limits::ROWS_PER_ENTRY, request::{RequestId, RequestPartNumber, RowRejection, RowSummary}, row::EventWriter};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
-use tokio::{
-    sync::{mpsc, oneshot},
-    time::timeout,
-};
+use tokio::{sync::{mpsc, oneshot}, time::timeout};
 
 /// How long the first part waits for others. Their readers decode a second's records meanwhile.
 const LINGER: Duration = Duration::from_millis(100);
@@ -50,7 +38,7 @@ struct Conditions {
 struct WaitingPart {
     batch: Arc<WriteBatch>,
     index: usize,
-    reply: oneshot::Sender<Option<WritePartOutcome>>,
+    reply: oneshot::Sender<Option<WriteOutcome>>,
 }
 
 /// What the caller with a part does next.
@@ -60,7 +48,7 @@ pub(super) enum Collected {
     /// It writes the parts of a group.
     Joined(JoinedParts),
     /// Another caller has written its part.
-    Done(WritePartOutcome),
+    Done(WriteOutcome),
 }
 
 /// One part with the events of several. If it is dropped, the outcome of each is unknown.
@@ -97,7 +85,7 @@ impl EventCollector {
         let waiting = WaitingPart { batch: Arc::clone(batch), index: first.index, reply };
         let key = (part.shard, origin.writer);
         let Some(mut arrivals) = self.join_or_open(key, conditions, waiting) else {
-            let outcome = outcome.await.unwrap_or(Some(WritePartOutcome::Unknown));
+            let outcome = outcome.await.unwrap_or(Some(WriteOutcome::Unknown));
             return outcome.map_or(Collected::Alone, Collected::Done);
         };
         let (mut others, mut row_count) = (Vec::new(), part.rows.len());
@@ -171,17 +159,17 @@ impl EventCollector {
 impl JoinedParts {
     /// Answers the other callers, and returns the outcome of the first part. After a refusal that is `None`, and each
     /// caller writes its part alone, because the reason may concern only one of them.
-    pub(super) fn answer(self, outcome: &WritePartOutcome) -> Option<WritePartOutcome> {
+    pub(super) fn answer(self, outcome: &WriteOutcome) -> Option<WriteOutcome> {
         let share_of = |write: u32, row_count: usize| match outcome {
-            WritePartOutcome::Written { receipt, copies } => {
+            WriteOutcome::Written { receipt, copies } => {
                 let outcome = find_share(&receipt.outcome, write, row_count);
-                Some(WritePartOutcome::Written {
+                Some(WriteOutcome::Written {
                     receipt: WriteReceipt { outcome, ..*receipt },
-                    copies: *copies,
+                    copies: copies.clone(),
                 })
             }
-            WritePartOutcome::Unknown => Some(WritePartOutcome::Unknown),
-            WritePartOutcome::Refused { .. } => None,
+            WriteOutcome::Unknown => Some(WriteOutcome::Unknown),
+            WriteOutcome::Refused { .. } => None,
         };
         for (other, write) in self.others.into_iter().zip(1..) {
             let share = share_of(write, other.rows().len());
@@ -193,14 +181,14 @@ impl JoinedParts {
 }
 
 /// Skipped events are only counted for the whole source, so the first part gets all of them.
-fn find_share(total: &WriteOutcome, write: u32, row_count: usize) -> WriteOutcome {
+fn find_share(total: &RowSummary, write: u32, row_count: usize) -> RowSummary {
     let own = total.rejected.iter().filter(|it| it.write == write);
     let rejected = Vec::from_iter(own.map(|it| RowRejection { write: 0, ..it.clone() }));
     let accepted = (row_count - rejected.len()) as u32;
     if write == 0 {
-        WriteOutcome { accepted, rejected, ..*total }
+        RowSummary { accepted, rejected, ..*total }
     } else {
-        WriteOutcome { accepted, rejected, ..WriteOutcome::default() }
+        RowSummary { accepted, rejected, ..RowSummary::default() }
     }
 }
 

@@ -1,15 +1,9 @@
 //! Passes the parts of writes to the `log` thread.
 
-use super::{
-    event::{LogThreadEvent, PartWriteRequest},
-    event_collector::{Collected, EventCollector},
-    write_preparer::WritePreparer,
-};
+use super::{event::{LogThreadEvent, PartWriteRequest}, event_collector::{Collected, EventCollector}, write_preparer::WritePreparer};
 use async_trait::async_trait;
-use datapath::write::{
-    primaries::part_attempt::{LocalPrimaries, PartAttempt, overloaded_response},
-    writer::{ReaderToken, WritePartOutcome},
-};
+use datapath::write::{primaries::part_attempt::{LocalPrimaries, PartAttempt, overloaded_response}, writer::ReaderToken};
+use replication::write::WriteOutcome;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
@@ -22,7 +16,7 @@ pub struct LocalShardWriter {
 
 #[async_trait]
 impl LocalPrimaries for LocalShardWriter {
-    async fn submit(&self, part: PartAttempt<'_>) -> WritePartOutcome {
+    async fn submit(&self, part: PartAttempt<'_>) -> WriteOutcome {
         let outcome = match self.collector.collect(part).await {
             Collected::Alone => None,
             Collected::Done(outcome) => Some(outcome),
@@ -44,7 +38,7 @@ impl LocalShardWriter {
         &self,
         part: PartAttempt<'_>,
         other_readers: Vec<ReaderToken>,
-    ) -> WritePartOutcome {
+    ) -> WriteOutcome {
         let prepared = self.preparer.prepare(part.batch, part.index).await;
         let (reply, response) = oneshot::channel();
         let write = PartWriteRequest {
@@ -62,6 +56,6 @@ impl LocalShardWriter {
             );
         }
         // There is no response if the node stops.
-        response.await.unwrap_or(WritePartOutcome::Unknown)
+        response.await.unwrap_or(WriteOutcome::Unknown)
     }
 }

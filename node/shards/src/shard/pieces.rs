@@ -10,31 +10,18 @@
 //! A repeated request has the same fingerprint; other rows under the same request id have a
 //! different one. The fingerprint is stored with the piece, so its definition must never change.
 
-use datapath::write::writer::{RowChange, WritePart, WritePartOutcome, WriteRow};
-use proto::reason::RequestError;
-use replication::deduplication::WriteReceipt;
-use std::{ops::Range, time::Duration};
+use datapath::write::writer::{RowChange, WritePart, WriteRow};
+use replication::{write::WriteOutcome, deduplication::WriteReceipt};
+use std::ops::Range;
 use xxhash_rust::xxh3::Xxh3;
-
-/// The response to one piece.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum PieceResponse {
-    /// The piece is committed.
-    Written(WriteReceipt),
-    /// The piece changed nothing. The duration says when to retry.
-    Refused(RequestError, Option<Duration>),
-    /// The piece may or may not have been written.
-    Unknown,
-}
 
 /// The pieces of one part and their responses; see the module.
 #[derive(Debug, Default)]
 pub struct PartPieces {
     /// The number of pieces without a response.
     pending: usize,
-    receipt: Option<WriteReceipt>,
-    refusal: Option<(RequestError, Option<Duration>)>,
-    is_unknown: bool,
+    /// The combined outcome of the pieces that have a response.
+    outcome: Option<WriteOutcome>,
     are_all_submitted: bool,
 }
 
@@ -52,39 +39,36 @@ impl PartPieces {
     /// Whether the next piece may be submitted. After a refused piece none may follow, because a
     /// repeated request expects the first few pieces without a gap.
     pub fn can_submit_next(&self) -> bool {
-        self.refusal.is_none() && !self.is_unknown
+        matches!(self.outcome, None | Some(WriteOutcome::Written { .. }))
     }
 
     /// Records the response to a piece. Responses arrive in any order.
-    pub fn add_response(&mut self, response: PieceResponse) {
+    pub fn add_response(&mut self, response: WriteOutcome) {
         self.pending -= 1;
-        match response {
-            PieceResponse::Written(receipt) => match &mut self.receipt {
-                Some(total) => add_receipt(total, receipt),
-                none => *none = Some(receipt),
-            },
-            PieceResponse::Refused(error, retry_after) => {
-                self.refusal.get_or_insert((error, retry_after));
-            }
-            PieceResponse::Unknown => self.is_unknown = true,
-        }
+        self.outcome = Some(match self.outcome.take() {
+            Some(earlier) => combine(earlier, response),
+            None => response,
+        });
     }
 
-    /// Returns the response to the part once all pieces have responses. `copies` is the number of
-    /// replicas that hold the part.
-    pub fn take_response(&mut self, copies: u32) -> Option<WritePartOutcome> {
-        if self.pending > 0 || !self.are_all_submitted {
-            return None;
+    /// Returns the response to the part once all pieces have responses.
+    pub fn take_response(&mut self) -> Option<WriteOutcome> {
+        let is_complete = self.pending == 0 && self.are_all_submitted;
+        is_complete.then(|| self.outcome.take().unwrap_or(WriteOutcome::Unknown))
+    }
+}
+
+fn combine(earlier: WriteOutcome, later: WriteOutcome) -> WriteOutcome {
+    use WriteOutcome::{Refused, Unknown, Written};
+    match (earlier, later) {
+        (Written { mut receipt, .. }, Written { receipt: other, copies }) => {
+            add_receipt(&mut receipt, other);
+            Written { receipt, copies }
         }
-        let receipt = self.receipt.take();
-        Some(match (receipt, self.refusal.take()) {
-            // If the caller repeats the request, it continues after the written pieces.
-            (Some(_), Some(_)) => WritePartOutcome::Unknown,
-            _ if self.is_unknown => WritePartOutcome::Unknown,
-            (Some(receipt), None) => WritePartOutcome::Written { receipt, copies },
-            (None, Some((error, retry_after))) => WritePartOutcome::Refused { error, retry_after },
-            (None, None) => WritePartOutcome::Unknown,
-        })
+        (first @ Refused { .. }, Refused { .. }) => first,
+        // If the caller repeats the request, it continues after the written pieces.
+        (Written { .. }, Refused { .. }) | (Refused { .. }, Written { .. }) => Unknown,
+        (Unknown, _) | (_, Unknown) => Unknown,
     }
 }
 
@@ -138,18 +122,8 @@ fn hash_row(row: &WriteRow, hasher: &mut Xxh3) {
 mod tests {
     use super::*;
     use bytes::Bytes;
-    use proto::{
-        cell_list::CellList,
-        hlc::Hlc,
-        id::{
-            FeatureId, Incarnation, Position, ResidencyId, SchemaVersion, Sequence, ShardId, ViewId,
-        },
-        key::{EntityKey, KeyHash},
-        reason::ErrorReason,
-        request::{RequestPartNumber, RowRejection, WriteOutcome},
-        row::CellValue,
-        time::EventTime,
-    };
+    use proto::{cell_list::CellList, hlc::Hlc, id::{FeatureId, Incarnation, Position, ResidencyId, SchemaVersion, Sequence, ShardId, ViewId}, key::{EntityKey, KeyHash}, reason::{ErrorReason, RequestError}, request::{RequestPartNumber, RowRejection, RowSummary}, row::CellValue, time::EventTime};
+    use replication::write::Copies;
 
     fn new_receipt(number: u64, rejected: &[u32]) -> WriteReceipt {
         let rejection = |row: &u32| RowRejection {
@@ -163,47 +137,51 @@ mod tests {
             incarnation: Incarnation(1),
             sequence: Sequence(number),
             hlc: Hlc(number),
-            outcome: WriteOutcome {
+            outcome: RowSummary {
                 accepted: 10,
                 superseded: 1,
                 rejected: rejected.iter().map(rejection).collect(),
-                ..WriteOutcome::default()
+                ..RowSummary::default()
             },
             fingerprint: None,
         }
     }
 
-    fn refusal() -> PieceResponse {
-        PieceResponse::Refused(RequestError::new(ErrorReason::Overloaded, "later"), None)
+    fn written(receipt: WriteReceipt) -> WriteOutcome {
+WriteOutcome::Written { receipt, copies: Copies::in_own_region(2) }
+}
+
+    fn refusal() -> WriteOutcome {
+        WriteOutcome::refused(RequestError::new(ErrorReason::Overloaded, "later"))
     }
 
-    fn part_response(responses: &[PieceResponse]) -> WritePartOutcome {
+    fn part_response(responses: &[WriteOutcome]) -> WriteOutcome {
         let mut pieces = PartPieces::default();
         responses.iter().for_each(|_| pieces.add_piece());
         for response in responses {
-            assert_eq!(pieces.take_response(2), None);
+            assert_eq!(pieces.take_response(), None);
             pieces.add_response(response.clone());
         }
-        assert_eq!(pieces.take_response(2), None, "more pieces may follow");
+        assert_eq!(pieces.take_response(), None, "more pieces may follow");
         pieces.finish_submission();
-        pieces.take_response(2).expect("all pieces have responses")
+        pieces.take_response().expect("all pieces have responses")
     }
 
     #[test]
     fn part_with_one_piece_gets_the_response_of_that_piece() {
         let receipt = new_receipt(7, &[3]);
-        let expected = WritePartOutcome::Written { receipt: receipt.clone(), copies: 2 };
-        assert_eq!(part_response(&[PieceResponse::Written(receipt)]), expected);
-        assert!(matches!(part_response(&[refusal()]), WritePartOutcome::Refused { .. }));
-        assert_eq!(part_response(&[PieceResponse::Unknown]), WritePartOutcome::Unknown);
+        let expected = WriteOutcome::Written { receipt: receipt.clone(), copies: Copies::in_own_region(2) };
+        assert_eq!(part_response(&[written(receipt)]), expected);
+        assert!(matches!(part_response(&[refusal()]), WriteOutcome::Refused { .. }));
+        assert_eq!(part_response(&[WriteOutcome::Unknown]), WriteOutcome::Unknown);
     }
 
     #[test]
     fn receipts_are_summed_once_all_pieces_are_written() {
         let responses = [(8, vec![12]), (9, vec![22, 23]), (7, vec![2])];
         let responses = responses
-            .map(|(number, rejected)| PieceResponse::Written(new_receipt(number, &rejected)));
-        let WritePartOutcome::Written { receipt, .. } = part_response(&responses) else {
+            .map(|(number, rejected)| written(new_receipt(number, &rejected)));
+        let WriteOutcome::Written { receipt, .. } = part_response(&responses) else {
             panic!("every piece was written");
         };
         assert_eq!((receipt.sequence, receipt.hlc), (Sequence(9), Hlc(9)));
@@ -214,17 +192,17 @@ mod tests {
 
     #[test]
     fn partly_written_part_has_an_unknown_outcome() {
-        for other in [refusal(), PieceResponse::Unknown] {
+        for other in [refusal(), WriteOutcome::Unknown] {
             assert_eq!(
-                part_response(&[PieceResponse::Written(new_receipt(7, &[])), other]),
-                WritePartOutcome::Unknown
+                part_response(&[written(new_receipt(7, &[])), other]),
+                WriteOutcome::Unknown
             );
         }
     }
 
     #[test]
     fn no_piece_is_sent_after_one_that_was_not_written() {
-        for response in [refusal(), PieceResponse::Unknown] {
+        for response in [refusal(), WriteOutcome::Unknown] {
             let mut pieces = PartPieces::default();
             pieces.add_piece();
             assert!(pieces.can_submit_next());

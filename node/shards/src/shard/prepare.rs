@@ -24,7 +24,7 @@ use proto::{
         EncodeError, RecordKind, RecordView, UNKNOWN_WRITE_TIME, UnsealedRecord, encode,
         encode_cells,
     },
-    request::{RowRejection, WriteOutcome},
+    request::{RowRejection, RowSummary},
     row::{Cell, Row},
     schema::{Combine, RowSchema},
     time::EventTime,
@@ -138,7 +138,7 @@ pub struct PreparedPart {
     pub row_count: usize,
     pub rows: Vec<PreparedRow>,
     /// The outcome of the rows once they are committed.
-    pub outcome: WriteOutcome,
+    pub outcome: RowSummary,
     /// The largest write time for which the rows are admitted.
     pub max_write_time: Option<Hlc>,
     /// The digest of the rows that the entry covers, if it is already computed.

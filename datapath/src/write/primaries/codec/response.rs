@@ -1,19 +1,10 @@
 //! Encodes and decodes the outcome of a part.
 
 use super::VERSION;
-use crate::{
-    routing::message_header::{begin_message, finish_message, read_message},
-    write::writer::WritePartOutcome,
-};
+use crate::routing::message_header::{begin_message, finish_message, read_message};
+use replication::{write::{WriteOutcome, Copies}, deduplication::WriteReceipt};
 use bytes::Bytes;
-use proto::{
-    codec::{ByteReader, DecodeError},
-    hlc::Hlc,
-    id::{Incarnation, Position, ResidencyId, Sequence},
-    reason::{ErrorReason, RequestError},
-    request::WriteOutcome,
-};
-use replication::deduplication::WriteReceipt;
+use proto::{codec::{ByteReader, DecodeError}, hlc::Hlc, id::{Incarnation, Position, ResidencyId, Sequence}, reason::{ErrorReason, RequestError}, request::RowSummary};
 use std::time::Duration;
 
 const UNKNOWN: u8 = 0;
@@ -24,13 +15,13 @@ const NO_RETRY_AFTER: u64 = u64::MAX;
 /// The maximum size of each text in a refusal. Longer texts are truncated.
 const MAX_TEXT_BYTES: usize = 1 << 10;
 
-pub fn encode_response(response: &WritePartOutcome) -> Bytes {
+pub fn encode_response(response: &WriteOutcome) -> Bytes {
     let mut out = begin_message(VERSION, 256);
     match response {
-        WritePartOutcome::Unknown => out.push(UNKNOWN),
-        WritePartOutcome::Written { receipt, copies } => {
+        WriteOutcome::Unknown => out.push(UNKNOWN),
+        WriteOutcome::Written { receipt, copies } => {
             out.push(WRITTEN);
-            out.extend(copies.to_le_bytes());
+            out.extend(copies.replicas.to_le_bytes());
             out.extend(receipt.position.0.to_le_bytes());
             out.extend(receipt.residency.0.to_le_bytes());
             out.extend(receipt.incarnation.0.to_le_bytes());
@@ -38,7 +29,7 @@ pub fn encode_response(response: &WritePartOutcome) -> Bytes {
             out.extend(receipt.hlc.0.to_le_bytes());
             receipt.outcome.encode(&mut out);
         }
-        WritePartOutcome::Refused { error, retry_after } => {
+        WriteOutcome::Refused { error, retry_after } => {
             out.push(REFUSED);
             out.extend((error.reason as u16).to_le_bytes());
             let micros =
@@ -57,10 +48,10 @@ fn encode_text(text: &str, out: &mut Vec<u8>) {
     out.extend(&text.as_bytes()[..length]);
 }
 
-pub fn decode_response(bytes: &[u8]) -> Result<WritePartOutcome, DecodeError> {
+pub fn decode_response(bytes: &[u8]) -> Result<WriteOutcome, DecodeError> {
     let mut reader = read_message(bytes, VERSION, "response to a part of a write")?;
     let response = match reader.u8()? {
-        UNKNOWN => WritePartOutcome::Unknown,
+        UNKNOWN => WriteOutcome::Unknown,
         WRITTEN => decode_written(&mut reader)?,
         REFUSED => decode_refused(&mut reader)?,
         _ => return Err(reader.malformed("unknown kind; run the same release on all nodes")),
@@ -69,29 +60,29 @@ pub fn decode_response(bytes: &[u8]) -> Result<WritePartOutcome, DecodeError> {
     Ok(response)
 }
 
-fn decode_written(reader: &mut ByteReader<'_>) -> Result<WritePartOutcome, DecodeError> {
-    Ok(WritePartOutcome::Written {
-        copies: reader.u32()?,
+fn decode_written(reader: &mut ByteReader<'_>) -> Result<WriteOutcome, DecodeError> {
+    Ok(WriteOutcome::Written {
+        copies: Copies::in_own_region(reader.u32()?),
         receipt: WriteReceipt {
             position: Position(reader.u64()?),
             residency: ResidencyId(reader.u16()?),
             incarnation: Incarnation(reader.u32()?),
             sequence: Sequence(reader.u64()?),
             hlc: Hlc(reader.u64()?),
-            outcome: WriteOutcome::decode(reader)?,
+            outcome: RowSummary::decode(reader)?,
             // Only the primary needs the fingerprint, and has compared it already.
             fingerprint: None,
         },
     })
 }
 
-fn decode_refused(reader: &mut ByteReader<'_>) -> Result<WritePartOutcome, DecodeError> {
+fn decode_refused(reader: &mut ByteReader<'_>) -> Result<WriteOutcome, DecodeError> {
     let number = reader.u16()?;
     // The node may run a newer release with more reasons. The part is refused in any case.
     let reason = ErrorReason::from_number(number).unwrap_or(ErrorReason::InvalidRequest);
     let retry_micros = reader.u64()?;
     let (field, message) = (decode_text(reader)?, decode_text(reader)?);
-    Ok(WritePartOutcome::Refused {
+    Ok(WriteOutcome::Refused {
         error: RequestError { reason, field, message },
         retry_after: (retry_micros != NO_RETRY_AFTER).then(|| Duration::from_micros(retry_micros)),
     })

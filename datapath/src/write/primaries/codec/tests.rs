@@ -1,33 +1,11 @@
 //! Tests that parts and responses round-trip, and that damaged or invalid ones are refused.
 
 use super::*;
-use crate::{
-    deadline::Deadline,
-    routing::message_header::{damage_payload, finish_message},
-    trace::TraceContext,
-    write::writer::{
-        AckLevel, EventOrigin, ReaderToken, RowChange, WriteBatch, WritePart, WritePartOutcome,
-        WriteRow,
-    },
-};
+use crate::{deadline::Deadline, routing::message_header::{damage_payload, finish_message}, trace::TraceContext, write::writer::{AckLevel, EventOrigin, ReaderToken, RowChange, WriteBatch, WritePart, WriteRow}};
+use replication::{write::{WriteOutcome, Copies}, FencingToken, deduplication::WriteReceipt};
 use bytes::Bytes;
 use proptest::{collection::vec, option, prelude::*};
-use proto::{
-    cell_list::CellList,
-    hlc::Hlc,
-    id::{
-        Epoch, FeatureId, Incarnation, Position, ProjectId, RegionId, ResidencyId, Revision,
-        SchemaVersion, Sequence, ShardId, ViewId,
-    },
-    key::{EntityKey, KeyHash},
-    limits::{CELL_BYTES, ROWS_PER_ENTRY},
-    reason::{ErrorReason, RequestError},
-    request::{RequestId, RequestPartNumber, RowRejection, WriteOutcome},
-    row::CellValue,
-    row::EventWriter,
-    time::EventTime,
-};
-use replication::{FencingToken, deduplication::WriteReceipt};
+use proto::{cell_list::CellList, hlc::Hlc, id::{Epoch, FeatureId, Incarnation, Position, ProjectId, RegionId, ResidencyId, Revision, SchemaVersion, Sequence, ShardId, ViewId}, key::{EntityKey, KeyHash}, limits::{CELL_BYTES, ROWS_PER_ENTRY}, reason::{ErrorReason, RequestError}, request::{RequestId, RequestPartNumber, RowRejection, RowSummary}, row::{CellValue, EventWriter}, time::EventTime};
 use std::time::Duration;
 
 const FENCE: FencingToken = FencingToken { incarnation: Incarnation(2), epoch: Epoch(7) };
@@ -125,7 +103,7 @@ fn part_round_trips() {
 #[test]
 fn changed_and_missing_bytes_are_detected() {
     let part = encoded(sample_rows());
-    let response = encode_response(&WritePartOutcome::Refused {
+    let response = encode_response(&WriteOutcome::Refused {
         error: RequestError::for_field(ErrorReason::NoPrimary, "x", "no primary"),
         retry_after: Some(Duration::from_millis(50)),
     });
@@ -195,7 +173,7 @@ fn responses_round_trip() {
         incarnation: Incarnation(2),
         sequence: Sequence(8),
         hlc: Hlc(77),
-        outcome: WriteOutcome {
+        outcome: RowSummary {
             superseded_values: 0,
             accepted: 3,
             superseded: 1,
@@ -205,13 +183,13 @@ fn responses_round_trip() {
         },
         fingerprint: None,
     };
-    let refused = |retry_after| WritePartOutcome::Refused {
+    let refused = |retry_after| WriteOutcome::Refused {
         error: RequestError::new(ErrorReason::NotReady, "later"),
         retry_after,
     };
     for response in [
-        WritePartOutcome::Unknown,
-        WritePartOutcome::Written { receipt, copies: 3 },
+        WriteOutcome::Unknown,
+        WriteOutcome::Written { receipt, copies: Copies::in_own_region(3) },
         refused(None),
         refused(Some(Duration::from_millis(50))),
     ] {
@@ -253,7 +231,7 @@ proptest! {
 #[test]
 fn damage_with_valid_checksum_does_not_panic() {
     let part = encoded(sample_rows());
-    let outcome = WritePartOutcome::Refused {
+    let outcome = WriteOutcome::Refused {
         error: RequestError::for_field(ErrorReason::NoPrimary, "x", "no primary"),
         retry_after: Some(Duration::from_millis(50)),
     };

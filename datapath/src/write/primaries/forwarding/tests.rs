@@ -185,7 +185,7 @@ async fn region_without_primary_refuses_forwarded_write_in_time() {
                 "refused by the test",
             );
             // The sender may have stopped waiting, which is no failure.
-            let _ = part.reply.send(refused_response(error));
+            let _ = part.reply.send(WriteOutcome::refused(error));
         }
     };
     let outcome = tokio::select! {

@@ -2,34 +2,13 @@
 //! of the shards.
 
 use super::*;
-use crate::{
-    routing::region_view::RegionView,
-    write::{
-        primaries::router::WriteRouter,
-        writer::{
-            AckLevel, RowChange, ShardWriter as _, WriteBatchOutcome, WritePart, WritePartOutcome,
-            WriteRow,
-        },
-    },
-};
+use crate::{routing::region_view::RegionView, write::{primaries::router::WriteRouter, writer::{AckLevel, RowChange, ShardWriter as _, WriteBatchOutcome, WritePart, WriteRow}}};
+use replication::{write::{WriteOutcome, Copies}, FencingToken, deduplication::WriteReceipt};
 use net::network::{Network, TcpNetwork};
 use peer::{ClusterMembership, Dispatcher, LocalNode, serve};
-use proto::{
-    hlc::Hlc,
-    id::{
-        ClusterId, Epoch, FeatureId, Incarnation, Position, ProcessRunId, ProjectId, RegionId,
-        ReplicaId, ResidencyId, Revision, SchemaVersion, Sequence, ShardId, StoreId, StreamId,
-    },
-    key::EntityKey,
-    request::{RequestId, RequestPartNumber, WriteOutcome},
-    row::CellValue,
-    shard::{EntityDistribution, ShardHashAlgorithm, Sharding},
-    time::EventTime,
-    token::{ConsistencyToken, StreamPosition},
-};
+use proto::{hlc::Hlc, id::{ClusterId, Epoch, FeatureId, Incarnation, Position, ProcessRunId, ProjectId, RegionId, ReplicaId, ResidencyId, Revision, SchemaVersion, Sequence, ShardId, StoreId, StreamId}, key::EntityKey, request::{RequestId, RequestPartNumber, RowSummary}, row::CellValue, shard::{EntityDistribution, ShardHashAlgorithm, Sharding}, time::EventTime, token::{ConsistencyToken, StreamPosition}};
 use raft::placement::{Placement, ShardConfig};
 use registry::{Registry, RegistryCommand, RegistryRequest, parse_yaml, region};
-use replication::{FencingToken, deduplication::WriteReceipt};
 use runtime::clock::SystemClock;
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::{mpsc, oneshot};
@@ -119,7 +98,7 @@ pub(crate) struct PartWriteRequest {
     pub part_index: usize,
     pub fence: FencingToken,
     pub after_hlc: Hlc,
-    pub reply: oneshot::Sender<WritePartOutcome>,
+    pub reply: oneshot::Sender<WriteOutcome>,
 }
 
 impl PartWriteRequest {
@@ -136,13 +115,13 @@ struct TestPrimaries(mpsc::Sender<PartWriteRequest>);
 
 #[async_trait::async_trait]
 impl LocalPrimaries for TestPrimaries {
-    async fn submit(&self, part: PartAttempt<'_>) -> WritePartOutcome {
+    async fn submit(&self, part: PartAttempt<'_>) -> WriteOutcome {
         let (reply, response) = oneshot::channel();
         let PartAttempt { batch, index: part_index, fence, after_hlc } = part;
         let request =
             PartWriteRequest { batch: Arc::clone(batch), part_index, fence, after_hlc, reply };
         let _ = self.0.send(request).await;
-        response.await.unwrap_or(WritePartOutcome::Unknown)
+        response.await.unwrap_or(WriteOutcome::Unknown)
     }
 }
 
@@ -277,31 +256,31 @@ pub(crate) fn batch_with(catalog: &Catalog, parts: u16, timeout: Duration) -> Wr
     }
 }
 
-pub fn written(sequence: u64) -> WritePartOutcome {
+pub fn written(sequence: u64) -> WriteOutcome {
     let receipt = WriteReceipt {
         position: Position(sequence + 10),
         residency: ResidencyId(0),
         incarnation: Incarnation(1),
         sequence: Sequence(sequence),
         hlc: Hlc::from_millis(1_000),
-        outcome: WriteOutcome { accepted: 1, ..WriteOutcome::default() },
+        outcome: RowSummary { accepted: 1, ..RowSummary::default() },
         fingerprint: None,
     };
-    WritePartOutcome::Written { receipt, copies: 2 }
+    WriteOutcome::Written { receipt, copies: Copies::in_own_region(2) }
 }
 
-fn refused(reason: ErrorReason) -> WritePartOutcome {
-    refused_response(RequestError::new(reason, "refused by the test"))
+fn refused(reason: ErrorReason) -> WriteOutcome {
+    WriteOutcome::refused(RequestError::new(reason, "refused by the test"))
 }
 
 /// Describes an outcome briefly.
-fn describe_outcome(outcome: &WritePartOutcome) -> String {
+fn describe_outcome(outcome: &WriteOutcome) -> String {
     match outcome {
-        WritePartOutcome::Written { receipt: WriteReceipt { outcome, .. }, copies } => {
+        WriteOutcome::Written { receipt: WriteReceipt { outcome, .. }, copies: Copies { replicas: copies, .. } } => {
             format!("{} on {copies}", outcome.accepted)
         }
-        WritePartOutcome::Refused { error, .. } => error.reason.to_string(),
-        WritePartOutcome::Unknown => "unknown".into(),
+        WriteOutcome::Refused { error, .. } => error.reason.to_string(),
+        WriteOutcome::Unknown => "unknown".into(),
     }
 }
 
@@ -472,7 +451,7 @@ async fn hlc_far_ahead_does_not_move_clock_of_primary() {
     let ahead = Hlc::from_millis(SystemClock.now().wall_millis() + 60_000);
     let payload = encode_part(&batch(1, LONG), 0, FencingToken::default(), ahead, LONG);
     let response = handler.call(NodeId(1), WritePartCall(payload.unwrap())).await.unwrap();
-    let WritePartOutcome::Refused { error, .. } = response else {
+    let WriteOutcome::Refused { error, .. } = response else {
         panic!("the part must be refused")
     };
     assert_eq!(error.reason, ErrorReason::TokenUnknown);

@@ -2,28 +2,10 @@
 //! to the shard's replica piece by piece, and answers the caller once the replica has answered.
 
 use super::{PendingPart, PendingPiece, ShardDriver, effects::max_clock_lead};
-use crate::shard::{
-    event::PartWriteRequest,
-    pieces::{PartPieces, PieceResponse, fingerprint},
-    prepare::{IndexedRowKey, PreparedPart, ValidationContext, prepare},
-    write_preparer::{PreparedWrite, PrimaryRows, locate_rows},
-};
-use datapath::write::writer::{
-    EventOrigin, ReaderToken, RowChange, WritePart, WritePartOutcome, WriteRow,
-};
-use proto::{
-    hlc::{Hlc, HybridClock},
-    id::{Incarnation, ShardId},
-    injected_bug::InjectedBug,
-    reason::{ErrorReason, RequestError},
-    request::{RequestFingerprint, RequestId, RequestPartNumber},
-    row::EventWriter,
-    schema::SchemaProvider,
-};
-use replication::{
-    FencingToken, ReplicaEvent, ReplicaProtocol,
-    write::{ReplyId, ShardWrite, ShardWriteError, ShardWriteOutcome},
-};
+use crate::shard::{event::PartWriteRequest, pieces::{PartPieces, fingerprint}, prepare::{IndexedRowKey, PreparedPart, ValidationContext, prepare}, write_preparer::{PreparedWrite, PrimaryRows, locate_rows}};
+use datapath::write::writer::{EventOrigin, ReaderToken, RowChange, WritePart, WriteRow};
+use replication::{write::{WriteOutcome, ReplyId, ShardWrite, ShardWriteError}, FencingToken, ReplicaEvent, ReplicaProtocol};
+use proto::{hlc::{Hlc, HybridClock}, id::{Incarnation, ShardId}, injected_bug::InjectedBug, reason::{ErrorReason, RequestError}, request::{RequestFingerprint, RequestId, RequestPartNumber}, row::EventWriter, schema::SchemaProvider};
 use std::{cmp::Ordering, collections::BTreeMap, ops::Range, time::Duration};
 
 /// How often a piece is prepared again because its write time exceeded the maximum for which it was
@@ -70,7 +52,7 @@ impl ShardDriver {
 
     /// Refuses a part early: if the region does not accept writes or does not hold the view, if a
     /// disk is full or a quota is reached, or if this node does not know the schemas yet.
-    fn check_admission(&self, write: &PartWriteRequest) -> Result<(), WritePartOutcome> {
+    fn check_admission(&self, write: &PartWriteRequest) -> Result<(), WriteOutcome> {
         self.check_not_drained()?;
         for reader in write.batch.reader.iter().chain(&write.other_readers) {
             check_reader(&self.fences, *reader)?;
@@ -85,7 +67,7 @@ impl ShardDriver {
         if !self.is_resident(part) {
             let message =
                 "the region does not hold these rows' view; write them through another region";
-            return Err(WritePartOutcome::Refused {
+            return Err(WriteOutcome::Refused {
                 error: RequestError::new(ErrorReason::NotHeldHere, message),
                 retry_after: None,
             });
@@ -94,7 +76,7 @@ impl ShardDriver {
             self.writer.store().load_next(part.shard);
             let message =
                 "the shard's primary has just started, and is loading its index; try again";
-            return Err(WritePartOutcome::Refused {
+            return Err(WriteOutcome::Refused {
                 error: RequestError::new(ErrorReason::NotReady, message),
                 retry_after: Some(RETRY_AFTER),
             });
@@ -104,7 +86,7 @@ impl ShardDriver {
         {
             let message = "the shard has lost data, and takes events once it has the rows of all other regions; \
                            try again, or send them to another region";
-            return Err(WritePartOutcome::Refused {
+            return Err(WriteOutcome::Refused {
                 error: RequestError::new(ErrorReason::NotReady, message),
                 retry_after: Some(RETRY_AFTER),
             });
@@ -119,7 +101,7 @@ impl ShardDriver {
         if let Err(error) =
             own_disk_check.map_err(RequestError::from).and(other_disks_check).and(quota_check)
         {
-            return Err(WritePartOutcome::Refused {
+            return Err(WriteOutcome::Refused {
                 error,
                 retry_after: Some(RETRY_AFTER_WHEN_FULL),
             });
@@ -128,13 +110,13 @@ impl ShardDriver {
         let check_generations =
             |row: &WriteRow| self.catalog.check_generations_known(row.view, write.batch.revision);
         if let Err(error) = part.rows.iter().try_for_each(check_generations) {
-            return Err(WritePartOutcome::Refused { error, retry_after: None });
+            return Err(WriteOutcome::Refused { error, retry_after: None });
         }
         let is_known = |row: &WriteRow| self.catalog.schema(row.view, row.schema).is_some();
         if part.rows.iter().all(is_known) {
             return Ok(());
         }
-        Err(WritePartOutcome::Refused {
+        Err(WriteOutcome::Refused {
             error: RequestError::new(
                 ErrorReason::NotReady,
                 "the definitions of these rows have not reached this node yet; try again",
@@ -148,7 +130,7 @@ impl ShardDriver {
         &self,
         origin: EventOrigin,
         part: &WritePart,
-    ) -> Result<(), WritePartOutcome> {
+    ) -> Result<(), WriteOutcome> {
         let is_own = |row: &WriteRow| {
             let backfill =
                 self.catalog.view(row.view)?.view.aggregation.as_ref()?.backfill.as_ref()?;
@@ -162,7 +144,7 @@ impl ShardDriver {
             return Ok(());
         }
         let message = "this node does not know of this backfill in its region; try again, through the region in which it began";
-        Err(WritePartOutcome::Refused {
+        Err(WriteOutcome::Refused {
             error: RequestError::new(ErrorReason::NotReady, message),
             retry_after: Some(RETRY_AFTER),
         })
@@ -229,7 +211,7 @@ impl ShardDriver {
             && let Some(error) = self.find_reason_to_wait(&prepared, write)
         {
             if let Some(part) = self.pending_parts.get_mut(&part_id) {
-                part.pieces.add_response(PieceResponse::Refused(error, Some(RETRY_AFTER)));
+                part.pieces.add_response(WriteOutcome::Refused { error, retry_after: Some(RETRY_AFTER) });
             }
             return rows.len();
         }
@@ -359,12 +341,12 @@ impl ShardDriver {
             self.step(shard, ReplicaEvent::Write(write));
         } else {
             let error = ShardWriteError::NotPrimary { primary: None };
-            self.handle_piece_response(reply_to, ShardWriteOutcome::Refused(error));
+            self.handle_piece_response(reply_to, WriteOutcome::refused(error));
         }
     }
 
     /// Handles the replica's response to a piece.
-    pub(super) fn handle_piece_response(&mut self, reply_to: ReplyId, outcome: ShardWriteOutcome) {
+    pub(super) fn handle_piece_response(&mut self, reply_to: ReplyId, outcome: WriteOutcome<ShardWriteError>) {
         let Some(pending) = self.pending_pieces.remove(&reply_to) else {
             return;
         };
@@ -372,21 +354,20 @@ impl ShardDriver {
         let part = self.pending_parts.get(&part_id);
         let shard = part.map(|part| part.write.part().shard);
         let response = match outcome {
-            ShardWriteOutcome::Retry => match self.prepare_again(reply_to, pending) {
-                Some(refused) => refused,
-                None => return,
-            },
-            ShardWriteOutcome::Written(mut receipt) => {
+            WriteOutcome::Written { mut receipt, copies } => {
                 // A token with the timestamp of a log that is far ahead would be refused. Within
                 // the shard, later writes get later timestamps even without it.
                 let adoptable = self.clock.largest_adoptable(self.now.wall_millis());
                 receipt.hlc = receipt.hlc.min(adoptable);
-                PieceResponse::Written(receipt)
+                WriteOutcome::Written { receipt, copies }
             }
-            ShardWriteOutcome::Refused(error) => {
-                PieceResponse::Refused(self.to_request_error(shard, error), Some(RETRY_AFTER))
+            WriteOutcome::Refused { error, .. } => {
+                if error == ShardWriteError::AdmissionExpired && self.submit_again(reply_to, pending) {
+                    return;
+                }
+                WriteOutcome::Refused { error: self.to_request_error(shard, error), retry_after: Some(RETRY_AFTER) }
             }
-            ShardWriteOutcome::Unknown => PieceResponse::Unknown,
+            WriteOutcome::Unknown => WriteOutcome::Unknown,
         };
         if let Some(part) = self.pending_parts.get_mut(&part_id) {
             part.pieces.add_response(response);
@@ -395,43 +376,28 @@ impl ShardDriver {
     }
 
     /// Prepares a piece again for a later write time. The stored rows are unchanged, so the same
-    /// rows fit the entry.
-    fn prepare_again(
-        &mut self,
-        reply_to: ReplyId,
-        mut pending: PendingPiece,
-    ) -> Option<PieceResponse> {
+    /// rows fit the entry. Returns whether the piece was submitted.
+    fn submit_again(&mut self, reply_to: ReplyId, mut pending: PendingPiece) -> bool {
         pending.retries += 1;
-        let write = &self.pending_parts.get(&pending.part_id)?.write;
-        let prepared = self.prepare(write, pending.rows.clone());
+        let Some(part) = self.pending_parts.get(&pending.part_id) else {
+            return false;
+        };
+        let prepared = self.prepare(&part.write, pending.rows.clone());
         if pending.retries > MAX_PREPARE_RETRIES || prepared.row_count < pending.rows.len() {
-            let error = RequestError::new(
-                ErrorReason::Overloaded,
-                "the clock advanced too fast to admit the rows; try again",
-            );
-            return Some(PieceResponse::Refused(error, Some(RETRY_AFTER)));
+            return false;
         }
         self.submit_to_replica(reply_to, pending, prepared);
-        None
+        true
     }
 
     /// Answers the caller of a part once all its pieces have responses.
     fn answer_part(&mut self, part_id: u64) {
-        let Some(part) = self.pending_parts.get(&part_id) else {
-            return;
-        };
-        let copies = self.in_sync_count(part.write.part().shard);
-        let part = self.pending_parts.get_mut(&part_id).expect("it was just found");
-        if let Some(response) = part.pieces.take_response(copies)
+        if let Some(part) = self.pending_parts.get_mut(&part_id)
+            && let Some(response) = part.pieces.take_response()
             && let Some(part) = self.pending_parts.remove(&part_id)
         {
             self.answered_parts.push((part.write.reply, response));
         }
-    }
-
-    fn in_sync_count(&self, shard: ShardId) -> u32 {
-        let configuration = self.replicas.get(&shard).and_then(ReplicaProtocol::configuration);
-        configuration.map_or(0, |configuration| configuration.in_sync.len() as u32)
     }
 }
 
@@ -442,7 +408,7 @@ impl ShardDriver {
 pub fn check_reader(
     fences: &BTreeMap<ShardId, FencingToken>,
     reader: ReaderToken,
-) -> Result<(), WritePartOutcome> {
+) -> Result<(), WriteOutcome> {
     let fence = FencingToken { incarnation: reader.incarnation, epoch: reader.epoch };
     let current = fences.get(&reader.shard).copied().unwrap_or_default();
     let (reason, message, retry_after) = match fence.cmp(&current) {
@@ -458,14 +424,14 @@ pub fn check_reader(
             Some(RETRY_AFTER),
         ),
     };
-    Err(WritePartOutcome::Refused { error: RequestError::new(reason, message), retry_after })
+    Err(WriteOutcome::Refused { error: RequestError::new(reason, message), retry_after })
 }
 
 /// Checks that a sender of events began after the region's last data loss.
 pub fn check_no_loss_since(
     fences: &BTreeMap<ShardId, FencingToken>,
     origin: EventOrigin,
-) -> Result<(), WritePartOutcome> {
+) -> Result<(), WriteOutcome> {
     let incarnations: u64 = fences.values().map(|it| u64::from(it.incarnation.0)).sum();
     let (reason, message, retry_after) = match origin.incarnations.cmp(&incarnations) {
         Ordering::Equal => return Ok(()),
@@ -480,7 +446,7 @@ pub fn check_no_loss_since(
             Some(RETRY_AFTER),
         ),
     };
-    Err(WritePartOutcome::Refused { error: RequestError::new(reason, message), retry_after })
+    Err(WriteOutcome::Refused { error: RequestError::new(reason, message), retry_after })
 }
 
 /// Returns the time by which event times are admitted.

@@ -2,16 +2,9 @@
 //! log the state, so that later primaries know it too.
 
 use super::ShardDriver;
-use datapath::write::writer::WritePartOutcome;
-use proto::{
-    id::ShardId,
-    reason::{ErrorReason, RequestError},
-};
-use registry::{
-    region::{Region, RegionState},
-    state::ALL_REGIONS,
-};
-use replication::{ReplicaEvent, ReplicaProtocol, streams::DrainState, write::ShardWriteError};
+use replication::{write::{WriteOutcome, ShardWriteError}, ReplicaEvent, ReplicaProtocol, streams::DrainState};
+use proto::{id::ShardId, reason::{ErrorReason, RequestError}};
+use registry::{region::{Region, RegionState}, state::ALL_REGIONS};
 use std::time::Duration;
 
 /// How long a caller should wait while a newly founded region becomes active.
@@ -61,7 +54,7 @@ impl ShardDriver {
     }
 
     /// Refuses a write early if the region does not accept writes.
-    pub(super) fn check_not_drained(&self) -> Result<(), WritePartOutcome> {
+    pub(super) fn check_not_drained(&self) -> Result<(), WriteOutcome> {
         let Some(region) = self.own_region() else {
             return Ok(());
         };
@@ -81,7 +74,7 @@ impl ShardDriver {
             region.state.name()
         );
         let error = RequestError::new(reason, message);
-        Err(WritePartOutcome::Refused { error, retry_after })
+        Err(WriteOutcome::Refused { error, retry_after })
     }
 
     /// Converts the error for the caller. If the region has rejoined, its streams resume within

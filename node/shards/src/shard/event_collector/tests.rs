@@ -1,22 +1,10 @@
 use super::*;
 use crate::shard::prepare::tests::{catalog, row};
 use bytes::Bytes;
-use datapath::{
-    deadline::Deadline,
-    write::{
-        primaries::part_attempt::deadline_response,
-        writer::{AckLevel, RowChange},
-    },
-};
+use datapath::{deadline::Deadline, write::{primaries::part_attempt::deadline_response, writer::{AckLevel, RowChange}}};
 use futures::future::join_all;
-use proto::{
-    cell_list::CellList,
-    environment::ClockReading,
-    hlc::Hlc,
-    id::{Epoch, Incarnation, Position, ProjectId, RegionId, Sequence, SourceId},
-    reason::{ErrorReason, RequestError},
-    version::ChangelogPosition,
-};
+use proto::{cell_list::CellList, environment::ClockReading, hlc::Hlc, id::{Epoch, Incarnation, Position, ProjectId, RegionId, Sequence, SourceId}, reason::{ErrorReason, RequestError}, version::ChangelogPosition};
+use replication::write::Copies;
 
 struct Constant;
 
@@ -74,8 +62,8 @@ fn batch(partition: u16, keys: &[i64], origin: EventOrigin) -> Arc<WriteBatch> {
 /// Returns the outcome for each caller, or `None` if it writes alone.
 async fn collect_all(
     batches: &[Arc<WriteBatch>],
-    write: impl Fn(JoinedParts) -> Option<WritePartOutcome>,
-) -> Vec<Option<WritePartOutcome>> {
+    write: impl Fn(JoinedParts) -> Option<WriteOutcome>,
+) -> Vec<Option<WriteOutcome>> {
     let collector = EventCollector::new(Arc::new(Constant), Arc::new(Constant));
     let collect = async |batch| {
         let part =
@@ -89,7 +77,7 @@ async fn collect_all(
     join_all(batches.iter().map(collect)).await
 }
 
-fn written(outcome: WriteOutcome) -> WritePartOutcome {
+fn written(outcome: RowSummary) -> WriteOutcome {
     let receipt = WriteReceipt {
         position: Position(9),
         residency: ResidencyId(0),
@@ -99,7 +87,7 @@ fn written(outcome: WriteOutcome) -> WritePartOutcome {
         outcome,
         fingerprint: None,
     };
-    WritePartOutcome::Written { receipt, copies: 2 }
+    WriteOutcome::Written { receipt, copies: Copies::in_own_region(2) }
 }
 
 #[tokio::test(start_paused = true)]
@@ -119,20 +107,20 @@ async fn events_of_a_key_are_written_together_and_each_reader_gets_its_own_rejec
         let readers = parts.batch.reader.iter().chain(&parts.readers);
         assert_eq!(Vec::from_iter(readers.map(|it| it.shard.0)), [0, 1, 2]);
         assert!(batches.iter().all(|it| it.id != parts.batch.id));
-        parts.answer(&written(WriteOutcome {
+        parts.answer(&written(RowSummary {
             accepted: 5,
             superseded: 2,
             rejected: vec![rejection(1)],
-            ..WriteOutcome::default()
+            ..RowSummary::default()
         }))
     });
     let expected = [(3, 2, vec![]), (1, 0, vec![rejection(0)]), (1, 0, vec![])].map(
         |(accepted, superseded, rejected)| {
-            Some(written(WriteOutcome {
+            Some(written(RowSummary {
                 accepted,
                 superseded,
                 rejected,
-                ..WriteOutcome::default()
+                ..RowSummary::default()
             }))
         },
     );
@@ -146,7 +134,7 @@ async fn parts_are_written_alone_after_a_refusal_and_are_unknown_if_their_writer
         collect_all(&batches, |parts| parts.answer(&deadline_response())).await,
         [None, None]
     );
-    assert_eq!(collect_all(&batches, |_| None).await, [None, Some(WritePartOutcome::Unknown)]);
+    assert_eq!(collect_all(&batches, |_| None).await, [None, Some(WriteOutcome::Unknown)]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -20,7 +20,7 @@ use proto::{
     merge::merge,
     reason::{ErrorReason, RequestError},
     record::RecordKind,
-    request::{RowRejection, WriteOutcome},
+    request::{RowRejection, RowSummary},
     row::{EventWriter, PartialAggregate, Row},
     version::CellVersion,
 };
@@ -37,11 +37,11 @@ const MAX_EVENT_BYTES_PER_KEY: usize = 64 << 10;
 /// What adjacent events of one key do.
 struct KeyChange {
     row: PreparedRow,
-    outcome: WriteOutcome,
+    outcome: RowSummary,
 }
 
 impl KeyChange {
-    fn without_records(outcome: WriteOutcome) -> Self {
+    fn without_records(outcome: RowSummary) -> Self {
         Self {
             row: PreparedRow { records: SmallVec::new(), order: WriteOrder::WriteTime },
             outcome,
@@ -100,7 +100,7 @@ fn reject(row: &WriteRow, error: RequestError) -> RowRejection {
 
 fn reject_all(rows: &[WriteRow], error: &RequestError) -> KeyChange {
     let rejected = rows.iter().map(|row| reject(row, error.clone())).collect();
-    KeyChange::without_records(WriteOutcome { rejected, ..WriteOutcome::default() })
+    KeyChange::without_records(RowSummary { rejected, ..RowSummary::default() })
 }
 
 fn change_key(
@@ -118,7 +118,7 @@ fn change_key(
         }
     }
     let outcome =
-        WriteOutcome { accepted: events.len() as u32, rejected, ..WriteOutcome::default() };
+        RowSummary { accepted: events.len() as u32, rejected, ..RowSummary::default() };
     let mut change = KeyChange::without_records(outcome);
     events.retain(|event| event.is_selected(&aggregates.schema));
     if events.is_empty() {

@@ -1,41 +1,14 @@
 //! A region of three nodes, with a client.
 
-use super::{
-    logs::Topics,
-    network::TestNetwork,
-    node::{NOW_MILLIS, SHARD, TestClock, TestNode, TestNodeEnvironment},
-    region::TestRegionalGroup,
-};
-use crate::{
-    region_link::{RegionCopyCommand, RegionCopyError, RegionCopyEvent, RegionLinkEvent},
-    shard::{
-        LogThreadEvent, PartWriteRequest,
-        prepare::tests::{row, set},
-        write_preparer::PreparedWrite,
-    },
-};
+use super::{logs::Topics, network::TestNetwork, node::{NOW_MILLIS, SHARD, TestClock, TestNode, TestNodeEnvironment}, region::TestRegionalGroup};
+use crate::{region_link::{RegionCopyCommand, RegionCopyError, RegionCopyEvent, RegionLinkEvent}, shard::{LogThreadEvent, PartWriteRequest, prepare::tests::{row, set}, write_preparer::PreparedWrite}};
 use bytes::Bytes;
-use datapath::{
-    deadline::Deadline,
-    write::writer::{AckLevel, ReaderToken, RowChange, WriteBatch, WritePart, WritePartOutcome},
-};
-use proto::{
-    entry::EntryView,
-    environment::Clock,
-    hlc::Hlc,
-    id::{NodeId, Position, ProjectId, RegionId, ResidencyId, Revision},
-    record::RecordView,
-    request::{RequestId, RequestPartNumber},
-    row::Row,
-    schema::SchemaProvider,
-};
+use datapath::{deadline::Deadline, write::writer::{AckLevel, ReaderToken, RowChange, WriteBatch, WritePart}};
+use replication::{write::WriteOutcome, PrimaryId, ReplicaRole, deduplication::WriteReceipt};
+use proto::{entry::EntryView, environment::Clock, hlc::Hlc, id::{NodeId, Position, ProjectId, RegionId, ResidencyId, Revision}, record::RecordView, request::{RequestId, RequestPartNumber}, row::Row, schema::SchemaProvider};
 use registry::Catalog;
-use replication::{PrimaryId, ReplicaRole, deduplication::WriteReceipt};
 use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
-use tokio::{
-    sync::{mpsc, oneshot},
-    time::{sleep, timeout},
-};
+use tokio::{sync::{mpsc, oneshot}, time::{sleep, timeout}};
 
 pub struct TestCluster {
     pub nodes: Vec<TestNode>,
@@ -178,7 +151,7 @@ impl TestCluster {
     }
 
     /// Sends a request to the primary once.
-    pub async fn try_send(&self, batch: &Arc<WriteBatch>) -> Option<WritePartOutcome> {
+    pub async fn try_send(&self, batch: &Arc<WriteBatch>) -> Option<WriteOutcome> {
         let primary = self.nodes[self.primary()].running.as_ref()?;
         let prepared = primary.preparer.prepare(batch, 0).await;
         self.send_prepared(batch, prepared, Hlc::ZERO).await
@@ -190,7 +163,7 @@ impl TestCluster {
         batch: &Arc<WriteBatch>,
         prepared: Option<PreparedWrite>,
         after_hlc: Hlc,
-    ) -> Option<WritePartOutcome> {
+    ) -> Option<WriteOutcome> {
         let (reply, response) = oneshot::channel();
         let write = PartWriteRequest {
             batch: Arc::clone(batch),
@@ -210,7 +183,7 @@ impl TestCluster {
     /// Sends a request to the primary until it is written.
     pub async fn send(&self, batch: &Arc<WriteBatch>) -> WriteReceipt {
         for _ in 0..400 {
-            if let Some(WritePartOutcome::Written { receipt, .. }) = self.try_send(batch).await {
+            if let Some(WriteOutcome::Written { receipt, .. }) = self.try_send(batch).await {
                 return receipt;
             }
             sleep(Duration::from_millis(50)).await;

@@ -1,33 +1,13 @@
 //! Tests of two regions with real drivers, whose replication streams go through in-memory logs.
 
-use super::{
-    cluster::TestCluster,
-    logs::Topics,
-    node::{SHARD, TestClock},
-};
-use crate::{
-    region_link::{
-        CopiedStreamPosition, RegionCopyCommand, RegionCopyError, RegionCopyEvent, StreamProblem,
-    },
-    shard::prepare::tests::{catalog_of, set},
-};
+use super::{cluster::TestCluster, logs::Topics, node::{SHARD, TestClock}};
+use crate::{region_link::{CopiedStreamPosition, RegionCopyCommand, RegionCopyError, RegionCopyEvent, StreamProblem}, shard::prepare::tests::{catalog_of, set}};
 use bytes::Bytes;
-use datapath::write::writer::{RowChange, WritePartOutcome};
-use proto::{
-    entry::EntryKind,
-    id::{Incarnation, RegionId},
-    link::{LinkRecord, decode},
-    reason::ErrorReason,
-    row::Row,
-    tombstone::TombstoneWatermarks,
-};
+use datapath::write::writer::RowChange;
+use replication::{write::WriteOutcome, link::RegionCopy};
+use proto::{entry::EntryKind, id::{Incarnation, RegionId}, link::{LinkRecord, decode}, reason::ErrorReason, row::Row, tombstone::TombstoneWatermarks};
 use registry::{Catalog, RegistryCommand, RegistryRequest, regions::RegionOperation};
-use replication::link::RegionCopy;
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::{BTreeMap, BTreeSet}, sync::Arc, time::Duration};
 use tokio::{sync::mpsc, time::sleep};
 
 pub const EU: RegionId = RegionId(1);
@@ -457,8 +437,8 @@ async fn drained_region_refuses_writes_under_every_primary_until_it_rejoins() {
     let first = regions.eu.send(&batch).await;
     let drained = catalog_after(&regions.eu.catalog, RegionOperation::Drain);
     regions.eu.update_catalog(&[0], &drained).await;
-    let is_refused = |response: Option<WritePartOutcome>| match response {
-        Some(WritePartOutcome::Refused { error, .. }) => error.reason == ErrorReason::NoWritesHere,
+    let is_refused = |response: Option<WriteOutcome>| match response {
+        Some(WriteOutcome::Refused { error, .. }) => error.reason == ErrorReason::NoWritesHere,
         _ => false,
     };
     let rejected_batch = regions.eu.batch(0..10);
@@ -469,7 +449,7 @@ async fn drained_region_refuses_writes_under_every_primary_until_it_rejoins() {
     regions.eu.promote(1).await;
     for _ in 0..40 {
         let response = regions.eu.try_send(&rejected_batch).await;
-        assert!(!matches!(response, Some(WritePartOutcome::Written { .. })));
+        assert!(!matches!(response, Some(WriteOutcome::Written { .. })));
         sleep(Duration::from_millis(50)).await;
     }
     assert!(is_refused(regions.eu.try_send(&rejected_batch).await));

@@ -2,13 +2,9 @@
 
 use super::{cluster::TestCluster, node::SHARD};
 use crate::shard::check_no_loss_since;
-use datapath::write::writer::{EventOrigin, ReaderToken, WriteBatch, WritePartOutcome};
-use proto::{
-    id::{Epoch, Incarnation, ShardId},
-    reason::ErrorReason,
-    row::EventWriter,
-};
-use replication::FencingToken;
+use datapath::write::writer::{EventOrigin, ReaderToken, WriteBatch};
+use replication::{write::WriteOutcome, FencingToken};
+use proto::{id::{Epoch, Incarnation, ShardId}, reason::ErrorReason, row::EventWriter};
 use std::sync::Arc;
 
 /// Creates a request of the reader that had this token.
@@ -31,7 +27,7 @@ async fn rows_of_a_replaced_reader_are_refused_unless_they_were_written_before()
     let next = read_batch(&mut cluster, new_fence);
     cluster.send(&next).await;
     let late = read_batch(&mut cluster, old_fence);
-    let Some(WritePartOutcome::Refused { error, retry_after }) = cluster.try_send(&late).await
+    let Some(WriteOutcome::Refused { error, retry_after }) = cluster.try_send(&late).await
     else {
         panic!("the rows of a replaced reader were accepted");
     };
@@ -43,7 +39,7 @@ async fn rows_of_a_replaced_reader_are_refused_unless_they_were_written_before()
     let outcome = cluster.try_send(&joined).await;
     assert_eq!(
         outcome,
-        Some(WritePartOutcome::Refused { error, retry_after }),
+        Some(WriteOutcome::Refused { error, retry_after }),
         "one of its readers was replaced"
     );
 }
@@ -61,7 +57,7 @@ fn sender_of_events_is_refused_after_a_data_loss_of_any_shard() {
             incarnations,
         };
         match check_no_loss_since(&fences, origin).err()? {
-            WritePartOutcome::Refused { error, .. } => Some(error.reason),
+            WriteOutcome::Refused { error, .. } => Some(error.reason),
             other => panic!("{other:?}"),
         }
     };

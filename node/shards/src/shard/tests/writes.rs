@@ -2,12 +2,8 @@
 
 use super::cluster::TestCluster;
 use crate::shard::prepare::tests::set;
-use datapath::write::writer::WritePartOutcome;
-use proto::{
-    environment::Clock as _,
-    hlc::Hlc,
-    row::{Cell, CellValue, Row},
-};
+use replication::write::WriteOutcome;
+use proto::{environment::Clock as _, hlc::Hlc, row::{Cell, CellValue, Row}};
 use std::sync::Arc;
 
 /// Creates a cluster with one replica, in which customers 0 and 1 have the values 1 and 1.
@@ -18,10 +14,10 @@ async fn new_cluster() -> TestCluster {
     cluster
 }
 
-fn accepted_rows(response: Option<WritePartOutcome>) -> u32 {
+fn accepted_rows(response: Option<WriteOutcome>) -> u32 {
     match response {
-        Some(WritePartOutcome::Written { receipt, .. }) => receipt.outcome.accepted,
-        Some(WritePartOutcome::Refused { .. } | WritePartOutcome::Unknown) | None => 0,
+        Some(WriteOutcome::Written { receipt, .. }) => receipt.outcome.accepted,
+        Some(WriteOutcome::Refused { .. } | WriteOutcome::Unknown) | None => 0,
     }
 }
 
