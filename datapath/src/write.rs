@@ -20,19 +20,18 @@ use crate::{
 use bytes::Bytes;
 use proto::{
     environment::{Clock, Entropy},
-    id::{RegionId, ResidencyId, Revision},
+    id::{RegionId, ResidencyId, Revision, SourcePartition},
     limits::{ROWS_PER_WRITE, TOKEN_BYTES},
     panic_guard::catch_async_decoder_panic,
     reason::ErrorReason,
     request::{RequestId, RowRejection},
-    row::EventWriter,
-    version::ChangelogPosition,
 };
 use rows::{ParsedRows, RowParser, count_deleted_rows, count_rows, count_written_rows};
 use std::{collections::BTreeSet, sync::Arc};
 use wire::packed::{self, delete_request::What as DeleteTarget};
 use writer::{
-    AckLevel, EventOrigin, RowChange, ShardWriter, SlowestShard, WriteBatch, WriteBatchOutcome,
+    AckLevel, BatchKind, EventBatch, EventOffset, EventOrigin, ShardWriter, SlowestShard,
+    WriteBatch, WriteBatchOutcome, WriteContent,
 };
 
 /// Executes writes.
@@ -53,7 +52,7 @@ struct WriteContext {
     deadline: Deadline,
     trace: Option<TraceContext>,
     row_counts: Vec<usize>,
-    events: Option<EventOrigin>,
+    kind: BatchKind,
 }
 
 /// The result of a write.
@@ -105,7 +104,7 @@ impl WriteExecutor {
             value_region: self.value_region(catalog, &request.value_region)?,
             deadline,
             trace,
-            events: None,
+            kind: BatchKind::Request,
             row_counts: count_rows_of_writes(
                 request.writes.iter().map(|rows| count_written_rows(project, rows)),
             )?,
@@ -117,7 +116,8 @@ impl WriteExecutor {
             catch_async_decoder_panic(parse).await??;
         }
         if let Some(past_events) = &request.past_events {
-            context.events = Some(place_events(past_events, &context.row_counts, &mut rows)?);
+            context.kind =
+                BatchKind::Events(place_events(past_events, &context.row_counts, &mut rows)?);
         }
         self.execute(catalog, project, rows, context).await
     }
@@ -142,7 +142,7 @@ impl WriteExecutor {
             value_region: self.value_region(catalog, "")?,
             deadline,
             trace,
-            events: None,
+            kind: BatchKind::Request,
             row_counts: count_rows_of_writes(
                 views.iter().map(|view| count_deleted_rows(view, &request.keys)),
             )?,
@@ -191,7 +191,7 @@ impl WriteExecutor {
             value_region: self.value_region(catalog, "")?,
             deadline,
             trace: None,
-            events: None,
+            kind: BatchKind::Request,
             row_counts: vec![1; views.len()],
         };
         let (parser, mut rows) = (RowParser { catalog, project }, ParsedRows::default());
@@ -223,7 +223,7 @@ impl WriteExecutor {
         context: WriteContext,
     ) -> Result<CompletedWrite, ApiError> {
         let ParsedRows { rows: routed_rows, rejected, .. } = rows;
-        let WriteContext { id, ack, token, value_region, deadline, trace, row_counts, events } =
+        let WriteContext { id, ack, token, value_region, deadline, trace, row_counts, kind } =
             context;
         let parts = group::group(routed_rows);
         let batch = Arc::new(WriteBatch {
@@ -235,8 +235,7 @@ impl WriteExecutor {
             value_region,
             deadline,
             trace,
-            reader: None,
-            events,
+            kind,
             parts,
         });
         let outcome = if batch.parts.is_empty() {
@@ -262,8 +261,8 @@ fn place_events(
     past: &packed::PastEvents,
     row_counts: &[usize],
     rows: &mut ParsedRows,
-) -> Result<EventOrigin, ApiError> {
-    let are_events = rows.rows.iter().all(|it| matches!(it.row.change, RowChange::Event(_)));
+) -> Result<EventBatch, ApiError> {
+    let are_events = rows.rows.iter().all(|it| it.row.content.is_event());
     if !are_events
         || row_counts != [past.offsets.len()]
         || !past.offsets.is_sorted_by(|one, next| one < next)
@@ -272,14 +271,14 @@ fn place_events(
         return Err(ApiError::for_field(ErrorReason::InvalidRequest, "past_events", message));
     }
     for routed in &mut rows.rows {
-        routed.row.position =
-            Some(ChangelogPosition { changelog: 0, offset: past.offsets[routed.row.row as usize] });
+        if let WriteContent::Event(event) = &mut routed.row.content {
+            let offset = past.offsets[routed.row.row as usize];
+            event.offset = Some(EventOffset { partition: SourcePartition(0), offset });
+        }
     }
-    Ok(EventOrigin {
-        writer: EventWriter::Backfill,
-        topic: past.fingerprint,
+    Ok(EventBatch {
+        origin: EventOrigin::Backfill { fingerprint: past.fingerprint },
         incarnations: past.incarnations,
-        is_synchronized: false,
     })
 }
 

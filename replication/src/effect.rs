@@ -1,7 +1,17 @@
 //! The effects that a shard's replica protocol requests. The driver carries them out in order.
 
-use crate::{closed_timestamps::CloseRound, configuration::{ConfigProposal, FencingToken}, context::MonotonicMicros, entry::LogEntry, message::{IgnoreReason, ReplicaMessage}, write::{ReplyId, WriteOutcome, ShardWriteError}};
-use proto::{hlc::Hlc, id::{LogPosition, NodeId, Position, ProcessRunId, ReplicaId}};
+use crate::{
+    closed_timestamps::CloseRound,
+    configuration::{ConfigProposal, FencingToken},
+    context::MonotonicMicros,
+    entry::LogEntry,
+    message::{IgnoreReason, ReplicaMessage},
+    write::{ReplyId, ShardWriteError, WriteOutcome},
+};
+use proto::{
+    hlc::Hlc,
+    id::{LogPosition, NodeId, Position, ProcessRunId, ReplicaId},
+};
 
 /// Identifies one write to the store's log. Reports of written or durable data name the last write
 /// that they cover. A log position could not serve for this, because a position can be assigned

@@ -1,9 +1,17 @@
 //! The write request that a shard's protocol receives, and its outcome.
 
 use crate::{configuration::FencingToken, deduplication::WriteReceipt};
-use proto::{entry::HEADER_BYTES, hlc::Hlc, id::{NodeId, ResidencyId, RegionId}, limits::{ENTRY_BYTES, ROWS_PER_ENTRY}, reason::{ErrorReason, RequestError}, record::UnsealedRecord, request::{RequestFingerprint, RequestId, RequestPartNumber, RowRejection, RowSummary}};
+use proto::{
+    entry::HEADER_BYTES,
+    hlc::Hlc,
+    id::{NodeId, RegionId, ResidencyId},
+    limits::{ENTRY_BYTES, ROWS_PER_ENTRY},
+    reason::{ErrorReason, RequestError},
+    record::UnsealedRecord,
+    request::{RequestFingerprint, RequestId, RequestPartNumber, RowRejection, RowSummary},
+};
 use smallvec::SmallVec;
-use std::{time::Duration, collections::BTreeSet};
+use std::{collections::BTreeSet, time::Duration};
 
 /// The size of an entry's header plus the length and padding of its extras, which take less than
 /// two alignments.

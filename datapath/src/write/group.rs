@@ -106,7 +106,6 @@ mod tests {
 
     fn routed_row(row: u32, shard: u16, residency: u16, entry_bytes: usize) -> RoutedRow {
         let row = WriteRow {
-            position: None,
             write: 0,
             row,
             view: ViewId(1),
@@ -114,7 +113,7 @@ mod tests {
             key: EntityKey::new(),
             hash: KeyHash(u64::from(row)),
             event_time: None,
-            change: RowChange::Delete,
+            content: RowChange::Delete.into(),
         };
         RoutedRow { shard: ShardId(shard), residency: ResidencyId(residency), entry_bytes, row }
     }

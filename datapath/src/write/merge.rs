@@ -1,9 +1,12 @@
 //! Step 5 of a write: acknowledges it. Combines the outcomes of the parts into one response.
 
 use super::writer::{WriteBatchOutcome, WritePart};
-use replication::{write::{WriteOutcome, Copies}, deduplication::WriteReceipt};
 use crate::error::ApiError;
 use proto::request::{RequestId, RowRejection, RowSummary};
+use replication::{
+    deduplication::WriteReceipt,
+    write::{Copies, WriteOutcome},
+};
 use wire::packed;
 
 /// The request, as far as its response depends on it.

@@ -2,10 +2,10 @@
 //! this node, to another node (`rpc`) or to another region (`forwarding`).
 
 pub mod attempts;
+mod batch_outcome;
 pub mod codec;
 pub mod confirmations;
 pub mod forwarding;
 pub mod part_attempt;
-mod batch_outcome;
 pub mod router;
 pub mod rpc;

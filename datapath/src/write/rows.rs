@@ -3,7 +3,7 @@
 
 use super::{
     column::{self, FeatureValues},
-    writer::{RowChange, WriteRow},
+    writer::{EventWrite, RowChange, WriteContent, WriteRow},
 };
 use crate::{
     catalog::{GatewayCatalog, GatewayProject, GatewayView, ViewKind},
@@ -207,12 +207,11 @@ impl RowParser<'_> {
                     let event_time = times.for_row(row)?;
                     Ok((key, shard, event_time, changes.for_row(row, &mut cells)?))
                 });
-            let routed_row = parsed_row.and_then(|(key, shard, event_time, change)| {
-                let entry_bytes = measure_row(key.as_bytes().len(), &change, &view.schema)?;
+            let routed_row = parsed_row.and_then(|(key, shard, event_time, content)| {
+                let entry_bytes = measure_row(key.as_bytes().len(), &content, &view.schema)?;
                 let hash = key.hash();
                 let (view, schema) = (view, view.schema.version());
                 let row = WriteRow {
-                    position: None,
                     write,
                     row: number,
                     view: view.id,
@@ -220,7 +219,7 @@ impl RowParser<'_> {
                     key,
                     hash,
                     event_time,
-                    change,
+                    content,
                 };
                 Ok(RoutedRow { shard, residency: view.residency, entry_bytes, row })
             });
@@ -379,11 +378,15 @@ impl RowChanges {
     }
 
     /// Returns the change of a row. `cells` is where its cells are collected.
-    fn for_row(&self, row: usize, cells: &mut CellListBuilder) -> Result<RowChange, RequestError> {
+    fn for_row(
+        &self,
+        row: usize,
+        cells: &mut CellListBuilder,
+    ) -> Result<WriteContent, RequestError> {
         let columns = match self {
             Self::Set(columns, _) | Self::Add(columns, _) => columns,
-            Self::Delete => return Ok(RowChange::Delete),
-            Self::Erase => return Ok(RowChange::Erase),
+            Self::Delete => return Ok(RowChange::Delete.into()),
+            Self::Erase => return Ok(RowChange::Erase.into()),
         };
         let pushed = columns.iter().try_for_each(|column| column.push_cell(row, cells));
         if let Err(error) = pushed {
@@ -392,13 +395,13 @@ impl RowChanges {
         }
         let cells = cells.finish_row();
         if matches!(self, Self::Add(..)) {
-            return Ok(RowChange::Event(cells));
+            return Ok(WriteContent::Event(EventWrite { fields: cells, offset: None }));
         }
         if cells.count() == 0 {
             let message = "the row sets no feature; name one, or delete the row";
             return Err(RequestError::new(ErrorReason::InvalidRequest, message));
         }
-        Ok(RowChange::Set(cells))
+        Ok(RowChange::Set(cells).into())
     }
 }
 
@@ -407,14 +410,14 @@ impl RowChanges {
 /// a second record, with the merged row.
 pub fn measure_row(
     key_bytes: usize,
-    change: &RowChange,
+    content: &WriteContent,
     schema: &RowSchema,
 ) -> Result<usize, RequestError> {
     const OVERHEAD: usize = 96;
-    let Some(cells) = change.cells() else {
+    let Some(cells) = content.cells() else {
         return Ok(OVERHEAD + key_bytes);
     };
-    if matches!(change, RowChange::Event(_)) {
+    if content.is_event() {
         return check_row_size(OVERHEAD + key_bytes + cells.as_bytes().len());
     }
     let columns = schema.columns();

@@ -6,7 +6,18 @@
 use crate::{deadline::Deadline, trace::TraceContext};
 use async_trait::async_trait;
 use bytes::Bytes;
-use proto::{cell_list::CellList, id::{Epoch, Incarnation, NodeId, ProjectId, RegionId, ResidencyId, Revision, SchemaVersion, ShardId, ViewId}, key::{EntityKey, KeyHash}, request::{RequestId, RequestPartNumber}, row::EventWriter, time::EventTime, version::ChangelogPosition};
+use proto::{
+    cell_list::CellList,
+    id::{
+        Epoch, Incarnation, NodeId, ProjectId, RegionId, ResidencyId, Revision, SchemaVersion,
+        ShardId, SourcePartition, ViewId,
+    },
+    key::{EntityKey, KeyHash},
+    request::{RequestId, RequestPartNumber},
+    row::EventWriter,
+    time::EventTime,
+    version::ChangelogPosition,
+};
 use replication::write::WriteOutcome;
 use std::{sync::Arc, time::Duration};
 
@@ -48,18 +59,50 @@ pub struct WriteBatch {
     pub deadline: Deadline,
     /// The caller's trace context.
     pub trace: Option<TraceContext>,
-    /// Set if the rows come from a Kafka topic that this node reads.
-    pub reader: Option<ReaderToken>,
-    /// Set if the rows are events with offsets.
-    pub events: Option<EventOrigin>,
+    pub kind: BatchKind,
     /// The rows, in parts that each become one log entry of their shard.
     pub parts: Vec<WritePart>,
 }
 
-impl WriteBatch {
-    /// Whether its sender repeats each refused part before it goes on, and skips none.
-    pub const fn is_sequential(&self) -> bool {
-        self.reader.is_some() || self.events.is_some()
+/// What a batch contains, and so what makes it safe to send again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BatchKind {
+    /// A client's request, which a primary recognizes by its id. It may write rows to some views and
+    /// events to others.
+    Request,
+    /// Rows from a Kafka topic. Writing them again does no harm, provided that only one node reads
+    /// each partition.
+    Rows { reader: ReaderToken },
+    /// Events from a sequence that can be read again, such as a topic.
+    Events(EventBatch),
+}
+
+impl BatchKind {
+    /// Whether the sender repeats each refused part before it goes on, and skips none.
+    pub const fn is_sequential(self) -> bool {
+        match self {
+            Self::Request => false,
+            Self::Rows { .. } | Self::Events(_) => true,
+        }
+    }
+
+    /// The sender's right to read its partition, if the batch comes from Kafka.
+    pub const fn reader(self) -> Option<ReaderToken> {
+        match self {
+            Self::Request => None,
+            Self::Rows { reader } => Some(reader),
+            Self::Events(events) => match events.origin {
+                EventOrigin::Topic { reader, .. } => Some(reader),
+                EventOrigin::Backfill { .. } | EventOrigin::Fill { .. } => None,
+            },
+        }
+    }
+
+    pub const fn event_origin(self) -> Option<EventOrigin> {
+        match self {
+            Self::Request | Self::Rows { .. } => None,
+            Self::Events(events) => Some(events.origin),
+        }
     }
 }
 
@@ -74,17 +117,60 @@ pub struct ReaderToken {
     pub epoch: Epoch,
 }
 
-/// The topic or the backfill that events come from. Their partitions and offsets are in [`WriteRow::position`].
+/// What all events of a batch have in common.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct EventOrigin {
-    pub writer: EventWriter,
-    /// See [`aggregate::TopicOffset::topic`]. For a backfill, its fingerprint.
-    pub topic: u32,
+pub struct EventBatch {
+    pub origin: EventOrigin,
     /// The sum of the incarnations of the region's shards when the sender began. After any data loss it is
     /// larger, and senders start again: a later event would hide the lost ones of its key for ever.
     pub incarnations: u64,
-    /// Whether the readers of other partitions send at the same time, so that primaries should wait for them.
-    pub is_synchronized: bool,
+}
+
+/// The sequence that events are read from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EventOrigin {
+    /// A partition of a Kafka topic.
+    Topic {
+        topic: EventTopic,
+        reader: ReaderToken,
+        /// Whether the readers of other partitions send at the same time, so that primaries should wait for them.
+        is_synchronized: bool,
+    },
+    /// The files of `atoll load`, which the fingerprint identifies.
+    Backfill { fingerprint: u32 },
+    /// The history of region `origin`, for the totals that a version of the schema has added. The
+    /// sender has already added these events up, so the batch contains one stored row for each key.
+    Fill { origin: RegionId, version: SchemaVersion },
+}
+
+/// A Kafka topic with events.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct EventTopic {
+    /// The owner of the partial aggregates in which the topic's events are counted.
+    pub writer: EventWriter,
+    /// A hash of the topic's id, which changes when the topic is created again.
+    pub id_hash: u32,
+}
+
+impl EventOrigin {
+    /// The owner of the partial aggregates in which these events are counted.
+    pub const fn writer(self) -> EventWriter {
+        match self {
+            Self::Topic { topic, .. } => topic.writer,
+            Self::Backfill { .. } => EventWriter::Backfill,
+            Self::Fill { origin, version } => EventWriter::Fill { origin, version },
+        }
+    }
+
+    /// Identifies the sequence within which offsets can be compared. Each key stores it beside its
+    /// offsets, as [`aggregate::TopicOffset::topic`].
+    pub const fn sequence_id(self) -> u32 {
+        match self {
+            Self::Topic { topic, .. } => topic.id_hash,
+            Self::Backfill { fingerprint } => fingerprint,
+            Self::Fill { .. } => 0,
+        }
+    }
 }
 
 /// Rows with the same shard and residency that become one log entry and are therefore atomic.
@@ -99,7 +185,7 @@ pub struct WritePart {
     pub rows: Vec<WriteRow>,
 }
 
-/// One row of a request.
+/// One row of a request, which either changes the features of a key or is an event of that key.
 #[derive(Debug, Clone, PartialEq)]
 pub struct WriteRow {
     /// The index of the write in the request.
@@ -115,18 +201,92 @@ pub struct WriteRow {
     /// The event time. If the request has none, the shard's primary uses the write time. It also
     /// does so in views that are ordered by write time.
     pub event_time: Option<EventTime>,
-    /// Set if the row comes from a partition of a Kafka topic, which orders it against deletions. The
-    /// `changelog` of an event is the number of its partition.
-    pub position: Option<ChangelogPosition>,
-    /// What the write does to the row.
-    pub change: RowChange,
+    pub content: WriteContent,
 }
 
 impl WriteRow {
     /// Whether both are events of one key. Adjacent ones are added together.
     pub fn is_event_of_same_key(&self, other: &Self) -> bool {
-        matches!((&self.change, &other.change), (RowChange::Event(_), RowChange::Event(_)))
+        self.content.is_event()
+            && other.content.is_event()
             && (self.view, self.hash, &self.key) == (other.view, other.hash, &other.key)
+    }
+}
+
+/// What is written for a key.
+#[derive(Debug, Clone, PartialEq)]
+pub enum WriteContent {
+    Row(RowWrite),
+    Event(EventWrite),
+}
+
+/// A change of a stored row. The merge rule decides whether it wins, so a repeat does no harm.
+#[derive(Debug, Clone, PartialEq)]
+pub struct RowWrite {
+    pub change: RowChange,
+    /// Set if the change comes from a partition of a Kafka topic, which orders it against deletions.
+    pub position: Option<ChangelogPosition>,
+}
+
+/// An event of an aggregate view. It is added to totals, so a repeat must be recognized and skipped.
+#[derive(Debug, Clone, PartialEq)]
+pub struct EventWrite {
+    pub fields: CellList,
+    /// Set in a batch of the kind [`BatchKind::Events`].
+    pub offset: Option<EventOffset>,
+}
+
+/// The place of an event in its [`EventOrigin`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct EventOffset {
+    pub partition: SourcePartition,
+    pub offset: u64,
+}
+
+impl From<RowChange> for WriteContent {
+    fn from(change: RowChange) -> Self {
+        Self::Row(RowWrite { change, position: None })
+    }
+}
+
+impl WriteContent {
+    pub const fn is_event(&self) -> bool {
+        matches!(self, Self::Event(_))
+    }
+
+    pub const fn as_row(&self) -> Option<&RowWrite> {
+        match self {
+            Self::Row(write) => Some(write),
+            Self::Event(_) => None,
+        }
+    }
+
+    pub const fn as_event(&self) -> Option<&EventWrite> {
+        match self {
+            Self::Row(_) => None,
+            Self::Event(event) => Some(event),
+        }
+    }
+
+    /// The change of the row, unless this is an event.
+    pub fn change(&self) -> Option<&RowChange> {
+        self.as_row().map(|write| &write.change)
+    }
+
+    /// The features that are set, or the fields of the event.
+    pub const fn cells(&self) -> Option<&CellList> {
+        match self {
+            Self::Row(write) => write.change.cells(),
+            Self::Event(event) => Some(&event.fields),
+        }
+    }
+
+    /// The size of the encoded values.
+    pub fn value_bytes(&self) -> usize {
+        match self {
+            Self::Row(write) => write.change.value_bytes(),
+            Self::Event(event) => event.fields.as_bytes().len(),
+        }
     }
 }
 
@@ -145,15 +305,13 @@ pub enum RowChange {
     /// Deletes the row regardless of event times, and also discards writes to it that have not
     /// arrived yet.
     Erase,
-    /// Adds an event with these fields to a key of an aggregate view.
-    Event(CellList),
 }
 
 impl RowChange {
-    /// The features that the change sets, or the fields of its event.
+    /// The features that the change sets.
     pub const fn cells(&self) -> Option<&CellList> {
         match self {
-            Self::Set(cells) | Self::Replace(cells) | Self::Event(cells) => Some(cells),
+            Self::Set(cells) | Self::Replace(cells) => Some(cells),
             Self::Delete | Self::Restore(_) | Self::Erase => None,
         }
     }
@@ -161,7 +319,7 @@ impl RowChange {
     /// The size of the encoded values.
     pub fn value_bytes(&self) -> usize {
         match self {
-            Self::Set(cells) | Self::Replace(cells) | Self::Event(cells) => cells.as_bytes().len(),
+            Self::Set(cells) | Self::Replace(cells) => cells.as_bytes().len(),
             Self::Restore(record) => record.len(),
             Self::Delete | Self::Erase => 0,
         }
@@ -192,4 +350,3 @@ pub struct SlowestShard {
     /// The time until it answered.
     pub elapsed: Duration,
 }
-

@@ -145,7 +145,7 @@ fn to_changes(
     let mut rows = BTreeMap::<_, (Row, &WriteRow)>::new();
     for (routed, known_time) in &backfill.rows {
         let write = &routed.row;
-        let is_deletion = matches!(write.change, RowChange::Delete);
+        let is_deletion = write.content.change() == Some(&RowChange::Delete);
         // Where one period of validity ends and the next one begins, the row must follow the deletion.
         let order = if is_deletion { 0 } else { backfill.sequence.min(0xfffe) + 1 };
         let write_time = Hlc(Hlc::from_millis(known_time.micros() / 1_000).0 + order);
@@ -184,7 +184,7 @@ fn set_cells(
     version: CellVersion,
     region: RegionId,
 ) {
-    for (feature, content) in write.change.cells().into_iter().flat_map(CellList::to_values) {
+    for (feature, content) in write.content.cells().into_iter().flat_map(CellList::to_values) {
         let combine = schema.column(feature).map_or(Combine::Latest, |column| column.combine);
         row.set(feature, Cell::new(version, content, combine, region));
     }

@@ -10,12 +10,24 @@
 //! No event hides another. Those of a key become adjacent, so that its primary adds them together. They
 //! are never added up here: a batch that is read again has other bounds.
 
-use datapath::write::{group::group, rows::RoutedRow, writer::{RowChange, WritePart}};
-use replication::{write::WriteOutcome, deduplication::WriteReceipt};
+use datapath::write::{
+    group::group,
+    rows::RoutedRow,
+    writer::{RowChange, RowWrite, WriteContent, WritePart},
+};
 use hashbrown::{HashTable, hash_table::Entry};
-use proto::{cell_list::CellList, id::ViewId, reason::{ErrorReason, RequestError}, version::{ChangelogPosition, OrderBy}};
+use proto::{
+    cell_list::CellList,
+    id::ViewId,
+    reason::{ErrorReason, RequestError},
+    version::{ChangelogPosition, OrderBy},
+};
+use replication::{deduplication::WriteReceipt, write::WriteOutcome};
 use serde::{Deserialize, Serialize};
-use std::{collections::{BTreeMap, HashSet}, time::Duration};
+use std::{
+    collections::{BTreeMap, HashSet},
+    time::Duration,
+};
 
 /// A source stops after this many successive records that cannot be used. A wrong schema would
 /// otherwise turn the whole topic into dead letters.
@@ -32,6 +44,11 @@ pub struct RecordChange {
 }
 
 impl RecordChange {
+    /// The change with its position, if it deletes the row.
+    pub(super) fn deletion(&self) -> Option<&RowWrite> {
+        self.row.row.content.as_row().filter(|write| write.change == RowChange::Delete)
+    }
+
     /// The hash of the key and the view.
     pub(super) fn hash(&self) -> u64 {
         self.row.row.hash.with_view(self.row.row.view)
@@ -115,8 +132,7 @@ const REPEAT_AFTER: Duration = Duration::from_millis(100);
 impl PendingWrite {
     /// Prepares changes, in the order of their records.
     pub fn new(mut changes: Vec<RecordChange>) -> Self {
-        if changes.first().is_some_and(|first| matches!(first.row.row.change, RowChange::Event(_)))
-        {
+        if changes.first().is_some_and(|first| first.row.row.content.is_event()) {
             changes.sort_by_cached_key(RecordChange::hash);
             return Self::for_rows(changes);
         }
@@ -131,8 +147,9 @@ impl PendingWrite {
                 ChangeFate::Hidden => false,
                 ChangeFate::JoinedWithDeletion(position) => {
                     let row = &mut change.row.row;
-                    let cells = row.change.cells().expect("only rows join a deletion");
-                    (row.change, row.position) = (RowChange::Replace(cells.clone()), position);
+                    let cells = row.content.cells().expect("only rows join a deletion");
+                    let change = RowChange::Replace(cells.clone());
+                    row.content = WriteContent::Row(RowWrite { change, position });
                     true
                 }
             });
@@ -153,7 +170,10 @@ impl PendingWrite {
                 record: change.record,
                 view: change.row.row.view,
                 hash: change.hash(),
-                is_replacement: matches!(change.row.row.change, RowChange::Replace(_)),
+                is_replacement: matches!(
+                    change.row.row.content.change(),
+                    Some(RowChange::Replace(_))
+                ),
             });
             change.row
         };
@@ -318,11 +338,10 @@ fn hide_rows(changes: &[RecordChange]) -> HiddenRows {
                 Coverage::Neither => {}
                 Coverage::LaterHidesEarlier => {
                     keys.insert(hash);
-                    let earlier = &changes[last].row.row;
-                    fates[index] = match (&earlier.change, &change.row.row.change) {
-                        (_, RowChange::Delete) => ChangeFate::Written,
-                        (RowChange::Delete, _) => ChangeFate::JoinedWithDeletion(earlier.position),
-                        _ => fates[last],
+                    fates[index] = match (changes[last].deletion(), change.deletion()) {
+                        (_, Some(_)) => ChangeFate::Written,
+                        (Some(earlier), None) => ChangeFate::JoinedWithDeletion(earlier.position),
+                        (None, None) => fates[last],
                     };
                     fates[last] = ChangeFate::Hidden;
                 }
@@ -353,7 +372,7 @@ fn compare(earlier: &RecordChange, later: &RecordChange) -> Coverage {
     }
     // Offsets order a deletion, whatever its event time.
     let (Some(earlier_cells), Some(later_cells)) =
-        (earlier.row.row.change.cells(), later.row.row.change.cells())
+        (earlier.row.row.content.cells(), later.row.row.content.cells())
     else {
         return Coverage::LaterHidesEarlier;
     };

@@ -19,13 +19,13 @@ use datapath::write::{
     event_time_limits::check_event_time,
     primaries::rpc::shard_of,
     rows::{RoutedRow, measure_row},
-    writer::{RowChange, WriteRow},
+    writer::{EventOffset, EventWrite, RowChange, RowWrite, WriteContent, WriteRow},
 };
 use parking_lot::RwLock;
 use proto::{
-    cell_list::{CellList, CellListBuilder},
+    cell_list::CellListBuilder,
     hlc::Hlc,
-    id::{SchemaVersion, ViewId},
+    id::{SchemaVersion, SourcePartition, ViewId},
     key::EntityKey,
     reason::{ErrorReason, RequestError},
     schema::RowSchema,
@@ -199,11 +199,13 @@ impl SourceDecoder {
             .collect()
     }
 
-    /// Decodes records of the partition that `changelog` identifies. Fails with the first schema that a
+    /// Decodes records of a partition, which `changelog` identifies among all topics.
+    /// Fails with the first schema that a
     /// decoder needs and that is not in `missing`.
     pub fn decode(
         &self,
         records: &[TopicRecord],
+        partition: SourcePartition,
         changelog: u64,
         catalog: &Catalog,
         now: EventTime,
@@ -241,8 +243,9 @@ impl SourceDecoder {
                                 catalog,
                                 now,
                             );
-                            let added = checked
-                                .and_then(|()| batch.add_outcome(outcome, view, position, catalog));
+                            let added = checked.and_then(|()| {
+                                batch.add_outcome(outcome, view, partition, position, catalog)
+                            });
                             if let Err(error) = added {
                                 batch.refuse(view, error);
                             }
@@ -457,6 +460,7 @@ impl DecodedBatch {
         &mut self,
         outcome: IngestOutcome,
         decoder: &ViewDecoder,
+        partition: SourcePartition,
         position: ChangelogPosition,
         catalog: &Catalog,
     ) -> Result<(), RequestError> {
@@ -467,9 +471,9 @@ impl DecodedBatch {
         let schema = view.schema(decoder.schema);
         let schema = schema.expect("a view keeps all its schemas");
         let record = self.results.len() - 1;
-        let mut add = |key, event_time, change, result| {
-            let mut row = route_row(view, schema, catalog, key, event_time, change)?;
-            row.row.position = Some(position);
+        let to_row = |change| WriteContent::Row(RowWrite { change, position: Some(position) });
+        let mut add = |key, event_time, content, result| {
+            let row = route_row(view, schema, catalog, key, event_time, content)?;
             let order = view.view.order_by;
             self.changes.push(RecordChange { record, order, row });
             self.results[record] = self.results[record].max(result);
@@ -477,13 +481,20 @@ impl DecodedBatch {
         };
         match outcome {
             IngestOutcome::Write(row) => {
-                add(row.key, row.event_time, to_change(view, row.cells), RecordResult::Written)?;
+                let content = match view.aggregates {
+                    None => to_row(RowChange::Set(row.cells)),
+                    Some(_) => WriteContent::Event(EventWrite {
+                        fields: row.cells,
+                        offset: Some(EventOffset { partition, offset: position.offset }),
+                    }),
+                };
+                add(row.key, row.event_time, content, RecordResult::Written)?;
                 row.previous_key.map_or(Ok(()), |key| {
-                    add(*key, row.event_time, RowChange::Delete, RecordResult::Deleted)
+                    add(*key, row.event_time, to_row(RowChange::Delete), RecordResult::Deleted)
                 })
             }
             IngestOutcome::Delete { key, event_time } => {
-                add(key, event_time, RowChange::Delete, RecordResult::Deleted)
+                add(key, event_time, to_row(RowChange::Delete), RecordResult::Deleted)
             }
             IngestOutcome::Skip(_) | IngestOutcome::SchemaNeeded(_) => Ok(()),
             IngestOutcome::Refuse(error) | IngestOutcome::Unrelated(error) => Err(error),
@@ -515,24 +526,22 @@ fn check_row(
     };
     let schema = view.schema(decoder.schema);
     let schema = schema.expect("a view keeps all its schemas");
-    if let Some(aggregates) = &view.aggregates {
-        let event = Event::new(&aggregates.schema, now, &row.cells, None);
-        event.map_err(|error| view.view.describe_event_error(error))?;
-    }
-    route_row(view, schema, catalog, row.key, row.event_time, to_change(view, row.cells))?;
-    match row
-        .event_time
-        .filter(|_| view.view.order_by == OrderBy::EventTime || view.aggregates.is_some())
-    {
+    let content = match &view.aggregates {
+        None => RowChange::Set(row.cells).into(),
+        Some(aggregates) => {
+            let event = Event::new(&aggregates.schema, now, &row.cells, None);
+            event.map_err(|error| view.view.describe_event_error(error))?;
+            WriteContent::Event(EventWrite { fields: row.cells, offset: None })
+        }
+    };
+    let uses_event_time = content.is_event() || view.view.order_by == OrderBy::EventTime;
+    route_row(view, schema, catalog, row.key, row.event_time, content)?;
+    match row.event_time.filter(|_| uses_event_time) {
         Some(time) => {
             check_event_time(time, view, catalog, Hlc::from_millis(now.micros() / 1_000)).map(drop)
         }
         None => Ok(()),
     }
-}
-
-const fn to_change(view: &CatalogView, cells: CellList) -> RowChange {
-    if view.aggregates.is_some() { RowChange::Event(cells) } else { RowChange::Set(cells) }
 }
 
 fn route_row(
@@ -541,7 +550,7 @@ fn route_row(
     catalog: &Catalog,
     key: EntityKey,
     event_time: Option<EventTime>,
-    change: RowChange,
+    content: WriteContent,
 ) -> Result<RoutedRow, RequestError> {
     let cluster = catalog.cluster_settings();
     let (project, entity) = (view.view.project, &view.entity);
@@ -561,7 +570,7 @@ fn route_row(
     Ok(RoutedRow {
         shard,
         residency: view.view.residency,
-        entry_bytes: measure_row(key.as_bytes().len(), &change, schema)?,
+        entry_bytes: measure_row(key.as_bytes().len(), &content, schema)?,
         row: WriteRow {
             write: 0,
             row: 0,
@@ -570,8 +579,7 @@ fn route_row(
             hash: key.hash(),
             key,
             event_time,
-            position: None,
-            change,
+            content,
         },
     })
 }

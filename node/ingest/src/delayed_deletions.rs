@@ -6,7 +6,6 @@
 
 use super::{batch::RecordChange, decoder::DecodedBatch};
 use crate::topic::TopicRecord;
-use datapath::write::writer::RowChange;
 use std::collections::{BTreeSet, HashSet};
 
 /// How long a deletion waits for its row. A producer may send the two in different requests.
@@ -53,7 +52,7 @@ impl DelayedDeletions {
         batch: &mut DecodedBatch,
         now_micros: u64,
     ) -> DeletionExchange {
-        let is_deletion = |change: &RecordChange| change.row.row.change == RowChange::Delete;
+        let is_deletion = |change: &RecordChange| change.deletion().is_some();
         if self.0.is_empty() && !batch.changes.iter().any(is_deletion) {
             return DeletionExchange::default();
         }

@@ -23,7 +23,10 @@ use datapath::{
     admission::{AdmissionController, AdmissionPermit, RequestClass},
     deadline::Deadline,
     traffic::TrafficLog,
-    write::writer::{AckLevel, EventOrigin, ShardWriter, WriteBatch, WritePart},
+    write::writer::{
+        AckLevel, BatchKind, EventBatch, EventOrigin, EventTopic, EventWrite, ShardWriter,
+        WriteBatch, WriteContent, WritePart,
+    },
 };
 use proto::{
     environment::{Clock, Entropy},
@@ -272,7 +275,7 @@ impl PartitionReader {
             .changes
             .iter()
             .map(|change| &change.row.row)
-            .filter(|row| row.change.cells().is_some());
+            .filter(|row| row.content.cells().is_some());
         PendingBatch {
             newest_event: rows.filter_map(|row| row.event_time).max(),
             deletions: if self.environment.injected_bug.has(InjectedBug::DeletionNotDelayed) {
@@ -451,10 +454,8 @@ impl PartitionReader {
     async fn decode(&self, records: &Arc<Vec<TopicRecord>>, first_offset: u64) -> DecodedBatch {
         let topic = &self.assignment.topic;
         let topic = format!("{} {}", topic.name, topic.id);
-        let changelog = match self.assignment.events {
-            Some(_) => self.partition.0.into(),
-            None => xxh3_64_with_seed(topic.as_bytes(), self.partition.0.into()),
-        };
+        let partition = self.partition;
+        let changelog = xxh3_64_with_seed(topic.as_bytes(), partition.0.into());
         let mut missing = MissingSchemas::new();
         let mut attempts = 0;
         loop {
@@ -462,7 +463,9 @@ impl PartitionReader {
             let catalog = Arc::clone(&self.environment.catalogs.borrow());
             let now = EventTime::saturating(self.environment.clock.now().wall_micros);
             let known_missing = missing.clone();
-            let work = move || decoder.decode(&records, changelog, &catalog, now, &known_missing);
+            let work = move || {
+                decoder.decode(&records, partition, changelog, &catalog, now, &known_missing)
+            };
             let schema = match self.environment.executor.run(work).await {
                 Ok(batch) => return batch,
                 Err(schema) => schema,
@@ -590,19 +593,18 @@ impl PartitionReader {
             value_region: source.value_region,
             deadline: Deadline(self.environment.clock.now().monotonic_micros() + timeout),
             trace: None,
-            reader: Some(self.assignment.token),
-            events: self.event_origin(is_synchronized),
+            kind: self.batch_kind(is_synchronized),
             parts,
         }
     }
 
-    fn event_origin(&self, is_synchronized: bool) -> Option<EventOrigin> {
+    fn batch_kind(&self, is_synchronized: bool) -> BatchKind {
         let bug = self.environment.injected_bug;
-        let pass = self
-            .assignment
-            .events
-            .as_ref()
-            .filter(|_| !bug.has(InjectedBug::EventsWithoutOffsets))?;
+        let reader = self.assignment.token;
+        let pass = self.assignment.events.as_ref();
+        let Some(pass) = pass.filter(|_| !bug.has(InjectedBug::EventsWithoutOffsets)) else {
+            return BatchKind::Rows { reader };
+        };
         let writer = if bug.has(InjectedBug::SourcesShareOnePartial) {
             EventWriter::Source(SourceId(1))
         } else if bug.has(InjectedBug::PartialOfRegion) {
@@ -610,12 +612,10 @@ impl PartitionReader {
         } else {
             EventWriter::Source(self.plan.source.id)
         };
-        Some(EventOrigin {
-            writer,
-            topic: xxh3_64(self.assignment.topic.id.as_bytes()) as u32,
-            incarnations: pass.incarnations,
-            is_synchronized,
-        })
+        let topic =
+            EventTopic { writer, id_hash: xxh3_64(self.assignment.topic.id.as_bytes()) as u32 };
+        let origin = EventOrigin::Topic { topic, reader, is_synchronized };
+        BatchKind::Events(EventBatch { origin, incarnations: pass.incarnations })
     }
 
     fn inject_bugs_of_events(&self, changes: &mut [RecordChange]) {
@@ -624,9 +624,15 @@ impl PartitionReader {
             changes.rotate_left(changes.len() / 2);
         }
         if has(InjectedBug::OffsetsOfBatches) {
-            let end = changes.last().and_then(|it| it.row.row.position).map_or(0, |it| it.offset);
-            let positions = changes.iter_mut().filter_map(|it| it.row.row.position.as_mut());
-            positions.for_each(|it| it.offset += end << 32);
+            let last = changes.last().and_then(|change| change.row.row.content.as_event()?.offset);
+            let end = last.map_or(0, |place| place.offset);
+            for change in changes {
+                if let WriteContent::Event(EventWrite { offset: Some(place), .. }) =
+                    &mut change.row.row.content
+                {
+                    place.offset += end << 32;
+                }
+            }
         }
     }
 

@@ -5,12 +5,11 @@
 
 use crate::node::Node;
 use anyhow::ensure;
-use datapath::write::writer::EventOrigin;
+use datapath::write::writer::{BatchKind, EventBatch, EventOrigin};
 use history::{EarlierEvents, History};
 use metadata::registry_client::outcome_to_revision;
 use proto::{
     id::{RegionId, SchemaVersion, ViewId},
-    row::EventWriter,
     time::EventTime,
 };
 use registry::{Catalog, RegistryRequest, catalog::CatalogView, fill::FillProgress};
@@ -147,12 +146,8 @@ impl FillJob {
         if events.progress.before_millis + QUIET_PERIOD.as_millis() as u64 > now_millis {
             return Ok(None);
         }
-        let origin = EventOrigin {
-            writer: EventWriter::Fill { origin: self.origin, version: self.version },
-            topic: 0,
-            incarnations,
-            is_synchronized: false,
-        };
+        let origin = EventOrigin::Fill { origin: self.origin, version: self.version };
+        let kind = BatchKind::Events(EventBatch { origin, incarnations });
         let mut failures = 0;
         let mut pause_after = |error: anyhow::Error| {
             failures += 1;
@@ -170,7 +165,7 @@ impl FillJob {
                 }
             };
             for rows in rows.chunks(ROWS_PER_WRITE) {
-                while let Err(error) = writer.write_cells(&self.view, rows, Some(origin)).await {
+                while let Err(error) = writer.write_cells(&self.view, rows, kind).await {
                     ensure!(error.reason.is_temporary(), error);
                     pause_after(error.into())?.await;
                 }

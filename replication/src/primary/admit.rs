@@ -1,8 +1,31 @@
 //! Admission of a write, and the append step. A refused write has no effect.
 
-use super::{Primary, open::{assign_timestamps, next_entry_header}, commit::written};
-use crate::{context::StepContext, deduplication::WriteReceipt, effect::{InvariantViolation, ReplicaEffect}, entry::LogEntry, limits::MAX_UNCOMMITTED_BYTES, replica_core::ReplicaCore, streams::StreamHead, write::{ENTRY_OVERHEAD_BYTES, PreparedRow, ReplyId, ShardWrite, ShardWriteError, WriteOutcome, WriteOrder}};
-use proto::{entry::{EntryBuilder, EntryHeader, EntryKind}, hlc::Hlc, id::Sequence, injected_bug::InjectedBug, limits::{ENTRY_BYTES, ROWS_PER_ENTRY}, record};
+use super::{
+    Primary,
+    commit::written,
+    open::{assign_timestamps, next_entry_header},
+};
+use crate::{
+    context::StepContext,
+    deduplication::WriteReceipt,
+    effect::{InvariantViolation, ReplicaEffect},
+    entry::LogEntry,
+    limits::MAX_UNCOMMITTED_BYTES,
+    replica_core::ReplicaCore,
+    streams::StreamHead,
+    write::{
+        ENTRY_OVERHEAD_BYTES, PreparedRow, ReplyId, ShardWrite, ShardWriteError, WriteOrder,
+        WriteOutcome,
+    },
+};
+use proto::{
+    entry::{EntryBuilder, EntryHeader, EntryKind},
+    hlc::Hlc,
+    id::Sequence,
+    injected_bug::InjectedBug,
+    limits::{ENTRY_BYTES, ROWS_PER_ENTRY},
+    record,
+};
 
 /// The space for the outcome and the fingerprint of a write without rejected rows.
 const USUAL_EXTRAS_BYTES: usize = 48;

@@ -1,8 +1,20 @@
 //! Commits entries and completes close rounds: the commit step of a write.
 
 use super::{Primary, SentCloseRound, peer::Peer, ship};
-use crate::{context::StepContext, deduplication::WriteReceipt, effect::ReplicaEffect, entry::LogEntry, message::{AppendAck, CompleteRound, IgnoreReason}, replica_core::ReplicaCore, write::{WriteOutcome, Copies, ShardWriteError}};
-use proto::{hlc::Hlc, id::{Position, Sequence}, injected_bug::InjectedBug};
+use crate::{
+    context::StepContext,
+    deduplication::WriteReceipt,
+    effect::ReplicaEffect,
+    entry::LogEntry,
+    message::{AppendAck, CompleteRound, IgnoreReason},
+    replica_core::ReplicaCore,
+    write::{Copies, ShardWriteError, WriteOutcome},
+};
+use proto::{
+    hlc::Hlc,
+    id::{Position, Sequence},
+    injected_bug::InjectedBug,
+};
 
 impl Primary {
     pub(super) fn on_ack(
@@ -80,7 +92,12 @@ impl Primary {
         self.peers.values().filter(is_required)
     }
 
-    fn reply_to_writers(&mut self, core: &ReplicaCore, entry: &LogEntry, effects: &mut Vec<ReplicaEffect>) {
+    fn reply_to_writers(
+        &mut self,
+        core: &ReplicaCore,
+        entry: &LogEntry,
+        effects: &mut Vec<ReplicaEffect>,
+    ) {
         let Some(reply_ids) = self.pending_replies.remove(&entry.header().position) else {
             return;
         };

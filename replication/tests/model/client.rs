@@ -1,9 +1,25 @@
 //! Clients that send new write requests and repeat old ones, whether or not these were answered.
 
-use super::{node::START_MILLIS, oracle::Oracle, simulation::{ReplicaSimulation, ReplicaSimulationAction}};
+use super::{
+    node::START_MILLIS,
+    oracle::Oracle,
+    simulation::{ReplicaSimulation, ReplicaSimulationAction},
+};
 use bytes::Bytes;
-use proto::{hlc::Hlc, id::{FeatureId, RegionId, ResidencyId, Revision, SchemaVersion, ViewId}, record::{RecordKind, UNKNOWN_WRITE_TIME, UnsealedRecord, encode}, request::{RequestFingerprint, RequestId, RequestPartNumber, RowSummary}, row::{Cell, CellValue, Row}, schema::{Column, RowSchema}, time::EventTime, version::CellVersion};
-use replication::{ReplicaEvent, write::{PreparedRow, ReplyId, ShardWrite, WriteOutcome, WriteOrder, ShardWriteError}};
+use proto::{
+    hlc::Hlc,
+    id::{FeatureId, RegionId, ResidencyId, Revision, SchemaVersion, ViewId},
+    record::{RecordKind, UNKNOWN_WRITE_TIME, UnsealedRecord, encode},
+    request::{RequestFingerprint, RequestId, RequestPartNumber, RowSummary},
+    row::{Cell, CellValue, Row},
+    schema::{Column, RowSchema},
+    time::EventTime,
+    version::CellVersion,
+};
+use replication::{
+    ReplicaEvent,
+    write::{PreparedRow, ReplyId, ShardWrite, ShardWriteError, WriteOrder, WriteOutcome},
+};
 
 pub struct Request {
     id: RequestId,
@@ -39,8 +55,7 @@ impl ModelClient {
                 request.is_done = true;
                 oracle.record_acknowledgement(now, (request.id, request.part), &receipt)
             }
-            WriteOutcome::Refused { .. }
-            | WriteOutcome::Unknown => Ok(()),
+            WriteOutcome::Refused { .. } | WriteOutcome::Unknown => Ok(()),
         }
     }
 }

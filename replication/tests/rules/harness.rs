@@ -1,8 +1,27 @@
 //! Test harness: one replica with a controlled clock, and helpers to send it events.
 
 use bytes::Bytes;
-use proto::{entry::{EntryBuilder, EntryHeader, EntryKind}, hlc::{Hlc, HybridClock}, id::{Epoch, Incarnation, LogPosition, NodeId, Position, ProcessRunId, RegionId, ReplicaId, ResidencyId, Revision, Sequence, ShardId, StoreId}, record::UnsealedRecord, request::{RequestFingerprint, RequestId, RequestPartNumber, RowSummary}};
-use replication::{FencingToken, InFlightBudget, LogEntry, LogWriteId, MonotonicMicros, PrimaryId, RecoveredLog, ReplicaEffect, ReplicaEvent, ReplicaMessage, ReplicaProtocol, ReplicaSetConfig, ShardReplicaId, StepContext, StepTime, closed_timestamps::CloseRound, message::{AppendAck, AppendRequest, ClockEcho, CompleteRound, LogEndReport, LogMismatch, ReplicaMessageBody}, write::{PreparedRow, ReplyId, ShardWrite, WriteOutcome, WriteOrder, ShardWriteError}};
+use proto::{
+    entry::{EntryBuilder, EntryHeader, EntryKind},
+    hlc::{Hlc, HybridClock},
+    id::{
+        Epoch, Incarnation, LogPosition, NodeId, Position, ProcessRunId, RegionId, ReplicaId,
+        ResidencyId, Revision, Sequence, ShardId, StoreId,
+    },
+    record::UnsealedRecord,
+    request::{RequestFingerprint, RequestId, RequestPartNumber, RowSummary},
+};
+use replication::{
+    FencingToken, InFlightBudget, LogEntry, LogWriteId, MonotonicMicros, PrimaryId, RecoveredLog,
+    ReplicaEffect, ReplicaEvent, ReplicaMessage, ReplicaProtocol, ReplicaSetConfig, ShardReplicaId,
+    StepContext, StepTime,
+    closed_timestamps::CloseRound,
+    message::{
+        AppendAck, AppendRequest, ClockEcho, CompleteRound, LogEndReport, LogMismatch,
+        ReplicaMessageBody,
+    },
+    write::{PreparedRow, ReplyId, ShardWrite, ShardWriteError, WriteOrder, WriteOutcome},
+};
 
 /// The wall clock of every test.
 pub const WALL_MILLIS: u64 = 1_795_000_000_000;

@@ -12,7 +12,7 @@ use proto::{
 };
 use replication::{
     RecoveredLog, ReplicaEffect, ReplicaEvent, ShardCheckpoint,
-    write::{PreparedRow, ShardWrite, ShardWriteError, WriteOutcome, WriteOrder},
+    write::{PreparedRow, ShardWrite, ShardWriteError, WriteOrder, WriteOutcome},
 };
 
 fn primary(in_sync: &[u64]) -> ReplicaHarness {

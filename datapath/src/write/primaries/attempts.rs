@@ -10,8 +10,8 @@
 //! tried only while no attempt may have reached a primary. Once the part may have been written in a
 //! region, it is attempted only there.
 
-use replication::write::WriteOutcome;
 use proto::reason::ErrorReason;
+use replication::write::WriteOutcome;
 use std::time::Duration;
 
 /// The delay before the first retry. It doubles with each retry up to [`MAX_BACKOFF`].
@@ -108,11 +108,7 @@ impl WriteAttempts {
             return RetryDecision::Retry { after };
         }
         // The refusal applies to the last attempt only. An earlier one may still succeed.
-        RetryDecision::Respond(if self.may_be_written {
-            WriteOutcome::Unknown
-        } else {
-            response
-        })
+        RetryDecision::Respond(if self.may_be_written { WriteOutcome::Unknown } else { response })
     }
 
     /// Whether the region accepts no writes at all and another one may accept the part, so that
@@ -145,7 +141,12 @@ fn means_no_primary(reason: ErrorReason) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::{hlc::Hlc, id::{Incarnation, Position, ResidencyId, Sequence}, reason::RequestError, request::RowSummary};
+    use proto::{
+        hlc::Hlc,
+        id::{Incarnation, Position, ResidencyId, Sequence},
+        reason::RequestError,
+        request::RowSummary,
+    };
     use replication::{deduplication::WriteReceipt, write::Copies};
 
     const LONG: RemainingTime = remaining_time(5_000, 5_000);
@@ -285,11 +286,8 @@ mod tests {
             (no_primary.clone(), 0),
         ]);
         assert_eq!(tried_regions, [0, 0, 0]);
-        let tried_regions = regions_tried(&[
-            (no_primary.clone(), 0),
-            (WriteOutcome::Unknown, 0),
-            (no_primary, 0),
-        ]);
+        let tried_regions =
+            regions_tried(&[(no_primary.clone(), 0), (WriteOutcome::Unknown, 0), (no_primary, 0)]);
         assert_eq!(tried_regions, [1, 1, 1]);
     }
 

@@ -1,23 +1,40 @@
 //! Merges the outcomes of a write's parts, which different regions may have accepted, into one
 //! response. Pure.
 
-use crate::write::{primaries::attempts::MAX_BACKOFF, writer::{WriteBatch, WriteBatchOutcome, WritePart}};
+use crate::write::{
+    primaries::attempts::MAX_BACKOFF,
+    writer::{WriteBatch, WriteBatchOutcome, WritePart},
+};
+use proto::{
+    id::{RegionId, ResidencyId, ShardId, StreamId},
+    reason::{ErrorReason, RequestError},
+    token::{ConsistencyToken, StreamPosition},
+};
 use replication::write::WriteOutcome;
-use proto::{id::{RegionId, ResidencyId, ShardId, StreamId}, reason::{ErrorReason, RequestError}, token::{ConsistencyToken, StreamPosition}};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The replication stream and the position of the entry that contains a part, if it was written.
-fn stream_position(own_region_id: RegionId, outcome: &WriteOutcome, shard: ShardId) -> Option<(StreamId, StreamPosition)> {
+fn stream_position(
+    own_region_id: RegionId,
+    outcome: &WriteOutcome,
+    shard: ShardId,
+) -> Option<(StreamId, StreamPosition)> {
     let WriteOutcome::Written { receipt, copies } = outcome else {
         return None;
     };
-    let stream = StreamId { origin: copies.origin(own_region_id), shard, residency: receipt.residency };
+    let stream =
+        StreamId { origin: copies.origin(own_region_id), shard, residency: receipt.residency };
     let position = StreamPosition { incarnation: receipt.incarnation, sequence: receipt.sequence };
     Some((stream, position))
 }
 
 /// Extends a token so that it covers a part.
-pub fn add_to_token(own_region_id: RegionId, outcome: &WriteOutcome, shard: ShardId, token: &mut ConsistencyToken) {
+pub fn add_to_token(
+    own_region_id: RegionId,
+    outcome: &WriteOutcome,
+    shard: ShardId,
+    token: &mut ConsistencyToken,
+) {
     if let WriteOutcome::Written { receipt, .. } = outcome
         && let Some((stream, position)) = stream_position(own_region_id, outcome, shard)
     {
@@ -60,7 +77,9 @@ pub fn merge_responses(
         if let WriteOutcome::Written { copies, .. } = part {
             let origin = copies.origin(own_region_id);
             regions.insert(origin);
-            confirmed.get_or_insert_with(|| copies.regions(own_region_id)).retain(|region| *region == origin || copies.confirmed_by.contains(region));
+            confirmed
+                .get_or_insert_with(|| copies.regions(own_region_id))
+                .retain(|region| *region == origin || copies.confirmed_by.contains(region));
         }
     }
     let to_names = |regions: BTreeSet<RegionId>| {
@@ -95,7 +114,11 @@ pub fn refuse_all(batch: &WriteBatch, error: &RequestError) -> WriteBatchOutcome
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::{hlc::Hlc, id::{Incarnation, Position, Sequence}, request::{RequestPartNumber, RowSummary}};
+    use proto::{
+        hlc::Hlc,
+        id::{Incarnation, Position, Sequence},
+        request::{RequestPartNumber, RowSummary},
+    };
     use replication::write::Copies;
 
     const EU: RegionId = RegionId(1);
@@ -112,7 +135,11 @@ mod tests {
             outcome: RowSummary::default(),
             fingerprint: None,
         };
-        let copies = Copies { replicas: 2, forwarded_to: (region != US).then_some(region), confirmed_by: confirmed.iter().copied().map(RegionId).collect() };
+        let copies = Copies {
+            replicas: 2,
+            forwarded_to: (region != US).then_some(region),
+            confirmed_by: confirmed.iter().copied().map(RegionId).collect(),
+        };
         WriteOutcome::Written { receipt, copies }
     }
 

@@ -27,16 +27,13 @@ pub use response::{decode_response, encode_response};
 const VERSION: u16 = 4;
 
 use crate::routing::message_header::{begin_message, finish_message, read_message};
-use replication::write::WriteOutcome;
 use bytes::Bytes;
 use proto::{codec::DecodeError, id::RegionId};
+use replication::write::WriteOutcome;
 use std::collections::BTreeSet;
 
 /// Encodes the response, and the regions that have the part.
-pub fn encode_forwarded(
-    response: &WriteOutcome,
-    confirmed_regions: &BTreeSet<RegionId>,
-) -> Bytes {
+pub fn encode_forwarded(response: &WriteOutcome, confirmed_regions: &BTreeSet<RegionId>) -> Bytes {
     let mut out = begin_message(VERSION, 256);
     let count = u16::try_from(confirmed_regions.len()).expect("there are at most 16 regions");
     out.extend(count.to_le_bytes());
@@ -48,9 +45,7 @@ pub fn encode_forwarded(
 }
 
 /// Decodes the response, and the regions that have the part.
-pub fn decode_forwarded(
-    bytes: &[u8],
-) -> Result<(WriteOutcome, BTreeSet<RegionId>), DecodeError> {
+pub fn decode_forwarded(bytes: &[u8]) -> Result<(WriteOutcome, BTreeSet<RegionId>), DecodeError> {
     let mut reader = read_message(bytes, VERSION, "response to a forwarded part of a write")?;
     let count = reader.u16()?;
     let confirmed_regions: Result<BTreeSet<RegionId>, DecodeError> =

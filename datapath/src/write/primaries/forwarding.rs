@@ -1,15 +1,20 @@
 //! Writes the parts of writes that other regions forward. A forwarded part is not forwarded again.
 //! The sender is [`super::rpc::WriteForwarder`].
 
-use super::{codec::decode_part, part_attempt::overloaded_response, router::WriteRouter, rpc::{ForwardPart, ForwardedOutcome, check_request, into_write_batch}};
+use super::{
+    codec::decode_part,
+    part_attempt::overloaded_response,
+    router::WriteRouter,
+    rpc::{ForwardPart, ForwardedOutcome, check_request, into_write_batch},
+};
 use crate::routing::row_encoding::EncodedRows;
 use async_trait::async_trait;
 use peer::{Handler, PeerHandlerError};
 use proto::{environment::Clock, id::NodeId};
 use registry::Catalog;
-use std::{sync::Arc, collections::BTreeSet};
-use tokio::sync::{Semaphore, watch};
 use replication::write::WriteOutcome;
+use std::{collections::BTreeSet, sync::Arc};
+use tokio::sync::{Semaphore, watch};
 
 /// The maximum size, in KiB, of other regions' parts that are in progress on this node. Further
 /// parts are refused.
@@ -56,11 +61,9 @@ impl Handler<ForwardPart> for ForwardedWriteHandler {
             check_request(&message, &catalog, now),
         ) {
             (Err(_), _) => overloaded_response(
-                    "this node has too many writes of other regions in progress; try again later",
-                ),
-            (Ok(_), Err(request_error)) => {
-                WriteOutcome::refused(request_error)
-            }
+                "this node has too many writes of other regions in progress; try again later",
+            ),
+            (Ok(_), Err(request_error)) => WriteOutcome::refused(request_error),
             (Ok(_permits), Ok(())) => {
                 let after_hlc = message.after_hlc;
                 let batch = Arc::new(into_write_batch(message, now));
@@ -68,10 +71,10 @@ impl Handler<ForwardPart> for ForwardedWriteHandler {
             }
         };
         let regions = match &response {
-WriteOutcome::Written { copies, .. } => copies.regions(own_region_id),
-WriteOutcome::Refused { .. } | WriteOutcome::Unknown => BTreeSet::new(),
-};
-Ok((response, regions))
+            WriteOutcome::Written { copies, .. } => copies.regions(own_region_id),
+            WriteOutcome::Refused { .. } | WriteOutcome::Unknown => BTreeSet::new(),
+        };
+        Ok((response, regions))
     }
 }
 

@@ -2,9 +2,13 @@
 //! attempts.
 
 use crate::write::{primaries::attempts::MAX_BACKOFF, writer::WriteBatch};
-use replication::{write::WriteOutcome, FencingToken};
 use async_trait::async_trait;
-use proto::{hlc::Hlc, id::ShardId, reason::{ErrorReason, RequestError}};
+use proto::{
+    hlc::Hlc,
+    id::ShardId,
+    reason::{ErrorReason, RequestError},
+};
+use replication::{FencingToken, write::WriteOutcome};
 use std::{sync::Arc, time::Duration};
 
 /// The approximate memory that a row uses besides its key and values.
@@ -69,6 +73,6 @@ pub fn size_bytes(batch: &WriteBatch) -> usize {
         .parts
         .iter()
         .flat_map(|part| &part.rows)
-        .map(|row| ROW_OVERHEAD_BYTES + row.key.as_bytes().len() + row.change.value_bytes())
+        .map(|row| ROW_OVERHEAD_BYTES + row.key.as_bytes().len() + row.content.value_bytes())
         .sum()
 }

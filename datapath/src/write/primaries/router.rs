@@ -4,16 +4,34 @@
 //! passes. If this region does not hold a part's views, or has no primary for its shard, the part
 //! goes to another region.
 
-use super::{attempts::{RemainingTime, RetryDecision, WriteAttempts}, confirmations::ConfirmationWaiter, part_attempt::{self, LocalPrimaries, PartAttempt, deadline_response, no_primary_response}, batch_outcome, rpc::{WriteClient, WriteForwarder}};
-use crate::{routing::region_view::{RegionView, WriteTarget}, write::writer::{AckLevel, RowChange, ShardWriter, SlowestShard, WriteBatch, WriteBatchOutcome}};
-use replication::{write::WriteOutcome, FencingToken, failover::PrimaryOutageMap};
+use super::{
+    attempts::{RemainingTime, RetryDecision, WriteAttempts},
+    batch_outcome,
+    confirmations::ConfirmationWaiter,
+    part_attempt::{self, LocalPrimaries, PartAttempt, deadline_response, no_primary_response},
+    rpc::{WriteClient, WriteForwarder},
+};
+use crate::{
+    routing::region_view::{RegionView, WriteTarget},
+    write::writer::{AckLevel, ShardWriter, SlowestShard, WriteBatch, WriteBatchOutcome},
+};
 use async_trait::async_trait;
 use futures::future::join_all;
 use parking_lot::Mutex;
-use proto::{environment::Clock, hlc::Hlc, id::{ClusterId, RegionId, ResidencyId, ShardId}, reason::{ErrorReason, RequestError}, token::ConsistencyToken};
+use proto::{
+    environment::Clock,
+    hlc::Hlc,
+    id::{ClusterId, RegionId, ResidencyId, ShardId},
+    reason::{ErrorReason, RequestError},
+    token::ConsistencyToken,
+};
 use registry::Catalog;
+use replication::{FencingToken, failover::PrimaryOutageMap, write::WriteOutcome};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
-use tokio::{sync::{Semaphore, watch}, time::sleep};
+use tokio::{
+    sync::{Semaphore, watch},
+    time::sleep,
+};
 
 /// The maximum size of the rows, in KiB, whose writes are in progress in this gateway. Further
 /// writes are refused.
@@ -142,7 +160,7 @@ impl WriteRouter {
         // could give two rows with the same key write times in the wrong order, and the offsets of
         // later events would hide the earlier ones. A sequential sender repeats any part that can fit.
         let is_repeated = |response: &WriteOutcome| match response {
-            WriteOutcome::Refused { error, .. } if batch.is_sequential() => {
+            WriteOutcome::Refused { error, .. } if batch.kind.is_sequential() => {
                 error.reason != ErrorReason::TooLarge
             }
             _ => response.can_be_repeated(),
@@ -152,9 +170,7 @@ impl WriteRouter {
             let part = &batch.parts[index];
             let earlier = repeatable.as_ref().filter(|(residency, _)| *residency == part.residency);
             let response = match earlier {
-                Some((_, response)) => {
-                    response.clone()
-                }
+                Some((_, response)) => response.clone(),
                 None => {
                     let region_ids = &accepting_regions[&part.residency];
                     self.write_part(batch, index, after_hlc, region_ids).await
@@ -164,7 +180,8 @@ impl WriteRouter {
                 repeatable = Some((part.residency, response.clone()));
             }
             batch_outcome::add_to_token(self.region.id(), &response, part.shard, &mut token.lock());
-            if let WriteOutcome::Written { receipt, copies } = &response && copies.forwarded_to.is_some()
+            if let WriteOutcome::Written { receipt, copies } = &response
+                && copies.forwarded_to.is_some()
             {
                 // The next part may be written in this region, whose HLC may be behind.
                 after_hlc = after_hlc.max(receipt.hlc);
@@ -180,11 +197,7 @@ impl WriteRouter {
 
     /// Waits until other regions have the rows that this region accepted, if the request asks for
     /// it.
-    async fn wait_for_other_regions(
-        &self,
-        batch: &WriteBatch,
-        responses: &mut [WriteOutcome],
-    ) {
+    async fn wait_for_other_regions(&self, batch: &WriteBatch, responses: &mut [WriteOutcome]) {
         let own_region_id = self.region.id();
         let Some(cross_region) =
             self.other_regions.as_ref().filter(|_| batch.ack != AckLevel::Region)
@@ -199,7 +212,9 @@ impl WriteRouter {
             cross_region.confirmation_waiter.wait(&positions, batch.ack, batch.deadline);
         let confirmed_regions = confirmation.await;
         for response in responses {
-            if let WriteOutcome::Written { copies, .. } = response && copies.forwarded_to.is_none() {
+            if let WriteOutcome::Written { copies, .. } = response
+                && copies.forwarded_to.is_none()
+            {
                 copies.confirmed_by.extend(&confirmed_regions);
             }
         }
@@ -300,8 +315,7 @@ impl WriteRouter {
         }
         let shard = batch.parts[index].shard;
         // Only the region of the first attempt knows a repeated request, and events would count in each.
-        let has_events =
-            || batch.parts[index].rows.iter().any(|row| matches!(row.change, RowChange::Event(_)));
+        let has_events = || batch.parts[index].rows.iter().any(|row| row.content.is_event());
         let fixed_region = region_ids.iter().copied().min_by_key(|id| (*id != own_region_id, *id));
         let region_ids =
             if region_ids.len() > 1 && has_events() { fixed_region.as_slice() } else { region_ids };

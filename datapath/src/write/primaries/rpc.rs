@@ -9,14 +9,34 @@ mod check;
 
 pub use check::shard_of;
 
-use super::{codec::{PartWriteMessage, decode_forwarded, decode_part, decode_response, encode_forwarded, encode_part, encode_response}, part_attempt::{LocalPrimaries, PartAttempt, no_primary_response, overloaded_response}};
-use crate::{call_log::SlowLog, deadline::Deadline, routing::{other_regions::{CrossRegionCallKind, OtherRegions}, row_encoding::{RowEncoding, encoded_rows}}, write::writer::WriteBatch};
-use replication::write::WriteOutcome;
+use super::{
+    codec::{
+        PartWriteMessage, decode_forwarded, decode_part, decode_response, encode_forwarded,
+        encode_part, encode_response,
+    },
+    part_attempt::{LocalPrimaries, PartAttempt, no_primary_response, overloaded_response},
+};
+use crate::{
+    call_log::SlowLog,
+    deadline::Deadline,
+    routing::{
+        other_regions::{CrossRegionCallKind, OtherRegions},
+        row_encoding::{RowEncoding, encoded_rows},
+    },
+    write::writer::WriteBatch,
+};
 use async_trait::async_trait;
 use bytes::Bytes;
-use peer::{Call, Encoding, Handler, Mesh, PeerCallError, PeerDecodeError, PeerHandlerError, TrafficClass};
-use proto::{environment::{Clock, ClockReading}, id::{NodeId, RegionId, ShardId}, reason::{ErrorReason, RequestError}};
+use peer::{
+    Call, Encoding, Handler, Mesh, PeerCallError, PeerDecodeError, PeerHandlerError, TrafficClass,
+};
+use proto::{
+    environment::{Clock, ClockReading},
+    id::{NodeId, RegionId, ShardId},
+    reason::{ErrorReason, RequestError},
+};
 use registry::Catalog;
+use replication::write::WriteOutcome;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::sync::{Semaphore, watch};
 
@@ -135,10 +155,10 @@ impl WriteForwarder {
                 Ok((mut outcome, confirmed_regions)) => {
                     self.other_regions.record_success(region, CrossRegionCallKind::Write);
                     if let WriteOutcome::Written { copies, .. } = &mut outcome {
-copies.forwarded_to = Some(region);
-copies.confirmed_by = confirmed_regions;
-}
-return outcome;
+                        copies.forwarded_to = Some(region);
+                        copies.confirmed_by = confirmed_regions;
+                    }
+                    return outcome;
                 }
                 // The part was not sent, or the other node could not accept it. Another node may
                 // accept it.
@@ -240,8 +260,7 @@ pub(crate) fn into_write_batch(message: PartWriteMessage, now: ClockReading) -> 
         token: Bytes::new(),
         value_region: message.value_region,
         trace: message.trace,
-        reader: message.reader,
-        events: message.events,
+        kind: message.kind,
         deadline: Deadline(now.monotonic_micros().saturating_add(timeout_micros)),
         parts: vec![message.part],
     }

@@ -2,11 +2,40 @@
 //! like real ones.
 
 use super::ManualGatewayClock;
-use datapath::{catalog::GatewayCatalog, deadline::{Deadline, MonotonicInstant}, lookup::{fetch::{EntityRead, EntityRows, FetchRequest, FetchResponse, NodeRows, ReplicaReader}, staging::{RowLayout, StagedRows}}, write::writer::{RowChange, ShardWriter, WriteBatch, WriteBatchOutcome, WritePart, WriteRow}};
-use replication::{write::{WriteOutcome, Copies}, deduplication::WriteReceipt};
+use datapath::{
+    catalog::GatewayCatalog,
+    deadline::{Deadline, MonotonicInstant},
+    lookup::{
+        fetch::{EntityRead, EntityRows, FetchRequest, FetchResponse, NodeRows, ReplicaReader},
+        staging::{RowLayout, StagedRows},
+    },
+    write::writer::{RowChange, ShardWriter, WriteBatch, WriteBatchOutcome, WritePart, WriteRow},
+};
 use parking_lot::Mutex;
-use proto::{environment::Clock, hlc::Hlc, id::{RegionId, SchemaVersion, ShardId, ViewId}, key::EntityKey, limits::MAX_FUTURE, merge::merge, reason::{ErrorReason, RequestError}, record::{self, RecordKind, RecordView}, request::{RequestId, RequestPartNumber, RowRejection, RowSummary}, row::{Cell, RegionalValue, Row}, schema::{Combine, RowSchema}, time::EventTime, version::CellVersion};
-use std::{collections::{BTreeMap, BTreeSet}, sync::Arc, time::Duration};
+use proto::{
+    environment::Clock,
+    hlc::Hlc,
+    id::{RegionId, SchemaVersion, ShardId, ViewId},
+    key::EntityKey,
+    limits::MAX_FUTURE,
+    merge::merge,
+    reason::{ErrorReason, RequestError},
+    record::{self, RecordKind, RecordView},
+    request::{RequestId, RequestPartNumber, RowRejection, RowSummary},
+    row::{Cell, RegionalValue, Row},
+    schema::{Combine, RowSchema},
+    time::EventTime,
+    version::CellVersion,
+};
+use replication::{
+    deduplication::WriteReceipt,
+    write::{Copies, WriteOutcome},
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 use tokio::sync::{Semaphore, watch};
 
 /// How the shards respond to writes.
@@ -259,7 +288,7 @@ impl RowStoreState {
         let version =
             CellVersion { event_time, write_time: Hlc(self.last_write_time), origin: RegionId(1) };
         let schema = Arc::clone(&self.schemas[&(write_row.view, write_row.schema)]);
-        let row = new_row(&write_row.change, version, value_region, &schema);
+        let row = new_row(write_row.content.change().unwrap(), version, value_region, &schema);
         let key = (write_row.view, write_row.key.as_bytes().to_vec());
         let previous = self.rows.get(&key).cloned().map(|(_, version, row)| {
             let old_schema = &self.schemas[&(write_row.view, version)];

@@ -2,9 +2,21 @@
 
 use super::*;
 use crate::{decoder::DecodedBatch, delayed_deletions::DelayedDeletions};
-use datapath::write::writer::WriteRow;
+use datapath::write::writer::{RowWrite, WriteContent, WriteRow};
 use proptest::prelude::*;
-use proto::{changelog::date_change, hlc::Hlc, id::{FeatureId, RegionId, ResidencyId, SchemaVersion, ShardId}, key::EntityKey, merge::merge, request::{RowRejection, RowSummary}, row::{Cell, CellValue, Row}, schema::{Column, RowSchema}, time::EventTime, types::{FeatureType, ScalarType}, version::CellVersion};
+use proto::{
+    changelog::date_change,
+    hlc::Hlc,
+    id::{FeatureId, RegionId, ResidencyId, SchemaVersion, ShardId},
+    key::EntityKey,
+    merge::merge,
+    request::{RowRejection, RowSummary},
+    row::{Cell, CellValue, Row},
+    schema::{Column, RowSchema},
+    time::EventTime,
+    types::{FeatureType, ScalarType},
+    version::CellVersion,
+};
 use replication::{deduplication::WriteReceipt, write::Copies};
 
 const VIEW: ViewId = ViewId(1);
@@ -38,8 +50,10 @@ fn change(record: usize, key: u8, (event_time, features): &Update) -> RecordChan
                 hash: key.hash(),
                 key,
                 event_time: Some(EventTime::saturating(*event_time)),
-                position: Some(ChangelogPosition { changelog: 1, offset: record as u64 }),
-                change,
+                content: WriteContent::Row(RowWrite {
+                    change,
+                    position: Some(ChangelogPosition { changelog: 1, offset: record as u64 }),
+                }),
             },
         },
     }
@@ -63,6 +77,7 @@ fn apply(
         if refused.contains(&origins.origins[written.row as usize].record) {
             continue;
         }
+        let write = written.content.as_row().unwrap();
         *write_time += 1;
         let version = CellVersion {
             event_time: written.event_time.unwrap(),
@@ -70,13 +85,13 @@ fn apply(
             origin: RegionId(1),
         };
         let mut sent = Row {
-            deletion: Some(version).filter(|_| !matches!(written.change, RowChange::Set(_))),
+            deletion: Some(version).filter(|_| !matches!(write.change, RowChange::Set(_))),
             ..Row::default()
         };
-        for (feature, content) in written.change.cells().into_iter().flat_map(CellList::to_values) {
+        for (feature, content) in write.change.cells().into_iter().flat_map(CellList::to_values) {
             sent.set(feature, Cell::Latest { version, content });
         }
-        if let Some(sent) = date_change(row, sent, version, written.position.unwrap()) {
+        if let Some(sent) = date_change(row, sent, version, write.position.unwrap()) {
             *row = merge(std::mem::take(row), sent, &schema);
         }
     }
@@ -146,8 +161,8 @@ fn deletion_and_its_row_are_one_change_unless_the_row_is_refused() {
     let [row] = &parts.iter().flat_map(|part| &part.rows).collect::<Vec<_>>()[..] else {
         panic!("{parts:?}");
     };
-    assert!(matches!(row.change, RowChange::Replace(_)));
-    assert_eq!(row.position.unwrap().offset, 1);
+    assert!(matches!(row.content.as_row().unwrap().change, RowChange::Replace(_)));
+    assert_eq!(row.content.as_row().unwrap().position.unwrap().offset, 1);
     let last = Some(CellValue::Value(vec![3].into()));
     assert_eq!(values(&write_changes(&updates, &[]).0), [last, None, None]);
     assert!(!write_changes(&updates, &[2, 3]).0.has_cells());
@@ -162,7 +177,10 @@ fn deletion_waits_for_its_row_in_the_next_batch_but_not_for_ever() {
         let change = RecordChange { record: 0, ..change(offset, key, &(5, features)) };
         let mut batch = DecodedBatch { changes: vec![change], ..Default::default() };
         delayed.exchange(&[record], &mut batch, now_micros);
-        let offsets = batch.changes.iter().map(|change| change.row.row.position.unwrap().offset);
+        let offsets = batch
+            .changes
+            .iter()
+            .map(|change| change.row.row.content.as_row().unwrap().position.unwrap().offset);
         (offsets.collect::<Vec<_>>(), delayed.first_offset())
     };
     assert_eq!(read(0, 1, vec![], 0), (vec![], Some(0)));

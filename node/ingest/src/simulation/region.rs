@@ -4,13 +4,38 @@ use super::super::PlacementProposer;
 use async_trait::async_trait;
 use bytes::Bytes;
 use datapath::write::writer::{RowChange, ShardWriter, WriteBatch, WriteBatchOutcome, WriteRow};
-use replication::{write::{WriteOutcome, Copies}, FencingToken};
 use parking_lot::Mutex;
-use proto::{environment::Entropy, id::{NodeId, ProcessRunId, RegionId, ReplicaId, ShardId, SourceId, StoreId, ViewId}, key::EntityKey, reason::{ErrorReason, RequestError}, request::{RequestId, RequestPartNumber}};
-use raft::{group::ProposeError, placement::{Placement, PlacementCommand, RegisteredNode, ShardChange, ShardConfig, state::{NodeAddresses, PlacementPolicy}}};
+use proto::{
+    environment::Entropy,
+    id::{NodeId, ProcessRunId, RegionId, ReplicaId, ShardId, SourceId, StoreId, ViewId},
+    key::EntityKey,
+    reason::{ErrorReason, RequestError},
+    request::{RequestId, RequestPartNumber},
+};
+use raft::{
+    group::ProposeError,
+    placement::{
+        Placement, PlacementCommand, RegisteredNode, ShardChange, ShardConfig,
+        state::{NodeAddresses, PlacementPolicy},
+    },
+};
+use replication::{
+    FencingToken,
+    write::{Copies, WriteOutcome},
+};
 use shards::shard::check_reader;
-use std::{collections::{BTreeMap, BTreeSet}, sync::{Arc, atomic::{AtomicU64, Ordering}}, time::Duration};
-use tokio::{sync::watch, time::{Instant, sleep, sleep_until, timeout}};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, sleep_until, timeout},
+};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub const NODES: usize = 3;
@@ -155,7 +180,7 @@ impl SimulatedRegion {
             .flat_map(|part| &part.rows)
             .filter(|row| row.view == view && row.key == *key)
             .last()
-            .map(|row| row.change.clone())
+            .and_then(|row| row.content.change().cloned())
     }
 
     /// Freezes nodes, and makes others the primaries of their shards.
@@ -245,7 +270,7 @@ impl SimulatedRegion {
         let fences = placement.shards.iter().map(|(shard, config)| (*shard, fence(config)));
         if self.error != Some(InjectedError::UncheckedWrites)
             && let Err(WriteOutcome::Refused { error, retry_after }) =
-                check_reader(&fences.collect(), batch.reader.unwrap())
+                check_reader(&fences.collect(), batch.kind.reader().unwrap())
         {
             return refused(error, retry_after);
         }

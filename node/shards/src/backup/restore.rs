@@ -6,13 +6,28 @@ pub mod view_rows;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use datapath::{deadline::Deadline, error::ApiError, routing::region_view::RegionView, write::{group::group, rows::RoutedRow, writer::{AckLevel, EventOrigin, ShardWriter, WriteBatch}}};
-use replication::{write::WriteOutcome, deduplication::WriteReceipt};
+use datapath::{
+    deadline::Deadline,
+    error::ApiError,
+    routing::region_view::RegionView,
+    write::{
+        group::group,
+        rows::RoutedRow,
+        writer::{AckLevel, BatchKind, ShardWriter, WriteBatch},
+    },
+};
 use futures::future::BoxFuture;
 use metadata::{region_directory::RegionDirectory, registry_client::RegistryClient};
 use peer::{Call, Handler, Mesh, PeerHandlerError, Postcard, TrafficClass};
-use proto::{codec::bytes_field, environment::{Clock, Entropy}, id::{NodeId, ProjectId, RegionId}, reason::ErrorReason, request::RequestId};
+use proto::{
+    codec::bytes_field,
+    environment::{Clock, Entropy},
+    id::{NodeId, ProjectId, RegionId},
+    reason::ErrorReason,
+    request::RequestId,
+};
 use registry::{Catalog, restore::RestoreProgress};
+use replication::{deduplication::WriteReceipt, write::WriteOutcome};
 use row_routing::{RoutedRows, route_rows};
 use serde::{Deserialize, Serialize};
 use std::{sync::Arc, time::Duration};
@@ -108,7 +123,7 @@ impl RestoreWriter {
             self.write_project(
                 project,
                 project_rows.into_iter().map(|(_, row)| row).collect(),
-                None,
+                BatchKind::Request,
             )
             .await?;
         }
@@ -119,7 +134,7 @@ impl RestoreWriter {
         &self,
         project: ProjectId,
         rows: Vec<RoutedRow>,
-        events: Option<EventOrigin>,
+        kind: BatchKind,
     ) -> Result<(), ApiError> {
         let now = self.clock.now();
         let batch = WriteBatch {
@@ -131,8 +146,7 @@ impl RestoreWriter {
             value_region: self.region.id(),
             deadline: Deadline(now.monotonic_micros() + WRITE_TIMEOUT.as_micros() as u64),
             trace: None,
-            reader: None,
-            events,
+            kind,
             parts: group(rows),
         };
         let outcome = self.writer.write(Arc::new(batch)).await;

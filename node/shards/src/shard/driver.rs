@@ -19,15 +19,44 @@ mod snapshots;
 pub use admit::{check_no_loss_since, check_reader};
 pub use primaries::{Origins, PrimaryEvent};
 
-use super::{disk_schedule::{DiskSchedule, SyncPolicy}, disk_space::DiskSpaceCheck, event::PartWriteRequest, log_reads::LogReadQueue, log_retention::LogRetention, peer_messages::PeerMessageBuffer, pieces::PartPieces, recovery::RecoveredShards, snapshot_event::SnapshotRequest, status_table::ShardStatusTable, storage_quota::StorageQuotaCheck};
-use crate::{hlc_bound::{BoundWriteQueue, HlcBound}, move_pace::MovePace};
-use replication::{write::{WriteOutcome, ReplyId}, ConfigProposal, FencingToken, InFlightBudget, MonotonicMicros, ReplicaEffect, ReplicaEvent, ReplicaMessage, ReplicaProtocol, ReplicaRole, ReplicaSetConfig, ShardReplicaId, StepContext};
+use super::{
+    disk_schedule::{DiskSchedule, SyncPolicy},
+    disk_space::DiskSpaceCheck,
+    event::PartWriteRequest,
+    log_reads::LogReadQueue,
+    log_retention::LogRetention,
+    peer_messages::PeerMessageBuffer,
+    pieces::PartPieces,
+    recovery::RecoveredShards,
+    snapshot_event::SnapshotRequest,
+    status_table::ShardStatusTable,
+    storage_quota::StorageQuotaCheck,
+};
+use crate::{
+    hlc_bound::{BoundWriteQueue, HlcBound},
+    move_pace::MovePace,
+};
 use disk_batches::PendingLogWrites;
-use proto::{environment::ClockReading, hlc::HybridClock, id::{NodeId, Position, ProcessRunId, RegionId, ShardId, StoreId, ViewId}, injected_bug::BugInjection, time::EventTime};
+use proto::{
+    environment::ClockReading,
+    hlc::HybridClock,
+    id::{NodeId, Position, ProcessRunId, RegionId, ShardId, StoreId, ViewId},
+    injected_bug::BugInjection,
+    time::EventTime,
+};
 use registry::Catalog;
+use replication::{
+    ConfigProposal, FencingToken, InFlightBudget, MonotonicMicros, ReplicaEffect, ReplicaEvent,
+    ReplicaMessage, ReplicaProtocol, ReplicaRole, ReplicaSetConfig, ShardReplicaId, StepContext,
+    write::{ReplyId, WriteOutcome},
+};
 use reports::UnpublishedChanges;
 use snapshots::PendingSnapshots;
-use std::{collections::{BTreeMap, VecDeque}, ops::Range, sync::Arc};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    ops::Range,
+    sync::Arc,
+};
 use store::{StoreWriteBatch, StoreWriter, segment::SegmentWriteError};
 use tokio::sync::{Notify, mpsc, oneshot};
 

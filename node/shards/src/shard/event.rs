@@ -1,12 +1,26 @@
 //! The events that a node's shards receive from gateways, peers, the metadata and the disk.
 
-use super::{log_reads::LogReadResult, snapshot_event::SnapshotEvent, storage_quota::StorageQuotaCheck, write_preparer::PreparedWrite};
-use crate::{hlc_bound::BoundWrite, region_link::{RegionLinkEvent, StreamProblem}};
+use super::{
+    log_reads::LogReadResult, snapshot_event::SnapshotEvent, storage_quota::StorageQuotaCheck,
+    write_preparer::PreparedWrite,
+};
+use crate::{
+    hlc_bound::BoundWrite,
+    region_link::{RegionLinkEvent, StreamProblem},
+};
 use datapath::write::writer::{ReaderToken, WriteBatch, WritePart};
-use replication::{write::WriteOutcome, FencingToken, MonotonicMicros, ReplicaMessage, ReplicaSetConfig, link::LinkState};
-use proto::{hlc::Hlc, id::{NodeId, RegionId, ResidencyId, ShardId}, request::RequestPartNumber, token::StreamPosition};
+use proto::{
+    hlc::Hlc,
+    id::{NodeId, RegionId, ResidencyId, ShardId},
+    request::RequestPartNumber,
+    token::StreamPosition,
+};
 use raft::placement::controller::DiskSpace;
 use registry::{Catalog, regions::NodeStreamReport};
+use replication::{
+    FencingToken, MonotonicMicros, ReplicaMessage, ReplicaSetConfig, link::LinkState,
+    write::WriteOutcome,
+};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use store::segment::SegmentWriteError;
 use tokio::sync::oneshot;

@@ -3,12 +3,27 @@
 //! The events of a key may be in all partitions of a topic, and each update of a key rewrites a row. So all readers
 //! send once a second, and the primary writes each key once for all of them.
 
-use datapath::write::{primaries::part_attempt::PartAttempt, writer::{EventOrigin, ReaderToken, WriteBatch, WritePart, WriteRow}};
-use replication::{write::WriteOutcome, FencingToken, deduplication::WriteReceipt};
+use datapath::write::{
+    primaries::part_attempt::PartAttempt,
+    writer::{
+        BatchKind, EventBatch, EventOrigin, EventTopic, ReaderToken, WriteBatch, WritePart,
+        WriteRow,
+    },
+};
 use parking_lot::Mutex;
-use proto::{environment::{Clock, Entropy}, id::{ResidencyId, Revision, ShardId}, limits::ROWS_PER_ENTRY, request::{RequestId, RequestPartNumber, RowRejection, RowSummary}, row::EventWriter};
+use proto::{
+    environment::{Clock, Entropy},
+    id::{ResidencyId, Revision, ShardId},
+    limits::ROWS_PER_ENTRY,
+    request::{RequestId, RequestPartNumber, RowRejection, RowSummary},
+    row::EventWriter,
+};
+use replication::{FencingToken, deduplication::WriteReceipt, write::WriteOutcome};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
-use tokio::{sync::{mpsc, oneshot}, time::timeout};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::timeout,
+};
 
 /// How long the first part waits for others. Their readers decode a second's records meanwhile.
 const LINGER: Duration = Duration::from_millis(100);
@@ -29,7 +44,8 @@ struct OpenGroup {
 /// What the parts of a group have in common.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Conditions {
-    origin: EventOrigin,
+    topic: EventTopic,
+    incarnations: u64,
     residency: ResidencyId,
     fence: FencingToken,
     revision: Revision,
@@ -74,16 +90,26 @@ impl EventCollector {
 
     pub(super) async fn collect(&self, first: PartAttempt<'_>) -> Collected {
         let (batch, part) = (first.batch, &first.batch.parts[first.index]);
-        // A reader's further parts for this shard come too late.
-        let Some(origin) = batch.events.filter(|it| it.is_synchronized && part.number.0 == 0)
-        else {
+        let BatchKind::Events(EventBatch { origin, incarnations }) = batch.kind else {
             return Collected::Alone;
         };
-        let (residency, revision) = (part.residency, batch.revision);
-        let conditions = Conditions { origin, residency, fence: first.fence, revision };
+        let EventOrigin::Topic { topic, is_synchronized: true, .. } = origin else {
+            return Collected::Alone;
+        };
+        // A reader's further parts for this shard come too late.
+        if part.number.0 > 0 {
+            return Collected::Alone;
+        }
+        let conditions = Conditions {
+            topic,
+            incarnations,
+            residency: part.residency,
+            fence: first.fence,
+            revision: batch.revision,
+        };
         let (reply, outcome) = oneshot::channel();
         let waiting = WaitingPart { batch: Arc::clone(batch), index: first.index, reply };
-        let key = (part.shard, origin.writer);
+        let key = (part.shard, topic.writer);
         let Some(mut arrivals) = self.join_or_open(key, conditions, waiting) else {
             let outcome = outcome.await.unwrap_or(Some(WriteOutcome::Unknown));
             return outcome.map_or(Collected::Alone, Collected::Done);
@@ -149,7 +175,7 @@ impl EventCollector {
         };
         JoinedParts {
             batch: Arc::new(joined),
-            readers: others.iter().filter_map(|it| it.batch.reader).collect(),
+            readers: others.iter().filter_map(|it| it.batch.kind.reader()).collect(),
             first_row_count: part.rows.len(),
             others,
         }

@@ -1,8 +1,15 @@
 //! Passes the parts of writes to the `log` thread.
 
-use super::{event::{LogThreadEvent, PartWriteRequest}, event_collector::{Collected, EventCollector}, write_preparer::WritePreparer};
+use super::{
+    event::{LogThreadEvent, PartWriteRequest},
+    event_collector::{Collected, EventCollector},
+    write_preparer::WritePreparer,
+};
 use async_trait::async_trait;
-use datapath::write::{primaries::part_attempt::{LocalPrimaries, PartAttempt, overloaded_response}, writer::ReaderToken};
+use datapath::write::{
+    primaries::part_attempt::{LocalPrimaries, PartAttempt, overloaded_response},
+    writer::ReaderToken,
+};
 use replication::write::WriteOutcome;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
@@ -34,11 +41,7 @@ impl LocalPrimaries for LocalShardWriter {
 }
 
 impl LocalShardWriter {
-    async fn send(
-        &self,
-        part: PartAttempt<'_>,
-        other_readers: Vec<ReaderToken>,
-    ) -> WriteOutcome {
+    async fn send(&self, part: PartAttempt<'_>, other_readers: Vec<ReaderToken>) -> WriteOutcome {
         let prepared = self.preparer.prepare(part.batch, part.index).await;
         let (reply, response) = oneshot::channel();
         let write = PartWriteRequest {

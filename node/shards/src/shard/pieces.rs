@@ -10,8 +10,8 @@
 //! A repeated request has the same fingerprint; other rows under the same request id have a
 //! different one. The fingerprint is stored with the piece, so its definition must never change.
 
-use datapath::write::writer::{RowChange, WritePart, WriteRow};
-use replication::{write::WriteOutcome, deduplication::WriteReceipt};
+use datapath::write::writer::{RowChange, WriteContent, WritePart, WriteRow};
+use replication::{deduplication::WriteReceipt, write::WriteOutcome};
 use std::ops::Range;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -105,14 +105,17 @@ fn hash_row(row: &WriteRow, hasher: &mut Xxh3) {
     head[8..12].copy_from_slice(&row.view.0.to_le_bytes());
     head[12..].copy_from_slice(&row.hash.0.to_le_bytes());
     hasher.update(&head);
-    let cells = match &row.change {
-        RowChange::Delete => return hasher.update(&DELETED.to_le_bytes()),
-        RowChange::Erase => return hasher.update(&ERASED.to_le_bytes()),
-        RowChange::Set(cells) | RowChange::Replace(cells) | RowChange::Event(cells) => cells,
-        RowChange::Restore(record) => {
-            hasher.update(&RESTORED.to_le_bytes());
-            return hasher.update(record);
-        }
+    let cells = match &row.content {
+        WriteContent::Event(event) => &event.fields,
+        WriteContent::Row(write) => match &write.change {
+            RowChange::Delete => return hasher.update(&DELETED.to_le_bytes()),
+            RowChange::Erase => return hasher.update(&ERASED.to_le_bytes()),
+            RowChange::Set(cells) | RowChange::Replace(cells) => cells,
+            RowChange::Restore(record) => {
+                hasher.update(&RESTORED.to_le_bytes());
+                return hasher.update(record);
+            }
+        },
     };
     hasher.update(&u32::from(cells.count()).to_le_bytes());
     hasher.update(cells.as_bytes());
@@ -122,7 +125,18 @@ fn hash_row(row: &WriteRow, hasher: &mut Xxh3) {
 mod tests {
     use super::*;
     use bytes::Bytes;
-    use proto::{cell_list::CellList, hlc::Hlc, id::{FeatureId, Incarnation, Position, ResidencyId, SchemaVersion, Sequence, ShardId, ViewId}, key::{EntityKey, KeyHash}, reason::{ErrorReason, RequestError}, request::{RequestPartNumber, RowRejection, RowSummary}, row::CellValue, time::EventTime};
+    use proto::{
+        cell_list::CellList,
+        hlc::Hlc,
+        id::{
+            FeatureId, Incarnation, Position, ResidencyId, SchemaVersion, Sequence, ShardId, ViewId,
+        },
+        key::{EntityKey, KeyHash},
+        reason::{ErrorReason, RequestError},
+        request::{RequestPartNumber, RowRejection, RowSummary},
+        row::CellValue,
+        time::EventTime,
+    };
     use replication::write::Copies;
 
     fn new_receipt(number: u64, rejected: &[u32]) -> WriteReceipt {
@@ -148,8 +162,8 @@ mod tests {
     }
 
     fn written(receipt: WriteReceipt) -> WriteOutcome {
-WriteOutcome::Written { receipt, copies: Copies::in_own_region(2) }
-}
+        WriteOutcome::Written { receipt, copies: Copies::in_own_region(2) }
+    }
 
     fn refusal() -> WriteOutcome {
         WriteOutcome::refused(RequestError::new(ErrorReason::Overloaded, "later"))
@@ -170,7 +184,8 @@ WriteOutcome::Written { receipt, copies: Copies::in_own_region(2) }
     #[test]
     fn part_with_one_piece_gets_the_response_of_that_piece() {
         let receipt = new_receipt(7, &[3]);
-        let expected = WriteOutcome::Written { receipt: receipt.clone(), copies: Copies::in_own_region(2) };
+        let expected =
+            WriteOutcome::Written { receipt: receipt.clone(), copies: Copies::in_own_region(2) };
         assert_eq!(part_response(&[written(receipt)]), expected);
         assert!(matches!(part_response(&[refusal()]), WriteOutcome::Refused { .. }));
         assert_eq!(part_response(&[WriteOutcome::Unknown]), WriteOutcome::Unknown);
@@ -179,8 +194,7 @@ WriteOutcome::Written { receipt, copies: Copies::in_own_region(2) }
     #[test]
     fn receipts_are_summed_once_all_pieces_are_written() {
         let responses = [(8, vec![12]), (9, vec![22, 23]), (7, vec![2])];
-        let responses = responses
-            .map(|(number, rejected)| written(new_receipt(number, &rejected)));
+        let responses = responses.map(|(number, rejected)| written(new_receipt(number, &rejected)));
         let WriteOutcome::Written { receipt, .. } = part_response(&responses) else {
             panic!("every piece was written");
         };
@@ -213,7 +227,6 @@ WriteOutcome::Written { receipt, copies: Copies::in_own_region(2) }
 
     fn row(key: u64, change: RowChange) -> WriteRow {
         WriteRow {
-            position: None,
             write: 0,
             row: key as u32,
             view: ViewId(3),
@@ -221,7 +234,7 @@ WriteOutcome::Written { receipt, copies: Copies::in_own_region(2) }
             key: EntityKey::new(),
             hash: KeyHash(key),
             event_time: None,
-            change,
+            content: change.into(),
         }
     }
 

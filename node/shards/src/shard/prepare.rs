@@ -9,7 +9,7 @@ mod events;
 
 use datapath::write::{
     event_time_limits::{check_event_time, check_lateness, is_too_old},
-    writer::{EventOrigin, RowChange, WriteRow},
+    writer::{EventOrigin, RowChange, RowWrite, WriteContent, WriteRow},
 };
 use prefetch_index::prefetch_index;
 use proto::{
@@ -87,11 +87,11 @@ impl<'a> IndexedRowKey<'a> {
     pub(super) fn read_by(rows: &'a [WriteRow], catalog: &Catalog) -> impl Iterator<Item = Self> {
         rows.chunk_by(WriteRow::is_event_of_same_key).flat_map(|rows| {
             let row = &rows[0];
-            let overlay = match row.change {
-                RowChange::Event(_) => {
+            let overlay = match row.content {
+                WriteContent::Event(_) => {
                     catalog.view(row.view).and_then(|view| view.aggregates.as_ref())
                 }
-                _ => None,
+                WriteContent::Row(_) => None,
             };
             [Self::from_write(row)]
                 .into_iter()
@@ -155,15 +155,19 @@ pub fn prepare(
     let (mut prepared, mut capacity) = (PreparedPart::default(), EntryCapacity::default());
     prepared.rows.reserve(rows.len());
     while let Some(row) = rows.get(prepared.row_count) {
-        if matches!(row.change, RowChange::Event(_)) {
-            match events::prepare_key(rows, context, current_rows, &mut prepared, &mut capacity) {
-                ControlFlow::Continue(()) => continue,
-                ControlFlow::Break(()) => break,
+        let write = match &row.content {
+            WriteContent::Row(write) => write,
+            WriteContent::Event(_) => {
+                match events::prepare_key(rows, context, current_rows, &mut prepared, &mut capacity)
+                {
+                    ControlFlow::Continue(()) => continue,
+                    ControlFlow::Break(()) => break,
+                }
             }
-        }
+        };
         rows.get(prepared.row_count + PREFETCH_DISTANCE).inspect(|later| prefetch_cells(later));
         let is_first = capacity.is_empty();
-        let admitted = match admit_row(row, context, current_rows) {
+        let admitted = match admit_row(row, write, context, current_rows) {
             Ok(admitted) if capacity.reserve_row(&admitted.row) => Ok(admitted),
             Ok(admitted) if is_first => Err(too_large(&admitted.row)),
             Ok(_) => break,
@@ -186,7 +190,7 @@ pub fn prepare(
 
 /// Asks the CPU to load the cells of a row. Those of a part's rows are scattered over their request.
 pub(super) fn prefetch_cells(row: &WriteRow) {
-    let bytes = row.change.cells().map_or(&[][..], |cells| cells.as_bytes());
+    let bytes = row.content.cells().map_or(&[][..], |cells| cells.as_bytes());
     (0..bytes.len().min(1_024)).step_by(64).for_each(|offset| prefetch_index(bytes, offset));
 }
 
@@ -251,17 +255,17 @@ fn find_view(id: ViewId, catalog: &Catalog) -> Result<&CatalogView, RequestError
 
 fn admit_row(
     row: &WriteRow,
+    write: &RowWrite,
     context: &ValidationContext<'_>,
     current_rows: &impl CurrentRows,
 ) -> Result<AdmittedRow, RequestError> {
     let view = find_view(row.view, context.catalog)?;
-    if view.aggregates.is_some() && !matches!(row.change, RowChange::Restore(_)) {
-        return events::admit_deletion(row, view, context);
+    if view.aggregates.is_some() && !matches!(write.change, RowChange::Restore(_)) {
+        return events::admit_deletion(row, write, view, context);
     }
-    let order = match (view.view.order_by, &row.change) {
+    let order = match (view.view.order_by, &write.change) {
         // The margin includes the clock offset, because another region may have admitted an event
         // that is dated this far ahead of this region's clock.
-        (_, RowChange::Event(_)) => unreachable!("events are prepared key by key"),
         (OrderBy::EventTime, RowChange::Erase) => {
             WriteOrder::AfterWriteTime(context.catalog.max_future() + context.catalog.max_offset())
         }
@@ -271,8 +275,9 @@ fn admit_row(
     };
     let mut version = new_version(row, order, context);
     // The offset says what a changelog's deletion removes, so its time cannot be too far ahead.
-    let is_dated_by_offset =
-        order == WriteOrder::EventTime && row.position.is_some() && row.change == RowChange::Delete;
+    let is_dated_by_offset = order == WriteOrder::EventTime
+        && write.position.is_some()
+        && write.change == RowChange::Delete;
     let mut max_write_time = None;
     if is_dated_by_offset {
         version.event_time = version.event_time.min(context.default_event_time);
@@ -280,19 +285,19 @@ fn admit_row(
         max_write_time = check_lateness(version.event_time, view, context.min_write_time)?;
     } else if order == WriteOrder::EventTime
         // The cluster that was backed up has already admitted its rows.
-        && !matches!(row.change, RowChange::Restore(_))
+        && !matches!(write.change, RowChange::Restore(_))
         && let Some(event_time) = row.event_time
     {
         max_write_time =
             check_event_time(event_time, view, context.catalog, context.min_write_time)?;
     }
     let mut served_time =
-        row.event_time.filter(|_| order == WriteOrder::EventTime && row.change.cells().is_some());
-    let (mut records, mut effect) = match encode_new_row(row, view, version, current_rows)? {
+        row.event_time.filter(|_| order == WriteOrder::EventTime && write.change.cells().is_some());
+    let (mut records, mut effect) = match encode_new_row(row, write, view, version, current_rows)? {
         Some(record) => (smallvec![record], SERVED),
         None => {
-            let mut sent = to_row(row, view, version, context.value_region)?;
-            if matches!(row.change, RowChange::Restore(_))
+            let mut sent = to_row(row, write, view, version, context.value_region)?;
+            if matches!(write.change, RowChange::Restore(_))
                 && sent.newest_write_time() == UNKNOWN_WRITE_TIME
             {
                 sent = remove_erased_cells(
@@ -305,20 +310,20 @@ fn admit_row(
             }
             let current = read_merged_row(row, view, &sent, current_rows)?;
             let is_purged = is_dated_by_offset && version.event_time < view.view.expiry_watermark;
-            match order_by_offset(row, order, version, sent, current.as_ref()) {
+            match order_by_offset(write, order, version, sent, current.as_ref()) {
                 Some(sent) if !is_purged => {
                     // A row that follows a deletion may have got a later event time.
                     served_time = served_time.and(sent.version()).map(|it| it.event_time);
-                    encode_records(row, view, sent, current, current_rows)?
+                    encode_records(row, write, view, sent, current, current_rows)?
                 }
                 Some(_) | None => {
-                    let lost_values = row.change.cells().map_or(0, |cells| cells.count().into());
+                    let lost_values = write.change.cells().map_or(0, |cells| cells.count().into());
                     (SmallVec::new(), RowEffect::Superseded { by: None, lost_values })
                 }
             }
         }
     };
-    if row.change == RowChange::Erase
+    if write.change == RowChange::Erase
         && let Some(tombstone) = records.first_mut()
     {
         tombstone.flag_as_erasure();
@@ -380,19 +385,19 @@ fn read_merged_row(
 /// Lets a row of a changelog win or lose against deletions as its offset says. Returns `None` if it has
 /// no effect.
 fn order_by_offset(
-    row: &WriteRow,
+    write: &RowWrite,
     order: WriteOrder,
     version: CellVersion,
     mut sent: Row,
     current: Option<&Row>,
 ) -> Option<Row> {
-    match row.position {
+    match write.position {
         Some(position) if order == WriteOrder::EventTime => {
             date_change(current.unwrap_or(&Row::default()), sent, version, position)
         }
         // Write times follow the offsets. But a deletion with the version of its cells would hide them.
         Some(_) | None => {
-            if matches!(row.change, RowChange::Replace(_)) {
+            if matches!(write.change, RowChange::Replace(_)) {
                 sent.deletion = current.and_then(Row::version);
             }
             Some(sent)
@@ -429,12 +434,13 @@ fn new_version(row: &WriteRow, order: WriteOrder, context: &ValidationContext<'_
 /// be merged, or if its features need more care.
 fn encode_new_row(
     row: &WriteRow,
+    write: &RowWrite,
     view: &CatalogView,
     version: CellVersion,
     current_rows: &impl CurrentRows,
 ) -> Result<Option<UnsealedRecord>, RequestError> {
     let schema = view.newest_schema();
-    let RowChange::Set(cells) = &row.change else {
+    let RowChange::Set(cells) = &write.change else {
         return Ok(None);
     };
     if row.schema != schema.version() || schema.combines_regions() {
@@ -461,20 +467,21 @@ fn encode_new_row(
 /// Converts a write to a row with the view's newest schema.
 fn to_row(
     row: &WriteRow,
+    write: &RowWrite,
     view: &CatalogView,
     version: CellVersion,
     value_region: RegionId,
 ) -> Result<Row, RequestError> {
-    let cells = match &row.change {
+    let cells = match &write.change {
         RowChange::Delete | RowChange::Erase => return Ok(Row::deleted(version)),
-        RowChange::Set(cells) | RowChange::Replace(cells) | RowChange::Event(cells) => cells,
+        RowChange::Set(cells) | RowChange::Replace(cells) => cells,
         RowChange::Restore(record) => {
             return decode_restored_row(record, find_schema(row, view)?, view);
         }
     };
     let schema = find_schema(row, view)?;
     let mut sent_row = Row {
-        deletion: matches!(row.change, RowChange::Replace(_)).then_some(version),
+        deletion: matches!(write.change, RowChange::Replace(_)).then_some(version),
         ..Row::default()
     };
     for (feature, content) in cells.to_values() {
@@ -504,6 +511,7 @@ fn decode_restored_row(
 /// changes nothing, no record is indexed.
 fn encode_records(
     row: &WriteRow,
+    write: &RowWrite,
     view: &CatalogView,
     sent: Row,
     current: Option<Row>,
@@ -527,7 +535,7 @@ fn encode_records(
         let effect = superseded();
         return Ok((smallvec![to_record(&sent, RecordKind::Delta)?], effect));
     }
-    let effect = if matches!(row.change, RowChange::Delete) && merged.has_cells() {
+    let effect = if matches!(write.change, RowChange::Delete) && merged.has_cells() {
         superseded()
     } else {
         RowEffect::Served { lost_values }

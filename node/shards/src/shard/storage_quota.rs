@@ -84,9 +84,10 @@ impl StorageQuotaCheck {
         let Some((name, limit)) = self.0.get(&project) else {
             return Ok(());
         };
-        let is_exempt =
-            |row: &WriteRow| matches!(row.change, RowChange::Erase | RowChange::Restore(_));
-        let sets_values = |row: &WriteRow| row.change.cells().is_some();
+        let is_exempt = |row: &WriteRow| {
+            matches!(row.content.change(), Some(RowChange::Erase | RowChange::Restore(_)))
+        };
+        let sets_values = |row: &WriteRow| row.content.cells().is_some();
         let may_grow = match limit {
             StorageLimit::Rows(_) => has_new_key(),
             StorageLimit::Bytes(_) => part.rows.iter().any(sets_values) || has_new_key(),

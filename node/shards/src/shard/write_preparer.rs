@@ -134,7 +134,8 @@ impl PrepareTask {
     /// Whether the caller's thread may run the task.
     fn is_short(&self) -> bool {
         let is_small = |row: &WriteRow| {
-            let (RowChange::Set(cells), Some(view)) = (&row.change, self.catalog.view(row.view))
+            let (Some(RowChange::Set(cells)), Some(view)) =
+                (row.content.change(), self.catalog.view(row.view))
             else {
                 return false;
             };
@@ -157,7 +158,7 @@ impl PrepareTask {
             catalog: &self.catalog,
             region: self.region,
             value_region: self.batch.value_region,
-            event_origin: self.batch.events,
+            event_origin: self.batch.kind.event_origin(),
             min_write_time,
             default_event_time: min_write_time.event_time(),
             injected_bug: self.injected_bug,

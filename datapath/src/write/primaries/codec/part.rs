@@ -7,7 +7,8 @@ use crate::{
     },
     trace::TraceContext,
     write::writer::{
-        AckLevel, EventOrigin, ReaderToken, RowChange, WriteBatch, WritePart, WriteRow,
+        AckLevel, BatchKind, EventBatch, EventOffset, EventOrigin, EventTopic, EventWrite,
+        ReaderToken, RowChange, RowWrite, WriteBatch, WriteContent, WritePart, WriteRow,
     },
 };
 use bytes::Bytes;
@@ -17,7 +18,7 @@ use proto::{
     hlc::Hlc,
     id::{
         Epoch, Incarnation, ProjectId, RegionId, ResidencyId, Revision, SchemaVersion, ShardId,
-        ViewId,
+        SourcePartition, ViewId,
     },
     key::{EntityKey, KeyHash},
     limits::{CELL_BYTES, ENTRY_BYTES, FEATURES_PER_VIEW, KEY_BYTES, ROWS_PER_ENTRY},
@@ -69,10 +70,7 @@ pub struct PartWriteMessage {
     pub value_region: RegionId,
     /// The trace that the write belongs to.
     pub trace: Option<TraceContext>,
-    /// Set if the rows come from a Kafka topic that the sender reads.
-    pub reader: Option<ReaderToken>,
-    /// Set if the rows are events with offsets.
-    pub events: Option<EventOrigin>,
+    pub kind: BatchKind,
     /// The rows, their shard and their residency.
     pub part: WritePart,
 }
@@ -101,7 +99,7 @@ pub fn encode_part(
     });
     out.extend(batch.value_region.0.to_le_bytes());
     encode_trace(batch.trace, &mut out);
-    encode_sender(batch, &mut out);
+    encode_kind(batch.kind, &mut out);
     out.extend(part.shard.0.to_le_bytes());
     out.extend(part.residency.0.to_le_bytes());
     out.extend(part.number.0.to_le_bytes());
@@ -116,31 +114,30 @@ pub fn encode_part(
     Ok(finish_message(out))
 }
 
-fn encode_sender(batch: &WriteBatch, out: &mut Vec<u8>) {
+fn encode_kind(kind: BatchKind, out: &mut Vec<u8>) {
     out.push(
-        u8::from(batch.reader.is_some()) * HAS_READER
-            + u8::from(batch.events.is_some()) * HAS_EVENT_ORIGIN,
+        u8::from(kind.reader().is_some()) * HAS_READER
+            + u8::from(kind.event_origin().is_some()) * HAS_EVENT_ORIGIN,
     );
-    if let Some(reader) = batch.reader {
+    if let Some(reader) = kind.reader() {
         out.extend(reader.shard.0.to_le_bytes());
         out.extend(reader.incarnation.0.to_le_bytes());
         out.extend(reader.epoch.0.to_le_bytes());
     }
-    if let Some(EventOrigin { writer, topic, incarnations, is_synchronized }) = batch.events {
-        out.extend([writer.to_number(), topic].into_iter().flat_map(u32::to_le_bytes));
+    if let BatchKind::Events(EventBatch { origin, incarnations }) = kind {
+        out.extend(origin.writer().to_number().to_le_bytes());
+        out.extend(origin.sequence_id().to_le_bytes());
         out.extend(incarnations.to_le_bytes());
-        out.push(is_synchronized.into());
+        out.push(matches!(origin, EventOrigin::Topic { is_synchronized: true, .. }).into());
     }
 }
 
-fn decode_sender(
-    reader: &mut ByteReader<'_>,
-) -> Result<(Option<ReaderToken>, Option<EventOrigin>), DecodeError> {
+fn decode_kind(reader: &mut ByteReader<'_>) -> Result<BatchKind, DecodeError> {
     let flags = reader.u8()?;
     if flags > HAS_READER | HAS_EVENT_ORIGIN {
         return Err(reader.malformed("its sender is of an unknown kind"));
     }
-    let (mut token, mut origin) = (None, None);
+    let mut token = None;
     if flags & HAS_READER != 0 {
         token = Some(ReaderToken {
             shard: ShardId(reader.u16()?),
@@ -148,18 +145,26 @@ fn decode_sender(
             epoch: Epoch(reader.u32()?),
         });
     }
-    if flags & HAS_EVENT_ORIGIN != 0 {
-        origin = Some(EventOrigin {
-            writer: EventWriter::from_number(reader.u32()?),
-            topic: reader.u32()?,
-            incarnations: reader.u64()?,
-            is_synchronized: match reader.u8()? {
-                flag @ (0 | 1) => flag == 1,
-                _ => return Err(reader.malformed("its events have an unknown flag")),
-            },
-        });
+    if flags & HAS_EVENT_ORIGIN == 0 {
+        return Ok(token.map_or(BatchKind::Request, |token| BatchKind::Rows { reader: token }));
     }
-    Ok((token, origin))
+    let writer = EventWriter::from_number(reader.u32()?);
+    let sequence_id = reader.u32()?;
+    let incarnations = reader.u64()?;
+    let synchronized_flag = reader.u8()?;
+    let origin = match (token, writer, synchronized_flag) {
+        (Some(token), _, 0 | 1) => EventOrigin::Topic {
+            topic: EventTopic { writer, id_hash: sequence_id },
+            reader: token,
+            is_synchronized: synchronized_flag == 1,
+        },
+        (None, EventWriter::Backfill, 0) => EventOrigin::Backfill { fingerprint: sequence_id },
+        (None, EventWriter::Fill { origin, version }, 0) if sequence_id == 0 => {
+            EventOrigin::Fill { origin, version }
+        }
+        _ => return Err(reader.malformed("its events have an unknown origin")),
+    };
+    Ok(BatchKind::Events(EventBatch { origin, incarnations }))
 }
 
 fn encode_row(row: &WriteRow, out: &mut Vec<u8>) {
@@ -173,21 +178,33 @@ fn encode_row(row: &WriteRow, out: &mut Vec<u8>) {
     let key = row.key.as_bytes();
     out.extend((key.len() as u16).to_le_bytes());
     out.extend(key);
-    out.push(u8::from(row.position.is_some()));
-    if let Some(position) = row.position {
-        out.extend(position.changelog.to_le_bytes());
-        out.extend(position.offset.to_le_bytes());
+    match &row.content {
+        WriteContent::Row(RowWrite { change, position }) => {
+            encode_position(position.map(|position| [position.changelog, position.offset]), out);
+            encode_change(change, out);
+        }
+        WriteContent::Event(EventWrite { fields, offset }) => {
+            encode_position(offset.map(|place| [place.partition.0.into(), place.offset]), out);
+            out.extend(EVENT.to_le_bytes());
+            encode_cells(fields, out);
+        }
     }
-    let cells = match &row.change {
+}
+
+fn encode_position(position: Option<[u64; 2]>, out: &mut Vec<u8>) {
+    out.push(u8::from(position.is_some()));
+    for number in position.into_iter().flatten() {
+        out.extend(number.to_le_bytes());
+    }
+}
+
+fn encode_change(change: &RowChange, out: &mut Vec<u8>) {
+    let cells = match change {
         RowChange::Delete => return out.extend(DELETE_ROW.to_le_bytes()),
         RowChange::Erase => return out.extend(ERASE_ROW.to_le_bytes()),
         RowChange::Set(cells) => cells,
         RowChange::Replace(cells) => {
             out.extend(REPLACE_ROW.to_le_bytes());
-            cells
-        }
-        RowChange::Event(cells) => {
-            out.extend(EVENT.to_le_bytes());
             cells
         }
         RowChange::Restore(record) => {
@@ -196,6 +213,10 @@ fn encode_row(row: &WriteRow, out: &mut Vec<u8>) {
             return out.extend_from_slice(record);
         }
     };
+    encode_cells(cells, out);
+}
+
+fn encode_cells(cells: &CellList, out: &mut Vec<u8>) {
     out.extend(cells.count().to_le_bytes());
     out.extend_from_slice(cells.as_bytes());
 }
@@ -214,7 +235,7 @@ pub fn decode_part(bytes: &Bytes) -> Result<PartWriteMessage, DecodeError> {
         (Hlc(reader.u64()?), ProjectId(reader.u32()?), Revision(reader.u64()?));
     let (request, ack) = (decode_request(&mut reader)?, decode_ack(&mut reader)?);
     let (value_region, trace) = (RegionId(reader.u16()?), decode_trace(&mut reader)?);
-    let (token, events) = decode_sender(&mut reader)?;
+    let kind = decode_kind(&mut reader)?;
     let part = decode_write_part(reader, bytes)?;
     Ok(PartWriteMessage {
         timeout,
@@ -226,8 +247,7 @@ pub fn decode_part(bytes: &Bytes) -> Result<PartWriteMessage, DecodeError> {
         ack,
         value_region,
         trace,
-        reader: token,
-        events,
+        kind,
         part,
     })
 }
@@ -279,21 +299,37 @@ fn decode_row(reader: &mut ByteReader<'_>, bytes: &Bytes) -> Result<WriteRow, De
         key: EntityKey::from_canonical(reader.take(length)?),
         hash,
         event_time,
-        position: decode_position(reader)?,
-        change: decode_change(reader, bytes)?,
+        content: decode_content(reader, bytes)?,
     })
 }
 
-fn decode_position(reader: &mut ByteReader<'_>) -> Result<Option<ChangelogPosition>, DecodeError> {
-    match reader.u8()? {
-        0 => Ok(None),
-        1 => Ok(Some(ChangelogPosition { changelog: reader.u64()?, offset: reader.u64()? })),
-        _ => Err(reader.malformed("a row neither has nor lacks a position")),
+fn decode_content(reader: &mut ByteReader<'_>, bytes: &Bytes) -> Result<WriteContent, DecodeError> {
+    let position = match reader.u8()? {
+        0 => None,
+        1 => Some([reader.u64()?, reader.u64()?]),
+        _ => return Err(reader.malformed("a row neither has nor lacks a position")),
+    };
+    let count = reader.u16()?;
+    if count != EVENT {
+        let position = position.map(|[changelog, offset]| ChangelogPosition { changelog, offset });
+        let change = decode_change(count, reader, bytes)?;
+        return Ok(WriteContent::Row(RowWrite { change, position }));
     }
+    let to_offset = |[partition, offset]: [u64; 2]| match partition.try_into() {
+        Ok(partition) => Ok(EventOffset { partition: SourcePartition(partition), offset }),
+        Err(_) => Err(reader.malformed("the partition of an event exceeds its limit")),
+    };
+    let offset = position.map(to_offset).transpose()?;
+    let fields = decode_cells(reader.u16()?, reader, bytes)?;
+    Ok(WriteContent::Event(EventWrite { fields, offset }))
 }
 
-fn decode_change(reader: &mut ByteReader<'_>, bytes: &Bytes) -> Result<RowChange, DecodeError> {
-    let count = reader.u16()?;
+/// `count` is the number of cells, or the marker that takes its place.
+fn decode_change(
+    count: u16,
+    reader: &mut ByteReader<'_>,
+    bytes: &Bytes,
+) -> Result<RowChange, DecodeError> {
     if count == DELETE_ROW {
         return Ok(RowChange::Delete);
     }
@@ -308,10 +344,6 @@ fn decode_change(reader: &mut ByteReader<'_>, bytes: &Bytes) -> Result<RowChange
     if count == REPLACE_ROW {
         let count = reader.u16()?;
         return decode_cells(count, reader, bytes).map(RowChange::Replace);
-    }
-    if count == EVENT {
-        let count = reader.u16()?;
-        return decode_cells(count, reader, bytes).map(RowChange::Event);
     }
     decode_cells(count, reader, bytes).map(RowChange::Set)
 }

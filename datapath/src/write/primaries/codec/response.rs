@@ -2,9 +2,18 @@
 
 use super::VERSION;
 use crate::routing::message_header::{begin_message, finish_message, read_message};
-use replication::{write::{WriteOutcome, Copies}, deduplication::WriteReceipt};
 use bytes::Bytes;
-use proto::{codec::{ByteReader, DecodeError}, hlc::Hlc, id::{Incarnation, Position, ResidencyId, Sequence}, reason::{ErrorReason, RequestError}, request::RowSummary};
+use proto::{
+    codec::{ByteReader, DecodeError},
+    hlc::Hlc,
+    id::{Incarnation, Position, ResidencyId, Sequence},
+    reason::{ErrorReason, RequestError},
+    request::RowSummary,
+};
+use replication::{
+    deduplication::WriteReceipt,
+    write::{Copies, WriteOutcome},
+};
 use std::time::Duration;
 
 const UNKNOWN: u8 = 0;

@@ -1,11 +1,37 @@
 //! Tests that parts and responses round-trip, and that damaged or invalid ones are refused.
 
 use super::*;
-use crate::{deadline::Deadline, routing::message_header::{damage_payload, finish_message}, trace::TraceContext, write::writer::{AckLevel, EventOrigin, ReaderToken, RowChange, WriteBatch, WritePart, WriteRow}};
-use replication::{write::{WriteOutcome, Copies}, FencingToken, deduplication::WriteReceipt};
+use crate::{
+    deadline::Deadline,
+    routing::message_header::{damage_payload, finish_message},
+    trace::TraceContext,
+    write::writer::{
+        AckLevel, BatchKind, EventBatch, EventOffset, EventOrigin, EventTopic, EventWrite,
+        ReaderToken, RowChange, RowWrite, WriteBatch, WriteContent, WritePart, WriteRow,
+    },
+};
 use bytes::Bytes;
 use proptest::{collection::vec, option, prelude::*};
-use proto::{cell_list::CellList, hlc::Hlc, id::{Epoch, FeatureId, Incarnation, Position, ProjectId, RegionId, ResidencyId, Revision, SchemaVersion, Sequence, ShardId, ViewId}, key::{EntityKey, KeyHash}, limits::{CELL_BYTES, ROWS_PER_ENTRY}, reason::{ErrorReason, RequestError}, request::{RequestId, RequestPartNumber, RowRejection, RowSummary}, row::{CellValue, EventWriter}, time::EventTime};
+use proto::{
+    cell_list::CellList,
+    hlc::Hlc,
+    id::{
+        Epoch, FeatureId, Incarnation, Position, ProjectId, RegionId, ResidencyId, Revision,
+        SchemaVersion, Sequence, ShardId, SourceId, SourcePartition, ViewId,
+    },
+    key::{EntityKey, KeyHash},
+    limits::{CELL_BYTES, ROWS_PER_ENTRY},
+    reason::{ErrorReason, RequestError},
+    request::{RequestId, RequestPartNumber, RowRejection, RowSummary},
+    row::{CellValue, EventWriter},
+    time::EventTime,
+    version::ChangelogPosition,
+};
+use replication::{
+    FencingToken,
+    deduplication::WriteReceipt,
+    write::{Copies, WriteOutcome},
+};
 use std::time::Duration;
 
 const FENCE: FencingToken = FencingToken { incarnation: Incarnation(2), epoch: Epoch(7) };
@@ -20,17 +46,7 @@ fn batch(rows: Vec<WriteRow>) -> WriteBatch {
         value_region: RegionId(2),
         deadline: Deadline(0),
         trace: Some(TraceContext::from_bytes([7; TraceContext::BYTES])),
-        reader: Some(ReaderToken {
-            shard: ShardId(9),
-            incarnation: Incarnation(1),
-            epoch: Epoch(5),
-        }),
-        events: Some(EventOrigin {
-            writer: EventWriter::Backfill,
-            topic: 77,
-            is_synchronized: true,
-            incarnations: 64,
-        }),
+        kind: BatchKind::Events(EventBatch { origin: TOPIC, incarnations: 64 }),
         parts: vec![WritePart {
             shard: ShardId(17),
             residency: ResidencyId(1),
@@ -44,7 +60,6 @@ fn row(number: u32, key: &str, change: RowChange) -> WriteRow {
     let mut canonical = EntityKey::new();
     canonical.push_string(key).unwrap();
     WriteRow {
-        position: None,
         write: 1,
         row: number,
         view: ViewId(5),
@@ -53,10 +68,17 @@ fn row(number: u32, key: &str, change: RowChange) -> WriteRow {
         key: canonical,
         event_time: (number != 2)
             .then(|| EventTime::saturating(1_795_000_000_000_000 + u64::from(number))),
-        change,
+        content: change.into(),
     }
 }
 
+const READER: ReaderToken =
+    ReaderToken { shard: ShardId(9), incarnation: Incarnation(1), epoch: Epoch(5) };
+const TOPIC: EventOrigin = EventOrigin::Topic {
+    topic: EventTopic { writer: EventWriter::Source(SourceId(3)), id_hash: 77 },
+    reader: READER,
+    is_synchronized: true,
+};
 const AFTER_HLC: Hlc = Hlc(1 << 60);
 const TIMEOUT: Duration = Duration::from_micros(123_456);
 
@@ -93,11 +115,35 @@ fn part_round_trips() {
         ack: batch.ack,
         value_region: batch.value_region,
         trace: batch.trace,
-        reader: batch.reader,
-        events: batch.events,
+        kind: batch.kind,
         part: batch.parts[0].clone(),
     };
     assert_eq!(message, expected);
+}
+
+#[test]
+fn each_kind_of_batch_round_trips_with_the_positions_of_its_rows_and_events() {
+    let position = Some(ChangelogPosition { changelog: u64::MAX, offset: 8 });
+    let offset = Some(EventOffset { partition: SourcePartition(2), offset: 9 });
+    let contents = [
+        WriteContent::Row(RowWrite { change: RowChange::Delete, position }),
+        WriteContent::Event(EventWrite { fields: CellList::default(), offset }),
+    ];
+    let rows = contents.map(|content| WriteRow { content, ..row(0, "a", RowChange::Delete) });
+    let events = |origin| BatchKind::Events(EventBatch { origin, incarnations: 64 });
+    for kind in [
+        BatchKind::Request,
+        BatchKind::Rows { reader: READER },
+        events(TOPIC),
+        events(EventOrigin::Backfill { fingerprint: 5 }),
+        events(EventOrigin::Fill { origin: RegionId(2), version: SchemaVersion(3) }),
+    ] {
+        let batch = WriteBatch { kind, ..batch(rows.to_vec()) };
+        let bytes = encode_part(&batch, 0, FENCE, AFTER_HLC, TIMEOUT).unwrap();
+        let message = decode_part(&bytes).unwrap();
+        assert_eq!(message.kind, kind);
+        assert_eq!(message.part.rows, rows);
+    }
 }
 
 #[test]

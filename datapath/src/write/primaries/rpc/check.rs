@@ -5,7 +5,7 @@
 
 use crate::write::{
     primaries::codec::PartWriteMessage,
-    writer::{RowChange, WriteRow},
+    writer::{RowChange, WriteContent, WriteRow},
 };
 use proto::{
     id::ShardId,
@@ -50,11 +50,14 @@ pub fn shard_of(view: &CatalogView, key: &EntityKey, sharding: &Sharding) -> Opt
 }
 
 fn matches_schema(row: &WriteRow, schema: &RowSchema) -> bool {
-    let cells = match &row.change {
+    let write = match &row.content {
+        WriteContent::Row(write) => write,
+        // The primary checks the fields.
+        WriteContent::Event(_) => return schema.has_aggregates(),
+    };
+    let cells = match &write.change {
         RowChange::Set(cells) | RowChange::Replace(cells) => cells,
         RowChange::Delete | RowChange::Erase => return true,
-        // The primary checks its fields.
-        RowChange::Event(_) => return schema.has_aggregates(),
         RowChange::Restore(record) => return is_valid_record(record, row),
     };
     cells.iter().all(|(feature, value)| {

@@ -2,13 +2,38 @@
 //! of the shards.
 
 use super::*;
-use crate::{routing::region_view::RegionView, write::{primaries::router::WriteRouter, writer::{AckLevel, RowChange, ShardWriter as _, WriteBatchOutcome, WritePart, WriteRow}}};
-use replication::{write::{WriteOutcome, Copies}, FencingToken, deduplication::WriteReceipt};
+use crate::{
+    routing::region_view::RegionView,
+    write::{
+        primaries::router::WriteRouter,
+        writer::{
+            AckLevel, BatchKind, RowChange, ShardWriter as _, WriteBatchOutcome, WritePart,
+            WriteRow,
+        },
+    },
+};
 use net::network::{Network, TcpNetwork};
 use peer::{ClusterMembership, Dispatcher, LocalNode, serve};
-use proto::{hlc::Hlc, id::{ClusterId, Epoch, FeatureId, Incarnation, Position, ProcessRunId, ProjectId, RegionId, ReplicaId, ResidencyId, Revision, SchemaVersion, Sequence, ShardId, StoreId, StreamId}, key::EntityKey, request::{RequestId, RequestPartNumber, RowSummary}, row::CellValue, shard::{EntityDistribution, ShardHashAlgorithm, Sharding}, time::EventTime, token::{ConsistencyToken, StreamPosition}};
+use proto::{
+    hlc::Hlc,
+    id::{
+        ClusterId, Epoch, FeatureId, Incarnation, Position, ProcessRunId, ProjectId, RegionId,
+        ReplicaId, ResidencyId, Revision, SchemaVersion, Sequence, ShardId, StoreId, StreamId,
+    },
+    key::EntityKey,
+    request::{RequestId, RequestPartNumber, RowSummary},
+    row::CellValue,
+    shard::{EntityDistribution, ShardHashAlgorithm, Sharding},
+    time::EventTime,
+    token::{ConsistencyToken, StreamPosition},
+};
 use raft::placement::{Placement, ShardConfig};
 use registry::{Registry, RegistryCommand, RegistryRequest, parse_yaml, region};
+use replication::{
+    FencingToken,
+    deduplication::WriteReceipt,
+    write::{Copies, WriteOutcome},
+};
 use runtime::clock::SystemClock;
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::{mpsc, oneshot};
@@ -227,7 +252,6 @@ pub(crate) fn batch_with(catalog: &Catalog, parts: u16, timeout: Duration) -> Wr
         residency: view.residency,
         number: RequestPartNumber(number),
         rows: vec![WriteRow {
-            position: None,
             write: 0,
             row: u32::from(number),
             view: view.id,
@@ -235,9 +259,10 @@ pub(crate) fn batch_with(catalog: &Catalog, parts: u16, timeout: Duration) -> Wr
             hash: key.hash(),
             key: key.clone(),
             event_time: Some(EventTime::saturating(1_795_000_000_000_000)),
-            change: RowChange::Set(
+            content: RowChange::Set(
                 [(FeatureId(0), CellValue::Value(vec![9; 8].into()))].into_iter().collect(),
-            ),
+            )
+            .into(),
         }],
     };
     let timeout_micros = timeout.as_micros() as u64;
@@ -250,8 +275,7 @@ pub(crate) fn batch_with(catalog: &Catalog, parts: u16, timeout: Duration) -> Wr
         value_region: RegionId(1),
         deadline: Deadline(SystemClock.now().monotonic_micros() + timeout_micros),
         trace: None,
-        reader: None,
-        events: None,
+        kind: BatchKind::Request,
         parts: (0..parts).map(part).collect(),
     }
 }
@@ -276,7 +300,10 @@ fn refused(reason: ErrorReason) -> WriteOutcome {
 /// Describes an outcome briefly.
 fn describe_outcome(outcome: &WriteOutcome) -> String {
     match outcome {
-        WriteOutcome::Written { receipt: WriteReceipt { outcome, .. }, copies: Copies { replicas: copies, .. } } => {
+        WriteOutcome::Written {
+            receipt: WriteReceipt { outcome, .. },
+            copies: Copies { replicas: copies, .. },
+        } => {
             format!("{} on {copies}", outcome.accepted)
         }
         WriteOutcome::Refused { error, .. } => error.reason.to_string(),
@@ -413,8 +440,7 @@ fn row_with_inconsistent_hash_shard_or_schema_is_refused() {
         request: batch.id,
         ack: batch.ack,
         trace: None,
-        reader: None,
-        events: None,
+        kind: BatchKind::Request,
         value_region: batch.value_region,
         part: batch.parts[0].clone(),
     };
@@ -433,7 +459,7 @@ fn row_with_inconsistent_hash_shard_or_schema_is_refused() {
         &|message| {
             let content = CellValue::Value(vec![0; 7].into());
             let cells = [(FeatureId(0), content)].into_iter().collect();
-            message.part.rows[0].change = RowChange::Set(cells);
+            message.part.rows[0].content = RowChange::Set(cells).into();
         },
     ];
     for fault in faults {
@@ -451,8 +477,6 @@ async fn hlc_far_ahead_does_not_move_clock_of_primary() {
     let ahead = Hlc::from_millis(SystemClock.now().wall_millis() + 60_000);
     let payload = encode_part(&batch(1, LONG), 0, FencingToken::default(), ahead, LONG);
     let response = handler.call(NodeId(1), WritePartCall(payload.unwrap())).await.unwrap();
-    let WriteOutcome::Refused { error, .. } = response else {
-        panic!("the part must be refused")
-    };
+    let WriteOutcome::Refused { error, .. } = response else { panic!("the part must be refused") };
     assert_eq!(error.reason, ErrorReason::TokenUnknown);
 }

@@ -77,7 +77,6 @@ pub(super) fn route_row(
         residency: view.view.residency,
         entry_bytes: bytes.len(),
         row: WriteRow {
-            position: None,
             write: 0,
             row: 0,
             view: record.view(),
@@ -85,7 +84,7 @@ pub(super) fn route_row(
             hash: key.hash(),
             key,
             event_time: Some(record.version().event_time),
-            change: RowChange::Restore(bytes),
+            content: RowChange::Restore(bytes).into(),
         },
     })
 }
@@ -237,7 +236,7 @@ views:
         assert!(shards.len() > 40, "{shards:?}");
         let schema = catalog.view(ViewId(1)).unwrap().schema(SchemaVersion(1));
         for (_, row) in rows.own_region {
-            let RowChange::Restore(record) = row.row.change else {
+            let Some(RowChange::Restore(record)) = row.row.content.change().cloned() else {
                 panic!("the change is no restore");
             };
             let record = RecordView::parse(&record).unwrap();

@@ -4,7 +4,7 @@
 //! would seem to have deleted them.
 
 use super::{RestoreWriter, row_routing::route_row};
-use datapath::{error::ApiError, write::writer::EventOrigin};
+use datapath::{error::ApiError, write::writer::BatchKind};
 use proto::{
     codec::DecodeError,
     id::{FeatureId, Position, SchemaVersion},
@@ -126,15 +126,15 @@ impl RestoreWriter {
         if in_progress != Some(view.view.id) {
             return Err(ended_replacement_error(&view.view.label()).into());
         }
-        self.write_cells(view, rows, None).await
+        self.write_cells(view, rows, BatchKind::Request).await
     }
 
-    /// Like [`Self::write_to_replacement`], for any view. With `events`, primaries refuse the rows after a data loss.
+    /// Like [`Self::write_to_replacement`], for any view. Primaries refuse a batch of events after a data loss.
     pub async fn write_cells(
         &self,
         view: &CatalogView,
         rows: &[(EntityKey, Row)],
-        events: Option<EventOrigin>,
+        kind: BatchKind,
     ) -> Result<u64, ApiError> {
         let sharding =
             self.global.catalog().cluster_settings().expect("the cluster has a view").sharding;
@@ -152,6 +152,6 @@ impl RestoreWriter {
             routed.push(row);
         }
         let count = routed.len() as u64;
-        self.write_project(view.view.project, routed, events).await.map(|()| count)
+        self.write_project(view.view.project, routed, kind).await.map(|()| count)
     }
 }

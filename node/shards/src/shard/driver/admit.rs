@@ -2,10 +2,27 @@
 //! to the shard's replica piece by piece, and answers the caller once the replica has answered.
 
 use super::{PendingPart, PendingPiece, ShardDriver, effects::max_clock_lead};
-use crate::shard::{event::PartWriteRequest, pieces::{PartPieces, fingerprint}, prepare::{IndexedRowKey, PreparedPart, ValidationContext, prepare}, write_preparer::{PreparedWrite, PrimaryRows, locate_rows}};
-use datapath::write::writer::{EventOrigin, ReaderToken, RowChange, WritePart, WriteRow};
-use replication::{write::{WriteOutcome, ReplyId, ShardWrite, ShardWriteError}, FencingToken, ReplicaEvent, ReplicaProtocol};
-use proto::{hlc::{Hlc, HybridClock}, id::{Incarnation, ShardId}, injected_bug::InjectedBug, reason::{ErrorReason, RequestError}, request::{RequestFingerprint, RequestId, RequestPartNumber}, row::EventWriter, schema::SchemaProvider};
+use crate::shard::{
+    event::PartWriteRequest,
+    pieces::{PartPieces, fingerprint},
+    prepare::{IndexedRowKey, PreparedPart, ValidationContext, prepare},
+    write_preparer::{PreparedWrite, PrimaryRows, locate_rows},
+};
+use datapath::write::writer::{
+    BatchKind, EventBatch, EventOrigin, ReaderToken, WritePart, WriteRow,
+};
+use proto::{
+    hlc::{Hlc, HybridClock},
+    id::{Incarnation, ShardId},
+    injected_bug::InjectedBug,
+    reason::{ErrorReason, RequestError},
+    request::{RequestFingerprint, RequestId, RequestPartNumber},
+    schema::SchemaProvider,
+};
+use replication::{
+    FencingToken, ReplicaEvent, ReplicaProtocol,
+    write::{ReplyId, ShardWrite, ShardWriteError, WriteOutcome},
+};
 use std::{cmp::Ordering, collections::BTreeMap, ops::Range, time::Duration};
 
 /// How often a piece is prepared again because its write time exceeded the maximum for which it was
@@ -54,14 +71,16 @@ impl ShardDriver {
     /// disk is full or a quota is reached, or if this node does not know the schemas yet.
     fn check_admission(&self, write: &PartWriteRequest) -> Result<(), WriteOutcome> {
         self.check_not_drained()?;
-        for reader in write.batch.reader.iter().chain(&write.other_readers) {
+        for reader in write.batch.kind.reader().iter().chain(&write.other_readers) {
             check_reader(&self.fences, *reader)?;
         }
-        if let Some(origin) = write.batch.events {
+        if let BatchKind::Events(EventBatch { origin, incarnations }) = write.batch.kind {
             if !self.injected_bug.has(InjectedBug::OldReadersAccepted) {
-                check_no_loss_since(&self.fences, origin)?;
+                check_no_loss_since(&self.fences, incarnations)?;
             }
-            self.check_backfill(origin, write.part())?;
+            if let EventOrigin::Backfill { fingerprint } = origin {
+                self.check_backfill(fingerprint, write.part())?;
+            }
         }
         let part = write.part();
         if !self.is_resident(part) {
@@ -101,10 +120,7 @@ impl ShardDriver {
         if let Err(error) =
             own_disk_check.map_err(RequestError::from).and(other_disks_check).and(quota_check)
         {
-            return Err(WriteOutcome::Refused {
-                error,
-                retry_after: Some(RETRY_AFTER_WHEN_FULL),
-            });
+            return Err(WriteOutcome::Refused { error, retry_after: Some(RETRY_AFTER_WHEN_FULL) });
         }
         // Waiting does not help: the gateway must parse the rows again.
         let check_generations =
@@ -126,21 +142,15 @@ impl ShardDriver {
     }
 
     /// Only the backfill that a view has, in its region, may write the partial aggregates of backfills.
-    fn check_backfill(
-        &self,
-        origin: EventOrigin,
-        part: &WritePart,
-    ) -> Result<(), WriteOutcome> {
+    fn check_backfill(&self, fingerprint: u32, part: &WritePart) -> Result<(), WriteOutcome> {
         let is_own = |row: &WriteRow| {
             let backfill =
                 self.catalog.view(row.view)?.view.aggregation.as_ref()?.backfill.as_ref()?;
             let region = self.catalog.registry().region(backfill.region.as_str())?;
-            Some(backfill.fingerprint == origin.topic && region.id == self.host.region)
+            Some(backfill.fingerprint == fingerprint && region.id == self.host.region)
         };
         // All rows of a backfill belong to one view.
-        if origin.writer != EventWriter::Backfill
-            || part.rows.first().and_then(is_own) == Some(true)
-        {
+        if part.rows.first().and_then(is_own) == Some(true) {
             return Ok(());
         }
         let message = "this node does not know of this backfill in its region; try again, through the region in which it began";
@@ -168,7 +178,7 @@ impl ShardDriver {
                     .is_none_or(|head| head.incarnation != incarnation || head.needs_recovery())
         };
         let is_replicated_event = |row: &WriteRow| {
-            matches!(row.change, RowChange::Event(_))
+            row.content.is_event()
                 && self.catalog.view(row.view).is_some_and(|view| view.regions.len() > 1)
         };
         self.replicas.get(&part.shard).is_some_and(may_lack_own_writes)
@@ -211,7 +221,8 @@ impl ShardDriver {
             && let Some(error) = self.find_reason_to_wait(&prepared, write)
         {
             if let Some(part) = self.pending_parts.get_mut(&part_id) {
-                part.pieces.add_response(WriteOutcome::Refused { error, retry_after: Some(RETRY_AFTER) });
+                part.pieces
+                    .add_response(WriteOutcome::Refused { error, retry_after: Some(RETRY_AFTER) });
             }
             return rows.len();
         }
@@ -251,7 +262,7 @@ impl ShardDriver {
         };
         let remaining = write.batch.deadline.0.saturating_sub(self.now.monotonic_micros());
         // The reader of a topic tries again after the deadline, and must not skip the row.
-        (Duration::from_micros(remaining) > LAST_ATTEMPT || write.batch.is_sequential())
+        (Duration::from_micros(remaining) > LAST_ATTEMPT || write.batch.kind.is_sequential())
             .then_some(error)
     }
 
@@ -307,7 +318,7 @@ impl ShardDriver {
             catalog: &self.catalog,
             region: self.host.region,
             value_region: write.batch.value_region,
-            event_origin: write.batch.events,
+            event_origin: write.batch.kind.event_origin(),
             injected_bug: self.injected_bug,
             min_write_time,
             default_event_time: min_write_time.max(after_log).event_time(),
@@ -346,7 +357,11 @@ impl ShardDriver {
     }
 
     /// Handles the replica's response to a piece.
-    pub(super) fn handle_piece_response(&mut self, reply_to: ReplyId, outcome: WriteOutcome<ShardWriteError>) {
+    pub(super) fn handle_piece_response(
+        &mut self,
+        reply_to: ReplyId,
+        outcome: WriteOutcome<ShardWriteError>,
+    ) {
         let Some(pending) = self.pending_pieces.remove(&reply_to) else {
             return;
         };
@@ -362,10 +377,15 @@ impl ShardDriver {
                 WriteOutcome::Written { receipt, copies }
             }
             WriteOutcome::Refused { error, .. } => {
-                if error == ShardWriteError::AdmissionExpired && self.submit_again(reply_to, pending) {
+                if error == ShardWriteError::AdmissionExpired
+                    && self.submit_again(reply_to, pending)
+                {
                     return;
                 }
-                WriteOutcome::Refused { error: self.to_request_error(shard, error), retry_after: Some(RETRY_AFTER) }
+                WriteOutcome::Refused {
+                    error: self.to_request_error(shard, error),
+                    retry_after: Some(RETRY_AFTER),
+                }
             }
             WriteOutcome::Unknown => WriteOutcome::Unknown,
         };
@@ -430,10 +450,10 @@ pub fn check_reader(
 /// Checks that a sender of events began after the region's last data loss.
 pub fn check_no_loss_since(
     fences: &BTreeMap<ShardId, FencingToken>,
-    origin: EventOrigin,
+    incarnations_at_start: u64,
 ) -> Result<(), WriteOutcome> {
     let incarnations: u64 = fences.values().map(|it| u64::from(it.incarnation.0)).sum();
-    let (reason, message, retry_after) = match origin.incarnations.cmp(&incarnations) {
+    let (reason, message, retry_after) = match incarnations_at_start.cmp(&incarnations) {
         Ordering::Equal => return Ok(()),
         Ordering::Less => (
             ErrorReason::RevisionChanged,

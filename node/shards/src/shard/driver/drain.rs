@@ -2,9 +2,19 @@
 //! log the state, so that later primaries know it too.
 
 use super::ShardDriver;
-use replication::{write::{WriteOutcome, ShardWriteError}, ReplicaEvent, ReplicaProtocol, streams::DrainState};
-use proto::{id::ShardId, reason::{ErrorReason, RequestError}};
-use registry::{region::{Region, RegionState}, state::ALL_REGIONS};
+use proto::{
+    id::ShardId,
+    reason::{ErrorReason, RequestError},
+};
+use registry::{
+    region::{Region, RegionState},
+    state::ALL_REGIONS,
+};
+use replication::{
+    ReplicaEvent, ReplicaProtocol,
+    streams::DrainState,
+    write::{ShardWriteError, WriteOutcome},
+};
 use std::time::Duration;
 
 /// How long a caller should wait while a newly founded region becomes active.

@@ -1,9 +1,24 @@
 use super::*;
 use crate::shard::prepare::tests::{catalog, row};
 use bytes::Bytes;
-use datapath::{deadline::Deadline, write::{primaries::part_attempt::deadline_response, writer::{AckLevel, RowChange}}};
+use datapath::{
+    deadline::Deadline,
+    write::{
+        primaries::part_attempt::deadline_response,
+        writer::{
+            AckLevel, BatchKind, EventBatch, EventOffset, EventOrigin, EventTopic, EventWrite,
+            RowChange, WriteContent,
+        },
+    },
+};
 use futures::future::join_all;
-use proto::{cell_list::CellList, environment::ClockReading, hlc::Hlc, id::{Epoch, Incarnation, Position, ProjectId, RegionId, Sequence, SourceId}, reason::{ErrorReason, RequestError}, version::ChangelogPosition};
+use proto::{
+    cell_list::CellList,
+    environment::ClockReading,
+    hlc::Hlc,
+    id::{Epoch, Incarnation, Position, ProjectId, RegionId, Sequence, SourceId, SourcePartition},
+    reason::{ErrorReason, RequestError},
+};
 use replication::write::Copies;
 
 struct Constant;
@@ -20,7 +35,16 @@ impl Entropy for Constant {
     }
 }
 
-const ORIGIN: EventOrigin = EventOrigin {
+/// What the readers of all partitions have in common.
+#[derive(Debug, Clone, Copy)]
+struct Sender {
+    writer: EventWriter,
+    topic: u32,
+    incarnations: u64,
+    is_synchronized: bool,
+}
+
+const SENDER: Sender = Sender {
     writer: EventWriter::Source(SourceId(1)),
     topic: 7,
     incarnations: 4,
@@ -28,13 +52,28 @@ const ORIGIN: EventOrigin = EventOrigin {
 };
 
 /// The batch of a partition, with an event for each of these keys.
-fn batch(partition: u16, keys: &[i64], origin: EventOrigin) -> Arc<WriteBatch> {
+fn batch(partition: u16, keys: &[i64], sender: Sender) -> Arc<WriteBatch> {
     let event = |(key, number): (&i64, u32)| WriteRow {
         row: number,
-        position: Some(ChangelogPosition { changelog: partition.into(), offset: number.into() }),
-        ..row(&catalog(), "log", *key, 0, RowChange::Event(CellList::default()))
+        content: WriteContent::Event(EventWrite {
+            fields: CellList::default(),
+            offset: Some(EventOffset {
+                partition: SourcePartition(partition.into()),
+                offset: number.into(),
+            }),
+        }),
+        ..row(&catalog(), "log", *key, 0, RowChange::Delete)
     };
     let rows = keys.iter().zip(0..).map(event).collect();
+    let origin = EventOrigin::Topic {
+        topic: EventTopic { writer: sender.writer, id_hash: sender.topic },
+        reader: ReaderToken {
+            shard: ShardId(partition),
+            incarnation: Incarnation(1),
+            epoch: Epoch(1),
+        },
+        is_synchronized: sender.is_synchronized,
+    };
     Arc::new(WriteBatch {
         project: ProjectId(1),
         revision: Revision(1),
@@ -44,12 +83,7 @@ fn batch(partition: u16, keys: &[i64], origin: EventOrigin) -> Arc<WriteBatch> {
         value_region: RegionId(1),
         deadline: Deadline(0),
         trace: None,
-        reader: Some(ReaderToken {
-            shard: ShardId(partition),
-            incarnation: Incarnation(1),
-            epoch: Epoch(1),
-        }),
-        events: Some(origin),
+        kind: BatchKind::Events(EventBatch { origin, incarnations: sender.incarnations }),
         parts: vec![WritePart {
             shard: ShardId(0),
             residency: ResidencyId(0),
@@ -92,19 +126,26 @@ fn written(outcome: RowSummary) -> WriteOutcome {
 
 #[tokio::test(start_paused = true)]
 async fn events_of_a_key_are_written_together_and_each_reader_gets_its_own_rejections() {
-    let batches = [batch(0, &[1, 1, 2], ORIGIN), batch(1, &[2, 1], ORIGIN), batch(2, &[1], ORIGIN)];
+    let batches = [batch(0, &[1, 1, 2], SENDER), batch(1, &[2, 1], SENDER), batch(2, &[1], SENDER)];
     let rejection = |write| RowRejection {
         write,
         row: 1,
         error: RequestError::new(ErrorReason::InvalidRequest, "bad"),
     };
     let outcomes = collect_all(&batches, |parts| {
-        let place = |row: &WriteRow| row.position.map(|it| (it.changelog, it.offset)).unwrap();
+        let place = |row: &WriteRow| {
+            row.content
+                .as_event()
+                .unwrap()
+                .offset
+                .map(|place| (place.partition.0, place.offset))
+                .unwrap()
+        };
         let keys = parts.batch.parts[0].rows.chunk_by(WriteRow::is_event_of_same_key);
         let mut places = Vec::from_iter(keys.map(|rows| Vec::from_iter(rows.iter().map(place))));
         places.sort();
         assert_eq!(places, [vec![(0, 0), (0, 1), (1, 1), (2, 0)], vec![(0, 2), (1, 0)]]);
-        let readers = parts.batch.reader.iter().chain(&parts.readers);
+        let readers = parts.batch.kind.reader().into_iter().chain(parts.readers.clone());
         assert_eq!(Vec::from_iter(readers.map(|it| it.shard.0)), [0, 1, 2]);
         assert!(batches.iter().all(|it| it.id != parts.batch.id));
         parts.answer(&written(RowSummary {
@@ -116,12 +157,7 @@ async fn events_of_a_key_are_written_together_and_each_reader_gets_its_own_rejec
     });
     let expected = [(3, 2, vec![]), (1, 0, vec![rejection(0)]), (1, 0, vec![])].map(
         |(accepted, superseded, rejected)| {
-            Some(written(RowSummary {
-                accepted,
-                superseded,
-                rejected,
-                ..RowSummary::default()
-            }))
+            Some(written(RowSummary { accepted, superseded, rejected, ..RowSummary::default() }))
         },
     );
     assert_eq!(outcomes.await, expected);
@@ -129,7 +165,7 @@ async fn events_of_a_key_are_written_together_and_each_reader_gets_its_own_rejec
 
 #[tokio::test(start_paused = true)]
 async fn parts_are_written_alone_after_a_refusal_and_are_unknown_if_their_writer_ends() {
-    let batches = [batch(0, &[1], ORIGIN), batch(1, &[1], ORIGIN)];
+    let batches = [batch(0, &[1], SENDER), batch(1, &[1], SENDER)];
     assert_eq!(
         collect_all(&batches, |parts| parts.answer(&deadline_response())).await,
         [None, None]
@@ -140,12 +176,12 @@ async fn parts_are_written_alone_after_a_refusal_and_are_unknown_if_their_writer
 #[tokio::test(start_paused = true)]
 async fn parts_of_other_sources_topics_or_incarnations_are_not_joined() {
     for other in [
-        EventOrigin { writer: EventWriter::Source(SourceId(2)), ..ORIGIN },
-        EventOrigin { topic: 8, ..ORIGIN },
-        EventOrigin { incarnations: 5, ..ORIGIN },
-        EventOrigin { is_synchronized: false, ..ORIGIN },
+        Sender { writer: EventWriter::Source(SourceId(2)), ..SENDER },
+        Sender { topic: 8, ..SENDER },
+        Sender { incarnations: 5, ..SENDER },
+        Sender { is_synchronized: false, ..SENDER },
     ] {
-        let batches = [batch(0, &[1], ORIGIN), batch(1, &[1], other)];
+        let batches = [batch(0, &[1], SENDER), batch(1, &[1], other)];
         assert_eq!(collect_all(&batches, |_| panic!("{other:?} was joined")).await, [None, None]);
     }
 }

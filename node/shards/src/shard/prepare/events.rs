@@ -12,10 +12,9 @@ use aggregate::{
 };
 use datapath::write::{
     event_time_limits::check_event_time,
-    writer::{RowChange, WriteRow},
+    writer::{EventOrigin, RowChange, RowWrite, WriteRow},
 };
 use proto::{
-    id::SourcePartition,
     injected_bug::InjectedBug,
     merge::merge,
     reason::{ErrorReason, RequestError},
@@ -60,7 +59,7 @@ pub(super) fn prepare_key(
     let rows = &rows[prepared.row_count..];
     let mut bytes = 0;
     let fitting = rows.iter().take(MAX_EVENTS_PER_KEY).take_while(|row| {
-        bytes += row.change.value_bytes();
+        bytes += row.content.value_bytes();
         row.is_event_of_same_key(&rows[0]) && bytes <= MAX_EVENT_BYTES_PER_KEY
     });
     let (rows, rest) = rows.split_at(fitting.count().max(1));
@@ -117,8 +116,7 @@ fn change_key(
             Err(error) => rejected.push(reject(row, error)),
         }
     }
-    let outcome =
-        RowSummary { accepted: events.len() as u32, rejected, ..RowSummary::default() };
+    let outcome = RowSummary { accepted: events.len() as u32, rejected, ..RowSummary::default() };
     let mut change = KeyChange::without_records(outcome);
     events.retain(|event| event.is_selected(&aggregates.schema));
     if events.is_empty() {
@@ -139,7 +137,9 @@ fn change_key(
     base.deletion = base.deletion.max(inherited);
     let update_context = UpdateContext {
         schema: &aggregates.schema,
-        writer: context.event_origin.map_or(EventWriter::Region(context.region), |it| it.writer),
+        writer: context
+            .event_origin
+            .map_or(EventWriter::Region(context.region), EventOrigin::writer),
         version: new_version(first, WriteOrder::WriteTime, context),
         // The write time is no earlier than this, even if the clock of an earlier primary was ahead.
         now: context.min_write_time.event_time().minus(context.catalog.max_offset()),
@@ -213,7 +213,7 @@ fn check_event<'a>(
         RequestError::for_field(ErrorReason::InvalidRequest, "event_time", message)
     })?;
     check_event_time(time, view, context.catalog, context.min_write_time)?;
-    let is_backfill = context.event_origin.is_some_and(|it| it.writer == EventWriter::Backfill);
+    let is_backfill = matches!(context.event_origin, Some(EventOrigin::Backfill { .. }));
     let since = view.view.aggregation.as_ref().and_then(|it| it.events.since);
     if is_backfill != since.is_some_and(|since| time < since.event_time())
         && !context.injected_bug.has(InjectedBug::BackfillOverlapsSources)
@@ -225,13 +225,13 @@ fn check_event<'a>(
         };
         return Err(RequestError::for_field(ErrorReason::InvalidRequest, "event_time", message));
     }
-    let cells = row.change.cells().expect("the row is an event");
-    let offset = context.event_origin.zip(row.position).map(|(origin, position)| TopicOffset {
-        topic: origin.topic,
-        partition: SourcePartition(position.changelog.try_into().unwrap_or(u32::MAX)),
-        offset: position.offset,
+    let event = row.content.as_event().expect("only events are prepared key by key");
+    let offset = context.event_origin.zip(event.offset).map(|(origin, place)| TopicOffset {
+        topic: origin.sequence_id(),
+        partition: place.partition,
+        offset: place.offset,
     });
-    Event::new(&aggregates.schema, time, cells, offset)
+    Event::new(&aggregates.schema, time, &event.fields, offset)
         .map_err(|error| view.view.describe_event_error(error))
 }
 
@@ -239,10 +239,11 @@ fn check_event<'a>(
 /// of a total, not even one from the near future.
 pub(super) fn admit_deletion(
     row: &WriteRow,
+    write: &RowWrite,
     view: &CatalogView,
     context: &ValidationContext<'_>,
 ) -> Result<AdmittedRow, RequestError> {
-    let is_deletion = matches!(row.change, RowChange::Delete | RowChange::Erase);
+    let is_deletion = matches!(write.change, RowChange::Delete | RowChange::Erase);
     let aggregates =
         view.aggregates.as_ref().filter(|_| is_deletion).ok_or_else(|| wrong_kind(view))?;
     if row.event_time.is_some() {

@@ -2,11 +2,12 @@
 
 use super::*;
 use crate::shard::row_merge::{MergeOptions, MergedRow, merge_row};
-use proto::row::CellValue;
+use datapath::write::writer::{EventWrite, RowWrite, WriteContent};
 use proto::{
     id::{FeatureId, SchemaVersion, ViewId},
     key::EntityKey,
     record::{seal, set_write_time},
+    row::CellValue,
 };
 use registry::testing::catalog_with;
 use std::collections::BTreeMap;
@@ -100,7 +101,6 @@ pub fn row(
     let mut key = EntityKey::new();
     key.push_number(customer_id).unwrap();
     WriteRow {
-        position: None,
         write: 0,
         row: 0,
         view: view(catalog, name),
@@ -108,7 +108,7 @@ pub fn row(
         hash: key.hash(),
         key,
         event_time: Some(EventTime::saturating(event_micros)),
-        change,
+        content: change.into(),
     }
 }
 
@@ -447,7 +447,10 @@ fn deletion_of_a_changelog_that_may_have_been_collected_leaves_newer_values() {
     write(&catalog, &mut rows, 1, newer);
     let two_hours_ago = EVENT_MICROS - 7_200_000_000;
     let replayed = WriteRow {
-        position: Some(proto::version::ChangelogPosition { changelog: 1, offset: 5 }),
+        content: WriteContent::Row(RowWrite {
+            change: RowChange::Delete,
+            position: Some(proto::version::ChangelogPosition { changelog: 1, offset: 5 }),
+        }),
         ..new_write(&catalog, "facts", two_hours_ago, RowChange::Delete)
     };
     let rejected = prepare_one(&catalog, replayed, &rows).outcome.rejected;
@@ -470,12 +473,8 @@ fn events_that_were_erased_in_a_view_do_not_count_in_its_next_version() {
     let (first, second) = (id("taps", 1), id("taps", 2));
     let event = |view, minutes_ago: u64| WriteRow {
         view,
-        ..new_write(
-            &catalog,
-            "taps",
-            EVENT_MICROS - minutes_ago * 60_000_000,
-            RowChange::Event(Default::default()),
-        )
+        content: WriteContent::Event(EventWrite { fields: Default::default(), offset: None }),
+        ..new_write(&catalog, "taps", EVENT_MICROS - minutes_ago * 60_000_000, RowChange::Delete)
     };
     let write_time = Hlc::from_millis(NOW_MILLIS - 3_600_000);
     let event_time = write_time.event_time().plus(catalog.max_future() + catalog.max_offset());

@@ -1,14 +1,41 @@
 //! A region of three nodes, with a client.
 
-use super::{logs::Topics, network::TestNetwork, node::{NOW_MILLIS, SHARD, TestClock, TestNode, TestNodeEnvironment}, region::TestRegionalGroup};
-use crate::{region_link::{RegionCopyCommand, RegionCopyError, RegionCopyEvent, RegionLinkEvent}, shard::{LogThreadEvent, PartWriteRequest, prepare::tests::{row, set}, write_preparer::PreparedWrite}};
+use super::{
+    logs::Topics,
+    network::TestNetwork,
+    node::{NOW_MILLIS, SHARD, TestClock, TestNode, TestNodeEnvironment},
+    region::TestRegionalGroup,
+};
+use crate::{
+    region_link::{RegionCopyCommand, RegionCopyError, RegionCopyEvent, RegionLinkEvent},
+    shard::{
+        LogThreadEvent, PartWriteRequest,
+        prepare::tests::{row, set},
+        write_preparer::PreparedWrite,
+    },
+};
 use bytes::Bytes;
-use datapath::{deadline::Deadline, write::writer::{AckLevel, ReaderToken, RowChange, WriteBatch, WritePart}};
-use replication::{write::WriteOutcome, PrimaryId, ReplicaRole, deduplication::WriteReceipt};
-use proto::{entry::EntryView, environment::Clock, hlc::Hlc, id::{NodeId, Position, ProjectId, RegionId, ResidencyId, Revision}, record::RecordView, request::{RequestId, RequestPartNumber}, row::Row, schema::SchemaProvider};
+use datapath::{
+    deadline::Deadline,
+    write::writer::{AckLevel, BatchKind, ReaderToken, RowChange, WriteBatch, WritePart},
+};
+use proto::{
+    entry::EntryView,
+    environment::Clock,
+    hlc::Hlc,
+    id::{NodeId, Position, ProjectId, RegionId, ResidencyId, Revision},
+    record::RecordView,
+    request::{RequestId, RequestPartNumber},
+    row::Row,
+    schema::SchemaProvider,
+};
 use registry::Catalog;
+use replication::{PrimaryId, ReplicaRole, deduplication::WriteReceipt, write::WriteOutcome};
 use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
-use tokio::{sync::{mpsc, oneshot}, time::{sleep, timeout}};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::{sleep, timeout},
+};
 
 pub struct TestCluster {
     pub nodes: Vec<TestNode>,
@@ -135,8 +162,7 @@ impl TestCluster {
             value_region: self.origin,
             deadline: Deadline(u64::MAX),
             trace: None,
-            reader: None,
-            events: None,
+            kind: BatchKind::Request,
             parts: vec![part],
         })
     }

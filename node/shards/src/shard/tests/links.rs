@@ -1,13 +1,33 @@
 //! Tests of two regions with real drivers, whose replication streams go through in-memory logs.
 
-use super::{cluster::TestCluster, logs::Topics, node::{SHARD, TestClock}};
-use crate::{region_link::{CopiedStreamPosition, RegionCopyCommand, RegionCopyError, RegionCopyEvent, StreamProblem}, shard::prepare::tests::{catalog_of, set}};
+use super::{
+    cluster::TestCluster,
+    logs::Topics,
+    node::{SHARD, TestClock},
+};
+use crate::{
+    region_link::{
+        CopiedStreamPosition, RegionCopyCommand, RegionCopyError, RegionCopyEvent, StreamProblem,
+    },
+    shard::prepare::tests::{catalog_of, set},
+};
 use bytes::Bytes;
 use datapath::write::writer::RowChange;
-use replication::{write::WriteOutcome, link::RegionCopy};
-use proto::{entry::EntryKind, id::{Incarnation, RegionId}, link::{LinkRecord, decode}, reason::ErrorReason, row::Row, tombstone::TombstoneWatermarks};
+use proto::{
+    entry::EntryKind,
+    id::{Incarnation, RegionId},
+    link::{LinkRecord, decode},
+    reason::ErrorReason,
+    row::Row,
+    tombstone::TombstoneWatermarks,
+};
 use registry::{Catalog, RegistryCommand, RegistryRequest, regions::RegionOperation};
-use std::{collections::{BTreeMap, BTreeSet}, sync::Arc, time::Duration};
+use replication::{link::RegionCopy, write::WriteOutcome};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 use tokio::{sync::mpsc, time::sleep};
 
 pub const EU: RegionId = RegionId(1);

@@ -2,16 +2,20 @@
 
 use super::{cluster::TestCluster, node::SHARD};
 use crate::shard::check_no_loss_since;
-use datapath::write::writer::{EventOrigin, ReaderToken, WriteBatch};
-use replication::{write::WriteOutcome, FencingToken};
-use proto::{id::{Epoch, Incarnation, ShardId}, reason::ErrorReason, row::EventWriter};
+use datapath::write::writer::{BatchKind, ReaderToken, WriteBatch};
+use proto::{
+    id::{Epoch, Incarnation, ShardId},
+    reason::ErrorReason,
+};
+use replication::{FencingToken, write::WriteOutcome};
 use std::sync::Arc;
 
 /// Creates a request of the reader that had this token.
 fn read_batch(cluster: &mut TestCluster, fence: FencingToken) -> Arc<WriteBatch> {
     let mut batch = WriteBatch::clone(&cluster.batch(0..3));
-    batch.reader =
-        Some(ReaderToken { shard: SHARD, incarnation: fence.incarnation, epoch: fence.epoch });
+    batch.kind = BatchKind::Rows {
+        reader: ReaderToken { shard: SHARD, incarnation: fence.incarnation, epoch: fence.epoch },
+    };
     Arc::new(batch)
 }
 
@@ -27,14 +31,13 @@ async fn rows_of_a_replaced_reader_are_refused_unless_they_were_written_before()
     let next = read_batch(&mut cluster, new_fence);
     cluster.send(&next).await;
     let late = read_batch(&mut cluster, old_fence);
-    let Some(WriteOutcome::Refused { error, retry_after }) = cluster.try_send(&late).await
-    else {
+    let Some(WriteOutcome::Refused { error, retry_after }) = cluster.try_send(&late).await else {
         panic!("the rows of a replaced reader were accepted");
     };
     assert_eq!((error.reason, retry_after), (ErrorReason::RevisionChanged, None));
     assert_eq!(cluster.send(&written).await, receipt);
 
-    cluster.other_readers = late.reader.into_iter().collect();
+    cluster.other_readers = late.kind.reader().into_iter().collect();
     let joined = read_batch(&mut cluster, new_fence);
     let outcome = cluster.try_send(&joined).await;
     assert_eq!(
@@ -49,17 +52,9 @@ fn sender_of_events_is_refused_after_a_data_loss_of_any_shard() {
     let fence =
         |incarnation| FencingToken { incarnation: Incarnation(incarnation), epoch: Epoch(1) };
     let fences = [(ShardId(0), fence(1)), (ShardId(1), fence(2))].into();
-    let check = |incarnations| {
-        let origin = EventOrigin {
-            writer: EventWriter::Backfill,
-            topic: 0,
-            is_synchronized: false,
-            incarnations,
-        };
-        match check_no_loss_since(&fences, origin).err()? {
-            WriteOutcome::Refused { error, .. } => Some(error.reason),
-            other => panic!("{other:?}"),
-        }
+    let check = |incarnations| match check_no_loss_since(&fences, incarnations).err()? {
+        WriteOutcome::Refused { error, .. } => Some(error.reason),
+        other => panic!("{other:?}"),
     };
     assert_eq!(
         [2, 3, 4].map(check),

@@ -2,8 +2,12 @@
 
 use super::cluster::TestCluster;
 use crate::shard::prepare::tests::set;
+use proto::{
+    environment::Clock as _,
+    hlc::Hlc,
+    row::{Cell, CellValue, Row},
+};
 use replication::write::WriteOutcome;
-use proto::{environment::Clock as _, hlc::Hlc, row::{Cell, CellValue, Row}};
 use std::sync::Arc;
 
 /// Creates a cluster with one replica, in which customers 0 and 1 have the values 1 and 1.
