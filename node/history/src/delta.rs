@@ -46,7 +46,7 @@ pub struct DeltaTable {
 }
 
 impl Snapshot {
-    fn apply(&mut self, action: Action) -> anyhow::Result<()> {
+    pub(crate) fn apply(&mut self, action: Action) -> anyhow::Result<()> {
         match action {
             Action::Protocol(protocol) => ensure!(protocol == PROTOCOL, "its protocol was raised"),
             Action::MetaData(metadata) => self.metadata = Some(metadata),

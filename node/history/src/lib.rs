@@ -27,6 +27,8 @@ mod reading;
 mod restore;
 mod retention;
 pub mod table;
+#[cfg(test)]
+mod testing;
 
 pub use backfill::{BackfillError, BackfillKeys};
 pub use data_file::read_rows;

@@ -4,38 +4,26 @@
 //! A region touches only the files that it or a removed region wrote. Each step replaces files in one commit, so it can stop at
 //! any moment, and two leaders can run it at once.
 
+pub(crate) mod files;
 pub(crate) mod rows;
 #[cfg(test)]
 mod tests;
+mod vacuum;
 
-use crate::{
-    History, HistoryConfig,
-    batch::{BatchWriter, Gap, MANIFESTS, PendingRows},
-    data_file::{DataFile, DataFileWriter, FileName, FileTag, read_batches},
-    delta::{Action, AddFile, DeltaTable, TOMBSTONE_MILLIS, Transaction},
-    list_removed_regions,
-    publisher::MAX_COMMIT_ATTEMPTS,
-    run_in_background,
-    table::{TableDefinition, TableId},
-};
+use crate::{History, HistoryConfig, batch::{BatchWriter, Gap, MANIFESTS, PendingRows}, data_file::{DataFile, DataFileWriter, FileName, FileTag, read_batches}, delta::{AddFile, DeltaTable}, list_removed_regions, publisher::MAX_COMMIT_ATTEMPTS, run_in_background, table::{TableDefinition, TableId}};
 use anyhow::{Context as _, bail};
 use arrow_array::{BooleanArray, RecordBatch};
 use arrow_select::filter::filter_record_batch;
 use bytes::Bytes;
-use proto::{
-    environment::Clock,
-    id::{RegionId, ViewId},
-};
+use proto::{environment::Clock, id::ViewId};
 use raft::placement::archive::ArchiveCommand;
 use registry::Registry;
 use rows::{Erasures, Fold};
 use runtime::{BlockingExecutor, workers::record_error};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::{BTreeMap, BTreeSet}, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
+use files::{FileOwner, FileSwap, Operation, archived_at, generation_of};
+use vacuum::Vacuum;
 
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_mins(1);
 const PUBLISH_TIMEOUT: Duration = Duration::from_mins(1);
@@ -128,9 +116,7 @@ async fn maintain_tables(history: &History) -> anyhow::Result<()> {
     }
     let manifests = root.join(MANIFESTS);
     for name in manifests.list().await? {
-        if FileName::parse(&name)
-            .is_some_and(|it| it.region == history.region && it.began_at_millis < settled_before)
-        {
+        if vacuum::can_delete_manifest(&name, history.region, settled_before) {
             manifests.join(&name).delete().await?;
         }
     }
@@ -155,14 +141,6 @@ fn to_millis(duration: Duration) -> u64 {
     duration.as_millis().try_into().unwrap_or(u64::MAX)
 }
 
-fn archived_at(file: &AddFile) -> u64 {
-    FileTag::ArchivedAt.get(file).unwrap_or(file.modification_time)
-}
-
-fn generation_of(file: &AddFile) -> Option<u64> {
-    FileTag::Generation.get(file)
-}
-
 /// Says which rows stay. It gets the index of a file, the number of the first row in that file, and the rows.
 type RowFilter = Arc<dyn Fn(usize, usize, &RecordBatch) -> BooleanArray + Send + Sync>;
 
@@ -170,8 +148,7 @@ type RowFilter = Arc<dyn Fn(usize, usize, &RecordBatch) -> BooleanArray + Send +
 struct TableMaintenance {
     table: DeltaTable,
     definition: Arc<TableDefinition>,
-    region: RegionId,
-    removed_regions: BTreeSet<RegionId>,
+    owner: FileOwner,
     config: HistoryConfig,
     clock: Arc<dyn Clock>,
     blocking: BlockingExecutor,
@@ -184,8 +161,10 @@ impl TableMaintenance {
         Ok(Self {
             table: DeltaTable::open(history.root()?.join(&definition.path)).await?,
             definition: Arc::new(definition),
-            region: history.region,
-            removed_regions: list_removed_regions(&history.shards.catalog()),
+            owner: FileOwner {
+                region: history.region,
+                removed_regions: list_removed_regions(&history.shards.catalog()),
+            },
             config: history.config,
             clock: Arc::clone(&history.clock),
             blocking: history.blocking,
@@ -213,7 +192,7 @@ impl TableMaintenance {
         let filter: RowFilter = Arc::new(move |_, _, batch| erasures.find_remaining(batch));
         self.delete_rows(others, &filter).await?;
         // The erasures go last, and together: they hide the rows until then, and say what is left to do.
-        self.replace("DELETE", &with_erasures, Some(&filter)).await
+        self.replace(Operation::Delete, &with_erasures, Some(&filter)).await
     }
 
     /// Replaces each of the files that has a row which does not stay.
@@ -224,7 +203,7 @@ impl TableMaintenance {
                 *has_row |= filter_of_scan(0, 0, batch).false_count() > 0;
             };
             if self.scan(&file, false, find_row).await? {
-                self.replace("DELETE", &[file], Some(filter)).await?;
+                self.replace(Operation::Delete, &[file], Some(filter)).await?;
             }
         }
         Ok(())
@@ -281,7 +260,7 @@ impl TableMaintenance {
             Arc::new(move |file, row, batch| fold.find_remaining(file, row, batch.num_rows()));
         let (name, mut new_files) = self.rewrite(&files, Some(&filter)).await?;
         new_files.iter_mut().for_each(|file| FileTag::Folded.set(file, 1));
-        self.commit_replacement("DELETE", name, &files, new_files).await
+        self.commit_replacement(Operation::Delete, name, &files, new_files).await
     }
 
     /// Drops the files of events that are older than `retention`. `record_gap` gets the time of the newest one.
@@ -319,7 +298,7 @@ impl TableMaintenance {
             return Ok(());
         }
         let name = self.new_name();
-        self.commit_replacement("DELETE", name, files, Vec::new()).await
+        self.commit_replacement(Operation::Delete, name, files, Vec::new()).await
     }
 
     /// Merges the small files of each period that has ended.
@@ -336,7 +315,7 @@ impl TableMaintenance {
         }
         periods.split_off(&(self.now_millis() / period, None));
         for files in periods.values().filter(|files| files.len() > 1) {
-            self.replace("OPTIMIZE", files, None).await?;
+            self.replace(Operation::Optimize, files, None).await?;
         }
         Ok(())
     }
@@ -345,49 +324,26 @@ impl TableMaintenance {
     /// that no batch can still add a file that began before that time.
     async fn vacuum(&mut self, settled_before: u64) -> anyhow::Result<()> {
         let names = self.table.folder.list().await?;
-        let is_old = |name: &String| {
-            FileName::parse(name)
-                .is_some_and(|it| self.is_own(it) && it.began_at_millis < settled_before)
-        };
-        let mut names = Vec::from_iter(names.into_iter().filter(is_old));
-        // Without its log, every file of the table would look unused. But logged lookups get their table
-        // only with their first accepted batch, and the files of refused ones may have erased keys.
-        let has_log = self.table.snapshot.version.is_some();
-        if !has_log && !matches!(self.definition.id, TableId::Lookups(_)) {
+        let now_millis = self.now_millis();
+        let vacuum =
+            Vacuum { owner: &self.owner, table_id: self.definition.id, settled_before, now_millis };
+        if let Some(fence) = vacuum.plan_fence(&self.table.snapshot, &names)
+            && !self.table.commit("VACUUM START", vec![fence], now_millis).await?
+        {
             return Ok(());
         }
-        let is_listed = |table: &DeltaTable, name: &String| {
-            table.snapshot.files.contains_key(name) || table.snapshot.removed.contains_key(name)
-        };
-        // Such a file may belong to a replacement that a former leader is about to commit.
-        if has_log
-            && names.iter().any(|name| !is_listed(&self.table, name))
-            && self.fence() < settled_before
-        {
-            let fence =
-                Action::Txn(Transaction { app_id: self.fence_id(), version: settled_before });
-            if !self.table.commit("VACUUM START", vec![fence], self.now_millis()).await? {
-                return Ok(());
-            }
-        }
-        let snapshot = &self.table.snapshot;
-        let dropped_before = settled_before.max(self.now_millis().saturating_sub(TOMBSTONE_MILLIS));
-        names.retain(|name| {
-            !snapshot.files.contains_key(name)
-                && snapshot
-                    .removed
-                    .get(name)
-                    .is_none_or(|file| file.deletion_timestamp < dropped_before)
-        });
         for name in names {
-            self.table.folder.join(&name).delete().await?;
+            match vacuum.check_deletion(&self.table.snapshot, &name) {
+                Ok(()) => self.table.folder.join(&name).delete().await?,
+                Err(reason) => tracing::trace!(name, ?reason, "a file of the history is kept"),
+            }
         }
         Ok(())
     }
 
     async fn replace(
         &mut self,
-        operation: &str,
+        operation: Operation,
         files: &[AddFile],
         filter: Option<&RowFilter>,
     ) -> anyhow::Result<()> {
@@ -402,14 +358,16 @@ impl TableMaintenance {
         filter: Option<&RowFilter>,
     ) -> anyhow::Result<(FileName, Vec<AddFile>)> {
         let first_name = self.new_name();
-        let (mut name, mut new_files) = (first_name, Vec::new());
+        let mut name = first_name;
+        let mut new_files = Vec::new();
         let mut writer = DataFileWriter::new(&self.definition);
         for (index, file) in files.iter().enumerate() {
-            let (bytes, definition, filter) =
-                (self.download(file).await?, Arc::clone(&self.definition), filter.cloned());
-            // A file has rows of one generation.
-            let is_last = files.get(index + 1).map(generation_of) != Some(generation_of(file));
-            let (max_bytes, name) = (self.config.batch_bytes, name.take());
+            let bytes = self.download(file).await?;
+            let definition = Arc::clone(&self.definition);
+            let filter = filter.cloned();
+            let is_last = files::must_finish_file(files, index);
+            let max_bytes = self.config.batch_bytes;
+            let name = name.take();
             let copy = move || {
                 let mut first_row = 0;
                 for batch in read_batches(bytes, &definition.schema)? {
@@ -432,14 +390,7 @@ impl TableMaintenance {
             (writer, complete) = run_in_background(self.blocking, copy).await?;
             if let Some(DataFile { mut add, bytes }) = complete {
                 self.table.folder.join(&add.path).put(bytes).await?;
-                FileTag::ArchivedAt
-                    .set(&mut add, files[..=index].iter().map(archived_at).max().unwrap_or(0));
-                if let Some(generation) = generation_of(file) {
-                    FileTag::Generation.set(&mut add, generation);
-                }
-                if files.iter().all(|file| FileTag::Folded.get(file).is_some()) {
-                    FileTag::Folded.set(&mut add, 1);
-                }
+                files::inherit_tags(&mut add, files, index);
                 new_files.push(add);
             }
         }
@@ -449,28 +400,24 @@ impl TableMaintenance {
     /// Fails if another leader has replaced one of the old files, or may have deleted the new ones.
     async fn commit_replacement(
         &mut self,
-        operation: &str,
+        operation: Operation,
         name: FileName,
         old: &[AddFile],
         new: Vec<AddFile>,
     ) -> anyhow::Result<()> {
-        let data_change = operation != "OPTIMIZE";
-        let removals =
-            old.iter().map(|file| Action::Remove(file.to_removal(self.now_millis(), data_change)));
-        let additions = new.into_iter().map(|file| Action::Add(AddFile { data_change, ..file }));
-        let actions = Vec::from_iter(removals.chain(additions));
+        const CONFLICT: &str = "the table has changed meanwhile; the next maintenance repeats this";
+        let swap =
+            FileSwap { operation, began_at_millis: name.began_at_millis, old: old.to_vec(), new };
         self.table.refresh().await?;
         for _ in 0..MAX_COMMIT_ATTEMPTS {
-            let has_old_files =
-                old.iter().all(|file| self.table.snapshot.files.contains_key(&file.path));
-            if !has_old_files || name.began_at_millis < self.fence() {
-                break;
-            }
-            if self.table.commit(operation, actions.clone(), self.now_millis()).await? {
+            let now_millis = self.now_millis();
+            let actions =
+                swap.plan(&self.owner, &self.table.snapshot, now_millis).context(CONFLICT)?;
+            if self.table.commit(operation.name(), actions, now_millis).await? {
                 return Ok(());
             }
         }
-        bail!("the table has changed meanwhile; the next maintenance repeats this")
+        bail!(CONFLICT)
     }
 
     /// Passes the rows of a file to `visit`, in the background.
@@ -480,7 +427,8 @@ impl TableMaintenance {
         mut state: S,
         visit: impl Fn(&mut S, &RecordBatch) + Send + 'static,
     ) -> anyhow::Result<S> {
-        let (bytes, definition) = (self.download(file).await?, Arc::clone(&self.definition));
+        let bytes = self.download(file).await?;
+        let definition = Arc::clone(&self.definition);
         let scan = move || {
             for batch in read_batches(bytes, &definition.schema)? {
                 visit(&mut state, &batch?);
@@ -500,34 +448,16 @@ impl TableMaintenance {
         location.get().await?.with_context(|| format!("{} is missing; {advice}", location.url()))
     }
 
-    fn is_own(&self, name: FileName) -> bool {
-        name.region == self.region || self.removed_regions.contains(&name.region)
-    }
-
-    /// The region's files, oldest first.
     fn own_files(&self) -> Vec<AddFile> {
-        let is_own =
-            |file: &&AddFile| FileName::parse(&file.path).is_some_and(|name| self.is_own(name));
-        let mut files = Vec::from_iter(self.table.snapshot.files.values().filter(is_own).cloned());
-        files.sort_by_key(archived_at);
-        files
-    }
-
-    /// New files that began before this time may have been deleted as unused.
-    fn fence(&self) -> u64 {
-        self.table.snapshot.transactions.get(&self.fence_id()).copied().unwrap_or(0)
-    }
-
-    fn fence_id(&self) -> String {
-        format!("atoll/region-{}/vacuum", self.region)
+        self.owner.list_files(&self.table.snapshot)
     }
 
     /// The first of up to 2^32 unused names.
     fn new_name(&mut self) -> FileName {
         self.random = self.random.wrapping_add(1 << 32);
         FileName {
-            region: self.region,
-            began_at_millis: self.now_millis().max(self.fence()),
+            region: self.owner.region,
+            began_at_millis: self.now_millis().max(self.owner.fence(&self.table.snapshot)),
             random: self.random,
         }
     }

@@ -1,11 +1,12 @@
 use super::*;
 use crate::{
-    delta::{Metadata, json_arrow},
+    delta::{Action, Metadata, json_arrow},
     read_rows,
+    testing::{change, owner, view_table},
 };
 use net::object_location::ObjectLocation;
 use object_store::memory::InMemory;
-use proto::environment::ClockReading;
+use proto::{environment::ClockReading, id::RegionId};
 use serde_json::{Value, json};
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -27,27 +28,9 @@ struct Fixture {
     next_random: AtomicU64,
 }
 
-/// A change of key `id` that happened and became known at `time`.
-fn change(id: i64, time: i64, mut fields: Value) -> Value {
-    let head = json!({
-        "id": id, "event_time": time * 1_000, "_known_time": time * 1_000, "_write_time": time, "_origin": 1,
-        "_deleted": false, "_erased": false, "_backfill": false,
-    });
-    for (name, value) in head.as_object().unwrap() {
-        fields.as_object_mut().unwrap().entry(name).or_insert(value.clone());
-    }
-    fields
-}
-
 impl Fixture {
     async fn new() -> Self {
-        let catalog = registry::testing::catalog_with(&["eu"],
-            "project: lab
-entities: [{ name: thing, keys: [{ name: id, type: int64 }] }]
-views: [{ name: state, entity: thing, features: [{ name: a, type: int64 }, { name: b, type: string }] }]",
-        );
-        let definition =
-            Arc::new(TableDefinition::for_view(catalog.views().next().unwrap(), &catalog));
+        let definition = Arc::new(view_table());
         let folder = ObjectLocation::in_store(Arc::new(InMemory::new()), "memory://").join("table");
         let metadata = Action::MetaData(Metadata::new(&definition, 1, 0));
         DeltaTable::open(folder.clone())
@@ -86,8 +69,7 @@ views: [{ name: state, entity: thing, features: [{ name: a, type: int64 }, { nam
         TableMaintenance {
             table: DeltaTable::open(self.folder.clone()).await.unwrap(),
             definition: Arc::clone(&self.definition),
-            region: RegionId(1),
-            removed_regions: [RegionId(3)].into(),
+            owner: owner(),
             config: HistoryConfig {
                 interval: days(0),
                 compact_every: days(1),
@@ -243,12 +225,12 @@ async fn former_leader_commits_no_files_that_were_replaced_or_deleted_meanwhile(
     let old = former.own_files();
     let (name, new) = former.rewrite(&old, None).await.unwrap();
     fixture.on_day(3).await.vacuum(2 * DAY).await.unwrap();
-    assert!(former.commit_replacement("OPTIMIZE", name, &old, new).await.is_err());
+    assert!(former.commit_replacement(Operation::Optimize, name, &old, new).await.is_err());
     assert_eq!(fixture.stored_rows().await, [(1, 1), (1, 2)]);
 
     let (name, new) = former.rewrite(&old, None).await.unwrap();
     fixture.on_day(3).await.compact().await.unwrap();
-    assert!(former.commit_replacement("OPTIMIZE", name, &old, new).await.is_err());
+    assert!(former.commit_replacement(Operation::Optimize, name, &old, new).await.is_err());
     assert_eq!(fixture.table_rows().await, [(1, 1), (1, 2)]);
 }
 
