@@ -4,6 +4,7 @@
 //! A region touches only the files that it or a removed region wrote. Each step replaces files in one commit, so it can stop at
 //! any moment, and two leaders can run it at once.
 
+mod compaction;
 pub(crate) mod files;
 pub(crate) mod rows;
 #[cfg(test)]
@@ -20,10 +21,11 @@ use raft::placement::archive::ArchiveCommand;
 use registry::Registry;
 use rows::{Erasures, Fold};
 use runtime::{BlockingExecutor, workers::record_error};
-use std::{collections::{BTreeMap, BTreeSet}, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
 use files::{FileOwner, FileSwap, Operation, archived_at, generation_of};
 use vacuum::Vacuum;
+use compaction::Compaction;
 
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_mins(1);
 const PUBLISH_TIMEOUT: Duration = Duration::from_mins(1);
@@ -303,19 +305,8 @@ impl TableMaintenance {
 
     /// Merges the small files of each period that has ended.
     async fn compact(&mut self) -> anyhow::Result<()> {
-        let period = to_millis(self.config.compact_every).max(1);
-        let mut periods = BTreeMap::<(u64, Option<u64>), Vec<AddFile>>::new();
-        for file in self.own_files() {
-            if file.size < self.config.batch_bytes as u64 && FileTag::Folded.get(&file).is_none() {
-                periods
-                    .entry((archived_at(&file) / period, generation_of(&file)))
-                    .or_default()
-                    .push(file);
-            }
-        }
-        periods.split_off(&(self.now_millis() / period, None));
-        for files in periods.values().filter(|files| files.len() > 1) {
-            self.replace(Operation::Optimize, files, None).await?;
+        for group in Compaction::new(&self.config, self.now_millis()).plan(self.own_files()) {
+            self.replace(Operation::Optimize, &group, None).await?;
         }
         Ok(())
     }

@@ -6,6 +6,7 @@ use crate::{
 };
 use net::object_location::ObjectLocation;
 use object_store::memory::InMemory;
+use proptest::{collection::vec, prelude::*};
 use proto::{environment::ClockReading, id::RegionId};
 use serde_json::{Value, json};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -272,4 +273,31 @@ async fn fold_keeps_the_later_backfill_and_drops_the_rows_that_it_replaced() {
     fixture.add(1, 0, &[repeated, known_earlier, replaced].concat()).await;
     fixture.on_day(9).await.fold(Duration::from_millis(DAY), async |_| Ok(())).await.unwrap();
     assert_eq!(fixture.table_rows().await, [(1, 98), (2, 99), (3, 98)]);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(12))]
+
+    /// The limit on the size is so low that some groups are merged into several files.
+    #[test]
+    fn compaction_neither_loses_nor_repeats_a_row(
+        files in vec((1..4u16, 0..3u64, 1..80i64), 0..16),
+        batch_bytes in 2_000..6_000usize,
+    ) {
+        tokio::runtime::Builder::new_current_thread().enable_time().build()?.block_on(async {
+            let fixture = Fixture::new().await;
+            for (id, (region, day, row_count)) in (0..).zip(files) {
+                let row = |time| change(id, time, json!({ "b": format!("{id}{time:050}") }));
+                let rows: Vec<_> = (0..row_count).map(row).collect();
+                fixture.add(region, day, &rows).await;
+            }
+            let before = fixture.table_rows().await;
+            let mut maintenance = fixture.on_day(2).await;
+            maintenance.config.batch_bytes = batch_bytes;
+            maintenance.compact().await.unwrap();
+            fixture.on_day(4).await.vacuum(3 * DAY).await.unwrap();
+            assert_eq!(fixture.table_rows().await, before);
+            assert_eq!(fixture.stored_rows().await, before);
+        });
+    }
 }
