@@ -20,12 +20,12 @@ mod collect;
 mod data_file;
 pub mod delta;
 mod fill;
+mod log_hold;
 mod lookups;
 mod maintenance;
 mod publisher;
 mod reading;
 mod restore;
-mod retention;
 pub mod table;
 #[cfg(test)]
 mod testing;
@@ -124,7 +124,7 @@ pub struct History {
 impl History {
     /// Starts the workers. Call it before the store's maintenance starts, which may delete the log.
     pub fn start(self: &Arc<Self>, workers: &Workers) {
-        workers.spawn_consumer("history-retention", retention::hold_log(Arc::clone(self)));
+        workers.spawn_consumer("history-retention", log_hold::hold_log(Arc::clone(self)));
         workers.spawn("history-archiver", Arc::clone(self), archiver::run);
         workers.spawn("history-lookups", Arc::clone(self), lookups::run);
         workers.spawn("history-publisher", Arc::clone(self), publisher::run);
