@@ -2,7 +2,7 @@
 
 use crate::History;
 use proto::id::{Position, ShardId};
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use store::LogReader;
 use tokio::time::timeout;
 
@@ -25,13 +25,10 @@ fn update_holds(history: &History, holds: &mut BTreeMap<ShardId, LogReader>) {
     let placement = history.regional.latest();
     for shard in placement.shards.keys() {
         let archived = placement.archive.positions.get(shard);
-        // The log has erased values too. Their deadline matters more than a history without gaps.
         let complete_through = archived.map_or(0, |archived| archived.complete_through_millis);
-        // A region that was stopped for longer gets some time to archive.
-        let erase_within = history.config.erase_within;
-        if history.age_of(complete_through) > erase_within / 2
-            && history.age_of(history.started_at_millis) > erase_within / 16
-        {
+        let lag = history.age_of(complete_through);
+        let uptime = history.age_of(history.started_at_millis);
+        if must_release_log(lag, uptime, history.config.erase_within) {
             holds.remove(shard);
             continue;
         }
@@ -40,5 +37,34 @@ fn update_holds(history: &History, holds: &mut BTreeMap<ShardId, LogReader>) {
         if holds.get(shard).is_none_or(|hold| hold.stored_position() != position) {
             holds.insert(*shard, LogReader::open(history.shards.store(), *shard, position));
         }
+    }
+}
+
+/// Whether a node gives up a log that is not archived. The log contains erased values too, and their
+/// deadline matters more than a history without gaps. A region that was stopped for a long time
+/// first gets some time to archive.
+fn must_release_log(lag: Duration, uptime: Duration, erase_within: Duration) -> bool {
+    lag > erase_within / 2 && uptime > erase_within / 16
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_released(lag_hours: u64, uptime_hours: u64) -> bool {
+        let hours = Duration::from_hours;
+        must_release_log(hours(lag_hours), hours(uptime_hours), hours(160))
+    }
+
+    #[test]
+    fn log_is_held_for_half_of_the_erasure_deadline() {
+        assert!(!is_released(80, 500));
+        assert!(is_released(81, 500));
+    }
+
+    #[test]
+    fn restarted_node_gets_time_to_archive_an_overdue_log() {
+        assert!(!is_released(500, 10));
+        assert!(is_released(500, 11));
     }
 }
