@@ -6,6 +6,7 @@
 
 mod compaction;
 pub(crate) mod files;
+mod retention;
 pub(crate) mod rows;
 #[cfg(test)]
 mod tests;
@@ -17,15 +18,16 @@ use arrow_array::{BooleanArray, RecordBatch};
 use arrow_select::filter::filter_record_batch;
 use bytes::Bytes;
 use proto::{environment::Clock, id::ViewId};
-use raft::placement::archive::ArchiveCommand;
-use registry::Registry;
+use raft::placement::archive::{ArchiveCommand, Archive};
+use registry::{Registry, Catalog};
 use rows::{Erasures, Fold};
 use runtime::{BlockingExecutor, workers::record_error};
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
-use files::{FileOwner, FileSwap, Operation, archived_at, generation_of};
+use files::{FileOwner, FileSwap, Operation, SkipReason};
 use vacuum::Vacuum;
 use compaction::Compaction;
+use retention::RetentionPolicy;
 
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_mins(1);
 const PUBLISH_TIMEOUT: Duration = Duration::from_mins(1);
@@ -48,9 +50,10 @@ pub(crate) async fn run(history: Arc<History>) -> anyhow::Result<()> {
 }
 
 async fn maintain_tables(history: &History) -> anyhow::Result<()> {
-    let (root, config) = (history.root()?, history.config);
+    let root = history.root()?;
     // Afterwards, no batch that began before this time can add a file to a table.
-    let settled_before = history.now_millis().saturating_sub(to_millis(config.grace_period()));
+    let settled_before =
+        history.now_millis().saturating_sub(to_millis(history.config.grace_period()));
     let placement =
         history.propose(ArchiveCommand::RefuseBefore { millis: settled_before }).await??;
     wait_until_published(history, placement.archive.last_batch).await?;
@@ -60,56 +63,8 @@ async fn maintain_tables(history: &History) -> anyhow::Result<()> {
     let tables = [TableId::Gaps, TableId::Delays].into_iter().chain(views);
     for definition in tables.filter_map(|id| TableDefinition::find(id, &catalog)) {
         let path = definition.path.clone();
-        let maintain = async {
-            let mut maintenance = TableMaintenance::open(history, definition).await?;
-            if let TableId::View(id) = maintenance.definition.id {
-                let view = catalog.current_view(id).expect("its table was found in this catalog");
-                let (retention, lookups) =
-                    (view.view.history(), TableDefinition::for_lookups(view, &catalog));
-                let mut lookups = TableMaintenance::open(history, lookups).await?;
-                maintenance.erase(&mut lookups).await?;
-                maintenance.drop_generations(id, catalog.registry()).await?;
-                let expired_before =
-                    retention.map(|it| history.now_millis().saturating_sub(to_millis(it)));
-                lookups.clear(expired_before.unwrap_or(settled_before)).await?;
-                lookups.compact().await?;
-                lookups.vacuum(settled_before).await?;
-                let record_gap = async |end_millis| {
-                    let reason = "its changes are older than the `history` of the view";
-                    let gap = Gap {
-                        view: id,
-                        origin: history.region,
-                        shard: None,
-                        start_millis: Some(0),
-                        end_millis,
-                        reason,
-                    };
-                    record_gap(history, gap).await
-                };
-                match retention {
-                    Some(retention) => match &view.view.aggregation {
-                        Some(aggregation) => {
-                            maintenance
-                                .drop_events(retention + aggregation.retention, record_gap)
-                                .await?;
-                        }
-                        None => maintenance.fold(retention, record_gap).await?,
-                    },
-                    // Only the shards that have skipped the view get a gap when its history returns.
-                    None if placement
-                        .archive
-                        .positions
-                        .values()
-                        .all(|it| it.skipped_views.contains(&view.view.id)) =>
-                    {
-                        maintenance.clear(settled_before).await?;
-                    }
-                    None => {}
-                }
-            }
-            maintenance.compact().await?;
-            maintenance.vacuum(settled_before).await
-        };
+        let maintain =
+            maintain_table(history, definition, &catalog, &placement.archive, settled_before);
         // One table must not delay the erasures in the others.
         if let Err(error) = maintain.await {
             tracing::warn!(path, "the maintenance of a table of the history failed: {error:#}");
@@ -125,14 +80,61 @@ async fn maintain_tables(history: &History) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Runs all steps on a table, and for a view also on the table of its logged lookups.
+async fn maintain_table(
+    history: &History,
+    definition: TableDefinition,
+    catalog: &Catalog,
+    archive: &Archive,
+    settled_before: u64,
+) -> anyhow::Result<()> {
+    let mut table = TableMaintenance::open(history, definition).await?;
+    if let TableId::View(id) = table.definition.id {
+        let view = catalog.current_view(id).expect("its table was found in this catalog");
+        let mut lookups =
+            TableMaintenance::open(history, TableDefinition::for_lookups(view, catalog)).await?;
+        table.erase(&mut lookups).await?;
+        table.drop_generations(id, catalog.registry()).await?;
+
+        let expired_before = retention::lookups_expire_before(
+            view.view.history(),
+            settled_before,
+            history.now_millis(),
+        );
+        lookups.clear(expired_before).await?;
+        lookups.compact().await?;
+        lookups.vacuum(settled_before).await?;
+
+        let record_gap = async |end_millis| record_gap(history, id, end_millis).await;
+        match RetentionPolicy::choose(&view.view, archive) {
+            RetentionPolicy::FoldChanges(age) => table.fold(age, record_gap).await?,
+            RetentionPolicy::DropEvents(age) => table.drop_events(age, record_gap).await?,
+            RetentionPolicy::DropSettledFiles => table.clear(settled_before).await?,
+            RetentionPolicy::WaitForShards => {}
+        }
+    }
+    table.compact().await?;
+    table.vacuum(settled_before).await
+}
+
 async fn wait_until_published(history: &History, batch: u64) -> anyhow::Result<()> {
     let mut placements = history.regional.watch();
-    let published = placements.wait_for(|it| it.archive.waiting.range(..=batch).next().is_none());
+    let published =
+        placements.wait_for(|placement| placement.archive.waiting.range(..=batch).next().is_none());
     timeout(PUBLISH_TIMEOUT, published).await.context("maintenance waits for the publisher")??;
     Ok(())
 }
 
-async fn record_gap(history: &History, gap: Gap) -> anyhow::Result<()> {
+/// Publishes the gap that retention is about to leave in the table of a view.
+async fn record_gap(history: &History, view: ViewId, end_millis: u64) -> anyhow::Result<()> {
+    let gap = Gap {
+        view,
+        origin: history.region,
+        shard: None,
+        start_millis: Some(0),
+        end_millis,
+        reason: "its changes are older than the `history` of the view",
+    };
     let mut batch = BatchWriter::begin(history);
     batch.write(PendingRows { gaps: vec![gap.to_row()], ..PendingRows::default() }).await?;
     let placement = batch.propose(Vec::new()).await??;
@@ -213,16 +215,7 @@ impl TableMaintenance {
 
     /// Drops the files of abandoned replacements, and of generations that ended before the view's `history`.
     async fn drop_generations(&mut self, view: ViewId, registry: &Registry) -> anyhow::Result<()> {
-        let needed = match registry.generations.get(&view) {
-            Some(all) => all.switches().map(|it| it.generation).chain(all.stored()).collect(),
-            None => BTreeSet::from([view]),
-        };
-        let mut files = self.own_files();
-        files.retain(|file| {
-            let generation = generation_of(file).map_or(view, |id| ViewId(id as u32));
-            // This node may not know a new one yet.
-            generation < registry.next_ids.view && !needed.contains(&generation)
-        });
+        let files = retention::select_obsolete_generations(self.own_files(), view, registry);
         self.drop_files(&files).await
     }
 
@@ -233,20 +226,12 @@ impl TableMaintenance {
         retention: Duration,
         record_gap: impl AsyncFnOnce(u64) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let (now, retention) = (self.now_millis(), to_millis(retention));
-        let mut files = self.own_files();
-        files.retain(|file| archived_at(file) + retention <= now);
-        // Each fold reads all earlier winners again, so it waits for a tenth of the retention.
-        let is_due = |file: &AddFile| {
-            FileTag::Folded.get(file).is_none() && archived_at(file) + retention / 10 * 11 <= now
-        };
-        // No row replaces one of another generation. The next maintenance takes the next one.
-        let Some(generation) = files.iter().find(|file| is_due(file)).map(generation_of) else {
+        let plan = retention::plan_fold(self.own_files(), retention, self.now_millis());
+        let Some(files) = self.log_if_skipped("fold", plan) else {
             return Ok(());
         };
-        files.retain(|file| generation_of(file) == generation);
-        let row_counts =
-            Vec::from_iter(files.iter().map(|file| FileTag::Rows.get(file).unwrap_or(0) as usize));
+        let row_counts: Vec<_> =
+            files.iter().map(|file| FileTag::Rows.get(file).unwrap_or(0) as usize).collect();
         let mut fold = Fold::new(&self.definition, &row_counts, self.config.batch_bytes);
         while fold.begin_pass() {
             for (index, file) in files.iter().enumerate() {
@@ -271,28 +256,17 @@ impl TableMaintenance {
         retention: Duration,
         record_gap: impl AsyncFnOnce(u64) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let (now, retention) = (self.now_millis(), to_millis(retention));
-        let mut files = self.own_files();
-        // A file with an erasure stays until that is carried out.
-        files.retain(|file| {
-            archived_at(file) + retention <= now && FileTag::ErasedAt.get(file).is_none()
-        });
-        // Each time adds a gap, so it waits for a tenth of the retention.
-        let is_due =
-            files.first().is_some_and(|oldest| archived_at(oldest) + retention / 10 * 11 <= now);
-        let Some(newest) = files.last().filter(|_| is_due) else {
+        let plan = retention::plan_event_expiry(self.own_files(), retention, self.now_millis());
+        let Some(expiry) = self.log_if_skipped("drop events", plan) else {
             return Ok(());
         };
-        record_gap(archived_at(newest)).await?;
-        self.drop_files(&files).await
+        record_gap(expiry.gap_end_millis).await?;
+        self.drop_files(&expiry.files).await
     }
 
-    /// Drops the files that were archived before a time. Of a view with `history: none`, newer ones may be
-    /// from a history that was just turned on again.
+    /// Drops the files that were archived before a time.
     async fn clear(&mut self, before_millis: u64) -> anyhow::Result<()> {
-        let mut files = self.own_files();
-        files.retain(|file| archived_at(file) < before_millis);
-        self.drop_files(&files).await
+        self.drop_files(&retention::select_archived_before(self.own_files(), before_millis)).await
     }
 
     async fn drop_files(&mut self, files: &[AddFile]) -> anyhow::Result<()> {
@@ -437,6 +411,14 @@ impl TableMaintenance {
         let location = self.table.folder.join(&file.path);
         let advice = "put it back, or move the table's folder away, so that Atoll begins a new one";
         location.get().await?.with_context(|| format!("{} is missing; {advice}", location.url()))
+    }
+
+    fn log_if_skipped<T>(&self, step: &str, plan: Result<T, SkipReason>) -> Option<T> {
+        if let Err(reason) = &plan {
+            let path = &self.definition.path;
+            tracing::debug!(path, step, ?reason, "the maintenance of the history skips a step");
+        }
+        plan.ok()
     }
 
     fn own_files(&self) -> Vec<AddFile> {

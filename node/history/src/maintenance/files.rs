@@ -46,6 +46,25 @@ impl FileOwner {
     }
 }
 
+/// Why a step of maintenance leaves a table as it is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SkipReason {
+    /// The step applies to none of the files.
+    NoFiles,
+    /// The step is expensive, so it lets more work accumulate until this time.
+    NotDueUntil(u64),
+}
+
+/// Checks that the oldest work of a step, if there is any, has waited for `delay_millis`.
+pub(super) fn check_due(
+    oldest_millis: Option<u64>,
+    delay_millis: u64,
+    now_millis: u64,
+) -> Result<(), SkipReason> {
+    let due_at = oldest_millis.ok_or(SkipReason::NoFiles)?.saturating_add(delay_millis);
+    if now_millis < due_at { Err(SkipReason::NotDueUntil(due_at)) } else { Ok(()) }
+}
+
 /// The kind of a commit, under the name that Delta gives it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Operation {
@@ -135,6 +154,10 @@ pub(super) fn generation_of(file: &AddFile) -> Option<u64> {
 
 pub(super) fn is_folded(file: &AddFile) -> bool {
     FileTag::Folded.get(file).is_some()
+}
+
+pub(super) fn has_erasure(file: &AddFile) -> bool {
+    FileTag::ErasedAt.get(file).is_some()
 }
 
 #[cfg(test)]
