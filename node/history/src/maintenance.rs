@@ -5,6 +5,7 @@
 //! any moment, and two leaders can run it at once.
 
 mod compaction;
+mod erasure;
 pub(crate) mod files;
 mod retention;
 pub(crate) mod rows;
@@ -179,14 +180,12 @@ impl TableMaintenance {
     /// Removes erased keys from all files of a view's changes and logged lookups, once the first erasure
     /// has waited long enough for others.
     async fn erase(&mut self, lookups: &mut Self) -> anyhow::Result<()> {
-        let (with_erasures, others): (Vec<_>, Vec<_>) =
-            self.own_files().into_iter().partition(|file| FileTag::ErasedAt.get(file).is_some());
-        let due_before = self.now_millis().saturating_sub(to_millis(self.config.erase_within / 4));
-        if !with_erasures.iter().any(|file| FileTag::ErasedAt.get(file) <= Some(due_before)) {
+        let plan = erasure::plan(self.own_files(), self.config.erase_within, self.now_millis());
+        let Some(plan) = self.log_if_skipped("erase", plan) else {
             return Ok(());
-        }
+        };
         let mut erasures = Erasures::new(self.definition.key_count);
-        for file in &with_erasures {
+        for file in &plan.with_erasures {
             erasures = self.scan(file, erasures, Erasures::add).await?;
         }
         let erasures = Arc::new(erasures);
@@ -194,9 +193,8 @@ impl TableMaintenance {
         let filter: RowFilter = Arc::new(move |_, _, batch| keys.find_remaining_lookups(batch));
         lookups.delete_rows(lookups.own_files(), &filter).await?;
         let filter: RowFilter = Arc::new(move |_, _, batch| erasures.find_remaining(batch));
-        self.delete_rows(others, &filter).await?;
-        // The erasures go last, and together: they hide the rows until then, and say what is left to do.
-        self.replace(Operation::Delete, &with_erasures, Some(&filter)).await
+        self.delete_rows(plan.without_erasures, &filter).await?;
+        self.replace(Operation::Delete, &plan.with_erasures, Some(&filter)).await
     }
 
     /// Replaces each of the files that has a row which does not stay.
