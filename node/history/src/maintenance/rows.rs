@@ -1,5 +1,8 @@
 //! Decides which rows of a view's table an erasure or a fold removes. It has no IO.
 
+#[cfg(test)]
+mod tests;
+
 use crate::{
     data_file::times,
     table::{
