@@ -94,7 +94,7 @@ async fn maintain_table(
         let view = catalog.current_view(id).expect("its table was found in this catalog");
         let mut lookups =
             TableMaintenance::open(history, TableDefinition::for_lookups(view, catalog)).await?;
-        table.erase(&mut lookups).await?;
+        table.erase(&mut lookups, settled_before).await?;
         table.drop_generations(id, catalog.registry()).await?;
 
         let expired_before = retention::lookups_expire_before(
@@ -179,7 +179,7 @@ impl TableMaintenance {
 
     /// Removes erased keys from all files of a view's changes and logged lookups, once the first erasure
     /// has waited long enough for others.
-    async fn erase(&mut self, lookups: &mut Self) -> anyhow::Result<()> {
+    async fn erase(&mut self, lookups: &mut Self, settled_before: u64) -> anyhow::Result<()> {
         let plan = erasure::plan(self.own_files(), self.config.erase_within, self.now_millis());
         let Some(plan) = self.log_if_skipped("erase", plan) else {
             return Ok(());
@@ -192,7 +192,9 @@ impl TableMaintenance {
         let keys = Arc::clone(&erasures);
         let filter: RowFilter = Arc::new(move |_, _, batch| keys.find_remaining_lookups(batch));
         lookups.delete_rows(lookups.own_files(), &filter).await?;
-        let filter: RowFilter = Arc::new(move |_, _, batch| erasures.find_remaining(batch));
+        let filter: RowFilter = Arc::new(move |_, _, batch| {
+            erasures.find_remaining_or_unsettled(batch, settled_before)
+        });
         self.delete_rows(plan.without_erasures, &filter).await?;
         self.replace(Operation::Delete, &plan.with_erasures, Some(&filter)).await
     }

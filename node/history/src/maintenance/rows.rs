@@ -94,6 +94,23 @@ impl Erasures {
             |(key, version)| self.versions.get(&key).is_none_or(|erasure| version > *erasure);
         BooleanBuffer::from_iter(identify(batch, self.key_count).map(remains)).into()
     }
+
+    /// Like [`Self::find_remaining`], but the erasures from `settled_before` on remain too. A batch
+    /// that began before such an erasure can still add its key, for example with the lookups that a
+    /// gateway has buffered. So a later maintenance must carry out the erasure again.
+    pub fn find_remaining_or_unsettled(
+        &self,
+        batch: &RecordBatch,
+        settled_before: u64,
+    ) -> BooleanArray {
+        let known_times = times(batch, KNOWN_TIME).expect("the table of a view has it");
+        let is_recent: BooleanBuffer = known_times
+            .iter()
+            .map(|micros| micros.cast_unsigned() / 1_000 >= settled_before)
+            .collect();
+        let is_unsettled = &is_recent & batch[ERASED].as_boolean().values();
+        (&is_unsettled | self.find_remaining(batch).values()).into()
+    }
 }
 
 /// One bit for each feature.

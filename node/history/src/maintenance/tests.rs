@@ -126,16 +126,37 @@ async fn erasure_removes_the_key_from_all_files_of_the_region_but_not_what_was_w
             ],
         )
         .await;
-    fixture.on_day(1).await.erase(&mut Fixture::new().await.on_day(0).await).await.unwrap();
+    let mut lookups = Fixture::new().await.on_day(0).await;
+    fixture.on_day(1).await.erase(&mut lookups, 0).await.unwrap();
     assert_eq!(fixture.table_rows().await.len(), 7, "it waits for other erasures");
 
-    fixture.on_day(3).await.erase(&mut Fixture::new().await.on_day(0).await).await.unwrap();
+    fixture.on_day(3).await.erase(&mut lookups, 2 * DAY).await.unwrap();
     let remaining = [(7, 3), (7, 6), (8, 2)];
     assert_eq!(fixture.table_rows().await, remaining);
     fixture.on_day(3).await.vacuum(2 * DAY).await.unwrap();
     assert!(fixture.stored_rows().await.contains(&(7, 1)), "a reader may still need the old files");
     fixture.on_day(5).await.vacuum(4 * DAY).await.unwrap();
     assert_eq!(fixture.stored_rows().await, remaining);
+}
+
+#[tokio::test]
+async fn recent_erasure_also_reaches_the_lookups_that_a_gateway_had_not_archived_yet() {
+    let changes = Fixture::new().await;
+    let lookups = Fixture::new().await;
+    let erase_on_day = async |day| {
+        let mut lookups = lookups.on_day(day).await;
+        changes.on_day(day).await.erase(&mut lookups, (day - 1) * DAY).await.unwrap();
+    };
+    // The erasure of key 7 is due on day 3, and takes the new erasure of key 8 along.
+    for (id, day) in [(7, 0), (8, 3)] {
+        let fields = json!({ "_deleted": true, "_erased": true });
+        changes.add(1, day, &[change(id, (day * DAY).cast_signed(), fields)]).await;
+    }
+    erase_on_day(3).await;
+    lookups.add(1, 2, &[change(8, 1, json!({ "a": 1 })), change(9, 1, json!({ "a": 1 }))]).await;
+    erase_on_day(5).await;
+    assert_eq!(lookups.table_rows().await, [(9, 1)]);
+    assert_eq!(changes.table_rows().await, []);
 }
 
 #[tokio::test]

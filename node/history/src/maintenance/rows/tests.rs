@@ -66,6 +66,13 @@ fn erasure_removes_itself_and_the_rows_of_its_key_up_to_its_version() {
 }
 
 #[test]
+fn erasure_outlasts_the_rows_of_its_key_until_all_earlier_batches_are_settled() {
+    let rows = [erasure(7, 4), write(8, 5), erasure(8, 5)];
+    let remaining = find_erasures(&rows).find_remaining_or_unsettled(&to_batch(&rows), 5);
+    assert_eq!(filter(&rows, &remaining), [erasure(8, 5)]);
+}
+
+#[test]
 fn ordinary_deletion_erases_nothing() {
     let rows = [write(7, 1), deletion(7, 2)];
     assert_eq!(erase(&rows), rows);
