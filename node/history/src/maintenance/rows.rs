@@ -122,6 +122,9 @@ struct FoldedRow {
     group: (u128, bool),
     version: Version,
     known_micros: i64,
+    /// Examples after this time see the row. Its event time counts too, because that may be ahead of
+    /// its known time. Only an erasure applies at once, although it is dated ahead.
+    visible_micros: i64,
     /// When its backfill began. Other rows have none, and neither do the backfills of release 0.2.0.
     backfill_micros: Option<i64>,
     /// Whether it takes back the rows of earlier backfills with its key and event time.
@@ -232,6 +235,11 @@ impl Fold {
                     group: (key, backfill.value(row)),
                     version,
                     known_micros: known_times[row],
+                    visible_micros: if erased.value(row) {
+                        known_times[row]
+                    } else {
+                        known_times[row].max(version.0)
+                    },
                     backfill_micros: backfill_times
                         .is_valid(row)
                         .then(|| backfill_times.value(row)),
@@ -263,7 +271,8 @@ impl Fold {
     pub fn end_pass(mut self) -> Self {
         for row in self.decide_rows().iter().filter(|row| !row.is_needed) {
             self.remaining[row.file].set_bit(row.row, false);
-            self.last_replacement_micros = self.last_replacement_micros.max(Some(row.known_micros));
+            self.last_replacement_micros =
+                self.last_replacement_micros.max(Some(row.visible_micros));
         }
         self
     }
@@ -281,7 +290,8 @@ impl Fold {
         winners
     }
 
-    /// Leaves each row of the pass the features that it decides, and gives it the last known time of its key.
+    /// Leaves each row of the pass the features that it decides, and gives it the time after which
+    /// all rows of its key are visible.
     fn decide_rows(&mut self) -> Vec<FoldedRow> {
         let mut rows = mem::take(&mut self.rows);
         rows.sort_unstable_by_key(|row| (row.group, Reverse(row.precedence()), row.known_micros));
@@ -290,7 +300,7 @@ impl Fold {
                 .chunk_by_mut(|one, other| one.version.0 == other.version.0)
                 .for_each(disable_replaced_rows);
             let (mut decided, mut is_deleted) = (BTreeMap::<Option<i32>, FeatureSet>::new(), false);
-            let last_known_micros = group.iter().map(|row| row.known_micros).max().unwrap_or(0);
+            let last_visible_micros = group.iter().map(|row| row.visible_micros).max().unwrap_or(0);
             for row in group {
                 let decided = decided
                     .entry(row.value_region)
@@ -301,14 +311,14 @@ impl Fold {
                     *decided |= *set;
                     row.is_needed |= *set != 0;
                 }
-                row.known_micros = last_known_micros;
+                row.visible_micros = last_visible_micros;
                 is_deleted |= row.version.3;
             }
         }
         rows
     }
 
-    /// From this known time on, the remaining rows give the same values as all rows. `None` if all remain.
+    /// After this time, the remaining rows give the same values as all rows. `None` if all remain.
     pub fn last_replacement_millis(&self) -> Option<u64> {
         self.last_replacement_micros.map(|micros| micros.cast_unsigned().div_ceil(1_000))
     }

@@ -98,6 +98,13 @@ fn gap_of_a_fold_lasts_until_the_winner_was_known() {
 }
 
 #[test]
+fn gap_of_a_fold_lasts_until_the_event_time_of_a_winner_that_was_dated_ahead() {
+    // An example of the time 5 does not see the winner yet, and would need the removed row.
+    let winner = change(7, 9, json!({ "a": 2, "_known_time": 2_000 }));
+    assert_eq!(fold(&[write(7, 1), winner.clone()], AMPLE_BYTES), (vec![winner], Some(9)));
+}
+
+#[test]
 fn fold_keeps_the_last_deletion_and_any_erasure_that_is_not_carried_out() {
     let rows = [write(7, 1), erasure(7, 2), deletion(7, 3), deletion(7, 4)];
     assert_eq!(fold(&rows, AMPLE_BYTES).0, [erasure(7, 2), deletion(7, 4)]);
@@ -135,7 +142,8 @@ fn changes() -> impl Strategy<Value = Vec<Value>> {
         json!({ "_nulls": ["a"] }),
         json!({ "_deleted": true }),
     ]);
-    let delay = 0..8i64;
+    // The clock of a writer may be ahead.
+    let delay = -4..8i64;
     vec((0..3i64, 10..20i64, delay, fields), 1..16).prop_map(|changes| {
         let mut rows = Vec::new();
         for (write_time, (id, time, delay, mut fields)) in changes.into_iter().enumerate() {
