@@ -10,6 +10,22 @@
 //! fill          on request: reads the earlier events for the new windows of an aggregate view
 //! ```
 //!
+//! The decisions about the tables are plain functions without a clock or an object store. The drivers in
+//! `publisher.rs` and `maintenance.rs` read a table, ask these functions, and carry out the answer.
+//!
+//! | question | decided in |
+//! |---|---|
+//! | Which batches does a table still lack, and was the table lost? | `publisher/plan.rs` |
+//! | When are keys erased, and from which files? | `maintenance/erasure.rs` |
+//! | Which files have outlived the `history` of their view? | `maintenance/retention.rs` |
+//! | Which rows survive an erasure or a fold? | `maintenance/rows.rs` |
+//! | Which files are merged? | `maintenance/compaction.rs` |
+//! | Which files may a region touch, and may it still commit their rewrite? | `maintenance/files.rs` |
+//! | Which data files and manifests may be deleted from the store? | `maintenance/vacuum.rs` |
+//!
+//! Before a batch reaches the publisher, `log_hold.rs` decides how long the log is kept for it,
+//! `archiver.rs` when it is due, and [`raft::placement::archive`] whether it is accepted.
+//!
 //! `docs/explanation/history.md` says why no change is lost or repeated.
 
 mod archiver;

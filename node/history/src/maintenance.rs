@@ -3,6 +3,9 @@
 //!
 //! A region touches only the files that it or a removed region wrote. Each step replaces files in one commit, so it can stop at
 //! any moment, and two leaders can run it at once.
+//!
+//! This file is the driver, and [`maintain_table`] shows the order of the steps. The submodules make
+//! the decisions, without IO.
 
 mod compaction;
 mod erasure;

@@ -1,3 +1,5 @@
+//! Tests the driver with real Parquet files, in an object store in memory.
+
 use super::*;
 use crate::{
     delta::{Action, Metadata, json_arrow},
