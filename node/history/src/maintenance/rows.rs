@@ -147,13 +147,19 @@ impl FoldedRow {
 }
 
 /// Among the rows of one key and event time, those that a backfill has taken back neither set nor delete anything.
-fn disable_replaced_rows(rows: &mut [FoldedRow]) {
+/// The row that takes them back stays even if it decides no value, because it also hides rows outside
+/// the fold, such as those in the files of another region.
+fn apply_replacements(rows: &mut [FoldedRow]) {
     let replacing = rows.iter().filter(|row| row.replaces);
     let replaced_before = replacing.filter_map(|row| row.backfill_micros).max();
-    for row in rows.iter_mut().filter(|row| row.backfill_micros < replaced_before) {
-        let (.., is_deletion) = &mut row.version;
-        *is_deletion = false;
-        row.features.fill(0);
+    for row in rows {
+        if row.backfill_micros < replaced_before {
+            let (.., is_deletion) = &mut row.version;
+            *is_deletion = false;
+            row.features.fill(0);
+        } else {
+            row.is_needed |= row.replaces;
+        }
     }
 }
 
@@ -298,7 +304,7 @@ impl Fold {
         for group in rows.chunk_by_mut(|one, other| one.group == other.group) {
             group
                 .chunk_by_mut(|one, other| one.version.0 == other.version.0)
-                .for_each(disable_replaced_rows);
+                .for_each(apply_replacements);
             let (mut decided, mut is_deleted) = (BTreeMap::<Option<i32>, FeatureSet>::new(), false);
             let last_visible_micros = group.iter().map(|row| row.visible_micros).max().unwrap_or(0);
             for row in group {

@@ -115,6 +115,27 @@ fn fold_keeps_one_copy_of_a_change_that_a_baseline_has_repeated() {
     assert_eq!(fold(&[write(7, 1), write(7, 1)], AMPLE_BYTES).0, [write(7, 1)]);
 }
 
+/// A row of key 7, from the backfill that began at `began`.
+fn backfilled(time: i64, began: i64, mut fields: Value) -> Value {
+    fields["_backfill"] = json!(true);
+    fields["_backfill_time"] = json!(began);
+    change(7, time, fields)
+}
+
+#[test]
+fn fold_keeps_a_superseded_row_that_takes_back_earlier_backfills() {
+    // A file of another region may contain a row of the time 1 that sets `b`.
+    let replacing = backfilled(1, 20, json!({ "a": 1, "_replaces": true }));
+    let rows = vec![replacing, backfilled(2, 30, json!({ "a": 2 }))];
+    assert_eq!(fold(&rows, AMPLE_BYTES), (rows, None));
+}
+
+#[test]
+fn fold_drops_a_replacing_row_that_was_itself_taken_back() {
+    let replacing = |began| backfilled(1, began, json!({ "a": 1, "_replaces": true }));
+    assert_eq!(fold(&[replacing(20), replacing(30)], AMPLE_BYTES).0, [replacing(30)]);
+}
+
 fn version(row: &Value) -> (Option<i64>, Option<i64>) {
     (row["event_time"].as_i64(), row["_write_time"].as_i64())
 }
