@@ -9,9 +9,9 @@ import inspect
 import os
 import re
 import warnings
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 from . import _messages as messages
@@ -181,6 +181,7 @@ def read_gaps(
     view: messages.TrainingView,
     regions: list[messages.HistoryRegion],
     columns: list[messages.TrainingColumn],
+    find_last_arrival: Callable[[int], int] | None = None,
 ) -> list[Gap]:
     """Returns the gaps of a view in their order. Those that overlap, such as of several shards, are one.
 
@@ -188,6 +189,7 @@ def read_gaps(
         tables: The tables of gaps.
         regions: The regions whose changes of the view are read.
         columns: Those of the view. A missing event is missed until it would have left their windows.
+        find_last_arrival: Returns when the reading region had received all changes up to a known time.
     """
     import pyarrow as pa
 
@@ -199,8 +201,9 @@ def read_gaps(
         if region.is_removed and (millis := table.transaction_version(COMPLETE_THROUGH.format(region.id)))
     }
     reason = "its rows of that time were replaced, and are older than its `history`"
-    found = [Gap(0, switch.at_us - 1, reason) for switch in view.switches[:1] if switch.at_us]
+    replaced = [Gap(0, switch.at_us - 1, reason) for switch in view.switches[:1] if switch.at_us]
     aftermath = reach_micros(columns) + view.events.max_future_us
+    found: list[Gap] = []
     for table in tables:
         if not table.file_uris():
             continue
@@ -213,8 +216,13 @@ def read_gaps(
                 found.append(Gap(0, end + aftermath, "a region was removed, and its tables cannot be read"))
             else:
                 found.append(Gap(ends_of_tables[origin] if start is None else start, end + aftermath, reason))
+    # A region serves a folded value until the winner arrives, and only that region records the arrival.
+    folds = [gap for gap in found if gap.is_from_retention and not view.HasField("events")]
+    if folds and find_last_arrival:
+        last_fold = max(folds, key=lambda gap: gap.end)
+        found.append(replace(last_fold, end=find_last_arrival(last_fold.end)))
     gaps: list[Gap] = []
-    for gap in sorted(found, key=lambda gap: gap.start):
+    for gap in sorted(replaced + found, key=lambda gap: gap.start):
         if gaps and gap.start <= gaps[-1].end:
             gaps[-1] = Gap(gaps[-1].start, max(gaps[-1].end, gap.end), gaps[-1].reason)
         else:

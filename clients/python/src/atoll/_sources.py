@@ -12,7 +12,7 @@ from . import _messages as messages
 from ._features import FeatureType, format_micros, parse_micros
 from ._frames import to_arrow_type
 from ._plan import list_fields, reach_micros
-from ._training_sql import ViewRead
+from ._training_sql import EXPECTED_DELAY_MICROS, ViewRead
 
 if TYPE_CHECKING:
     import pyarrow
@@ -105,6 +105,19 @@ class ViewHistory:
         if read.visibility.needs_delays:
             sources["delays"] = Source(self.delays, new_delays_schema())
         return sources
+
+    def find_last_arrival(self, read: ViewRead, known_through: int) -> int:
+        """Returns a time by which the reading region had received all changes up to a known time."""
+        if not read.visibility.needs_delays:
+            return known_through
+        expected = known_through + EXPECTED_DELAY_MICROS
+        is_in_flight = (
+            f"region = {read.visibility.region} AND residency = {read.view.residency}"
+            f" AND first_known_time <= '{format_micros(known_through)}'"
+            f" AND arrival_time > '{format_micros(expected)}'"
+        )
+        late = Source(self.delays, new_delays_schema(), is_in_flight).to_stream().read_all()
+        return int(late["arrival_time"].cast("int64").to_numpy().max(initial=expected))
 
 
 def find_oldest_needed_time(read: ViewRead, earliest: int) -> int:

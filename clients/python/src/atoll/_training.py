@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 
 from . import _aggregate_sql, _stored_sql
@@ -150,7 +151,7 @@ class TrainingJob:
         ]
         histories = self._open_histories(own, holders, visibility, latest)
         # A gap is published before its baseline, so it is read after the changes.
-        self._check_gaps(engine, reads, holders)
+        self._check_gaps(engine, reads, holders, histories)
         manifest = self._write_manifest(engine, reads, histories)
 
         queries = [query for pair in zip(reads, histories) for query in prepare_queries(engine, *pair)]
@@ -210,13 +211,23 @@ class TrainingJob:
             return open_all()
 
     def _check_gaps(
-        self, engine: Engine, reads: list[ViewRead], holders: list[list[messages.HistoryRegion]]
+        self,
+        engine: Engine,
+        reads: list[ViewRead],
+        holders: list[list[messages.HistoryRegion]],
+        histories: list[ViewHistory],
     ) -> None:
         tables = open_tables(_list_distinct(holders), "gaps", self.storage_options)
         gaps = [
             (read.view, gap)
-            for read, regions in zip(reads, holders)
-            for gap in read_gaps(tables, read.view, regions, list(read.columns.values()))
+            for read, regions, history in zip(reads, holders, histories)
+            for gap in read_gaps(
+                tables,
+                read.view,
+                regions,
+                list(read.columns.values()),
+                partial(history.find_last_arrival, read),
+            )
         ]
         # The events of the missing changes can be older than the gap.
         periods = [(0 if self.known == "event" else gap.start, gap.end) for _, gap in gaps]
