@@ -16,22 +16,31 @@ pub(crate) mod rows;
 mod tests;
 mod vacuum;
 
-use crate::{History, HistoryConfig, batch::{BatchWriter, Gap, MANIFESTS, PendingRows}, data_file::{DataFile, DataFileWriter, FileName, FileTag, read_batches}, delta::{AddFile, DeltaTable}, list_removed_regions, publisher::MAX_COMMIT_ATTEMPTS, run_in_background, table::{TableDefinition, TableId}};
+use crate::{
+    History, HistoryConfig,
+    batch::{BatchWriter, Gap, MANIFESTS, PendingRows},
+    data_file::{DataFile, DataFileWriter, FileName, FileTag, read_batches},
+    delta::{AddFile, DeltaTable},
+    list_removed_regions,
+    publisher::MAX_COMMIT_ATTEMPTS,
+    run_in_background,
+    table::{TableDefinition, TableId},
+};
 use anyhow::{Context as _, bail};
 use arrow_array::{BooleanArray, RecordBatch};
 use arrow_select::filter::filter_record_batch;
 use bytes::Bytes;
+use compaction::Compaction;
+use files::{FileOwner, FileSwap, Operation, SkipReason};
 use proto::{environment::Clock, id::ViewId};
-use raft::placement::archive::{ArchiveCommand, Archive};
-use registry::{Registry, Catalog};
+use raft::placement::archive::{Archive, ArchiveCommand};
+use registry::{Catalog, Registry};
+use retention::RetentionPolicy;
 use rows::{Erasures, Fold};
 use runtime::{BlockingExecutor, workers::record_error};
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
-use files::{FileOwner, FileSwap, Operation, SkipReason};
 use vacuum::Vacuum;
-use compaction::Compaction;
-use retention::RetentionPolicy;
 
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_mins(1);
 const PUBLISH_TIMEOUT: Duration = Duration::from_mins(1);

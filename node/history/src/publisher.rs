@@ -4,16 +4,25 @@
 
 mod plan;
 
-use crate::{History, batch::{MANIFESTS, Manifest}, delta::{Action, AddFile, DeltaTable, Metadata, Transaction}, table::TableId};
+use crate::{
+    History,
+    batch::{MANIFESTS, Manifest},
+    delta::{Action, AddFile, DeltaTable, Metadata, Transaction},
+    table::TableId,
+};
 use anyhow::{bail, ensure};
 use net::object_location::ObjectLocation;
+use plan::{Commit, TableState};
 use proto::{id::ViewId, injected_bug::InjectedBug};
 use raft::placement::{Placement, archive::ArchiveCommand};
 use registry::Catalog;
 use runtime::wait_for_next_period;
-use std::{collections::{BTreeMap, BTreeSet, btree_map::Entry}, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    sync::Arc,
+    time::Duration,
+};
 use tokio::time::Instant;
-use plan::{Commit, TableState};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Other regions and maintenance commit to the same table, but rarely.

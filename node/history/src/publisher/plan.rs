@@ -9,13 +9,15 @@ use crate::{
     table::{TableDefinition, TableId},
 };
 use anyhow::Context as _;
-use proto::id::{RegionId, ViewId};
+use proto::{
+    id::{RegionId, ViewId},
+    injected_bug::{BugInjection, InjectedBug},
+};
 use raft::placement::{
     Placement,
     archive::{Archive, WaitingBatch},
 };
 use registry::Catalog;
-use replication::injected_bug::{BugInjection, InjectedBug};
 use std::{collections::BTreeSet, time::Duration};
 
 const MAX_BATCHES_PER_COMMIT: usize = 100;
