@@ -17,7 +17,7 @@ use anyhow::Result;
 use proto::{
     cell_list::{CellList, CellListBuilder},
     hlc::Hlc,
-    id::{FeatureId, RegionId, SchemaVersion, SourceId, SourcePartition, ViewId},
+    id::{FeatureId, RegionId, RowSetId, SchemaVersion, SourceId, SourcePartition},
     merge::merge,
     random::split_mix,
     record::{RecordKind, RecordView, encode, pack},
@@ -304,7 +304,7 @@ struct FormCosts {
 
 fn measure_form(kind: KeyKind, small_partial_bytes: usize) -> Result<FormCosts> {
     let (schema, row_schema) =
-        (new_schema(kind)?, RowSchema::for_aggregates(ViewId(1), SchemaVersion(1)));
+        (new_schema(kind)?, RowSchema::for_aggregates(RowSetId(1), SchemaVersion(1)));
     let (mut volume, mut keys, mut key_bytes, mut weights) =
         (Volume::default(), Vec::new(), 0.0, 0.0);
     for (random, (rate, weight)) in (0..).zip(sample_keys(kind)) {

@@ -223,7 +223,7 @@ fn main() -> anyhow::Result<()> {
     }
     if arguments.benchmark == BenchmarkName::LongRun {
         let (shape, (results, plot)) =
-            (arguments.shape.view(), scale::long_run::measure(arguments.shape, rows)?);
+            (arguments.shape.row_set(), scale::long_run::measure(arguments.shape, rows)?);
         result_rows.extend(results);
         let (name, command) =
             (format!("long-run-{shape}"), format!("long-run --shape {shape} --rows {rows}"));

@@ -3,7 +3,6 @@
 //! A malformed column rejects the request. An invalid value rejects only its row, because a write
 //! still applies its other rows.
 
-use crate::catalog::GatewayEntity;
 use bytes::Bytes;
 use proto::{
     id::{ProjectId, ShardId},
@@ -13,6 +12,7 @@ use proto::{
     types::{FeatureType, ScalarType},
     value::TypedValue,
 };
+use registry::state::Entity;
 use wire::{codec::concat_pieces, packed};
 
 /// The values of one join key in all rows.
@@ -298,7 +298,7 @@ fn range_of_row(ends: &[u32], row: usize) -> std::ops::Range<usize> {
 #[derive(Debug, Clone, Copy)]
 pub struct ShardLocator<'a> {
     pub project: ProjectId,
-    pub entity: &'a GatewayEntity,
+    pub entity: &'a Entity,
     /// How keys are distributed over shards.
     pub sharding: &'a Sharding,
 }
@@ -333,7 +333,7 @@ impl ShardLocator<'_> {
         }
         let mut shard_key = EntityKey::new();
         for key_index in &self.entity.shard_by {
-            append_join_key(*key_index, &mut shard_key)?;
+            append_join_key(usize::from(*key_index), &mut shard_key)?;
         }
         Ok(shard_of(&shard_key))
     }
@@ -342,12 +342,12 @@ impl ShardLocator<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::GatewayJoinKey;
     use proto::{
         id::EntityId,
         name::Name,
         shard::{EntityDistribution, ShardHashAlgorithm},
     };
+    use registry::state::JoinKey;
     use std::collections::BTreeSet;
 
     fn ints(numbers: &[i64]) -> packed::KeyColumn {
@@ -406,9 +406,12 @@ mod tests {
 
     #[test]
     fn entities_with_the_same_shard_key_values_share_a_shard() {
-        let join_key = |name: &str, ty| GatewayJoinKey { name: Name::new(name).unwrap(), ty };
+        let join_key = |name: &str, ty| JoinKey { name: Name::new(name).unwrap(), ty };
         let customer = join_key("customer_id", ScalarType::Int64);
-        let entity = |keys: Vec<GatewayJoinKey>, shard_by: &[usize]| GatewayEntity {
+        let entity = |keys: Vec<JoinKey>, shard_by: &[u8]| Entity {
+            project: ProjectId(1),
+            info: Default::default(),
+            revisions: Default::default(),
             id: EntityId(1),
             name: Name::new("e").unwrap(),
             keys,

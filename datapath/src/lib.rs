@@ -10,7 +10,6 @@
 pub mod admission;
 pub mod api_method;
 pub mod call_log;
-pub mod catalog;
 pub mod deadline;
 pub mod error;
 pub mod keys;

@@ -19,7 +19,6 @@ pub use select::{check_feature_count, type_number};
 
 use crate::{
     admission::{LookupMemory, PendingResponses},
-    catalog::GatewayCatalog,
     deadline::{Deadline, MonotonicInstant},
     error::{ApiError, guard},
     trace::TraceContext,
@@ -38,6 +37,7 @@ use proto::{
     reason::{ErrorReason, RequestError},
     time::EventTime,
 };
+use registry::Catalog;
 use source_watermarks::SourceWatermarks;
 use std::{
     sync::{
@@ -127,7 +127,7 @@ impl LookupExecutor {
     /// Makes each origin as stale as the sources that it reads for the views of a lookup.
     fn add_lag_of_sources(&self, selection: &FeatureSelection, response: &mut FetchResponse) {
         for (origin, moment) in &mut response.complete_as_of {
-            let sources = selection.views.iter().flat_map(|selected| selected.view.event_sources());
+            let sources = selection.event_sources.iter();
             let writes_as_of = *moment;
             for (source, _) in sources.filter(|(_, region)| region.as_str() == origin) {
                 *moment = writes_as_of
@@ -151,7 +151,7 @@ impl LookupExecutor {
     /// Returns the features that a request selects by a feature service or by their names.
     pub fn select(
         &self,
-        catalog: &GatewayCatalog,
+        catalog: &Catalog,
         project: &str,
         select: Option<&Select>,
     ) -> Result<Arc<FeatureSelection>, ApiError> {
@@ -161,7 +161,7 @@ impl LookupExecutor {
     /// Executes one lookup with the definitions of `catalog`.
     pub async fn lookup(
         &self,
-        catalog: &GatewayCatalog,
+        catalog: &Catalog,
         request: &packed::LookupRequest,
         deadline: Deadline,
         trace: Option<TraceContext>,
@@ -172,7 +172,7 @@ impl LookupExecutor {
             |millis| Duration::from_millis(before_plan.wall_millis().saturating_sub(millis));
         let keys = guard(|| plan::admit(request))?;
         let selection = self.select(catalog, &request.project, request.select.as_ref())?;
-        let mut plan = guard(|| plan::plan(&selection, request, &keys, &catalog.sharding))?;
+        let mut plan = guard(|| plan::plan(&selection, request, &keys, catalog.sharding()?))?;
         let fetch_request = Arc::new(FetchRequest {
             project: selection.project,
             revision: selection.revision,
@@ -232,7 +232,7 @@ impl LookupExecutor {
             revision: selection.revision,
             row_count: plan.row_count,
             max_staleness: fetch_request.max_staleness,
-            has_event_sources: selection.views.iter().any(|it| !it.view.event_sources().is_empty()),
+            has_event_sources: !selection.event_sources.is_empty(),
             now_micros: assemble_ended,
         };
         let response = respond(request.on_stale(), columns, fetch_response, context)?;

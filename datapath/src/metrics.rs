@@ -204,7 +204,7 @@ impl GatewayMetrics {
     ) -> StatusTotals {
         self.lookup_rows.observe(row_count as f64);
         for (selected, count) in selection.views.iter().zip(&counts.defaults_by_view) {
-            self.record_defaults(project, selected.view.name.as_str(), *count);
+            self.record_defaults(project, selected.source.name().as_str(), *count);
         }
         for (status, count) in ValueStatus::ALL.into_iter().zip(counts.total.by_status) {
             if count > 0 {
@@ -224,7 +224,7 @@ impl GatewayMetrics {
         ages: &[(usize, Duration)],
     ) {
         for (view, age) in ages {
-            let view = selection.views[*view].view.name.as_str();
+            let view = selection.views[*view].source.name().as_str();
             let labels = ViewLabels { project: project.to_owned(), view: view.to_owned() };
             let ages = self.value_age.get_or_create(&labels);
             ages.observe(age.as_secs_f64());

@@ -4,7 +4,7 @@ use crate::error::ApiError;
 use async_trait::async_trait;
 use bytes::Bytes;
 use proto::{
-    id::{Position, ShardId, ViewId},
+    id::{Position, RowSetId, ShardId},
     schema::SchemaProvider,
 };
 use std::sync::Arc;
@@ -13,7 +13,8 @@ use std::sync::Arc;
 #[async_trait]
 pub trait ViewScanner: Send + Sync {
     /// Starts a scan of all rows of a view in a shard. Those of an aggregate view have its computed features.
-    async fn scan(&self, view: ViewId, shard: ShardId) -> Result<Box<dyn RecordStream>, ApiError>;
+    async fn scan(&self, view: RowSetId, shard: ShardId)
+    -> Result<Box<dyn RecordStream>, ApiError>;
     /// Provides the schemas with which records were written.
     fn schemas(&self) -> Arc<dyn SchemaProvider + Send + Sync>;
 }

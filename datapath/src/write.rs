@@ -11,12 +11,7 @@ pub mod primaries;
 pub mod rows;
 pub mod writer;
 
-use crate::{
-    catalog::{GatewayCatalog, GatewayProject, GatewayView},
-    deadline::Deadline,
-    error::ApiError,
-    trace::TraceContext,
-};
+use crate::{deadline::Deadline, error::ApiError, trace::TraceContext};
 use bytes::Bytes;
 use proto::{
     environment::{Clock, Entropy},
@@ -25,6 +20,10 @@ use proto::{
     panic_guard::catch_async_decoder_panic,
     reason::ErrorReason,
     request::{RequestId, RowRejection},
+};
+use registry::{
+    Catalog,
+    catalog::{CatalogProject, CatalogView},
 };
 use rows::{ParsedRows, RowParser, count_deleted_rows, count_rows, count_written_rows};
 use std::{collections::BTreeSet, sync::Arc};
@@ -89,7 +88,7 @@ impl WriteExecutor {
     /// rejected the rows `already_rejected`.
     pub async fn write(
         &self,
-        catalog: &GatewayCatalog,
+        catalog: &Catalog,
         request: &packed::WriteRequest,
         already_rejected: Vec<RowRejection>,
         deadline: Deadline,
@@ -126,7 +125,7 @@ impl WriteExecutor {
     /// rejected the rows `already_rejected`.
     pub async fn delete(
         &self,
-        catalog: &GatewayCatalog,
+        catalog: &Catalog,
         request: &packed::DeleteRequest,
         already_rejected: Vec<RowRejection>,
         deadline: Deadline,
@@ -162,7 +161,7 @@ impl WriteExecutor {
     /// that have not arrived yet.
     pub async fn erase(
         &self,
-        catalog: &GatewayCatalog,
+        catalog: &Catalog,
         request: &packed::EraseRequest,
         deadline: Deadline,
     ) -> Result<CompletedErasure, ApiError> {
@@ -177,7 +176,7 @@ impl WriteExecutor {
             .iter()
             .filter(|it| (&it.entity.name, &it.entity.keys) == (&entity.name, &entity.keys));
         let views = Vec::from_iter(
-            views.into_iter().flat_map(GatewayView::with_other_generations).chain(removed),
+            views.into_iter().flat_map(|view| catalog.generations_of(view)).chain(removed),
         );
         if count_rows(&request.keys)? != 1 {
             let message =
@@ -199,26 +198,26 @@ impl WriteExecutor {
             parser.parse_erasures(write_index, view, &request.keys, &mut rows).await?;
         }
         Ok(CompletedErasure {
-            revision: catalog.definitions_revision,
+            revision: catalog.definitions_revision(),
             view_count,
-            residencies: views.iter().map(|view| view.residency).collect(),
+            residencies: views.iter().map(|view| view.definition.residency).collect(),
             response: self.execute(catalog, project, rows, context).await?.response,
         })
     }
 
     fn value_region(
         &self,
-        catalog: &GatewayCatalog,
+        catalog: &Catalog,
         requested_region: &str,
     ) -> Result<RegionId, ApiError> {
         let name = if requested_region.is_empty() { &self.region } else { requested_region };
-        catalog.region(name, "value_region")
+        Ok(catalog.region(name, "value_region")?)
     }
 
     async fn execute(
         &self,
-        catalog: &GatewayCatalog,
-        project: &GatewayProject,
+        catalog: &Catalog,
+        project: &CatalogProject,
         rows: ParsedRows,
         context: WriteContext,
     ) -> Result<CompletedWrite, ApiError> {
@@ -228,7 +227,7 @@ impl WriteExecutor {
         let parts = group::group(routed_rows);
         let batch = Arc::new(WriteBatch {
             project: project.id,
-            revision: catalog.definitions_revision,
+            revision: catalog.definitions_revision(),
             id,
             ack,
             token,
@@ -294,9 +293,9 @@ fn empty_outcome() -> WriteBatchOutcome {
 
 /// Returns the views that a deletion concerns: one view, or all versions of all views of an entity.
 fn find_views_to_delete<'a>(
-    project: &'a GatewayProject,
+    project: &'a CatalogProject,
     target: Option<&DeleteTarget>,
-) -> Result<Vec<&'a Arc<GatewayView>>, ApiError> {
+) -> Result<Vec<&'a Arc<CatalogView>>, ApiError> {
     match target {
         None => Err(ApiError::new(
             ErrorReason::InvalidRequest,

@@ -7,7 +7,6 @@
 use crate::http::values::{ColumnValues, JsonStyle};
 use bytes::Bytes;
 use datapath::{
-    catalog::{GatewayCatalog, GatewayProject, GatewayServiceColumn, GatewayView},
     error::ApiError,
     lookup::{
         FeatureSelection,
@@ -18,7 +17,7 @@ use datapath::{
 };
 use proto::{
     conversion::value_json,
-    id::{FeatureId, ShardId},
+    id::ShardId,
     key::read_values,
     reason::ErrorReason,
     record::{self, RecordView},
@@ -28,12 +27,17 @@ use proto::{
     types::ScalarType,
     value::TypedValue,
 };
+use registry::{
+    Catalog,
+    catalog::{CatalogColumn, CatalogProject, CatalogView, FeatureSource, ViewKind},
+};
 use serde_json::Value as Json;
 use std::{ops::Range, sync::Arc};
 use wire::packed;
 
 /// One part of a scan: the rows of one shard.
 pub struct ShardScan {
+    view: Arc<CatalogView>,
     selection: FeatureSelection,
     records: Box<dyn RecordStream>,
     scanner: Arc<dyn ViewScanner>,
@@ -57,21 +61,22 @@ fn find_shards(sharding: &Sharding, distribution: EntityDistribution) -> Vec<Sha
 impl ShardScan {
     /// Starts the scan of one part.
     pub async fn begin(
-        catalog: &GatewayCatalog,
+        catalog: &Catalog,
         request: &packed::ScanRequest,
         scanner: Arc<dyn ViewScanner>,
         now: EventTime,
     ) -> Result<Self, ApiError> {
         let project = catalog.project(&request.project)?;
         let view = project.view(&request.view)?;
-        let shards = find_shards(&catalog.sharding, view.entity.distribution);
+        let shards = find_shards(catalog.sharding()?, view.entity.distribution);
         let shard = shards.get(request.part as usize).ok_or_else(|| {
             let message = format!("the scan has parts 0 to {}", shards.len() - 1);
             ApiError::for_field(ErrorReason::InvalidRequest, "part", message)
         })?;
         Ok(Self {
-            selection: select_features(catalog, project, view, 0..view.features.len())?,
-            records: scanner.scan(view.id, *shard).await?,
+            view: Arc::clone(view),
+            selection: select_features(catalog, project, view, 0..view.features.count())?,
+            records: scanner.scan(view.row_set, *shard).await?,
             scanner,
             since: EventTime::saturating(request.since_us.unwrap_or_default()),
             limits: EventTimeLimits::for_view(catalog, view, now),
@@ -106,7 +111,7 @@ impl ShardScan {
             parts: self.parts,
             position: self.records.applied().0,
             revision: self.selection.revision.0,
-            generation: self.selection.views[0].view.id.0,
+            generation: self.view.row_set.0,
             ..Default::default()
         }
     }
@@ -114,7 +119,7 @@ impl ShardScan {
     fn build_page(&self, records: &[u8]) -> Result<packed::ScanPage, ApiError> {
         let (keys, page) =
             read_rows(records, &self.selection, &*self.scanner.schemas(), self.limits, self.since)?;
-        let names = self.selection.views[0].view.entity.keys.iter().map(|key| key.name.as_str());
+        let names = self.view.entity.keys.iter().map(|key| key.name.as_str());
         let packed::ScanPage { row_count, columns, statuses, times, event_times_us, .. } = page;
         Ok(packed::ScanPage {
             row_count,
@@ -132,9 +137,9 @@ impl ShardScan {
 /// join key, and then one for each of these features.
 pub fn to_json_columns(
     records: &[u8],
-    catalog: &GatewayCatalog,
-    project: &GatewayProject,
-    view: &Arc<GatewayView>,
+    catalog: &Catalog,
+    project: &CatalogProject,
+    view: &Arc<CatalogView>,
     features: Range<usize>,
     schemas: &dyn SchemaProvider,
     now: EventTime,
@@ -167,7 +172,7 @@ fn read_rows(
     since: EventTime,
 ) -> Result<(Vec<Vec<TypedValue>>, packed::ScanPage), ApiError> {
     let selected = &selection.views[0];
-    let view = &selected.view;
+    let view = selected.source.view().expect("a scan selects the features of one view");
     let earliest_time = limits.earliest_served_time().max(since);
     let scalars: Vec<ScalarType> = view.entity.keys.iter().map(|key| key.ty).collect();
     let mut staging = StagedRows::with_capacity(Arc::clone(&selected.layout), 0);
@@ -185,11 +190,10 @@ fn read_rows(
         if record.kind().is_tombstone() || time < earliest_time {
             continue;
         }
-        let schema = match view.aggregates() {
-            Some(_) => {
-                Some(&*view.schema).filter(|schema| schema.version() == record.schema_version())
-            }
-            None => schemas.schema(view.id, record.schema_version()),
+        let schema = match view.kind {
+            ViewKind::Aggregate(_) => Some(&*view.features.schema)
+                .filter(|schema| schema.version() == record.schema_version()),
+            ViewKind::Rows => schemas.schema(view.row_set, record.schema_version()),
         };
         let schema = schema.ok_or_else(|| unreadable_row("its schema is not known here yet"))?;
         staging.push_record(&record, schema).map_err(unreadable_row)?;
@@ -213,22 +217,17 @@ fn read_rows(
 
 /// Selects all features of the view, including deprecated ones: an export must be complete.
 fn select_features(
-    catalog: &GatewayCatalog,
-    project: &GatewayProject,
-    view: &Arc<GatewayView>,
+    catalog: &Catalog,
+    project: &CatalogProject,
+    view: &Arc<CatalogView>,
     indexes: Range<usize>,
 ) -> Result<FeatureSelection, ApiError> {
-    let columns: Vec<GatewayServiceColumn> = view
+    let columns: Vec<CatalogColumn> = view
         .features
         .iter()
-        .zip(0..)
-        .filter(|(_, index)| indexes.contains(&usize::from(*index)))
-        .map(|(feature, index)| GatewayServiceColumn {
-            view: Arc::clone(view),
-            feature: FeatureId(index),
-            label: feature.name.as_str().into(),
-            ty: view.type_of(FeatureId(index)),
-            category_count: None,
+        .filter(|(id, _)| indexes.contains(&usize::from(id.0)))
+        .map(|(id, feature)| {
+            CatalogColumn::new(FeatureSource::for_view(view), id, feature.name.as_str().into())
         })
         .collect();
     FeatureSelection::new(catalog, project, &columns)

@@ -12,11 +12,10 @@ use crate::{
 use datapath::{
     admission::{
         AdmissionController, AdmissionMetrics, CallMemory, LookupMemory, PendingRequest,
-        quota::{QuotaLimiter, QuotaUnit},
+        quota::{ProjectQuota, QuotaLimiter, QuotaUnit},
     },
     api_method::ApiMethod,
     call_log::SlowLog,
-    catalog::GatewayCatalog,
     deadline::Deadline,
     error::ApiError,
     lookup::{
@@ -40,6 +39,7 @@ use proto::{
     request::RowRejection,
     time::EventTime,
 };
+use registry::Catalog;
 use std::{sync::Arc, time::Duration};
 use tokio::sync::watch;
 use wire::packed::{self, lookup_request::Select};
@@ -166,7 +166,7 @@ pub struct GatewayDependencies {
     /// The name of the gateway's region.
     pub region: String,
     /// The newest committed definitions that this process knows.
-    pub catalogs: watch::Receiver<Arc<GatewayCatalog>>,
+    pub catalogs: watch::Receiver<Arc<Catalog>>,
     /// Reads rows for lookups.
     pub replicas: Arc<dyn ReplicaReader>,
     /// Writes rows.
@@ -193,7 +193,7 @@ pub struct GatewayDependencies {
 
 /// One gateway.
 pub struct Gateway {
-    catalogs: watch::Receiver<Arc<GatewayCatalog>>,
+    catalogs: watch::Receiver<Arc<Catalog>>,
     lookups: LookupExecutor,
     writes: WriteExecutor,
     scanner: Arc<dyn ViewScanner>,
@@ -273,11 +273,11 @@ impl Gateway {
 
     /// The newest definitions, for clients' lookups and writes. Fails if this process does not
     /// accept them, and while the cluster is being restored from a backup.
-    pub fn catalog(&self) -> Result<Arc<GatewayCatalog>, ApiError> {
+    pub fn catalog(&self) -> Result<Arc<Catalog>, ApiError> {
         self.settings.client_traffic.check()?;
         let catalog = Arc::clone(&self.catalogs.borrow());
-        match &catalog.restore_message {
-            Some(reason) => Err(ApiError::new(ErrorReason::NotReady, reason.clone())),
+        match &catalog.registry().restore_progress {
+            Some(restore) => Err(ApiError::new(ErrorReason::NotReady, restore.describe())),
             None => Ok(catalog),
         }
     }
@@ -468,7 +468,7 @@ impl Gateway {
         // There may be rows of a view that this gateway does not know yet.
         let newest = self.registry.newest().await?;
         let catalog = self.catalog()?;
-        if catalog.revision < newest {
+        if catalog.revision() < newest {
             let message =
                 "this gateway has not received the newest definitions yet; repeat the request";
             return Err(ApiError::new(ErrorReason::NotReady, message));
@@ -502,7 +502,7 @@ impl Gateway {
     /// Delays a page of a scan until the project's quota allows it.
     async fn wait_for_quota(&self, project: &str, page: &packed::ScanPage) -> Result<(), ApiError> {
         let catalog = self.catalog()?;
-        let Some(project) = catalog.project_quota(project) else {
+        let Some(project) = ProjectQuota::find(&catalog, project) else {
             return Ok(());
         };
         let (now, gateways) = (self.clock.now().monotonic_micros(), self.cluster.gateways());
@@ -516,12 +516,12 @@ impl Gateway {
 
     async fn lookup_within_quota(
         &self,
-        catalog: &GatewayCatalog,
+        catalog: &Catalog,
         request: &packed::LookupRequest,
         deadline: Deadline,
         trace: Option<TraceContext>,
     ) -> Result<CompletedLookup, ApiError> {
-        let Some(project) = catalog.project_quota(&request.project) else {
+        let Some(project) = ProjectQuota::find(catalog, &request.project) else {
             return self.lookups.lookup(catalog, request, deadline, trace).await;
         };
         let (now, gateways) = (self.clock.now().monotonic_micros(), self.cluster.gateways());
@@ -538,12 +538,12 @@ impl Gateway {
     /// Executes a write and charges its rows and bytes to the quota of its project.
     async fn write_within_quota(
         &self,
-        catalog: &GatewayCatalog,
+        catalog: &Catalog,
         project: &str,
         request: &impl Message,
         write: impl Future<Output = Result<CompletedWrite, ApiError>>,
     ) -> Result<CompletedWrite, ApiError> {
-        let Some(project) = catalog.project_quota(project) else {
+        let Some(project) = ProjectQuota::find(catalog, project) else {
             return write.await;
         };
         let (now, gateways) = (self.clock.now().monotonic_micros(), self.cluster.gateways());

@@ -124,7 +124,7 @@ mod tests {
     use super::*;
     use crate::{
         hlc::Hlc,
-        id::{FeatureId, RegionId, SchemaVersion, ViewId},
+        id::{FeatureId, RegionId, RowSetId, SchemaVersion},
         merge::merge,
         row::CellValue,
         schema::{Column, RowSchema},
@@ -143,7 +143,7 @@ mod tests {
 
     fn schema() -> RowSchema {
         let columns = vec![Column::new("bytes".parse().unwrap())];
-        RowSchema::new(ViewId(1), SchemaVersion(1), columns)
+        RowSchema::new(RowSetId(1), SchemaVersion(1), columns)
     }
 
     fn value(row: &Row) -> Option<usize> {

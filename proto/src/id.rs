@@ -48,8 +48,11 @@ ids! {
     ProjectId(u32);
     /// What a feature view describes, such as a customer.
     EntityId(u32);
-    /// One version of a feature view.
+    /// The definition of one version of a feature view. Services and the history refer to it.
     ViewId(u32);
+    /// A stored set of rows. Records, stores, region links and backups know only these ids. A view has
+    /// one row set for each of its generations, and an aggregate view has another for its overlays.
+    RowSetId(u32);
     /// A feature's index in its view, from 0, in the order in which features were added.
     FeatureId(u16);
     /// A feature service.
@@ -95,6 +98,19 @@ random_ids! {
     ProcessRunId(u64);
     /// An access or join token. The id is no secret: people use it to refer to the token.
     TokenId(u64);
+}
+
+impl ViewId {
+    /// The row set with which the view was created, which has the same number. After a replacement, lookups
+    /// read another one, so most callers need the registry's `current_generation` instead.
+    pub const fn first_generation(self) -> RowSetId {
+        RowSetId(self.0)
+    }
+}
+
+impl RowSetId {
+    /// For the schema of values that are never stored. The registry assigns ids from 1.
+    pub const NONE: Self = Self(0);
 }
 
 impl Position {

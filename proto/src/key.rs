@@ -6,7 +6,7 @@
 
 use crate::{
     codec::{ByteReader, DecodeError},
-    id::ViewId,
+    id::RowSetId,
     limits::KEY_BYTES,
     types::ScalarType,
     value::TypedValue,
@@ -219,8 +219,8 @@ impl KeyHash {
 
     /// The hash under which the index stores this key's row in `view`. It is a bijection for each
     /// view, so two keys of one view collide only if their key hashes collide.
-    pub const fn with_view(self, view: ViewId) -> u64 {
-        let mut mixed = self.0 ^ (view.0 as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    pub const fn with_row_set(self, row_set: RowSetId) -> u64 {
+        let mut mixed = self.0 ^ (row_set.0 as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         mixed = (mixed ^ (mixed >> 32)).wrapping_mul(0xd6e8_feb8_6659_fd93);
         mixed = (mixed ^ (mixed >> 32)).wrapping_mul(0xd6e8_feb8_6659_fd93);
         mixed ^ (mixed >> 32)
@@ -239,7 +239,7 @@ mod tests {
         key.push(ScalarType::String, &TypedValue::String("85123A".into())).unwrap();
         assert_eq!(key.as_bytes(), b"\x01\xba\x45\0\0\0\0\0\0\x02\x06\x0085123A");
         assert_eq!(key.hash().0, 0x6284_fb33_a21b_093a);
-        assert_eq!(key.hash().with_view(ViewId(3)), 0x870c_0c6d_aff1_4882);
+        assert_eq!(key.hash().with_row_set(RowSetId(3)), 0x870c_0c6d_aff1_4882);
     }
 
     #[test]

@@ -195,7 +195,7 @@ mod tests {
     use super::*;
     use crate::{
         hlc::Hlc,
-        id::{FeatureId, SchemaVersion, SourceId, ViewId},
+        id::{FeatureId, RowSetId, SchemaVersion, SourceId},
         row::EventWriter,
         schema::Combine,
         time::EventTime,
@@ -209,7 +209,7 @@ mod tests {
             Column::new("string".parse().unwrap()),
             Column { ty: "int64".parse().unwrap(), combine: Combine::Sum },
         ];
-        RowSchema::new(ViewId(1), SchemaVersion(1), columns)
+        RowSchema::new(RowSetId(1), SchemaVersion(1), columns)
     }
 
     fn version(event: u64, write: u64, origin: u16) -> CellVersion {
@@ -311,7 +311,7 @@ mod tests {
     }
 
     fn aggregate_schema() -> RowSchema {
-        RowSchema::for_aggregates(ViewId(1), SchemaVersion(1))
+        RowSchema::for_aggregates(RowSetId(1), SchemaVersion(1))
     }
 
     #[test]
@@ -425,7 +425,7 @@ mod tests {
 
         #[test]
         fn widening_before_or_after_a_merge_gives_the_same_row(left in rows(4), right in rows(4)) {
-            let (narrow, wide) = (schema("int32"), RowSchema::new(ViewId(1), SchemaVersion(2), schema("int64").columns().to_vec()));
+            let (narrow, wide) = (schema("int32"), RowSchema::new(RowSetId(1), SchemaVersion(2), schema("int64").columns().to_vec()));
             let after = merge(left.clone(), right.clone(), &narrow).widened(&narrow, &wide);
             let before = merge(left.widened(&narrow, &wide), right.widened(&narrow, &wide), &wide);
             prop_assert_eq!(after, before);

@@ -9,7 +9,7 @@
 //! widened.
 
 use crate::{
-    id::{FeatureId, SchemaVersion, ViewId},
+    id::{FeatureId, RowSetId, SchemaVersion},
     types::{FeatureType, ScalarType},
 };
 use serde::{Deserialize, Serialize};
@@ -68,7 +68,7 @@ impl Column {
 /// The columns of one schema version of one view, with their offsets in the fixed area.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RowSchema {
-    view: ViewId,
+    row_set: RowSetId,
     version: SchemaVersion,
     columns: Vec<Column>,
     offsets: Vec<u32>,
@@ -80,7 +80,7 @@ pub struct RowSchema {
 
 impl RowSchema {
     /// Creates a schema of `columns`. The column of feature *i* has index *i*.
-    pub fn new(view: ViewId, version: SchemaVersion, columns: Vec<Column>) -> Self {
+    pub fn new(row_set: RowSetId, version: SchemaVersion, columns: Vec<Column>) -> Self {
         let mut fixed_bytes = 0;
         let offsets = columns
             .iter()
@@ -92,7 +92,7 @@ impl RowSchema {
             })
             .collect();
         Self {
-            view,
+            row_set,
             version,
             combines_regions: columns.iter().any(|column| column.combine != Combine::Latest),
             has_variable_columns: columns.iter().any(Column::is_variable),
@@ -105,9 +105,9 @@ impl RowSchema {
 
     /// Creates the schema in which an aggregate view stores its rows: one column with the partial
     /// aggregates, whatever features are computed from them.
-    pub fn for_aggregates(view: ViewId, version: SchemaVersion) -> Self {
+    pub fn for_aggregates(row_set: RowSetId, version: SchemaVersion) -> Self {
         let column = Column::new(FeatureType::Scalar(ScalarType::Bytes));
-        Self { has_aggregates: true, ..Self::new(view, version, vec![column]) }
+        Self { has_aggregates: true, ..Self::new(row_set, version, vec![column]) }
     }
 
     /// Whether it is a schema of [`Self::for_aggregates`].
@@ -115,8 +115,8 @@ impl RowSchema {
         self.has_aggregates
     }
 
-    pub const fn view(&self) -> ViewId {
-        self.view
+    pub const fn row_set(&self) -> RowSetId {
+        self.row_set
     }
 
     pub const fn version(&self) -> SchemaVersion {
@@ -157,22 +157,22 @@ impl RowSchema {
 /// Provides the schemas of stored rows. A row names the schema version under which it was written.
 pub trait SchemaProvider {
     /// The schema `version` of `view`, if it is known.
-    fn schema(&self, view: ViewId, version: SchemaVersion) -> Option<&RowSchema>;
+    fn schema(&self, row_set: RowSetId, version: SchemaVersion) -> Option<&RowSchema>;
 }
 
 /// Schemas in a map, for tests and tools.
 #[derive(Debug, Clone, Default)]
-pub struct SchemaMap(BTreeMap<(ViewId, SchemaVersion), RowSchema>);
+pub struct SchemaMap(BTreeMap<(RowSetId, SchemaVersion), RowSchema>);
 
 impl SchemaMap {
     /// Adds a schema.
     pub fn insert(&mut self, schema: RowSchema) {
-        self.0.insert((schema.view, schema.version), schema);
+        self.0.insert((schema.row_set, schema.version), schema);
     }
 }
 
 impl SchemaProvider for SchemaMap {
-    fn schema(&self, view: ViewId, version: SchemaVersion) -> Option<&RowSchema> {
-        self.0.get(&(view, version))
+    fn schema(&self, row_set: RowSetId, version: SchemaVersion) -> Option<&RowSchema> {
+        self.0.get(&(row_set, version))
     }
 }

@@ -23,7 +23,7 @@ use proto::{
     codec::{DecodeError, decode_skipping_corruption},
     entry::{EntryHead, EntryHeader, EntryKind},
     hlc::Hlc,
-    id::{Position, ShardId, ViewId},
+    id::{Position, RowSetId, ShardId},
     record::RecordView,
     time::EventTime,
 };
@@ -79,8 +79,8 @@ pub enum FileElementKind<'a> {
 pub enum LocalEntry {
     /// The state of a shard.
     State(Box<ShardState>),
-    /// The expiry watermarks of views.
-    ExpiryWatermarks(Vec<(ViewId, EventTime)>),
+    /// The expiry watermarks of row sets.
+    ExpiryWatermarks(Vec<(RowSetId, EventTime)>),
     /// The entries of the shard after this position are void.
     Truncate(Position),
 }
@@ -128,7 +128,7 @@ pub struct HintEntryReport {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HintRowReport {
     pub shard: ShardId,
-    pub view: ViewId,
+    pub row_set: RowSetId,
     /// The row's hash in the index.
     pub hash: u64,
     /// The position of the entry that wrote the row.
@@ -322,12 +322,15 @@ fn split_result<T>(result: Result<T, DecodeError>) -> (Option<T>, Option<String>
     }
 }
 
-fn decode_local_entry(view: &EntryHead<'_>, group: u64) -> Option<Result<LocalEntry, DecodeError>> {
-    let header = view.header();
+fn decode_local_entry(
+    row_set: &EntryHead<'_>,
+    group: u64,
+) -> Option<Result<LocalEntry, DecodeError>> {
+    let header = row_set.header();
     match header.kind {
-        EntryKind::Truncate => Some(decode_truncate(view.extras()).map(LocalEntry::Truncate)),
+        EntryKind::Truncate => Some(decode_truncate(row_set.extras()).map(LocalEntry::Truncate)),
         EntryKind::State => {
-            let record = StateRecord::decode(header.shard, view.extras(), group);
+            let record = StateRecord::decode(header.shard, row_set.extras(), group);
             Some(record.map(|record| match record {
                 StateRecord::Shard(_, state) => LocalEntry::State(Box::new(state)),
                 StateRecord::ExpiryWatermarks(watermarks) => {

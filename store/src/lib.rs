@@ -48,7 +48,7 @@
 //! - `disk`: files, on a real disk or on one that injects faults. `segment`: a log in files, which
 //!   Raft uses too.
 //! - `group_prefix`, `stored_form`, `state`, `hint`: stored formats.
-//! - `index_entry`, `index`, `hash_ranges`, `views`, `shard`, `segment_table`: the state in memory.
+//! - `index_entry`, `index`, `hash_ranges`, `row_sets`, `shard`, `segment_table`: the state in memory.
 //!   `cache`: rows in memory. `uncommitted`, `tail`: entries in memory.
 //! - `store`: the state that all parties share, with its parts `corruption`, `counters`,
 //!   `log_consumers` and `maintenance` (the background steps).
@@ -68,10 +68,10 @@ mod cache;
 mod hash_ranges;
 mod index;
 mod index_entry;
+mod row_sets;
 mod segment_table;
 mod shard;
 mod usage;
-mod views;
 
 mod tail;
 mod uncommitted;
@@ -102,7 +102,7 @@ pub use read::{
     UncachedRows,
 };
 pub use recover::{LoadProgress, RecoveredShard, RecoveredStore};
-pub use scan::{ScanError, ViewScan};
+pub use scan::{RowSetScan, ScanError};
 pub use snapshot::{
     InstalledSnapshot, SnapshotChunk, SnapshotInstallError, SnapshotInstaller, SnapshotReader,
     SnapshotRows, SnapshotTrailer,
@@ -117,5 +117,5 @@ pub use store::{
         CompactionOutcome, IndexSpace, MaintenanceError, RepairCandidate, RepairError, SweepOutcome,
     },
 };
-pub use usage::{StorageUsage, ViewContents};
+pub use usage::{RowSetContents, StorageUsage};
 pub use writer::{AppendReceipt, StoreWriteBatch, StoreWriter};

@@ -7,7 +7,7 @@
 
 use crate::{
     hash_ranges::{HashRangeSet, hash_range_of},
-    index::ViewIndex,
+    index::RowSetIndex,
     index_entry::IndexEntry,
     read::records::{RecordAddress, read_records},
     segment_table::TrackedSegment,
@@ -16,7 +16,7 @@ use crate::{
 };
 use bytes::Bytes;
 use proto::{
-    id::{Position, ShardId, ViewId},
+    id::{Position, RowSetId, ShardId},
     time::EventTime,
 };
 use std::{collections::BTreeSet, io, sync::Arc};
@@ -43,72 +43,72 @@ pub enum ScanError {
 }
 
 /// A cursor over rows of one shard; see the module.
-pub struct ViewScan {
+pub struct RowSetScan {
     store: Arc<Store>,
     shard: ShardId,
     state: ShardState,
     /// Empty once their rows are listed.
-    indexes: Vec<ViewIndex>,
+    indexes: Vec<RowSetIndex>,
     /// By slot. Their files stay readable even if compaction deletes them.
     segments: Vec<Option<Arc<TrackedSegment>>>,
     /// The rows to read, the next one last.
     rows: Vec<IndexEntry>,
     ranges: HashRangeSet,
     includes_tombstones: bool,
-    is_view_by_view: bool,
+    is_row_set_by_row_set: bool,
     sample: Option<Sample>,
 }
 
 struct Sample {
-    view: ViewId,
+    row_set: RowSetId,
     since: EventTime,
     remaining_rows: usize,
 }
 
 impl Store {
-    /// Starts a scan of all rows of `view` in `shard`.
-    pub fn scan_view(
+    /// Starts a scan of all rows of `row_set` in `shard`.
+    pub fn scan_row_set(
         self: &Arc<Self>,
         shard: ShardId,
-        view: ViewId,
-    ) -> Result<ViewScan, ScanError> {
-        self.begin_scan(shard, |other| other == view)
+        row_set: RowSetId,
+    ) -> Result<RowSetScan, ScanError> {
+        self.begin_scan(shard, |other| other == row_set)
     }
 
-    /// Starts a scan of all rows of `views` in `shard`.
-    pub fn scan_views(
+    /// Starts a scan of all rows of `row_sets` in `shard`.
+    pub fn scan_row_sets(
         self: &Arc<Self>,
         shard: ShardId,
-        views: BTreeSet<ViewId>,
-    ) -> Result<ViewScan, ScanError> {
-        self.begin_scan(shard, |view| views.contains(&view))
+        row_sets: BTreeSet<RowSetId>,
+    ) -> Result<RowSetScan, ScanError> {
+        self.begin_scan(shard, |row_set| row_sets.contains(&row_set))
     }
 
     /// Starts a scan of at most `row_count` rows with event times from `since` on. Their hashes choose them, so
     /// they are as good as random.
-    pub fn sample_view(
+    pub fn sample_row_set(
         self: &Arc<Self>,
         shard: ShardId,
-        view: ViewId,
+        row_set: RowSetId,
         row_count: usize,
         since: EventTime,
-    ) -> Result<ViewScan, ScanError> {
-        let sample = Some(Sample { view, since, remaining_rows: row_count });
-        Ok(ViewScan { sample, ..self.scan_view(shard, view)? })
+    ) -> Result<RowSetScan, ScanError> {
+        let sample = Some(Sample { row_set, since, remaining_rows: row_count });
+        Ok(RowSetScan { sample, ..self.scan_row_set(shard, row_set)? })
     }
 
     pub(crate) fn begin_scan(
         self: &Arc<Self>,
         shard: ShardId,
-        is_selected: impl Fn(ViewId) -> bool,
-    ) -> Result<ViewScan, ScanError> {
+        is_selected: impl Fn(RowSetId) -> bool,
+    ) -> Result<RowSetScan, ScanError> {
         let indexed_shard = self.shard(shard).ok_or(ScanError::Incomplete(shard))?;
         let rows = indexed_shard.rows.read();
         if !rows.is_usable() {
             return Err(ScanError::Incomplete(shard));
         }
-        let selected = rows.index.views().filter(|(view, _)| is_selected(*view));
-        Ok(ViewScan {
+        let selected = rows.index.row_sets().filter(|(row_set, _)| is_selected(*row_set));
+        Ok(RowSetScan {
             store: Arc::clone(self),
             shard,
             state: rows.state.clone(),
@@ -117,13 +117,13 @@ impl Store {
             rows: Vec::new(),
             ranges: HashRangeSet::ALL,
             includes_tombstones: false,
-            is_view_by_view: false,
+            is_row_set_by_row_set: false,
             sample: None,
         })
     }
 }
 
-impl ViewScan {
+impl RowSetScan {
     /// The applied position that the rows reflect.
     pub const fn applied_position(&self) -> Position {
         self.state.commit.position
@@ -141,10 +141,10 @@ impl ViewScan {
         Self { includes_tombstones: true, ..self }
     }
 
-    /// Returns all rows of a view before those of the next larger id, and not all in the order of the disk.
+    /// Returns all rows of a row set before those of the next larger id, and not all in the order of the disk.
     #[must_use]
-    pub fn view_by_view(self) -> Self {
-        Self { is_view_by_view: true, ..self }
+    pub fn row_set_by_row_set(self) -> Self {
+        Self { is_row_set_by_row_set: true, ..self }
     }
 
     /// Limits the scan to some of the shard's hash ranges.
@@ -185,17 +185,18 @@ impl ViewScan {
                 && (self.includes_tombstones || !row.location.is_tombstone())
         };
         let mut rows = Vec::new();
-        if let Some(Sample { view, since, remaining_rows }) = self.sample {
-            let selected = indexes.iter().flat_map(ViewIndex::iter).filter(is_selected);
-            let recent = selected.filter(|row| self.segment(row).newest_event_time(view) >= since);
+        if let Some(Sample { row_set, since, remaining_rows }) = self.sample {
+            let selected = indexes.iter().flat_map(RowSetIndex::iter).filter(is_selected);
+            let recent =
+                selected.filter(|row| self.segment(row).newest_event_time(row_set) >= since);
             rows.extend(recent.take(remaining_rows.saturating_mul(SAMPLE_CANDIDATES)));
         } else {
-            rows.reserve(indexes.iter().map(ViewIndex::len).sum());
-            for indexes in indexes.chunks(if self.is_view_by_view { 1 } else { usize::MAX }) {
+            rows.reserve(indexes.iter().map(RowSetIndex::len).sum());
+            for indexes in indexes.chunks(if self.is_row_set_by_row_set { 1 } else { usize::MAX }) {
                 let first = rows.len();
                 indexes
                     .iter()
-                    .flat_map(ViewIndex::iter)
+                    .flat_map(RowSetIndex::iter)
                     .filter(is_selected)
                     .for_each(|row| rows.push(row));
                 rows[first..].sort_unstable_by_key(|row| row.location.disk_order());

@@ -3,14 +3,14 @@
 use crate::{
     hint::{HintContent, HintFile, HintRow},
     index_entry::{RecordLocation, SLOTS, SegmentSlot},
+    row_sets::RowSetTable,
     segment::Segment,
     usage::StorageUsage,
-    views::ViewTable,
 };
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use proto::{
     hlc::Hlc,
-    id::{ShardId, ViewId},
+    id::{RowSetId, ShardId},
     time::EventTime,
 };
 use std::{
@@ -28,15 +28,15 @@ pub(crate) struct TrackedSegment {
     pub(crate) is_base: bool,
     live_bytes: AtomicU64,
     live_rows: AtomicU64,
-    /// By view. They stand in for the event times of single rows, for which the index has no space.
-    event_times: RwLock<BTreeMap<ViewId, EventTimeBounds>>,
+    /// By row set. They stand in for the event times of single rows, for which the index has no space.
+    event_times: RwLock<BTreeMap<RowSetId, EventTimeBounds>>,
     /// A row of the segment cannot be read. The segment is not compacted, so that its index entries
     /// stay valid for the repair.
     pub(crate) is_damaged: AtomicBool,
     pub(crate) lifecycle: Mutex<SegmentLifecycle>,
 }
 
-/// Bounds of the event times of a view's live rows in a segment.
+/// Bounds of the event times of a row set's live rows in a segment.
 #[derive(Debug, Clone, Copy)]
 struct EventTimeBounds {
     newest: EventTime,
@@ -125,9 +125,9 @@ impl TrackedSegment {
 
     /// Widens the bounds of event times to these rows. It must be called before a reader can find them in the index.
     pub(crate) fn note_event_times(&self, rows: &[HintRow]) {
-        for rows in rows.chunk_by(|one, other| one.view == other.view) {
+        for rows in rows.chunk_by(|one, other| one.row_set == other.row_set) {
             let mut event_times = self.event_times.write();
-            let bounds = event_times.entry(rows[0].view).or_insert(EventTimeBounds {
+            let bounds = event_times.entry(rows[0].row_set).or_insert(EventTimeBounds {
                 newest: EventTime::default(),
                 oldest: EventTime::MAX,
                 oldest_tombstone: EventTime::MAX,
@@ -142,12 +142,12 @@ impl TrackedSegment {
         }
     }
 
-    /// No live row of the view in this segment has a later event time.
-    pub(crate) fn newest_event_time(&self, view: ViewId) -> EventTime {
-        self.event_times.read().get(&view).map_or(EventTime::MAX, |bounds| bounds.newest)
+    /// No live row of the row set in this segment has a later event time.
+    pub(crate) fn newest_event_time(&self, row_set: RowSetId) -> EventTime {
+        self.event_times.read().get(&row_set).map_or(EventTime::MAX, |bounds| bounds.newest)
     }
 
-    /// Replaces the lower bounds of all views.
+    /// Replaces the lower bounds of all row sets.
     pub(crate) fn set_oldest_event_times(&self, time: EventTime) {
         for bounds in self.event_times.write().values_mut() {
             (bounds.oldest, bounds.oldest_tombstone) = (time, time);
@@ -157,12 +157,12 @@ impl TrackedSegment {
     /// Whether the sweep may find a row, if no shard has a greater tombstone watermark than this.
     pub(crate) fn may_have_purgeable_rows(
         &self,
-        views: &ViewTable,
+        row_sets: &RowSetTable,
         tombstone_watermark: Hlc,
     ) -> bool {
         self.live_rows() > 0
-            && self.event_times.read().iter().any(|(view, bounds)| {
-                let policy = views.purge_policy(*view);
+            && self.event_times.read().iter().any(|(row_set, bounds)| {
+                let policy = row_sets.purge_policy(*row_set);
                 bounds.oldest < policy.expiry_watermark
                     || policy.may_collect(bounds.oldest_tombstone, tombstone_watermark)
             })

@@ -76,8 +76,8 @@ impl ShardRows {
             IndexState::Loading(later_rows) => return later_rows.extend_from_slice(rows),
         }
         let mut replaced = SmallVec::<[RecordLocation; 8]>::new();
-        for rows in rows.chunk_by(|one, other| one.view == other.view) {
-            let index = self.index.view_mut(rows[0].view);
+        for rows in rows.chunk_by(|one, other| one.row_set == other.row_set) {
+            let index = self.index.row_set_mut(rows[0].row_set);
             let bytes_before = index.bytes();
             for (number, row) in rows.iter().enumerate() {
                 for later in to_prefetch(rows, number, PREFETCH_DISTANCE) {

@@ -1,4 +1,4 @@
-//! The state of each shard besides its rows, and the expiry watermarks of the views. Both are
+//! The state of each shard besides its rows, and the expiry watermarks of the row sets. Both are
 //! written to the log as *State* entries, at the head of each segment and whenever they change.
 //! Other stores receive a shard's state only in the header of a snapshot.
 
@@ -10,8 +10,8 @@ use proto::{
     entry::{EntryBuilder, EntryHeader, EntryKind},
     hlc::Hlc,
     id::{
-        Epoch, Incarnation, LogPosition, Position, RegionId, ResidencyId, Sequence, ShardId,
-        StreamKey, ViewId,
+        Epoch, Incarnation, LogPosition, Position, RegionId, ResidencyId, RowSetId, Sequence,
+        ShardId, StreamKey,
     },
     request::{RequestId, RequestPartNumber},
     time::EventTime,
@@ -95,7 +95,7 @@ pub struct ShardState {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum StateRecord {
     Shard(ShardId, ShardState),
-    ExpiryWatermarks(Vec<(ViewId, EventTime)>),
+    ExpiryWatermarks(Vec<(RowSetId, EventTime)>),
 }
 
 impl ShardState {
@@ -168,8 +168,8 @@ impl StateRecord {
             Self::ExpiryWatermarks(watermarks) => {
                 extras.push(TAG_STORE);
                 extras.extend((watermarks.len() as u32).to_le_bytes());
-                for (view, watermark) in watermarks {
-                    extras.extend(view.0.to_le_bytes());
+                for (row_set, watermark) in watermarks {
+                    extras.extend(row_set.0.to_le_bytes());
                     extras.extend(watermark.micros().to_le_bytes());
                 }
                 ShardId(0)
@@ -192,7 +192,7 @@ impl StateRecord {
             TAG_STORE => {
                 let count = reader.u32()?;
                 let mut watermark =
-                    || Ok((ViewId(reader.u32()?), EventTime::saturating(reader.u64()?)));
+                    || Ok((RowSetId(reader.u32()?), EventTime::saturating(reader.u64()?)));
                 Self::ExpiryWatermarks((0..count).map(|_| watermark()).collect::<Result<_, _>>()?)
             }
             _ => return Err(reader.malformed("its tag is unknown")),
@@ -264,12 +264,15 @@ mod tests {
         };
         for record in [
             StateRecord::Shard(ShardId(7), state),
-            StateRecord::ExpiryWatermarks(vec![(ViewId(1), EventTime::saturating(44))]),
+            StateRecord::ExpiryWatermarks(vec![(RowSetId(1), EventTime::saturating(44))]),
         ] {
             let entry = record.to_entry();
-            let view = EntryView::parse(&entry).unwrap();
-            view.verify().unwrap();
-            assert_eq!(StateRecord::decode(view.header().shard, view.extras(), 1).unwrap(), record);
+            let row_set = EntryView::parse(&entry).unwrap();
+            row_set.verify().unwrap();
+            assert_eq!(
+                StateRecord::decode(row_set.header().shard, row_set.extras(), 1).unwrap(),
+                record
+            );
         }
     }
 

@@ -10,15 +10,15 @@ use crate::{
     cache::RowCache,
     config::StoreConfig,
     hash_ranges::HashRangeWrites,
-    index::ViewIndex,
+    index::RowSetIndex,
     recover::LoadQueue,
+    row_sets::RowSetTable,
     segment::SegmentDirectory,
     segment_table::SegmentTable,
     shard::{Shard, ShardRows},
     state::{ShardHealth, ShardState, StoredWatermark},
     tail::TailCache,
-    usage::{StorageUsage, ViewContents, WriteActivity},
-    views::ViewTable,
+    usage::{RowSetContents, StorageUsage, WriteActivity},
 };
 use bytes::Bytes;
 use corruption::CorruptRowMap;
@@ -28,7 +28,7 @@ use maintenance::MaintenanceState;
 use parking_lot::{Mutex, RwLock};
 use proto::{
     hlc::Hlc,
-    id::{Position, ShardId, StoreId, StreamKey, ViewId},
+    id::{Position, RowSetId, ShardId, StoreId, StreamKey},
     time::EventTime,
     tombstone::TombstoneWatermarks,
 };
@@ -50,15 +50,15 @@ pub struct Store {
     pub(crate) shards: RwLock<Vec<Option<Arc<Shard>>>>,
     pub(crate) segments: SegmentTable,
     pub(crate) cache: RowCache,
-    pub(crate) views: RwLock<ViewTable>,
-    pub(crate) write_activity: Mutex<BTreeMap<(ViewId, ShardId), WriteActivity>>,
+    pub(crate) row_sets: RwLock<RowSetTable>,
+    pub(crate) write_activity: Mutex<BTreeMap<(RowSetId, ShardId), WriteActivity>>,
     pub(crate) tail: Mutex<TailCache>,
     pub(crate) corrupt_rows: Mutex<CorruptRowMap>,
     pub(crate) log_consumers: Mutex<LogConsumerMap>,
     pub(crate) maintenance: Mutex<MaintenanceState>,
     pub(crate) load_queue: Mutex<LoadQueue>,
-    /// Of dropped views and shards, until the sweep has taken them apart.
-    pub(crate) discarded_indexes: Mutex<Vec<ViewIndex>>,
+    /// Of dropped row sets and shards, until the sweep has taken them apart.
+    pub(crate) discarded_indexes: Mutex<Vec<RowSetIndex>>,
     /// Held while a shard is reset; see [`Self::last_group_before_lookup`].
     pub(crate) reset: Mutex<()>,
     pub(crate) progress: LogProgress,
@@ -78,8 +78,8 @@ pub(crate) struct LogProgress {
     pub(crate) largest_hlc: AtomicU64,
     /// The latest wall-clock time that the driver reported, in milliseconds since 1970.
     pub(crate) wall_millis: AtomicU64,
-    /// Whether a view was dropped since the sweep last looked.
-    pub(crate) has_dropped_views: AtomicBool,
+    /// Whether a row set was dropped since the sweep last looked.
+    pub(crate) has_dropped_row_sets: AtomicBool,
     /// The memory that all indexes use, in bytes.
     pub(crate) index_bytes: AtomicU64,
     /// The free space that the file system reported last.
@@ -191,39 +191,39 @@ impl Store {
         self.shard(shard).map_or(0, |shard| shard.rows.read().index.len())
     }
 
-    /// The rows and bytes of each view in these shards.
-    pub fn usage_by_view(
+    /// The rows and bytes of each row set in these shards.
+    pub fn usage_by_row_set(
         &self,
         shards: impl Iterator<Item = ShardId>,
-    ) -> BTreeMap<ViewId, StorageUsage> {
-        let mut usages = BTreeMap::<ViewId, StorageUsage>::new();
-        self.visit_contents(shards, |view, contents| {
+    ) -> BTreeMap<RowSetId, StorageUsage> {
+        let mut usages = BTreeMap::<RowSetId, StorageUsage>::new();
+        self.visit_contents(shards, |row_set, contents| {
             if contents.usage.rows > 0 {
-                *usages.entry(view).or_default() += contents.usage;
+                *usages.entry(row_set).or_default() += contents.usage;
             }
         });
         usages
     }
 
-    /// What a shard has of a view.
-    pub fn view_contents(&self, shard: ShardId, view: ViewId) -> ViewContents {
+    /// What a shard has of a row set.
+    pub fn row_set_contents(&self, shard: ShardId, row_set: RowSetId) -> RowSetContents {
         let contents =
-            |shard: Arc<Shard>| shard.rows.read().index.view(view).map(ViewIndex::contents);
+            |shard: Arc<Shard>| shard.rows.read().index.row_set(row_set).map(RowSetIndex::contents);
         self.shard(shard).and_then(contents).unwrap_or_default()
     }
 
-    /// The largest [`ViewContents::newest_event_time`] of each view in some shards, if there is one. It visits each
-    /// shard once, however many views there are.
+    /// The largest [`RowSetContents::newest_event_time`] of each row set in some shards, if there is one. It visits each
+    /// shard once, however many row sets there are.
     pub fn newest_event_times(
         &self,
         shards: impl IntoIterator<Item = ShardId>,
-        views: impl IntoIterator<Item = ViewId>,
-    ) -> BTreeMap<ViewId, EventTime> {
-        let mut times = BTreeMap::from_iter(views.into_iter().map(|view| (view, None)));
-        self.visit_contents(shards, |view, contents| {
-            times.entry(view).and_modify(|time| *time = contents.newest_event_time.max(*time));
+        row_sets: impl IntoIterator<Item = RowSetId>,
+    ) -> BTreeMap<RowSetId, EventTime> {
+        let mut times = BTreeMap::from_iter(row_sets.into_iter().map(|row_set| (row_set, None)));
+        self.visit_contents(shards, |row_set, contents| {
+            times.entry(row_set).and_modify(|time| *time = contents.newest_event_time.max(*time));
         });
-        times.into_iter().filter_map(|(view, time)| Some((view, time?))).collect()
+        times.into_iter().filter_map(|(row_set, time)| Some((row_set, time?))).collect()
     }
 
     /// The number of tombstones in all indexes.
@@ -237,22 +237,30 @@ impl Store {
     fn visit_contents(
         &self,
         shards: impl IntoIterator<Item = ShardId>,
-        mut visit: impl FnMut(ViewId, ViewContents),
+        mut visit: impl FnMut(RowSetId, RowSetContents),
     ) {
         for shard in shards.into_iter().filter_map(|shard| self.shard(shard)) {
-            shard.rows.read().index.views().for_each(|(view, index)| visit(view, index.contents()));
+            shard
+                .rows
+                .read()
+                .index
+                .row_sets()
+                .for_each(|(row_set, index)| visit(row_set, index.contents()));
         }
     }
 
-    /// When a row of a view last changed in a shard, and how many changed in the last hour. `None` if none has since the
+    /// When a row of a row set last changed in a shard, and how many changed in the last hour. `None` if none has since the
     /// store was opened.
     pub fn recent_writes(
         &self,
         shard: ShardId,
-        view: ViewId,
+        row_set: RowSetId,
         now_millis: u64,
     ) -> Option<(Hlc, u64)> {
-        self.write_activity.lock().get(&(view, shard)).map(|it| (it.last, it.rows.sum(now_millis)))
+        self.write_activity
+            .lock()
+            .get(&(row_set, shard))
+            .map(|it| (it.last, it.rows.sum(now_millis)))
     }
 
     /// Whether the shard's rows can be read. If not, the shard waits for a new copy from another
@@ -261,24 +269,24 @@ impl Store {
         self.shard(shard).map_or(ShardHealth::Complete, |shard| shard.rows.read().state.health)
     }
 
-    /// Sets the longest time after its event time at which a row of `view` may still arrive. It
+    /// Sets the longest time after its event time at which a row of `row_set` may still arrive. It
     /// decides when tombstones can be collected. The value is not stored, so set it after each
     /// start. Until then all tombstones stay.
-    pub fn set_longest_lateness(&self, view: ViewId, max_late: Option<Duration>) {
-        self.views.write().set_longest_lateness(view, max_late);
+    pub fn set_longest_lateness(&self, row_set: RowSetId, max_late: Option<Duration>) {
+        self.row_sets.write().set_longest_lateness(row_set, max_late);
     }
 
-    /// The views that have rows in a loaded shard, or a watermark or a lateness.
-    pub fn views(&self) -> BTreeSet<ViewId> {
-        let mut views = BTreeSet::from_iter(self.views.read().ids());
+    /// The row sets that have rows in a loaded shard, or a watermark or a lateness.
+    pub fn row_sets(&self) -> BTreeSet<RowSetId> {
+        let mut row_sets = BTreeSet::from_iter(self.row_sets.read().ids());
         let shards = self.all_shards().into_iter().map(|shard| shard.id);
-        self.visit_contents(shards, |view, _| views.extend([view]));
-        views
+        self.visit_contents(shards, |row_set, _| row_sets.extend([row_set]));
+        row_sets
     }
 
-    /// The expiry watermark of `view`: rows with an earlier event time no longer exist.
-    pub fn expiry_watermark(&self, view: ViewId) -> EventTime {
-        self.views.read().purge_policy(view).expiry_watermark
+    /// The expiry watermark of `row_set`: rows with an earlier event time no longer exist.
+    pub fn expiry_watermark(&self, row_set: RowSetId) -> EventTime {
+        self.row_sets.read().purge_policy(row_set).expiry_watermark
     }
 
     /// The largest HLC timestamp of any committed entry: the log's own clock.

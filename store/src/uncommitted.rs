@@ -11,7 +11,7 @@ use bytes::Bytes;
 use hashbrown::HashTable;
 use proto::{
     entry::{EntryHead, EntryHeader},
-    id::{Position, ViewId},
+    id::{Position, RowSetId},
     record::RecordView,
 };
 use smallvec::SmallVec;
@@ -103,14 +103,14 @@ impl UncommittedQueue {
     }
 
     /// The newest uncommitted image of a row.
-    pub(crate) fn newest_image(&self, view: ViewId, hash: u64, key: &[u8]) -> Option<Bytes> {
+    pub(crate) fn newest_image(&self, row_set: RowSetId, hash: u64, key: &[u8]) -> Option<Bytes> {
         let first = self.entries.front()?.header.position;
         let images = self.images.find(hash, |images| images.hash == hash)?;
         images.locations.iter().rev().copied().find_map(|(position, offset)| {
             let entry = &self.entries[usize::try_from(position.0 - first.0).ok()?];
             let record = entry.record(offset);
             let start = offset as usize;
-            let is_match = record.view() == view && record.key() == key;
+            let is_match = record.row_set() == row_set && record.key() == key;
             is_match.then(|| entry.bytes.slice(start..start + record.bytes().len()))
         })
     }

@@ -1,4 +1,4 @@
-//! Counts the rows of each view and their bytes.
+//! Counts the rows of each row set and their bytes.
 
 use crate::index_entry::RecordLocation;
 use proto::{hlc::Hlc, hourly_count::HourlyCount, time::EventTime};
@@ -25,9 +25,9 @@ impl From<RecordLocation> for StorageUsage {
     }
 }
 
-/// What an index has of one view.
+/// What an index has of one row set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct ViewContents {
+pub struct RowSetContents {
     pub usage: StorageUsage,
     /// The part of the rows that are tombstones.
     pub tombstones: u64,
@@ -35,14 +35,14 @@ pub struct ViewContents {
     pub newest_event_time: Option<EventTime>,
 }
 
-/// The changes of a view's rows in one shard, since the store was opened.
+/// The changes of a row set's rows in one shard, since the store was opened.
 #[derive(Debug, Default)]
 pub(crate) struct WriteActivity {
     pub(crate) last: Hlc,
     pub(crate) rows: HourlyCount,
 }
 
-impl ViewContents {
+impl RowSetContents {
     pub(crate) fn add(&mut self, location: RecordLocation) {
         self.usage += location.into();
         self.tombstones += u64::from(location.is_tombstone());

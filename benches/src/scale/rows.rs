@@ -150,7 +150,7 @@ impl RowShape {
         };
         let request = v1::LookupRequest {
             project: PROJECT.into(),
-            select: Some(Select::Service(format!("all_{}", self.view()))),
+            select: Some(Select::Service(format!("all_{}", self.row_set()))),
             rows: keys.map(to_column).collect(),
             omit_names: true,
             matrix: v1::MatrixType::Float32.into(),
@@ -173,7 +173,7 @@ impl RowShape {
         ensure!(
             matrix == expected,
             "a lookup of {} rows returned other values than were loaded",
-            self.view()
+            self.row_set()
         );
         Ok(())
     }

@@ -175,7 +175,7 @@ impl<'a> BatchReader<'a> {
             .zip(&encoded_keys)
             .map(|(n, key)| ReadRequest {
                 shard: rows::shard_id(n % SHARD_COUNT),
-                view_index: 0,
+                row_set_index: 0,
                 hash: rows::index_hash(key),
                 key: key.as_bytes(),
             })

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use cli::demo::lookups::FastRandom;
 use proto::{
     hlc::Hlc,
-    id::{RegionId, SchemaVersion, ShardId, ViewId},
+    id::{RegionId, RowSetId, SchemaVersion, ShardId},
     key::EntityKey,
     record::{self, RecordKind},
     row::{Cell, CellValue, Row},
@@ -16,7 +16,7 @@ use proto::{
 };
 
 /// The only view.
-pub const VIEW: ViewId = ViewId(1);
+pub const VIEW: RowSetId = RowSetId(1);
 /// Number of shards that contain the rows.
 pub const SHARD_COUNT: u64 = 8;
 /// Size of a row's value.
@@ -48,7 +48,7 @@ pub fn entity_key(key_number: u64) -> EntityKey {
 
 /// Returns the hash of a key in the index.
 pub fn index_hash(key: &EntityKey) -> u64 {
-    key.hash().with_view(VIEW)
+    key.hash().with_row_set(VIEW)
 }
 
 impl BenchmarkTable {

@@ -5,7 +5,7 @@ pub mod recording;
 
 use ingest::record::{ViewFields, ViewMapping};
 use proto::{
-    id::{FeatureId, SchemaVersion, ViewId},
+    id::{FeatureId, SchemaVersion, RowSetId},
     record::RecordView,
     schema::{Column, Combine, RowSchema},
 };
@@ -17,7 +17,7 @@ static SCHEMA: LazyLock<RowSchema> = LazyLock::new(|| {
         ["int64", "bool", "string", "float32", "vector<int8, 3>", "list<string>", "bytes", "int64"];
     let mut columns = types.map(|name| Column::new(name.parse().expect("these are types")));
     columns[7].combine = Combine::Sum;
-    RowSchema::new(ViewId(9), SchemaVersion(2), columns.into())
+    RowSchema::new(RowSetId(9), SchemaVersion(2), columns.into())
 });
 
 /// Reads every part of a row. It ignores the checksum, so that the fuzzer reaches all fields.

@@ -179,7 +179,7 @@ pub async fn restore_view(
             while !rest.is_empty() {
                 let record = RecordView::parse(rest)?;
                 rest = &rest[record.bytes().len()..];
-                own.extend_from_slice(if record.view() == generation {
+                own.extend_from_slice(if record.row_set() == generation {
                     record.bytes()
                 } else {
                     &[]

@@ -4,7 +4,7 @@ use super::open::{Backup, OpenBackupError};
 use net::object_location::ObjectLocation;
 use proto::{
     hlc::Hlc,
-    id::{Position, RegionId, SchemaVersion, ViewId},
+    id::{Position, RegionId, RowSetId, SchemaVersion},
     key::EntityKey,
     record::{RecordKind, encode, seal},
     row::Row,
@@ -23,7 +23,7 @@ use std::{fs, path::Path};
 
 /// Creates tombstones for some customers. They are the smallest rows.
 fn records(keys: std::ops::Range<i64>) -> Vec<u8> {
-    let schema = RowSchema::new(ViewId(1), SchemaVersion(1), Vec::new());
+    let schema = RowSchema::new(RowSetId(1), SchemaVersion(1), Vec::new());
     let record = |number: i64| {
         let mut key = EntityKey::new();
         key.push_number(number).unwrap();

@@ -45,7 +45,7 @@ pub(super) fn row(offset: u64, bytes: u64, record: &RecordView<'_>) -> Inspected
     let CellVersion { event_time, write_time, origin } = record.version();
     let item = InspectedItem::row("row", offset, bytes)
         .with_property("type", record_kind_name(record.kind()))
-        .with_property("view", record.view().0)
+        .with_property("view", record.row_set().0)
         .with_property("schema", record.schema_version().0)
         .with_property("key", key(record.key()))
         .with_property("event_time", time(event_time))

@@ -162,7 +162,7 @@ fn hinted_entry(item: InspectedItem, entry: &HintEntryReport) -> InspectedItem {
 
 fn hinted_row(item: InspectedItem, row: &HintRowReport) -> InspectedItem {
     item.shard(Some(row.shard.0))
-        .with_property("view", row.view.0)
+        .with_property("view", row.row_set.0)
         .with_property("hash", format!("{:016x}", row.hash))
         .with_property("event_time", rows::time(row.event_time))
         .with_property("position", row.position.0)

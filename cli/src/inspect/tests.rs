@@ -10,8 +10,8 @@ use proto::{
     entry::{EntryBuilder, EntryHeader, EntryKind, EntryView},
     hlc::Hlc,
     id::{
-        ClusterId, Epoch, Incarnation, NodeId, Position, RegionId, ResidencyId, SchemaVersion,
-        Sequence, ShardId, ViewId,
+        ClusterId, Epoch, Incarnation, NodeId, Position, RegionId, ResidencyId, RowSetId,
+        SchemaVersion, Sequence, ShardId,
     },
     key::EntityKey,
     link::encode_entry,
@@ -174,7 +174,7 @@ async fn raft_files_are_read_and_damaged_records_are_skipped() {
 
 /// Creates tombstones for some customers. They are the smallest rows.
 fn records(keys: std::ops::Range<i64>) -> Vec<Vec<u8>> {
-    let schema = RowSchema::new(ViewId(7), SchemaVersion(1), Vec::new());
+    let schema = RowSchema::new(RowSetId(7), SchemaVersion(1), Vec::new());
     let record = |number: i64| {
         let mut key = EntityKey::new();
         key.push_number(number).unwrap();

@@ -8,7 +8,7 @@
 use crate::error::ApiError;
 use parking_lot::Mutex;
 use proto::{id::ProjectId, name::Name, reason::ErrorReason};
-use registry::quota::Quota;
+use registry::{Catalog, quota::Quota};
 use std::{collections::HashMap, time::Duration};
 
 /// The capacity of a bucket, in seconds of its quota. It allows short bursts.
@@ -59,6 +59,18 @@ pub struct ProjectQuota<'a> {
     pub name: &'a Name,
     /// The quota in the whole region, per second.
     pub quota: &'a Quota,
+}
+
+impl<'a> ProjectQuota<'a> {
+    /// The quota of a project, if the project exists and limits its requests.
+    pub fn find(catalog: &'a Catalog, project: &str) -> Option<Self> {
+        let project = catalog.project(project).ok()?;
+        project.quota.limits_requests().then_some(Self {
+            id: project.id,
+            name: &project.name,
+            quota: &project.quota,
+        })
+    }
 }
 
 /// The token buckets of all projects that have a quota.

@@ -20,12 +20,13 @@ use super::{
     select::{FeatureSelection, SelectedView},
     staging::{ExceptionalRow, StagedCell, StagedColumn, StagedRows},
 };
-use crate::{
-    catalog::{GatewayCatalog, GatewayView},
-    error::ApiError,
-};
+use crate::error::ApiError;
 use exceptional_cell::CellResult;
 use proto::time::EventTime;
+use registry::{
+    Catalog,
+    catalog::{CatalogView, FeatureSource},
+};
 use statuses::{ArrayIndexes, ResponseArrays, SharedArrayTable};
 use std::time::Duration;
 use wire::packed;
@@ -51,9 +52,18 @@ pub struct EventTimeLimits {
 }
 
 impl EventTimeLimits {
-    pub fn for_view(catalog: &GatewayCatalog, view: &GatewayView, now: EventTime) -> Self {
-        let cutoff = view.ttl.map_or(EventTime::default(), |ttl| now.minus(ttl));
-        Self { expiry_watermark: catalog.expiry_watermark(view.id), cutoff }
+    fn for_source(catalog: &Catalog, source: &FeatureSource, now: EventTime) -> Self {
+        match source {
+            FeatureSource::View { view, .. } => Self::for_view(catalog, view, now),
+            FeatureSource::Request(_) => {
+                Self { expiry_watermark: EventTime::default(), cutoff: EventTime::default() }
+            }
+        }
+    }
+
+    pub fn for_view(catalog: &Catalog, view: &CatalogView, now: EventTime) -> Self {
+        let cutoff = view.ttl().map_or(EventTime::default(), |ttl| now.minus(ttl));
+        Self { expiry_watermark: catalog.expiry_watermark(view.row_set), cutoff }
     }
 
     /// Returns the status of data with this event time. If the data has not expired, it is
@@ -83,7 +93,7 @@ struct NodeViewRows<'a> {
 /// Samples the age of one value in each view. `sample_number` selects the row, modulo the number of rows.
 /// Views in which this row is exceptional or has expired are left out.
 pub fn sample_value_ages(
-    catalog: &GatewayCatalog,
+    catalog: &Catalog,
     selection: &FeatureSelection,
     rows: &ValidatedRows,
     now: EventTime,
@@ -97,7 +107,8 @@ pub fn sample_value_ages(
         let time = *times.cycle().nth(sample_number.checked_rem(count)?)?;
         let is_served = time > EventTime::default()
             && time
-                >= EventTimeLimits::for_view(catalog, &selected.view, now).earliest_served_time();
+                >= EventTimeLimits::for_source(catalog, &selected.source, now)
+                    .earliest_served_time();
         let age = now.micros().saturating_sub(time.micros());
         is_served.then(|| (index, Duration::from_micros(age)))
     };
@@ -106,7 +117,7 @@ pub fn sample_value_ages(
 
 /// Creates the columns of the response.
 pub fn assemble(
-    catalog: &GatewayCatalog,
+    catalog: &Catalog,
     selection: &FeatureSelection,
     plan: &LookupPlan,
     rows: &mut ValidatedRows,
@@ -121,7 +132,7 @@ pub fn assemble(
         let resolver = ViewResolver {
             view: selected,
             row_count: row_count(selected),
-            limits: EventTimeLimits::for_view(catalog, &selected.view, now),
+            limits: EventTimeLimits::for_source(catalog, &selected.source, now),
             options,
             rows_by_node: &mut view_rows_by_node(selected, &mut rows.node_rows),
         };

@@ -80,7 +80,7 @@ pub struct EntityRead {
     pub entity: EntityId,
     /// The keys. The key with index *n* fills row *n* of the response.
     pub keys: KeyBatch,
-    /// The hashes of the keys. [`KeyHash::with_view`] derives the hash for a view.
+    /// The hashes of the keys. [`KeyHash::with_row_set`] derives the hash for a view.
     pub hashes: Vec<KeyHash>,
     /// The shard of each key, as an index into [`FetchRequest::shards`].
     pub shard_indexes: Vec<u16>,

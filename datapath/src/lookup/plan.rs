@@ -13,7 +13,6 @@ use super::{
     staging::{StagedColumn, StagedRows},
 };
 use crate::{
-    catalog::GatewayEntity,
     error::ApiError,
     keys::{self, KeyValues, ShardLocator},
 };
@@ -25,6 +24,7 @@ use proto::{
     shard::Sharding,
     types::{ElementType, FeatureType, ScalarType},
 };
+use registry::{catalog::FeatureSource, state::Entity};
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 use wire::packed;
 
@@ -244,10 +244,11 @@ pub fn plan(
     let (mut null_keys, mut request_rows) = (BTreeMap::new(), None);
     for (index, group) in selection.groups.iter().enumerate() {
         let first_view = &selection.views[group.views[0]];
-        let keys = if first_view.view.is_request() {
-            EntityKeys::find_request_features(first_view, request_keys)?
-        } else {
-            EntityKeys::find(&group.entity, request_keys)?
+        let keys = match &first_view.source {
+            FeatureSource::View { entity, .. } => EntityKeys::find(entity, request_keys)?,
+            FeatureSource::Request(_) => {
+                EntityKeys::find_request_features(first_view, request_keys)?
+            }
         };
         let row_count = if keys.is_shared { 1 } else { request_keys.row_count };
         is_shared.push(keys.is_shared);
@@ -256,12 +257,12 @@ pub fn plan(
         if response_bytes > MESSAGE_BYTES {
             return Err(response_too_large_error());
         }
-        if first_view.view.is_request() {
+        let FeatureSource::View { entity, .. } = &first_view.source else {
             request_rows = Some(keys.stage_values(first_view, row_count)?);
             continue;
-        }
-        let locator = ShardLocator { project: selection.project, entity: &group.entity, sharding };
-        let mut entity_read = new_entity_read(selection, group, row_count);
+        };
+        let locator = ShardLocator { project: selection.project, entity, sharding };
+        let mut entity_read = new_entity_read(selection, group, entity, row_count);
         let nulls = keys.find_nulls(row_count);
         for key_number in 0..nulls.as_ref().map_or(row_count, |it| it.rows_with_key.len()) {
             let row = nulls.as_ref().map_or(key_number, |it| it.rows_with_key[key_number] as usize);
@@ -277,7 +278,7 @@ pub fn plan(
     }
     if let Some(column) = request.rows.first()
         && !is_shared.contains(&false)
-        && selection.groups.iter().any(|group| !group.entity.keys.is_empty())
+        && selection.views.iter().any(|selected| !selected.source.keys().is_empty())
     {
         return Err(unused_rows_error(&column.name));
     }
@@ -308,7 +309,7 @@ struct EntityKeys<'a> {
 }
 
 impl<'a> EntityKeys<'a> {
-    fn find(entity: &GatewayEntity, keys: &RequestKeys<'a>) -> Result<Self, ApiError> {
+    fn find(entity: &Entity, keys: &RequestKeys<'a>) -> Result<Self, ApiError> {
         let mut join_keys = Vec::with_capacity(entity.keys.len());
         for join_key in &entity.keys {
             let Some((column, source)) = keys.get(join_key.name.as_str()) else {
@@ -405,7 +406,7 @@ fn unused_rows_error(name: &str) -> ApiError {
     ApiError::for_field(ErrorReason::InvalidRequest, format!("rows.{name}"), message)
 }
 
-fn missing_key_error(entity: &GatewayEntity, name: &str, keys: &RequestKeys<'_>) -> ApiError {
+fn missing_key_error(entity: &Entity, name: &str, keys: &RequestKeys<'_>) -> ApiError {
     let names: Vec<&str> = keys.names().collect();
     let given_keys = if names.is_empty() {
         "the request has none".to_owned()
@@ -420,11 +421,12 @@ fn missing_key_error(entity: &GatewayEntity, name: &str, keys: &RequestKeys<'_>)
 fn new_entity_read(
     selection: &FeatureSelection,
     group: &EntityGroup,
+    entity: &Entity,
     row_count: usize,
 ) -> EntityRead {
     let layout = |view: &usize| Arc::clone(&selection.views[*view].layout);
     EntityRead {
-        entity: group.entity.id,
+        entity: entity.id,
         keys: KeyBatch::with_capacity(row_count),
         hashes: Vec::with_capacity(row_count),
         shard_indexes: Vec::with_capacity(row_count),
@@ -538,7 +540,7 @@ impl MatrixColumn {
                 (format, dimension as usize)
             }
             FeatureType::List(scalar) => {
-                (format_of(scalar)?, selected.view.max_length_of(staged.feature)?)
+                (format_of(scalar)?, selected.max_length_of(staged.feature)?)
             }
         };
         Some(Self {

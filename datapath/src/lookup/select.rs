@@ -4,23 +4,25 @@
 //! feature service or the same features, until the definitions change.
 
 use super::{assemble::ValueCounts, staging::RowLayout};
-use crate::{
-    catalog::{
-        GatewayCatalog, GatewayEntity, GatewayFeature, GatewayProject, GatewayServiceColumn,
-        GatewayView,
-    },
-    error::ApiError,
-};
+use crate::error::ApiError;
 use parking_lot::Mutex;
 use prost::Message as _;
 use proto::{
     hourly_count::HourlyCount,
-    id::{ProjectId, ResidencyId, Revision, ViewId},
+    id::{FeatureId, ProjectId, Revision, SourceId, ViewId},
     limits::FEATURES_PER_LOOKUP,
+    name::Name,
     reason::ErrorReason,
     types::{ElementType, FeatureType, ScalarType},
 };
-use registry::percentage::Percentage;
+use registry::{
+    Catalog,
+    aggregation::ViewAggregates,
+    catalog::{
+        CatalogColumn, CatalogFeature, CatalogProject, CatalogView, FeatureSource, ViewKind,
+    },
+    percentage::Percentage,
+};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -42,8 +44,10 @@ pub struct FeatureSelection {
     pub columns: Vec<SelectedColumn>,
     /// The share of its lookups that the history keeps. Zero unless it is a service with `log`.
     pub log: Percentage,
-    /// The latest [`crate::catalog::ViewGenerations::complete_at_millis`] of the views.
+    /// The latest [`CatalogView::complete_at_millis`] of the views.
     pub complete_at_millis: Option<u64>,
+    /// The sources of the aggregate views, each with the name of the region that reads it.
+    pub event_sources: BTreeMap<SourceId, Name>,
     /// Count the lookups of its views, each view once.
     pub(super) lookup_counts: Vec<Arc<HourlyCount>>,
     /// For a service: count what it serves of each of `views`.
@@ -106,7 +110,7 @@ impl LookupCounts {
 
     fn find_or_create_served(
         &self,
-        project: &GatewayProject,
+        project: &CatalogProject,
         service: &str,
         selection: &FeatureSelection,
     ) -> Vec<Arc<ServedCounts>> {
@@ -118,14 +122,12 @@ impl LookupCounts {
             });
         }
         let counts = services.entry(key).or_default();
-        let find = |SelectedView { view, .. }: &SelectedView| {
-            if view.is_request() {
-                return Arc::default();
-            }
-            let name = view
-                .role
-                .as_ref()
-                .map_or_else(|| format!("{}@{}", view.name, view.version), ToString::to_string);
+        let find = |selected: &SelectedView| {
+            let name = match &selected.source {
+                FeatureSource::View { role: Some(role), .. } => role.to_string(),
+                FeatureSource::View { view, .. } => view.definition.label(),
+                FeatureSource::Request(_) => return Arc::default(),
+            };
             Arc::clone(counts.entry(name).or_default())
         };
         selection.views.iter().map(find).collect()
@@ -133,25 +135,27 @@ impl LookupCounts {
 
     fn find_or_create(
         &self,
-        catalog: &GatewayCatalog,
+        catalog: &Catalog,
         selection: &FeatureSelection,
     ) -> Vec<Arc<HourlyCount>> {
         let mut counts = self.views.lock();
-        // The catalog has a watermark for each generation, so this is rare.
-        if counts.len() > 2 * catalog.expiry_watermarks.len() {
-            let views = catalog.projects.values().flat_map(|it| it.views.values().flatten());
-            let existing = BTreeSet::from_iter(views.map(|view| view.definition));
-            counts.retain(|view, _| existing.contains(view));
+        let existing = &catalog.registry().views;
+        if counts.len() > 2 * existing.len() {
+            counts.retain(|view, _| existing.contains_key(view));
         }
-        let views = BTreeSet::from_iter(selection.views.iter().map(|it| it.view.definition));
+        let views: BTreeSet<ViewId> = selection
+            .views
+            .iter()
+            .filter_map(|selected| Some(selected.source.view()?.definition.id))
+            .collect();
         views.into_iter().map(|view| Arc::clone(counts.entry(view).or_default())).collect()
     }
 }
 
-/// A view and the columns to read from it.
+/// A view, or the request features, and the columns to read from there.
 #[derive(Debug)]
 pub struct SelectedView {
-    pub view: Arc<GatewayView>,
+    pub source: FeatureSource,
     /// The columns to read.
     pub layout: Arc<RowLayout>,
     /// Index into [`FeatureSelection::groups`].
@@ -174,11 +178,9 @@ pub(super) struct CopiedColumn {
 }
 
 /// Views with the same entity, names of join keys, and residency. They are read with the same keys, in the same region.
+/// The request features form a group of their own.
 #[derive(Debug)]
 pub struct EntityGroup {
-    pub entity: Arc<GatewayEntity>,
-    /// The regions that hold the views.
-    pub residency: ResidencyId,
     /// Indexes into [`FeatureSelection::views`].
     pub views: Vec<usize>,
 }
@@ -200,31 +202,33 @@ pub struct SelectedColumn {
 }
 
 impl SelectedView {
+    /// The largest length of a list, if the feature has one.
+    pub fn max_length_of(&self, feature: FeatureId) -> Option<usize> {
+        stored_aggregates(&self.source)?.schema.list_length(feature)
+    }
+
     /// The names and types of its features, if they are request features.
     pub fn request_features(&self) -> impl Iterator<Item = (&str, ScalarType)> {
-        let features = self
-            .view
-            .features
-            .iter()
-            .zip(self.view.schema.columns())
-            .take_while(|_| self.view.is_request());
-        features.filter_map(|(feature, column)| match column.ty {
-            FeatureType::Scalar(ty) => Some((feature.name.as_str(), ty)),
-            FeatureType::List(_) | FeatureType::Vector(..) => None,
+        let features = self.source.features();
+        features.iter().take_while(|_| self.source.is_request()).filter_map(|(id, feature)| {
+            match features.type_of(id) {
+                FeatureType::Scalar(ty) => Some((feature.name.as_str(), ty)),
+                FeatureType::List(_) | FeatureType::Vector(..) => None,
+            }
         })
     }
 
     /// Returns the feature of the layout's column with this index.
-    pub fn feature(&self, index: usize) -> &GatewayFeature {
-        &self.view.features[usize::from(self.layout.columns()[index].feature.0)]
+    pub fn feature(&self, index: usize) -> &CatalogFeature {
+        &self.source.features()[self.layout.columns()[index].feature]
     }
 }
 
 impl FeatureSelection {
     pub fn new(
-        catalog: &GatewayCatalog,
-        project: &GatewayProject,
-        columns: &[GatewayServiceColumn],
+        catalog: &Catalog,
+        project: &CatalogProject,
+        columns: &[CatalogColumn],
     ) -> Result<Self, ApiError> {
         check_feature_count(columns.len())?;
         if columns.is_empty() {
@@ -234,8 +238,11 @@ impl FeatureSelection {
                 "no feature is requested; name at least one",
             ));
         }
+        let views = || columns.iter().filter_map(|column| column.source.view()).map(Arc::as_ref);
+        let registry = catalog.registry();
+        let region_of = |source| &registry.regions[&registry.sources[&source].region].settings.name;
         let mut selection = Self {
-            revision: catalog.definitions_revision,
+            revision: catalog.definitions_revision(),
             project: project.id,
             views: vec![],
             groups: vec![],
@@ -243,14 +250,16 @@ impl FeatureSelection {
             log: Percentage::default(),
             lookup_counts: vec![],
             served_counts: vec![],
-            complete_at_millis: columns
-                .iter()
-                .filter_map(|it| it.view.generations.complete_at_millis)
-                .max(),
+            complete_at_millis: views().filter_map(CatalogView::complete_at_millis).max(),
+            event_sources: views()
+                .filter_map(CatalogView::as_aggregate)
+                .flat_map(|aggregate| &aggregate.definition.sources)
+                .map(|source| (*source, region_of(*source).clone()))
+                .collect(),
         };
         for column in columns {
-            if !selection.views.iter().any(|known| known.view.is_same_read(&column.view)) {
-                selection.add_view(&column.view, columns);
+            if !selection.views.iter().any(|known| known.source.is_same_read(&column.source)) {
+                selection.add_view(&column.source, columns);
             }
         }
         for column in columns {
@@ -270,30 +279,24 @@ impl FeatureSelection {
         }
     }
 
-    fn add_view(&mut self, view: &Arc<GatewayView>, columns: &[GatewayServiceColumn]) {
+    fn add_view(&mut self, source: &FeatureSource, columns: &[CatalogColumn]) {
         let features = columns
             .iter()
-            .filter(|column| column.view.is_same_read(view))
+            .filter(|column| column.source.is_same_read(source))
             .map(|column| column.feature);
-        let layout = RowLayout::new(Arc::clone(&view.schema), features);
-        let layout = Arc::new(layout.with_aggregates(view.aggregates()));
+        let layout = RowLayout::new(Arc::clone(&source.features().schema), features);
+        let layout = Arc::new(layout.with_aggregates(stored_aggregates(source)));
         let index = self.views.len();
-        let has_view = |group: &EntityGroup| {
-            (group.entity.id, &group.entity.keys, group.residency)
-                == (view.entity.id, &view.entity.keys, view.residency)
-        };
+        let has_view =
+            |group: &EntityGroup| is_same_group(&self.views[group.views[0]].source, source);
         let group = self.groups.iter().position(has_view).unwrap_or_else(|| {
-            self.groups.push(EntityGroup {
-                entity: Arc::clone(&view.entity),
-                residency: view.residency,
-                views: vec![],
-            });
+            self.groups.push(EntityGroup { views: vec![] });
             self.groups.len() - 1
         });
         let views_of_group = &mut self.groups[group].views;
         views_of_group.push(index);
         self.views.push(SelectedView {
-            view: Arc::clone(view),
+            source: source.clone(),
             layout,
             group,
             index_in_group: views_of_group.len() - 1,
@@ -301,9 +304,9 @@ impl FeatureSelection {
         });
     }
 
-    fn add_column(&mut self, column: &GatewayServiceColumn) {
+    fn add_column(&mut self, column: &CatalogColumn) {
         let is_selected_view =
-            |selected_view: &SelectedView| selected_view.view.is_same_read(&column.view);
+            |selected_view: &SelectedView| selected_view.source.is_same_read(&column.source);
         let view = self
             .views
             .iter()
@@ -313,7 +316,7 @@ impl FeatureSelection {
         let column_index = index.expect("a view's layout has all its columns");
         let staged = self.views[view].layout.columns()[column_index];
         let categories = column.categories();
-        let max_length = column.view.max_length_of(column.feature);
+        let max_length = self.views[view].max_length_of(column.feature);
         let encoding =
             ColumnEncoding::new(&column.label, column.ty, staged.ty, categories, max_length);
         let codes = categories.iter().map(|it| it.as_bytes().to_vec()).zip(0..);
@@ -333,6 +336,21 @@ impl FeatureSelection {
             category_codes: (!categories.is_empty()).then(|| Arc::new(codes.collect())),
         });
     }
+}
+
+fn stored_aggregates(source: &FeatureSource) -> Option<&ViewAggregates> {
+    match &source.view()?.kind {
+        ViewKind::Rows => None,
+        ViewKind::Aggregate(aggregate) => Some(&aggregate.stored),
+    }
+}
+
+/// Whether both belong to one [`EntityGroup`].
+fn is_same_group(one: &FeatureSource, other: &FeatureSource) -> bool {
+    let location = |source: &FeatureSource| {
+        source.view().map(|view| (view.entity.id, view.definition.residency))
+    };
+    location(one) == location(other) && one.keys() == other.keys()
 }
 
 /// A cache of recent selections. It has two generations: when the new one is full, it replaces the
@@ -358,7 +376,7 @@ impl SelectionCache {
     /// Returns the selection for a project and its feature service or features.
     pub fn select(
         &self,
-        catalog: &GatewayCatalog,
+        catalog: &Catalog,
         project: &str,
         select: Option<&Select>,
     ) -> Result<Arc<FeatureSelection>, ApiError> {
@@ -369,29 +387,26 @@ impl SelectionCache {
             ));
         };
         let key = cache_key(project, select);
-        if let Some(cached) = self.get(&key, catalog.definitions_revision) {
+        if let Some(cached) = self.get(&key, catalog.definitions_revision()) {
             return Ok(cached);
         }
-        let gateway_project = catalog.project(project)?;
+        let project = catalog.project(project)?;
         let mut selection = match select {
-            Select::Service(name) => FeatureSelection {
-                log: gateway_project
-                    .logged_services
-                    .get(name.as_str())
-                    .copied()
-                    .unwrap_or_default(),
-                ..FeatureSelection::new(catalog, gateway_project, gateway_project.service(name)?)?
-            },
-            Select::Features(features) => FeatureSelection::new(
-                catalog,
-                gateway_project,
-                &gateway_project.features(&features.names)?,
-            )?,
+            Select::Service(name) => {
+                let service = project.service(name)?;
+                FeatureSelection {
+                    log: service.log,
+                    ..FeatureSelection::new(catalog, project, &service.columns)?
+                }
+            }
+            Select::Features(features) => {
+                FeatureSelection::new(catalog, project, &project.features(&features.names)?)?
+            }
         };
         selection.lookup_counts = self.lookup_counts.find_or_create(catalog, &selection);
         if let Select::Service(name) = select {
             selection.served_counts =
-                self.lookup_counts.find_or_create_served(gateway_project, name, &selection);
+                self.lookup_counts.find_or_create_served(project, name, &selection);
         }
         let selection = Arc::new(selection);
         self.put(key, Arc::clone(&selection));

@@ -12,7 +12,7 @@ mod copy;
 use aggregate::{AggregateQuery, AggregateReader, ReadError};
 use proto::{
     codec::DecodeError,
-    id::{FeatureId, ViewId},
+    id::{FeatureId, RowSetId},
     limits::MESSAGE_BYTES,
     record::RecordView,
     row::Row,
@@ -80,7 +80,7 @@ pub struct AggregateLayout {
     /// It has the features of the columns, in their order.
     pub query: AggregateQuery,
     /// The id under which the view's overlays are stored.
-    pub overlay: ViewId,
+    pub overlay: RowSetId,
     /// A hash of the view and the features.
     pub fingerprint: u64,
 }
@@ -126,7 +126,10 @@ impl RowLayout {
             let features = self.columns.iter().map(|column| column.feature);
             let ids = features.clone().flat_map(|feature| feature.0.to_le_bytes());
             AggregateLayout {
-                fingerprint: xxh3_64_with_seed(&Vec::from_iter(ids), self.schema.view().0.into()),
+                fingerprint: xxh3_64_with_seed(
+                    &Vec::from_iter(ids),
+                    self.schema.row_set().0.into(),
+                ),
                 query: AggregateQuery::new(Arc::clone(schema), features),
                 overlay: *overlay,
             }
@@ -138,8 +141,8 @@ impl RowLayout {
         self.aggregates.as_ref()
     }
 
-    pub fn view(&self) -> ViewId {
-        self.schema.view()
+    pub fn row_set(&self) -> RowSetId {
+        self.schema.row_set()
     }
 
     /// The newest schema, whose types the staged values have.

@@ -6,7 +6,7 @@ use super::{
     merge::encode_rejection,
     rows::{ParsedRows, RoutedRow, RowParser, count_written_rows},
 };
-use crate::{catalog::GatewayCatalog, error::ApiError};
+use crate::error::ApiError;
 use proto::{
     id::RegionId,
     limits::MAX_FUTURE,
@@ -16,6 +16,7 @@ use proto::{
     request::RowRejection,
     time::EventTime,
 };
+use registry::Catalog;
 use std::time::Duration;
 use wire::{codec::concat_pieces, packed};
 
@@ -51,7 +52,7 @@ impl WriteExecutor {
     /// the history, and returns how many of them were superseded.
     pub async fn backfill<Stored: Future<Output = Result<u64, ApiError>>>(
         &self,
-        catalog: &GatewayCatalog,
+        catalog: &Catalog,
         request: &packed::WriteRequest,
         store: impl FnOnce(BackfillBatch) -> Stored,
     ) -> Result<CompletedWrite, ApiError> {

@@ -3,7 +3,6 @@
 //!
 //! A malformed column rejects the request; an invalid cell rejects only its row.
 
-use crate::catalog::GatewayView;
 use bytes::Bytes;
 use proto::{
     cell_list::CellListBuilder,
@@ -13,6 +12,7 @@ use proto::{
     types::{ElementType, FeatureType, ScalarType},
     value,
 };
+use registry::catalog::CatalogView;
 use std::borrow::Cow;
 use wire::{codec::concat_pieces, packed};
 
@@ -54,11 +54,11 @@ const NULL: u8 = 2;
 /// Parses the column of one feature in `row_count` rows of `view`.
 pub fn parse(
     column: &packed::Column,
-    view: &GatewayView,
+    view: &CatalogView,
     row_count: usize,
 ) -> Result<FeatureValues, RequestError> {
     let (name, feature) = find_feature(column, view)?;
-    let stored_type = view.type_of(feature);
+    let stored_type = view.written_columns().type_of(feature);
     let sent_type = find_sent_type(column, stored_type, name)?;
     if !column.cells.is_empty() && column.cells.len() != row_count {
         return Err(unequal_lengths(name, "cells", column.cells.len(), row_count));
@@ -86,32 +86,37 @@ pub fn parse(
 }
 
 /// Counts the rows of a column.
-pub fn count_rows(column: &packed::Column, view: &GatewayView) -> Result<usize, RequestError> {
+pub fn count_rows(column: &packed::Column, view: &CatalogView) -> Result<usize, RequestError> {
     let (name, feature) = find_feature(column, view)?;
-    let data = parse_data(column, find_sent_type(column, view.type_of(feature), name)?, name)?;
+    let data = parse_data(
+        column,
+        find_sent_type(column, view.written_columns().type_of(feature), name)?,
+        name,
+    )?;
     Ok(data.row_count().max(column.cells.len()))
 }
 
 fn find_feature<'a>(
     column: &'a packed::Column,
-    view: &GatewayView,
+    view: &CatalogView,
 ) -> Result<(&'a str, FeatureId), RequestError> {
     let name = feature_name(&column.feature, view)?;
     let feature = view
-        .feature(name)
-        .map_err(|failure| RequestError::for_field(failure.reason, name, failure.message))?;
+        .written_columns()
+        .require(name)
+        .map_err(|error| RequestError::for_field(error.reason, name, error.message))?;
     Ok((name, feature))
 }
 
 /// Accepts `feature`, or `view:feature` with the name of this view.
-fn feature_name<'a>(given: &'a str, view: &GatewayView) -> Result<&'a str, RequestError> {
+fn feature_name<'a>(given: &'a str, view: &CatalogView) -> Result<&'a str, RequestError> {
     let Some((view_name, name)) = given.split_once(':') else {
         return Ok(given);
     };
-    if view_name.split('@').next() == Some(view.name.as_str()) {
+    if view_name.split('@').next() == Some(view.definition.name.as_str()) {
         return Ok(name);
     }
-    let message = format!("{given:?} is not a feature of view {}", view.name);
+    let message = format!("{given:?} is not a feature of view {}", view.definition.name);
     Err(RequestError::for_field(ErrorReason::UnknownFeature, given, message))
 }
 

@@ -10,9 +10,10 @@ use std::time::Duration;
 
 /// Whether values with this event time are too old to be served at `now`.
 pub fn is_too_old(event_time: EventTime, view: &CatalogView, now: Hlc) -> bool {
-    let ttl = view.view.settings.ttl.span().map(HumanDuration::duration);
+    let ttl = view.definition.settings.ttl.span().map(HumanDuration::duration);
     let cutoff = ttl.map(|ttl| now.event_time().minus(ttl));
-    event_time < view.view.expiry_watermark || cutoff.is_some_and(|cutoff| event_time < cutoff)
+    event_time < view.definition.expiry_watermark
+        || cutoff.is_some_and(|cutoff| event_time < cutoff)
 }
 
 /// Checks an event time at `now`. Returns the largest write time for which the row is admitted.
@@ -41,7 +42,7 @@ pub fn check_lateness(
     view: &CatalogView,
     now: Hlc,
 ) -> Result<Option<Hlc>, RequestError> {
-    let Some(max_late) = view.view.max_late.span().map(HumanDuration::duration) else {
+    let Some(max_late) = view.definition.max_late.span().map(HumanDuration::duration) else {
         return Ok(None);
     };
     let max_write_time = Hlc::from_millis(event_time.plus(max_late).micros() / 1_000);

@@ -36,7 +36,7 @@ pub fn group(rows: Vec<RoutedRow>) -> Vec<WritePart> {
             &mut open_parts,
             shard_and_residency.wrapping_mul(0x9e37_79b9_7f4a_7c15),
         );
-        let hash = row.row.hash.with_view(row.row.view) ^ shard_and_residency;
+        let hash = row.row.hash.with_row_set(row.row.row_set) ^ shard_and_residency;
         let with_same_key = find_or_insert(&mut parts_by_hash, hash);
         if *open == *with_same_key && !continues_events
             || !drafts.get(*open).is_some_and(|part| part.has_space_for(row))
@@ -100,7 +100,7 @@ mod tests {
     use crate::write::writer::{RowChange, WriteRow};
     use proptest::{collection::vec, prelude::*};
     use proto::{
-        id::{SchemaVersion, ViewId},
+        id::{RowSetId, SchemaVersion},
         key::{EntityKey, KeyHash},
     };
 
@@ -108,7 +108,7 @@ mod tests {
         let row = WriteRow {
             write: 0,
             row,
-            view: ViewId(1),
+            row_set: RowSetId(1),
             schema: SchemaVersion(1),
             key: EntityKey::new(),
             hash: KeyHash(u64::from(row)),

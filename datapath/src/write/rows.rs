@@ -6,7 +6,6 @@ use super::{
     writer::{EventWrite, RowChange, WriteContent, WriteRow},
 };
 use crate::{
-    catalog::{GatewayCatalog, GatewayProject, GatewayView, ViewKind},
     error::ApiError,
     keys::{self, KeyValues, ShardLocator},
 };
@@ -20,6 +19,10 @@ use proto::{
     schema::RowSchema,
     suggestion,
     time::{EventTime, NO_EVENT_TIME, TimeUnit},
+};
+use registry::{
+    Catalog,
+    catalog::{CatalogProject, CatalogView, ViewKind},
 };
 use std::collections::BTreeSet;
 use wire::{codec::concat_pieces, packed};
@@ -66,8 +69,8 @@ impl ParsedRows {
 /// Parses the rows of one request.
 #[derive(Debug, Clone, Copy)]
 pub struct RowParser<'a> {
-    pub catalog: &'a GatewayCatalog,
-    pub project: &'a GatewayProject,
+    pub catalog: &'a Catalog,
+    pub project: &'a CatalogProject,
 }
 
 /// What a write does to the rows of one view.
@@ -98,7 +101,7 @@ impl RowParser<'_> {
         rows: &packed::ViewRows,
         out: &mut ParsedRows,
     ) -> Result<(), ApiError> {
-        let view = self.project.view_to_write(&rows.view)?.as_written();
+        let view = self.project.view_to_write(&rows.view)?;
         let count = count_written_rows(self.project, rows)?;
         let mut columns = rows
             .features
@@ -108,15 +111,19 @@ impl RowParser<'_> {
         columns.sort_unstable_by_key(|column| column.feature);
         check_no_duplicates(&columns, view)?;
         let times = self.parse_event_times(&concat_pieces(&rows.event_times_us), count)?;
-        if !matches!(view.kind, ViewKind::Events) {
-            return self
-                .parse_rows(write, view, &rows.keys, &times, &RowChanges::Set(columns, count), out)
-                .await;
+        match view.kind {
+            ViewKind::Rows => {
+                let changes = RowChanges::Set(columns, count);
+                self.parse_rows(write, view, &rows.keys, &times, &changes, out).await?;
+            }
+            ViewKind::Aggregate(_) => {
+                let first = out.rows.len();
+                let events = RowChanges::Add(columns, count);
+                self.parse_rows(write, view, &rows.keys, &times, &events, out).await?;
+                // The primary adds the events of a key together if they are adjacent.
+                out.rows[first..].sort_by_key(|routed| routed.row.hash.0);
+            }
         }
-        let first = out.rows.len();
-        self.parse_rows(write, view, &rows.keys, &times, &RowChanges::Add(columns, count), out)
-            .await?;
-        out.rows[first..].sort_by_key(|routed| routed.row.hash.0);
         Ok(())
     }
 
@@ -124,7 +131,7 @@ impl RowParser<'_> {
     pub async fn parse_deletions(
         &self,
         write: u32,
-        view: &GatewayView,
+        view: &CatalogView,
         keys: &[packed::KeyColumn],
         event_time_us: Option<i64>,
         out: &mut ParsedRows,
@@ -140,7 +147,7 @@ impl RowParser<'_> {
     pub async fn parse_erasures(
         &self,
         write: u32,
-        view: &GatewayView,
+        view: &CatalogView,
         keys: &[packed::KeyColumn],
         out: &mut ParsedRows,
     ) -> Result<(), ApiError> {
@@ -173,7 +180,7 @@ impl RowParser<'_> {
     async fn parse_rows(
         &self,
         write: u32,
-        view: &GatewayView,
+        view: &CatalogView,
         columns: &[packed::KeyColumn],
         times: &RowEventTimes,
         changes: &RowChanges,
@@ -187,7 +194,7 @@ impl RowParser<'_> {
         let locator = ShardLocator {
             project: self.project.id,
             entity: &view.entity,
-            sharding: &self.catalog.sharding,
+            sharding: self.catalog.sharding()?,
         };
         let mut cells = CellListBuilder::new(count, changes.column_count());
         out.rows.reserve(count);
@@ -208,20 +215,21 @@ impl RowParser<'_> {
                     Ok((key, shard, event_time, changes.for_row(row, &mut cells)?))
                 });
             let routed_row = parsed_row.and_then(|(key, shard, event_time, content)| {
-                let entry_bytes = measure_row(key.as_bytes().len(), &content, &view.schema)?;
+                let entry_bytes =
+                    measure_row(key.as_bytes().len(), &content, view.newest_schema())?;
                 let hash = key.hash();
-                let (view, schema) = (view, view.schema.version());
+                let schema = view.definition.schema;
                 let row = WriteRow {
                     write,
                     row: number,
-                    view: view.id,
+                    row_set: view.row_set,
                     schema,
                     key,
                     hash,
                     event_time,
                     content,
                 };
-                Ok(RoutedRow { shard, residency: view.residency, entry_bytes, row })
+                Ok(RoutedRow { shard, residency: view.definition.residency, entry_bytes, row })
             });
             match routed_row {
                 Ok(row) => out.rows.push(row),
@@ -234,13 +242,13 @@ impl RowParser<'_> {
 
 /// Counts the rows of a write: by its join keys, or for a view without an entity by its first other column.
 pub fn count_written_rows(
-    project: &GatewayProject,
+    project: &CatalogProject,
     rows: &packed::ViewRows,
 ) -> Result<usize, ApiError> {
     if !rows.keys.is_empty() {
         return count_rows(&rows.keys);
     }
-    let view = project.view(&rows.view)?.as_written();
+    let view = project.view(&rows.view)?;
     parse_join_keys(view, &rows.keys)?;
     match rows.features.iter().find(|column| column.feature != KNOWN_TIME) {
         Some(column) => Ok(column::count_rows(column, view)?),
@@ -250,7 +258,7 @@ pub fn count_written_rows(
 
 /// A view without an entity has one row, which needs no key.
 pub fn count_deleted_rows(
-    view: &GatewayView,
+    view: &CatalogView,
     keys: &[packed::KeyColumn],
 ) -> Result<usize, ApiError> {
     if keys.is_empty() && view.entity.keys.is_empty() { Ok(1) } else { count_rows(keys) }
@@ -282,14 +290,15 @@ pub fn count_rows(keys: &[packed::KeyColumn]) -> Result<usize, ApiError> {
 /// Parses the view's join keys, in the entity's order. Each of them is required, and no others are
 /// allowed.
 fn parse_join_keys<'a>(
-    view: &GatewayView,
+    view: &CatalogView,
     columns: &'a [packed::KeyColumn],
 ) -> Result<Vec<KeyValues<'a>>, ApiError> {
     let names = || view.entity.keys.iter().map(|key| key.name.as_str());
     for (index, column) in columns.iter().enumerate() {
         if !names().any(|name| name == column.name) {
             let hint = suggestion::suggest_names(&column.name, names(), "join keys of the view");
-            let message = format!("view {} has no join key {:?}; {hint}", view.name, column.name);
+            let message =
+                format!("view {} has no join key {:?}; {hint}", view.definition.name, column.name);
             return Err(ApiError::for_field(
                 ErrorReason::InvalidRequest,
                 column.name.clone(),
@@ -313,7 +322,8 @@ fn parse_join_keys<'a>(
                 .iter()
                 .find(|column| column.name == key.name.as_str())
                 .ok_or_else(|| {
-                    let message = format!("view {} needs the join key {}", view.name, key.name);
+                    let message =
+                        format!("view {} needs the join key {}", view.definition.name, key.name);
                     ApiError::for_field(ErrorReason::MissingKey, key.name.as_str(), message)
                 })?;
             Ok(keys::parse_values(column, key.ty)?)
@@ -322,12 +332,12 @@ fn parse_join_keys<'a>(
 }
 
 /// Checks columns that are sorted by feature.
-fn check_no_duplicates(columns: &[FeatureValues], view: &GatewayView) -> Result<(), ApiError> {
+fn check_no_duplicates(columns: &[FeatureValues], view: &CatalogView) -> Result<(), ApiError> {
     let mut pairs = columns.windows(2);
     let Some(duplicate) = pairs.find(|pair| pair[0].feature == pair[1].feature) else {
         return Ok(());
     };
-    let name = &view.features[usize::from(duplicate[0].feature.0)].name;
+    let name = &view.written_columns()[duplicate[0].feature].name;
     let message = format!("feature {name} is given twice");
     Err(ApiError::for_field(ErrorReason::InvalidRequest, name.as_str(), message))
 }

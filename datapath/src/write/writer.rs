@@ -9,8 +9,8 @@ use bytes::Bytes;
 use proto::{
     cell_list::CellList,
     id::{
-        Epoch, Incarnation, NodeId, ProjectId, RegionId, ResidencyId, Revision, SchemaVersion,
-        ShardId, SourcePartition, ViewId,
+        Epoch, Incarnation, NodeId, ProjectId, RegionId, ResidencyId, Revision, RowSetId,
+        SchemaVersion, ShardId, SourcePartition,
     },
     key::{EntityKey, KeyHash},
     request::{RequestId, RequestPartNumber},
@@ -192,7 +192,7 @@ pub struct WriteRow {
     pub write: u32,
     /// The index of the row in that write.
     pub row: u32,
-    pub view: ViewId,
+    pub row_set: RowSetId,
     /// The schema version of the cells.
     pub schema: SchemaVersion,
     pub key: EntityKey,
@@ -209,7 +209,7 @@ impl WriteRow {
     pub fn is_event_of_same_key(&self, other: &Self) -> bool {
         self.content.is_event()
             && other.content.is_event()
-            && (self.view, self.hash, &self.key) == (other.view, other.hash, &other.key)
+            && (self.row_set, self.hash, &self.key) == (other.row_set, other.hash, &other.key)
     }
 }
 

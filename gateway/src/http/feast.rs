@@ -29,12 +29,10 @@ use axum::{
     http::{StatusCode, request::Parts},
     response::{IntoResponse, Response},
 };
-use datapath::{
-    catalog::{GatewayProject, GatewayView},
-    error::ApiError,
-};
+use datapath::error::ApiError;
 use error::FeastError;
 use proto::name::Name;
+use registry::catalog::{CatalogProject, CatalogView};
 use std::sync::Arc;
 
 type GatewayState = State<Arc<Gateway>>;
@@ -92,8 +90,11 @@ impl FromRequestParts<Arc<Gateway>> for FeastCall {
 /// Returns the only project that the caller can see.
 fn find_only_project(gateway: &Gateway, caller: &Caller, path: &str) -> Result<String, FeastError> {
     let catalog = gateway.catalog()?;
-    let visible: Vec<&str> =
-        catalog.projects.keys().map(Name::as_str).filter(|name| caller.can_see(name)).collect();
+    let visible: Vec<&str> = catalog
+        .projects()
+        .map(|project| project.name.as_str())
+        .filter(|name| caller.can_see(name))
+        .collect();
     if let [project] = visible.as_slice() {
         return Ok((*project).to_owned());
     }
@@ -107,14 +108,14 @@ fn find_only_project(gateway: &Gateway, caller: &Caller, path: &str) -> Result<S
 
 /// Finds a view by its name in Feast, which may have a version, as in `view@v2`.
 fn find_foreign_view<'a>(
-    project: &'a GatewayProject,
+    project: &'a CatalogProject,
     reference: &str,
-) -> Result<&'a Arc<GatewayView>, ApiError> {
+) -> Result<&'a Arc<CatalogView>, ApiError> {
     let Some((name, version)) = reference.split_once('@') else {
-        return project.view(Name::from_foreign(reference).as_str());
+        return Ok(project.view(Name::from_foreign(reference).as_str())?);
     };
     let version = version.strip_prefix('v').unwrap_or(version);
-    project.view(&format!("{}@{version}", Name::from_foreign(name)))
+    Ok(project.view(&format!("{}@{version}", Name::from_foreign(name)))?)
 }
 
 async fn get_online_features(

@@ -225,9 +225,9 @@ fn parse_lookup(
 
 fn key_types(selection: &FeatureSelection) -> BTreeMap<&str, ScalarType> {
     selection
-        .groups
+        .views
         .iter()
-        .flat_map(|group| &group.entity.keys)
+        .flat_map(|selected| selected.source.keys())
         .map(|key| (key.name.as_str(), key.ty))
         .chain(selection.views.iter().flat_map(SelectedView::request_features))
         .collect()

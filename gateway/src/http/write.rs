@@ -188,7 +188,7 @@ fn parse_write(
         let row_count = count_elements(view_body.rows, &path)?;
         row_total += row_count;
         check_row_total(row_total)?;
-        let view = project.view(&view_body.view)?.as_written();
+        let view = project.view(&view_body.view)?;
         let mut columns = ViewRowsBuilder::new(view, row_count);
         for_each_row(view_body.rows, &path, |row, object| {
             let pushed = match object {

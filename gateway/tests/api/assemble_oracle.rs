@@ -2,15 +2,16 @@
 
 use crate::support::{
     self, GatewayHarness, START_MICROS,
-    catalog::{catalog, combined, entity, feature, view, with_default},
+    catalog::{after_applying, definitions, entity, feature, view, with_expiry_watermark},
 };
 use bytes::Bytes;
-use datapath::{catalog::GatewayView, deadline::Deadline};
+use datapath::deadline::Deadline;
 use proptest::{collection::vec, option, prelude::*};
 use prost::Message as _;
 use proto::{
+    conversion::value_json,
     hlc::Hlc,
-    id::{FeatureId, RegionId, SchemaVersion, ShardId, ViewId},
+    id::{FeatureId, RegionId, RowSetId, SchemaVersion, ShardId},
     key::EntityKey,
     row::{Cell, CellValue, RegionalValue, Row},
     schema::{Column, Combine, RowSchema},
@@ -20,14 +21,16 @@ use proto::{
     value::{self, TypedValue},
     version::CellVersion,
 };
-use std::time::Duration;
+use registry::Catalog;
+use serde_json::json;
 use wire::{codec::concat_pieces, packed};
 
 /// The ttl near which event times are generated. With a longer ttl or none, the expiry watermark
 /// decides.
-const TTL: u64 = 50;
-const TTLS: [Option<u64>; 3] = [Some(TTL), Some(200), None];
-const EXPIRY_WATERMARK: u64 = START_MICROS - 80;
+const TTL: u64 = 50 * SECOND;
+const TTLS: [Option<u64>; 3] = [Some(TTL), Some(200 * SECOND), None];
+const EXPIRY_WATERMARK: u64 = START_MICROS - 80 * SECOND;
+const SECOND: u64 = 1_000_000;
 const REGIONS: u16 = 3;
 
 /// A column: its name, its type in the older schema (`None` if it was added later), its current
@@ -63,30 +66,36 @@ fn schema(is_old: bool) -> RowSchema {
         let ty = if is_old { spec.old_type? } else { spec.ty };
         Some(Column { ty: ty.parse().unwrap(), combine: spec.combine })
     });
-    RowSchema::new(ViewId(1), SchemaVersion(if is_old { 1 } else { 2 }), columns.collect())
+    RowSchema::new(RowSetId(1), SchemaVersion(if is_old { 1 } else { 2 }), columns.collect())
 }
 
-fn random_view(ttl: Option<u64>) -> GatewayView {
-    let definitions = specs().into_iter().map(|spec| match (spec.combine, spec.default) {
-        (Combine::Latest, Some(default)) => with_default(spec.name, spec.ty, default),
-        (Combine::Latest, None) => feature(spec.name, spec.ty),
-        (combine, default) => {
-            support::catalog::Definition { default, ..combined(spec.name, spec.ty, combine) }
+/// A catalog whose view was defined with the older schema, and then changed to the current one.
+fn catalog_with_ttl(ttl: Option<u64>) -> Catalog {
+    let file = |type_of: fn(&ColumnSpec) -> Option<&'static str>| {
+        let features = specs().into_iter().filter_map(|spec| {
+            let mut feature = feature(spec.name, type_of(&spec)?);
+            feature["combine"] = json!(spec.combine);
+            if let Some(default) = &spec.default {
+                feature["default"] = value_json::render(default);
+            }
+            Some(feature)
+        });
+        let customer = entity("customer", &[("customer_id", "int64")]);
+        let mut view = view("v", &customer, features.collect());
+        if let Some(ttl) = ttl {
+            view["ttl"] = format!("{}s", ttl / SECOND).into();
         }
-    });
-    let customer = entity(1, "customer", &[("customer_id", "int64")], &[0]);
-    GatewayView {
-        kind: Default::default(),
-        ttl: ttl.map(Duration::from_micros),
-        ..view(1, "v", &customer, 2, definitions.collect())
-    }
+        definitions(&[customer], &[view], &[])
+    };
+    let catalog = after_applying(&[file(|spec| spec.old_type), file(|spec| Some(spec.ty))]);
+    with_expiry_watermark(&catalog, EventTime::saturating(EXPIRY_WATERMARK))
 }
 
 /// Event times near the current time, the ttl and the expiry watermark.
 fn times() -> impl Strategy<Value = u64> {
     prop_oneof![
-        4 => Just(START_MICROS - 10),
-        1 => (0..100_u64).prop_map(|back| START_MICROS - back),
+        4 => Just(START_MICROS - 10 * SECOND),
+        1 => (0..100_u64).prop_map(|back| START_MICROS - back * SECOND),
         1 => Just(START_MICROS - TTL),
         1 => Just(START_MICROS - TTL - 1),
         1 => Just(EXPIRY_WATERMARK),
@@ -155,7 +164,7 @@ fn rows() -> impl Strategy<Value = (bool, Row)> {
     let rows_of_schema = |is_old: bool| {
         let columns: Vec<_> =
             schema(is_old).columns().iter().map(|column| cells(*column)).collect();
-        (option::weighted(0.2, Just(version(EXPIRY_WATERMARK - 5, 1))), columns).prop_map(
+        (option::weighted(0.2, Just(version(EXPIRY_WATERMARK - 5 * SECOND, 1))), columns).prop_map(
             move |(deletion, mut cells)| {
                 while cells.last().is_some_and(Option::is_none) {
                     cells.pop();
@@ -384,16 +393,15 @@ proptest! {
         defaults: bool,
         ttl in prop::sample::select(&TTLS[..]),
     ) {
-        let mut catalog = catalog(1, vec![random_view(ttl)], &[]);
-        catalog.expiry_watermarks.insert(ViewId(1), EventTime::saturating(EXPIRY_WATERMARK));
+        let catalog = catalog_with_ttl(ttl);
         let harness = GatewayHarness::with_catalog(catalog);
         harness.rows.learn_schema(schema(true));
-        let sharding = harness.gateway.catalog().unwrap().sharding;
+        let sharding = *harness.gateway.catalog().unwrap().sharding().unwrap();
         let shard_of = |number: usize| sharding.shard_of(proto::id::ProjectId(1), &customer(number as i64), EntityDistribution::Sharded);
         for (number, row) in stored.iter().enumerate() {
             if let Some((is_old, row)) = row && (row.has_cells() || row.deletion.is_some()) {
                 let version = SchemaVersion(if *is_old { 1 } else { 2 });
-                harness.rows.put(ViewId(1), &customer(number as i64), shard_of(number), version, row.clone());
+                harness.rows.put(RowSetId(1), &customer(number as i64), shard_of(number), version, row.clone());
             }
         }
         harness.rows.fail(failed.iter().copied().map(ShardId));

@@ -12,7 +12,7 @@ use crate::{
 use datapath::{admission::RequestClass, deadline::Deadline};
 use gateway::{FeastCompatibility, FeastConfig};
 use serde_json::{Value, json};
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 const RECORDED: &str = include_str!("feast/answers.jsonl");
 
@@ -46,36 +46,32 @@ const EXPIRED: &[&str] = &["an expired row", "an expired row among others"];
 
 /// Creates a gateway with the views of `deploy/dev/feast/repo/features.py`.
 fn feast_harness(compat: FeastCompatibility) -> GatewayHarness {
-    let customer = entity(1, "customer", &[("customer_id", "int64")], &[0]);
-    let item = entity(2, "item", &[("stock_code", "string")], &[0]);
+    let customer = entity("customer", &[("customer_id", "int64")]);
+    let item = entity("item", &[("stock_code", "string")]);
     let keys = [("customer_id", "int64"), ("stock_code", "string")];
-    let pair = entity(3, "customer_item", &keys, &[0]);
+    let pair = entity("customer_item", &keys);
     let mut activity = view(
-        1,
         "customer_activity",
         &customer,
-        1,
         vec![
             feature("orders_30d", "int64"),
             feature("spend_30d", "float64"),
             feature("segment", "string"),
         ],
     );
-    activity.ttl = Some(Duration::from_hours(30 * 24));
+    activity["ttl"] = "30d".into();
     let mut popularity = view(
-        2,
         "item_popularity",
         &item,
-        1,
         vec![
             feature("views_10m", "int64"),
             feature("price", "float32"),
             feature("segment", "string"),
         ],
     );
-    popularity.ttl = Some(Duration::from_hours(1));
+    popularity["ttl"] = "1h".into();
     let affinity = vec![feature("bought", "int64"), feature("score", "float64")];
-    let affinity = view(3, "customer_item_affinity", &pair, 1, affinity);
+    let affinity = view("customer_item_affinity", &pair, affinity);
     let types = [
         ("flag", "bool"),
         ("small", "int32"),
@@ -93,13 +89,14 @@ fn feast_harness(compat: FeastCompatibility) -> GatewayHarness {
         ("texts", "list<string>"),
     ];
     let types = types.map(|(name, ty)| feature(name, ty)).to_vec();
-    let types = view(4, "every_type", &customer, 1, types);
+    let types = view("every_type", &customer, types);
     let services: &[(&str, &[&str])] = &[
         ("recommendations_v1", &["customer_activity:*", "item_popularity:views_10m"]),
         ("affinities_v1", &["customer_item_affinity:*", "customer_activity:orders_30d"]),
         ("types_v1", &["every_type:*"]),
     ];
-    let catalog = catalog(1, vec![activity, popularity, affinity, types], services);
+    let catalog =
+        catalog(&[customer, item, pair], &[activity, popularity, affinity, types], services);
     let project = Some("shop".to_owned());
     GatewayHarness::with_feast(catalog, FeastConfig { project, compat })
 }
@@ -343,11 +340,11 @@ async fn large_data_frame_is_written_completely() {
 
 #[tokio::test]
 async fn keys_with_one_name_and_two_types_belong_to_their_views() {
-    let user = entity(1, "user", &[("id", "int64")], &[0]);
-    let user_2 = entity(2, "user_2", &[("id", "string")], &[0]);
-    let clicks = view(1, "clicks", &user, 1, vec![feature("count", "int64")]);
-    let visits = view(2, "visits", &user_2, 1, vec![feature("count", "int64")]);
-    let catalog = catalog(1, vec![clicks, visits], &[]);
+    let user = entity("user", &[("id", "int64")]);
+    let user_2 = entity("user_2", &[("id", "string")]);
+    let clicks = view("clicks", &user, vec![feature("count", "int64")]);
+    let visits = view("visits", &user_2, vec![feature("count", "int64")]);
+    let catalog = catalog(&[user, user_2], &[clicks, visits], &[]);
     // Neither the path nor the settings name the project, because it is the only one.
     let harness = GatewayHarness::with_feast(catalog, FeastConfig::default());
     for (view, id) in [("clicks", json!(7)), ("visits", json!("a7"))] {

@@ -75,7 +75,7 @@ async fn shared_customer_is_joined_with_every_row() {
             "popularity:price"
         ]
     );
-    assert_eq!((response.row_count, response.revision, &response.token[..]), (3, 1, &b"token"[..]));
+    assert_eq!((response.row_count, response.revision, &response.token[..]), (3, 2, &b"token"[..]));
     let shared: Vec<bool> = response.columns.iter().map(|column| column.shared).collect();
     assert_eq!(shared, [true, false, false, true, false]);
     assert_eq!((&response.columns[0].i64[..], response.columns[0].statuses), (&[i64::MAX][..], 0));
@@ -110,9 +110,8 @@ async fn value_older_than_the_ttl_is_replaced_by_the_default_before_and_after_it
         &[START_MICROS],
     );
     client.write(request).await.unwrap();
-    let mut purged = catalog::shop();
     let watermark = proto::time::EventTime::saturating(START_MICROS + 1);
-    purged.expiry_watermarks.insert(proto::id::ViewId(1), watermark);
+    let purged = catalog::with_expiry_watermark(&catalog::shop(), watermark);
     for (age, catalog, status, value) in [
         (3_600 * SECOND, catalog::shop(), PRESENT, 5),
         (3_600 * SECOND + 1, catalog::shop(), OUTSIDE_MAX_AGE + DEFAULTED, 7),
@@ -217,7 +216,7 @@ async fn old_rows_are_read_under_a_new_schema() {
     let request =
         lookup(&["activity:small", "activity:level"], vec![], vec![ints("customer_id", &[1, 2])]);
     let response = client.lookup(request).await.unwrap().into_inner();
-    assert_eq!((response.revision, response.columns[0].r#type()), (2, v1::Type::Int64));
+    assert_eq!((response.revision, response.columns[0].r#type()), (3, v1::Type::Int64));
     assert_eq!(
         (statuses(&response, 0), &response.columns[0].i64[..]),
         (vec![PRESENT; 2], &[-5, -5][..])
@@ -232,12 +231,7 @@ async fn old_rows_are_read_under_a_new_schema() {
 /// trained with.
 #[tokio::test]
 async fn service_returns_a_widened_feature_with_its_old_type() {
-    let mut catalog = catalog::shop_widened();
-    let project = catalog.projects.get_mut("shop").unwrap();
-    let mut columns = project.features(&["activity:small".into()]).unwrap();
-    columns[0].ty = "int32".parse().unwrap();
-    project.services.insert(catalog::name("sizes"), columns);
-    let harness = GatewayHarness::with_catalog(catalog);
+    let harness = GatewayHarness::with_catalog(catalog::shop_widened());
     let mut client = harness.client().await;
     let keys = || vec![ints("customer_id", &[1, 2, 3])];
     let values = v1::Column { cells: vec![1, 1, 2].into(), ..int64s("small", &[-5, 1 << 40, 0]) };

@@ -1,7 +1,8 @@
 //! The other gRPC services of a gateway: health, reflection and the registry.
 
 use crate::support::{GatewayHarness, catalog, clients::check_refused};
-use proto::reason::ErrorReason;
+use proto::{id::RegionId, reason::ErrorReason};
+use registry::restore::{RestoreProgress, RestoreSource};
 use tonic::Code;
 use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 use wire::v1;
@@ -72,9 +73,14 @@ async fn definitions_are_forwarded_to_the_registry() {
 
 #[tokio::test]
 async fn calls_during_a_restore_fail_as_not_ready() {
-    let mut shop = catalog::shop();
-    shop.restore_message = Some("the cluster is being restored".into());
-    let harness = GatewayHarness::with_catalog(shop);
+    let mut registry = catalog::shop().registry().clone();
+    let restore = RestoreProgress {
+        source: RestoreSource { id: "backup".into(), part_count: 2 },
+        loaded_parts: 1,
+        region_ids: [(RegionId(1), RegionId(1))].into(),
+    };
+    registry.restore_progress = Some(restore.into());
+    let harness = GatewayHarness::with_catalog(catalog::to_catalog(&registry));
     let mut client = harness.client().await;
     let code = Code::Unavailable;
     let lookup = client.lookup(v1::LookupRequest::default()).await;

@@ -84,7 +84,7 @@ async fn values_of_every_type_are_returned_exactly() {
     assert_eq!(first["event_times"], json!(["2026-11-20T09:59:59.123456Z"]));
     assert_eq!(
         (&response["rows"], &response["region"], &response["revision"]),
-        (&json!(0), &json!("eu"), &json!(1))
+        (&json!(0), &json!("eu"), &json!(2))
     );
     assert_eq!(response["features"][6]["type"], "vector<float32, 2>");
     request["int64_as"] = json!("string");

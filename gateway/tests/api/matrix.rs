@@ -157,11 +157,11 @@ async fn matrix_with_other_types_is_refused_with_their_names() {
 
 #[tokio::test]
 async fn matrix_has_a_maximum_size() {
-    let customer = entity(1, "customer", &[("customer_id", "int64")], &[0]);
-    let tastes = view(1, "taste", &customer, 1, vec![feature("vector", "vector<float32, 16384>")]);
-    let item = entity(2, "item", &[("item", "string")], &[0]);
-    let prices = view(2, "price", &item, 1, vec![feature("net", "float32")]);
-    let harness = GatewayHarness::with_catalog(catalog(1, vec![tastes, prices], &[]));
+    let customer = entity("customer", &[("customer_id", "int64")]);
+    let tastes = view("taste", &customer, vec![feature("vector", "vector<float32, 16384>")]);
+    let item = entity("item", &[("item", "string")]);
+    let prices = view("price", &item, vec![feature("net", "float32")]);
+    let harness = GatewayHarness::with_catalog(catalog(&[customer, item], &[tastes, prices], &[]));
     let mut client = harness.client().await;
     let request = |items| {
         let shared = vec![ints("customer_id", &[1])];

@@ -1,16 +1,15 @@
 //! Serves definitions from YAML files, from the registry through to lookups.
 
-use crate::support::{GatewayHarness, START_MICROS, catalog::name};
-use datapath::{catalog::GatewayCatalog, lookup::SelectionCache};
+use crate::support::{
+    GatewayHarness, START_MICROS,
+    catalog::{apply, apply_yaml, new_registry, to_catalog},
+};
+use datapath::lookup::SelectionCache;
 use proto::{
-    id::{ClusterId, Revision, ViewId},
-    shard::{ShardHashAlgorithm, Sharding},
+    id::{Revision, ViewId},
     time::EventTime,
 };
-use registry::{
-    Registry, RegistryCommand, RegistryOutcome, RegistryRequest, parse_yaml,
-    region::{ClusterSettings, Durability, LinkTransport, RegionConfig},
-};
+use registry::{Registry, RegistryRequest};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use wire::packed::lookup_request::Select;
@@ -37,72 +36,6 @@ services:
   - { name: feed, features: ["activity:*", "affinity:bought"] }
 "#;
 
-fn command(request: RegistryRequest) -> RegistryCommand {
-    RegistryCommand {
-        idempotency_key: None,
-        author: "a test".into(),
-        at_millis: START_MICROS / 1_000,
-        request,
-    }
-}
-
-fn new_registry() -> Registry {
-    let record = ClusterSettings {
-        id: ClusterId(1),
-        name: "test".into(),
-        sharding: Sharding { shards: 16, seed: 1, algorithm: ShardHashAlgorithm::Xxh3Multiply },
-        transport: LinkTransport::Direct,
-        max_offset_millis: 500,
-        max_future_millis: 300_000,
-    };
-    let region = RegionConfig {
-        name: name("eu"),
-        copies: 2,
-        min_in_sync: 1,
-        durability: Durability::Fsync,
-        kafka: None,
-        objects: None,
-    };
-    let mut registry = Registry::default();
-    apply(
-        &mut registry,
-        RegistryRequest::CreateCluster {
-            settings: record,
-            regions: vec![region],
-            security: None,
-            format: Default::default(),
-        },
-    );
-    registry
-}
-
-fn apply(registry: &mut Registry, request: RegistryRequest) {
-    let outcome = registry.apply(command(request));
-    assert!(matches!(outcome, RegistryOutcome::Done { changed: true, .. }), "{outcome:?}");
-}
-
-fn apply_yaml(registry: &mut Registry, text: &str) {
-    let definitions = parse_yaml("shop.yaml", text).unwrap();
-    apply(
-        registry,
-        RegistryRequest::Apply {
-            definitions,
-            prune: false,
-            expect_revision: None,
-            breaking_changes: Default::default(),
-            keeps_removed_rows: true,
-        },
-    );
-}
-
-fn gateway_catalog(registry: &Registry) -> GatewayCatalog {
-    GatewayCatalog::from_registry(&registry::Catalog::from_registry(
-        registry,
-        &registry::Catalog::default(),
-    ))
-    .unwrap()
-}
-
 async fn look_up(harness: &GatewayHarness) -> Value {
     let body = json!({ "project": "shop", "service": "feed", "shared": { "customer_id": 1 }, "rows": { "item": ["a", "b"] } });
     let (status, response) = harness.post("/v1/lookup", &body.to_string()).await;
@@ -111,19 +44,16 @@ async fn look_up(harness: &GatewayHarness) -> Value {
 }
 
 #[test]
-fn registry_without_a_cluster_has_no_catalog() {
-    let catalog =
-        registry::Catalog::from_registry(&Registry::default(), &registry::Catalog::default());
-    assert!(
-        GatewayCatalog::from_registry(&catalog).unwrap_err().message.contains("no cluster yet")
-    );
+fn registry_without_a_cluster_cannot_route_keys() {
+    let error = to_catalog(&Registry::default()).sharding().unwrap_err();
+    assert!(error.message.contains("no cluster yet"));
 }
 
 #[tokio::test]
 async fn lookups_follow_applied_and_changed_definitions() {
     let mut registry = new_registry();
     apply_yaml(&mut registry, SHOP);
-    let harness = GatewayHarness::with_catalog(gateway_catalog(&registry));
+    let harness = GatewayHarness::with_catalog(to_catalog(&registry));
     let writes = json!({ "project": "shop", "writes": [
         { "view": "activity@1", "rows": [{ "customer_id": 1, "spend": 2.5 }] },
         { "view": "affinity", "rows": [{ "customer_id": 1, "item": "b", "bought": 3 }] },
@@ -142,7 +72,7 @@ async fn lookups_follow_applied_and_changed_definitions() {
 
     let widened = SHOP.replace("type: int32, default: 7", "type: int64, default: 8");
     apply_yaml(&mut registry, &widened);
-    harness.set_catalog(gateway_catalog(&registry));
+    harness.set_catalog(to_catalog(&registry));
     harness.rows.add_catalog_schemas();
     let response = look_up(&harness).await;
     assert_eq!(
@@ -160,11 +90,11 @@ async fn selection_stays_cached_until_definitions_change() {
     apply_yaml(&mut registry, SHOP);
     let (cache, service) = (SelectionCache::default(), Select::Service("feed".into()));
     let select = |registry: &Registry| {
-        let catalog = gateway_catalog(registry);
+        let catalog = to_catalog(registry);
         cache.select(&catalog, "shop", Some(&service)).unwrap()
     };
     let first = select(&registry);
-    let harness = GatewayHarness::with_catalog(gateway_catalog(&registry));
+    let harness = GatewayHarness::with_catalog(to_catalog(&registry));
     // 40 days before the test's present time.
     let rows = json!([{ "customer_id": 1, "event_time": "2026-10-11T10:00:00Z", "spend": 2.5 }]);
     let write = json!({ "project": "shop", "view": "activity", "rows": rows });
@@ -176,7 +106,7 @@ async fn selection_stays_cached_until_definitions_change() {
     let watermarks = vec![(ViewId(1), watermark)];
     apply(&mut registry, RegistryRequest::RaiseExpiryWatermarks { watermarks });
     assert!(Arc::ptr_eq(&first, &select(&registry)));
-    harness.set_catalog(gateway_catalog(&registry));
+    harness.set_catalog(to_catalog(&registry));
     assert_eq!(spend_status().await, "NOT_FOUND", "the watermark applies");
 
     apply_yaml(&mut registry, &SHOP.replace("ttl: 30d", "ttl: 60d"));

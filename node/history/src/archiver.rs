@@ -12,7 +12,7 @@ use crate::{
 };
 use anyhow::{Context as _, ensure};
 use proto::{
-    id::{Incarnation, LogPosition, NodeId, RegionId, ShardId, ViewId},
+    id::{Incarnation, LogPosition, NodeId, RegionId, RowSetId, ShardId, ViewId},
     injected_bug::InjectedBug,
 };
 use raft::placement::{
@@ -198,9 +198,9 @@ impl Archiver {
         self.appended_bytes = history.shard_statuses.appended_bytes();
         self.urgent.clear();
         let mut batch = BatchWriter::begin(&history);
-        let views = batch.catalog.views().map(|view| &view.view);
+        let views = batch.catalog.views();
         let skipped_views: BTreeSet<_> =
-            views.filter(|it| it.history().is_none()).map(|it| it.id).collect();
+            views.filter(|it| it.history().is_none()).map(|it| it.row_set).collect();
         let removed_regions = list_removed_regions(&batch.catalog);
         let (mut rows, mut ranges) = (PendingRows::default(), Vec::new());
         let mut has_baseline = false;
@@ -268,8 +268,8 @@ impl Archiver {
         };
         let (store, catalog) = (Arc::clone(history.shards.store()), Arc::clone(&batch.catalog));
         let collector = Collector { store, catalog, region: history.region, shard };
-        let archived_views = batch.catalog.views().filter(|it| it.view.history().is_some());
-        let archived_views: BTreeSet<ViewId> = archived_views.map(|it| it.view.id).collect();
+        let archived_views = batch.catalog.views().filter(|it| it.history().is_some());
+        let archived_views: BTreeSet<RowSetId> = archived_views.map(|it| it.row_set).collect();
         let from = candidate.from.as_ref();
         let new_views =
             from.map_or_else(BTreeSet::new, |from| &from.skipped_views & &archived_views);
@@ -350,7 +350,8 @@ impl Archiver {
         );
         let end_millis = history.now_millis();
         rows.gaps.extend(gaps.into_iter().map(|(generation, origin, start_millis, reason)| {
-            let view = batch.catalog.view(generation).map_or(generation, |it| it.definition.id);
+            let view =
+                batch.catalog.view(generation).map_or(ViewId(generation.0), |it| it.definition.id);
             Gap { view, origin, shard: Some(shard), start_millis, end_millis, reason }.to_row()
         }));
         Ok(Some(progress))
@@ -358,12 +359,12 @@ impl Archiver {
 }
 
 /// The views with a history that a region held before it was removed.
-fn list_held_views(catalog: &Catalog, region: RegionId) -> BTreeSet<ViewId> {
-    let views = catalog.views().map(|it| &it.view).filter(|view| {
-        let residency = catalog.registry().residencies.get(&view.residency);
+fn list_held_views(catalog: &Catalog, region: RegionId) -> BTreeSet<RowSetId> {
+    let views = catalog.views().filter(|view| {
+        let residency = catalog.registry().residencies.get(&view.definition.residency);
         view.history().is_some() && residency.is_none_or(|regions| regions.contains(&region))
     });
-    views.map(|view| view.id).collect()
+    views.map(|view| view.row_set).collect()
 }
 
 /// Adds the stored cells of one origin in these views, and uploads whenever there are enough.
@@ -371,7 +372,7 @@ async fn write_baseline(
     history: &History,
     collector: &Collector,
     origin: RegionId,
-    views: BTreeSet<ViewId>,
+    views: BTreeSet<RowSetId>,
     batch: &mut BatchWriter<'_>,
     rows: &mut PendingRows,
 ) -> anyhow::Result<()> {
@@ -379,7 +380,7 @@ async fn write_baseline(
         return Ok(());
     }
     let (store, shard) = (Arc::clone(&collector.store), collector.shard);
-    let open = move || Ok(store.scan_views(shard, views)?.with_tombstones());
+    let open = move || Ok(store.scan_row_sets(shard, views)?.with_tombstones());
     let mut scan = run_in_background(history.blocking, open).await?;
     loop {
         if rows.bytes >= history.config.batch_bytes {

@@ -15,13 +15,16 @@ use datapath::write::{
 use proto::{
     cell_list::CellList,
     hlc::Hlc,
-    id::{RegionId, ShardId, ViewId},
+    id::{RegionId, RowSetId, ShardId},
     record::{RecordKind, encode},
     row::{Cell, Row},
     schema::{Combine, RowSchema},
     version::{CellVersion, OrderBy},
 };
-use registry::{catalog::CatalogView, generation::Generations};
+use registry::{
+    catalog::{CatalogView, ViewKind},
+    generation::Generations,
+};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
 use store::StoreFullError;
@@ -57,7 +60,7 @@ pub enum BackfillError {
 /// The keys of a backfill's rows in the shards of one node, in their canonical form.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct BackfillKeys {
-    pub view: ViewId,
+    pub view: RowSetId,
     pub keys: Vec<(ShardId, Vec<u8>)>,
 }
 
@@ -93,18 +96,20 @@ impl History {
             return Ok(());
         };
         let mut batch = BatchWriter::begin(self);
-        let view = batch.catalog.view(first.row.view).cloned().context("the view was removed")?;
-        if view.aggregates.is_some() {
-            return Err(BackfillError::Computed(view.view.label()));
+        let view =
+            batch.catalog.view(first.row.row_set).cloned().context("the view was removed")?;
+        match view.kind {
+            ViewKind::Rows => {}
+            ViewKind::Aggregate(_) => return Err(BackfillError::Computed(view.definition.label())),
         }
-        if view.view.history().is_none() {
-            return Err(BackfillError::NoHistory(view.view.label()));
+        if view.history().is_none() {
+            return Err(BackfillError::NoHistory(view.definition.label()));
         }
         if !view.regions.contains(&self.region) {
-            return Err(BackfillError::NotHeldHere(view.view.label()));
+            return Err(BackfillError::NotHeldHere(view.definition.label()));
         }
-        if backfill.run.replaces && view.view.order_by == OrderBy::WriteTime {
-            return Err(BackfillError::NoEventTimes(view.view.label()));
+        if backfill.run.replaces && view.definition.order_by == OrderBy::WriteTime {
+            return Err(BackfillError::NoEventTimes(view.definition.label()));
         }
         // The compaction of an older node would drop the column that marks these rows.
         if backfill.run.replaces && !batch.catalog.registry().has_reproducible_training() {
@@ -113,11 +118,11 @@ impl History {
         if self.root()?.url().starts_with("file:") {
             self.shards.store().check_disk().map_err(BackfillError::DiskFull)?;
         }
-        let generations = batch.catalog.registry().generations.get(&view.definition.id).cloned();
+        let generations = view.generations.clone();
         let first_switch = generations.as_ref().and_then(|it| it.switches().next());
         let since_millis = first_switch.map_or(0, |it| it.at_millis);
         if backfill.rows.iter().any(|(_, known_time)| known_time.micros() / 1_000 < since_millis) {
-            return Err(BackfillError::BeforeHistory(view.view.label()));
+            return Err(BackfillError::BeforeHistory(view.definition.label()));
         }
         let region = self.region;
         let convert = move || to_changes(&backfill, &view, generations.as_deref(), region);
@@ -150,7 +155,7 @@ fn to_changes(
         let order = if is_deletion { 0 } else { backfill.sequence.min(0xfffe) + 1 };
         let write_time = Hlc(Hlc::from_millis(known_time.micros() / 1_000).0 + order);
         let event_time = write.event_time.context("a row has no event time")?;
-        let event_time = match view.view.order_by {
+        let event_time = match view.definition.order_by {
             OrderBy::EventTime => event_time,
             OrderBy::WriteTime => event_time.max(*known_time),
         };
@@ -167,7 +172,7 @@ fn to_changes(
             Bytes::from(encode(&row, RecordKind::Delta, key.as_bytes(), schema_of(write)?)?.bytes);
         // As a write of that time would, it lasts until the next replacement.
         let generation =
-            generations.map_or(view.view.id, |it| it.served_at(version.write_time.millis()));
+            generations.map_or(view.row_set, |it| it.served_at(version.write_time.millis()));
         pending.changes.entry(generation).or_default().push(Change {
             shard,
             source: ChangeSource::Backfill { known_micros: known_time.micros(), run: backfill.run },

@@ -13,7 +13,7 @@ use anyhow::Context as _;
 use datapath::lookup::log::LoggedLookup;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use net::object_location::ObjectLocation;
-use proto::id::{RegionId, ShardId, ViewId};
+use proto::id::{RegionId, RowSetId, ShardId, ViewId};
 use raft::placement::{
     Placement,
     archive::{ArchiveCommand, ArchiveRange},
@@ -40,7 +40,7 @@ pub(crate) struct Manifest {
 #[derive(Debug, Default)]
 pub(crate) struct PendingRows {
     /// By the id of their generation.
-    pub changes: BTreeMap<ViewId, Vec<Change>>,
+    pub changes: BTreeMap<RowSetId, Vec<Change>>,
     pub gaps: Vec<Value>,
     pub delays: Vec<Value>,
     pub lookups: Vec<LoggedLookup>,

@@ -15,7 +15,7 @@ use datapath::write::backfill::BackfillRun;
 use proto::{
     codec::DecodeError,
     hlc::Hlc,
-    id::{FeatureId, RegionId, ShardId, ViewId},
+    id::{FeatureId, RegionId, RowSetId, ShardId},
     key::EntityKey,
     record::{CellState, RecordCells, RecordView},
     row::CellValue,
@@ -24,7 +24,10 @@ use proto::{
     value::{TypedValue, widen},
     version::CellVersion,
 };
-use registry::{Catalog, catalog::CatalogView};
+use registry::{
+    Catalog,
+    catalog::{CatalogView, ViewKind},
+};
 use smallvec::SmallVec;
 
 /// So many rows stay in the processor's cache while their columns are copied.
@@ -72,22 +75,33 @@ impl Change {
 /// Encodes changes of one generation as one file. They keep the order of the log, in which their three times take the least space.
 pub(crate) fn encode(
     changes: &[Change],
-    generation: ViewId,
+    generation: RowSetId,
     view: &CatalogView,
     catalog: &Catalog,
     name: FileName,
 ) -> anyhow::Result<Option<DataFile>> {
-    if let Some(aggregates) = &view.aggregates {
-        return events::encode(changes, view, &aggregates.schema, catalog, name);
+    match &view.kind {
+        ViewKind::Rows => encode_rows(changes, generation, view, catalog, name),
+        ViewKind::Aggregate(aggregate) => events::encode(changes, view, aggregate, catalog, name),
     }
+}
+
+fn encode_rows(
+    changes: &[Change],
+    generation: RowSetId,
+    view: &CatalogView,
+    catalog: &Catalog,
+    name: FileName,
+) -> anyhow::Result<Option<DataFile>> {
     let table = TableDefinition::for_view(view, catalog);
     let mut writer = DataFileWriter::for_new_changes(&table);
-    let generation = (generation != view.definition.id).then_some(generation);
+    let generation = (generation != view.definition.id.first_generation()).then_some(generation);
     let mut rows = RowBuilder::new(view, generation, catalog);
     // A tombstone is small, but its row has a slot in each column.
     let (min_row_bytes, mut bytes) = (view.newest_schema().fixed_bytes(), 0);
     for (index, change) in changes.iter().enumerate() {
-        rows.add(change).with_context(|| format!("archive a row of view {}", view.view.label()))?;
+        rows.add(change)
+            .with_context(|| format!("archive a row of view {}", view.definition.label()))?;
         bytes += change.record.len().max(min_row_bytes);
         if bytes >= CHUNK_BYTES || index + 1 == changes.len() {
             writer.write(&rows.take(&table)?)?;
@@ -146,7 +160,7 @@ struct RowBuilder<'a> {
     view: &'a CatalogView,
     catalog: &'a Catalog,
     /// `None` for the first generation of the view.
-    generation: Option<ViewId>,
+    generation: Option<RowSetId>,
     keys: KeyColumns,
     /// From `event_time` to `_replaces`.
     own: [ColumnBuilder; 12],
@@ -157,7 +171,7 @@ struct RowBuilder<'a> {
 }
 
 impl<'a> RowBuilder<'a> {
-    fn new(view: &'a CatalogView, generation: Option<ViewId>, catalog: &'a Catalog) -> Self {
+    fn new(view: &'a CatalogView, generation: Option<RowSetId>, catalog: &'a Catalog) -> Self {
         use ScalarType::{Bool, Int32, Int64, Timestamp};
         let scalar = |ty| ColumnBuilder::new(FeatureType::Scalar(ty));
         Self {
@@ -219,7 +233,7 @@ impl<'a> RowBuilder<'a> {
         let is_complete_write = record.is_all_values()
             && record.extra_versions() == 0
             && !schema.combines_regions()
-            && record.schema_version() == self.view.view.schema;
+            && record.schema_version() == self.view.definition.schema;
         for (index, head) in heads.iter().enumerate().filter(|(_, head)| is_wanted(&head.version)) {
             self.push_head(change, record.key(), *head, RowKind::Values)?;
             if is_complete_write {
@@ -335,7 +349,7 @@ impl<'a> RowBuilder<'a> {
                 CellState::Null => {
                     column.push_null();
                     null_names.push(
-                        column_name(&self.view.view.features[usize::from(id.0)])
+                        column_name(&self.view.definition.features[usize::from(id.0)])
                             .as_str()
                             .as_bytes(),
                     );

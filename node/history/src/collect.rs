@@ -15,10 +15,13 @@ use proto::{
     row::{EventWriter, PartialAggregate},
     version::CellVersion,
 };
-use registry::{Catalog, catalog::CatalogView};
+use registry::{
+    Catalog,
+    catalog::{CatalogView, ViewKind},
+};
 use serde_json::json;
 use std::{collections::BTreeSet, sync::Arc};
-use store::{LogReadError, LogReader, ReadRequest, RowPresence, StagingBuffer, Store, ViewScan};
+use store::{LogReadError, LogReader, ReadRequest, RowPresence, RowSetScan, StagingBuffer, Store};
 
 const READ_BYTES: usize = 1 << 20;
 /// Training sets assume that a write of another region arrives within this time, unless it is listed.
@@ -107,14 +110,15 @@ impl Collector {
                 continue;
             };
             if has_events {
-                explained_views.insert(record.view());
-            } else if view.aggregates.is_some() && record.deletion().is_none() {
+                explained_views.insert(record.row_set());
+            } else if matches!(view.kind, ViewKind::Aggregate(_)) && record.deletion().is_none() {
                 // Events precede the partial aggregate that they change. Those of a fill came from the history.
                 let is_fill =
                     |it: &PartialAggregate<_>| matches!(it.writer, EventWriter::Fill { .. });
-                if !record.partials()?.iter().all(is_fill) && explained_views.insert(record.view())
+                if !record.partials()?.iter().all(is_fill)
+                    && explained_views.insert(record.row_set())
                 {
-                    rows.gaps.push(self.gap_before(record.view(), header).to_row());
+                    rows.gaps.push(self.gap_before(view.definition.id, header).to_row());
                 }
                 continue;
             }
@@ -129,7 +133,7 @@ impl Collector {
             }
             let change =
                 Change { shard: self.shard, source, record: bytes.slice_ref(record.bytes()) };
-            rows.changes.entry(record.view()).or_default().push(change);
+            rows.changes.entry(record.row_set()).or_default().push(change);
         }
         Ok(())
     }
@@ -147,7 +151,7 @@ impl Collector {
 
     /// `None` if the view was removed, or has no history.
     fn find_archived_view(&self, record: &RecordView<'_>) -> anyhow::Result<Option<&CatalogView>> {
-        let id = record.view();
+        let id = record.row_set();
         let Some(view) = self.catalog.view_or_successor(id) else {
             ensure!(self.catalog.was_removed(id), "this node does not know view {id} yet");
             return Ok(None);
@@ -157,20 +161,20 @@ impl Collector {
             view.schema(schema).is_some(),
             "this node does not know schema {schema} of view {id} yet"
         );
-        Ok(view.view.history().map(|_| &**view))
+        Ok(view.history().map(|_| &**view))
     }
 
     /// The version of the stored erasure of a key. The history may have forgotten that erasure already, and
     /// must not get its key back from a late event, a replay or a backfill.
     pub fn find_erasure(&self, view: &CatalogView, key: &[u8]) -> Option<CellVersion> {
-        let id = view.view.id;
-        let hash = KeyHash::from_canonical(key).with_view(id);
+        let id = view.row_set;
+        let hash = KeyHash::from_canonical(key).with_row_set(id);
         if self.store.check_presence(self.shard, id, hash) != RowPresence::Unknown {
             return None;
         }
         let mut stored = StagingBuffer::new();
         self.store.read_batch(
-            &[ReadRequest { shard: self.shard, view_index: 0, hash, key }],
+            &[ReadRequest { shard: self.shard, row_set_index: 0, hash, key }],
             &[id],
             &mut stored,
         );
@@ -202,7 +206,7 @@ impl Collector {
     /// Reads the next rows of a baseline of one origin's cells, until they take `max_bytes`. Returns `None` at its end.
     pub fn read_baseline(
         &self,
-        scan: &mut ViewScan,
+        scan: &mut RowSetScan,
         origin: RegionId,
         max_bytes: usize,
     ) -> anyhow::Result<Option<PendingRows>> {
@@ -218,7 +222,7 @@ impl Collector {
                 let source = ChangeSource::Baseline(origin);
                 let change =
                     Change { shard: self.shard, source, record: page.slice_ref(record.bytes()) };
-                rows.changes.entry(record.view()).or_default().push(change);
+                rows.changes.entry(record.row_set()).or_default().push(change);
             }
         }
         Ok((rows.bytes > 0).then_some(rows))

@@ -102,7 +102,9 @@ impl EarlierEvents {
         let losses = gaps.iter().filter(|gap| gap.reason == DATA_LOSS);
         let selection = Selection {
             losses: losses.filter_map(|gap| Some((gap.shard?, *gap.micros.end()))).collect(),
-            schema: Arc::clone(&view.aggregates.as_ref().context("the view has no events")?.schema),
+            schema: Arc::clone(
+                &view.as_aggregate().context("the view has no events")?.stored.schema,
+            ),
             max_future: catalog.max_future() + catalog.max_offset(),
             max_bytes: 4 * history.config.batch_bytes,
             view,
@@ -163,8 +165,11 @@ impl EarlierEvents {
 
 /// The time of the first revision with the view that the registry still lists.
 fn find_creation_micros(view: &CatalogView, catalog: &Catalog) -> Option<i64> {
-    let revisions =
-        catalog.registry().history.iter().filter(|it| it.revision >= view.view.revisions.created);
+    let revisions = catalog
+        .registry()
+        .history
+        .iter()
+        .filter(|it| it.revision >= view.definition.revisions.created);
     revisions.map(|it| it.at_millis.cast_signed() * 1_000).min()
 }
 
@@ -184,7 +189,7 @@ impl Selection {
     fn skipped_before(&self, first_known_micros: i64) -> Option<i64> {
         let reach = self.schema.longest_window_of(SchemaVersion(1)).length();
         let earliest = first_known_micros - reach.as_micros() as i64;
-        let since = self.view.view.aggregation.as_ref()?.events.since;
+        let since = self.view.definition.aggregation.as_ref()?.events.since;
         let loaded_before = since.map(|since| since.event_time().micros().cast_signed());
         (loaded_before < Some(earliest)).then_some(earliest)
     }
@@ -202,7 +207,7 @@ impl Selection {
                 write_time: Hlc::ZERO,
                 origin: self.origin,
             },
-            deleted_through: deleted_through.max(self.view.view.expiry_watermark),
+            deleted_through: deleted_through.max(self.view.definition.expiry_watermark),
             bytes: self.fill().finish(events)?.into(),
         };
         Some((key, Row::from_partial(partial)))
@@ -222,7 +227,7 @@ impl Pass {
             [ORIGIN, SHARD, SCHEMA_VERSION].map(|name| batch[name].as_primitive::<Int32Type>());
         let (remaining, fill) = (erasures.find_remaining(batch), selection.fill());
         let earliest = fill.earliest_event_time();
-        let fields = selection.view.view.aggregation.iter().flat_map(|it| &it.events.fields);
+        let fields = selection.view.definition.aggregation.iter().flat_map(|it| &it.events.fields);
         let mut fields =
             Vec::from_iter(fields.map(|it| (it.ty, &batch[it.name.as_str()], Vec::new())));
         for (row, hash) in hash_keys(batch, selection.table.key_count).enumerate() {

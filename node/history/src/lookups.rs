@@ -88,14 +88,16 @@ pub(crate) fn encode(
             id,
             region: name.region.0.into(),
         };
-        let request = lookup.selection.views.iter().position(|it| it.view.is_request());
+        let request = lookup.selection.views.iter().position(|it| it.source.is_request());
         let request =
             request.map(|index| part(index).render_request()).transpose()?.unwrap_or_default();
         for (index, selected) in lookup.selection.views.iter().enumerate() {
             let is_archived = |it: &&Arc<CatalogView>| {
-                it.view.history().is_some() && it.regions.contains(&name.region)
+                it.history().is_some() && it.regions.contains(&name.region)
             };
-            let Some(view) = catalog.view_or_successor(selected.view.id).filter(is_archived) else {
+            let view =
+                selected.source.view().and_then(|view| catalog.view_or_successor(view.row_set));
+            let Some(view) = view.filter(is_archived) else {
                 continue;
             };
             let table = match tables.entry(view.definition.id) {
@@ -138,9 +140,10 @@ impl ViewLookup<'_> {
         })
     }
 
-    /// For the view of the request features: a JSON object for each row, or one for all.
+    /// For the request features: a JSON object for each row, or one for all.
     fn render_request(&self) -> anyhow::Result<Vec<String>> {
-        let (view, mut objects) = (&self.lookup.selection.views[self.index].view, Vec::new());
+        let (features, mut objects) =
+            (self.lookup.selection.views[self.index].source.features(), Vec::new());
         for (row, place) in self.locate_rows().into_iter().enumerate() {
             let mut object = serde_json::Map::new();
             for (staged, statuses) in self.columns() {
@@ -149,10 +152,8 @@ impl ViewLookup<'_> {
                     .and_then(|(rows, at)| rows.value(at, staged));
                 let value = bytes
                     .map_or(Ok(TypedValue::Null), |bytes| TypedValue::decode(staged.ty, bytes))?;
-                object.insert(
-                    view.features[usize::from(staged.feature.0)].name.to_string(),
-                    value_json::render(&value),
-                );
+                object
+                    .insert(features[staged.feature].name.to_string(), value_json::render(&value));
             }
             objects.push(serde_json::to_string(&object)?);
         }
@@ -198,11 +199,7 @@ impl TableWriter {
     fn new(view: &CatalogView, catalog: &Catalog) -> anyhow::Result<Self> {
         use ScalarType::{Int32, Int64, String, Timestamp};
         let definition = TableDefinition::for_lookups(view, catalog);
-        let computed = view
-            .aggregates
-            .as_ref()
-            .map(|it| it.schema.feature_schema(view.view.id, view.view.schema));
-        let schema = computed.as_ref().unwrap_or_else(|| view.newest_schema());
+        let schema = &view.features.schema;
         Ok(Self {
             file: DataFileWriter::new(&definition),
             definition,
@@ -235,8 +232,10 @@ impl TableWriter {
             Some(_) if !is_request_shared => Some(Cow::Borrowed(request[row].as_str())),
             only => only.map(Cow::from),
         };
-        let (staleness, ttl) =
-            (part.staleness_micros(), selected.view.ttl.map(|it| it.as_micros() as u64));
+        let (staleness, ttl) = (
+            part.staleness_micros(),
+            selected.source.view().and_then(|view| view.ttl()).map(|it| it.as_micros() as u64),
+        );
         let mut row_statuses = vec![0; sources.len()];
         for (key, row) in logged.rows.iter().map(|row| *row as usize).enumerate() {
             let (place, request) = (places[row], request_of(row));
@@ -257,7 +256,7 @@ impl TableWriter {
             ids.push(&part.id.to_le_bytes())?;
             rows.push_optional((!is_shared).then_some((row as u32).to_le_bytes()))?;
             services.push(lookup.service.as_bytes())?;
-            roles.push_optional(selected.view.role.as_ref().map(Name::as_str))?;
+            roles.push_optional(selected.source.role().map(Name::as_str))?;
             regions.push(&part.region.to_le_bytes())?;
             revisions.push(&response.revision.to_le_bytes())?;
             stalenesses.push_optional(staleness.map(u64::to_le_bytes))?;

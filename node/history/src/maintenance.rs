@@ -109,17 +109,14 @@ async fn maintain_table(
         table.erase(&mut lookups, settled_before).await?;
         table.drop_generations(id, catalog.registry()).await?;
 
-        let expired_before = retention::lookups_expire_before(
-            view.view.history(),
-            settled_before,
-            history.now_millis(),
-        );
+        let expired_before =
+            retention::lookups_expire_before(view.history(), settled_before, history.now_millis());
         lookups.clear(expired_before).await?;
         lookups.compact().await?;
         lookups.vacuum(settled_before).await?;
 
         let record_gap = async |end_millis| record_gap(history, id, end_millis).await;
-        match RetentionPolicy::choose(&view.view, archive) {
+        match RetentionPolicy::choose(view, archive) {
             RetentionPolicy::FoldChanges(age) => table.fold(age, record_gap).await?,
             RetentionPolicy::DropEvents(age) => table.drop_events(age, record_gap).await?,
             RetentionPolicy::DropSettledFiles => table.clear(settled_before).await?,

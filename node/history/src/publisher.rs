@@ -13,7 +13,7 @@ use crate::{
 use anyhow::{bail, ensure};
 use net::object_location::ObjectLocation;
 use plan::{Commit, TableState};
-use proto::{id::ViewId, injected_bug::InjectedBug};
+use proto::id::ViewId;
 use raft::placement::{Placement, archive::ArchiveCommand};
 use registry::Catalog;
 use runtime::wait_for_next_period;
@@ -165,7 +165,7 @@ impl<'a> Publisher<'a> {
     ) -> anyhow::Result<()> {
         let catalog = self.history.shards.catalog();
         let generations = catalog.views().filter(|it| views.contains(&it.definition.id));
-        let views = generations.map(|it| it.view.id).collect();
+        let views = generations.map(|it| it.row_set).collect();
         self.history.propose(ArchiveCommand::Rebuild { views, batch }).await??;
         tracing::error!(
             lost,

@@ -82,12 +82,13 @@ impl PastRows {
         at_micros: i64,
     ) -> Result<Self, RestoreError> {
         let (id, at_millis, label) =
-            (view.definition.id, at_micros.cast_unsigned() / 1_000, view.view.label());
+            (view.definition.id, at_micros.cast_unsigned() / 1_000, view.definition.label());
         let refuse =
             |reason: String| RestoreError::NotInHistory { view: label.clone(), at_micros, reason };
         let switches = catalog.registry().generations.get(&id);
         let switch = switches.map(|all| all.switches().rfind(|it| it.at_millis <= at_millis));
-        let generation = switch.map_or(Some(id), |switch| Some(switch?.generation));
+        let generation =
+            switch.map_or(Some(id.first_generation()), |switch| Some(switch?.generation));
         let generation = generation
             .ok_or_else(|| refuse("they were replaced, and are older than its `history`".into()))?;
 
@@ -123,7 +124,7 @@ impl PastRows {
             cursor: None,
         };
         // A replacement may have had no rows.
-        if generation == id && !rows.has_change().await? {
+        if generation == id.first_generation() && !rows.has_change().await? {
             return Err(refuse(match first_known.filter(|first| *first > at_micros) {
                 Some(first) => format!("it begins at {}", format_micros(first)),
                 None => "it has no write until then, and backfills do not count".into(),
@@ -169,7 +170,7 @@ impl PastRows {
         let cursor = self.cursor.insert(run_in_background(self.blocking, advance).await?);
         let (batch, first_row, view) =
             (cursor.batch.clone(), cursor.first_row, Arc::clone(&self.view));
-        let max_rows = MAX_ROWS.min(MAX_CELLS / view.view.features.len().max(1));
+        let max_rows = MAX_ROWS.min(MAX_CELLS / view.definition.features.len().max(1));
         let in_batch = self
             .winners
             .iter()

@@ -6,7 +6,12 @@ use proto::{
     name::{EVENT_TIME, KNOWN_TIME, Name},
     types::{ElementType, FeatureType, ScalarType},
 };
-use registry::{Catalog, aggregation::EventField, catalog::CatalogView, state::Feature};
+use registry::{
+    Catalog,
+    aggregation::EventField,
+    catalog::{CatalogView, ViewKind},
+    state::Feature,
+};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -100,9 +105,15 @@ impl TableDefinition {
     }
 
     pub fn for_view(view: &CatalogView, catalog: &Catalog) -> Self {
-        if let Some(aggregation) = &view.view.aggregation {
-            return Self::for_events(view, &aggregation.events.fields, catalog);
+        match &view.kind {
+            ViewKind::Rows => Self::for_rows(view, catalog),
+            ViewKind::Aggregate(aggregate) => {
+                Self::for_events(view, &aggregate.definition.events.fields, catalog)
+            }
         }
+    }
+
+    fn for_rows(view: &CatalogView, catalog: &Catalog) -> Self {
         let own = [
             (EVENT_TIME, time_type()),
             (KNOWN_TIME, time_type()),
@@ -163,11 +174,14 @@ impl TableDefinition {
         own: impl IntoIterator<Item = (&'a str, DataType)>,
     ) -> Self {
         let keys = view.entity.keys.iter().map(|key| (key.name.as_str(), scalar_type(key.ty)));
-        let features =
-            view.view.features.iter().map(|it| (column_name(it).as_str(), data_type(it.ty())));
+        let features = view
+            .definition
+            .features
+            .iter()
+            .map(|it| (column_name(it).as_str(), data_type(it.ty())));
         let columns = keys.chain(own).chain(features);
         Self {
-            schema_version: view.view.schema.0,
+            schema_version: view.definition.schema.0,
             key_count: view.entity.keys.len(),
             ..Self::with_columns(id, path, columns)
         }

@@ -5,7 +5,7 @@
 use crate::{record::ViewFeature, topic::TopicDescription};
 use datapath::write::writer::ReaderToken;
 use proto::{
-    id::{RegionId, SchemaVersion, SourceId, SourcePartition, ViewId},
+    id::{RegionId, RowSetId, SchemaVersion, SourceId, SourcePartition},
     injected_bug::{BugInjection, InjectedBug},
     name::Name,
     time::EventTime,
@@ -18,7 +18,7 @@ use raft::placement::{
 use registry::{
     Catalog,
     aggregation::{EventField, EventsStart},
-    catalog::CatalogView,
+    catalog::{CatalogView, ViewKind},
     source::{Source, ViewSourceDefinition},
     state::Feature,
 };
@@ -39,7 +39,7 @@ pub struct SourceReadPlan {
 /// A view that a source feeds.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FedView {
-    pub id: ViewId,
+    pub id: RowSetId,
     /// `name@version`.
     pub label: String,
     pub schema: SchemaVersion,
@@ -58,7 +58,7 @@ impl SourceReadPlan {
     }
 
     /// The aggregate views for which no record that has been read by `now` can be an event.
-    pub fn future_views(&self, now: EventTime, catalog: &Catalog) -> BTreeSet<ViewId> {
+    pub fn future_views(&self, now: EventTime, catalog: &Catalog) -> BTreeSet<RowSetId> {
         let latest = now.plus(catalog.max_future() + catalog.max_offset());
         self.views
             .iter()
@@ -71,7 +71,6 @@ impl SourceReadPlan {
 impl FedView {
     fn new(view: &CatalogView, mapping: ViewSourceDefinition) -> Self {
         let keys = view.entity.keys.iter();
-        let events = view.view.aggregation.as_ref().map(|it| &it.events);
         let to_feature = |feature: &Feature| ViewFeature {
             name: feature.name.to_string(),
             ty: feature.ty(),
@@ -81,18 +80,22 @@ impl FedView {
         let field_to_feature = |field: &EventField| {
             ViewFeature::new(field.name.as_str(), FeatureType::Scalar(field.ty))
         };
+        let (features, events_since) = match &view.kind {
+            ViewKind::Rows => (view.definition.features.iter().map(to_feature).collect(), None),
+            ViewKind::Aggregate(aggregate) => {
+                let events = &aggregate.definition.events;
+                let since = events.since.map(EventsStart::event_time).unwrap_or_default();
+                (events.fields.iter().map(field_to_feature).collect(), Some(since))
+            }
+        };
         Self {
-            id: view.view.id,
-            label: view.view.label(),
-            schema: view.view.schema,
+            id: view.row_set,
+            label: view.definition.label(),
+            schema: view.definition.schema,
             keys: keys.map(|key| (key.name.to_string(), key.ty)).collect(),
-            features: match events {
-                Some(events) => events.fields.iter().map(field_to_feature).collect(),
-                None => view.view.features.iter().map(to_feature).collect(),
-            },
+            features,
             mapping,
-            events_since: events
-                .map(|it| it.since.map(EventsStart::event_time).unwrap_or_default()),
+            events_since,
         }
     }
 }
@@ -119,7 +122,8 @@ pub fn plan_sources(
 
 /// Finds the views that a source feeds.
 pub fn plan_source(catalog: &Catalog, source: &Arc<Source>) -> SourceReadPlan {
-    let fed_view = |view: &Arc<CatalogView>| Some(FedView::new(view, view.view.mapping(source)?));
+    let fed_view =
+        |view: &Arc<CatalogView>| Some(FedView::new(view, view.definition.mapping(source)?));
     SourceReadPlan {
         source: Arc::clone(source),
         project: catalog.registry().projects[&source.project].clone(),
@@ -192,7 +196,7 @@ pub fn start_position(
     partition: SourcePartition,
     assignment: &PartitionAssignment,
     start_millis: Option<u64>,
-    future_views: &BTreeSet<ViewId>,
+    future_views: &BTreeSet<RowSetId>,
 ) -> StartPosition {
     let same_name = |checkpoint: &&SourceCheckpoint| checkpoint.topic.name == assignment.topic.name;
     let checkpoint = state.checkpoints.get(&partition).filter(same_name);
@@ -272,7 +276,7 @@ mod tests {
             topic: topic("a"),
             replay: replay.map_or(0, |replay| replay.number),
         };
-        start_position(&state, SourcePartition(1), &assignment, Some(9_000), &[ViewId(7)].into())
+        start_position(&state, SourcePartition(1), &assignment, Some(9_000), &[RowSetId(7)].into())
     }
 
     fn checkpoint(topic_id: &str, known_partitions: u32) -> SourceCheckpoint {
@@ -305,7 +309,7 @@ mod tests {
     fn events_are_read_from_the_start_after_a_data_loss_or_for_other_views_and_never_from_earlier()
     {
         let pass = |views: &[u32], incarnations| {
-            Some(EventPass { views: views.iter().copied().map(ViewId).collect(), incarnations })
+            Some(EventPass { views: views.iter().copied().map(RowSetId).collect(), incarnations })
         };
         let saved = [(1, SourceCheckpoint { events: pass(&[1, 3], 8), ..checkpoint("a", 2) })];
         let from_start = StartPosition::Time { millis: 9_000, latest_offset: Some(70) };

@@ -18,7 +18,7 @@ use datapath::write::{
 use hashbrown::{HashTable, hash_table::Entry};
 use proto::{
     cell_list::CellList,
-    id::ViewId,
+    id::RowSetId,
     reason::{ErrorReason, RequestError},
     version::{ChangelogPosition, OrderBy},
 };
@@ -51,14 +51,14 @@ impl RecordChange {
 
     /// The hash of the key and the view.
     pub(super) fn hash(&self) -> u64 {
-        self.row.row.hash.with_view(self.row.row.view)
+        self.row.row.hash.with_row_set(self.row.row.row_set)
     }
 }
 
 /// A record that a view refuses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordRefusal {
-    pub view: ViewId,
+    pub view: RowSetId,
     pub error: RequestError,
 }
 
@@ -70,7 +70,7 @@ pub type RefusalMap = BTreeMap<usize, RecordRefusal>;
 struct RowOrigin {
     /// The index of the record in its batch.
     record: usize,
-    view: ViewId,
+    view: RowSetId,
     /// The hash of the key and the view.
     hash: u64,
     /// Whether the row stands for a deletion too.
@@ -168,7 +168,7 @@ impl PendingWrite {
             change.row.row.row = origins.len() as u32;
             origins.push(RowOrigin {
                 record: change.record,
-                view: change.row.row.view,
+                view: change.row.row.row_set,
                 hash: change.hash(),
                 is_replacement: matches!(
                     change.row.row.content.change(),

@@ -25,7 +25,7 @@ use parking_lot::RwLock;
 use proto::{
     cell_list::CellListBuilder,
     hlc::Hlc,
-    id::{SchemaVersion, SourcePartition, ViewId},
+    id::{RowSetId, SchemaVersion, SourcePartition},
     key::EntityKey,
     reason::{ErrorReason, RequestError},
     schema::RowSchema,
@@ -33,7 +33,10 @@ use proto::{
     version::{ChangelogPosition, OrderBy},
 };
 use raft::placement::source::SourceCheckpoint;
-use registry::{Catalog, catalog::CatalogView};
+use registry::{
+    Catalog,
+    catalog::{CatalogView, ViewKind},
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, OnceLock},
@@ -55,7 +58,7 @@ pub struct SourceDecoder {
 
 #[derive(Clone)]
 struct ViewDecoder {
-    view: ViewId,
+    view: RowSetId,
     /// The schema whose types the cells have. The view may have a newer one by now.
     schema: SchemaVersion,
     label: String,
@@ -87,7 +90,7 @@ impl ViewDecoder {
             return Ok(());
         }
         let order = self.upsert_order.get_or_init(|| {
-            let order_by = catalog.view(self.view).map(|view| view.view.order_by);
+            let order_by = catalog.view(self.view).map(|view| view.definition.order_by);
             let is_checked =
                 order_by == Some(OrderBy::EventTime) && self.decoder.is_dated_upsert(record);
             is_checked.then(UpsertOrder::new)
@@ -142,7 +145,7 @@ impl SourceDecoder {
     }
 
     /// See [`SourceCheckpoint::whole_rows`].
-    pub fn whole_rows(&self) -> BTreeSet<ViewId> {
+    pub fn whole_rows(&self) -> BTreeSet<RowSetId> {
         self.views
             .read()
             .iter()
@@ -152,14 +155,14 @@ impl SourceDecoder {
     }
 
     /// What the records so far have shown about their Kafka keys, for one view.
-    pub fn key_check(&self, view: ViewId) -> KeyCheck {
+    pub fn key_check(&self, view: RowSetId) -> KeyCheck {
         let views = self.views.read();
         let found = views.iter().find(|decoder| decoder.view == view);
         found.map_or(KeyCheck::Unknown, |found| found.decoder.key_check())
     }
 
     /// See [`SourceCheckpoint::seen_features`].
-    pub fn seen_features(&self) -> BTreeMap<ViewId, Vec<u64>> {
+    pub fn seen_features(&self) -> BTreeMap<RowSetId, Vec<u64>> {
         let views = self.views.read();
         views
             .iter()
@@ -474,16 +477,16 @@ impl DecodedBatch {
         let to_row = |change| WriteContent::Row(RowWrite { change, position: Some(position) });
         let mut add = |key, event_time, content, result| {
             let row = route_row(view, schema, catalog, key, event_time, content)?;
-            let order = view.view.order_by;
+            let order = view.definition.order_by;
             self.changes.push(RecordChange { record, order, row });
             self.results[record] = self.results[record].max(result);
             Ok(())
         };
         match outcome {
             IngestOutcome::Write(row) => {
-                let content = match view.aggregates {
-                    None => to_row(RowChange::Set(row.cells)),
-                    Some(_) => WriteContent::Event(EventWrite {
+                let content = match view.kind {
+                    ViewKind::Rows => to_row(RowChange::Set(row.cells)),
+                    ViewKind::Aggregate(_) => WriteContent::Event(EventWrite {
                         fields: row.cells,
                         offset: Some(EventOffset { partition, offset: position.offset }),
                     }),
@@ -526,15 +529,15 @@ fn check_row(
     };
     let schema = view.schema(decoder.schema);
     let schema = schema.expect("a view keeps all its schemas");
-    let content = match &view.aggregates {
-        None => RowChange::Set(row.cells).into(),
-        Some(aggregates) => {
-            let event = Event::new(&aggregates.schema, now, &row.cells, None);
-            event.map_err(|error| view.view.describe_event_error(error))?;
+    let content = match &view.kind {
+        ViewKind::Rows => RowChange::Set(row.cells).into(),
+        ViewKind::Aggregate(aggregate) => {
+            let event = Event::new(&aggregate.stored.schema, now, &row.cells, None);
+            event.map_err(|error| view.definition.describe_event_error(error))?;
             WriteContent::Event(EventWrite { fields: row.cells, offset: None })
         }
     };
-    let uses_event_time = content.is_event() || view.view.order_by == OrderBy::EventTime;
+    let uses_event_time = content.is_event() || view.definition.order_by == OrderBy::EventTime;
     route_row(view, schema, catalog, row.key, row.event_time, content)?;
     match row.event_time.filter(|_| uses_event_time) {
         Some(time) => {
@@ -553,11 +556,9 @@ fn route_row(
     content: WriteContent,
 ) -> Result<RoutedRow, RequestError> {
     let cluster = catalog.cluster_settings();
-    let (project, entity) = (view.view.project, &view.entity);
-    let is_sharded_by_whole_key =
-        entity.shard_by.iter().map(|index| usize::from(*index)).eq(0..entity.keys.len());
+    let (project, entity) = (view.definition.project, &view.entity);
     let shard = cluster.and_then(|cluster| {
-        if is_sharded_by_whole_key {
+        if entity.is_sharded_by_whole_key() {
             Some(cluster.sharding.shard_of(project, &key, entity.distribution))
         } else {
             shard_of(view, &key, &cluster.sharding)
@@ -569,12 +570,12 @@ fn route_row(
     })?;
     Ok(RoutedRow {
         shard,
-        residency: view.view.residency,
+        residency: view.definition.residency,
         entry_bytes: measure_row(key.as_bytes().len(), &content, schema)?,
         row: WriteRow {
             write: 0,
             row: 0,
-            view: view.view.id,
+            row_set: view.row_set,
             schema: schema.version(),
             hash: key.hash(),
             key,

@@ -216,7 +216,7 @@ impl DecodedSample {
             })
             .collect();
         let are_all_too_old = !are_too_old.is_empty() && !are_too_old.contains(&false);
-        (are_all_too_old && stored_view.view.order_by == OrderBy::EventTime).then(|| {
+        (are_all_too_old && stored_view.definition.order_by == OrderBy::EventTime).then(|| {
             format!(
                 "all {} recent rows are already expired by the view's ttl or max_late; check from.event_time, and \
                  the source's time_zone",
@@ -241,7 +241,7 @@ impl DecodedSample {
                 _ => {}
             }
         }
-        (count > 0 && catalog.view(view.id)?.view.order_by == OrderBy::EventTime).then(|| {
+        (count > 0 && catalog.view(view.id)?.definition.order_by == OrderBy::EventTime).then(|| {
             format!(
                 "{count} recent rows have an older event time in {field} than an earlier row of their key, and would lose to it; \
                  if the last row of a key must win, as in a Top-N, remove from.event_time"

@@ -9,7 +9,7 @@ use super::{
 use datapath::deadline::MonotonicInstant;
 use parking_lot::Mutex;
 use proto::{
-    id::{SourceId, SourcePartition, ViewId},
+    id::{RowSetId, SourceId, SourcePartition},
     time::EventTime,
 };
 use raft::placement::source::{CheckpointUpdate, SourceCheckpoint};
@@ -96,9 +96,9 @@ struct SourceObservations {
     /// See [`SourceCheckpoint::key_checks`].
     key_checks: BTreeMap<String, bool>,
     /// See [`SourceCheckpoint::seen_features`].
-    seen_features: BTreeMap<ViewId, Vec<u64>>,
+    seen_features: BTreeMap<RowSetId, Vec<u64>>,
     /// See [`SourceCheckpoint::whole_rows`].
-    whole_rows: BTreeSet<ViewId>,
+    whole_rows: BTreeSet<RowSetId>,
 }
 
 /// A record that a node sent to the dead-letter topic.

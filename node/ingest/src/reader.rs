@@ -553,7 +553,7 @@ impl PartitionReader {
         }
         let catalog = self.environment.catalogs.borrow();
         let has_removed_view =
-            |part: &WritePart| part.rows.iter().any(|row| catalog.view(row.view).is_none());
+            |part: &WritePart| part.rows.iter().any(|row| catalog.view(row.row_set).is_none());
         !pending.may_be_written()
             || last_error.reason == ErrorReason::NotReady
                 && pending.parts().iter().all(has_removed_view)

@@ -19,7 +19,7 @@ use datapath::{
 use kafka::{BrokerConfig, settings::KafkaSettings};
 use proto::{
     environment::{Clock, ClockReading},
-    id::{FeatureId, NodeId, ProcessRunId, RegionId, SourcePartition, ViewId},
+    id::{FeatureId, NodeId, ProcessRunId, RegionId, RowSetId, SourcePartition},
     key::EntityKey,
     row::CellValue,
 };
@@ -165,7 +165,7 @@ fn check_last_rows(
     catalog: &Catalog,
     last_records: &BTreeMap<u64, u64>,
 ) -> Result<(), String> {
-    let value = |view: ViewId, key: u64| {
+    let value = |view: RowSetId, key: u64| {
         let mut entity_key = EntityKey::new();
         entity_key.push_number(key as i64).unwrap();
         match region.last_change(view, &entity_key)? {
@@ -175,11 +175,11 @@ fn check_last_rows(
     };
     for view in catalog.views() {
         for (key, number) in last_records {
-            let cells = value(view.view.id, *key).ok_or("a key was not written")?;
+            let cells = value(view.row_set, *key).ok_or("a key was not written")?;
             let cells: Vec<_> = cells.to_values().collect();
             let expected = CellValue::Value(number.to_le_bytes().to_vec().into());
             if cells.iter().any(|(_, cell)| *cell != expected) || cells[0].0 != FeatureId(0) {
-                let label = view.view.label();
+                let label = view.definition.label();
                 return Err(format!("{label}, key {key}: {cells:?} instead of {number}"));
             }
         }

@@ -20,7 +20,7 @@ use datapath::lookup::{
 use proto::{
     environment::Clock,
     hlc::Hlc,
-    id::{ShardId, StreamId, StreamKey, ViewId},
+    id::{RowSetId, ShardId, StreamId, StreamKey},
     time::EventTime,
     token::{ConsistencyToken, StreamPosition},
 };
@@ -188,7 +188,7 @@ impl LocalShardReader {
         let is_dropped = {
             let catalog = self.catalogs.borrow();
             let mut layouts = request.fetch.groups.iter().flat_map(|group| &group.views);
-            layouts.any(|layout| catalog.was_removed(layout.view()))
+            layouts.any(|layout| catalog.was_removed(layout.row_set()))
         };
         ShardStatusBeforeRead {
             statuses: if is_dropped { Arc::default() } else { self.table.read() },
@@ -304,25 +304,25 @@ struct ReadWatermark {
 fn new_requests<'a>(
     fetch: &'a FetchRequest,
     selection: &KeySelection,
-) -> (Vec<ReadRequest<'a>>, Vec<ViewId>) {
+) -> (Vec<ReadRequest<'a>>, Vec<RowSetId>) {
     let groups = || fetch.groups.iter().zip(selection.key_indexes());
     let request_count = groups().map(|(group, keys)| group.views.len() * keys.len());
     let mut requests = Vec::with_capacity(request_count.sum());
     let mut views = Vec::new();
     for (group, keys) in groups() {
         let with_overlay = |layout: &RowLayout| {
-            [layout.view()].into_iter().chain(layout.aggregates().map(|it| it.overlay))
+            [layout.row_set()].into_iter().chain(layout.aggregates().map(|it| it.overlay))
         };
         for view in group.views.iter().flat_map(|layout| with_overlay(layout)) {
-            let view_index =
+            let row_set_index =
                 u16::try_from(views.len()).expect("a lookup names at most 4,096 features");
             views.push(view);
             requests.extend(keys.iter().map(|key| {
                 let index = *key as usize;
                 ReadRequest {
                     shard: fetch.shards[usize::from(group.shard_indexes[index])],
-                    view_index,
-                    hash: group.hashes[index].with_view(view),
+                    row_set_index,
+                    hash: group.hashes[index].with_row_set(view),
                     key: group.keys.get(index),
                 }
             }));

@@ -27,7 +27,7 @@ use datapath::{
 pub use handler::ScanHandler;
 use peer::{Mesh, TrafficClass};
 use proto::{
-    id::{NodeId, Position, ShardId, ViewId},
+    id::{NodeId, Position, RowSetId, ShardId},
     reason::ErrorReason,
     schema::SchemaProvider,
 };
@@ -76,10 +76,10 @@ impl ShardScanner {
         [primary].into_iter().chain(secondaries).collect()
     }
 
-    async fn scan_local(&self, view: ViewId, shard: ShardId) -> Option<LocalScan> {
+    async fn scan_local(&self, view: RowSetId, shard: ShardId) -> Option<LocalScan> {
         let readable = self.reader.begin_read(shard)?;
         let store = Arc::clone(&self.store);
-        let scan = move || store.scan_view(shard, view);
+        let scan = move || store.scan_row_set(shard, view);
         let scan = self.blocking.run(scan).await.ok()?;
         let (catalog, now) = (self.reader.catalog(), self.reader.now());
         let scan = FeatureScan::new(scan, &self.store, shard, view, &catalog, now);
@@ -93,7 +93,11 @@ impl ShardScanner {
 
 #[async_trait]
 impl ViewScanner for ShardScanner {
-    async fn scan(&self, view: ViewId, shard: ShardId) -> Result<Box<dyn RecordStream>, ApiError> {
+    async fn scan(
+        &self,
+        view: RowSetId,
+        shard: ShardId,
+    ) -> Result<Box<dyn RecordStream>, ApiError> {
         let me = self.region.node_id();
         let catalog = self.reader.catalog();
         if catalog.was_removed(view) {
@@ -178,7 +182,7 @@ struct RemoteScan {
 }
 
 impl RemoteScan {
-    async fn open(mut self, view: ViewId, shard: ShardId) -> Result<Self, ApiError> {
+    async fn open(mut self, view: RowSetId, shard: ShardId) -> Result<Self, ApiError> {
         match self.send_request(ShardScanRequest::Open { view, shard }).await? {
             ShardScanResponse::Opened { session, applied } => {
                 (self.session, self.applied) = (session, applied);

@@ -150,9 +150,9 @@ impl ClusterBackend for AdminHandler {
             .iter()
             .flat_map(|residency| registry.residency_regions(*residency))
             .collect();
-        let is_cacheable = catalog.views().map(|view| &view.view).any(|view| {
-            residencies.contains(&view.residency)
-                && view.settings.remote_reads == RemoteReads::Cache
+        let is_cacheable = catalog.views().any(|view| {
+            residencies.contains(&view.definition.residency)
+                && view.definition.settings.remote_reads == RemoteReads::Cache
         });
         let caching_regions = registry
             .residency_regions(ALL_REGIONS)

@@ -17,7 +17,7 @@ impl AdminHandler {
             request;
         context.caller.require_in_project(Permission::Write, project)?;
         context.note.write(format!("view {project}/{view}"));
-        let view = self.catalog_feed.current().project(project)?.view_to_write(view)?.definition;
+        let view = self.catalog_feed.current().project(project)?.view_to_write(view)?.definition.id;
         let incarnations = self.node.regional.latest().incarnations();
         if sent_with.is_some_and(|it| it != incarnations) {
             let message =

@@ -5,7 +5,7 @@ use async_trait::async_trait;
 use datapath::lookup::replicas::node_fetch::LocalReplicas as _;
 use futures::future::join_all;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
-use proto::id::{NodeId, ShardId, ViewId};
+use proto::id::{NodeId, RowSetId, ShardId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use wire::v1;
@@ -19,7 +19,7 @@ pub struct NewestEventTimes {
     /// The shards that it can read.
     shards: BTreeSet<ShardId>,
     /// By generation, in microseconds since 1970.
-    times: BTreeMap<ViewId, u64>,
+    times: BTreeMap<RowSetId, u64>,
 }
 
 impl Call for FindNewestEventTimes {
@@ -69,9 +69,9 @@ impl AdminHandler {
             statuses.iter().filter(|(_, it)| it.is_readable).map(|(shard, _)| shard),
         );
         let views =
-            catalog.current_views().filter(|it| it.view.settings.freshness.span().is_some());
+            catalog.current_views().filter(|it| it.definition.settings.freshness.span().is_some());
         let times =
-            self.node.store.newest_event_times(shards.iter().copied(), views.map(|it| it.view.id));
+            self.node.store.newest_event_times(shards.iter().copied(), views.map(|it| it.row_set));
         NewestEventTimes {
             times: times.into_iter().map(|(view, time)| (view, time.micros())).collect(),
             shards,
@@ -90,9 +90,9 @@ impl AdminHandler {
             .all(|shard| nodes.iter().any(|it| it.shards.contains(shard)));
         let held = catalog.current_views().filter(|it| it.regions.contains(&self.node.region.id()));
         held.filter_map(|held| {
-            let view = &held.view;
+            let view = &held.definition;
             let freshness_seconds = view.settings.freshness.span()?.duration().as_secs_f64();
-            let newest = nodes.iter().filter_map(|it| it.times.get(&view.id)).max();
+            let newest = nodes.iter().filter_map(|it| it.times.get(&held.row_set)).max();
             let age_seconds = newest.map(|micros| now_micros.saturating_sub(*micros) as f64 / 1e6);
             let state = match age_seconds {
                 Some(age) if age <= freshness_seconds => "fresh",

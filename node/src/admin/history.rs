@@ -12,7 +12,7 @@ use metadata::registry_client::outcome_to_revision;
 use net::object_location::ObjectLocation;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use proto::{
-    id::{NodeId, RegionId, ViewId},
+    id::{NodeId, RegionId, RowSetId},
     reason::ErrorReason,
     time::EventTime,
 };
@@ -119,7 +119,7 @@ impl Node {
         }
         for (node, rows) in rows_by_node {
             let keys = rows.iter().map(|(it, _)| (it.shard, it.row.key.as_bytes().to_vec()));
-            let keys = BackfillKeys { view: rows[0].0.row.view, keys: keys.collect() };
+            let keys = BackfillKeys { view: rows[0].0.row.row_set, keys: keys.collect() };
             let erasures = if node == self.region.node_id() {
                 self.find_erasures(keys).await?
             } else {
@@ -135,7 +135,7 @@ impl Node {
     }
 
     /// Lets all regions refuse the clients that would still read the rows which a backfill has taken back.
-    async fn record_replaced_backfill(&self, view: ViewId) -> anyhow::Result<()> {
+    async fn record_replaced_backfill(&self, view: RowSetId) -> anyhow::Result<()> {
         let catalog = self.global.catalog();
         let definition = &catalog.view(view).context("the view was removed")?.definition;
         if !definition.has_replaced_backfills {
@@ -307,8 +307,8 @@ impl AdminHandler {
         };
 
         let mut tables = Vec::new();
-        for view in catalog.current_views().filter(|view| view.view.history().is_some()) {
-            let name = catalog.registry().projects[&view.view.project].as_str();
+        for view in catalog.current_views().filter(|view| view.history().is_some()) {
+            let name = catalog.registry().projects[&view.definition.project].as_str();
             if caller.can_see(name) && (project.is_empty() || project == name) {
                 tables.extend(list_tables(view, &catalog, &reports));
             }
@@ -364,7 +364,7 @@ impl AdminHandler {
         };
         let backfill = async {
             let erased_count = self.node.remove_erased_rows(&mut batch).await?;
-            let view = batch.rows.first().map(|(routed, _)| routed.row.view);
+            let view = batch.rows.first().map(|(routed, _)| routed.row.row_set);
             let replaced_view = view.filter(|_| batch.run.replaces);
             history.backfill(batch).await?;
             if let Some(view) = replaced_view {
@@ -408,9 +408,9 @@ fn list_tables(
             .push(catalog.registry().regions[region].settings.name.to_string());
     }
     regions_by_url.into_iter().map(|(url, regions)| v1::HistoryTable {
-        project: catalog.registry().projects[&view.view.project].to_string(),
-        view: view.view.name.to_string(),
-        version: view.view.version.into(),
+        project: catalog.registry().projects[&view.definition.project].to_string(),
+        view: view.definition.name.to_string(),
+        version: view.definition.version.into(),
         url: format!("{url}/{}", view_path(view, catalog)),
         regions,
     })

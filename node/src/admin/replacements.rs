@@ -12,7 +12,7 @@ use gateway::{
 use metadata::registry_client::idempotency_key;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use proto::{
-    id::{NodeId, RegionId, Revision, ViewId},
+    id::{NodeId, RegionId, Revision, RowSetId},
     injected_bug::InjectedBug,
     reason::ErrorReason,
     state_machine::IdempotencyKey,
@@ -65,11 +65,11 @@ impl Handler<ReportStaleness> for AdminPeerHandler {
 struct Target {
     current: Arc<CatalogView>,
     /// The generation of a replacement, if the request names one.
-    generation: Option<ViewId>,
+    generation: Option<RowSetId>,
 }
 
 impl Target {
-    fn require_generation(&self) -> Result<ViewId, ApiError> {
+    fn require_generation(&self) -> Result<RowSetId, ApiError> {
         let message = "give the `target` that BeginReplacement returned";
         self.generation
             .ok_or_else(|| ApiError::for_field(ErrorReason::InvalidRequest, "target", message))
@@ -130,7 +130,7 @@ impl AdminHandler {
         request: &v1::CompleteReplacementRequest,
     ) -> Result<v1::CompleteReplacementResponse, ApiError> {
         let target = self.find_target(context, &request.project, &request.target)?;
-        let (generation, current) = (target.require_generation()?, target.current.view.id);
+        let (generation, current) = (target.require_generation()?, target.current.row_set);
         if generation == current {
             let (revision, rows) = (
                 self.node.global.catalog().revision().0,
@@ -199,15 +199,16 @@ impl AdminHandler {
         let v1::PurgeViewRequest { project, view: name } = request;
         context.caller.require_in_project(Permission::Define, project)?;
         context.note.write(format!("view {project}/{name}"));
-        let gateway_catalog = self.catalog_feed.current();
-        let project = gateway_catalog.project(project)?;
-        let removed = project.removed_views.iter().filter(|it| {
-            it.name.as_str() == name || format!("{}@{}", it.name, it.version) == *name
-        });
-        let mut views = BTreeSet::from_iter(removed.map(|it| it.definition));
+        let catalog = self.catalog_feed.current();
+        let project = catalog.project(project)?;
+        let removed = project
+            .removed_views
+            .iter()
+            .filter(|it| it.definition.name.as_str() == name || it.definition.label() == *name);
+        let mut views = BTreeSet::from_iter(removed.map(|it| it.definition.id));
         match project.view(name) {
-            Ok(view) => drop(views.insert(view.definition)),
-            Err(error) if views.is_empty() => return Err(error),
+            Ok(view) => drop(views.insert(view.definition.id)),
+            Err(error) if views.is_empty() => return Err(error.into()),
             Err(_) => {}
         }
         let mut revision = Revision(0);
@@ -232,7 +233,7 @@ impl AdminHandler {
         let is_in_progress =
             self.find_replacement(&target).is_some_and(|it| it.generation == generation);
         let view = catalog.view(generation).filter(|_| is_in_progress).cloned();
-        view.ok_or_else(|| ended_replacement_error(&target.current.view.label()).into())
+        view.ok_or_else(|| ended_replacement_error(&target.current.definition.label()).into())
     }
 
     fn find_target(
@@ -245,10 +246,10 @@ impl AdminHandler {
         context.note.write(format!("view {project}/{reference}"));
         let (name, generation) =
             match reference.rsplit_once('#').map(|(name, id)| (name, id.parse())) {
-                Some((name, Ok(id))) => (name, Some(ViewId(id))),
+                Some((name, Ok(id))) => (name, Some(RowSetId(id))),
                 Some(_) | None => (reference, None),
             };
-        let id = self.catalog_feed.current().project(project)?.view(name)?.id;
+        let id = self.catalog_feed.current().project(project)?.view(name)?.row_set;
         let catalog = self.node.global.catalog();
         let current =
             catalog.view_or_successor(id).and_then(|it| catalog.current_view(it.definition.id));
@@ -268,7 +269,8 @@ impl AdminHandler {
     }
 
     fn check_has_one_meaning(&self, project: &str, reference: &str) -> Result<(), ApiError> {
-        self.catalog_feed.current().project(project)?.view_to_change(reference).map(drop)
+        self.catalog_feed.current().project(project)?.view_to_change(reference)?;
+        Ok(())
     }
 
     async fn change_generation(
@@ -310,7 +312,7 @@ impl AdminHandler {
                 let message = format!(
                     "region {} may not have all new rows of view {} yet; see `atoll lag` there",
                     names.join(", "),
-                    view.view.label()
+                    view.definition.label()
                 );
                 return Err(ApiError::new(ErrorReason::Deadline, message));
             }
@@ -383,7 +385,7 @@ impl AdminHandler {
         })
     }
 
-    async fn count_rows(&self, generation: ViewId, timeout: Duration) -> Option<u64> {
+    async fn count_rows(&self, generation: RowSetId, timeout: Duration) -> Option<u64> {
         Some(
             self.count_shards(generation, timeout)
                 .await
@@ -408,7 +410,7 @@ fn check_size(
     };
     let message = format!(
         "the replacement of view {} {problem}; check its input, or accept that with --allow-smaller (allow_smaller)",
-        view.view.label()
+        view.definition.label()
     );
     Err(ApiError::for_field(ErrorReason::InvalidRequest, "allow_smaller", message))
 }

@@ -18,7 +18,7 @@ use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use prost::Message as _;
 use proto::{
     codec::bytes_field,
-    id::{NodeId, ShardId, ViewId},
+    id::{NodeId, RowSetId, ShardId},
     reason::ErrorReason,
 };
 use report::{ExplainContext, ExplainReport, ReplicaRows};
@@ -35,7 +35,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaRowRequest {
     shard: ShardId,
-    view: ViewId,
+    view: RowSetId,
     /// The hash of the row in the store's index.
     hash: u64,
     #[serde(with = "bytes_field")]
@@ -74,12 +74,11 @@ impl RowExplainer {
         let request_in = |view| ReplicaRowRequest {
             shard,
             view,
-            hash: row.hash.with_view(view),
+            hash: row.hash.with_row_set(view),
             key: Bytes::copy_from_slice(row.key.as_bytes()),
         };
-        let (request, catalog) = (request_in(row.view), self.0.reader.catalog());
-        let overlay =
-            catalog.view(row.view).and_then(|it| Some(request_in(it.aggregates.as_ref()?.overlay)));
+        let (request, catalog) = (request_in(row.row_set), self.0.reader.catalog());
+        let overlay = catalog.view(row.row_set).and_then(|it| Some(request_in(it.overlay()?)));
         let mut replicas = self.0.list_replicas(shard);
         replicas.retain(|replica| region.is_empty() || replica.region == region);
         let responses = replicas.into_iter().map(|replica| async {
@@ -128,7 +127,7 @@ impl RowExplainer {
 fn read_from_store(store: &Store, request: &ReplicaRowRequest) -> ReplicaRowResponse {
     let requests = [ReadRequest {
         shard: request.shard,
-        view_index: 0,
+        row_set_index: 0,
         hash: request.hash,
         key: &request.key,
     }];

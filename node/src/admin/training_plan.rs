@@ -3,10 +3,7 @@
 
 use super::AdminHandler;
 use aggregate::{AggregateFunction, Operand, Window};
-use datapath::{
-    catalog::{GatewayServiceColumn, GatewayView},
-    error::ApiError,
-};
+use datapath::error::ApiError;
 use history::table::{column_name, view_path};
 use proto::{
     conversion::value_json,
@@ -18,7 +15,10 @@ use proto::{
     types::ScalarType,
 };
 use registry::{
-    Catalog, aggregation::WindowComputation, catalog::CatalogView, generation::Switch,
+    Catalog,
+    aggregation::WindowComputation,
+    catalog::{AggregateView, CatalogColumn, CatalogView, FeatureSource},
+    generation::Switch,
     region::Region,
 };
 use wire::{
@@ -31,12 +31,11 @@ impl AdminHandler {
         &self,
         request: &v1::DescribeTrainingSetRequest,
     ) -> Result<v1::DescribeTrainingSetResponse, ApiError> {
-        // The gateway's catalog selects and names the columns, as it does for a lookup.
-        let gateway_catalog = self.catalog_feed.subscribe().borrow().clone();
-        let project = gateway_catalog.project(&request.project)?;
+        let catalog = self.catalog_feed.current();
+        let project = catalog.project(&request.project)?;
         let columns = match (request.service.as_str(), &request.features[..]) {
             ("", features @ [_, ..]) => project.features(features)?,
-            (service, []) if !service.is_empty() => project.service(service)?.to_vec(),
+            (service, []) if !service.is_empty() => project.service(service)?.columns.clone(),
             _ => {
                 return Err(ApiError::new(
                     ErrorReason::InvalidRequest,
@@ -44,28 +43,26 @@ impl AdminHandler {
                 ));
             }
         };
-        let catalog = self.node.global.catalog();
         let mut response = v1::DescribeTrainingSetResponse {
             plan_version: TRAINING_PLAN_VERSION,
             ..Default::default()
         };
         for column in &columns {
-            if column.view.is_request() {
-                let feature = &column.view.features[usize::from(column.feature.0)];
-                response.request.push(v1::TrainingColumn {
-                    name: column.label.to_string(),
-                    table_column: feature.name.to_string(),
-                    r#type: column.ty.to_string(),
-                    categories: column.categories().to_vec(),
-                    ..Default::default()
-                });
-                continue;
-            }
-            let removed = || {
-                ApiError::new(ErrorReason::RevisionChanged, "a view was just removed; try again")
+            let view = match &column.source {
+                FeatureSource::View { view, .. } => view,
+                FeatureSource::Request(features) => {
+                    let feature = &features[column.feature];
+                    response.request.push(v1::TrainingColumn {
+                        name: column.label.to_string(),
+                        table_column: feature.name.to_string(),
+                        r#type: column.ty.to_string(),
+                        categories: column.categories().to_vec(),
+                        ..Default::default()
+                    });
+                    continue;
+                }
             };
-            let view = catalog.view(column.view.id).ok_or_else(removed)?;
-            let described = describe_view(view, &column.view, &catalog);
+            let described = describe_view(view, &column.source, &catalog);
             if request.plan_version == 0 {
                 check_readable_by_old_clients(view, &described)?;
             }
@@ -106,29 +103,24 @@ pub(super) fn list_archiving_regions<'a>(
     view: &CatalogView,
     catalog: &'a Catalog,
 ) -> Vec<&'a Region> {
-    let residency = catalog.registry().residencies.get(&view.view.residency);
+    let residency = catalog.registry().residencies.get(&view.definition.residency);
     let regions = catalog.registry().regions.values().map(|it| &**it);
     regions.filter(|it| residency.is_none_or(|set| set.contains(&it.id))).collect()
 }
 
-fn describe_view(view: &CatalogView, read: &GatewayView, catalog: &Catalog) -> v1::TrainingView {
-    let keys = view.entity.keys.iter().zip(&read.entity.keys);
+fn describe_view(view: &CatalogView, read: &FeatureSource, catalog: &Catalog) -> v1::TrainingView {
+    let keys = view.entity.keys.iter().zip(read.keys());
     let regions = list_archiving_regions(view, catalog);
-    let switches = catalog
-        .registry()
-        .generations
-        .get(&view.definition.id)
-        .into_iter()
-        .flat_map(|it| it.switches());
+    let switches = view.generations.as_ref().into_iter().flat_map(|it| it.switches());
     let describe_switch = |switch: &Switch| v1::TrainingSwitch {
         generation: switch.generation.0,
         at_us: switch.at_millis.cast_signed() * 1_000,
         revision: switch.revision.0,
     };
     v1::TrainingView {
-        name: view.view.label(),
+        name: view.definition.label(),
         id: view.definition.id.0,
-        path: view.view.history().map(|_| view_path(view, catalog)).unwrap_or_default(),
+        path: view.history().map(|_| view_path(view, catalog)).unwrap_or_default(),
         keys: keys
             .map(|(key, in_lookups)| v1::TrainingKey {
                 name: in_lookups.name.to_string(),
@@ -136,12 +128,12 @@ fn describe_view(view: &CatalogView, read: &GatewayView, catalog: &Catalog) -> v
                 r#type: key.ty.as_str().into(),
             })
             .collect(),
-        ttl_us: view.view.settings.ttl.span().map(|ttl| ttl.millis() * 1_000),
+        ttl_us: view.definition.settings.ttl.span().map(|ttl| ttl.millis() * 1_000),
         regions: regions.iter().map(|region| region.settings.name.to_string()).collect(),
-        residency: view.view.residency.0.into(),
-        role: read.role.as_ref().map(ToString::to_string).unwrap_or_default(),
+        residency: view.definition.residency.0.into(),
+        role: read.role().map(ToString::to_string).unwrap_or_default(),
         switches: switches.map(describe_switch).collect(),
-        events: view.view.aggregation.as_ref().map(|aggregation| v1::TrainingEvents {
+        events: view.definition.aggregation.as_ref().map(|aggregation| v1::TrainingEvents {
             fields: aggregation
                 .events
                 .fields
@@ -159,10 +151,10 @@ fn describe_view(view: &CatalogView, read: &GatewayView, catalog: &Catalog) -> v
     }
 }
 
-fn describe_column(column: &GatewayServiceColumn, view: &CatalogView) -> v1::TrainingColumn {
-    let feature = &view.view.features[usize::from(column.feature.0)];
+fn describe_column(column: &CatalogColumn, view: &CatalogView) -> v1::TrainingColumn {
+    let feature = &view.definition.features[usize::from(column.feature.0)];
     let default = feature.default.as_ref().and_then(|default| default.value(feature.ty()).ok());
-    let windows = view.view.window_computations(&feature.name);
+    let windows = view.definition.window_computations(&feature.name);
     let describe =
         |window| describe_for_old_clients(window, select_events(view, column.feature, window));
     v1::TrainingColumn {
@@ -197,7 +189,7 @@ fn plan_steps(
         steps.divide(dividend, divisor);
     }
     if windows.is_empty() {
-        let operation = match view.view.features[usize::from(feature.0)].combine {
+        let operation = match view.definition.features[usize::from(feature.0)].combine {
             Combine::Latest => PlanOperation::Latest,
             Combine::Sum => PlanOperation::SumOfRegions,
             Combine::Min => PlanOperation::MinOfRegions,
@@ -235,7 +227,7 @@ impl Steps {
     ) -> u32 {
         let events = select_events(view, feature, window);
         let mut fields =
-            view.view.aggregation.iter().flat_map(|aggregation| &aggregation.events.fields);
+            view.definition.aggregation.iter().flat_map(|aggregation| &aggregation.events.fields);
         let is_float = fields.any(|field| {
             field.name.as_str() == events.field
                 && matches!(field.ty, ScalarType::Float32 | ScalarType::Float64)
@@ -262,9 +254,8 @@ fn select_events(
     feature: FeatureId,
     computation: &WindowComputation,
 ) -> v1::WindowEvents {
-    let (aggregates, aggregation) = (view.aggregates.as_ref())
-        .zip(view.view.aggregation.as_ref())
-        .expect("only an aggregate view has windows");
+    let AggregateView { stored: aggregates, definition: aggregation, .. } =
+        view.as_aggregate().expect("only an aggregate view has windows");
     let name_of = |operand| match operand {
         Operand::EventTime => EVENT_TIME.to_owned(),
         Operand::Field(id) => aggregation.events.fields[usize::from(id.0)].name.to_string(),

@@ -7,7 +7,7 @@ use futures::{FutureExt as _, StreamExt as _, stream};
 use gateway::admin::{AdminContext, Responses};
 use history::{PastRows, RestoreError};
 use proto::{conversion::value_text::format_micros, reason::ErrorReason};
-use registry::catalog::CatalogView;
+use registry::catalog::{CatalogView, ViewKind};
 use shards::backup::restore::{RestoreWriter, view_rows::BackedUpView};
 use std::{
     sync::{
@@ -91,18 +91,21 @@ async fn copy_past_rows(
     let without_history = |reason: &str| {
         let message = format!(
             "view {} has no history, so only a backup can restore it: {reason}",
-            view.view.label()
+            view.definition.label()
         );
         ApiError::new(ErrorReason::InvalidRequest, message)
     };
-    if view.aggregates.is_some() {
-        let message = format!(
-            "view {} computes its features from events, so only a backup can restore it",
-            view.view.label()
-        );
-        return Err(ApiError::new(ErrorReason::InvalidRequest, message));
+    match view.kind {
+        ViewKind::Rows => {}
+        ViewKind::Aggregate(_) => {
+            let message = format!(
+                "view {} computes its features from events, so only a backup can restore it",
+                view.definition.label()
+            );
+            return Err(ApiError::new(ErrorReason::InvalidRequest, message));
+        }
     }
-    view.view.history().ok_or_else(|| without_history("it has `history: none`"))?;
+    view.history().ok_or_else(|| without_history("it has `history: none`"))?;
     let history = node.history.as_ref().ok_or_else(|| without_history(NO_OBJECT_STORE))?;
     let own = history.root.as_ref().map_err(|problem| without_history(problem))?;
     let (roots, catalog) = (node.complete_history_of(&view, own).await?, node.global.catalog());

@@ -10,7 +10,7 @@ use gateway::scan::to_json_columns;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use proto::{
     codec::bytes_field,
-    id::{NodeId, ShardId, ViewId},
+    id::{NodeId, RowSetId, ShardId, ViewId},
     reason::ErrorReason,
     record::RecordView,
     time::EventTime,
@@ -34,7 +34,7 @@ const SAMPLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Asks what the callee has of a generation, in each shard that it can read and count.
 #[derive(Serialize, Deserialize)]
-pub struct CountRows(ViewId);
+pub struct CountRows(RowSetId);
 
 #[derive(Serialize, Deserialize)]
 pub struct ShardCount {
@@ -53,7 +53,7 @@ impl Call for CountRows {
 /// Asks for some records of some shards, concatenated.
 #[derive(Serialize, Deserialize)]
 pub struct SampleRows {
-    view: ViewId,
+    view: RowSetId,
     shards: Vec<ShardSample>,
     /// Expired rows would take the place of others.
     since_micros: u64,
@@ -141,27 +141,24 @@ impl AdminHandler {
                 format!("a sample has at most {SAMPLE_ROWS} rows; get more with `atoll export`");
             return Err(ApiError::for_field(ErrorReason::InvalidRequest, "sample_rows", message));
         }
-        let (gateway_catalog, catalog) = (self.catalog_feed.current(), self.node.global.catalog());
-        let project = gateway_catalog.project(&request.project)?;
+        let catalog = self.catalog_feed.current();
+        let project = catalog.project(&request.project)?;
         let view = project.view(&request.view)?;
-        let changed =
-            || ApiError::new(ErrorReason::RevisionChanged, "the view has just changed; try again");
-        let stored = catalog.view(view.id).ok_or_else(changed)?;
-        if !stored.regions.contains(&self.node.region.id()) {
+        if !view.regions.contains(&self.node.region.id()) {
             let message = format!(
                 "this region does not hold view {}; call one that does",
-                stored.view.label()
+                view.definition.label()
             );
             return Err(ApiError::new(ErrorReason::NotHeldHere, message));
         }
 
         let first_feature = request.feature_offset as usize;
         let described = match request.feature_limit as usize {
-            0 => first_feature..view.features.len(),
-            limit => first_feature..view.features.len().min(first_feature + limit),
+            0 => first_feature..view.features.count(),
+            limit => first_feature..view.features.count().min(first_feature + limit),
         };
         if described.is_empty() {
-            let message = format!("the view has only {} features", view.features.len());
+            let message = format!("the view has only {} features", view.features.count());
             return Err(ApiError::for_field(
                 ErrorReason::InvalidRequest,
                 "feature_offset",
@@ -169,29 +166,23 @@ impl AdminHandler {
             ));
         }
         let (shards, activity) = tokio::join!(
-            self.count_shards(view.id, REPORT_TIMEOUT),
-            self.count_activity(stored.definition.id)
+            self.count_shards(view.row_set, REPORT_TIMEOUT),
+            self.count_activity(view.definition.id)
         );
         let shards = shards?;
         let now = EventTime::saturating(self.node.clock().now().wall_micros);
         let ttl_micros =
-            stored.view.settings.ttl.span().map_or(u64::MAX, |ttl| ttl.millis() * 1_000);
-        let records =
-            self.sample_rows(view.id, now.micros().saturating_sub(ttl_micros), &shards).await?;
-        let mut columns = to_json_columns(
-            &records,
-            &gateway_catalog,
-            project,
-            view,
-            described.clone(),
-            &*catalog,
-            now,
-        )?;
+            view.definition.settings.ttl.span().map_or(u64::MAX, |ttl| ttl.millis() * 1_000);
+        let records = self
+            .sample_rows(view.row_set, now.micros().saturating_sub(ttl_micros), &shards)
+            .await?;
+        let mut columns =
+            to_json_columns(&records, &catalog, project, view, described.clone(), &*catalog, now)?;
         columns.iter_mut().for_each(|column| column.truncate(SAMPLE_ROWS));
         let keys = view.entity.keys.iter().map(|key| &key.name);
-        let names = Vec::from_iter(
-            keys.chain(view.features[described.clone()].iter().map(|feature| &feature.name)),
-        );
+        let names = Vec::from_iter(keys.chain(
+            view.definition.features[described.clone()].iter().map(|feature| &feature.name),
+        ));
         let to_object = |row: usize| {
             let fields = names
                 .iter()
@@ -205,13 +196,18 @@ impl AdminHandler {
         let is_fresh =
             |limit: u64| newest.is_some_and(|it| now.micros().saturating_sub(it) / 1_000 <= limit);
         let features =
-            stored.view.features[described].iter().zip(&columns[view.entity.keys.len()..]);
+            view.definition.features[described].iter().zip(&columns[view.entity.keys.len()..]);
         Ok(v1::ViewStatsResponse {
-            view: stored.view.label(),
+            view: view.definition.label(),
             rows: counts().map(|count| count.rows).sum(),
             bytes: counts().map(|count| count.bytes).sum(),
             newest_event_time_us: newest.map(u64::cast_signed),
-            is_fresh: stored.view.settings.freshness.span().map(|limit| is_fresh(limit.millis())),
+            is_fresh: view
+                .definition
+                .settings
+                .freshness
+                .span()
+                .map(|limit| is_fresh(limit.millis())),
             last_write_us: activity
                 .last_write_millis
                 .or_else(|| find_last_write_millis(&records))
@@ -230,7 +226,7 @@ impl AdminHandler {
     /// The count of each shard, and the node that gave it: the primary, if that answered.
     pub(super) async fn count_shards(
         &self,
-        view: ViewId,
+        view: RowSetId,
         timeout: Duration,
     ) -> Result<BTreeMap<ShardId, (NodeId, ShardCount)>, ApiError> {
         let ask = async |node| {
@@ -286,7 +282,7 @@ impl AdminHandler {
         };
         let current = catalog.registry().current_generation(view);
         for stored in catalog.views().filter(|it| it.definition.id == view) {
-            let generation = stored.view.id;
+            let generation = stored.row_set;
             let is_served = generation == current || stored.is_overlay();
             for (shard, _) in self.node.reader.replica_statuses().iter() {
                 let Some((last, writes)) =
@@ -302,16 +298,16 @@ impl AdminHandler {
         activity
     }
 
-    fn count_local_rows(&self, view: ViewId) -> Vec<(ShardId, ShardCount)> {
+    fn count_local_rows(&self, view: RowSetId) -> Vec<(ShardId, ShardCount)> {
         let (statuses, catalog) = (self.node.reader.replica_statuses(), self.node.global.catalog());
-        let overlay = catalog.view(view).and_then(|it| Some(it.aggregates.as_ref()?.overlay));
+        let overlay = catalog.view(view).and_then(|it| it.overlay());
         let count = |(shard, _)| {
-            let contents = self.node.store.view_contents(shard, view);
+            let contents = self.node.store.row_set_contents(shard, view);
             let (rows, mut bytes) =
                 (contents.usage.rows - contents.tombstones, contents.usage.bytes);
             let mut newest = contents.newest_event_time;
             if let Some(overlays) =
-                overlay.map(|overlay| self.node.store.view_contents(shard, overlay))
+                overlay.map(|overlay| self.node.store.row_set_contents(shard, overlay))
             {
                 (bytes, newest) =
                     (bytes + overlays.usage.bytes, newest.max(overlays.newest_event_time));
@@ -324,7 +320,7 @@ impl AdminHandler {
     /// Takes from each shard in proportion to its rows, so that the sample has all rows of a small view.
     async fn sample_rows(
         &self,
-        view: ViewId,
+        view: RowSetId,
         since_micros: u64,
         shards: &BTreeMap<ShardId, (NodeId, ShardCount)>,
     ) -> Result<Vec<u8>, ApiError> {
@@ -374,7 +370,7 @@ impl AdminHandler {
                 // A scan returns at least one record, so large rows use up the share of the next shards.
                 allowed_bytes += max_bytes;
                 if let Some(max_bytes @ 1..) = allowed_bytes.checked_sub(records.len()) {
-                    let scan = store.sample_view(shard, request.view, max_rows, since)?;
+                    let scan = store.sample_row_set(shard, request.view, max_rows, since)?;
                     let mut scan =
                         FeatureScan::new(scan, &store, shard, request.view, &catalog, now);
                     records.extend_from_slice(&scan.next_records(max_bytes)?.unwrap_or_default());

@@ -46,14 +46,14 @@ pub async fn run(node: Arc<Node>, writer: RestoreWriter) {
             if node.regional.status().is_leader { list_jobs(&node, &catalog) } else { Vec::new() };
         let mut earlier_checks = std::mem::take(&mut checks);
         for job in jobs {
-            let id = (job.view.view.id, job.version, job.origin);
+            let id = (job.view.definition.id, job.version, job.origin);
             let mut check =
                 earlier_checks.remove(&id).unwrap_or((Instant::now() + QUIET_PERIOD, QUIET_PERIOD));
             if check.0 <= Instant::now() {
                 if let Err(error) = job.run(&node, &writer, &catalog).await {
                     let error = error.context(format!(
                         "fill the new features of view {}",
-                        job.view.view.label()
+                        job.view.definition.label()
                     ));
                     tracing::warn!("{error:#}");
                     record_error(error);
@@ -72,7 +72,7 @@ fn list_jobs(node: &Node, catalog: &Catalog) -> Vec<FillJob> {
         (node.region.id(), node.clock().now().wall_millis(), Vec::new());
     let is_held = |view: &&Arc<CatalogView>| view.regions.contains(&own);
     for view in catalog.current_views().filter(is_held) {
-        let Some(aggregation) = &view.view.aggregation else { continue };
+        let Some(aggregation) = &view.definition.aggregation else { continue };
         let origins = catalog.registry().regions.values();
         for origin in origins.filter(|it| it.id == own || !it.state.holds_data()) {
             for (version, fills) in &aggregation.fills {
@@ -112,7 +112,7 @@ impl FillJob {
             }
         };
         if let Some(progress) = progress {
-            let (view, version, origin) = (self.view.view.id, self.version, self.origin);
+            let (view, version, origin) = (self.view.definition.id, self.version, self.origin);
             let request = RegistryRequest::RecordFill { view, version, origin, progress };
             outcome_to_revision(node.global.propose("atoll", None, request).await?)?;
         }

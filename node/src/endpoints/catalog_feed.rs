@@ -1,10 +1,11 @@
 //! Passes the newest definitions to the gateway. The node's shards receive them first, so that no
 //! write reaches a primary in this process with a schema that the primary does not know.
 
-use datapath::{catalog::GatewayCatalog, error::ApiError};
+use datapath::error::ApiError;
 use metadata::registry_client::RegistryClient;
 use proto::id::Revision;
-use runtime::workers::{Workers, record_error};
+use registry::Catalog;
+use runtime::workers::Workers;
 use shards::shard::LogThreadEvent;
 use std::{sync::Arc, time::Duration};
 use tokio::{
@@ -15,8 +16,8 @@ use tokio::{
 /// How long a caller that changed definitions waits until this node uses them.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The newest definitions, in the form that the gateway uses.
-pub struct CatalogFeed(watch::Receiver<Arc<GatewayCatalog>>);
+/// The newest definitions, once the node's shards have been given them.
+pub struct CatalogFeed(watch::Receiver<Arc<Catalog>>);
 
 impl CatalogFeed {
     /// Starts a task that passes each newer catalog of `global` to the shards and then to the
@@ -27,44 +28,36 @@ impl CatalogFeed {
         workers: &Workers,
     ) -> Result<Arc<Self>, ApiError> {
         let mut catalogs = global.catalogs();
-        let first = Arc::new(GatewayCatalog::from_registry(&catalogs.borrow_and_update())?);
+        let first = Arc::clone(&catalogs.borrow_and_update());
+        // No request could be routed before the cluster exists.
+        first.sharding()?;
         let (sender, receiver) = watch::channel(first);
         workers.spawn_consumer("catalog-feed", async move {
             while catalogs.changed().await.is_ok() {
                 let newest = Arc::clone(&catalogs.borrow_and_update());
-                let gateway_catalog = GatewayCatalog::from_registry(&newest);
-                if shard_events
-                    .send(LogThreadEvent::Catalog(newest))
-                    .await
-                    .is_err()
-                {
+                if shard_events.send(LogThreadEvent::Catalog(Arc::clone(&newest))).await.is_err() {
                     return;
                 }
-                match gateway_catalog {
-                    Ok(catalog) => drop(sender.send_replace(Arc::new(catalog))),
-                    // Requests continue with the previous definitions.
-                    Err(error) => { record_error(&error);
-tracing::error!(%error, "new definitions cannot be read; requests continue with the previous ones"); }
-                }
+                sender.send_replace(newest);
             }
         });
         Ok(Arc::new(Self(receiver)))
     }
 
     /// Subscribes to the newest definitions.
-    pub fn subscribe(&self) -> watch::Receiver<Arc<GatewayCatalog>> {
+    pub fn subscribe(&self) -> watch::Receiver<Arc<Catalog>> {
         self.0.clone()
     }
 
     /// The newest definitions.
-    pub fn current(&self) -> Arc<GatewayCatalog> {
+    pub fn current(&self) -> Arc<Catalog> {
         Arc::clone(&self.0.borrow())
     }
 
     /// Waits until this process answers requests with `revision` or a newer one.
     pub async fn wait_for_revision(&self, revision: Revision) {
         let mut catalogs = self.0.clone();
-        let newer = catalogs.wait_for(|catalog| catalog.revision >= revision);
+        let newer = catalogs.wait_for(|catalog| catalog.revision() >= revision);
         // The change is committed in any case; a node that lags behind uses it a little later.
         let _ = timeout(APPLY_TIMEOUT, newer).await;
     }

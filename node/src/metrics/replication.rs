@@ -138,14 +138,14 @@ fn encode_record_counts(
         encoder.encode_descriptor("atoll_merge_conflicts", help, None, MetricType::Counter)?;
     let mut all_conflicts: BTreeMap<_, u64> = catalog
         .views()
-        .map(|view| view.view.label())
+        .map(|view| view.definition.label())
         .filter(|_| catalog.registry().regions.len() > 1)
         .map(|view| (view, 0))
         .collect();
     for (view, cells) in &counts.conflicts {
         let catalog_view = catalog.view_or_successor(*view);
-        let label =
-            catalog_view.map_or_else(|| view.to_string(), |catalog_view| catalog_view.view.label());
+        let label = catalog_view
+            .map_or_else(|| view.to_string(), |catalog_view| catalog_view.definition.label());
         *all_conflicts.entry(label).or_default() += cells;
     }
     for (label, cells) in all_conflicts {
@@ -168,7 +168,7 @@ mod tests {
     use super::*;
     use crate::admin::OutboxBacklog;
     use prometheus_client::{encoding::text, registry::Registry as Metrics};
-    use proto::id::{ResidencyId, ShardId, ViewId};
+    use proto::id::{ResidencyId, RowSetId, ShardId};
     use std::time::Duration;
 
     #[derive(Debug)]
@@ -192,7 +192,7 @@ mod tests {
         let mut metrics = Metrics::default();
         let counts = ReplicationCounts {
             records: [((RegionId(2), RecordOutcome::Duplicate), 3)].into(),
-            conflicts: [(ViewId(7), 5)].into(),
+            conflicts: [(RowSetId(7), 5)].into(),
         };
         metrics.register_collector(Box::new(ReplicationSample(report, counts)));
         let mut text = String::new();

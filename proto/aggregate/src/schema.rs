@@ -15,7 +15,7 @@ use crate::{
     window::Window,
 };
 use proto::{
-    id::{FeatureId, SchemaVersion, ViewId},
+    id::{FeatureId, RowSetId, SchemaVersion},
     schema::{Column, RowSchema},
     time::EventTime,
     types::{FeatureType, ScalarType},
@@ -324,7 +324,7 @@ impl AggregateSchema {
     }
 
     /// The schema of the computed features. No row is stored in it.
-    pub fn feature_schema(&self, view: ViewId, version: SchemaVersion) -> RowSchema {
+    pub fn feature_schema(&self, view: RowSetId, version: SchemaVersion) -> RowSchema {
         RowSchema::new(
             view,
             version,

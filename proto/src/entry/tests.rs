@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{
-    id::{FeatureId, SchemaVersion, ViewId},
+    id::{FeatureId, RowSetId, SchemaVersion},
     record::{RecordKind, encode, seal},
     row::{Cell, CellValue, Row},
     schema::{Column, RowSchema},
@@ -31,7 +31,7 @@ fn header() -> EntryHeader {
 
 fn record(key: &[u8]) -> Vec<u8> {
     let schema =
-        RowSchema::new(ViewId(1), SchemaVersion(1), vec![Column::new("int32".parse().unwrap())]);
+        RowSchema::new(RowSetId(1), SchemaVersion(1), vec![Column::new("int32".parse().unwrap())]);
     let version = CellVersion {
         event_time: EventTime::saturating(5),
         write_time: Hlc(6),

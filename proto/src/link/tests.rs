@@ -6,8 +6,8 @@ use crate::{
     entry::{EntryBuilder, EntryHeader, EntryKind, EntryView},
     hlc::Hlc,
     id::{
-        Epoch, FeatureId, Incarnation, NodeId, Position, ProcessRunId, SchemaVersion, Sequence,
-        ViewId,
+        Epoch, FeatureId, Incarnation, NodeId, Position, ProcessRunId, RowSetId, SchemaVersion,
+        Sequence,
     },
     record::{RecordKind, encode, seal},
     request::{RequestId, RequestPartNumber},
@@ -41,7 +41,7 @@ fn header(kind: EntryKind) -> EntryHeader {
 
 fn record(kind: RecordKind, key: &[u8]) -> Vec<u8> {
     let column = Column::new("int32".parse().unwrap());
-    let schema = RowSchema::new(ViewId(1), SchemaVersion(1), vec![column]);
+    let schema = RowSchema::new(RowSetId(1), SchemaVersion(1), vec![column]);
     let version = CellVersion {
         event_time: EventTime::saturating(5),
         write_time: Hlc(6),

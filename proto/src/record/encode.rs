@@ -442,7 +442,7 @@ fn write_header(
     let flags = layout.flags | if layout.deletion.is_some() { FLAG_DELETION } else { 0 };
     let mut header = [0; HEADER_BYTES];
     header[4..8].copy_from_slice(&(record_length as u32).to_le_bytes());
-    header[8..12].copy_from_slice(&schema.view().0.to_le_bytes());
+    header[8..12].copy_from_slice(&schema.row_set().0.to_le_bytes());
     header[12..14].copy_from_slice(&schema.version().0.to_le_bytes());
     header[14..16].copy_from_slice(&[layout.kind as u8, flags]);
     header[16..24].copy_from_slice(&event_time.micros().to_le_bytes());

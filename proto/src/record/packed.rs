@@ -28,7 +28,7 @@ pub fn pack(record: &RecordView<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(&version.write_time.0.to_le_bytes());
     put_varint(u64::from(bytes[15]) << 3 | record.kind() as u64, out);
     put_varint((body.len() as u64) << 1 | u64::from(omits_zeros), out);
-    put_varint(record.view().0.into(), out);
+    put_varint(record.row_set().0.into(), out);
     put_varint(record.schema_version().0.into(), out);
     put_difference(version.event_time.micros(), version.write_time.event_time().micros(), out);
     put_varint(record.position().0, out);
@@ -48,7 +48,7 @@ pub fn pack(record: &RecordView<'_>, out: &mut Vec<u8>) {
 pub fn unpack(reader: &mut ByteReader<'_>, out: &mut Vec<u8>) -> Result<(), DecodeError> {
     let (crc, write_time) = (reader.u32()?, Hlc(reader.u64()?));
     let (flags_and_kind, body_field) = (reader.varint_as::<u16>()?, reader.varint_as::<u32>()?);
-    let (view, schema_version) = (reader.varint_as::<u32>()?, reader.varint_as::<u16>()?);
+    let (row_set, schema_version) = (reader.varint_as::<u32>()?, reader.varint_as::<u16>()?);
     let event_micros = reader.difference(write_time.event_time().micros())?;
     let (position, origin) = (reader.varint()?, reader.varint_as::<u16>()?);
     let [key_length, extra_versions, columns] =
@@ -70,7 +70,7 @@ pub fn unpack(reader: &mut ByteReader<'_>, out: &mut Vec<u8>) -> Result<(), Deco
     let mut header = [0; HEADER_BYTES];
     header[..4].copy_from_slice(&crc.to_le_bytes());
     header[4..8].copy_from_slice(&(length as u32).to_le_bytes());
-    header[8..12].copy_from_slice(&view.to_le_bytes());
+    header[8..12].copy_from_slice(&row_set.to_le_bytes());
     header[12..14].copy_from_slice(&schema_version.to_le_bytes());
     header[14..16].copy_from_slice(&[flags_and_kind as u8 & 7, flags]);
     header[16..24].copy_from_slice(&event_micros.to_le_bytes());

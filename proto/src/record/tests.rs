@@ -7,7 +7,7 @@ use super::{
 use crate::{
     codec::ByteReader,
     hlc::Hlc,
-    id::{FeatureId, Position, RegionId, SchemaVersion, SourceId, ViewId},
+    id::{FeatureId, Position, RegionId, RowSetId, SchemaVersion, SourceId},
     row::{Cell, CellValue, EventWriter, PartialAggregate, RegionalValue, Row},
     schema::{Column, Combine, RowSchema},
     time::EventTime,
@@ -24,7 +24,7 @@ const TYPES: [&str; 8] =
 fn schema() -> RowSchema {
     let mut columns: Vec<_> = TYPES.iter().map(|ty| Column::new(ty.parse().unwrap())).collect();
     columns[7].combine = Combine::Sum;
-    RowSchema::new(ViewId(9), SchemaVersion(2), columns)
+    RowSchema::new(RowSetId(9), SchemaVersion(2), columns)
 }
 
 fn version(event: u64, write: u64, origin: u16) -> CellVersion {
@@ -55,8 +55,8 @@ fn check_round_trip(row: &Row) {
     view.verify().unwrap();
     assert_eq!(view.to_row(&schema()).unwrap(), *row);
     assert_eq!(
-        (view.key(), view.view(), view.position()),
-        (&b"key"[..], ViewId(9), Position(0x1234_5678_9abc))
+        (view.key(), view.row_set(), view.position()),
+        (&b"key"[..], RowSetId(9), Position(0x1234_5678_9abc))
     );
     assert_eq!(Some(view.version()), row.version());
     assert_eq!(view.deletion(), row.deletion);
@@ -112,7 +112,7 @@ fn record_format_matches_the_golden_file() {
 
 #[test]
 fn partial_aggregates_survive_a_round_trip_and_only_a_new_one_gets_the_write_time() {
-    let schema = RowSchema::for_aggregates(ViewId(1), SchemaVersion(1));
+    let schema = RowSchema::for_aggregates(RowSetId(1), SchemaVersion(1));
     let row = |newest| {
         let partial = |writer, version, bytes: &'static [u8]| PartialAggregate {
             writer,
@@ -150,8 +150,11 @@ fn packed_form_matches_the_golden_file_and_no_flipped_bit_yields_another_record(
 
 #[test]
 fn row_with_every_feature_and_one_version_is_full() {
-    let full_schema =
-        RowSchema::new(ViewId(1), SchemaVersion(1), vec![Column::new("bool".parse().unwrap()); 2]);
+    let full_schema = RowSchema::new(
+        RowSetId(1),
+        SchemaVersion(1),
+        vec![Column::new("bool".parse().unwrap()); 2],
+    );
     let mut row = Row::default();
     row.set(FeatureId(0), latest(version(1, 1, 1), value(&[1])));
     let is_full = |row: &Row| {
@@ -195,7 +198,7 @@ fn write_time_is_set_in_every_version_without_one() {
 #[test]
 fn record_can_have_more_than_255_versions() {
     let columns = vec![Column::new("bool".parse().unwrap()); 600];
-    let schema = RowSchema::new(ViewId(1), SchemaVersion(1), columns);
+    let schema = RowSchema::new(RowSetId(1), SchemaVersion(1), columns);
     let mut row = Row::default();
     for feature in 0..600 {
         row.set(FeatureId(feature), latest(version(u64::from(feature), 1, 1), value(&[1])));
@@ -264,7 +267,7 @@ proptest! {
     #[test]
     fn cells_of_one_version_are_encoded_like_their_row(values in written_values()) {
         let columns = schema().columns()[..7].to_vec();
-        let schema = RowSchema::new(ViewId(9), SchemaVersion(2), columns);
+        let schema = RowSchema::new(RowSetId(9), SchemaVersion(2), columns);
         let version = CellVersion { write_time: UNKNOWN_WRITE_TIME, ..version(200, 0, 1) };
         let features = (0..).map(FeatureId).zip(&values);
         let cells = features.filter_map(|(feature, value)| Some((feature, value.as_ref()?)));

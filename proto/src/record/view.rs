@@ -7,7 +7,7 @@ use super::{
 use crate::{
     codec::{DecodeError, array_at},
     hlc::Hlc,
-    id::{Position, RegionId, SchemaVersion, ViewId},
+    id::{Position, RegionId, RowSetId, SchemaVersion},
     key::KeyHash,
     limits::ROW_BYTES,
     schema::RowSchema,
@@ -83,8 +83,8 @@ impl<'a> RecordView<'a> {
 
     /// The view to which the row belongs.
     #[inline]
-    pub fn view(&self) -> ViewId {
-        ViewId(u32::from_le_bytes(array_at(self.bytes, 8)))
+    pub fn row_set(&self) -> RowSetId {
+        RowSetId(u32::from_le_bytes(array_at(self.bytes, 8)))
     }
 
     /// The schema version of the cells.
@@ -134,7 +134,7 @@ impl<'a> RecordView<'a> {
     /// The hash under which an index stores the row.
     #[inline]
     pub fn index_hash(&self) -> u64 {
-        KeyHash::from_canonical(self.key()).with_view(self.view())
+        KeyHash::from_canonical(self.key()).with_row_set(self.row_set())
     }
 
     #[inline]

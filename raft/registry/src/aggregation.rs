@@ -19,7 +19,7 @@ use aggregate::{
 };
 use jiff::Timestamp;
 use proto::{
-    id::{FeatureId, SchemaVersion, SourceId, ViewId},
+    id::{FeatureId, RowSetId, SchemaVersion, SourceId},
     name::{EVENT_TIME, Name},
     reason::{ErrorReason, RequestError},
     source::{FieldFilter, FilterValue, MissingHandling, NullHandling, TombstoneHandling},
@@ -118,8 +118,8 @@ fn fields_schema(generator: &mut SchemaGenerator) -> Schema {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Aggregation {
     pub events: EventsDefinition,
-    /// The id under which the overlays are stored. The bases have the id of the view, which is smaller.
-    pub overlay: ViewId,
+    /// The row set of the overlays. The bases are the view's first generation, whose id is smaller.
+    pub overlay: RowSetId,
     #[serde(default, skip_serializing_if = "FloatSums::is_plain")]
     pub float_sums: FloatSums,
     /// How long a row is stored after it was written.
@@ -148,7 +148,7 @@ pub struct Aggregation {
 pub struct ViewAggregates {
     pub schema: Arc<AggregateSchema>,
     /// See [`Aggregation::overlay`].
-    pub overlay: ViewId,
+    pub overlay: RowSetId,
 }
 
 /// How a feature of an aggregate view is computed.

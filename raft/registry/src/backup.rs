@@ -158,7 +158,8 @@ impl Registry {
                 })
         });
         let generations = self.generations.iter().all(|(view, generations)| {
-            self.views.contains_key(view) && generations.stored().all(|id| id < self.next_ids.view)
+            self.views.contains_key(view)
+                && generations.stored().all(|id| id < self.next_ids.row_set())
         });
         let last = self.projects.keys().last();
         entities

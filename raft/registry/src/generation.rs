@@ -1,12 +1,12 @@
 //! Replaces all rows of a view at one moment, and undoes that.
 //!
-//! A *generation* is one set of a view's rows. It has a [`ViewId`] of its own, so stores, links and backups treat it
-//! as they treat a view. The first one has the id of the view. A replacement writes a new generation, and one change of
+//! A *generation* is one set of a view's rows. It has a [`RowSetId`] of its own, so stores, links and backups need to
+//! know nothing about replacements. A replacement writes a new generation, and one change of
 //! the registry *switches* to it. `docs/explanation/replacing-a-view.md` has the whole protocol.
 
 use super::state::{Registry, View};
 use proto::{
-    id::{RegionId, Revision, ViewId},
+    id::{RegionId, Revision, RowSetId, ViewId},
     reason::{ErrorReason, RequestError},
     schema::Combine,
 };
@@ -39,7 +39,7 @@ pub struct Generations {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Switch {
-    pub generation: ViewId,
+    pub generation: RowSetId,
     /// Zero for the generation with which the view, or the restored cluster, began.
     pub at_millis: u64,
     pub revision: Revision,
@@ -61,7 +61,7 @@ pub struct RetiredGeneration {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Replacement {
-    pub generation: ViewId,
+    pub generation: RowSetId,
     /// The revision that began it.
     pub revision: Revision,
     /// It is abandoned if its job does not renew it for this long.
@@ -76,16 +76,16 @@ pub enum GenerationChange {
         lease_millis: u64,
     },
     Renew {
-        generation: ViewId,
+        generation: RowSetId,
     },
     /// Switches to the replacement. The proposer has checked that all regions have its rows.
     Complete {
-        generation: ViewId,
+        generation: RowSetId,
         complete_at_millis: u64,
     },
     /// Drops the replacement, if it is still in progress.
     Cancel {
-        generation: ViewId,
+        generation: RowSetId,
     },
     Undo,
     /// Drops what has expired.
@@ -95,13 +95,13 @@ pub enum GenerationChange {
 }
 
 impl Switch {
-    const fn initial(generation: ViewId) -> Self {
+    const fn initial(generation: RowSetId) -> Self {
         Self { generation, at_millis: 0, revision: Revision(0), complete_at_millis: None }
     }
 }
 
 impl Generations {
-    const fn new(generation: ViewId) -> Self {
+    const fn new(generation: RowSetId) -> Self {
         let current = Switch::initial(generation);
         Self { current, earlier: Vec::new(), retired: Vec::new(), replacement: None }
     }
@@ -112,7 +112,7 @@ impl Generations {
     }
 
     /// The generations whose rows are stored, beginning with the current one.
-    pub fn stored(&self) -> impl Iterator<Item = ViewId> {
+    pub fn stored(&self) -> impl Iterator<Item = RowSetId> {
         let retired = self.retired.iter().map(|it| it.switch.generation);
         let replacement = self.replacement.map(|it| it.generation);
         [self.current.generation].into_iter().chain(replacement).chain(retired)
@@ -124,7 +124,7 @@ impl Generations {
     }
 
     /// The generation that was served at a time. For a time before the first known switch, it is that of this switch.
-    pub fn served_at(&self, millis: u64) -> ViewId {
+    pub fn served_at(&self, millis: u64) -> RowSetId {
         let first = self.earlier.first().unwrap_or(&self.current);
         self.switches().rfind(|it| it.at_millis <= millis).unwrap_or(first).generation
     }
@@ -160,8 +160,19 @@ impl Generations {
 
 impl Registry {
     /// The generation of a view that lookups read.
-    pub fn current_generation(&self, view: ViewId) -> ViewId {
-        self.generations.get(&view).map_or(view, |it| it.current.generation)
+    pub fn current_generation(&self, view: ViewId) -> RowSetId {
+        self.generations.get(&view).map_or(view.first_generation(), |it| it.current.generation)
+    }
+
+    /// All row sets that are stored for a view: its generations, beginning with the current one, and
+    /// the overlays of an aggregate view.
+    pub fn row_sets(&self, view: &View) -> Vec<RowSetId> {
+        let mut row_sets = match self.generations.get(&view.id) {
+            Some(generations) => generations.stored().collect(),
+            None => vec![view.id.first_generation()],
+        };
+        row_sets.extend(view.aggregation.as_ref().map(|aggregation| aggregation.overlay));
+        row_sets
     }
 
     /// The views that need [`GenerationChange::Expire`].
@@ -211,8 +222,10 @@ impl Registry {
         }
         let removed = || RequestError::new(ErrorReason::UnknownView, "the view was removed");
         let view = Arc::clone(self.views.get(&id).ok_or_else(removed)?);
-        let before =
-            self.generations.get(&id).map_or(Generations::new(id), |it| Generations::clone(it));
+        let before = self
+            .generations
+            .get(&id)
+            .map_or(Generations::new(id.first_generation()), |it| Generations::clone(it));
         let (mut generations, revision) = (before.clone(), Revision(self.revision.0 + 1));
         let label = view.label();
         let action = match change {
@@ -221,9 +234,8 @@ impl Registry {
                 if generations.replacement.is_some_and(|it| it.expires_at_millis > now_millis) {
                     return Err(being_replaced_error(&label, "a second replacement has to wait"));
                 }
-                let (generation, lease_millis) =
-                    (self.next_ids.view, lease_millis.min(MAX_LEASE_MILLIS));
-                self.next_ids.view = ViewId(generation.0 + 1);
+                let generation = self.next_ids.take_row_set();
+                let lease_millis = lease_millis.min(MAX_LEASE_MILLIS);
                 let expires_at_millis = now_millis + lease_millis;
                 generations.replacement =
                     Some(Replacement { generation, revision, lease_millis, expires_at_millis });
@@ -286,7 +298,7 @@ impl Registry {
         if generations == before {
             return Ok(Vec::new());
         }
-        if generations == Generations::new(id) {
+        if generations == Generations::new(id.first_generation()) {
             self.generations.remove(&id);
         } else {
             self.generations.insert(id, Arc::new(generations));

@@ -26,8 +26,8 @@ use super::{
 use proto::{
     format::ClusterFormat,
     id::{
-        EntityId, FeatureId, ProjectId, RegionId, ResidencyId, Revision, SchemaVersion, ServiceId,
-        SourceId, ViewId,
+        EntityId, FeatureId, ProjectId, RegionId, ResidencyId, Revision, RowSetId, SchemaVersion,
+        ServiceId, SourceId, ViewId,
     },
     name::Name,
     schema::{Column, Combine, RowSchema},
@@ -117,11 +117,26 @@ pub struct Registry {
 pub struct NextIds {
     pub project: ProjectId,
     pub entity: EntityId,
+    /// Row sets take their ids from this counter too; see [`ViewId::first_generation`].
     pub view: ViewId,
     pub service: ServiceId,
     pub source: SourceId,
     pub residency: ResidencyId,
     pub region: RegionId,
+}
+
+impl NextIds {
+    /// The id that the next row set will get. All smaller ones have been assigned.
+    pub const fn row_set(&self) -> RowSetId {
+        self.view.first_generation()
+    }
+
+    /// Assigns an id to a later generation of a view, or to the overlays of an aggregate view.
+    pub(super) const fn take_row_set(&mut self) -> RowSetId {
+        let id = self.row_set();
+        self.view.0 += 1;
+        id
+    }
 }
 
 impl Default for NextIds {
@@ -396,6 +411,11 @@ pub enum PreviousObject {
 }
 
 impl Entity {
+    /// Whether all join keys, in their order, determine the shard.
+    pub fn is_sharded_by_whole_key(&self) -> bool {
+        self.shard_by.iter().copied().map(usize::from).eq(0..self.keys.len())
+    }
+
     /// Its name in files; `None` for [`NO_ENTITY`].
     pub fn declared_name(&self) -> Option<&Name> {
         (!self.keys.is_empty()).then_some(&self.name)
@@ -445,19 +465,19 @@ impl View {
 
     /// The stored columns of a schema version. New features are added at the end, so these are the
     /// first ones.
-    pub fn row_schema(&self, version: SchemaVersion) -> RowSchema {
+    pub fn row_schema(&self, row_set: RowSetId, version: SchemaVersion) -> RowSchema {
         if self.aggregation.is_some() {
-            return RowSchema::for_aggregates(self.id, version);
+            return RowSchema::for_aggregates(row_set, version);
         }
         let columns = self.features.iter().map_while(|feature| {
             feature.type_at(version).map(|ty| Column { ty, combine: feature.combine })
         });
-        RowSchema::new(self.id, version, columns.collect())
+        RowSchema::new(row_set, version, columns.collect())
     }
 
     /// The schemas of all versions, starting with version 1.
-    pub fn row_schemas(&self) -> impl Iterator<Item = RowSchema> + '_ {
-        (1..=self.schema.0).map(|version| self.row_schema(SchemaVersion(version)))
+    pub fn row_schemas(&self, row_set: RowSetId) -> impl Iterator<Item = RowSchema> + '_ {
+        (1..=self.schema.0).map(move |version| self.row_schema(row_set, SchemaVersion(version)))
     }
 
     /// How long the view keeps rows after their event time: its TTL plus `purge_after`. None if it

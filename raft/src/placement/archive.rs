@@ -2,7 +2,7 @@
 //! numbers the batches that wait for their tables. `docs/explanation/history.md` has the whole protocol.
 
 use super::{command::PlacementError, state::ShardConfig};
-use proto::id::{Epoch, Incarnation, NodeId, Position, RegionId, ShardId, ViewId};
+use proto::id::{Epoch, Incarnation, NodeId, Position, RegionId, RowSetId, ShardId, ViewId};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -46,7 +46,7 @@ pub struct ArchivePosition {
     pub complete_through_millis: u64,
     /// The views whose tables lack earlier changes. They need a baseline once they have a history.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub skipped_views: BTreeSet<ViewId>,
+    pub skipped_views: BTreeSet<RowSetId>,
     /// The nodes whose replicas were in sync at the position, and so have the log after it. A replica that
     /// joined later may have begun with a snapshot.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
@@ -87,7 +87,7 @@ pub enum ArchiveCommand {
     RefuseBefore { millis: u64 },
     /// Files of these views were found missing while `batch` was published, so they need a baseline.
     /// Refused if that batch no longer waits: the proposer may have found files that were cleaned up.
-    Rebuild { views: BTreeSet<ViewId>, batch: u64 },
+    Rebuild { views: BTreeSet<RowSetId>, batch: u64 },
 }
 
 impl Archive {
@@ -162,7 +162,7 @@ impl Archive {
         self.waiting.insert(self.last_batch, batch);
     }
 
-    fn require_baselines(&mut self, views: &BTreeSet<ViewId>) {
+    fn require_baselines(&mut self, views: &BTreeSet<RowSetId>) {
         for position in self.positions.values_mut() {
             position.skipped_views.extend(views);
             position.complete_through_millis = 0;
@@ -246,7 +246,7 @@ mod tests {
     #[test]
     fn lost_table_makes_the_archive_incomplete_unless_the_report_is_outdated() {
         let archive = &mut Archive::default();
-        let rebuild = |batch| ArchiveCommand::Rebuild { views: [ViewId(5)].into(), batch };
+        let rebuild = |batch| ArchiveCommand::Rebuild { views: [RowSetId(5)].into(), batch };
         for command in [batch(0, None, at(7)), batch(1, None, at(3)), published(2)] {
             execute(archive, command).unwrap();
         }
@@ -256,7 +256,7 @@ mod tests {
             execute(archive, command).unwrap();
         }
         assert_eq!(archive.published_through_millis, 0);
-        assert_eq!(archive.positions[&ShardId(0)].skipped_views, [ViewId(5)].into());
+        assert_eq!(archive.positions[&ShardId(0)].skipped_views, [RowSetId(5)].into());
         assert!(execute(archive, batch(0, Some(7), at(9))).is_err(), "it lacks the baseline");
     }
 }

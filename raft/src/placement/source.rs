@@ -4,7 +4,7 @@
 //! A partition belongs to a shard, and the shard's primary reads it under the shard's fencing token.
 //! Decision 0120 explains why that suffices.
 
-use proto::id::{Epoch, Incarnation, SourceId, SourcePartition, ViewId};
+use proto::id::{Epoch, Incarnation, RowSetId, SourceId, SourcePartition};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -69,10 +69,10 @@ pub struct SourceCheckpoint {
     /// For each view, the features whose fields the records' schemas had, as a bit set. A field that
     /// leaves the schema is therefore noticed after a restart too.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub seen_features: BTreeMap<ViewId, Vec<u64>>,
+    pub seen_features: BTreeMap<RowSetId, Vec<u64>>,
     /// The views whose change events have shown that their table logs all columns of a deleted row.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub whole_rows: BTreeSet<ViewId>,
+    pub whole_rows: BTreeSet<RowSetId>,
     /// Set if the records were read as events.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub events: Option<EventPass>,
@@ -82,14 +82,14 @@ pub struct SourceCheckpoint {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EventPass {
-    pub views: BTreeSet<ViewId>,
+    pub views: BTreeSet<RowSetId>,
     /// See [`Placement::incarnations`](super::Placement::incarnations).
     pub incarnations: u64,
 }
 
 impl EventPass {
     /// Whether the views have all events that an earlier pass has read. Those of `future_views` all come later.
-    pub fn continues(&self, earlier: &Self, future_views: &BTreeSet<ViewId>) -> bool {
+    pub fn continues(&self, earlier: &Self, future_views: &BTreeSet<RowSetId>) -> bool {
         self.incarnations == earlier.incarnations
             && self.views.difference(&earlier.views).all(|view| future_views.contains(view))
     }

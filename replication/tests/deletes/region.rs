@@ -4,7 +4,7 @@ use super::simulation::MAX_LATENESS;
 use crate::rng::Rng;
 use proto::{
     hlc::Hlc,
-    id::{RegionId, SchemaVersion, ViewId},
+    id::{RegionId, RowSetId, SchemaVersion},
     merge::merge,
     row::Row,
     schema::{Column, Combine, RowSchema},
@@ -18,7 +18,7 @@ pub const KEYS: u8 = 4;
 static SCHEMA: LazyLock<RowSchema> = LazyLock::new(|| {
     let latest = Column::new("int64".parse().expect("it is a type"));
     let sum = Column { combine: Combine::Sum, ..latest };
-    RowSchema::new(ViewId(1), SchemaVersion(1), vec![latest, latest, sum])
+    RowSchema::new(RowSetId(1), SchemaVersion(1), vec![latest, latest, sum])
 });
 
 /// The durable state of a region.

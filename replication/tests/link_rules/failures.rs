@@ -3,7 +3,7 @@
 use super::harness::{
     LinkHarness, WALL_MILLIS, applied_positions, entry_of, stream_position, write,
 };
-use proto::{entry::EntryKind, hlc::Hlc, id::ViewId};
+use proto::{entry::EntryKind, hlc::Hlc, id::RowSetId};
 use replication::link::{
     AppliedWatermark, BlockReason, LinkEffect, LinkEvent, LinkState, ReadStart,
 };
@@ -171,7 +171,7 @@ fn recreated_transport_is_read_from_its_beginning() {
 fn entry_that_cannot_be_applied_blocks_the_link_and_all_later_entries() {
     let mut harness = LinkHarness::committed_through(stream_position(1, 3));
     harness.catch_up();
-    let block_reason = BlockReason::UnknownView(ViewId(6));
+    let block_reason = BlockReason::UnknownView(RowSetId(6));
     assert_eq!(harness.receive_entry(&write(1, 4), Some(block_reason)), []);
     assert_eq!(
         (harness.link.state(), harness.staleness()),
@@ -188,7 +188,7 @@ fn entry_that_cannot_be_applied_blocks_the_link_and_all_later_entries() {
 #[test]
 fn duplicate_with_a_block_reason_does_not_block_the_link() {
     let mut harness = LinkHarness::committed_through(stream_position(1, 3));
-    harness.receive_entry(&write(1, 3), Some(BlockReason::UnknownView(ViewId(6))));
+    harness.receive_entry(&write(1, 3), Some(BlockReason::UnknownView(RowSetId(6))));
     assert_eq!(harness.link.state(), LinkState::Replay);
 }
 

@@ -136,7 +136,7 @@ impl LinkSimulation {
             Ok(LinkRecord::Entry(entry)) => {
                 let until = self.schema_unknown_until.get(&(origin_id, entry.stream_position()));
                 let is_unknown = until.is_some_and(|until| *until > self.now);
-                let view = proto::id::ViewId(1);
+                let view = proto::id::RowSetId(1);
                 let block_reason = is_unknown.then_some(BlockReason::UnknownView(view));
                 let event = LinkEvent::Entry { entry, position, block_reason };
                 self.step_link(region, process_run, origin_id, event)

@@ -6,8 +6,8 @@ use proto::{
     entry::{EntryBuilder, EntryHeader, EntryKind},
     hlc::Hlc,
     id::{
-        ClusterId, Epoch, FeatureId, Position, RegionId, ResidencyId, SchemaVersion, ShardId,
-        StreamId, ViewId,
+        ClusterId, Epoch, FeatureId, Position, RegionId, ResidencyId, RowSetId, SchemaVersion,
+        ShardId, StreamId,
     },
     link::LinkEntry,
     record::{RecordKind, encode, seal},
@@ -51,7 +51,7 @@ pub fn version(event_time_micros: u64, write_time: Hlc, origin: RegionId) -> Cel
 
 fn record(key: u8, version: CellVersion) -> Vec<u8> {
     let column = Column::new("bool".parse().expect("bool is a type"));
-    let schema = RowSchema::new(ViewId(1), SchemaVersion(1), vec![column]);
+    let schema = RowSchema::new(RowSetId(1), SchemaVersion(1), vec![column]);
     let mut row = Row::default();
     let content = CellValue::Value(vec![1].into());
     row.set(FeatureId(0), Cell::Latest { version, content });

@@ -8,7 +8,7 @@ use super::{
 use bytes::Bytes;
 use proto::{
     hlc::Hlc,
-    id::{FeatureId, RegionId, ResidencyId, Revision, SchemaVersion, ViewId},
+    id::{FeatureId, RegionId, ResidencyId, Revision, RowSetId, SchemaVersion},
     record::{RecordKind, UNKNOWN_WRITE_TIME, UnsealedRecord, encode},
     request::{RequestFingerprint, RequestId, RequestPartNumber, RowSummary},
     row::{Cell, CellValue, Row},
@@ -130,7 +130,7 @@ impl ReplicaSimulation {
 
 fn row() -> UnsealedRecord {
     let column = Column::new("int32".parse().expect("int32 is a type"));
-    let schema = RowSchema::new(ViewId(1), SchemaVersion(1), vec![column]);
+    let schema = RowSchema::new(RowSetId(1), SchemaVersion(1), vec![column]);
     let mut row = Row::default();
     let version = CellVersion {
         event_time: EventTime::saturating(0),

@@ -362,7 +362,7 @@ fn row() -> UnsealedRecord {
 
 pub fn padded_row(bytes: usize) -> UnsealedRecord {
     use proto::{
-        id::{FeatureId, SchemaVersion, ViewId},
+        id::{FeatureId, RowSetId, SchemaVersion},
         record::{RecordKind, UNKNOWN_WRITE_TIME, encode},
         row::{Cell, CellValue, Row},
         schema::{Column, RowSchema},
@@ -370,7 +370,7 @@ pub fn padded_row(bytes: usize) -> UnsealedRecord {
         version::CellVersion,
     };
     let column = Column::new("bytes".parse().expect("the type exists"));
-    let schema = RowSchema::new(ViewId(1), SchemaVersion(1), vec![column]);
+    let schema = RowSchema::new(RowSetId(1), SchemaVersion(1), vec![column]);
     let version = CellVersion {
         event_time: EventTime::saturating(0),
         write_time: UNKNOWN_WRITE_TIME,

@@ -5,7 +5,7 @@ use super::token::ObservedPositions;
 use crate::history::CellBytes;
 use proto::{
     hlc::Hlc,
-    id::{FeatureId, RegionId, SchemaVersion, ViewId},
+    id::{FeatureId, RegionId, RowSetId, SchemaVersion},
     merge::merge,
     row::{Cell, CellValue, Row},
     schema::{Column, RowSchema},
@@ -56,7 +56,7 @@ impl WriteOrderRule {
     /// `clock_tolerance_micros` microseconds.
     pub fn for_column(column: Column, clock_tolerance_micros: u64) -> Self {
         Self {
-            schema: RowSchema::new(ViewId(0), SchemaVersion(1), vec![column]),
+            schema: RowSchema::new(RowSetId::NONE, SchemaVersion(1), vec![column]),
             clock_tolerance_micros,
         }
     }

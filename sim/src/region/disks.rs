@@ -125,7 +125,7 @@ fn digest_rows(store: &Arc<Store>, shard: ShardId) -> Result<(u64, u64), store::
         for row in rows.iter() {
             let record = row.expect("the store just encoded the row");
             if !record.kind().is_tombstone() {
-                let key = (record.view(), record.key().to_vec());
+                let key = (record.row_set(), record.key().to_vec());
                 rows_by_key.insert(key, (record.crc(), record.position()));
             }
         }

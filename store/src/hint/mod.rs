@@ -26,7 +26,7 @@ use bytes::Bytes;
 use proto::{
     entry::{EntryHead, EntryHeader, EntryKind},
     hlc::Hlc,
-    id::{Position, ShardId, ViewId},
+    id::{Position, RowSetId, ShardId},
     record::RecordView,
     time::EventTime,
 };
@@ -47,7 +47,7 @@ pub(crate) struct HintEntry {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct HintRow {
     pub(crate) shard: ShardId,
-    pub(crate) view: ViewId,
+    pub(crate) row_set: RowSetId,
     pub(crate) hash: u64,
     pub(crate) location: RecordLocation,
     pub(crate) event_time: EventTime,
@@ -136,7 +136,7 @@ impl HintRow {
     ) -> Self {
         Self {
             shard,
-            view: record.view(),
+            row_set: record.row_set(),
             hash,
             location,
             event_time: record.version().event_time,

@@ -2,10 +2,10 @@
 //!
 //! ```text
 //! varint: length / 4 × 8 + flags × 2 + whether a run begins |
-//! only where a run begins: view, position − previous position, offset − end of the previous record |
+//! only where a run begins: row set, position − previous position, offset − end of the previous record |
 //! event time − previous event time | hash 8 | key check 2
 //! ```
-//! The records of a run have the same view and position, and follow each other without a gap.
+//! The records of a run have the same row set and position, and follow each other without a gap.
 
 use super::HintRow;
 use crate::index_entry::{
@@ -13,14 +13,14 @@ use crate::index_entry::{
 };
 use proto::{
     codec::{ByteReader, DecodeError, put_difference, put_varint},
-    id::{Position, ShardId, ViewId},
+    id::{Position, RowSetId, ShardId},
     time::EventTime,
 };
 
 /// What a row is compared with.
 #[derive(Default)]
 struct PreviousRow {
-    view: u32,
+    row_set: u32,
     position: u64,
     end: u64,
     event_micros: u64,
@@ -29,7 +29,7 @@ struct PreviousRow {
 impl From<&HintRow> for PreviousRow {
     fn from(row: &HintRow) -> Self {
         Self {
-            view: row.view.0,
+            row_set: row.row_set.0,
             position: row.position.0,
             end: row.location.end(),
             event_micros: row.event_time.micros(),
@@ -40,16 +40,16 @@ impl From<&HintRow> for PreviousRow {
 pub(super) fn encode(rows: &[HintRow], out: &mut Vec<u8>) {
     let mut previous = PreviousRow::default();
     for row in rows {
-        let (view, position, offset) = (row.view.0, row.position.0, row.location.offset());
+        let (row_set, position, offset) = (row.row_set.0, row.position.0, row.location.offset());
         let begins_run =
-            (view, position, offset) != (previous.view, previous.position, previous.end);
+            (row_set, position, offset) != (previous.row_set, previous.position, previous.end);
         let units = (row.location.length() / ALIGNMENT) as u64;
         put_varint(
             units << 3 | u64::from(row.location.flags().0) << 1 | u64::from(begins_run),
             out,
         );
         if begins_run {
-            put_varint(view.into(), out);
+            put_varint(row_set.into(), out);
             put_difference(position, previous.position, out);
             put_difference(offset, previous.end, out);
         }
@@ -70,9 +70,10 @@ pub(super) fn decode(
     let (mut rows, mut previous) = (Vec::with_capacity(bytes.len() / 12), PreviousRow::default());
     while !reader.rest().is_empty() {
         let first = reader.varint_as::<u32>()?;
-        let (mut view, mut position, mut offset) = (previous.view, previous.position, previous.end);
+        let (mut row_set, mut position, mut offset) =
+            (previous.row_set, previous.position, previous.end);
         if first & 1 == 1 {
-            view = reader.varint_as()?;
+            row_set = reader.varint_as()?;
             position = reader.difference(position)?;
             offset = reader.difference(offset)?;
         }
@@ -83,7 +84,7 @@ pub(super) fn decode(
         }
         let row = HintRow {
             shard,
-            view: ViewId(view),
+            row_set: RowSetId(row_set),
             location: RecordLocation::new(slot, offset, length, RecordFlags(first as u8 >> 1 & 3)),
             position: Position(position),
             event_time: EventTime::saturating(reader.difference(previous.event_micros)?),

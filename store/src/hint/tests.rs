@@ -8,18 +8,18 @@ use crate::{
 };
 use proptest::prelude::*;
 use proto::{
-    id::{Epoch, Incarnation, RegionId, ResidencyId, Sequence},
+    id::{Epoch, Incarnation, RegionId, ResidencyId, RowSetId, Sequence},
     request::{RequestId, RequestPartNumber},
 };
 use std::sync::Arc;
 
 const SLOT: SegmentSlot = SegmentSlot(3);
 
-fn row(shard: u16, hash: u64, position: u64, view: u32) -> HintRow {
+fn row(shard: u16, hash: u64, position: u64, row_set: u32) -> HintRow {
     let length = stored_length(hash as usize % 5_000 + 1);
     HintRow {
         shard: ShardId(shard),
-        view: ViewId(view),
+        row_set: RowSetId(row_set),
         hash,
         location: RecordLocation::new(
             SLOT,
@@ -97,7 +97,7 @@ proptest! {
         entries in prop::collection::btree_set((0..4_u16, 1..1_000_000_u64), 0..60),
         truncations in prop::collection::vec((0..4_u16, any::<u64>(), any::<u64>()), 0..5),
     ) {
-        let rows = Vec::from_iter(rows.into_iter().map(|(shard, hash, position, view)| row(shard, hash, position, view)));
+        let rows = Vec::from_iter(rows.into_iter().map(|(shard, hash, position, row_set)| row(shard, hash, position, row_set)));
         let mut content = content(entries.into_iter().map(|(shard, position)| entry(shard, position)).collect(), &rows);
         content.truncations = truncations.into_iter().map(|(shard, after, offset)| HintTruncation { shard: ShardId(shard), after: Position(after), offset }).collect();
         let (_disk, file) = write_and_open(&content);

@@ -1,7 +1,7 @@
-//! The index of one shard in memory: for each view, it maps the hash of a row to the location of its record. It
+//! The index of one shard in memory: for each row set, it maps the hash of a row to the location of its record. It
 //! contains committed rows only.
 //!
-//! The index of a view consists of small [tables](table). One of them is split whenever the view has a table's worth
+//! The index of a row set consists of small [tables](table). One of them is split whenever the row set has a table's worth
 //! of further rows (Litwin, "Linear hashing", 1980), so a writer never blocks readers for longer than that takes.
 //! Two keys with the same hash have two entries; only their records tell which key each belongs to.
 
@@ -9,82 +9,86 @@ mod table;
 
 use crate::{
     index_entry::{IndexEntry, RecordLocation},
-    usage::ViewContents,
+    usage::RowSetContents,
 };
-use proto::{id::ViewId, time::EventTime};
+use proto::{id::RowSetId, time::EventTime};
 use table::{PAGE_BYTES, Table};
 
 /// The average number of entries in a table. A table has between half and twice as many.
 const TABLE_ENTRIES: usize = 4_096;
-/// The most memory for a row, in bytes, once a shard has a few thousand rows of its view.
+/// The most memory for a row, in bytes, once a shard has a few thousand rows of its row set.
 pub(crate) const ROW_BYTES_MAX: u64 = 18;
 
-/// The indexes of a shard's views, in the order of their ids.
+/// The indexes of a shard's row sets, in the order of their ids.
 #[derive(Debug, Default)]
 pub(crate) struct RowIndex {
-    ids: Vec<ViewId>,
-    views: Vec<ViewIndex>,
+    ids: Vec<RowSetId>,
+    row_sets: Vec<RowSetIndex>,
 }
 
-/// The index of one view in one shard. A clone is a snapshot: it copies one pointer for each table, and a table is
+/// The index of one row set in one shard. A clone is a snapshot: it copies one pointer for each table, and a table is
 /// copied when it changes next.
 #[derive(Debug, Clone)]
-pub(crate) struct ViewIndex {
+pub(crate) struct RowSetIndex {
     /// Never empty.
     tables: Vec<Table>,
     page_count: usize,
-    contents: ViewContents,
+    contents: RowSetContents,
 }
 
 impl RowIndex {
     #[inline]
-    pub(crate) fn view(&self, view: ViewId) -> Option<&ViewIndex> {
-        self.ids.binary_search(&view).ok().map(|position| &self.views[position])
+    pub(crate) fn row_set(&self, row_set: RowSetId) -> Option<&RowSetIndex> {
+        self.ids.binary_search(&row_set).ok().map(|position| &self.row_sets[position])
     }
 
-    /// The index of a view, which is created if there is none.
-    pub(crate) fn view_mut(&mut self, view: ViewId) -> &mut ViewIndex {
-        let position = self.ids.binary_search(&view).unwrap_or_else(|position| {
-            self.ids.insert(position, view);
-            self.views.insert(position, ViewIndex::default());
+    /// The index of a row set, which is created if there is none.
+    pub(crate) fn row_set_mut(&mut self, row_set: RowSetId) -> &mut RowSetIndex {
+        let position = self.ids.binary_search(&row_set).unwrap_or_else(|position| {
+            self.ids.insert(position, row_set);
+            self.row_sets.insert(position, RowSetIndex::default());
             position
         });
-        &mut self.views[position]
+        &mut self.row_sets[position]
     }
 
-    pub(crate) fn take_view(&mut self, view: ViewId) -> Option<ViewIndex> {
-        let position = self.ids.binary_search(&view).ok()?;
+    pub(crate) fn take_row_set(&mut self, row_set: RowSetId) -> Option<RowSetIndex> {
+        let position = self.ids.binary_search(&row_set).ok()?;
         self.ids.remove(position);
-        Some(self.views.remove(position))
+        Some(self.row_sets.remove(position))
     }
 
-    pub(crate) fn views(&self) -> impl Iterator<Item = (ViewId, &ViewIndex)> {
-        self.ids.iter().copied().zip(&self.views)
+    pub(crate) fn row_sets(&self) -> impl Iterator<Item = (RowSetId, &RowSetIndex)> {
+        self.ids.iter().copied().zip(&self.row_sets)
     }
 
-    pub(crate) fn into_views(self) -> Vec<ViewIndex> {
-        self.views
+    pub(crate) fn into_row_sets(self) -> Vec<RowSetIndex> {
+        self.row_sets
     }
 
-    /// The locations of the rows with this view and hash; nearly always one or none.
+    /// The locations of the rows with this row set and hash; nearly always one or none.
     #[inline]
-    pub(crate) fn find(&self, view: ViewId, hash: u64) -> impl Iterator<Item = RecordLocation> {
-        self.view(view).into_iter().flat_map(move |index| index.find(hash))
+    pub(crate) fn find(
+        &self,
+        row_set: RowSetId,
+        hash: u64,
+    ) -> impl Iterator<Item = RecordLocation> {
+        self.row_set(row_set).into_iter().flat_map(move |index| index.find(hash))
     }
 
-    pub(crate) fn contains(&self, view: ViewId, entry: IndexEntry) -> bool {
-        self.find(view, entry.hash).any(|location| location == entry.location)
+    pub(crate) fn contains(&self, row_set: RowSetId, entry: IndexEntry) -> bool {
+        self.find(row_set, entry.hash).any(|location| location == entry.location)
     }
 
     /// The number of rows, tombstones included.
     pub(crate) fn len(&self) -> usize {
-        self.views.iter().map(ViewIndex::len).sum()
+        self.row_sets.iter().map(RowSetIndex::len).sum()
     }
 }
 
-impl Default for ViewIndex {
+impl Default for RowSetIndex {
     fn default() -> Self {
-        Self { tables: vec![Table::default()], page_count: 0, contents: ViewContents::default() }
+        Self { tables: vec![Table::default()], page_count: 0, contents: RowSetContents::default() }
     }
 }
 
@@ -115,12 +119,12 @@ fn counting_sort<Row: Copy>(
     ends
 }
 
-impl ViewIndex {
+impl RowSetIndex {
     pub(crate) fn len(&self) -> usize {
         self.contents.usage.rows as usize
     }
 
-    pub(crate) const fn contents(&self) -> ViewContents {
+    pub(crate) const fn contents(&self) -> RowSetContents {
         self.contents
     }
 

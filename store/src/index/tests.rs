@@ -3,11 +3,11 @@
 use super::*;
 use crate::index_entry::{RecordFlags, SegmentSlot};
 use proptest::prelude::*;
-use proto::key::KeyHash;
+use proto::{id::RowSetId, key::KeyHash};
 use std::collections::BTreeSet;
 
 fn hash(number: u64) -> u64 {
-    KeyHash::from_canonical(&number.to_le_bytes()).with_view(ViewId(1))
+    KeyHash::from_canonical(&number.to_le_bytes()).with_row_set(RowSetId(1))
 }
 
 fn entry(hash: u64, place: u64) -> IndexEntry {
@@ -17,14 +17,14 @@ fn entry(hash: u64, place: u64) -> IndexEntry {
     }
 }
 
-fn entries_of(index: &ViewIndex) -> Vec<(u64, u64)> {
+fn entries_of(index: &RowSetIndex) -> Vec<(u64, u64)> {
     let mut entries = Vec::from_iter(index.iter().map(|it| (it.hash, it.location.0)));
     entries.sort_unstable();
     entries
 }
 
-fn index_of(numbers: std::ops::Range<u64>) -> ViewIndex {
-    let mut index = ViewIndex::default();
+fn index_of(numbers: std::ops::Range<u64>) -> RowSetIndex {
+    let mut index = RowSetIndex::default();
     for number in numbers {
         assert_eq!(index.upsert(entry(hash(number), number), |_| true), None);
     }
@@ -44,7 +44,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     #[test]
     fn index_agrees_with_a_set(steps in prop::collection::vec((0..5, crowded_hashes()), 0..1_500)) {
-        let (mut index, mut model) = (ViewIndex::default(), BTreeSet::new());
+        let (mut index, mut model) = (RowSetIndex::default(), BTreeSet::new());
         for (place, (step, hash)) in (0..).zip(steps) {
             let new = entry(hash, place);
             let stored = |model: &BTreeSet<(u64, u64)>| {
@@ -87,7 +87,7 @@ fn row_takes_at_most_18_bytes_at_any_size_and_removed_rows_free_theirs() {
     assert!((35_000..70_000).all(|number| index.remove(entry(hash(number), number))));
     assert!(index.bytes() <= 19 * 35_000);
     assert!((0..35_000).all(|number| index.remove(entry(hash(number), number))));
-    assert_eq!((index.bytes(), index.contents()), (0, ViewContents::default()));
+    assert_eq!((index.bytes(), index.contents()), (0, RowSetContents::default()));
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn clone_keeps_its_rows_while_the_index_changes() {
 #[test]
 fn index_that_is_built_at_once_equals_one_that_grew() {
     let rows = (0..20_000).chain(0..9_000).map(|number| entry(hash(number), number)).collect();
-    let built = ViewIndex::from_rows(rows, |it| it.hash, |same, entries| entries.push(same[0]));
+    let built = RowSetIndex::from_rows(rows, |it| it.hash, |same, entries| entries.push(same[0]));
     let grown = index_of(0..20_000);
     assert_eq!((entries_of(&built), built.contents()), (entries_of(&grown), grown.contents()));
     assert!((0..20_000).all(|number| built.find(hash(number)).count() == 1));

@@ -86,7 +86,7 @@ fn split_corruption<T>(result: io::Result<Vec<T>>) -> io::Result<(Vec<T>, Option
 fn row_element<'a>(row: &HintRow) -> FileElementKind<'a> {
     FileElementKind::HintRow(HintRowReport {
         shard: row.shard,
-        view: row.view,
+        row_set: row.row_set,
         hash: row.hash,
         position: row.position,
         event_time: row.event_time,

@@ -24,7 +24,7 @@ use crate::{
     store::{Store, counters::ReadCounts},
 };
 use proto::{
-    id::{Position, ShardId, ViewId},
+    id::{Position, RowSetId, ShardId},
     record::RecordView,
     time::EventTime,
 };
@@ -43,9 +43,9 @@ const MAX_PREFETCHED_ENTRIES: usize = 1_024;
 pub struct ReadRequest<'a> {
     /// The shard of the key.
     pub shard: ShardId,
-    /// The index of the row's view in the batch's views.
-    pub view_index: u16,
-    /// The row's hash in the index: [`proto::key::KeyHash::with_view`].
+    /// The index of the row's row set in the batch's row sets.
+    pub row_set_index: u16,
+    /// The row's hash in the index: [`proto::key::KeyHash::with_row_set`].
     pub hash: u64,
     /// The canonical form of the key.
     pub key: &'a [u8],
@@ -90,29 +90,29 @@ impl ColdRows {
     }
 }
 
-/// The requests of a batch, with their views.
+/// The requests of a batch, with their row sets.
 struct Batch<'a> {
     requests: &'a [ReadRequest<'a>],
-    views: &'a [ViewId],
-    /// By the index of the view.
+    row_sets: &'a [RowSetId],
+    /// By the index of the row set.
     expiry_watermarks: SmallVec<[EventTime; 4]>,
 }
 
 impl Batch<'_> {
-    fn view_of(&self, request_index: usize) -> ViewId {
-        self.views[usize::from(self.requests[request_index].view_index)]
+    fn row_set_of(&self, request_index: usize) -> RowSetId {
+        self.row_sets[usize::from(self.requests[request_index].row_set_index)]
     }
 
     /// Whether a record is that of the requested row. Keys can share a hash.
     fn is_requested(&self, request_index: usize, record: &RecordView<'_>) -> bool {
         record.key() == self.requests[request_index].key
-            && record.view() == self.view_of(request_index)
+            && record.row_set() == self.row_set_of(request_index)
     }
 
     /// Passes on the record of a requested row, unless it has expired and only waits for the sweep.
     fn pass_on(&self, request_index: usize, record: &RecordView<'_>, sink: &mut impl RowSink) {
-        let view_index = usize::from(self.requests[request_index].view_index);
-        if record.version().event_time >= self.expiry_watermarks[view_index] {
+        let row_set_index = usize::from(self.requests[request_index].row_set_index);
+        if record.version().event_time >= self.expiry_watermarks[row_set_index] {
             sink.add_record(request_index, record);
         }
     }
@@ -147,9 +147,13 @@ impl RowLocation {
 }
 
 /// Returns the location of a row, if it has one. The outer `None` means that several rows of the
-/// view have this hash.
-fn find_only_location(index: &RowIndex, view: ViewId, hash: u64) -> Option<Option<RecordLocation>> {
-    let Some(index) = index.view(view) else {
+/// row set have this hash.
+fn find_only_location(
+    index: &RowIndex,
+    row_set: RowSetId,
+    hash: u64,
+) -> Option<Option<RecordLocation>> {
+    let Some(index) = index.row_set(row_set) else {
         return Some(None);
     };
     let mut locations = index.find(hash);
@@ -160,7 +164,7 @@ fn find_only_location(index: &RowIndex, view: ViewId, hash: u64) -> Option<Optio
 impl Store {
     /// Looks a row up in the index, without reading its record. The caller must check the
     /// uncommitted entries first, with [`crate::StoreWriter::newest_uncommitted`].
-    pub fn check_presence(&self, shard: ShardId, view: ViewId, hash: u64) -> RowPresence {
+    pub fn check_presence(&self, shard: ShardId, row_set: RowSetId, hash: u64) -> RowPresence {
         let Some(shard) = self.shard(shard) else {
             return RowPresence::Absent;
         };
@@ -168,38 +172,42 @@ impl Store {
         if !rows.is_usable() {
             return RowPresence::Unknown;
         }
-        match find_only_location(&rows.index, view, hash) {
+        match find_only_location(&rows.index, row_set, hash) {
             Some(None) => RowPresence::Absent,
             Some(Some(location)) if location.is_full() => RowPresence::Full(
-                self.segments.lock_slots().get(location.slot()).newest_event_time(view),
+                self.segments.lock_slots().get(location.slot()).newest_event_time(row_set),
             ),
             Some(Some(_)) | None => RowPresence::Unknown,
         }
     }
 
     /// Returns the location of each row's committed record, without reading the records. `rows` has
-    /// the view and the hash of each. `None` if only the records tell which row is meant, or if the
+    /// the row set and the hash of each. `None` if only the records tell which row is meant, or if the
     /// shard cannot be read.
-    pub fn locate_rows(&self, shard: ShardId, rows: &[(ViewId, u64)]) -> Option<Vec<RowLocation>> {
+    pub fn locate_rows(
+        &self,
+        shard: ShardId,
+        rows: &[(RowSetId, u64)],
+    ) -> Option<Vec<RowLocation>> {
         let Some(shard) = self.shard(shard) else {
             return Some(vec![RowLocation::ABSENT; rows.len()]);
         };
         let mut locations = Vec::with_capacity(rows.len());
-        let rows_by_view = rows.chunk_by(|row, next| row.0 == next.0);
-        for chunk in rows_by_view.flat_map(|rows| rows.chunks(ROWS_PER_LOCK)) {
+        let rows_by_row_set = rows.chunk_by(|row, next| row.0 == next.0);
+        for chunk in rows_by_row_set.flat_map(|rows| rows.chunks(ROWS_PER_LOCK)) {
             let shard_rows = shard.rows.read();
             if !shard_rows.is_usable() {
                 return None;
             }
-            let (view, segments) = (chunk[0].0, self.segments.lock_slots());
-            if let Some(index) = shard_rows.index.view(view) {
+            let (row_set, segments) = (chunk[0].0, self.segments.lock_slots());
+            if let Some(index) = shard_rows.index.row_set(row_set) {
                 chunk.iter().for_each(|(_, hash)| index.prefetch(*hash));
             }
             for (_, hash) in chunk {
                 let to_record_id = |location: RecordLocation| {
                     RecordId::new(*hash, segments.get(location.slot()).segment.id, location)
                 };
-                let location = find_only_location(&shard_rows.index, view, *hash)?;
+                let location = find_only_location(&shard_rows.index, row_set, *hash)?;
                 locations.push(RowLocation(location.map(to_record_id)));
             }
         }
@@ -210,10 +218,10 @@ impl Store {
     pub fn read_batch(
         &self,
         requests: &[ReadRequest<'_>],
-        views: &[ViewId],
+        row_sets: &[RowSetId],
         sink: &mut impl RowSink,
     ) {
-        let batch = self.new_batch(requests, views);
+        let batch = self.new_batch(requests, row_sets);
         let uncached = self.read_row_cache(&batch, sink);
         self.read_segments(&batch, &uncached, sink);
     }
@@ -223,10 +231,10 @@ impl Store {
     pub fn read_cached(
         &self,
         requests: &[ReadRequest<'_>],
-        views: &[ViewId],
+        row_sets: &[RowSetId],
         sink: &mut impl RowSink,
     ) -> ColdRows {
-        let batch = self.new_batch(requests, views);
+        let batch = self.new_batch(requests, row_sets);
         let mut uncached = self.read_row_cache(&batch, sink);
         let (mut stored, mut buffer) = (Vec::new(), Vec::new());
         let mut read_row = |(request_index, candidates): &&(usize, RecordCandidates)| {
@@ -249,21 +257,26 @@ impl Store {
     }
 
     /// Reads the rows that [`Self::read_cached`] has left. It waits for the device. The requests and
-    /// views must be the same.
+    /// row sets must be the same.
     pub fn read_cold(
         &self,
         requests: &[ReadRequest<'_>],
-        views: &[ViewId],
+        row_sets: &[RowSetId],
         cold: ColdRows,
         sink: &mut impl RowSink,
     ) {
-        self.read_segments(&self.new_batch(requests, views), &cold.0, sink);
+        self.read_segments(&self.new_batch(requests, row_sets), &cold.0, sink);
     }
 
-    fn new_batch<'a>(&self, requests: &'a [ReadRequest<'a>], views: &'a [ViewId]) -> Batch<'a> {
-        let table = self.views.read();
-        let watermarks = views.iter().map(|view| table.purge_policy(*view).expiry_watermark);
-        Batch { requests, views, expiry_watermarks: watermarks.collect() }
+    fn new_batch<'a>(
+        &self,
+        requests: &'a [ReadRequest<'a>],
+        row_sets: &'a [RowSetId],
+    ) -> Batch<'a> {
+        let table = self.row_sets.read();
+        let watermarks =
+            row_sets.iter().map(|row_set| table.purge_policy(*row_set).expiry_watermark);
+        Batch { requests, row_sets, expiry_watermarks: watermarks.collect() }
     }
 
     fn read_segments(
@@ -388,7 +401,7 @@ impl Store {
                 group.iter().map(|(shard, _)| shard.rows.read()).collect();
             for ((_, same_shard), rows) in group.iter().zip(&guards) {
                 for (_, request_index) in same_shard.iter().take(MAX_PREFETCHED_ENTRIES) {
-                    if let Some(index) = rows.index.view(batch.view_of(*request_index)) {
+                    if let Some(index) = rows.index.row_set(batch.row_set_of(*request_index)) {
                         index.prefetch(requests[*request_index].hash);
                     }
                 }
@@ -402,7 +415,7 @@ impl Store {
                         sink.add_damaged(request_index);
                         continue;
                     }
-                    let Some(index) = rows.index.view(batch.view_of(request_index)) else {
+                    let Some(index) = rows.index.row_set(batch.row_set_of(request_index)) else {
                         continue;
                     };
                     let mut locations = index.find(requests[request_index].hash).fuse();

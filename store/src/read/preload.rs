@@ -26,13 +26,13 @@ impl UncachedRows {
     ) {
         let Some(shard) = store.shard(shard) else { return };
         for record in records {
-            let (view, hash) = (record.view(), record.index_hash());
+            let (row_set, hash) = (record.row_set(), record.index_hash());
             let rows = shard.rows.read();
-            for location in rows.index.find(view, hash) {
+            for location in rows.index.find(row_set, hash) {
                 let tracked = store.segments.get(location.slot());
                 let is_replaced = record.is_full()
                     && location.is_full()
-                    && record.version().event_time > tracked.newest_event_time(view);
+                    && record.version().event_time > tracked.newest_event_time(row_set);
                 if !is_replaced
                     && !store.cache.contains(RecordId::new(hash, tracked.segment.id, location))
                 {

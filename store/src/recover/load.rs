@@ -4,7 +4,7 @@
 //! A shard that waits for its turn takes part in replication as usual. Only its rows cannot be read.
 
 use crate::{
-    index::{RowIndex, ViewIndex},
+    index::{RowIndex, RowSetIndex},
     index_entry::{IndexEntry, RecordLocation},
     shard::IndexState,
     state::ShardHealth,
@@ -12,7 +12,7 @@ use crate::{
     usage::StorageUsage,
 };
 use proto::{
-    id::{ShardId, ViewId},
+    id::{RowSetId, ShardId},
     time::EventTime,
 };
 use std::{
@@ -68,9 +68,9 @@ impl Candidate {
     }
 }
 
-/// The records of one view in a shard.
+/// The records of one row set in a shard.
 #[derive(Default)]
-struct ViewCandidates {
+struct RowSetCandidates {
     rows: Vec<Candidate>,
     newest_event_time: Option<EventTime>,
 }
@@ -127,12 +127,14 @@ impl Store {
             IndexState::Loaded => return Ok(()),
             state => *state = IndexState::Loading(Vec::new()),
         }
-        let loaded = self.read_candidates(id).map(|views| self.build_index(views));
+        let loaded = self.read_candidates(id).map(|row_sets| self.build_index(row_sets));
 
         let mut rows = shard.rows.write();
         let IndexState::Loading(later_rows) = std::mem::take(&mut rows.index_state) else {
             // The shard was reset meanwhile.
-            loaded.into_iter().for_each(|loaded| self.discard_indexes(loaded.index.into_views()));
+            loaded
+                .into_iter()
+                .for_each(|loaded| self.discard_indexes(loaded.index.into_row_sets()));
             return Ok(());
         };
         match loaded {
@@ -151,21 +153,21 @@ impl Store {
     }
 
     /// Reads the shard's rows in all segments since it was reset.
-    fn read_candidates(&self, shard: ShardId) -> io::Result<BTreeMap<ViewId, ViewCandidates>> {
-        let mut views = BTreeMap::<ViewId, ViewCandidates>::new();
+    fn read_candidates(&self, shard: ShardId) -> io::Result<BTreeMap<RowSetId, RowSetCandidates>> {
+        let mut row_sets = BTreeMap::<RowSetId, RowSetCandidates>::new();
         for tracked in self.segments.all() {
             let rows = self.segment_rows(&tracked, shard)?;
             tracked.note_event_times(&rows);
-            for rows in rows.chunk_by(|one, other| one.view == other.view) {
-                let watermark = self.expiry_watermark(rows[0].view);
+            for rows in rows.chunk_by(|one, other| one.row_set == other.row_set) {
+                let watermark = self.expiry_watermark(rows[0].row_set);
                 if watermark == EventTime::MAX {
                     continue;
                 }
-                let view = views.entry(rows[0].view).or_default();
+                let row_set = row_sets.entry(rows[0].row_set).or_default();
                 let with_values = rows.iter().filter(|row| !row.location.is_tombstone());
                 let newest = with_values.map(|row| row.event_time).max();
-                view.newest_event_time = view.newest_event_time.max(newest);
-                view.rows.extend(rows.iter().map(|row| Candidate {
+                row_set.newest_event_time = row_set.newest_event_time.max(newest);
+                row_set.rows.extend(rows.iter().map(|row| Candidate {
                     entry: row.entry(),
                     rank: u64::from(row.key_check) << 48
                         | row.position.0 << 1
@@ -173,18 +175,18 @@ impl Store {
                 }));
             }
         }
-        Ok(views)
+        Ok(row_sets)
     }
 
     /// Builds the index, and counts its rows as live in their segments.
-    fn build_index(&self, views: BTreeMap<ViewId, ViewCandidates>) -> LoadedIndex {
+    fn build_index(&self, row_sets: BTreeMap<RowSetId, RowSetCandidates>) -> LoadedIndex {
         let segments = self.segments.by_slot();
         let segment_of = |location: RecordLocation| {
             segments[location.slot().0 as usize].as_ref().expect("no segment is deleted meanwhile")
         };
         let mut live = vec![StorageUsage::default(); segments.len()];
         let mut loaded = LoadedIndex::default();
-        for (view, ViewCandidates { rows, newest_event_time }) in views {
+        for (row_set, RowSetCandidates { rows, newest_event_time }) in row_sets {
             let select = |same_hash: &mut [Candidate], entries: &mut Vec<IndexEntry>| {
                 // Of several copies of a record, those in older segments may be about to be deleted. And one entry
                 // may write a key twice.
@@ -203,10 +205,10 @@ impl Store {
                     entries.push(entry);
                 }
             };
-            let mut index = ViewIndex::from_rows(rows, |row| row.entry.hash, select);
+            let mut index = RowSetIndex::from_rows(rows, |row| row.entry.hash, select);
             index.raise_newest_event_time(newest_event_time);
             self.update_index_bytes(0, index.bytes());
-            *loaded.index.view_mut(view) = index;
+            *loaded.index.row_set_mut(row_set) = index;
         }
         for (tracked, live) in segments.iter().zip(live) {
             tracked.iter().for_each(|tracked| tracked.add_live(live));

@@ -207,7 +207,7 @@ fn new_store(settings: StoreConfig, log: &SegmentLogWriter) -> Store {
         directory: Arc::clone(log.directory()),
         shards: RwLock::default(),
         segments: crate::segment_table::SegmentTable::default(),
-        views: RwLock::default(),
+        row_sets: RwLock::default(),
         corrupt_rows: Mutex::default(),
         log_consumers: Mutex::default(),
         maintenance: Mutex::new(MaintenanceState::default()),

@@ -195,9 +195,9 @@ impl ReplayedStoreLog {
                 self.shards.entry(shard).or_default().apply_state(state);
             }
             Ok(StateRecord::ExpiryWatermarks(watermarks)) => {
-                let mut views = store.views.write();
-                for (view, watermark) in watermarks {
-                    views.raise_expiry_watermark(view, watermark);
+                let mut row_sets = store.row_sets.write();
+                for (row_set, watermark) in watermarks {
+                    row_sets.raise_expiry_watermark(row_set, watermark);
                 }
             }
             Err(_) => {

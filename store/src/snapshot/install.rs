@@ -248,11 +248,11 @@ impl SnapshotInstaller {
         indexed_shard: &Shard,
         PublishedSegment { tracked, rows }: &PublishedSegment,
     ) -> Result<(), SnapshotInstallError> {
-        let runs = rows.chunk_by(|one, other| one.row.view == other.row.view);
+        let runs = rows.chunk_by(|one, other| one.row.row_set == other.row.row_set);
         for chunk in runs.flat_map(|run| run.chunks(ROWS_PER_LOCK)) {
             let guard = &mut *indexed_shard.rows.write();
             self.check_is_current(guard)?;
-            let index = guard.index.view_mut(chunk[0].row.view);
+            let index = guard.index.row_set_mut(chunk[0].row.row_set);
             let bytes_before = index.bytes();
             chunk.iter().for_each(|relocated| index.prefetch(relocated.row.hash));
             let locate = |row: &HintRow| row.location.with_slot(tracked.slot);

@@ -1,8 +1,8 @@
-//! Reads a snapshot of a shard: the chunks of a scan of all its views.
+//! Reads a snapshot of a shard: the chunks of a scan of all its row sets.
 
 use super::chunk::{self, SnapshotTrailer};
 use crate::{
-    scan::{ScanError, ViewScan},
+    scan::{RowSetScan, ScanError},
     state::ShardState,
     store::Store,
 };
@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// Reads a snapshot of a shard.
 pub struct SnapshotReader {
     shard: ShardId,
-    scan: ViewScan,
+    scan: RowSetScan,
     stage: Stage,
     row_count: u64,
     checksum: u32,

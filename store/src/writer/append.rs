@@ -104,8 +104,8 @@ impl StoreWriter {
         let mut last_positions = BTreeMap::<ShardId, Position>::new();
         let mut checked = Vec::with_capacity(entries.len());
         for entry in entries {
-            let view = EntryView::parse(entry)?;
-            let header = *view.header();
+            let row_set = EntryView::parse(entry)?;
+            let header = *row_set.header();
             let last = last_positions
                 .entry(header.shard)
                 .or_insert_with(|| self.log_end(header.shard).position);
@@ -117,7 +117,7 @@ impl StoreWriter {
                 });
             }
             *last = header.position;
-            let (stored, rows) = pack_entry(&view);
+            let (stored, rows) = pack_entry(&row_set);
             checked.push(CheckedEntry { header, bytes: entry.clone(), stored, rows });
         }
         Ok(checked)

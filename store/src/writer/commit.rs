@@ -98,9 +98,9 @@ fn apply_entries(store: &Store, shard: &Shard, entries: &[UncommittedEntry]) {
 /// Adds a committed entry to the bookkeeping of its segment, and offers its rows to the cache.
 fn record_committed(store: &Store, entry: &UncommittedEntry, rows: &[HintRow]) {
     store.advance_largest_hlc(entry.header.hlc);
-    for run in rows.chunk_by(|one, other| one.view == other.view) {
+    for run in rows.chunk_by(|one, other| one.row_set == other.row_set) {
         let mut activities = store.write_activity.lock();
-        let activity = activities.entry((run[0].view, entry.header.shard)).or_default();
+        let activity = activities.entry((run[0].row_set, entry.header.shard)).or_default();
         activity.last = activity.last.max(entry.header.hlc);
         activity.rows.add(run.len() as u64, entry.header.hlc.millis());
     }

@@ -20,7 +20,7 @@ use crate::{
 };
 use bytes::Bytes;
 use proto::{
-    id::{LogPosition, Position, ShardId, ViewId},
+    id::{LogPosition, Position, RowSetId, ShardId},
     time::EventTime,
 };
 use std::{
@@ -97,11 +97,11 @@ impl StoreWriter {
     pub fn newest_uncommitted(
         &self,
         shard: ShardId,
-        view: ViewId,
+        row_set: RowSetId,
         hash: u64,
         key: &[u8],
     ) -> Option<Bytes> {
-        self.shards.get(&shard)?.uncommitted.newest_image(view, hash, key)
+        self.shards.get(&shard)?.uncommitted.newest_image(row_set, hash, key)
     }
 
     /// The uncommitted entries of a shard, oldest first.
@@ -182,20 +182,20 @@ impl StoreWriter {
         self.append_group(&[]).map(|_| ())
     }
 
-    /// Raises the expiry watermark of `view`. Rows with an earlier event time disappear immediately
+    /// Raises the expiry watermark of `row_set`. Rows with an earlier event time disappear immediately
     /// and permanently.
     pub fn raise_expiry_watermark(
         &mut self,
-        view: ViewId,
+        row_set: RowSetId,
         watermark: EventTime,
     ) -> Result<(), segment::GroupAppendError> {
         // Log the watermark first: a restart must not load rows that were purged because of it.
-        let watermarks = vec![(view, watermark.max(self.store.expiry_watermark(view)))];
+        let watermarks = vec![(row_set, watermark.max(self.store.expiry_watermark(row_set)))];
         self.append_internal(&[StateRecord::ExpiryWatermarks(watermarks).to_entry()])?;
-        self.store.views.write().raise_expiry_watermark(view, watermark);
+        self.store.row_sets.write().raise_expiry_watermark(row_set, watermark);
         self.store
             .progress
-            .has_dropped_views
+            .has_dropped_row_sets
             .fetch_or(watermark == EventTime::MAX, Ordering::AcqRel);
         Ok(())
     }
@@ -209,7 +209,8 @@ impl StoreWriter {
     /// The entries at the head of each segment.
     fn segment_head(&self) -> Vec<Bytes> {
         let watermarks =
-            StateRecord::ExpiryWatermarks(self.store.views.read().expiry_watermarks()).to_entry();
+            StateRecord::ExpiryWatermarks(self.store.row_sets.read().expiry_watermarks())
+                .to_entry();
         let shards = self.store.all_shards();
         let states = shards
             .iter()

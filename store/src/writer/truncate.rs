@@ -73,7 +73,7 @@ impl StoreWriter {
         let state = ShardState { reset_group: location.number, ..state };
         let empty = ShardRows { state, ..ShardRows::default() };
         let old = std::mem::replace(&mut *store.shard_or_new(shard).rows.write(), empty);
-        store.discard_indexes(old.index.into_views());
+        store.discard_indexes(old.index.into_row_sets());
         self.store.corrupt_rows.lock().remove_shard(shard);
         Ok(())
     }

@@ -5,8 +5,8 @@ use proto::{
     entry::{EntryBuilder, EntryHeader, EntryKind},
     hlc::Hlc,
     id::{
-        Epoch, Incarnation, Position, RegionId, ResidencyId, SchemaVersion, Sequence, ShardId,
-        ViewId,
+        Epoch, Incarnation, Position, RegionId, ResidencyId, RowSetId, SchemaVersion, Sequence,
+        ShardId,
     },
     key::EntityKey,
     record::{self, RecordKind},
@@ -22,8 +22,8 @@ use store::{
     ReadRequest, RowState, StagingBuffer, Store, StoreConfig, StoreWriter, disk::FaultDisk,
 };
 
-pub const VIEW: ViewId = ViewId(7);
-pub const OTHER_VIEW: ViewId = ViewId(8);
+pub const ROW_SET: RowSetId = RowSetId(7);
+pub const OTHER_ROW_SET: RowSetId = RowSetId(8);
 /// Space for about twenty rows, so that the cache often evicts rows.
 const ROW_CACHE_BYTES: u64 = 32 << 10;
 
@@ -41,9 +41,9 @@ pub fn open(disk: &FaultDisk) -> (Arc<Store>, StoreWriter, store::RecoveredStore
     Store::open(Arc::new(disk.clone()), settings()).expect("the store opens")
 }
 
-pub fn schema(view: ViewId) -> RowSchema {
+pub fn schema(row_set: RowSetId) -> RowSchema {
     RowSchema::new(
-        view,
+        row_set,
         SchemaVersion(1),
         vec![
             Column::new(FeatureType::Scalar(ScalarType::Int64)),
@@ -58,8 +58,8 @@ pub fn key(n: u64) -> EntityKey {
     key
 }
 
-pub fn hash(view: ViewId, n: u64) -> u64 {
-    key(n).hash().with_view(view)
+pub fn hash(row_set: RowSetId, n: u64) -> u64 {
+    key(n).hash().with_row_set(row_set)
 }
 
 /// The HLC timestamp of the entry at `position`. Entries are two minutes apart, so the store
@@ -79,7 +79,7 @@ fn version(event_time: u64, position: Position) -> CellVersion {
 /// A row that a test writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TestRow {
-    pub view: ViewId,
+    pub row_set: RowSetId,
     pub key: u64,
     /// The value; `None` for a tombstone.
     pub value: Option<i64>,
@@ -88,11 +88,11 @@ pub struct TestRow {
 }
 
 pub fn put(key: u64, value: i64) -> TestRow {
-    TestRow { view: VIEW, key, value: Some(value), event_time: value as u64, padding: 40 }
+    TestRow { row_set: ROW_SET, key, value: Some(value), event_time: value as u64, padding: 40 }
 }
 
 pub fn tombstone(key: u64, event_time: u64) -> TestRow {
-    TestRow { view: VIEW, key, value: None, event_time, padding: 0 }
+    TestRow { row_set: ROW_SET, key, value: None, event_time, padding: 0 }
 }
 
 pub fn record(test_row: &TestRow, position: Position) -> Vec<u8> {
@@ -116,7 +116,7 @@ pub fn record(test_row: &TestRow, position: Position) -> Vec<u8> {
         &row,
         RecordKind::ImageAndDelta,
         key(test_row.key).as_bytes(),
-        &schema(test_row.view),
+        &schema(test_row.row_set),
     )
     .unwrap();
     record::seal(&mut encoded.bytes, position);
@@ -221,32 +221,32 @@ pub fn flush(writer: &mut StoreWriter) {
 /// The result of reading a row: its state, and its value if it was found.
 pub type ReadResult = (RowState, Option<i64>);
 
-pub fn read_all(store: &Store, shard: ShardId, view: ViewId, keys: &[u64]) -> Vec<ReadResult> {
+pub fn read_all(store: &Store, shard: ShardId, row_set: RowSetId, keys: &[u64]) -> Vec<ReadResult> {
     let canonical: Vec<EntityKey> = keys.iter().map(|n| key(*n)).collect();
     let requests: Vec<ReadRequest<'_>> = keys
         .iter()
         .zip(&canonical)
         .map(|(n, key)| ReadRequest {
             shard,
-            view_index: 0,
-            hash: hash(view, *n),
+            row_set_index: 0,
+            hash: hash(row_set, *n),
             key: key.as_bytes(),
         })
         .collect();
     let mut staging = StagingBuffer::new();
-    store.read_batch(&requests, &[view], &mut staging);
+    store.read_batch(&requests, &[row_set], &mut staging);
     (0..keys.len())
-        .map(|index| (staging.rows()[index].state, value_of(&staging, index, view)))
+        .map(|index| (staging.rows()[index].state, value_of(&staging, index, row_set)))
         .collect()
 }
 
 pub fn read(store: &Store, shard: ShardId, key: u64) -> ReadResult {
-    read_all(store, shard, VIEW, &[key])[0]
+    read_all(store, shard, ROW_SET, &[key])[0]
 }
 
-fn value_of(staging: &StagingBuffer, index: usize, view: ViewId) -> Option<i64> {
+fn value_of(staging: &StagingBuffer, index: usize, row_set: RowSetId) -> Option<i64> {
     let record = staging.record(index).filter(|record| !record.kind().is_tombstone())?;
-    let row = record.to_row(&schema(view)).unwrap();
+    let row = record.to_row(&schema(row_set)).unwrap();
     match &row.cells[0] {
         Some(Cell::Latest { content: CellValue::Value(bytes), .. }) => {
             Some(i64::from_le_bytes(bytes.as_ref().try_into().unwrap()))

@@ -28,7 +28,7 @@ fn store_to_compact(seed: u64) -> (FaultDisk, Arc<Store>, StoreWriter) {
             writer.truncate(SHARD, Position(31)).unwrap();
         }
     }
-    store.set_longest_lateness(VIEW, Some(Duration::ZERO));
+    store.set_longest_lateness(ROW_SET, Some(Duration::ZERO));
     raise_tombstone_watermark(&mut writer, SHARD, hlc_at(Position(60)));
     flush(&mut writer);
     (disk, store, writer)
@@ -50,7 +50,7 @@ fn run_maintenance(store: &Store, writer: &mut StoreWriter) -> Option<()> {
 /// The value of each row; `None` if the row is deleted or its tombstone was collected.
 fn rows(store: &Store) -> Vec<Option<i64>> {
     let keys: Vec<u64> = (0..KEYS).collect();
-    let results = read_all(store, SHARD, VIEW, &keys);
+    let results = read_all(store, SHARD, ROW_SET, &keys);
     assert!(results.iter().all(|(state, _)| !matches!(state, RowState::Damaged)));
     results.into_iter().map(|(_, value)| value).collect()
 }
@@ -86,7 +86,7 @@ fn check(fault: DiskFault, seed: u64) {
             "{fault:?} at {operation}"
         );
         assert_eq!(rows(&store), expected, "{fault:?} at {operation}");
-        store.set_longest_lateness(VIEW, Some(Duration::ZERO));
+        store.set_longest_lateness(ROW_SET, Some(Duration::ZERO));
         run_maintenance(&store, &mut writer).unwrap();
         assert_eq!(rows(&store), expected, "{fault:?} at {operation}, after maintenance");
         drop((store, writer));

@@ -15,18 +15,18 @@ use store::{ReadRequest, StagingBuffer, Store, disk::FaultDisk};
 
 const KEYS: u64 = 40;
 
-/// Reads two views of some keys in one batch. Both rows of a key were written by one entry.
+/// Reads two row sets of some keys in one batch. Both rows of a key were written by one entry.
 fn read_pairs(store: &Store, staging: &mut StagingBuffer) -> Position {
     let keys: Vec<_> = (0..KEYS).map(key).collect();
-    let views = [VIEW, OTHER_VIEW];
-    let request = |n: u64, view_index: u16| ReadRequest {
+    let row_sets = [ROW_SET, OTHER_ROW_SET];
+    let request = |n: u64, row_set_index: u16| ReadRequest {
         shard: SHARD,
-        view_index,
-        hash: hash(views[usize::from(view_index)], n),
+        row_set_index,
+        hash: hash(row_sets[usize::from(row_set_index)], n),
         key: keys[n as usize].as_bytes(),
     };
     let requests: Vec<_> = (0..KEYS).flat_map(|n| [request(n, 0), request(n, 1)]).collect();
-    store.read_batch(&requests, &views, staging);
+    store.read_batch(&requests, &row_sets, staging);
     let applied = staging.applied_positions()[0].1;
     for (at, pair) in staging.rows().chunks(2).enumerate() {
         assert_eq!(pair[0].state, pair[1].state, "key {at}");
@@ -40,7 +40,7 @@ fn read_pairs(store: &Store, staging: &mut StagingBuffer) -> Position {
 fn readers_see_complete_entries_and_increasing_positions() {
     let disk = FaultDisk::new(1);
     let (store, mut writer, _) = open(&disk);
-    write(&mut writer, SHARD, &[put(0, 0), TestRow { view: OTHER_VIEW, ..put(0, 0) }]);
+    write(&mut writer, SHARD, &[put(0, 0), TestRow { row_set: OTHER_ROW_SET, ..put(0, 0) }]);
     let stop = AtomicBool::new(false);
     let (batches, unsynced_batches) = mpsc::channel::<store::StoreWriteBatch>();
     let (synced_sender, synced) = mpsc::channel();
@@ -72,7 +72,8 @@ fn readers_see_complete_entries_and_increasing_positions() {
         // Write until compaction has certainly run at the same time as the readers.
         for n in (1..30_000).take_while(|n| *n < 1_500 || !compacted()) {
             let row = TestRow { padding: 400, ..put(n % KEYS, n as i64) };
-            let position = append(&mut writer, SHARD, &[row, TestRow { view: OTHER_VIEW, ..row }]);
+            let position =
+                append(&mut writer, SHARD, &[row, TestRow { row_set: OTHER_ROW_SET, ..row }]);
             batches.send(writer.take_batch()).unwrap();
             // The next entry is appended while this one is being synced.
             if n % 2 == 0 {

@@ -29,7 +29,7 @@ fn compacted_store(disk: &FaultDisk) -> (Arc<Store>, StoreWriter) {
 }
 
 fn read_compacted_rows(store: &Store, shard: ShardId) -> Vec<ReadResult> {
-    read_all(store, shard, VIEW, &[0, 1, 2, 3])
+    read_all(store, shard, ROW_SET, &[0, 1, 2, 3])
 }
 
 const COMPACTED_ROWS: [ReadResult; 4] = [found(0), found(1), found(2), found(3)];
@@ -186,7 +186,7 @@ fn corrupt_record_in_the_log_quarantines_only_its_own_shard() {
     assert_eq!(recovered_store.corrupt_ranges.len(), 1);
     assert_eq!(store.health(SHARD), ShardHealth::Quarantined);
     assert!(!recovered_store.shards[&OTHER_SHARD].needs_snapshot());
-    let results = read_all(&store, OTHER_SHARD, VIEW, &[1, 2, 3, 4]);
+    let results = read_all(&store, OTHER_SHARD, ROW_SET, &[1, 2, 3, 4]);
     assert_eq!(results, [found(11), found(21), found(30), MISSING]);
 }
 

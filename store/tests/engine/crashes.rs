@@ -91,7 +91,7 @@ fn small_store_config() -> StoreConfig {
 fn try_open(disk: &FaultDisk) -> Option<(Arc<Store>, StoreWriter, store::RecoveredStore)> {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
     let opened = Store::open(disk, small_store_config()).ok()?;
-    opened.0.set_longest_lateness(VIEW, Some(Duration::ZERO));
+    opened.0.set_longest_lateness(ROW_SET, Some(Duration::ZERO));
     Some(opened)
 }
 
@@ -120,7 +120,13 @@ fn random_rows(random: &mut Random, event_time: u64) -> Vec<TestRow> {
         let value = random.below(1 << 30) as i64;
         let is_deleted = random.below(6) == 0;
         let padding = 2_000 + random.below(5_000) as usize;
-        TestRow { view: VIEW, key, value: (!is_deleted).then_some(value), event_time, padding }
+        TestRow {
+            row_set: ROW_SET,
+            key,
+            value: (!is_deleted).then_some(value),
+            event_time,
+            padding,
+        }
     };
     (0..row_count).map(random_row).collect()
 }
@@ -191,7 +197,7 @@ fn run_operation(
         }
         18 => {
             let expiry_watermark = model.expiry_watermark + random.below(3);
-            writer.raise_expiry_watermark(VIEW, EventTime::saturating(expiry_watermark)).ok()?;
+            writer.raise_expiry_watermark(ROW_SET, EventTime::saturating(expiry_watermark)).ok()?;
             model.expiry_watermark = expiry_watermark;
         }
         19 => {
@@ -211,7 +217,7 @@ fn run_operation(
 
 fn visible_rows(store: &Store, shard: u16) -> BTreeMap<u64, i64> {
     let keys: Vec<u64> = (0..KEYS).collect();
-    let rows = read_all(store, ShardId(shard), VIEW, &keys);
+    let rows = read_all(store, ShardId(shard), ROW_SET, &keys);
     let mut visible = BTreeMap::new();
     for (key, (state, value)) in keys.into_iter().zip(rows) {
         match state {
@@ -246,7 +252,7 @@ fn check_recovered(
         "a crash is not reported as corruption: {:?}",
         recovered_store.corrupt_ranges
     );
-    let expiry_watermark = store.expiry_watermark(VIEW).micros();
+    let expiry_watermark = store.expiry_watermark(ROW_SET).micros();
     assert!(
         (model.synced_expiry_watermark..=model.expiry_watermark).contains(&expiry_watermark),
         "expiry watermark {expiry_watermark} of {}",

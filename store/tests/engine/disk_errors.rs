@@ -25,7 +25,7 @@ fn flipped_bit_in_a_segment_never_produces_wrong_rows() {
     for byte in (0..60_000).step_by(131) {
         disk.flip_bit(&segment, byte, (byte % 8) as u32);
         let (store, _, _) = open(&disk);
-        for (key, result) in keys.iter().zip(read_all(&store, SHARD, VIEW, &keys)) {
+        for (key, result) in keys.iter().zip(read_all(&store, SHARD, ROW_SET, &keys)) {
             assert!(
                 result == found(*key as i64) || result == DAMAGED,
                 "byte {byte}, key {key}: {result:?}"
@@ -47,21 +47,24 @@ fn damaged_row_is_repaired_only_by_the_matching_copy_from_a_replica() {
     let at = offset_of(&disk, &segment, &good);
     disk.flip_bit(&segment, at + 200, 1);
     assert_eq!(read(&store, SHARD, 5), DAMAGED);
-    assert_eq!(store.corrupt_rows(), [CorruptRow { shard: SHARD, hash: hash(VIEW, 5) }]);
-    assert!(matches!(store.check_presence(SHARD, VIEW, hash(VIEW, 5)), RowPresence::Full(_)));
+    assert_eq!(store.corrupt_rows(), [CorruptRow { shard: SHARD, hash: hash(ROW_SET, 5) }]);
+    assert!(matches!(store.check_presence(SHARD, ROW_SET, hash(ROW_SET, 5)), RowPresence::Full(_)));
 
     let older = record(&TestRow { padding: 2_500, ..put(5, 5) }, Position(4));
-    let error = store.repair(SHARD, hash(VIEW, 5), &older).unwrap_err();
+    let error = store.repair(SHARD, hash(ROW_SET, 5), &older).unwrap_err();
     assert!(
         matches!(error, RepairError::OtherPosition { expected_position: Position(6), .. }),
         "{error}"
     );
     let mut broken = good.clone();
     broken[100] ^= 1;
-    assert!(matches!(store.repair(SHARD, hash(VIEW, 5), &broken), Err(RepairError::Malformed(_))));
-    assert!(matches!(store.repair(SHARD, hash(VIEW, 6), &good), Err(RepairError::NotDamaged)));
+    assert!(matches!(
+        store.repair(SHARD, hash(ROW_SET, 5), &broken),
+        Err(RepairError::Malformed(_))
+    ));
+    assert!(matches!(store.repair(SHARD, hash(ROW_SET, 6), &good), Err(RepairError::NotDamaged)));
 
-    store.repair(SHARD, hash(VIEW, 5), &good).unwrap();
+    store.repair(SHARD, hash(ROW_SET, 5), &good).unwrap();
     assert_eq!(read(&store, SHARD, 5), found(5));
     assert_eq!((store.corrupt_rows().len(), store.repair_counts().found), (0, 1));
     drop((store, writer));
@@ -82,7 +85,7 @@ fn read_error_makes_a_row_unavailable_and_not_absent() {
     assert_eq!(read(&store, SHARD, 5), found(5));
     assert_eq!(store.corrupt_rows().len(), 1);
     let good = record(&TestRow { padding: 2_500, ..put(5, 5) }, Position(6));
-    let error = store.repair(SHARD, hash(VIEW, 5), &good).unwrap_err();
+    let error = store.repair(SHARD, hash(ROW_SET, 5), &good).unwrap_err();
     assert!(matches!(error, RepairError::NotDamaged), "{error}");
     assert_eq!(store.corrupt_rows(), [], "the read error was temporary");
 }
@@ -104,7 +107,7 @@ fn corruption_in_the_replayed_log_quarantines_a_shard_until_a_snapshot_is_instal
     assert!(recovered_store.shards[&SHARD].needs_snapshot());
     assert_eq!(store.health(SHARD), ShardHealth::Quarantined);
     assert_eq!(
-        read_all(&store, SHARD, VIEW, &[1, 2, 99]),
+        read_all(&store, SHARD, ROW_SET, &[1, 2, 99]),
         [DAMAGED; 3],
         "rows of a quarantined shard do not count as absent"
     );
@@ -117,12 +120,12 @@ fn corruption_in_the_replayed_log_quarantines_a_shard_until_a_snapshot_is_instal
     }
     install_snapshot(&mut writer, &read_snapshot_chunks(&source, 300));
     writer.sync().unwrap();
-    assert_eq!(read_all(&store, SHARD, VIEW, &[1, 2, 99]), [found(1), found(2), MISSING]);
+    assert_eq!(read_all(&store, SHARD, ROW_SET, &[1, 2, 99]), [found(1), found(2), MISSING]);
     drop((store, writer));
     disk.crash();
     let (store, _, recovered_store) = open(&disk);
     assert!(!recovered_store.shards[&SHARD].needs_snapshot());
-    assert_eq!(read_all(&store, SHARD, VIEW, &[1, 2, 99]), [found(1), found(2), MISSING]);
+    assert_eq!(read_all(&store, SHARD, ROW_SET, &[1, 2, 99]), [found(1), found(2), MISSING]);
 }
 
 #[test]
@@ -160,7 +163,7 @@ fn store_refuses_writes_after_a_failed_sync() {
     assert!(writer.has_failed());
     assert!(
         writer.sync().is_err()
-            && writer.raise_expiry_watermark(VIEW, proto::time::EventTime::MAX).is_err()
+            && writer.raise_expiry_watermark(ROW_SET, proto::time::EventTime::MAX).is_err()
     );
     assert_eq!(read(&store, SHARD, 1), found(10), "reads still succeed");
 }
@@ -185,5 +188,5 @@ fn store_survives_a_restart_on_a_real_disk() {
     let (store, _, recovered_store) = open();
     assert!(recovered_store.corrupt_ranges.is_empty() && !recovered_store.has_torn_tail);
     let keys: Vec<u64> = (0..20).collect();
-    assert_eq!(read_all(&store, SHARD, VIEW, &keys), (180..200).map(found).collect::<Vec<_>>());
+    assert_eq!(read_all(&store, SHARD, ROW_SET, &keys), (180..200).map(found).collect::<Vec<_>>());
 }

@@ -79,7 +79,7 @@ fn store_with_hint_file() -> (FaultDisk, Arc<Store>) {
     write(
         &mut writer,
         SHARD,
-        &[put(1, 10), TestRow { view: OTHER_VIEW, ..put(1, 11) }, tombstone(2, 12)],
+        &[put(1, 10), TestRow { row_set: OTHER_ROW_SET, ..put(1, 11) }, tombstone(2, 12)],
     );
     append(&mut writer, SHARD, &[put(1, 99)]);
     writer.truncate(SHARD, proto::id::Position(1)).unwrap();
@@ -113,8 +113,8 @@ fn hint_file_format_is_unchanged() {
     drop(file);
     let (store, _, recovered_store) = open(&disk);
     assert!(recovered_store.corrupt_ranges.is_empty());
-    assert_eq!(read_all(&store, SHARD, VIEW, &[1, 2, 3, 4, 5]), EXPECTED);
-    assert_eq!(read_all(&store, SHARD, OTHER_VIEW, &[1]), [found(11)]);
+    assert_eq!(read_all(&store, SHARD, ROW_SET, &[1, 2, 3, 4, 5]), EXPECTED);
+    assert_eq!(read_all(&store, SHARD, OTHER_ROW_SET, &[1]), [found(11)]);
 }
 
 /// Splits a file into chunks by their lengths.
@@ -132,7 +132,7 @@ fn split_chunks(file: &[u8]) -> Vec<bytes::Bytes> {
 fn check_installs(golden: &[u8]) {
     let (joiner, mut writer, _) = open(&FaultDisk::new(2));
     install_snapshot(&mut writer, &split_chunks(golden));
-    assert_eq!(read_all(&joiner, SHARD, VIEW, &[1, 2, 3, 4, 5]), EXPECTED);
+    assert_eq!(read_all(&joiner, SHARD, ROW_SET, &[1, 2, 3, 4, 5]), EXPECTED);
 }
 
 #[test]

@@ -71,7 +71,7 @@ fn store_that_lost_its_log_gets_a_new_id_and_no_old_rows() {
     let (store, _, recovered_store) = open_with_id(&disk, 9).unwrap();
     assert_eq!((store.id(), recovered_store.lost_store_id), (StoreId(8), None));
     let keys: Vec<u64> = (0..7).collect();
-    assert_eq!(read_all(&store, SHARD, VIEW, &keys), [MISSING; 7]);
+    assert_eq!(read_all(&store, SHARD, ROW_SET, &keys), [MISSING; 7]);
     assert_eq!(read(&store, SHARD, 100), found(1));
     let discarded = disk.files().iter().filter(|(path, _)| path.ends_with(".former")).count();
     assert!((1..=4).contains(&discarded), "{discarded} discarded files are kept for inspection");

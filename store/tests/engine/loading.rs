@@ -45,7 +45,11 @@ fn corrupt_hinted_rows(disk: &FaultDisk) {
 fn shard_is_unavailable_until_it_is_loaded_and_a_wanted_one_is_next() {
     let (store, _writer) = open_unloaded(&stopped_store());
     assert_eq!(store.load_progress(), LoadProgress { loaded_shards: 0, total_shards: 2 });
-    assert_eq!(read_all(&store, SHARD, VIEW, &[1, 777]), [DAMAGED; 2], "no row counts as absent");
+    assert_eq!(
+        read_all(&store, SHARD, ROW_SET, &[1, 777]),
+        [DAMAGED; 2],
+        "no row counts as absent"
+    );
     assert!(matches!(store.snapshot(SHARD), Err(ScanError::Incomplete(_))));
     store.load_next(OTHER_SHARD);
     assert_eq!(store.load_step().unwrap(), Some(OTHER_SHARD));
@@ -59,7 +63,7 @@ fn shard_is_unavailable_until_it_is_loaded_and_a_wanted_one_is_next() {
     }
     assert_eq!(store.used_bytes(), used_bytes);
     assert_eq!((store.load_step().unwrap(), store.load_step().unwrap()), (Some(SHARD), None));
-    assert_eq!(read_all(&store, SHARD, VIEW, &[1, 99, 777]), [found(1), found(79), MISSING]);
+    assert_eq!(read_all(&store, SHARD, ROW_SET, &[1, 99, 777]), [found(1), found(79), MISSING]);
     assert!(store.load_progress().is_complete());
 }
 
@@ -72,10 +76,10 @@ fn commits_and_a_reset_before_the_load_take_effect() {
     write(&mut writer, OTHER_SHARD, &[put(8, 54)]);
     while store.load_step().unwrap().is_some() {}
     assert_eq!(
-        read_all(&store, SHARD, VIEW, &[0, 1, 2, 3, 7]),
+        read_all(&store, SHARD, ROW_SET, &[0, 1, 2, 3, 7]),
         [found(0), found(50), DELETED, found(3), found(52)]
     );
-    assert_eq!(read_all(&store, OTHER_SHARD, VIEW, &[1, 8]), [MISSING, found(54)]);
+    assert_eq!(read_all(&store, OTHER_SHARD, ROW_SET, &[1, 8]), [MISSING, found(54)]);
     assert_eq!((store.row_count(SHARD), store.row_count(OTHER_SHARD)), (6, 1));
 }
 
@@ -102,8 +106,8 @@ fn no_commit_is_lost_while_another_thread_loads_the_shard() {
         });
         flush(&mut writer);
         let expected = Vec::from_iter(values.iter().copied().map(found));
-        assert_eq!(read_all(&store, SHARD, VIEW, &Vec::from_iter(0..5_000)), expected);
-        let usage = store.view_contents(SHARD, VIEW).usage;
+        assert_eq!(read_all(&store, SHARD, ROW_SET, &Vec::from_iter(0..5_000)), expected);
+        let usage = store.row_set_contents(SHARD, ROW_SET).usage;
         assert_eq!((usage.rows, usage.bytes), (5_000, store.used_and_live_bytes().1));
     }
 }
@@ -114,7 +118,7 @@ fn rows_are_read_from_the_segment_if_its_hint_cannot_be_read() {
     let (store, _writer) = open_unloaded(&disk);
     disk.fail_read(disk.read_count(), DiskFault::IoError);
     assert_eq!(store.load_step().unwrap(), Some(SHARD));
-    assert_eq!(read_all(&store, SHARD, VIEW, &[0, 3, 99]), [found(0), found(3), found(79)]);
+    assert_eq!(read_all(&store, SHARD, ROW_SET, &[0, 3, 99]), [found(0), found(3), found(79)]);
 }
 
 #[test]
@@ -129,7 +133,7 @@ fn hint_that_is_durable_before_a_reset_still_has_the_rows_of_the_shard() {
     assert!(store.hint_step().unwrap());
     disk.crash();
     let (store, ..) = open(&disk);
-    assert_eq!(read_all(&store, SHARD, VIEW, &[0, 59]), [found(1), found(1)]);
+    assert_eq!(read_all(&store, SHARD, ROW_SET, &[0, 59]), [found(1), found(1)]);
 }
 
 #[test]
@@ -153,7 +157,7 @@ fn rows_that_are_corrupt_in_hint_files_are_read_from_the_segments() {
     for _ in 0..2 {
         let (store, _, recovered) = open(&disk);
         assert!(!recovered.shards[&SHARD].needs_snapshot());
-        assert_eq!(read_all(&store, SHARD, VIEW, &[0, 3, 99]), [found(0), found(3), found(79)]);
+        assert_eq!(read_all(&store, SHARD, ROW_SET, &[0, 3, 99]), [found(0), found(3), found(79)]);
         disk.kill_process();
     }
 }

@@ -5,7 +5,7 @@ use crate::common::*;
 use proto::{
     entry::EntryView,
     hlc::Hlc,
-    id::{Position, ShardId, ViewId},
+    id::{Position, RowSetId, ShardId},
     reason::{ErrorReason, RequestError},
     time::EventTime,
 };
@@ -59,7 +59,7 @@ fn compaction_deletes_dead_segments_and_keeps_every_row() {
     assert!(after < before / 3, "{before} bytes before, {after} after");
     let keys: Vec<u64> = (0..20).collect();
     let expected: Vec<ReadResult> = (380..400).map(found).collect();
-    assert_eq!(read_all(&store, SHARD, VIEW, &keys), expected);
+    assert_eq!(read_all(&store, SHARD, ROW_SET, &keys), expected);
     let (used, live) = store.used_and_live_bytes();
     assert_eq!(used, after);
     assert!(live > 20 * 3_000 && live < 21 * 3_200, "{live} of {used} bytes live");
@@ -67,7 +67,7 @@ fn compaction_deletes_dead_segments_and_keeps_every_row() {
     disk.crash();
     let (store, _, recovered_store) = open(&disk);
     assert!(recovered_store.corrupt_ranges.is_empty());
-    assert_eq!(read_all(&store, SHARD, VIEW, &keys), expected);
+    assert_eq!(read_all(&store, SHARD, ROW_SET, &keys), expected);
     assert_eq!(store.used_and_live_bytes().1, live, "the live bytes are the same after a restart");
     assert_eq!(store.used_bytes(), store_bytes(&disk));
     assert_eq!(recovered_store.shards[&SHARD].state.commit.position, Position(400));
@@ -100,7 +100,7 @@ fn tiny_base_segment_is_copied_only_together_with_other_segments() {
         compact_earlier_entries(&store, &mut writer);
         assert_eq!(base_segment_bytes(&disk).len(), 1);
     }
-    assert_eq!(read_all(&store, SHARD, VIEW, &[1, 2]), [found(7); 2]);
+    assert_eq!(read_all(&store, SHARD, ROW_SET, &[1, 2]), [found(7); 2]);
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn tombstones_that_must_stay_are_copied_once_and_leave_with_the_rows_that_they_h
     }
     let end = writer.log_end(SHARD).position;
     raise_tombstone_watermark(&mut writer, SHARD, hlc_at(end));
-    store.set_longest_lateness(VIEW, Some(Duration::ZERO));
+    store.set_longest_lateness(ROW_SET, Some(Duration::ZERO));
     assert_eq!(sweep_round(&store), 5_001);
     compact_earlier_entries(&store, &mut writer);
     let base_bytes = || base_segment_bytes(&disk).iter().sum::<u64>();
@@ -138,7 +138,7 @@ fn restart_with_corrupt_hint_files_shows_the_same_rows() {
     write_rows(&mut writer, 30, 40);
     let keys: Vec<u64> = (0..40).collect();
     flush(&mut writer);
-    let expected = read_all(&store, SHARD, VIEW, &keys);
+    let expected = read_all(&store, SHARD, ROW_SET, &keys);
     drop((store, writer));
     disk.kill_process();
     let hints: Vec<String> = disk
@@ -153,9 +153,9 @@ fn restart_with_corrupt_hint_files_shows_the_same_rows() {
     }
     let (store, mut writer, recovered_store) = open(&disk);
     assert!(recovered_store.corrupt_ranges.is_empty());
-    assert_eq!(read_all(&store, SHARD, VIEW, &keys), expected);
+    assert_eq!(read_all(&store, SHARD, ROW_SET, &keys), expected);
     run_maintenance(&store, &mut writer);
-    assert_eq!(read_all(&store, SHARD, VIEW, &keys), expected);
+    assert_eq!(read_all(&store, SHARD, ROW_SET, &keys), expected);
 }
 
 #[test]
@@ -180,12 +180,12 @@ fn rows_below_the_expiry_watermark_disappear_at_once_and_after_a_restart() {
     let disk = FaultDisk::new(1);
     let (store, mut writer, _) = open(&disk);
     write(&mut writer, SHARD, &[put(1, 10), put(2, 20), put(3, 30)]);
-    writer.raise_expiry_watermark(VIEW, EventTime::saturating(20)).unwrap();
+    writer.raise_expiry_watermark(ROW_SET, EventTime::saturating(20)).unwrap();
     let expected = [MISSING, found(20), found(30)];
-    assert_eq!(read_all(&store, SHARD, VIEW, &[1, 2, 3]), expected);
-    writer.raise_expiry_watermark(VIEW, EventTime::saturating(5)).unwrap();
+    assert_eq!(read_all(&store, SHARD, ROW_SET, &[1, 2, 3]), expected);
+    writer.raise_expiry_watermark(ROW_SET, EventTime::saturating(5)).unwrap();
     assert_eq!(
-        store.expiry_watermark(VIEW),
+        store.expiry_watermark(ROW_SET),
         EventTime::saturating(20),
         "an expiry watermark never falls"
     );
@@ -203,10 +203,10 @@ fn rows_below_the_expiry_watermark_disappear_at_once_and_after_a_restart() {
     disk.crash();
     let (store, _, _) = open(&disk);
     assert_eq!(
-        (store.row_count(SHARD), store.expiry_watermark(VIEW)),
+        (store.row_count(SHARD), store.expiry_watermark(ROW_SET)),
         (2, EventTime::saturating(20))
     );
-    assert_eq!(read_all(&store, SHARD, VIEW, &[1, 2, 3]), expected);
+    assert_eq!(read_all(&store, SHARD, ROW_SET, &[1, 2, 3]), expected);
 }
 
 #[test]
@@ -230,11 +230,11 @@ fn index_warns_before_it_is_full_and_frees_the_memory_of_removed_rows() {
     else {
         panic!("{spaces:?}");
     };
-    let new_key = [(VIEW, hash(VIEW, 9_000))];
+    let new_key = [(ROW_SET, hash(ROW_SET, 9_000))];
     assert!(store.check_write(SHARD, new_key).is_err());
 
-    // This is how a view is removed.
-    writer.raise_expiry_watermark(VIEW, EventTime::MAX).unwrap();
+    // This is how a row set is removed.
+    writer.raise_expiry_watermark(ROW_SET, EventTime::MAX).unwrap();
     while !store.sweep_step(1_000).unwrap().is_round_complete {}
     assert!(store.index_bytes() < 1_000, "{}", store.index_bytes());
     assert_eq!(store.index_space(), IndexSpace::Enough);
@@ -242,27 +242,29 @@ fn index_warns_before_it_is_full_and_frees_the_memory_of_removed_rows() {
 }
 
 #[test]
-fn rows_are_counted_and_kept_while_thousands_of_views_are_dropped() {
+fn rows_are_counted_and_kept_while_thousands_of_row_sets_are_dropped() {
     let disk = FaultDisk::new(1);
     let (store, mut writer, _) = open(&disk);
     write(&mut writer, SHARD, &[put(1, 10)]);
-    let mut last = VIEW;
+    let mut last = ROW_SET;
     for night in 1..=60 {
         store.set_wall_time(night * 86_400_000);
-        let views = Vec::from_iter((0..50).map(|number| ViewId(50 * night as u32 + number)));
+        let row_sets = Vec::from_iter((0..50).map(|number| RowSetId(50 * night as u32 + number)));
         write(
             &mut writer,
             SHARD,
             &Vec::from_iter(
-                views.iter().map(|view| TestRow { view: *view, ..put(1, night as i64) }),
+                row_sets
+                    .iter()
+                    .map(|row_set| TestRow { row_set: *row_set, ..put(1, night as i64) }),
             ),
         );
-        for view in views {
-            assert_eq!(store.view_contents(SHARD, view).usage.rows, 1, "view {view}");
-            if last != VIEW {
+        for row_set in row_sets {
+            assert_eq!(store.row_set_contents(SHARD, row_set).usage.rows, 1, "view {row_set}");
+            if last != ROW_SET {
                 writer.raise_expiry_watermark(last, EventTime::MAX).unwrap();
             }
-            last = view;
+            last = row_set;
         }
         run_maintenance(&store, &mut writer);
         sweep_round(&store);
@@ -270,15 +272,16 @@ fn rows_are_counted_and_kept_while_thousands_of_views_are_dropped() {
     let check = |store: &Store| {
         sweep_round(store);
         assert_eq!(
-            [VIEW, last].map(|view| read_all(store, SHARD, view, &[1])),
+            [ROW_SET, last].map(|row_set| read_all(store, SHARD, row_set, &[1])),
             [[found(10)], [found(60)]]
         );
         assert_eq!(store.row_count(SHARD), 2);
-        assert_eq!(store.view_contents(SHARD, last).usage.rows, 1);
-        let newest = |view| (view, store.view_contents(SHARD, view).newest_event_time.unwrap());
+        assert_eq!(store.row_set_contents(SHARD, last).usage.rows, 1);
+        let newest =
+            |row_set| (row_set, store.row_set_contents(SHARD, row_set).newest_event_time.unwrap());
         assert_eq!(
-            store.newest_event_times([SHARD], [VIEW, last]),
-            [VIEW, last].map(newest).into()
+            store.newest_event_times([SHARD], [ROW_SET, last]),
+            [ROW_SET, last].map(newest).into()
         );
     };
     check(&store);
@@ -294,17 +297,18 @@ fn group_that_does_not_fit_beside_the_head_gets_a_larger_segment_or_is_refused()
     let disk = FaultDisk::new(1);
     let open = || Store::open(Arc::new(disk.clone()), settings.clone()).unwrap();
     let (store, mut writer, _) = open();
-    writer.raise_expiry_watermark(OTHER_VIEW, EventTime::MAX).unwrap();
+    writer.raise_expiry_watermark(OTHER_ROW_SET, EventTime::MAX).unwrap();
     write(&mut writer, ShardId(5), &[put(1, 10)]);
     write(&mut writer, SHARD, &rows);
     run_maintenance(&store, &mut writer);
     drop((store, writer));
     let (store, mut writer, _) = open();
     assert_eq!((read(&store, ShardId(5), 1), read(&store, SHARD, 19)), (found(10), found(1)));
-    assert_eq!(store.expiry_watermark(OTHER_VIEW), EventTime::MAX);
+    assert_eq!(store.expiry_watermark(OTHER_ROW_SET), EventTime::MAX);
 
-    (100..3_000)
-        .for_each(|view| writer.raise_expiry_watermark(ViewId(view), EventTime::MAX).unwrap());
+    (100..3_000).for_each(|row_set| {
+        writer.raise_expiry_watermark(RowSetId(row_set), EventTime::MAX).unwrap()
+    });
     let rows = Vec::from_iter((0..200).map(|key| TestRow { padding: 5_050, ..put(key, 2) }));
     let built = entry(SHARD, 1, Position(2), &rows);
     assert!((1_015_000..1_040_000).contains(&built.len()), "{}", built.len());
@@ -386,12 +390,12 @@ fn tombstone_is_collected_once_no_older_write_can_arrive_and_its_row_stays_delet
         "without a tombstone watermark and a lateness limit the tombstone stays"
     );
     raise_tombstone_watermark(&mut writer, SHARD, hlc_at(Position(20)));
-    store.set_longest_lateness(VIEW, Some(Duration::ZERO));
+    store.set_longest_lateness(ROW_SET, Some(Duration::ZERO));
     assert_eq!(sweep_round(&store), 0, "its write time is above the tombstone watermark");
     raise_tombstone_watermark(&mut writer, SHARD, hlc_at(Position(21)));
-    store.set_longest_lateness(VIEW, None);
+    store.set_longest_lateness(ROW_SET, None);
     assert_eq!(sweep_round(&store), 0, "late events may still arrive");
-    store.set_longest_lateness(VIEW, Some(Duration::ZERO));
+    store.set_longest_lateness(ROW_SET, Some(Duration::ZERO));
     assert_eq!(sweep_round(&store), 1);
     assert_eq!(read(&store, SHARD, 1), MISSING);
     run_maintenance(&store, &mut writer);
@@ -407,7 +411,7 @@ fn tombstone_is_collected_once_no_older_write_can_arrive_and_its_row_stays_delet
     );
     assert_eq!(recovered_store.shards[&SHARD].state.tombstone_watermark, hlc_at(Position(21)));
     // The old row must stay deleted during further compactions.
-    store.set_longest_lateness(VIEW, Some(Duration::ZERO));
+    store.set_longest_lateness(ROW_SET, Some(Duration::ZERO));
     for round in 0..4 {
         sweep_round(&store);
         for n in 0..30 {
@@ -524,11 +528,13 @@ fn nearly_full_disk_and_full_index_refuse_only_new_writes() {
     let disk = FaultDisk::new(1);
     let (store, mut writer, _) = open(&disk);
     write_rows(&mut writer, 60, 60);
-    store.check_write(SHARD, [(VIEW, hash(VIEW, 1)), (VIEW, hash(VIEW, 1_000))]).unwrap();
+    store
+        .check_write(SHARD, [(ROW_SET, hash(ROW_SET, 1)), (ROW_SET, hash(ROW_SET, 1_000))])
+        .unwrap();
     disk.set_capacity(store_bytes(&disk) + (200 << 10));
     // This step runs regularly, whether it succeeds or not, and refreshes the known capacity.
     let _ = store.prepare_spare_step();
-    let full = store.check_write(SHARD, [(VIEW, hash(VIEW, 1))]).unwrap_err();
+    let full = store.check_write(SHARD, [(ROW_SET, hash(ROW_SET, 1))]).unwrap_err();
     assert!(matches!(full, StoreFullError::Disk { .. }), "{full}");
     assert_eq!(RequestError::from(full).reason, ErrorReason::NearlyFull);
     assert_eq!(store.check_disk(), Err(full), "this also applies to writes of other nodes");
@@ -545,26 +551,27 @@ fn nearly_full_disk_and_full_index_refuse_only_new_writes() {
     disk.set_capacity(1 << 40);
     let settings = StoreConfig { index_memory_bytes: 2_000, ..settings() };
     let (store, _, _) = Store::open(Arc::new(disk.clone()), settings).unwrap();
-    let full =
-        store.check_write(SHARD, [(VIEW, hash(VIEW, 1)), (VIEW, hash(VIEW, 1_000))]).unwrap_err();
+    let full = store
+        .check_write(SHARD, [(ROW_SET, hash(ROW_SET, 1)), (ROW_SET, hash(ROW_SET, 1_000))])
+        .unwrap_err();
     assert!(matches!(full, StoreFullError::IndexMemory { .. }), "{full}");
     assert_eq!(store.check_disk(), Ok(()));
-    store.check_write(SHARD, [(VIEW, hash(VIEW, 1))]).unwrap();
+    store.check_write(SHARD, [(ROW_SET, hash(ROW_SET, 1))]).unwrap();
 }
 
 #[test]
 fn index_tells_which_rows_can_be_replaced_without_a_read() {
     let disk = FaultDisk::new(1);
     let (store, mut writer, _) = open(&disk);
-    assert_eq!(store.check_presence(SHARD, VIEW, hash(VIEW, 1)), RowPresence::Absent);
+    assert_eq!(store.check_presence(SHARD, ROW_SET, hash(ROW_SET, 1)), RowPresence::Absent);
     write(&mut writer, SHARD, &[put(1, 10), tombstone(2, 20)]);
     assert_eq!(
-        store.check_presence(SHARD, VIEW, hash(VIEW, 1)),
+        store.check_presence(SHARD, ROW_SET, hash(ROW_SET, 1)),
         RowPresence::Full(EventTime::saturating(20)),
         "the newest event time of the view in the row's segment"
     );
-    assert_eq!(store.check_presence(SHARD, VIEW, hash(VIEW, 2)), RowPresence::Unknown);
-    assert_eq!(store.check_presence(SHARD, OTHER_VIEW, hash(VIEW, 1)), RowPresence::Absent);
+    assert_eq!(store.check_presence(SHARD, ROW_SET, hash(ROW_SET, 2)), RowPresence::Unknown);
+    assert_eq!(store.check_presence(SHARD, OTHER_ROW_SET, hash(ROW_SET, 1)), RowPresence::Absent);
     assert!(store.index_bytes() > 0 && store.largest_hlc() > Hlc::ZERO && store.tail_bytes() > 0);
 }
 
@@ -572,7 +579,7 @@ fn index_tells_which_rows_can_be_replaced_without_a_read() {
 fn location_of_a_row_changes_with_the_row() {
     let disk = FaultDisk::new(1);
     let (store, mut writer, _) = open(&disk);
-    let location = |key| store.locate_rows(SHARD, &[(VIEW, hash(VIEW, key))]).unwrap()[0];
+    let location = |key| store.locate_rows(SHARD, &[(ROW_SET, hash(ROW_SET, key))]).unwrap()[0];
     let absent = location(1);
     write(&mut writer, SHARD, &[put(1, 10)]);
     let first = location(1);
@@ -590,9 +597,9 @@ fn sweep_reads_only_the_hints_of_segments_with_expired_rows() {
     let (store, mut writer) = store_with_hint_files(&disk);
     let sweep = || store.sweep_step(u64::MAX).map(|it| (it.checked, it.removed)).unwrap();
     assert_eq!(sweep(), (0, 0));
-    writer.raise_expiry_watermark(VIEW, EventTime::saturating(5)).unwrap();
+    writer.raise_expiry_watermark(ROW_SET, EventTime::saturating(5)).unwrap();
     assert_eq!(
-        read_all(&store, SHARD, VIEW, &[4, 5]),
+        read_all(&store, SHARD, ROW_SET, &[4, 5]),
         [MISSING, found(5)],
         "even before the sweep"
     );
@@ -601,7 +608,7 @@ fn sweep_reads_only_the_hints_of_segments_with_expired_rows() {
     // A late row, in the segment that is being written.
     write(&mut writer, SHARD, &[put(100, 2)]);
     assert!(matches!(sweep(), (1..20, 1)));
-    writer.raise_expiry_watermark(VIEW, EventTime::saturating(6)).unwrap();
+    writer.raise_expiry_watermark(ROW_SET, EventTime::saturating(6)).unwrap();
     assert_eq!((sweep().1, store.row_count(SHARD)), (1, 54));
 }
 

@@ -40,7 +40,7 @@ fn snapshot_taken_during_writes_and_compaction_creates_an_equal_replica() {
     let installed = install_snapshot(&mut writer, &chunks);
     assert_eq!(installed.state.commit.position, Position(61));
     assert_eq!(
-        read_all(&target, SHARD, VIEW, &[3, 19]),
+        read_all(&target, SHARD, ROW_SET, &[3, 19]),
         [DELETED, found(19)],
         "no later write shows"
     );
@@ -50,12 +50,12 @@ fn snapshot_taken_during_writes_and_compaction_creates_an_equal_replica() {
     flush(&mut writer);
     assert_eq!(next, Position(122));
     let keys: Vec<u64> = (0..60).collect();
-    assert_eq!(read_all(&target, SHARD, VIEW, &keys), read_all(&source, SHARD, VIEW, &keys));
+    assert_eq!(read_all(&target, SHARD, ROW_SET, &keys), read_all(&source, SHARD, ROW_SET, &keys));
     writer.sync().unwrap();
     drop((target, writer));
     other.crash();
     let (target, _, recovered_store) = open(&other);
-    assert_eq!(read_all(&target, SHARD, VIEW, &keys), read_all(&source, SHARD, VIEW, &keys));
+    assert_eq!(read_all(&target, SHARD, ROW_SET, &keys), read_all(&source, SHARD, ROW_SET, &keys));
     assert_eq!(target.row_count(SHARD), source.row_count(SHARD));
     assert_eq!(recovered_store.shards[&SHARD].snapshot_attachment.as_deref(), Some(ATTACHMENT));
 }
@@ -158,12 +158,12 @@ fn compaction_does_not_affect_an_installation_in_progress() {
     writer.finish_install(installer).unwrap();
     writer.sync().unwrap();
     let keys: Vec<u64> = (0..60).collect();
-    let expected = read_all(&source, SHARD, VIEW, &keys);
-    assert_eq!(read_all(&target, SHARD, VIEW, &keys), expected);
+    let expected = read_all(&source, SHARD, ROW_SET, &keys);
+    assert_eq!(read_all(&target, SHARD, ROW_SET, &keys), expected);
     drop((target, writer));
     other.crash();
     let (target, _, _) = open(&other);
-    assert_eq!(read_all(&target, SHARD, VIEW, &keys), expected);
+    assert_eq!(read_all(&target, SHARD, ROW_SET, &keys), expected);
 }
 
 #[test]
@@ -236,7 +236,7 @@ fn dropped_shard_is_still_empty_after_a_restart() {
     drop((store, writer));
     disk.crash();
     let (store, mut writer, recovered_store) = open(&disk);
-    assert_eq!(read_all(&store, SHARD, VIEW, &[5, 9]), [MISSING, found(1)]);
+    assert_eq!(read_all(&store, SHARD, ROW_SET, &[5, 9]), [MISSING, found(1)]);
     assert_eq!(
         (recovered_store.shards[&SHARD].state.commit.position, store.row_count(SHARD)),
         (Position(1), 1)
@@ -249,8 +249,8 @@ fn dropped_shard_is_still_empty_after_a_restart() {
 fn catch_up(source: &Store, writer: &mut StoreWriter, mut next: Position) -> Position {
     while let LogReadOutcome::Entries(entries) = source.read_log(SHARD, next, 20_000).unwrap() {
         for bytes in entries {
-            let view = proto::entry::EntryView::parse(&bytes).unwrap();
-            next = view.header().position.next();
+            let row_set = proto::entry::EntryView::parse(&bytes).unwrap();
+            next = row_set.header().position.next();
             writer.append(&[bytes]).unwrap();
         }
         writer.sync().unwrap();

@@ -19,11 +19,11 @@ fn rows_are_visible_only_after_commit() {
     writer.sync().unwrap();
     assert_eq!(read(&store, SHARD, 1), MISSING);
     writer.commit(SHARD, first).unwrap();
-    assert_eq!(read_all(&store, SHARD, VIEW, &[1, 2, 3]), [found(10), found(20), MISSING]);
-    assert_eq!(read_all(&store, SHARD, OTHER_VIEW, &[1]), [MISSING]);
+    assert_eq!(read_all(&store, SHARD, ROW_SET, &[1, 2, 3]), [found(10), found(20), MISSING]);
+    assert_eq!(read_all(&store, SHARD, OTHER_ROW_SET, &[1]), [MISSING]);
     assert_eq!(read(&store, ShardId(4), 1), MISSING);
     write(&mut writer, SHARD, &[put(1, 11), tombstone(2, 30)]);
-    assert_eq!(read_all(&store, SHARD, VIEW, &[1, 2]), [found(11), DELETED]);
+    assert_eq!(read_all(&store, SHARD, ROW_SET, &[1, 2]), [found(11), DELETED]);
     assert_eq!((store.applied_position(SHARD), store.row_count(SHARD)), (Position(2), 2));
 }
 
@@ -35,7 +35,8 @@ fn newest_uncommitted_image_is_available_to_merges_until_it_is_truncated() {
     append(&mut writer, SHARD, &[put(1, 11)]);
     append(&mut writer, SHARD, &[put(1, 12), put(2, 20)]);
     let newest = |writer: &store::StoreWriter, n| {
-        let record = writer.newest_uncommitted(SHARD, VIEW, hash(VIEW, n), key(n).as_bytes())?;
+        let record =
+            writer.newest_uncommitted(SHARD, ROW_SET, hash(ROW_SET, n), key(n).as_bytes())?;
         Some(proto::record::RecordView::parse(&record).unwrap().position().0)
     };
     assert_eq!(
@@ -81,7 +82,7 @@ fn restart_shows_committed_rows_and_keeps_later_entries_uncommitted() {
         write(
             &mut writer,
             SHARD,
-            &[put(n % 50, n as i64), TestRow { view: OTHER_VIEW, ..put(n % 50, -1) }],
+            &[put(n % 50, n as i64), TestRow { row_set: OTHER_ROW_SET, ..put(n % 50, -1) }],
         );
         write(&mut writer, ShardId(9), &[put(n, 1)]);
     }
@@ -103,11 +104,11 @@ fn restart_shows_committed_rows_and_keeps_later_entries_uncommitted() {
         shard.state.streams.values().map(|watermark| watermark.sequence.0).collect::<Vec<_>>(),
         [300]
     );
-    assert_eq!(read_all(&store, SHARD, VIEW, &[0, 1, 49]), [found(300), found(251), found(299)]);
-    assert_eq!(read_all(&store, SHARD, OTHER_VIEW, &[3]), [found(-1)]);
+    assert_eq!(read_all(&store, SHARD, ROW_SET, &[0, 1, 49]), [found(300), found(251), found(299)]);
+    assert_eq!(read_all(&store, SHARD, OTHER_ROW_SET, &[3]), [found(-1)]);
     assert_eq!((store.row_count(SHARD), store.row_count(ShardId(9))), (100, 300));
     writer.commit(SHARD, Position(302)).unwrap();
-    assert_eq!(read_all(&store, SHARD, VIEW, &[1, 2]), [found(9_000), found(9_001)]);
+    assert_eq!(read_all(&store, SHARD, ROW_SET, &[1, 2]), [found(9_000), found(9_001)]);
 }
 
 #[test]
@@ -141,12 +142,12 @@ fn cached_rows_are_read_without_the_disk() {
     let keys = [key(1), key(2), key(3)];
     let requests = [1, 2, 3].map(|n| ReadRequest {
         shard: SHARD,
-        view_index: 0,
-        hash: hash(VIEW, n),
+        row_set_index: 0,
+        hash: hash(ROW_SET, n),
         key: keys[n as usize - 1].as_bytes(),
     });
     let mut staging = StagingBuffer::new();
-    let cold = store.read_cached(&requests, &[VIEW], &mut staging);
+    let cold = store.read_cached(&requests, &[ROW_SET], &mut staging);
     assert!(cold.is_empty());
     let rows = staging.rows().iter().map(|row| (row.state, row.position));
     let expected = [
@@ -174,16 +175,17 @@ fn rows_that_are_not_in_memory_are_left_for_read_cold() {
     write(&mut writer, SHARD, &[put(1, 10), put(2, 20)]);
     disk.set_cached(false);
     let (one, two) = (key(1), key(2));
-    let request = |n, key| ReadRequest { shard: SHARD, view_index: 0, hash: hash(VIEW, n), key };
+    let request =
+        |n, key| ReadRequest { shard: SHARD, row_set_index: 0, hash: hash(ROW_SET, n), key };
     let requests =
         [request(1, one.as_bytes()), request(5, two.as_bytes()), request(2, two.as_bytes())];
     let mut staging = StagingBuffer::new();
-    let cold = store.read_cached(&requests, &[VIEW], &mut staging);
+    let cold = store.read_cached(&requests, &[ROW_SET], &mut staging);
     assert_eq!(cold.request_indexes().collect::<Vec<_>>(), [0, 2]);
     // The row is overwritten in the meantime. The batch must still show the row at its own applied
     // position.
     write(&mut writer, SHARD, &[put(1, 11)]);
-    store.read_cold(&requests, &[VIEW], cold, &mut staging);
+    store.read_cold(&requests, &[ROW_SET], cold, &mut staging);
     let states = staging.rows().iter().map(|row| row.state);
     assert_eq!(states.collect::<Vec<_>>(), [RowState::Found, RowState::Missing, RowState::Found]);
     assert_eq!(staging.rows()[0].position, Position(1));
@@ -212,7 +214,7 @@ fn only_rows_that_a_merge_will_read_are_preloaded() {
 fn scan_shows_one_position_even_if_it_first_reads_after_its_shard_was_dropped() {
     let disk = FaultDisk::new(1);
     let (store, mut writer) = store_with_hint_files(&disk);
-    let mut scan = store.scan_view(SHARD, VIEW).unwrap();
+    let mut scan = store.scan_row_set(SHARD, ROW_SET).unwrap();
     write(&mut writer, SHARD, &[put(1, 77), tombstone(2, 78), put(100, 79)]);
     writer.drop_shard(SHARD).unwrap();
     store.sweep_step(u64::MAX).unwrap();
@@ -227,15 +229,15 @@ fn scan_shows_one_position_even_if_it_first_reads_after_its_shard_was_dropped() 
 }
 
 #[test]
-fn scan_can_return_one_view_before_the_next_whatever_was_written_first() {
+fn scan_can_return_one_row_set_before_the_next_whatever_was_written_first() {
     let (store, mut writer, _) = open(&FaultDisk::new(1));
-    let rows = [TestRow { view: OTHER_VIEW, ..put(1, 1) }, put(2, 2)];
+    let rows = [TestRow { row_set: OTHER_ROW_SET, ..put(1, 1) }, put(2, 2)];
     write(&mut writer, SHARD, &rows);
-    let scan = || store.scan_views(SHARD, [VIEW, OTHER_VIEW].into()).unwrap();
+    let scan = || store.scan_row_sets(SHARD, [ROW_SET, OTHER_ROW_SET].into()).unwrap();
     let [first, second] = rows.each_ref().map(|row| record(row, Position(1)));
     assert_eq!(scan().next_records(10_000).unwrap().unwrap(), [&first[..], &second].concat());
     assert_eq!(
-        scan().view_by_view().next_records(10_000).unwrap().unwrap(),
+        scan().row_set_by_row_set().next_records(10_000).unwrap().unwrap(),
         [second, first].concat()
     );
 }
@@ -246,24 +248,24 @@ fn keys_with_the_same_hash_are_separate_rows_after_a_read_detected_it() {
     let (store, mut writer, _) = open(&disk);
     // A search of five billion keys found these two.
     let keys @ [one, other] = [10_278_674_484_398_503_421, 9_471_513_827_963_626_253];
-    assert_eq!(hash(VIEW, one), hash(VIEW, other));
+    assert_eq!(hash(ROW_SET, one), hash(ROW_SET, other));
     write(&mut writer, SHARD, &[put(one, 10)]);
     assert_eq!(read(&store, SHARD, other), MISSING, "a merge reads before it writes");
     write(&mut writer, SHARD, &[put(other, 20)]);
     write(&mut writer, SHARD, &[put(one, 11)]);
-    assert_eq!(read_all(&store, SHARD, VIEW, &keys), [found(11), found(20)]);
+    assert_eq!(read_all(&store, SHARD, ROW_SET, &keys), [found(11), found(20)]);
     flush(&mut writer);
     drop((store, writer));
     disk.kill_process();
     let (store, mut writer, _) = open(&disk);
     write(&mut writer, SHARD, &[put(other, 21)]);
-    assert_eq!(read_all(&store, SHARD, VIEW, &keys), [found(11), found(21)]);
+    assert_eq!(read_all(&store, SHARD, ROW_SET, &keys), [found(11), found(21)]);
 
     let (copy, mut writer, _) = open(&FaultDisk::new(2));
     install_snapshot(&mut writer, &read_snapshot_chunks(&store, 1 << 20));
     write(&mut writer, SHARD, &[put(one, 12)]);
     assert_eq!(
-        (read_all(&copy, SHARD, VIEW, &keys), copy.row_count(SHARD)),
+        (read_all(&copy, SHARD, ROW_SET, &keys), copy.row_count(SHARD)),
         (vec![found(12), found(21)], 2)
     );
 }

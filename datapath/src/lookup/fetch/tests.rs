@@ -2,7 +2,7 @@
 
 use super::*;
 use proto::{
-    id::{FeatureId, SchemaVersion, ViewId},
+    id::{FeatureId, RowSetId, SchemaVersion},
     schema::{Column, RowSchema},
     time::EventTime,
 };
@@ -10,7 +10,7 @@ use proto::{
 /// Two groups: three keys in the shards 7, 9 and 7, and one key in shard 9.
 fn fetch() -> FetchRequest {
     let columns = vec![Column::new("int64".parse().unwrap())];
-    let schema = Arc::new(RowSchema::new(ViewId(1), SchemaVersion(1), columns));
+    let schema = Arc::new(RowSchema::new(RowSetId(1), SchemaVersion(1), columns));
     let layout = Arc::new(RowLayout::new(schema, [FeatureId(0)]));
     let group = |entity, shard_indexes: &[u16]| {
         let mut keys = KeyBatch::default();

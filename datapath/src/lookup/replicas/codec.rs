@@ -40,8 +40,8 @@ use parking_lot::RwLock;
 use proto::{
     codec::{ByteReader, DecodeError},
     id::{
-        ClusterId, EntityId, FeatureId, ProjectId, RegionId, Revision, SchemaVersion, ShardId,
-        ViewId,
+        ClusterId, EntityId, FeatureId, ProjectId, RegionId, Revision, RowSetId, SchemaVersion,
+        ShardId,
     },
     key::KeyHash,
     limits::{KEY_BYTES, MESSAGE_BYTES, ROWS_PER_LOOKUP},
@@ -145,7 +145,7 @@ fn size_bytes(group: &EntityRead) -> usize {
 }
 
 fn put_layout(layout: &RowLayout, out: &mut Vec<u8>) {
-    out.extend(layout.view().0.to_le_bytes());
+    out.extend(layout.row_set().0.to_le_bytes());
     out.extend(layout.schema().version().0.to_le_bytes());
     out.extend((layout.columns().len() as u16).to_le_bytes());
     for column in layout.columns() {
@@ -242,7 +242,7 @@ fn read_layout(
     reader: &mut ByteReader<'_>,
     layouts: &LayoutCache<impl LayoutSchemas>,
 ) -> Result<Option<Arc<RowLayout>>, DecodeError> {
-    let (view, version) = (ViewId(reader.u32()?), SchemaVersion(reader.u16()?));
+    let (view, version) = (RowSetId(reader.u32()?), SchemaVersion(reader.u16()?));
     let features: Vec<FeatureId> = read_numbers(reader)?.map(FeatureId).collect();
     if features.is_empty() || !features.is_sorted_by(|a, b| a < b) {
         return Err(reader.malformed("a view's features are missing or not in ascending order"));
@@ -466,7 +466,7 @@ fn read_token(
 const MAX_LAYOUTS: usize = 1_024;
 
 /// A view's columns as a request names them; the features are in ascending order.
-pub type LayoutKey = (ViewId, SchemaVersion, Vec<FeatureId>);
+pub type LayoutKey = (RowSetId, SchemaVersion, Vec<FeatureId>);
 
 /// Caches the row layouts that other gateways request, for one revision of the definitions. Most
 /// requests use the same few layouts. To build one, a schema is copied and its columns are planned.
@@ -482,17 +482,17 @@ pub struct UnknownFeatureError;
 
 /// The definitions from which layouts are made.
 pub trait LayoutSchemas: SchemaProvider {
-    fn aggregates(&self, view: ViewId) -> Option<&ViewAggregates>;
+    fn aggregates(&self, view: RowSetId) -> Option<&ViewAggregates>;
 }
 
 impl LayoutSchemas for Catalog {
-    fn aggregates(&self, view: ViewId) -> Option<&ViewAggregates> {
-        self.view(view)?.aggregates.as_ref()
+    fn aggregates(&self, view: RowSetId) -> Option<&ViewAggregates> {
+        Some(&self.view(view)?.as_aggregate()?.stored)
     }
 }
 
 impl LayoutSchemas for SchemaMap {
-    fn aggregates(&self, _: ViewId) -> Option<&ViewAggregates> {
+    fn aggregates(&self, _: RowSetId) -> Option<&ViewAggregates> {
         None
     }
 }

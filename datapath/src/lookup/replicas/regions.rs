@@ -80,7 +80,7 @@ pub fn own_region_has_all_rows(
     let regions = &catalog.registry().regions;
     let is_joining = |region: &Arc<Region>| region.state == RegionState::Joining;
     let holds_view = |layout: &Arc<RowLayout>| {
-        let view = catalog.view(layout.view());
+        let view = catalog.view(layout.row_set());
         view.is_none_or(|view| view.regions.contains(&own_region_id))
     };
     regions.len() < 2
@@ -108,7 +108,7 @@ pub fn split_by_residency(
     }
     let mut groups_by_residency: BTreeMap<BTreeSet<RegionId>, Vec<usize>> = BTreeMap::new();
     for (index, group) in fetch.groups.iter().enumerate() {
-        let views = group.views.iter().filter_map(|layout| catalog.view(layout.view()));
+        let views = group.views.iter().filter_map(|layout| catalog.view(layout.row_set()));
         let mut residency: BTreeSet<RegionId> = registry.regions.keys().copied().collect();
         for view in views {
             check_readable(view, registry, own_region_id)?;
@@ -139,8 +139,8 @@ pub fn split_by_residency(
 fn allows_caching(fetch: &FetchRequest, catalog: &Catalog) -> bool {
     fetch.groups.iter().filter(|group| !group.keys.is_empty()).flat_map(|group| &group.views).all(
         |layout| {
-            let view = catalog.view(layout.view());
-            view.is_some_and(|view| view.view.settings.remote_reads == RemoteReads::Cache)
+            let view = catalog.view(layout.row_set());
+            view.is_some_and(|view| view.definition.settings.remote_reads == RemoteReads::Cache)
         },
     )
 }
@@ -151,7 +151,7 @@ fn check_readable(
     own_region_id: RegionId,
 ) -> Result<(), RequestError> {
     if view.regions.contains(&own_region_id)
-        || view.view.settings.remote_reads != RemoteReads::Refuse
+        || view.definition.settings.remote_reads != RemoteReads::Refuse
     {
         return Ok(());
     }
@@ -161,7 +161,7 @@ fn check_readable(
         .filter_map(|region| registry.regions.get(region))
         .map(|region| region.settings.name.as_str())
         .collect();
-    let label = view.view.label();
+    let label = view.definition.label();
     let message = format!(
         "view {label} is held only by {}; send the lookup to a gateway there, or set remote_reads: fetch on the view",
         names.join(", ")
@@ -224,7 +224,7 @@ impl OriginRegions {
                 .groups
                 .iter()
                 .flat_map(|group| &group.views)
-                .map(|layout| catalog.view(layout.view()))
+                .map(|layout| catalog.view(layout.row_set()))
                 .any(|view| view.is_none_or(|view| view.regions.contains(&region)))
         };
         let others = regions.filter(|region| {

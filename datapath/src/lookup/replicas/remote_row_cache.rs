@@ -322,7 +322,7 @@ fn cache_keys<'a>(fetch: &FetchRequest, group: &'a EntityRead) -> impl Iterator<
     hasher.update(&fetch.project.0.to_le_bytes());
     hasher.update(&group.entity.0.to_le_bytes());
     for layout in &group.views {
-        hasher.update(&layout.view().0.to_le_bytes());
+        hasher.update(&layout.row_set().0.to_le_bytes());
         hasher.update(&layout.schema().version().0.to_le_bytes());
         hasher.update(&(layout.columns().len() as u64).to_le_bytes());
         for column in layout.columns() {

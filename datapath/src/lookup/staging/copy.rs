@@ -88,7 +88,7 @@ mod tests {
     use crate::lookup::staging::RowLayout;
     use proto::{
         hlc::Hlc,
-        id::{FeatureId, RegionId, SchemaVersion, ViewId},
+        id::{FeatureId, RegionId, RowSetId, SchemaVersion},
         row::{Cell, CellValue, Row},
         schema::{Column, RowSchema},
         time::EventTime,
@@ -98,7 +98,7 @@ mod tests {
     #[test]
     fn copied_rows_equal_the_originals() {
         let columns = ["int64", "string", "string"].map(|ty| Column::new(ty.parse().unwrap()));
-        let schema = RowSchema::new(ViewId(1), SchemaVersion(1), columns.to_vec());
+        let schema = RowSchema::new(RowSetId(1), SchemaVersion(1), columns.to_vec());
         let layout = Arc::new(RowLayout::new(Arc::new(schema.clone()), [0, 1, 2].map(FeatureId)));
         let version = CellVersion {
             event_time: EventTime::saturating(5),

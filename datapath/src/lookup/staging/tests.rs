@@ -3,7 +3,7 @@
 use super::*;
 use proto::{
     hlc::Hlc,
-    id::{RegionId, SchemaVersion},
+    id::{RegionId, RowSetId, SchemaVersion},
     record::{RecordKind, encode},
     row::{Cell, CellValue},
     schema::Column,
@@ -14,7 +14,7 @@ use proto::{
 fn adjacent_columns_of_fixed_width_are_one_run() {
     let types = ["int64", "float32", "string", "bool", "int32", "int64"];
     let columns = types.map(|ty| Column::new(ty.parse().unwrap())).to_vec();
-    let schema = Arc::new(RowSchema::new(ViewId(1), SchemaVersion(1), columns));
+    let schema = Arc::new(RowSchema::new(RowSetId(1), SchemaVersion(1), columns));
     let layout = RowLayout::new(schema, [5, 4, 3, 2, 1, 0, 0].map(FeatureId));
     assert_eq!(layout.row_bytes(), 8 + 4 + VARIABLE_RANGE_BYTES + 1 + 4 + 8);
     let expected = [
@@ -28,7 +28,7 @@ fn adjacent_columns_of_fixed_width_are_one_run() {
 #[test]
 fn malformed_record_does_not_shift_the_next_rows() {
     let columns = ["int64", "string"].map(|ty| Column::new(ty.parse().unwrap()));
-    let schema = Arc::new(RowSchema::new(ViewId(1), SchemaVersion(1), columns.to_vec()));
+    let schema = Arc::new(RowSchema::new(RowSetId(1), SchemaVersion(1), columns.to_vec()));
     let layout = Arc::new(RowLayout::new(Arc::clone(&schema), [FeatureId(0), FeatureId(1)]));
     let version = CellVersion {
         event_time: EventTime::saturating(5),

@@ -2,8 +2,8 @@
 
 use super::{error::FeastError, time, value};
 use crate::{FeastCompatibility, http::body::JsonObject};
-use datapath::catalog::GatewayView;
 use proto::{name::Name, suggestion, types::FeatureType};
+use registry::catalog::CatalogView;
 use serde_json::{Map, Value, map::Entry};
 
 /// Feast's name of the event time column.
@@ -47,29 +47,29 @@ impl DataFrame {
     /// columns as Feast does.
     pub fn assign_columns(
         &mut self,
-        view: &GatewayView,
+        view: &CatalogView,
         compat: FeastCompatibility,
     ) -> Result<(), FeastError> {
         let mut assigned = Map::new();
         for (given_name, column) in std::mem::take(&mut self.columns) {
             let mut name = Name::from_foreign(&given_name);
-            if let Some(renamed) = view.feature_ids_by_former_name.get(&name) {
-                name = view.features[usize::from(renamed.0)].name.clone();
+            if let Some(renamed) = view.written_columns().ids_by_former_name.get(&name) {
+                name = view.written_columns()[*renamed].name.clone();
             }
             let keys = || view.entity.keys.iter().map(|key| key.name.as_str());
             let is_known = name.as_str() == EVENT_TIME
-                || view.feature_ids_by_name.contains_key(&name)
+                || view.written_columns().ids_by_name.contains_key(&name)
                 || keys().any(|key| key == name.as_str());
             if !is_known {
                 if compat == FeastCompatibility::Python || CREATION_TIMES.contains(&name.as_str()) {
                     continue;
                 }
-                let features = view.feature_ids_by_name.keys().map(Name::as_str);
+                let features = view.written_columns().ids_by_name.keys().map(Name::as_str);
                 let names = keys().chain(features).chain([EVENT_TIME]);
                 let hint = suggestion::suggest_names(name.as_str(), names, "its columns");
                 return Err(FeastError::caller(format!(
                     "nothing was written: view {} has no column {given_name:?}; {hint}",
-                    view.name
+                    view.definition.name
                 )));
             }
             match assigned.entry(name.to_string()) {
@@ -77,7 +77,7 @@ impl DataFrame {
                 Entry::Occupied(_) => {
                     return Err(FeastError::caller(format!(
                         "nothing was written: the data frame has several columns for {name} of view {}; remove all but one",
-                        view.name
+                        view.definition.name
                     )));
                 }
             }
@@ -88,8 +88,9 @@ impl DataFrame {
 
     /// Whether no feature of any row has a value. Feast's Python server accepts such a frame and
     /// writes nothing.
-    pub fn has_only_nulls(&self, view: &GatewayView) -> bool {
-        view.feature_ids_by_name
+    pub fn has_only_nulls(&self, view: &CatalogView) -> bool {
+        view.written_columns()
+            .ids_by_name
             .keys()
             .filter_map(|name| self.column(name.as_str()))
             .flatten()
@@ -100,7 +101,7 @@ impl DataFrame {
     /// missing features, as a partial update.
     pub fn check_columns(
         &self,
-        view: &GatewayView,
+        view: &CatalogView,
         compat: FeastCompatibility,
     ) -> Result<(), FeastError> {
         let has_column = |name: &str| self.columns.contains_key(name);
@@ -113,7 +114,8 @@ impl DataFrame {
             )));
         }
         let missing: Vec<String> = view
-            .feature_ids_by_name
+            .written_columns()
+            .ids_by_name
             .keys()
             .map(Name::as_str)
             .filter(|name| !has_column(name))
@@ -129,7 +131,7 @@ impl DataFrame {
     pub fn to_row_object(
         &self,
         row: usize,
-        view: &GatewayView,
+        view: &CatalogView,
         compat: FeastCompatibility,
     ) -> Result<JsonObject, FeastError> {
         let mut object = JsonObject::default();
@@ -148,9 +150,9 @@ impl DataFrame {
         let time = time.map_err(FeastError::caller)?;
         let time = time::to_request_value(time);
         object.0.push((proto::name::EVENT_TIME.to_owned(), time));
-        for (name, feature) in &view.feature_ids_by_name {
+        for (name, feature) in &view.written_columns().ids_by_name {
             if let Some(given) = cell(name.as_str()) {
-                let ty: FeatureType = view.type_of(*feature);
+                let ty: FeatureType = view.written_columns().type_of(*feature);
                 let converted =
                     value::convert_feature(given, ty, compat).map_err(FeastError::caller)?;
                 object.0.push((name.to_string(), converted));

@@ -8,6 +8,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use datapath::error::ApiError;
+use proto::reason::RequestError;
 use serde_json::{Value, json};
 
 /// Why a request was rejected.
@@ -69,6 +70,12 @@ impl FeastError {
 
 /// Converts an error of the gateway. Errors of the caller become exceptions; all others keep their
 /// status.
+impl From<RequestError> for FeastError {
+    fn from(error: RequestError) -> Self {
+        ApiError::from(error).into()
+    }
+}
+
 impl From<ApiError> for FeastError {
     fn from(failure: ApiError) -> Self {
         let status = StatusCode::from_u16(failure.reason.http_status())

@@ -17,7 +17,6 @@ use crate::{
 };
 use axum::{body::Body, http::StatusCode};
 use datapath::{
-    catalog::{GatewayCatalog, GatewayJoinKey, GatewayProject, GatewayView},
     error::{ApiError, guard},
     lookup::assemble::ValueStatus,
 };
@@ -26,6 +25,11 @@ use proto::{
     name::Name,
     reason::ErrorReason,
     types::{FeatureType, ScalarType},
+};
+use registry::{
+    Catalog,
+    catalog::{CatalogColumn, CatalogProject, CatalogService, FeatureSource},
+    state::JoinKey,
 };
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -71,7 +75,7 @@ impl FeastColumn {
 
 /// One feature that the request selects.
 struct RequestedFeature {
-    view: Arc<GatewayView>,
+    source: FeatureSource,
     feature: Name,
     /// The names as the client wrote them. Responses repeat them, because Feast's clients search for
     /// the names of their own registry.
@@ -110,23 +114,23 @@ pub async fn get_online_features(
 }
 
 fn service_features(
-    project: &GatewayProject,
+    project: &CatalogProject,
     name: &str,
 ) -> Result<Vec<RequestedFeature>, FeastError> {
     let service = Name::from_foreign(name);
     let found = project.service(service.as_str());
-    let columns = found.map_err(|_| {
+    let CatalogService { columns, .. } = found.map_err(|_| {
         let message = format!("Feature service {name} does not exist in project {}", project.name);
         FeastError::feast(StatusCode::NOT_FOUND, "FeatureServiceNotFoundException", message)
     })?;
     let is_whole =
-        columns.iter().any(|column| column.view.role.is_some() || column.view.is_request());
-    let column = |column: &datapath::catalog::GatewayServiceColumn| {
-        let feature = &column.view.features[usize::from(column.feature.0)].name;
+        columns.iter().any(|column| column.source.role().is_some() || column.source.is_request());
+    let column = |column: &CatalogColumn| {
+        let feature = &column.source.features()[column.feature].name;
         RequestedFeature {
-            view: Arc::clone(&column.view),
+            source: column.source.clone(),
             feature: feature.clone(),
-            view_name: column.view.role.as_ref().unwrap_or(&column.view.name).to_string(),
+            view_name: column.source.role().unwrap_or(column.source.name()).to_string(),
             service: is_whole.then(|| service.clone()),
             feature_name: column.label.rsplit(':').next().unwrap_or_default().to_owned(),
         }
@@ -135,7 +139,7 @@ fn service_features(
 }
 
 fn referenced_features(
-    project: &GatewayProject,
+    project: &CatalogProject,
     references: &[String],
 ) -> Result<Vec<RequestedFeature>, FeastError> {
     if references.is_empty() {
@@ -146,7 +150,7 @@ fn referenced_features(
 
 /// Parses `view:feature` or `view@v2:feature`.
 fn referenced_feature(
-    project: &GatewayProject,
+    project: &CatalogProject,
     reference: &str,
 ) -> Result<RequestedFeature, FeastError> {
     let Some((view_name, feature_name)) = reference.split_once(':') else {
@@ -161,15 +165,18 @@ fn referenced_feature(
         FeastError::feast(StatusCode::NOT_FOUND, "FeatureViewNotFoundException", message)
     })?;
     let feature = Name::from_foreign(feature_name);
-    if view.find_feature(feature.as_str()).is_none() {
+    if view.features.find(feature.as_str()).is_none() {
         return Err(FeastError::Other {
             status: StatusCode::NOT_FOUND,
-            message: format!("'Feature {feature_name} not found in projection {}'", view.name),
+            message: format!(
+                "'Feature {feature_name} not found in projection {}'",
+                view.definition.name
+            ),
         });
     }
     let (view_name, _) = view_name.split_once('@').unwrap_or((view_name, ""));
     Ok(RequestedFeature {
-        view: Arc::clone(view),
+        source: FeatureSource::for_view(view),
         feature,
         view_name: view_name.to_owned(),
         service: None,
@@ -231,12 +238,12 @@ impl RequestedEntities {
     /// Ignores names that are not join keys, as Feast does. The name of an entity with a single
     /// join key is accepted for that key.
     fn from_request(
-        project: &GatewayProject,
+        project: &CatalogProject,
         features: &[RequestedFeature],
         entities: Vec<(String, Vec<Value>)>,
         compat: FeastCompatibility,
     ) -> Result<Self, FeastError> {
-        let needs_keys = features.iter().any(|feature| !feature.view.entity.keys.is_empty());
+        let needs_keys = features.iter().any(|feature| !feature.source.keys().is_empty());
         let row_count =
             entities.first().map_or(usize::from(!needs_keys), |(_, values)| values.len());
         if entities.iter().any(|(_, values)| values.len() != row_count) {
@@ -275,7 +282,7 @@ impl RequestedEntities {
     ) -> Result<(Vec<&'a RequestedFeature>, HashSet<usize>), FeastError> {
         let (mut complete, mut partial) = (Vec::new(), HashSet::new());
         for (index, feature) in features.iter().enumerate() {
-            let required = || feature.view.entity.keys.iter().map(|key| key.name.as_str());
+            let required = || feature.source.keys().iter().map(|key| key.name.as_str());
             let missing: Vec<&str> =
                 required().filter(|key| !self.columns.contains_key(*key)).collect();
             let has_some = missing.len() < required().count() && self.row_count > 0;
@@ -288,7 +295,7 @@ impl RequestedEntities {
                     return Err(FeastError::caller(format!(
                         "Missing join key values for keys: {:?}. View {} needs a list for each of {:?}.",
                         missing,
-                        feature.view.name,
+                        feature.source.name(),
                         required().collect::<Vec<_>>()
                     )));
                 }
@@ -301,14 +308,13 @@ impl RequestedEntities {
 /// Finds a join key by its name, or by the name of an entity with a single join key. Entities can
 /// have keys with the same name and different types, so those of the requested features come first.
 fn find_key<'a>(
-    project: &'a GatewayProject,
+    project: &'a CatalogProject,
     features: &'a [RequestedFeature],
     given_name: &str,
-) -> Option<&'a GatewayJoinKey> {
+) -> Option<&'a JoinKey> {
     let name = Name::from_foreign(given_name);
-    let entities =
-        features.iter().map(|feature| &feature.view.entity).chain(project.entities.values());
-    let mut keys = entities.flat_map(|entity| &entity.keys);
+    let of_project = project.entities.values().flat_map(|entity| &entity.keys);
+    let mut keys = features.iter().flat_map(|feature| feature.source.keys()).chain(of_project);
     let key_of_entity = || {
         // The entity of a role has the same name, but another join key.
         let entity = project.entities.values().find(|entity| entity.name == name)?;
@@ -318,11 +324,11 @@ fn find_key<'a>(
 }
 
 /// Feast's clients give request data among the entities.
-fn find_request_feature(features: &[RequestedFeature], given_name: &str) -> Option<GatewayJoinKey> {
+fn find_request_feature(features: &[RequestedFeature], given_name: &str) -> Option<JoinKey> {
     let name = Name::from_foreign(given_name);
-    let view = &features.iter().find(|it| it.view.is_request())?.view;
-    match view.schema.columns()[view.features.iter().position(|it| it.name == name)?].ty {
-        FeatureType::Scalar(ty) => Some(GatewayJoinKey { name, ty }),
+    let request = features.iter().find(|feature| feature.source.is_request())?.source.features();
+    match request.type_of(request.find(name.as_str())?) {
+        FeatureType::Scalar(ty) => Some(JoinKey { name, ty }),
         FeatureType::List(_) | FeatureType::Vector(..) => None,
     }
 }
@@ -345,7 +351,7 @@ fn convert_key(
 async fn look_up(
     gateway: &Arc<Gateway>,
     call: &FeastCall,
-    catalog: &GatewayCatalog,
+    catalog: &Catalog,
     features: &[&RequestedFeature],
     keys: &RequestedEntities,
 ) -> Result<Vec<FeastColumn>, FeastError> {
@@ -353,11 +359,9 @@ async fn look_up(
         return Ok(Vec::new());
     }
     let project = catalog.project(&call.project)?;
-    let names = features.iter().map(|requested_feature| {
-        format!(
-            "{}@{}:{}",
-            requested_feature.view.name, requested_feature.view.version, requested_feature.feature
-        )
+    // Request features have no reference. They only occur in a service, which is requested by its name.
+    let names = features.iter().filter_map(|requested| {
+        Some(format!("{}:{}", requested.source.view()?.definition.label(), requested.feature))
     });
     let rows = keys.columns.iter().map(|(name, key)| {
         let values = key.values.iter().map(|value| Ok(Cow::Borrowed(value)));

@@ -15,10 +15,10 @@ use crate::{FeastCompatibility, Gateway, http::write::columns::ViewRowsBuilder};
 use axum::{body::Body, http::StatusCode};
 use datapath::{
     admission::PendingRequest,
-    catalog::GatewayView,
     error::{ApiError, guard},
 };
 use proto::{limits::ROWS_PER_WRITE, reason::ErrorReason};
+use registry::catalog::CatalogView;
 use std::{ops::Range, sync::Arc, time::Duration};
 use tokio::time::sleep;
 use wire::packed;
@@ -94,20 +94,20 @@ fn find_view(
     call: &FeastCall,
     name: &str,
     not_found: impl Fn() -> FeastError,
-) -> Result<Arc<GatewayView>, FeastError> {
+) -> Result<Arc<CatalogView>, FeastError> {
     let catalog = gateway.catalog().map_err(|_| not_found())?;
     let project = catalog.project(&call.project).map_err(|_| not_found())?;
     let view = find_foreign_view(project, name).map_err(|_| not_found())?;
     if !name.contains('@') {
-        project.view_to_write(view.name.as_str())?;
+        project.view_to_write(view.definition.name.as_str())?;
     }
-    Ok(Arc::clone(view.as_written()))
+    Ok(Arc::clone(view))
 }
 
 async fn write_frame(
     gateway: &Arc<Gateway>,
     call: &FeastCall,
-    view: &GatewayView,
+    view: &CatalogView,
     mut frame: DataFrame,
     pending: &mut PendingRequest,
 ) -> Result<FrameCounts, FeastError> {
@@ -175,7 +175,7 @@ async fn write_when_possible(
 
 fn build_request(
     call: &FeastCall,
-    view: &GatewayView,
+    view: &CatalogView,
     frame: &DataFrame,
     rows: Range<usize>,
     pending: &mut PendingRequest,
@@ -189,7 +189,9 @@ fn build_request(
     }
     Ok(packed::WriteRequest {
         project: call.project.clone(),
-        writes: vec![columns.finish(format!("{}@{}", view.name, view.version))?],
+        writes: vec![
+            columns.finish(format!("{}@{}", view.definition.name, view.definition.version))?,
+        ],
         ..Default::default()
     })
 }

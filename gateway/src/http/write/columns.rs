@@ -6,10 +6,7 @@ use crate::http::{
     lookup::{KeyValueBuffer, parse_key_value},
 };
 use bytes::Bytes;
-use datapath::{
-    catalog::{GatewayEntity, GatewayView},
-    error::ApiError,
-};
+use datapath::error::ApiError;
 use proto::{
     conversion::value_json,
     id::FeatureId,
@@ -19,17 +16,18 @@ use proto::{
     time::NO_EVENT_TIME,
     value::TypedValue,
 };
+use registry::{catalog::CatalogView, state::Entity};
 use std::collections::BTreeMap;
 use wire::packed;
 
 /// Builds the columns of join keys.
 pub struct KeyColumnsBuilder<'a> {
-    entity: &'a GatewayEntity,
+    entity: &'a Entity,
     buffers: Vec<KeyValueBuffer>,
 }
 
 impl<'a> KeyColumnsBuilder<'a> {
-    pub fn new(entity: &'a GatewayEntity) -> Self {
+    pub fn new(entity: &'a Entity) -> Self {
         Self { entity, buffers: entity.keys.iter().map(|_| KeyValueBuffer::default()).collect() }
     }
 
@@ -108,7 +106,7 @@ impl<'a> KeyColumnsBuilder<'a> {
 
 /// Builds the columns of one view.
 pub struct ViewRowsBuilder<'a> {
-    view: &'a GatewayView,
+    view: &'a CatalogView,
     row_count: usize,
     keys: KeyColumnsBuilder<'a>,
     features: BTreeMap<FeatureId, FeatureColumnBuilder>,
@@ -127,7 +125,7 @@ struct FeatureColumnBuilder {
 
 impl<'a> ViewRowsBuilder<'a> {
     /// Prepares columns for `row_count` rows.
-    pub fn new(view: &'a GatewayView, row_count: usize) -> Self {
+    pub fn new(view: &'a CatalogView, row_count: usize) -> Self {
         let keys = KeyColumnsBuilder::new(&view.entity);
         Self {
             view,
@@ -177,7 +175,7 @@ impl<'a> ViewRowsBuilder<'a> {
         json: &serde_json::Value,
     ) -> Result<(), RequestError> {
         let feature = self.find_feature(name)?;
-        let ty = self.view.type_of(feature);
+        let ty = self.view.written_columns().type_of(feature);
         let new_type_error = |fault: String| {
             RequestError::for_field(
                 ErrorReason::WrongType,
@@ -212,17 +210,18 @@ impl<'a> ViewRowsBuilder<'a> {
     }
 
     fn find_feature(&self, name: &str) -> Result<FeatureId, RequestError> {
-        self.view.find_feature(name).ok_or_else(|| {
+        self.view.written_columns().find(name).ok_or_else(|| {
             let keys = self.view.entity.keys.iter().map(|key| key.name.as_str());
             let names = self
                 .view
-                .feature_ids_by_name
+                .written_columns()
+                .ids_by_name
                 .keys()
                 .map(Name::as_str)
                 .chain(keys)
                 .chain([EVENT_TIME]);
             let hint = suggestion::suggest_names(name, names, "fields of a row");
-            let (view, kind) = (&self.view.name, self.view.column_kind());
+            let (view, kind) = (&self.view.definition.name, self.view.written_columns().noun);
             let message = format!("view {view} has no {kind} {name:?}; {hint}");
             RequestError::for_field(ErrorReason::UnknownFeature, name, message)
         })
@@ -231,8 +230,8 @@ impl<'a> ViewRowsBuilder<'a> {
     pub fn finish(self, view: String) -> Result<packed::ViewRows, ApiError> {
         let mut features = Vec::with_capacity(self.features.len());
         for (id, FeatureColumnBuilder { buffer, cells, .. }) in self.features {
-            let column = buffer.into_column(self.view.type_of(id))?;
-            let feature = self.view.features[usize::from(id.0)].name.as_str().to_owned();
+            let column = buffer.into_column(self.view.written_columns().type_of(id))?;
+            let feature = self.view.written_columns()[id].name.as_str().to_owned();
             features.push(packed::Column { feature, cells: cells.into(), ..column });
         }
         let event_times_us =

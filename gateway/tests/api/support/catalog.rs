@@ -1,200 +1,161 @@
-//! Small catalogs for tests.
+//! Small catalogs for tests, which are made by applying definitions to a real registry.
 
-use datapath::catalog::{
-    GatewayCatalog, GatewayEntity, GatewayFeature, GatewayJoinKey, GatewayProject,
-    GatewayServiceColumn, GatewayView,
-};
 use proto::{
-    id::{EntityId, FeatureId, ProjectId, RegionId, ResidencyId, Revision, SchemaVersion, ViewId},
-    name::Name,
-    schema::{Column, Combine, RowSchema},
-    shard::{EntityDistribution, ShardHashAlgorithm, Sharding},
-    types::FeatureType,
-    value::TypedValue,
+    id::{ClusterId, ViewId},
+    shard::{ShardHashAlgorithm, Sharding},
+    time::EventTime,
 };
-use registry::quota::Quota;
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use registry::{
+    Catalog, Registry, RegistryCommand, RegistryOutcome, RegistryRequest, parse_yaml,
+    region::{ClusterSettings, Durability, LinkTransport, RegionConfig},
+};
+use serde_json::{Value, json};
+use std::sync::Arc;
 
-pub fn name(text: &str) -> Name {
-    Name::new(text).unwrap()
-}
+/// Customers, items, and pairs of both.
+const SHOP: &str = r#"
+project: shop
+entities:
+  - { name: customer, keys: [{ name: customer_id, type: int64 }] }
+  - { name: item, keys: [{ name: item, type: string }] }
+  - name: customer_item
+    keys: [{ name: customer_id, type: int64 }, { name: item, type: string }]
+    shard_by: [customer_id]
+views:
+  - name: activity
+    entity: customer
+    ttl: 1h
+    features:
+      - { name: orders, type: int64, default: 7 }
+      - { name: spend, type: float64 }
+      - { name: segment, type: string, default: new }
+      - { name: small, type: int32 }
+      - { name: active, type: bool }
+      - { name: recent, type: "list<string>" }
+      - { name: embedding, type: "vector<float32, 2>" }
+      # later features
+  - name: popularity
+    entity: item
+    features:
+      - { name: views, type: int64, combine: sum }
+      - { name: price, type: float32 }
+      - { name: code, type: bytes }
+      - { name: seen, type: timestamp }
+  - { name: affinity, entity: customer_item, features: [{ name: bought, type: int64 }] }
+services:
+  - name: feed
+    features: ["activity:orders", "popularity:views", "affinity:bought", "activity:spend", "popularity:price"]
+  - { name: sizes, features: ["activity:small"] }
+"#;
 
-/// The definition of one feature.
-#[derive(Clone)]
-pub struct Definition {
-    pub name: &'static str,
-    pub ty: FeatureType,
-    pub combine: Combine,
-    pub default: Option<TypedValue>,
-}
-
-pub fn feature(name: &'static str, ty: &str) -> Definition {
-    Definition { name, ty: ty.parse().unwrap(), combine: Combine::Latest, default: None }
-}
-
-pub fn with_default(name: &'static str, ty: &str, default: TypedValue) -> Definition {
-    Definition { default: Some(default), ..feature(name, ty) }
-}
-
-pub fn combined(name: &'static str, ty: &str, combine: Combine) -> Definition {
-    Definition { combine, ..feature(name, ty) }
-}
-
-pub fn entity(
-    id: u32,
-    text: &str,
-    keys: &[(&str, &str)],
-    shard_by: &[usize],
-) -> Arc<GatewayEntity> {
-    let keys = keys.iter().map(|(key, ty)| {
-        let FeatureType::Scalar(ty) = ty.parse().unwrap() else { panic!("a key is a scalar") };
-        GatewayJoinKey { name: name(key), ty }
-    });
-    Arc::new(GatewayEntity {
-        id: EntityId(id),
-        name: name(text),
-        keys: keys.collect(),
-        shard_by: shard_by.to_vec(),
-        distribution: EntityDistribution::Sharded,
-    })
-}
-
-pub fn view(
-    id: u32,
-    text: &str,
-    entity: &Arc<GatewayEntity>,
-    schema: u16,
-    definitions: Vec<Definition>,
-) -> GatewayView {
-    let columns =
-        definitions.iter().map(|feature| Column { ty: feature.ty, combine: feature.combine });
-    let schema = RowSchema::new(ViewId(id), SchemaVersion(schema), columns.collect());
-    let features: Vec<GatewayFeature> = definitions
-        .iter()
-        .map(|feature| GatewayFeature {
-            categories: Vec::new(),
-            name: name(feature.name),
-            default: feature.default.as_ref().map(|value| value.encode(feature.ty).unwrap()),
-            has_default_for_null: false,
-            is_deprecated: false,
-        })
-        .collect();
-    GatewayView {
-        kind: Default::default(),
-        definition: ViewId(id),
-        id: ViewId(id),
-        generations: Default::default(),
-        role: None,
-        name: name(text),
-        version: 1,
-        entity: Arc::clone(entity),
-        ttl: None,
-        residency: ResidencyId(0),
-        schema: Arc::new(schema),
-        feature_ids_by_former_name: Default::default(),
-        feature_ids_by_name: features
-            .iter()
-            .zip(0..)
-            .map(|(feature, id)| (feature.name.clone(), FeatureId(id)))
-            .collect(),
-        features,
-    }
-}
-
-pub fn catalog(
-    revision: u64,
-    views: Vec<GatewayView>,
-    services: &[(&str, &[&str])],
-) -> GatewayCatalog {
-    let mut project = GatewayProject {
-        removed_views: Vec::new(),
-        id: ProjectId(1),
-        name: name("shop"),
-        quota: Quota::default(),
-        entities: BTreeMap::new(),
-        views: BTreeMap::new(),
-        services: BTreeMap::new(),
-        logged_services: BTreeMap::new(),
-    };
-    for view in views {
-        project.entities.insert(view.entity.name.clone(), Arc::clone(&view.entity));
-        project.views.entry(view.name.clone()).or_default().push(Arc::new(view));
-    }
-    for (service, references) in services {
-        let references: Vec<String> = references.iter().map(|text| (*text).to_owned()).collect();
-        let columns: Vec<GatewayServiceColumn> = project.features(&references).unwrap();
-        project.services.insert(name(service), columns);
-    }
-    GatewayCatalog {
-        revision: Revision(revision),
-        definitions_revision: Revision(revision),
-        expiry_watermarks: BTreeMap::new(),
-        sharding: Sharding { shards: 8, seed: 5, algorithm: ShardHashAlgorithm::Xxh3Multiply },
-        regions: [("eu", 1), ("us", 2)].map(|(region, id)| (name(region), RegionId(id))).into(),
-        projects: [(name("shop"), project)].into(),
-        restore_message: None,
-        is_secure: false,
-    }
-}
-
-fn activity() -> Vec<Definition> {
-    vec![
-        with_default("orders", "int64", TypedValue::Int64(7)),
-        feature("spend", "float64"),
-        with_default("segment", "string", TypedValue::String("new".into())),
-        feature("small", "int32"),
-        feature("active", "bool"),
-        feature("recent", "list<string>"),
-        feature("embedding", "vector<float32, 2>"),
-    ]
-}
-
-fn views(activity: GatewayView) -> Vec<GatewayView> {
-    let item = entity(2, "item", &[("item", "string")], &[0]);
-    let pair = entity(3, "customer_item", &[("customer_id", "int64"), ("item", "string")], &[0]);
-    vec![
-        GatewayView { ttl: Some(Duration::from_secs(3_600)), ..activity },
-        view(
-            2,
-            "popularity",
-            &item,
-            1,
-            vec![
-                combined("views", "int64", Combine::Sum),
-                feature("price", "float32"),
-                feature("code", "bytes"),
-                feature("seen", "timestamp"),
-            ],
-        ),
-        view(3, "affinity", &pair, 1, vec![feature("bought", "int64")]),
-    ]
-}
-
-const SERVICES: &[(&str, &[&str])] = &[(
-    "feed",
-    &[
-        "activity:orders",
-        "popularity:views",
-        "affinity:bought",
-        "activity:spend",
-        "popularity:price",
-    ],
-)];
-
-fn customer() -> Arc<GatewayEntity> {
-    entity(1, "customer", &[("customer_id", "int64")], &[0])
-}
-
-/// The initial shop: customers, items, and pairs of both.
-pub fn shop() -> GatewayCatalog {
-    catalog(1, views(view(1, "activity", &customer(), 1, activity())), SERVICES)
+/// The initial shop, at revision 2. Revision 1 created the cluster.
+pub fn shop() -> Catalog {
+    after_applying(&[SHOP])
 }
 
 /// The next revision of the shop: the type of `small` is now int64, and there is a new feature
 /// `level` with a default.
-pub fn shop_widened() -> GatewayCatalog {
-    let mut features = activity();
-    features[3].ty = "int64".parse().unwrap();
-    features.push(with_default("level", "int32", TypedValue::Int32(3)));
-    catalog(2, views(view(1, "activity", &customer(), 2, features)), SERVICES)
+pub fn shop_widened() -> Catalog {
+    let widened = SHOP
+        .replace("small, type: int32", "small, type: int64")
+        .replace("# later features", "- { name: level, type: int32, default: 3 }");
+    after_applying(&[SHOP, &widened])
+}
+
+/// Defines an entity that is sharded by its first join key. Each key is a name and a type.
+pub fn entity(name: &str, keys: &[(&str, &str)]) -> Value {
+    let definitions: Vec<Value> = keys.iter().map(|(name, ty)| feature(name, ty)).collect();
+    json!({ "name": name, "keys": definitions, "shard_by": [keys[0].0] })
+}
+
+pub fn feature(name: &str, ty: &str) -> Value {
+    json!({ "name": name, "type": ty })
+}
+
+pub fn view(name: &str, entity: &Value, features: Vec<Value>) -> Value {
+    json!({ "name": name, "entity": entity["name"], "features": features })
+}
+
+/// The text of a definition file for the project `shop`.
+pub fn definitions(entities: &[Value], views: &[Value], services: &[(&str, &[&str])]) -> String {
+    let services: Vec<Value> = services
+        .iter()
+        .map(|(name, features)| json!({ "name": name, "features": features }))
+        .collect();
+    json!({ "project": "shop", "entities": entities, "views": views, "services": services })
+        .to_string()
+}
+
+pub fn catalog(entities: &[Value], views: &[Value], services: &[(&str, &[&str])]) -> Catalog {
+    after_applying(&[definitions(entities, views, services)])
+}
+
+/// The catalog of a new cluster, after each of these files was applied in turn.
+pub fn after_applying(files: &[impl AsRef<str>]) -> Catalog {
+    let mut registry = new_registry();
+    for file in files {
+        apply_yaml(&mut registry, file.as_ref());
+    }
+    to_catalog(&registry)
+}
+
+/// Sets the expiry watermark of the first view, whatever its retention would allow.
+pub fn with_expiry_watermark(catalog: &Catalog, watermark: EventTime) -> Catalog {
+    let mut registry = catalog.registry().clone();
+    Arc::make_mut(registry.views.get_mut(&ViewId(1)).unwrap()).expiry_watermark = watermark;
+    to_catalog(&registry)
+}
+
+pub fn to_catalog(registry: &Registry) -> Catalog {
+    Catalog::from_registry(registry, &Catalog::default())
+}
+
+/// A cluster with eight shards, and the regions `eu` and `us`.
+pub fn new_registry() -> Registry {
+    let settings = ClusterSettings {
+        id: ClusterId(1),
+        name: "test".into(),
+        sharding: Sharding { shards: 8, seed: 5, algorithm: ShardHashAlgorithm::Xxh3Multiply },
+        transport: LinkTransport::Direct,
+        max_offset_millis: 500,
+        max_future_millis: 300_000,
+    };
+    let region = |name: &str| RegionConfig {
+        name: name.parse().unwrap(),
+        copies: 2,
+        min_in_sync: 1,
+        durability: Durability::Fsync,
+        kafka: None,
+        objects: None,
+    };
+    let mut registry = Registry::default();
+    let request = RegistryRequest::CreateCluster {
+        settings,
+        regions: vec![region("eu"), region("us")],
+        security: None,
+        format: Default::default(),
+    };
+    apply(&mut registry, request);
+    registry
+}
+
+pub fn apply(registry: &mut Registry, request: RegistryRequest) {
+    let outcome = registry.apply(RegistryCommand {
+        idempotency_key: None,
+        author: "test".into(),
+        at_millis: super::START_MICROS / 1_000,
+        request,
+    });
+    assert!(matches!(outcome, RegistryOutcome::Done { changed: true, .. }), "{outcome:?}");
+}
+
+pub fn apply_yaml(registry: &mut Registry, text: &str) {
+    let request = RegistryRequest::Apply {
+        definitions: parse_yaml("shop.yaml", text).unwrap(),
+        prune: false,
+        expect_revision: None,
+        breaking_changes: Default::default(),
+        keeps_removed_rows: true,
+    };
+    apply(registry, request);
 }

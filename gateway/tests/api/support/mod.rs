@@ -7,7 +7,7 @@ pub mod clients;
 pub mod openapi;
 pub mod rows;
 
-use datapath::{catalog::GatewayCatalog, error::ApiError};
+use datapath::error::ApiError;
 use gateway::{
     FeastConfig, Gateway, GatewayConfig, GatewayDependencies, Readiness,
     access::{AccessGuard, Caller},
@@ -19,6 +19,7 @@ use proto::{
     id::{ResidencyId, Revision},
     reason::ErrorReason,
 };
+use registry::Catalog;
 use rows::InMemoryReplicas;
 use std::{
     collections::BTreeSet,
@@ -40,7 +41,7 @@ pub struct GatewayHarness {
     pub gateway: Arc<Gateway>,
     pub rows: Arc<InMemoryReplicas>,
     pub clock: Arc<ManualGatewayClock>,
-    catalogs: watch::Sender<Arc<GatewayCatalog>>,
+    catalogs: watch::Sender<Arc<Catalog>>,
     pub readiness: watch::Sender<Readiness>,
 }
 
@@ -74,7 +75,7 @@ struct FailingScanner;
 impl datapath::scan::ViewScanner for FailingScanner {
     async fn scan(
         &self,
-        _: proto::id::ViewId,
+        _: proto::id::RowSetId,
         shard: proto::id::ShardId,
     ) -> Result<Box<dyn datapath::scan::RecordStream>, ApiError> {
         let message = format!("shard {shard} cannot be scanned now");
@@ -274,15 +275,15 @@ impl GatewayHarness {
         Self::with_catalog(catalog::shop())
     }
 
-    pub fn with_catalog(catalog: GatewayCatalog) -> Self {
+    pub fn with_catalog(catalog: Catalog) -> Self {
         Self::with_feast(catalog, FeastConfig::default())
     }
 
-    pub fn with_feast(catalog: GatewayCatalog, feast: FeastConfig) -> Self {
+    pub fn with_feast(catalog: Catalog, feast: FeastConfig) -> Self {
         Self::with_settings(catalog, GatewayConfig { feast, ..GatewayConfig::default() })
     }
 
-    pub fn with_settings(catalog: GatewayCatalog, settings: GatewayConfig) -> Self {
+    pub fn with_settings(catalog: Catalog, settings: GatewayConfig) -> Self {
         let clock = Arc::new(ManualGatewayClock(AtomicU64::new(START_MICROS)));
         let catalogs = watch::Sender::new(Arc::new(catalog));
         let rows = Arc::new(InMemoryReplicas::new(catalogs.subscribe(), Arc::clone(&clock)));
@@ -314,7 +315,7 @@ impl GatewayHarness {
     }
 
     /// Replaces the gateway's definitions.
-    pub fn set_catalog(&self, catalog: GatewayCatalog) {
+    pub fn set_catalog(&self, catalog: Catalog) {
         self.catalogs.send_replace(Arc::new(catalog));
     }
 }

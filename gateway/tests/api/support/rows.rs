@@ -3,7 +3,6 @@
 
 use super::ManualGatewayClock;
 use datapath::{
-    catalog::GatewayCatalog,
     deadline::{Deadline, MonotonicInstant},
     lookup::{
         fetch::{EntityRead, EntityRows, FetchRequest, FetchResponse, NodeRows, ReplicaReader},
@@ -15,7 +14,7 @@ use parking_lot::Mutex;
 use proto::{
     environment::Clock,
     hlc::Hlc,
-    id::{RegionId, SchemaVersion, ShardId, ViewId},
+    id::{RegionId, RowSetId, SchemaVersion, ShardId},
     key::EntityKey,
     limits::MAX_FUTURE,
     merge::merge,
@@ -27,6 +26,7 @@ use proto::{
     time::EventTime,
     version::CellVersion,
 };
+use registry::Catalog;
 use replication::{
     deduplication::WriteReceipt,
     write::{Copies, WriteOutcome},
@@ -49,8 +49,8 @@ pub enum WriteBehavior {
 
 #[derive(Default)]
 struct RowStoreState {
-    rows: BTreeMap<(ViewId, Vec<u8>), (ShardId, SchemaVersion, Row)>,
-    schemas: BTreeMap<(ViewId, SchemaVersion), Arc<RowSchema>>,
+    rows: BTreeMap<(RowSetId, Vec<u8>), (ShardId, SchemaVersion, Row)>,
+    schemas: BTreeMap<(RowSetId, SchemaVersion), Arc<RowSchema>>,
     outcomes: BTreeMap<(RequestId, ShardId, RequestPartNumber), RowSummary>,
     last_write_time: u64,
     failed_shards: BTreeSet<ShardId>,
@@ -65,17 +65,14 @@ struct RowStoreState {
 const READ_PERMITS: usize = 1 << 20;
 
 pub struct InMemoryReplicas {
-    catalogs: watch::Receiver<Arc<GatewayCatalog>>,
+    catalogs: watch::Receiver<Arc<Catalog>>,
     clock: Arc<ManualGatewayClock>,
     state: Mutex<RowStoreState>,
     read_permits: Semaphore,
 }
 
 impl InMemoryReplicas {
-    pub fn new(
-        catalogs: watch::Receiver<Arc<GatewayCatalog>>,
-        clock: Arc<ManualGatewayClock>,
-    ) -> Self {
+    pub fn new(catalogs: watch::Receiver<Arc<Catalog>>, clock: Arc<ManualGatewayClock>) -> Self {
         let rows = Self {
             catalogs,
             clock,
@@ -90,18 +87,20 @@ impl InMemoryReplicas {
     pub fn add_catalog_schemas(&self) {
         let catalog = Arc::clone(&self.catalogs.borrow());
         let mut state = self.state.lock();
-        for view in catalog.projects.values().flat_map(|project| project.views.values().flatten()) {
-            state.schemas.insert((view.id, view.schema.version()), Arc::clone(&view.schema));
+        for view in catalog.views() {
+            state
+                .schemas
+                .insert((view.row_set, view.definition.schema), Arc::clone(&view.features.schema));
         }
     }
 
     pub fn learn_schema(&self, schema: RowSchema) {
-        self.state.lock().schemas.insert((schema.view(), schema.version()), Arc::new(schema));
+        self.state.lock().schemas.insert((schema.row_set(), schema.version()), Arc::new(schema));
     }
 
     pub fn put(
         &self,
-        view: ViewId,
+        view: RowSetId,
         key: &EntityKey,
         shard: ShardId,
         schema: SchemaVersion,
@@ -215,7 +214,8 @@ impl RowStoreState {
         for index in keys {
             let key = group.keys.get(*index as usize);
             let shard = request.shards[usize::from(group.shard_indexes[*index as usize])];
-            let Some((written_shard, version, row)) = self.rows.get(&(layout.view(), key.to_vec()))
+            let Some((written_shard, version, row)) =
+                self.rows.get(&(layout.row_set(), key.to_vec()))
             else {
                 by_row.push_absent();
                 by_record.push_absent();
@@ -225,7 +225,7 @@ impl RowStoreState {
                 *written_shard, shard,
                 "a key was requested from another shard than it was written to"
             );
-            let schema = &self.schemas[&(layout.view(), *version)];
+            let schema = &self.schemas[&(layout.row_set(), *version)];
             by_row.push_row(row, schema).unwrap();
             match record::encode(row, RecordKind::Image, key, schema) {
                 Err(record::EncodeError::Empty) => by_record.push_absent(),
@@ -287,11 +287,11 @@ impl RowStoreState {
         self.last_write_time += 1;
         let version =
             CellVersion { event_time, write_time: Hlc(self.last_write_time), origin: RegionId(1) };
-        let schema = Arc::clone(&self.schemas[&(write_row.view, write_row.schema)]);
+        let schema = Arc::clone(&self.schemas[&(write_row.row_set, write_row.schema)]);
         let row = new_row(write_row.content.change().unwrap(), version, value_region, &schema);
-        let key = (write_row.view, write_row.key.as_bytes().to_vec());
+        let key = (write_row.row_set, write_row.key.as_bytes().to_vec());
         let previous = self.rows.get(&key).cloned().map(|(_, version, row)| {
-            let old_schema = &self.schemas[&(write_row.view, version)];
+            let old_schema = &self.schemas[&(write_row.row_set, version)];
             row.widened(old_schema, &schema)
         });
         let merged = merge(previous.clone().unwrap_or_default(), row, &schema);

@@ -15,7 +15,10 @@ use proto::{
     types::FeatureType,
     version::CellVersion,
 };
-use registry::{Catalog, catalog::CatalogView};
+use registry::{
+    Catalog,
+    catalog::{AggregateView, CatalogView},
+};
 
 /// What a row takes besides the bytes of its record, in each column.
 const SLOT_BYTES: usize = 8;
@@ -23,14 +26,15 @@ const SLOT_BYTES: usize = 8;
 pub(super) fn encode(
     changes: &[Change],
     view: &CatalogView,
-    schema: &AggregateSchema,
+    aggregate: &AggregateView,
     catalog: &Catalog,
     name: FileName,
 ) -> anyhow::Result<Option<DataFile>> {
     let table = TableDefinition::for_view(view, catalog);
     let mut writer = DataFileWriter::for_new_changes(&table);
     let new_column = |ty| ColumnBuilder::new(FeatureType::Scalar(ty));
-    let fields = view.view.aggregation.iter().flat_map(|it| &it.events.fields);
+    let schema = &*aggregate.stored.schema;
+    let fields = aggregate.definition.events.fields.iter();
     let mut rows = EventRows {
         keys: KeyColumns::new(view),
         own: EVENT_COLUMNS.map(|(_, ty)| new_column(ty)),
@@ -40,7 +44,7 @@ pub(super) fn encode(
     for (index, change) in changes.iter().enumerate() {
         let count = rows
             .add(change, schema)
-            .with_context(|| format!("archive events of view {}", view.view.label()))?;
+            .with_context(|| format!("archive events of view {}", view.definition.label()))?;
         bytes += change.record.len() + count * table.schema.fields().len() * SLOT_BYTES;
         if bytes >= CHUNK_BYTES || index + 1 == changes.len() {
             let columns = rows.keys.columns.iter_mut().chain(&mut rows.own).chain(&mut rows.fields);

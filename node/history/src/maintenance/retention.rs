@@ -8,9 +8,12 @@ use super::{
     to_millis,
 };
 use crate::delta::AddFile;
-use proto::id::ViewId;
+use proto::id::{RowSetId, ViewId};
 use raft::placement::archive::Archive;
-use registry::{Registry, state::View};
+use registry::{
+    Registry,
+    catalog::{CatalogView, ViewKind},
+};
 use std::{collections::BTreeSet, time::Duration};
 
 /// What happens to the old files in the table of a view.
@@ -30,12 +33,16 @@ pub(super) enum RetentionPolicy {
 }
 
 impl RetentionPolicy {
-    pub fn choose(view: &View, archive: &Archive) -> Self {
-        let is_skipped =
-            archive.positions.values().all(|position| position.skipped_views.contains(&view.id));
-        match (view.history(), &view.aggregation) {
-            (Some(history), None) => Self::FoldChanges(history),
-            (Some(history), Some(aggregation)) => Self::DropEvents(history + aggregation.retention),
+    pub fn choose(view: &CatalogView, archive: &Archive) -> Self {
+        let is_skipped = archive
+            .positions
+            .values()
+            .all(|position| position.skipped_views.contains(&view.row_set));
+        match (view.history(), &view.kind) {
+            (Some(history), ViewKind::Rows) => Self::FoldChanges(history),
+            (Some(history), ViewKind::Aggregate(aggregate)) => {
+                Self::DropEvents(history + aggregate.definition.retention)
+            }
             (None, _) if is_skipped => Self::DropSettledFiles,
             (None, _) => Self::WaitForShards,
         }
@@ -98,12 +105,13 @@ pub(super) fn select_obsolete_generations(
 ) -> Vec<AddFile> {
     let needed = match registry.generations.get(&view) {
         Some(all) => all.switches().map(|switch| switch.generation).chain(all.stored()).collect(),
-        None => BTreeSet::from([view]),
+        None => BTreeSet::from([view.first_generation()]),
     };
     files.retain(|file| {
-        let generation = generation_of(file).map_or(view, |id| ViewId(id as u32));
+        let generation =
+            generation_of(file).map_or(view.first_generation(), |id| RowSetId(id as u32));
         // This node's copy of the registry may be older than the file.
-        generation < registry.next_ids.view && !needed.contains(&generation)
+        generation < registry.next_ids.row_set() && !needed.contains(&generation)
     });
     files
 }
@@ -141,13 +149,13 @@ entities: [{{ name: thing, keys: [{{ name: id, type: int64 }}] }}]
 views: [{{ name: state, entity: thing, {fields} }}]"
         );
         let catalog = registry::testing::catalog_with(&["eu"], &definitions);
-        let view = &catalog.views().next().unwrap().view;
+        let view = catalog.views().next().unwrap();
         let position = |shard| ArchivePosition {
             incarnation: Incarnation(1),
             epoch: Epoch(1),
             position: Position(1),
             complete_through_millis: 0,
-            skipped_views: (shard < skipping_shards).then_some(view.id).into_iter().collect(),
+            skipped_views: (shard < skipping_shards).then_some(view.row_set).into_iter().collect(),
             nodes: BTreeSet::new(),
             removed_regions: BTreeSet::new(),
         };
@@ -233,7 +241,7 @@ views: [{{ name: state, entity: thing, {fields} }}]"
     #[test]
     fn generation_is_kept_if_the_registry_lists_it_or_does_not_know_it_yet() {
         let switch = |id| Switch {
-            generation: ViewId(id),
+            generation: RowSetId(id),
             at_millis: 0,
             revision: Revision(1),
             complete_at_millis: None,

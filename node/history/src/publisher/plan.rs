@@ -31,7 +31,7 @@ pub(super) fn select_batches(archive: &Archive) -> impl Iterator<Item = (&u64, &
 pub(super) fn list_archived_views(catalog: &Catalog, region: RegionId) -> BTreeSet<ViewId> {
     catalog
         .current_views()
-        .filter(|view| view.view.history().is_some() && view.regions.contains(&region))
+        .filter(|view| view.history().is_some() && view.regions.contains(&region))
         .map(|view| view.definition.id)
         .collect()
 }
@@ -150,7 +150,7 @@ pub(super) fn find_definition(
     catalog: &Catalog,
 ) -> anyhow::Result<Option<TableDefinition>> {
     if let TableId::View(view) | TableId::Lookups(view) = id
-        && catalog.was_removed(view)
+        && catalog.was_removed(view.first_generation())
         && catalog.current_view(view).is_none()
     {
         return Ok(None);

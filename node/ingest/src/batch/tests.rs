@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use proto::{
     changelog::date_change,
     hlc::Hlc,
-    id::{FeatureId, RegionId, ResidencyId, SchemaVersion, ShardId},
+    id::{FeatureId, RegionId, ResidencyId, RowSetId, SchemaVersion, ShardId},
     key::EntityKey,
     merge::merge,
     request::{RowRejection, RowSummary},
@@ -19,7 +19,7 @@ use proto::{
 };
 use replication::{deduplication::WriteReceipt, write::Copies};
 
-const VIEW: ViewId = ViewId(1);
+const VIEW: RowSetId = RowSetId(1);
 const FEATURES: u16 = 3;
 
 /// What a record does: its event time, and the features that it sets. Without features, it deletes
@@ -45,7 +45,7 @@ fn change(record: usize, key: u8, (event_time, features): &Update) -> RecordChan
             row: WriteRow {
                 write: 0,
                 row: 0,
-                view: VIEW,
+                row_set: VIEW,
                 schema: SchemaVersion(1),
                 hash: key.hash(),
                 key,

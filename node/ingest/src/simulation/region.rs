@@ -7,7 +7,7 @@ use datapath::write::writer::{RowChange, ShardWriter, WriteBatch, WriteBatchOutc
 use parking_lot::Mutex;
 use proto::{
     environment::Entropy,
-    id::{NodeId, ProcessRunId, RegionId, ReplicaId, ShardId, SourceId, StoreId, ViewId},
+    id::{NodeId, ProcessRunId, RegionId, ReplicaId, RowSetId, ShardId, SourceId, StoreId},
     key::EntityKey,
     reason::{ErrorReason, RequestError},
     request::{RequestId, RequestPartNumber},
@@ -171,14 +171,14 @@ impl SimulatedRegion {
     }
 
     /// The last change of a row in the log of its shard.
-    pub fn last_change(&self, view: ViewId, key: &EntityKey) -> Option<RowChange> {
+    pub fn last_change(&self, view: RowSetId, key: &EntityKey) -> Option<RowChange> {
         let state = self.state.lock();
         state
             .logs
             .values()
             .flatten()
             .flat_map(|part| &part.rows)
-            .filter(|row| row.view == view && row.key == *key)
+            .filter(|row| row.row_set == view && row.key == *key)
             .last()
             .and_then(|row| row.content.change().cloned())
     }

@@ -114,7 +114,7 @@ mod tests {
 
     const INPUTS: Inputs = Inputs { layout: 1, period: 5, locations: [RowLocation::ABSENT; 2] };
     const REQUEST: ReadRequest<'_> =
-        ReadRequest { shard: ShardId(0), view_index: 0, hash: 6, key: b"key" };
+        ReadRequest { shard: ShardId(0), row_set_index: 0, hash: 6, key: b"key" };
 
     #[test]
     fn values_count_only_for_their_key_their_features_and_their_period() {

@@ -99,7 +99,7 @@ impl AggregateSink<'_> {
         };
         let added = record.map(|record| {
             self.reader.add_record(row, layer, record).inspect_err(|error| {
-                tracing::error!(view = %record.view(), %error, "a row does not match its schema and is unavailable");
+                tracing::error!(view = %record.row_set(), %error, "a row does not match its schema and is unavailable");
             })
         });
         if added != Some(Ok(())) {
@@ -117,7 +117,7 @@ impl AggregateSink<'_> {
                 }
                 KeyState::Read(inputs) => {
                     if let Err(error) = rows.set_aggregates(row, &mut self.reader) {
-                        tracing::debug!(view = %rows.layout().view(), %error, "a row of an aggregate view is unavailable");
+                        tracing::debug!(view = %rows.layout().row_set(), %error, "a row of an aggregate view is unavailable");
                         rows.set_unavailable(row);
                     } else if let Some((cache, inputs)) = self.cache.zip(inputs) {
                         cache
@@ -282,15 +282,15 @@ impl RowSink for LookupSink<'_> {
         let schema = if view.schema.version() == record.schema_version() {
             Some(view.schema)
         } else {
-            catalog.schema(record.view(), record.schema_version())
+            catalog.schema(record.row_set(), record.schema_version())
         };
         let Some(schema) = schema else {
-            tracing::warn!(view = %record.view(), schema = %record.schema_version(), "a row has an unknown schema version and is unavailable");
+            tracing::warn!(view = %record.row_set(), schema = %record.schema_version(), "a row has an unknown schema version and is unavailable");
             view.rows.set_unavailable(row);
             return;
         };
         if let Err(error) = view.rows.set_record(row, record, schema) {
-            tracing::error!(view = %record.view(), %error, "a row does not match its schema and is unavailable");
+            tracing::error!(view = %record.row_set(), %error, "a row does not match its schema and is unavailable");
             view.rows.set_unavailable(row);
         }
         let cell_bytes = view.rows.layout().columns().len() * size_of::<StagedCell>();

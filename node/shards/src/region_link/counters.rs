@@ -2,7 +2,7 @@
 //! metrics export these counts.
 
 use parking_lot::Mutex;
-use proto::id::{RegionId, ViewId};
+use proto::id::{RegionId, RowSetId};
 use std::{collections::BTreeMap, sync::Arc};
 
 /// The outcome of an entry of a replication stream.
@@ -39,7 +39,7 @@ pub struct ReplicationCounts {
     pub records: BTreeMap<(RegionId, RecordOutcome), u64>,
     /// The number of cells for which two regions had written different versions when they were
     /// merged here, by view.
-    pub conflicts: BTreeMap<ViewId, u64>,
+    pub conflicts: BTreeMap<RowSetId, u64>,
 }
 
 /// The counters; see the module. Clones share the same counters.
@@ -58,7 +58,7 @@ impl ReplicationCounters {
         }
     }
 
-    pub(super) fn add_conflicts(&self, view: ViewId, cells: u64) {
+    pub(super) fn add_conflicts(&self, view: RowSetId, cells: u64) {
         if cells > 0 {
             *self.0.lock().conflicts.entry(view).or_default() += cells;
         }

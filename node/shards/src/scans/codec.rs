@@ -10,7 +10,7 @@ use bytes::{BufMut, Bytes};
 use proto::{
     codec::{ByteReader, DecodeError, bytes_field},
     hlc::Hlc,
-    id::{Incarnation, Position, RegionId, ResidencyId, Revision, Sequence, ShardId, ViewId},
+    id::{Incarnation, Position, RegionId, ResidencyId, Revision, RowSetId, Sequence, ShardId},
     token::StreamPosition,
     tombstone,
 };
@@ -22,11 +22,11 @@ const STORED_PREFIX: [u8; 2] = [1, 5];
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ShardScanRequest {
     /// Opens a session that returns the rows of a view without tombstones.
-    Open { view: ViewId, shard: ShardId },
+    Open { view: RowSetId, shard: ShardId },
     /// Opens a session that returns the rows of a view with tombstones, because the caller merges
     /// them with its own rows. The overlays of an aggregate view follow its bases and are of the same
     /// moment, so the caller never has an overlay without its base.
-    OpenCopy { view: ViewId, shard: ShardId },
+    OpenCopy { view: RowSetId, shard: ShardId },
     /// Asks for the applied watermarks of all streams of a shard, and for the revision of the
     /// node's definitions.
     Watermarks { shard: ShardId },

@@ -4,7 +4,7 @@ use aggregate::AggregateQuery;
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use proto::{
-    id::{FeatureId, ShardId, ViewId},
+    id::{FeatureId, RowSetId, ShardId},
     key::KeyHash,
     record::{RecordKind, RecordView, encode},
     row::{Cell, CellValue, Row},
@@ -14,11 +14,11 @@ use proto::{
 };
 use registry::Catalog;
 use std::sync::Arc;
-use store::{ReadRequest, RowState, StagingBuffer, Store, ViewScan};
+use store::{ReadRequest, RowSetScan, RowState, StagingBuffer, Store};
 
 /// A scan whose records have the features of their view. In an aggregate view they are computed.
 pub struct FeatureScan {
-    pub(super) rows: ViewScan,
+    pub(super) rows: RowSetScan,
     computed: Option<ComputedRows>,
 }
 
@@ -26,7 +26,7 @@ struct ComputedRows {
     store: Arc<Store>,
     shard: ShardId,
     /// The ids of the bases and of the overlays.
-    views: [ViewId; 2],
+    views: [RowSetId; 2],
     query: AggregateQuery,
     schema: RowSchema,
     now: EventTime,
@@ -34,34 +34,34 @@ struct ComputedRows {
 
 impl FeatureScan {
     /// Returns the records of `rows` as they are.
-    pub(super) const fn stored(rows: ViewScan) -> Self {
+    pub(super) const fn stored(rows: RowSetScan) -> Self {
         Self { rows, computed: None }
     }
 
     /// `rows` are those of `view` in `shard`. Windows end at `now`.
     pub fn new(
-        rows: ViewScan,
+        rows: RowSetScan,
         store: &Arc<Store>,
         shard: ShardId,
-        view: ViewId,
+        view: RowSetId,
         catalog: &Catalog,
         now: EventTime,
     ) -> Self {
         let computed = catalog.view(view).and_then(|it| {
-            let aggregates = it.aggregates.as_ref()?;
+            let aggregates = &it.as_aggregate()?.stored;
             Some(ComputedRows {
                 store: Arc::clone(store),
                 shard,
                 views: [view, aggregates.overlay],
                 query: AggregateQuery::for_all(Arc::clone(&aggregates.schema)),
-                schema: aggregates.schema.feature_schema(view, it.view.schema),
+                schema: aggregates.schema.feature_schema(view, it.definition.schema),
                 now,
             })
         });
         Self { rows, computed }
     }
 
-    /// Like [`ViewScan::next_records`]. It may wait for the disk.
+    /// Like [`RowSetScan::next_records`]. It may wait for the disk.
     pub fn next_records(&mut self, bytes: usize) -> anyhow::Result<Option<Bytes>> {
         match (self.rows.next_records(bytes)?, &self.computed) {
             (Some(bases), Some(computed)) => computed.compute_all(&bases).map(|it| Some(it.into())),
@@ -78,9 +78,9 @@ impl ComputedRows {
             bases = &bases[scanned.bytes().len()..];
             // The overlay may belong to a newer base than the scan has, so both are read as by a lookup.
             let (key, hash) = (scanned.key(), KeyHash::from_canonical(scanned.key()));
-            let request = |view_index: u16| {
-                let hash = hash.with_view(self.views[usize::from(view_index)]);
-                ReadRequest { shard: self.shard, view_index, hash, key }
+            let request = |row_set_index: u16| {
+                let hash = hash.with_row_set(self.views[usize::from(row_set_index)]);
+                ReadRequest { shard: self.shard, row_set_index, hash, key }
             };
             self.store.read_batch(&[0, 1].map(request), &self.views, &mut stored);
             ensure!(

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use proto::{
     environment::Clock,
-    id::{NodeId, ShardId, StreamKey, ViewId},
+    id::{NodeId, RowSetId, ShardId, StreamKey},
     token::StreamPosition,
 };
 use runtime::BlockingExecutor;
@@ -19,7 +19,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use store::{Store, StoredWatermark, ViewScan};
+use store::{RowSetScan, Store, StoredWatermark};
 
 /// The limit on open sessions of all other nodes together. Each pins segments and has the locations
 /// of a shard's rows in memory.
@@ -81,11 +81,10 @@ impl ScanHandler {
             }
             ShardScanRequest::OpenCopy { view, shard } => {
                 let catalog = self.reader.catalog();
-                let overlay =
-                    catalog.view(view).and_then(|it| it.aggregates.as_ref()).map(|it| it.overlay);
+                let overlay = catalog.view(view).and_then(|it| it.overlay());
                 let views = [view].into_iter().chain(overlay).collect();
                 self.open_scan(from, shard, views, |scan| {
-                    FeatureScan::stored(scan.with_tombstones().view_by_view())
+                    FeatureScan::stored(scan.with_tombstones().row_set_by_row_set())
                 })
                 .await
             }
@@ -93,9 +92,8 @@ impl ScanHandler {
                 let catalog = self.reader.catalog();
                 let views = catalog
                     .views()
-                    .map(|catalog_view| &catalog_view.view)
-                    .filter(|view| view.residency == residency)
-                    .map(|view| view.id)
+                    .filter(|view| view.definition.residency == residency)
+                    .map(|view| view.row_set)
                     .collect();
                 self.open_scan(from, shard, views, |scan| {
                     FeatureScan::stored(scan.with_tombstones())
@@ -117,8 +115,8 @@ impl ScanHandler {
         &self,
         from: NodeId,
         shard: ShardId,
-        views: BTreeSet<ViewId>,
-        configure: impl FnOnce(ViewScan) -> FeatureScan,
+        views: BTreeSet<RowSetId>,
+        configure: impl FnOnce(RowSetScan) -> FeatureScan,
     ) -> ShardScanResponse {
         let Some(readable) = self.reader.begin_read(shard) else {
             return unreadable(shard);
@@ -129,7 +127,7 @@ impl ScanHandler {
             );
         }
         let store = Arc::clone(&self.store);
-        let scan = move || store.scan_views(shard, views);
+        let scan = move || store.scan_row_sets(shard, views);
         match self.blocking.run(scan).await {
             Ok(_) if !readable.is_unchanged() => unreadable(shard),
             Ok(scan) => self.add_session(from, configure(scan)),

@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use peer::{Mesh, PeerCallError};
 use proto::{
     codec::DecodeError,
-    id::{ClusterId, NodeId, ViewId},
+    id::{ClusterId, NodeId, RowSetId},
     record::RecordView,
 };
 use registry::Catalog;
@@ -226,10 +226,10 @@ impl RegionCopyFetcher {
         if copy.removes_missing_rows() {
             self.begin_sweep(command, &copy).await?;
         }
-        let views: Vec<ViewId> = catalog
+        let views: Vec<RowSetId> = catalog
             .views()
-            .filter(|view| view.view.residency == command.residency && !view.is_overlay())
-            .map(|view| view.view.id)
+            .filter(|view| view.definition.residency == command.residency && !view.is_overlay())
+            .map(|view| view.row_set)
             .collect();
         let mut rows = 0;
         for view in views {
@@ -293,7 +293,7 @@ impl RegionCopyFetcher {
         &self,
         source: &CopySource<'_>,
         command: RegionCopyCommand,
-        view: ViewId,
+        view: RowSetId,
         copy: &Arc<RegionCopy>,
     ) -> Result<usize, RegionCopyError> {
         let mut hashes = match source {
@@ -315,7 +315,7 @@ impl RegionCopyFetcher {
         &self,
         node: NodeId,
         command: RegionCopyCommand,
-        view: ViewId,
+        view: RowSetId,
         copy: &Arc<RegionCopy>,
     ) -> Result<Vec<u64>, RegionCopyError> {
         let shard = command.shard;
@@ -391,13 +391,13 @@ impl RegionCopyFetcher {
     async fn send_missing_rows(
         &self,
         command: RegionCopyCommand,
-        view: ViewId,
+        view: RowSetId,
         copy: &Arc<RegionCopy>,
         copied_hashes: &[u64],
     ) -> Result<(), RegionCopyError> {
         let (store, executor) = (Arc::clone(&self.store), self.blocking);
         let shard = command.shard;
-        let mut scan = executor.run(move || store.scan_view(shard, view)).await?;
+        let mut scan = executor.run(move || store.scan_row_set(shard, view)).await?;
         loop {
             let read_page = move || {
                 let page = scan.next_records(PAGE_BYTES);

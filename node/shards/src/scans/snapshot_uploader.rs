@@ -17,7 +17,7 @@ use datapath::routing::region_view::RegionView;
 use net::object_location::ObjectLocation;
 use proto::{
     environment::Clock,
-    id::{ClusterId, RegionId, ShardId, ViewId},
+    id::{ClusterId, RegionId, RowSetId, ShardId},
 };
 use registry::{
     Catalog,
@@ -113,7 +113,7 @@ impl SnapshotUploader {
         let residencies: BTreeSet<_> = catalog
             .views()
             .filter(|view| is_shared(&view.regions))
-            .map(|view| view.view.residency)
+            .map(|view| view.definition.residency)
             .collect();
         let me = self.region.node_id();
         let placement = self.region.placement();
@@ -173,10 +173,9 @@ impl SnapshotUploader {
         let views_in_residency = catalog
             .views()
             .filter(|catalog_view| !catalog_view.is_overlay())
-            .map(|catalog_view| &catalog_view.view)
-            .filter(|view| view.residency == residency);
+            .filter(|view| view.definition.residency == residency);
         let mut snapshot_views = Vec::new();
-        for view in views_in_residency.map(|view| view.id) {
+        for view in views_in_residency.map(|view| view.row_set) {
             let snapshot_view = self.upload_view(folder, began_at_us, shard, view).await?;
             snapshot_views.push(snapshot_view);
         }
@@ -192,7 +191,7 @@ impl SnapshotUploader {
         folder: &ObjectLocation,
         began_at_us: u64,
         shard: ShardId,
-        view: ViewId,
+        view: RowSetId,
     ) -> anyhow::Result<SnapshotView> {
         let session = match self.send_request(ShardScanRequest::OpenCopy { view, shard }).await {
             ShardScanResponse::Opened { session, .. } => session,

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use net::object_location::{ObjectLocation, ObjectStoreError};
 use proto::{
     codec::DecodeError,
-    id::{ClusterId, RegionId, ResidencyId, ShardId, ViewId},
+    id::{ClusterId, RegionId, ResidencyId, RowSetId, ShardId},
 };
 use registry::region::ObjectStoreConfig;
 use serde::{Deserialize, Serialize};
@@ -151,7 +151,7 @@ impl StoredSnapshot {
 
     /// The objects with the rows of a view. There are none for a view that was defined after the
     /// snapshot.
-    pub fn objects(&self, view: ViewId) -> impl Iterator<Item = &BackupObject> {
+    pub fn objects(&self, view: RowSetId) -> impl Iterator<Item = &BackupObject> {
         self.views
             .iter()
             .filter(move |snapshot_view| snapshot_view.view == view.0)
@@ -239,8 +239,8 @@ mod tests {
             (&stored.watermarks_before, &stored.watermarks_after),
             (&watermarks_at(2), &watermarks_at(3))
         );
-        assert_eq!(stored.objects(ViewId(3)).count(), 1);
-        assert_eq!(stored.objects(ViewId(4)).count(), 0);
+        assert_eq!(stored.objects(RowSetId(3)).count(), 1);
+        assert_eq!(stored.objects(RowSetId(4)).count(), 0);
         let has_stream_from = |origin| stored.stream(RegionId(origin), SOURCE.1).is_some();
         assert!(has_stream_from(2) && !has_stream_from(1));
         let error = StoredSnapshot::open(folder, 6).await.unwrap_err().to_string();

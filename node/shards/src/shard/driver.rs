@@ -40,7 +40,7 @@ use disk_batches::PendingLogWrites;
 use proto::{
     environment::ClockReading,
     hlc::HybridClock,
-    id::{NodeId, Position, ProcessRunId, RegionId, ShardId, StoreId, ViewId},
+    id::{NodeId, Position, ProcessRunId, RegionId, RowSetId, ShardId, StoreId},
     injected_bug::BugInjection,
     time::EventTime,
 };
@@ -454,11 +454,12 @@ impl ShardDriver {
     /// Adopts a newer catalog, which changes tombstone retention, expiry watermarks and the drain state.
     pub(super) fn update_catalog(&mut self, catalog: Arc<Catalog>) {
         for catalog_view in catalog.views() {
-            let view = &catalog_view.view;
-            self.writer.store().set_longest_lateness(view.id, view.longest_lateness());
-            if view.expiry_watermark > self.writer.store().expiry_watermark(view.id)
+            let row_set = catalog_view.row_set;
+            let view = &catalog_view.definition;
+            self.writer.store().set_longest_lateness(row_set, view.longest_lateness());
+            if view.expiry_watermark > self.writer.store().expiry_watermark(row_set)
                 && let Err(error) =
-                    self.writer.raise_expiry_watermark(view.id, view.expiry_watermark)
+                    self.writer.raise_expiry_watermark(row_set, view.expiry_watermark)
             {
                 self.fatal_error = Some(error.to_string());
             }
@@ -472,10 +473,10 @@ impl ShardDriver {
     /// name gets another id.
     fn drop_removed_views(&mut self, catalog: &Catalog) {
         let removed =
-            self.writer.store().views().into_iter().filter(|view| catalog.was_removed(*view));
+            self.writer.store().row_sets().into_iter().filter(|view| catalog.was_removed(*view));
         // The watermark `EventTime::MAX` marks a view whose rows are dropped.
         let is_not_dropped =
-            |view: &ViewId| self.writer.store().expiry_watermark(*view) < EventTime::MAX;
+            |view: &RowSetId| self.writer.store().expiry_watermark(*view) < EventTime::MAX;
         for view in removed.filter(is_not_dropped).collect::<Vec<_>>() {
             if let Err(error) = self.writer.raise_expiry_watermark(view, EventTime::MAX) {
                 self.fatal_error = Some(error.to_string());

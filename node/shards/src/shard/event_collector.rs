@@ -164,7 +164,7 @@ impl EventCollector {
             parts.zip(0..).flat_map(|(rows, write)| rows.iter().map(move |row| (row, write))),
         );
         // The events of a key become adjacent, and those of each partition keep their order.
-        rows.sort_by_key(|(row, _)| (row.hash, row.view, &row.key));
+        rows.sort_by_key(|(row, _)| (row.hash, row.row_set, &row.key));
         let rows = rows.into_iter().map(|(row, write)| WriteRow { write, ..row.clone() }).collect();
         let joined = WriteBatch {
             // The next attempt of a part has other companions. Offsets keep its events from counting twice.

@@ -102,7 +102,7 @@ fn hash_row(row: &WriteRow, hasher: &mut Xxh3) {
     let mut head = [0; 20];
     head[..4].copy_from_slice(&row.write.to_le_bytes());
     head[4..8].copy_from_slice(&row.row.to_le_bytes());
-    head[8..12].copy_from_slice(&row.view.0.to_le_bytes());
+    head[8..12].copy_from_slice(&row.row_set.0.to_le_bytes());
     head[12..].copy_from_slice(&row.hash.0.to_le_bytes());
     hasher.update(&head);
     let cells = match &row.content {
@@ -129,7 +129,8 @@ mod tests {
         cell_list::CellList,
         hlc::Hlc,
         id::{
-            FeatureId, Incarnation, Position, ResidencyId, SchemaVersion, Sequence, ShardId, ViewId,
+            FeatureId, Incarnation, Position, ResidencyId, RowSetId, SchemaVersion, Sequence,
+            ShardId,
         },
         key::{EntityKey, KeyHash},
         reason::{ErrorReason, RequestError},
@@ -229,7 +230,7 @@ mod tests {
         WriteRow {
             write: 0,
             row: key as u32,
-            view: ViewId(3),
+            row_set: RowSetId(3),
             schema: SchemaVersion(1),
             key: EntityKey::new(),
             hash: KeyHash(key),

@@ -15,7 +15,7 @@ use prefetch_index::prefetch_index;
 use proto::{
     changelog::date_change,
     hlc::Hlc,
-    id::{RegionId, ViewId},
+    id::{RegionId, RowSetId},
     injected_bug::BugInjection,
     limits::ENTRY_BYTES,
     merge::merge,
@@ -30,7 +30,7 @@ use proto::{
     time::EventTime,
     version::{CellVersion, OrderBy},
 };
-use registry::catalog::{Catalog, CatalogView};
+use registry::catalog::{Catalog, CatalogView, ViewKind};
 use replication::write::{EntryCapacity, PreparedRow, WriteOrder};
 use smallvec::{SmallVec, smallvec};
 use std::ops::ControlFlow;
@@ -61,7 +61,7 @@ impl KnownRowState {
 /// The key under which a store finds a row.
 #[derive(Debug, Clone, Copy)]
 pub struct IndexedRowKey<'a> {
-    pub view: ViewId,
+    pub row_set: RowSetId,
     /// The row's hash in the index.
     pub hash: u64,
     /// The canonical bytes of the entity key.
@@ -71,16 +71,16 @@ pub struct IndexedRowKey<'a> {
 impl<'a> IndexedRowKey<'a> {
     /// Returns the key of a record that the index stores under `hash`.
     pub(super) fn from_record(record: &RecordView<'a>, hash: u64) -> Self {
-        Self { view: record.view(), hash, key: record.key() }
+        Self { row_set: record.row_set(), hash, key: record.key() }
     }
 
     pub(super) fn from_write(row: &'a WriteRow) -> Self {
-        Self::in_view(row, row.view)
+        Self::in_row_set(row, row.row_set)
     }
 
-    /// The row with the same entity key in another view.
-    fn in_view(row: &'a WriteRow, view: ViewId) -> Self {
-        Self { view, hash: row.hash.with_view(view), key: row.key.as_bytes() }
+    /// The row with the same entity key in another row set.
+    fn in_row_set(row: &'a WriteRow, row_set: RowSetId) -> Self {
+        Self { row_set, hash: row.hash.with_row_set(row_set), key: row.key.as_bytes() }
     }
 
     /// The stored rows that writes depend on: their own, and for the events of a key its overlay too.
@@ -88,14 +88,12 @@ impl<'a> IndexedRowKey<'a> {
         rows.chunk_by(WriteRow::is_event_of_same_key).flat_map(|rows| {
             let row = &rows[0];
             let overlay = match row.content {
-                WriteContent::Event(_) => {
-                    catalog.view(row.view).and_then(|view| view.aggregates.as_ref())
-                }
+                WriteContent::Event(_) => catalog.view(row.row_set).and_then(|view| view.overlay()),
                 WriteContent::Row(_) => None,
             };
             [Self::from_write(row)]
                 .into_iter()
-                .chain(overlay.map(|it| Self::in_view(row, it.overlay)))
+                .chain(overlay.map(|overlay| Self::in_row_set(row, overlay)))
         })
     }
 }
@@ -246,7 +244,7 @@ impl AdmittedRow {
     }
 }
 
-fn find_view(id: ViewId, catalog: &Catalog) -> Result<&CatalogView, RequestError> {
+fn find_view(id: RowSetId, catalog: &Catalog) -> Result<&CatalogView, RequestError> {
     catalog.view(id).map(|view| &**view).ok_or_else(|| {
         let message = format!("view {id} does not exist any more; refresh the definitions");
         RequestError::new(ErrorReason::UnknownView, message)
@@ -259,11 +257,34 @@ fn admit_row(
     context: &ValidationContext<'_>,
     current_rows: &impl CurrentRows,
 ) -> Result<AdmittedRow, RequestError> {
-    let view = find_view(row.view, context.catalog)?;
-    if view.aggregates.is_some() && !matches!(write.change, RowChange::Restore(_)) {
-        return events::admit_deletion(row, write, view, context);
+    let view = find_view(row.row_set, context.catalog)?;
+    match (&view.kind, &write.change) {
+        (ViewKind::Rows, _) | (ViewKind::Aggregate(_), RowChange::Restore(_)) => {
+            admit_change(row, write, view, context, current_rows)
+        }
+        (ViewKind::Aggregate(aggregate), RowChange::Delete | RowChange::Erase) => {
+            events::admit_deletion(row, view, aggregate, context)
+        }
+        (ViewKind::Aggregate(_), RowChange::Set(_) | RowChange::Replace(_)) => {
+            Err(wrong_kind(view, "events, and no rows"))
+        }
     }
-    let order = match (view.view.order_by, &write.change) {
+}
+
+fn wrong_kind(view: &CatalogView, takes: &str) -> RequestError {
+    let message = format!("view {} takes {takes}", view.definition.label());
+    RequestError::new(ErrorReason::InvalidRequest, message)
+}
+
+/// Admits a change that the merge rule combines with the stored row.
+fn admit_change(
+    row: &WriteRow,
+    write: &RowWrite,
+    view: &CatalogView,
+    context: &ValidationContext<'_>,
+    current_rows: &impl CurrentRows,
+) -> Result<AdmittedRow, RequestError> {
+    let order = match (view.definition.order_by, &write.change) {
         // The margin includes the clock offset, because another region may have admitted an event
         // that is dated this far ahead of this region's clock.
         (OrderBy::EventTime, RowChange::Erase) => {
@@ -309,7 +330,8 @@ fn admit_row(
                 )?;
             }
             let current = read_merged_row(row, view, &sent, current_rows)?;
-            let is_purged = is_dated_by_offset && version.event_time < view.view.expiry_watermark;
+            let is_purged =
+                is_dated_by_offset && version.event_time < view.definition.expiry_watermark;
             match order_by_offset(write, order, version, sent, current.as_ref()) {
                 Some(sent) if !is_purged => {
                     // A row that follows a deletion may have got a later event time.
@@ -342,7 +364,7 @@ fn remove_erased_cells(
     catalog: &Catalog,
     current_rows: &impl CurrentRows,
 ) -> Result<Row, RequestError> {
-    let generations = catalog.registry().generations.get(&view.definition.id);
+    let generations = view.generations.as_ref();
     for generation in generations.into_iter().flat_map(|it| it.stored()) {
         if let Some(erasure) = find_erasure(row, generation, catalog, current_rows)? {
             sent.drop_expired(erasure.event_time);
@@ -354,11 +376,11 @@ fn remove_erased_cells(
 /// The erasure that another view has for the key of a row.
 fn find_erasure(
     row: &WriteRow,
-    view: ViewId,
+    view: RowSetId,
     catalog: &Catalog,
     current_rows: &impl CurrentRows,
 ) -> Result<Option<CellVersion>, RequestError> {
-    let key = IndexedRowKey::in_view(row, view);
+    let key = IndexedRowKey::in_row_set(row, view);
     if !matches!(current_rows.known_state(key), KnownRowState::Other) {
         return Ok(None);
     }
@@ -411,7 +433,7 @@ fn find_schema<'a>(row: &WriteRow, view: &'a CatalogView) -> Result<&'a RowSchem
             ErrorReason::RevisionChanged,
             format!(
                 "view {} has no schema {}; refresh the definitions",
-                view.view.label(),
+                view.definition.label(),
                 row.schema
             ),
         )
@@ -503,7 +525,7 @@ fn decode_restored_row(
     let record = RecordView::parse(record).map_err(damaged)?;
     let row = record.to_row(schema).map_err(damaged)?;
     let mut row = row.widened(schema, view.newest_schema());
-    row.drop_expired(view.view.expiry_watermark);
+    row.drop_expired(view.definition.expiry_watermark);
     Ok(row)
 }
 
@@ -527,7 +549,7 @@ fn encode_records(
         return Ok((smallvec![to_record(&sent, RecordKind::ImageAndDelta)?], SERVED));
     };
     let mut merged = merge(current.clone(), sent.clone(), schema);
-    merged.drop_expired(view.view.expiry_watermark);
+    merged.drop_expired(view.definition.expiry_watermark);
     let lost_values = count_lost_values(&sent, &merged);
     let superseded =
         || RowEffect::Superseded { by: latest_event_time(&merged, &sent), lost_values };
@@ -540,7 +562,7 @@ fn encode_records(
     } else {
         RowEffect::Served { lost_values }
     };
-    merged.collect_deletion(current_rows.tombstone_watermark(), view.view.longest_lateness());
+    merged.collect_deletion(current_rows.tombstone_watermark(), view.definition.longest_lateness());
     if merged == sent {
         return Ok((smallvec![to_record(&sent, RecordKind::ImageAndDelta)?], effect));
     }
@@ -627,12 +649,12 @@ pub(super) fn current_row(
         let message = format!(
             "this node does not know schema {} of view {}, which the stored row has",
             record.schema_version(),
-            view.view.label()
+            view.definition.label()
         );
         RequestError::new(ErrorReason::RevisionChanged, message)
     })?;
     let mut current = record.to_row(schema).map_err(damaged)?.widened(schema, view.newest_schema());
-    current.drop_expired(view.view.expiry_watermark);
+    current.drop_expired(view.definition.expiry_watermark);
     Ok((!current.is_empty()).then_some(current))
 }
 

@@ -85,13 +85,15 @@ pub fn merge_row(
     };
     let schema_version = record.schema_version();
     let schema = view.schema(schema_version).ok_or_else(|| {
-        let message =
-            format!("view {} has no schema {schema_version} on this node yet", view.view.label());
+        let message = format!(
+            "view {} has no schema {schema_version} on this node yet",
+            view.definition.label()
+        );
         RequestError::new(ErrorReason::RevisionChanged, message)
     })?;
     let newest_schema = view.newest_schema();
     let mut received = record.to_row(schema).map_err(damaged)?.widened(schema, newest_schema);
-    received.drop_expired(view.view.expiry_watermark);
+    received.drop_expired(view.definition.expiry_watermark);
     if received.is_empty() {
         return Ok(MergeOutcome::default());
     }
@@ -105,7 +107,7 @@ pub fn merge_row(
         }
     }
     let mut merged = merge(current.clone(), received, newest_schema);
-    merged.drop_expired(view.view.expiry_watermark);
+    merged.drop_expired(view.definition.expiry_watermark);
     let is_unchanged = merged == current;
     if is_unchanged && !options.always_write {
         return Ok(MergeOutcome { row: None, conflict });
@@ -114,7 +116,7 @@ pub fn merge_row(
     let recovered_changes = options
         .recovering_region
         .map(|own_region_id| changes_from_region(&current, &merged, own_region_id));
-    merged.collect_deletion(rows.tombstone_watermark(), view.view.longest_lateness());
+    merged.collect_deletion(rows.tombstone_watermark(), view.definition.longest_lateness());
     if is_unchanged && merged.is_empty() {
         return Ok(MergeOutcome { row: None, conflict });
     }

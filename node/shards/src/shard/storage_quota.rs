@@ -23,9 +23,9 @@ pub fn measure_projects(
     shards: impl Iterator<Item = ShardId>,
 ) -> ProjectUsageMap {
     let mut usages = ProjectUsageMap::new();
-    for (view, usage) in store.usage_by_view(shards) {
+    for (view, usage) in store.usage_by_row_set(shards) {
         if let Some(view) = catalog.view(view) {
-            *usages.entry(view.view.project).or_default() += usage;
+            *usages.entry(view.definition.project).or_default() += usage;
         }
     }
     usages

@@ -135,7 +135,7 @@ impl PrepareTask {
     fn is_short(&self) -> bool {
         let is_small = |row: &WriteRow| {
             let (Some(RowChange::Set(cells)), Some(view)) =
-                (row.content.change(), self.catalog.view(row.view))
+                (row.content.change(), self.catalog.view(row.row_set))
             else {
                 return false;
             };
@@ -183,8 +183,8 @@ impl PrepareTask {
     }
 
     fn has_default_event_time(&self, row: &WriteRow) -> bool {
-        let view = self.catalog.view(row.view);
-        let is_ordered = view.is_some_and(|view| view.view.order_by == OrderBy::EventTime);
+        let view = self.catalog.view(row.row_set);
+        let is_ordered = view.is_some_and(|view| view.definition.order_by == OrderBy::EventTime);
         row.event_time.is_none() && is_ordered
     }
 }
@@ -197,7 +197,7 @@ pub(super) fn locate_rows(
 ) -> Option<Vec<RowLocation>> {
     let mut rows = Vec::with_capacity(part.rows.len());
     let keys = IndexedRowKey::read_by(&part.rows, catalog);
-    keys.for_each(|key| rows.push((key.view, key.hash)));
+    keys.for_each(|key| rows.push((key.row_set, key.hash)));
     store.locate_rows(part.shard, &rows)
 }
 
@@ -242,7 +242,7 @@ impl<'a> PrimaryRows<'a> {
 
 impl CurrentRows for CommittedRows<'_> {
     fn known_state(&self, row: IndexedRowKey<'_>) -> KnownRowState {
-        match self.store.check_presence(self.shard, row.view, row.hash) {
+        match self.store.check_presence(self.shard, row.row_set, row.hash) {
             store::RowPresence::Absent => KnownRowState::Absent,
             store::RowPresence::Full(event_time) => KnownRowState::Full(event_time),
             store::RowPresence::Unknown => KnownRowState::Other,
@@ -254,13 +254,13 @@ impl CurrentRows for CommittedRows<'_> {
     }
 
     fn read(&self, row: IndexedRowKey<'_>) -> Result<Option<Vec<u8>>, RequestError> {
-        let IndexedRowKey { view, hash, key } = row;
-        let requests = [ReadRequest { shard: self.shard, view_index: 0, hash, key }];
+        let IndexedRowKey { row_set, hash, key } = row;
+        let requests = [ReadRequest { shard: self.shard, row_set_index: 0, hash, key }];
         let mut staging = StagingBuffer::new();
-        let cold = self.store.read_cached(&requests, &[view], &mut staging);
+        let cold = self.store.read_cached(&requests, &[row_set], &mut staging);
         match self.access {
             _ if cold.is_empty() => {}
-            DiskAccess::Allowed => self.store.read_cold(&requests, &[view], cold, &mut staging),
+            DiskAccess::Allowed => self.store.read_cold(&requests, &[row_set], cold, &mut staging),
             // The caller discards what it makes of this row.
             DiskAccess::Forbidden => self.has_cold_row.set(true),
         }
@@ -299,7 +299,7 @@ impl CurrentRows for PrimaryRows<'_> {
 
 impl PrimaryRows<'_> {
     fn newest_uncommitted(&self, row: IndexedRowKey<'_>) -> Option<Bytes> {
-        let IndexedRowKey { view, hash, key } = row;
-        self.writer.newest_uncommitted(self.committed.shard, view, hash, key)
+        let IndexedRowKey { row_set, hash, key } = row;
+        self.writer.newest_uncommitted(self.committed.shard, row_set, hash, key)
     }
 }

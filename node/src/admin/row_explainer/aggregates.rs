@@ -33,7 +33,8 @@ impl ExplainedKey<'_> {
             let own = partials().filter(|it| writer.is_none_or(|writer| it.writer == writer));
             let version = own.map(|it| it.version).max().map(|it| encode_version(it, self.context));
             let values = self.evaluate(&query, writer, &[self.now()])?.concat();
-            for (index, (feature, value)) in self.view.view.features.iter().zip(values).enumerate()
+            for (index, (feature, value)) in
+                self.view.definition.features.iter().zip(values).enumerate()
             {
                 let status = if value.is_some() {
                     v1::ValueStatus::Present
@@ -59,7 +60,7 @@ impl ExplainedKey<'_> {
     /// A tile is what a count or a sum loses when its window moves on by a hop.
     pub fn explain_tiles(&self) -> anyhow::Result<Vec<v1::ExplainedTiles>> {
         let mut all = Vec::new();
-        for (id, feature) in (0..).map(FeatureId).zip(&self.view.view.features) {
+        for (id, feature) in (0..).map(FeatureId).zip(&self.view.definition.features) {
             let Some(Computation::Window(computation)) = &feature.computation else {
                 continue;
             };

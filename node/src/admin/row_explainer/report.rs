@@ -11,7 +11,7 @@ use proto::{
     value::TypedValue,
     version::CellVersion,
 };
-use registry::catalog::{Catalog, CatalogView};
+use registry::catalog::{Catalog, CatalogView, ViewKind};
 use shards::maintenance::consistency_check::ReplicaNode;
 use wire::v1;
 
@@ -42,10 +42,10 @@ impl ExplainReport {
         let Some(view) = view else {
             return response;
         };
-        response.view = view.view.label();
+        response.view = view.definition.label();
         response.served_from_us = oldest_served_event_time(view, context.now_micros);
         response.retained_from_us =
-            i64::try_from(view.view.expiry_watermark.micros()).unwrap_or(i64::MAX);
+            i64::try_from(view.definition.expiry_watermark.micros()).unwrap_or(i64::MAX);
         // Leaves out nodes of other regions that have no replica of the shard.
         for rows in self.responses.into_iter().filter(|it| it.row != ReplicaRowResponse::NoReplica)
         {
@@ -57,13 +57,20 @@ impl ExplainReport {
             let explain = || {
                 let row = decode_response(rows.row, view)?;
                 replica.deletion = row.deletion.map(|version| encode_version(version, context));
-                replica.cells = explain_cells(&row, view, context);
-                if let Some(aggregates) = &view.aggregates {
-                    let layers = [row, decode_response(rows.overlay, view)?];
-                    let key = ExplainedKey { layers, view, schema: &aggregates.schema, context };
-                    replica.cells = key.explain_cells()?;
-                    if response.tiles.is_empty() {
-                        response.tiles = key.explain_tiles()?;
+                match &view.kind {
+                    ViewKind::Rows => replica.cells = explain_cells(&row, view, context),
+                    ViewKind::Aggregate(aggregate) => {
+                        let layers = [row, decode_response(rows.overlay, view)?];
+                        let key = ExplainedKey {
+                            layers,
+                            view,
+                            schema: &aggregate.stored.schema,
+                            context,
+                        };
+                        replica.cells = key.explain_cells()?;
+                        if response.tiles.is_empty() {
+                            response.tiles = key.explain_tiles()?;
+                        }
                     }
                 }
                 anyhow::Ok(())
@@ -77,7 +84,7 @@ impl ExplainReport {
 
 /// The oldest event time whose values lookups still return; `None` if values never expire.
 fn oldest_served_event_time(view: &CatalogView, now_micros: u64) -> Option<i64> {
-    let ttl = view.view.settings.ttl.span()?.duration();
+    let ttl = view.definition.settings.ttl.span()?.duration();
     let ttl = u64::try_from(ttl.as_micros()).unwrap_or(u64::MAX);
     i64::try_from(now_micros.saturating_sub(ttl)).ok()
 }
@@ -107,7 +114,7 @@ fn explain_cells(
     context: &ExplainContext<'_>,
 ) -> Vec<v1::ExplainedCell> {
     let mut cells = Vec::new();
-    for (feature, cell) in view.view.features.iter().zip(&row.cells) {
+    for (feature, cell) in view.definition.features.iter().zip(&row.cells) {
         let mut add = |region, version, content: &CellValue| {
             cells.push(v1::ExplainedCell {
                 feature: feature.name.to_string(),
@@ -142,7 +149,7 @@ fn find_status(
     context: &ExplainContext<'_>,
 ) -> v1::ValueStatus {
     let served_from = oldest_served_event_time(view, context.now_micros);
-    if version.event_time < view.view.expiry_watermark {
+    if version.event_time < view.definition.expiry_watermark {
         v1::ValueStatus::NotFound
     } else if served_from.is_some_and(|from| version.event_time.micros().cast_signed() < from) {
         v1::ValueStatus::OutsideMaxAge

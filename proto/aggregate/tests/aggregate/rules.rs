@@ -8,7 +8,7 @@ use aggregate::{
     ReadError, TopicOffset, UpdateContext, add_events,
 };
 use proto::{
-    id::{FeatureId, SchemaVersion, SourceId, SourcePartition, ViewId},
+    id::{FeatureId, RowSetId, SchemaVersion, SourceId, SourcePartition},
     limits::MAX_FUTURE,
     record::RecordView,
     row::{EventWriter, Row},
@@ -201,7 +201,7 @@ fn records_match_the_golden_files() {
 
 #[test]
 fn no_flipped_bit_makes_a_lookup_or_an_update_panic() {
-    let (view, schema) = (view(), RowSchema::for_aggregates(ViewId(1), SchemaVersion(1)));
+    let (view, schema) = (view(), RowSchema::for_aggregates(RowSetId(1), SchemaVersion(1)));
     let cells = view.encode_fields(&[Null, Float64(1.0)]);
     let events = [Event::new(&view.schema, at(400), &cells, event(0, 1, 0, 99).offset).unwrap()];
     let mut errors = 0;

@@ -8,7 +8,7 @@ use aggregate::{
 use proto::{
     cell_list::CellList,
     hlc::Hlc,
-    id::{FeatureId, RegionId, SchemaVersion, ViewId},
+    id::{FeatureId, RegionId, RowSetId, SchemaVersion},
     merge::merge,
     record::{RecordKind, RecordView, encode},
     row::{CellValue, EventWriter, Row},
@@ -67,7 +67,7 @@ pub struct TestView {
 pub struct TestKey(pub [Row; 2]);
 
 fn row_schema() -> RowSchema {
-    RowSchema::for_aggregates(ViewId(1), SchemaVersion(1))
+    RowSchema::for_aggregates(RowSetId(1), SchemaVersion(1))
 }
 
 impl TestKey {

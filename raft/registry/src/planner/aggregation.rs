@@ -12,9 +12,7 @@ use super::{
     draft::PlanDraft,
 };
 use aggregate::{AggregateSchema, FloatSums, limits::PARTIAL_BYTES};
-use proto::{
-    id::ViewId, limits::MAX_FUTURE, reason::ErrorReason, time::EventTime, version::OrderBy,
-};
+use proto::{limits::MAX_FUTURE, reason::ErrorReason, time::EventTime, version::OrderBy};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -32,8 +30,7 @@ impl PlanDraft {
         let Some(events) = definition.events.clone() else {
             return;
         };
-        let overlay = self.registry.next_ids.view;
-        self.registry.next_ids.view = ViewId(overlay.0 + 1);
+        let overlay = self.registry.next_ids.take_row_set();
         view.order_by = OrderBy::WriteTime;
         let float_sums = if self.registry.has_reproducible_training() {
             FloatSums::Reproducible

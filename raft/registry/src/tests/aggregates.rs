@@ -45,11 +45,14 @@ fn features_get_their_types_and_the_overlays_an_id_of_their_own() {
         (base.is_overlay(), overlay.is_overlay(), catalog.current_views().count()),
         (false, true, 1)
     );
-    let types = Vec::from_iter(base.view.features.iter().map(|feature| feature.ty().to_string()));
+    let types =
+        Vec::from_iter(base.definition.features.iter().map(|feature| feature.ty().to_string()));
     assert_eq!(types, ["float64", "int64", "int64", "float64", "int32", "list<timestamp>"]);
-    assert!(overlay.newest_schema().has_aggregates() && overlay.view.longest_lateness().is_none());
+    assert!(
+        overlay.newest_schema().has_aggregates() && overlay.definition.longest_lateness().is_none()
+    );
     // The longest window, two of its hops, `max_future`, and margins for clocks.
-    assert_eq!(base.view.retention().unwrap().as_secs(), 32 * 86_400 + 7 * 60);
+    assert_eq!(base.definition.retention().unwrap().as_secs(), 32 * 86_400 + 7 * 60);
 }
 
 #[test]
@@ -260,19 +263,19 @@ fn sources_and_fields_of_records_can_change_unless_events_would_count_twice() {
 
 #[test]
 fn view_joins_a_source_that_is_being_read_only_from_a_stated_time() {
-    let with_view = |settings: &str, feature: &str| {
+    let with_row_set = |settings: &str, feature: &str| {
         let view = format!(
             "  - {{ name: other, entity: article, {settings}, features: [{{ name: n, {feature} }}] }}"
         );
         fed_by("feed_eu") + &view
     };
     let (count, invalid) = ("aggregate: count, window: 1h", ErrorReason::InvalidDefinition);
-    let joining = with_view("events: { sources: [feed_eu] }", count);
+    let joining = with_row_set("events: { sources: [feed_eu] }", count);
     check_refused(&mut fed_registry(), &joining, invalid, &["is being read", "events.since"]);
-    let rows = with_view("from: { source: feed_eu }", "type: int64");
+    let rows = with_row_set("from: { source: feed_eu }", "type: int64");
     check_refused(&mut fed_registry(), &rows, invalid, &["either rows or events"]);
     apply(&mut empty_registry(), &joining).unwrap();
-    apply(&mut fed_registry(), &with_view("events: { sources: [copy] }", count)).unwrap();
+    apply(&mut fed_registry(), &with_row_set("events: { sources: [copy] }", count)).unwrap();
     apply(
         &mut fed_registry(),
         &joining.replace("[feed_eu] }", "[feed_eu], since: 2030-01-01T00:00:00Z }"),

@@ -86,13 +86,10 @@ fn export(registry: &Registry) -> Option<DefinitionFile> {
 fn served_columns(registry: &Registry) -> Vec<String> {
     let catalog = Catalog::from_registry(registry, &Catalog::default());
     let mut columns = Vec::new();
-    for service in catalog.project("shop").unwrap().services.values() {
+    for (name, service) in &catalog.project("shop").unwrap().services {
         columns.extend(service.columns.iter().map(|column| {
-            let view = registry.views[&column.source.view].label();
-            format!(
-                "{} {} {} {view} {}",
-                service.name, column.name, column.ty, column.source.feature
-            )
+            let view = column.source.view().unwrap().definition.label();
+            format!("{} {} {} {view} {}", name, column.label, column.ty, column.feature)
         }));
     }
     columns

@@ -6,7 +6,7 @@ use crate::{
     generation::GenerationChange, region::RegionState, testing::catalog_with,
 };
 use proto::{
-    id::{RegionId, ViewId},
+    id::{RegionId, RowSetId, ViewId},
     reason::ErrorReason,
     state_machine::StateMachine as _,
 };
@@ -41,7 +41,7 @@ fn change(
 }
 
 fn complete(generation: u32) -> GenerationChange {
-    GenerationChange::Complete { generation: ViewId(generation), complete_at_millis: 0 }
+    GenerationChange::Complete { generation: RowSetId(generation), complete_at_millis: 0 }
 }
 
 fn replace(registry: &mut Registry, at_millis: u64) {
@@ -54,7 +54,10 @@ fn replace(registry: &mut Registry, at_millis: u64) {
 fn generations(registry: &Registry) -> (u32, Vec<u32>) {
     let catalog = Catalog::from_registry(registry, &Catalog::default());
     let service = catalog.project("shop").unwrap().service("ranking").unwrap();
-    (service.columns[0].source.view.0, catalog.views().map(|it| it.view.id.0).collect())
+    (
+        service.columns[0].source.view().unwrap().row_set.0,
+        catalog.views().map(|it| it.row_set.0).collect(),
+    )
 }
 
 #[test]
@@ -82,7 +85,8 @@ fn service_reads_the_new_generation_after_the_switch_and_the_old_one_after_an_un
 fn replacement_that_is_not_renewed_leaves_nothing_behind() {
     let registry = &mut new_registry();
     change(registry, DAY, BEGIN).unwrap();
-    change(registry, DAY + MINUTE / 2, GenerationChange::Renew { generation: ViewId(2) }).unwrap();
+    change(registry, DAY + MINUTE / 2, GenerationChange::Renew { generation: RowSetId(2) })
+        .unwrap();
     assert_eq!(registry.views_with_expired_generations(DAY + MINUTE), []);
     assert_eq!(registry.views_with_expired_generations(DAY + 2 * MINUTE), [VIEW]);
     change(registry, DAY + 2 * MINUTE, BEGIN).unwrap();
@@ -116,7 +120,7 @@ fn new_feature_reaches_all_generations_and_they_stay_for_a_day_after_a_removal()
     )
     .unwrap();
     let catalog = Catalog::from_registry(registry, &Catalog::default());
-    assert_eq!(Vec::from_iter(catalog.views().map(|it| it.view.features.len())), [2, 2]);
+    assert_eq!(Vec::from_iter(catalog.views().map(|it| it.definition.features.len())), [2, 2]);
     apply_with(registry, DEFINITIONS.split_once("views").unwrap().0, true).unwrap();
     assert_eq!(Registry::from_entries(&registry.entries()).unwrap(), *registry);
     let drop_at_millis = registry.removed_views[&VIEW].drop_at_millis;
@@ -126,8 +130,8 @@ fn new_feature_reaches_all_generations_and_they_stay_for_a_day_after_a_removal()
     change(registry, drop_at_millis, GenerationChange::Expire).unwrap();
     let catalog = Catalog::from_registry(registry, &catalog);
     assert!(
-        catalog.was_removed(ViewId(1))
-            && catalog.was_removed(ViewId(2))
+        catalog.was_removed(RowSetId(1))
+            && catalog.was_removed(RowSetId(2))
             && registry.generations.is_empty()
     );
 }
@@ -168,7 +172,9 @@ fn write_of_a_gateway_that_missed_a_step_is_refused() {
         change(registry, DAY, step).unwrap();
         let catalog = Catalog::from_registry(registry, &Catalog::default());
         let check = |revision| {
-            catalog.check_generations_known(VIEW, revision).map_err(|error| error.reason)
+            catalog
+                .check_generations_known(VIEW.first_generation(), revision)
+                .map_err(|error| error.reason)
         };
         assert_eq!(check(before), Err(ErrorReason::RevisionChanged));
         assert_eq!(check(catalog.definitions_revision()), Ok(()));

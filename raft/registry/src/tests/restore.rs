@@ -9,7 +9,7 @@ use crate::{
     parse_yaml, region::RegionState, restore::RestoreSource,
 };
 use proto::{
-    id::{RegionId, ViewId},
+    id::{RegionId, RowSetId},
     state_machine::StateMachine as _,
 };
 use std::collections::BTreeMap;
@@ -74,7 +74,7 @@ fn restore_keeps_ids_and_matches_regions_by_name() {
     assert_eq!(progress.region_ids, regions);
     assert_eq!(registry.regions[&RegionId(3)].state, RegionState::Removed);
     let catalog = Catalog::from_registry(&registry, &Catalog::default());
-    let regions = &catalog.view(ViewId(1)).unwrap().regions;
+    let regions = &catalog.view(RowSetId(1)).unwrap().regions;
     assert!(regions.iter().eq([&RegionId(2)]), "{regions:?}");
     assert_eq!(Registry::from_entries(&registry.entries()).as_ref(), Ok(&registry));
 }

@@ -13,12 +13,12 @@ use crate::{
     quota::Quota,
     region::RegionState,
 };
-use proto::state_machine::StateMachine as _;
 use proto::{
-    id::{FeatureId, NodeId, RegionId, Revision, SchemaVersion, ViewId},
+    id::{FeatureId, NodeId, RegionId, Revision, RowSetId, SchemaVersion, ViewId},
     name::Name,
     reason::ErrorReason,
     schema::SchemaProvider,
+    state_machine::StateMachine as _,
     time::EventTime,
 };
 
@@ -42,8 +42,13 @@ fn service_keeps_the_columns_it_was_created_with() {
     );
     let catalog = Catalog::from_registry(&registry, &Catalog::default());
     let project = catalog.project("shop").unwrap();
-    let names: Vec<_> =
-        project.service("model_v1").unwrap().columns.iter().map(|c| c.name.to_string()).collect();
+    let names: Vec<_> = project
+        .service("model_v1")
+        .unwrap()
+        .columns
+        .iter()
+        .map(|column| column.label.to_string())
+        .collect();
     assert_eq!(names, ["activity:orders", "activity:views", "activity:embedding"]);
     let text = wider.replace("[\"activity:*\"]", "[\"activity:orders\", \"activity:spend\"]");
     check_refused(
@@ -120,15 +125,15 @@ fn old_and_new_schemas_are_readable_after_a_type_is_widened() {
     let catalog = Catalog::from_registry(&registry, &Catalog::default());
     let column = |version| {
         catalog
-            .schema(ViewId(1), SchemaVersion(version))
+            .schema(RowSetId(1), SchemaVersion(version))
             .map(|schema| schema.columns()[0].ty.to_string())
     };
     assert_eq!(
         [column(1), column(2), column(3)],
         [Some("int32".into()), Some("int64".into()), None]
     );
-    let view = catalog.view(ViewId(1)).unwrap();
-    assert_eq!(view.default_of(FeatureId(0)).unwrap().as_ref(), 0_i64.to_le_bytes());
+    let view = catalog.view(RowSetId(1)).unwrap();
+    assert_eq!(view.features[FeatureId(0)].default.as_deref().unwrap(), 0_i64.to_le_bytes());
     let service = catalog.project("shop").unwrap().service("model_v1");
     assert_eq!(
         service.unwrap().columns[0].ty.to_string(),
@@ -255,7 +260,7 @@ fn omitted_objects_stay_without_prune() {
     let changes = apply(&mut registry, SHOP).unwrap();
     assert!(changes.concat().contains("use `atoll registry rollback` instead"), "{changes:?}");
     let catalog = Catalog::from_registry(&registry, &Catalog::default());
-    assert_eq!(Vec::from_iter(catalog.current_views().map(|it| it.view.id)), [ViewId(2)]);
+    assert_eq!(Vec::from_iter(catalog.current_views().map(|it| it.row_set)), [RowSetId(2)]);
     assert_eq!(registry.views.keys().next(), Some(&ViewId(2)), "ids are never reused");
 }
 

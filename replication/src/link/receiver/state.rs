@@ -5,7 +5,7 @@ use super::ReadStart;
 use crate::{context::MonotonicMicros, limits::GAP_READ_MARGIN};
 use proto::{
     hlc::Hlc,
-    id::{RegionId, SchemaVersion, ViewId},
+    id::{RegionId, RowSetId, SchemaVersion},
     token::StreamPosition,
 };
 
@@ -16,12 +16,12 @@ pub enum BlockReason {
     #[error(
         "view {0} is not known here yet; the entry is applied once the registry update arrives"
     )]
-    UnknownView(ViewId),
+    UnknownView(RowSetId),
     /// The rows have a newer schema version.
     #[error(
         "schema {1} of view {0} is not known here yet; the entry is applied once the registry update arrives"
     )]
-    UnknownSchema(ViewId, SchemaVersion),
+    UnknownSchema(RowSetId, SchemaVersion),
     /// This node does not know the origin region yet.
     #[error(
         "region {0} is not known here yet; the entry is applied once the registry update arrives"

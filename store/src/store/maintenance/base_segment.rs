@@ -56,15 +56,16 @@ impl Store {
     ) -> io::Result<Arc<TrackedSegment>> {
         let sealed = self.seal_base_segment(output)?;
         let PublishedSegment { tracked, rows } = self.add_sealed_segment(sealed);
-        let runs = rows.chunk_by(|a, b| (a.row.shard, a.row.view) == (b.row.shard, b.row.view));
+        let runs =
+            rows.chunk_by(|a, b| (a.row.shard, a.row.row_set) == (b.row.shard, b.row.row_set));
         for chunk in runs.flat_map(|run| run.chunks(ROWS_PER_LOCK)) {
-            let HintRow { shard, view, .. } = chunk[0].row;
+            let HintRow { shard, row_set, .. } = chunk[0].row;
             let shard = self.shard_or_new(shard);
             let mut guard = shard.rows.write();
-            if guard.index.view(view).is_none() {
+            if guard.index.row_set(row_set).is_none() {
                 continue;
             }
-            let index = guard.index.view_mut(view);
+            let index = guard.index.row_set_mut(row_set);
             chunk.iter().for_each(|relocated| index.prefetch(relocated.row.hash));
             let segments = self.segments.lock_slots();
             let (mut old_locations, mut new_locations) = (Vec::new(), Vec::new());

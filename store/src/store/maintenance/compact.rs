@@ -23,7 +23,7 @@ use std::{
 /// A segment is compacted if a smaller fraction of its bytes is live.
 pub(crate) const COMPACTION_LIVE_FRACTION: f64 = 0.8;
 /// The largest number of segments in one job. Planning visits all segments for each of them, and
-/// thousands have no live rows after a large view was dropped.
+/// thousands have no live rows after a large row set was dropped.
 const MAX_VICTIMS: usize = 32;
 /// The number of rows that are looked up under one read lock of their shard, while its commits wait.
 const LOOKUPS_PER_LOCK: usize = 512;
@@ -230,18 +230,21 @@ impl Store {
                 let guard = shard.rows.read();
                 for (number, row) in rows.iter().enumerate() {
                     for later in to_prefetch(rows, number, BUCKET_PREFETCH_DISTANCE) {
-                        guard.index.view(later.view).inspect(|index| index.prefetch(later.hash));
+                        guard
+                            .index
+                            .row_set(later.row_set)
+                            .inspect(|index| index.prefetch(later.hash));
                     }
                     let has_older_dead_record =
                         oldest_dead_position.is_some_and(|oldest| *oldest < row.position);
                     let hides_older_record = row.location.is_tombstone()
                         && has_older_dead_record
-                        && guard.index.find(row.view, row.hash).next().is_none();
+                        && guard.index.find(row.row_set, row.hash).next().is_none();
                     if hides_older_record {
                         retained.rows += 1;
                         retained.bytes += row.location.length() as u64;
                     }
-                    if guard.index.contains(row.view, row.entry()) || hides_older_record {
+                    if guard.index.contains(row.row_set, row.entry()) || hides_older_record {
                         rows_to_copy.push(*row);
                     }
                 }

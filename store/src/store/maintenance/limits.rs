@@ -1,7 +1,7 @@
 //! Admission control for writes: checks the index memory and the disk space.
 
 use crate::{error::StoreFullError, index_entry::SLOTS, store::Store};
-use proto::id::{ShardId, ViewId};
+use proto::id::{RowSetId, ShardId};
 use std::sync::atomic::Ordering;
 
 /// The fraction of the disk that is reserved for compaction and for acknowledged writes.
@@ -23,12 +23,12 @@ pub enum IndexSpace {
 }
 
 impl Store {
-    /// Whether a new write of these rows, each with its view and hash, can be admitted. Entries that other replicas have
+    /// Whether a new write of these rows, each with its row set and hash, can be admitted. Entries that other replicas have
     /// acknowledged are appended without this check.
     pub fn check_write(
         &self,
         shard: ShardId,
-        rows: impl IntoIterator<Item = (ViewId, u64)>,
+        rows: impl IntoIterator<Item = (RowSetId, u64)>,
     ) -> Result<(), StoreFullError> {
         self.check_disk()?;
         let (used, limit) = (self.index_bytes(), self.settings.index_memory_bytes);
@@ -42,12 +42,12 @@ impl Store {
     pub fn has_new_key(
         &self,
         shard: ShardId,
-        rows: impl IntoIterator<Item = (ViewId, u64)>,
+        rows: impl IntoIterator<Item = (RowSetId, u64)>,
     ) -> bool {
         let indexed_shard = self.shard(shard);
         let guard = indexed_shard.as_ref().map(|shard| shard.rows.read());
-        let is_new = |(view, hash)| {
-            guard.as_ref().is_none_or(|guard| guard.index.find(view, hash).next().is_none())
+        let is_new = |(row_set, hash)| {
+            guard.as_ref().is_none_or(|guard| guard.index.find(row_set, hash).next().is_none())
         };
         rows.into_iter().any(is_new)
     }

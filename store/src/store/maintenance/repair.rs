@@ -180,7 +180,7 @@ impl Store {
         let shard = self.shard(candidate.row.shard);
         let is_current = shard.is_some_and(|shard| {
             let rows = shard.rows.read();
-            rows.index.contains(row.view, row.entry())
+            rows.index.contains(row.row_set, row.entry())
                 && self.segments.get(row.location.slot()).segment.id == candidate.segment
         });
         if is_current { Ok(stored) } else { Err(RepairError::NotDamaged) }
@@ -216,7 +216,7 @@ impl Store {
         Ok(candidates)
     }
 
-    /// The segments and locations of the rows with this hash, of any view.
+    /// The segments and locations of the rows with this hash, of any row set.
     fn find_records(
         &self,
         shard: ShardId,
@@ -226,7 +226,7 @@ impl Store {
             return Vec::new();
         };
         let rows = shard.rows.read();
-        let locations = rows.index.views().flat_map(|(_, index)| index.find(hash));
+        let locations = rows.index.row_sets().flat_map(|(_, index)| index.find(hash));
         locations.map(|location| (self.segments.get(location.slot()), location)).collect()
     }
 }

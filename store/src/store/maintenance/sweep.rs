@@ -1,19 +1,19 @@
-//! The sweep removes rows from the index that are below their view's expiry watermark, and
+//! The sweep removes rows from the index that are below their row set's expiry watermark, and
 //! tombstones that are no longer needed. Compaction deletes their bytes later.
 //!
 //! The index has no event times, so the sweep reads the hints of segments. It skips a segment whose oldest rows are
-//! too new. It also takes apart the indexes of dropped views and shards, so that the writer need not visit their rows.
+//! too new. It also takes apart the indexes of dropped row sets and shards, so that the writer need not visit their rows.
 
 use super::MaintenanceError;
 use crate::{
     config::ROWS_PER_LOCK,
     hint::HintRow,
-    index::ViewIndex,
+    index::RowSetIndex,
     read::records::RecordAddress,
+    row_sets::{PurgePolicy, RowSetTable},
     segment::SegmentId,
     segment_table::TrackedSegment,
     store::Store,
-    views::{PurgePolicy, ViewTable},
 };
 use proto::{hlc::Hlc, id::ShardId, time::EventTime};
 use std::sync::atomic::Ordering;
@@ -45,15 +45,15 @@ impl Store {
         if !self.load_progress().is_complete() {
             return Ok(SweepOutcome::default());
         }
-        if self.progress.has_dropped_views.swap(false, Ordering::AcqRel) {
-            self.discard_dropped_views();
+        if self.progress.has_dropped_row_sets.swap(false, Ordering::AcqRel) {
+            self.discard_dropped_row_sets();
         }
         let removed = self.release_discarded_rows(budget_rows);
         let mut outcome = SweepOutcome { checked: removed, removed, is_round_complete: false };
         if removed >= budget_rows {
             return Ok(outcome);
         }
-        let policies = self.views.read().clone();
+        let policies = self.row_sets.read().clone();
         let shards = self.all_shards();
         let watermarks = shards.iter().map(|shard| shard.rows.read().state.tombstone_watermark);
         let largest_watermark = watermarks.max().unwrap_or_default();
@@ -88,23 +88,24 @@ impl Store {
 
     /// Hands indexes that are no longer used to the sweep. Their rows count as live until it has seen them, which
     /// keeps their segments in their slots.
-    pub(crate) fn discard_indexes(&self, indexes: impl IntoIterator<Item = ViewIndex>) {
+    pub(crate) fn discard_indexes(&self, indexes: impl IntoIterator<Item = RowSetIndex>) {
         for index in indexes {
             self.update_index_bytes(index.bytes(), 0);
             self.discarded_indexes.lock().push(index);
         }
     }
 
-    fn discard_dropped_views(&self) {
-        let is_dropped = |view| self.expiry_watermark(view) == EventTime::MAX;
+    fn discard_dropped_row_sets(&self) {
+        let is_dropped = |row_set| self.expiry_watermark(row_set) == EventTime::MAX;
         for shard in self.all_shards() {
-            let views = Vec::from_iter(shard.rows.read().index.views().map(|(view, _)| view));
-            for view in views.into_iter().filter(|view| is_dropped(*view)) {
-                let index = shard.rows.write().index.take_view(view);
+            let row_sets =
+                Vec::from_iter(shard.rows.read().index.row_sets().map(|(row_set, _)| row_set));
+            for row_set in row_sets.into_iter().filter(|row_set| is_dropped(*row_set)) {
+                let index = shard.rows.write().index.take_row_set(row_set);
                 self.discard_indexes(index);
             }
         }
-        self.write_activity.lock().retain(|(view, _), _| !is_dropped(*view));
+        self.write_activity.lock().retain(|(row_set, _), _| !is_dropped(*row_set));
     }
 
     /// Subtracts at least `budget_rows` rows of discarded indexes from their segments, or all. Returns their number.
@@ -130,18 +131,18 @@ impl Store {
         tracked: &TrackedSegment,
         shard: ShardId,
         rows: Vec<HintRow>,
-        policies: &ViewTable,
+        policies: &RowSetTable,
     ) -> u64 {
         let Some(shard) = self.shard(shard) else { return 0 };
         let tombstone_watermark = shard.rows.read().state.tombstone_watermark;
         let (mut purgeable, mut remaining) = (Vec::new(), Vec::new());
         for row in rows {
-            let policy = policies.purge_policy(row.view);
+            let policy = policies.purge_policy(row.row_set);
             if row.event_time < policy.expiry_watermark {
                 purgeable.push(row);
             } else if !row.location.is_tombstone() {
                 remaining.push(row);
-            } else if shard.rows.read().index.contains(row.view, row.entry()) {
+            } else if shard.rows.read().index.contains(row.row_set, row.entry()) {
                 let is_collectable =
                     self.is_collectable(tracked, &row, policy, tombstone_watermark);
                 if is_collectable { &mut purgeable } else { &mut remaining }.push(row);
@@ -149,13 +150,13 @@ impl Store {
         }
         tracked.note_event_times(&remaining);
         let mut removed = 0;
-        let by_view = purgeable.chunk_by(|one, other| one.view == other.view);
-        for rows in by_view.flat_map(|rows| rows.chunks(ROWS_PER_LOCK)) {
+        let by_row_set = purgeable.chunk_by(|one, other| one.row_set == other.row_set);
+        for rows in by_row_set.flat_map(|rows| rows.chunks(ROWS_PER_LOCK)) {
             let mut guard = shard.rows.write();
-            if guard.index.view(rows[0].view).is_none() {
+            if guard.index.row_set(rows[0].row_set).is_none() {
                 continue;
             }
-            let index = guard.index.view_mut(rows[0].view);
+            let index = guard.index.row_set_mut(rows[0].row_set);
             let bytes_before = index.bytes();
             rows.iter().for_each(|row| index.prefetch(row.hash));
             let live = rows.iter().filter(|row| index.remove(row.entry()));

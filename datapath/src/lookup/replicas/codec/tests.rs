@@ -10,7 +10,7 @@ use crate::{
 use proptest::{prelude::*, sample::Index};
 use proto::{
     hlc::Hlc,
-    id::{Incarnation, ResidencyId, Sequence, StreamId},
+    id::{Incarnation, ResidencyId, RowSetId, Sequence, StreamId},
     key::EntityKey,
     schema::{Column, RowSchema, SchemaMap},
     time::EventTime,
@@ -22,7 +22,7 @@ const NEWEST: FetchVersion = FetchVersion::AllRegionsStaleness;
 
 fn schema(view: u32) -> RowSchema {
     let columns = ["int64", "string", "float32"].map(|ty| Column::new(ty.parse().unwrap()));
-    RowSchema::new(ViewId(view), SchemaVersion(3), columns.to_vec())
+    RowSchema::new(RowSetId(view), SchemaVersion(3), columns.to_vec())
 }
 
 fn schemas(views: &[u32]) -> SchemaMap {

@@ -4,7 +4,7 @@ use super::*;
 use crate::deadline::Deadline;
 use bytes::Bytes;
 use proto::{
-    id::{ClusterId, EntityId, FeatureId, ProjectId, Revision, ViewId},
+    id::{ClusterId, EntityId, FeatureId, ProjectId, Revision, RowSetId},
     key::{EntityKey, KeyHash},
     schema::{Column, RowSchema},
     shard::{ShardHashAlgorithm, Sharding},
@@ -95,8 +95,8 @@ fn catalog(regions: &[&str], transitions: &[(u16, &[RegionState])]) -> Catalog {
     Catalog::from_registry(&registry, &Catalog::default())
 }
 
-fn fetch(views: &[ViewId]) -> FetchRequest {
-    let layout = |view: &ViewId| {
+fn fetch(views: &[RowSetId]) -> FetchRequest {
+    let layout = |view: &RowSetId| {
         let columns = vec![Column::new("int64".parse().unwrap())];
         let schema = RowSchema::new(*view, proto::id::SchemaVersion(1), columns);
         Arc::new(RowLayout::new(Arc::new(schema), [FeatureId(0)]))
@@ -127,10 +127,10 @@ fn fetch(views: &[ViewId]) -> FetchRequest {
 fn check(catalog: &Catalog, views: &[&str], expected: &[(u16, &str)]) {
     let id = |name: &&str| {
         let mut views = catalog.views();
-        let found = views.find(|view| view.view.name.as_str() == *name);
-        found.map_or(ViewId(900), |found| found.view.id)
+        let found = views.find(|view| view.definition.name.as_str() == *name);
+        found.map_or(RowSetId(900), |found| found.row_set)
     };
-    let views: Vec<ViewId> = views.iter().map(id).collect();
+    let views: Vec<RowSetId> = views.iter().map(id).collect();
     let origins = OriginRegions::for_fetch(&fetch(&views), catalog, RegionId(1), "eu".into());
     let expected: Vec<(RegionId, String)> =
         expected.iter().map(|(id, name)| (RegionId(*id), (*name).to_owned())).collect();
@@ -164,7 +164,7 @@ fn regions_without_the_view_do_not_count_and_lost_regions_are_excluded() {
     let catalog = catalog(&["eu", "us", "ap"], transitions);
     let view = |name: &str| {
         let mut views = catalog.views();
-        views.find(|view| view.view.name.as_str() == name).unwrap().view.id
+        views.find(|view| view.definition.name.as_str() == name).unwrap().row_set
     };
     let origins_of = |name: &str| {
         OriginRegions::for_fetch(&fetch(&[view(name)]), &catalog, RegionId(2), "us".into())
@@ -195,8 +195,8 @@ fn fetch_with_keys(catalog: &Catalog, views: &[&str]) -> Arc<FetchRequest> {
     let mut request = fetch(&[]);
     request.groups.clear();
     for (index, name) in (0..).zip(views) {
-        let found = catalog.views().find(|view| view.view.name.as_str() == *name);
-        let mut group = fetch(&[found.unwrap().view.id]).groups.remove(0);
+        let found = catalog.views().find(|view| view.definition.name.as_str() == *name);
+        let mut group = fetch(&[found.unwrap().row_set]).groups.remove(0);
         group.keys.push(&EntityKey::new());
         group.hashes.push(KeyHash(0));
         group.shard_indexes.push(index);

@@ -10,8 +10,8 @@ use proto::{
     environment::ClockReading,
     hlc::Hlc,
     id::{
-        EntityId, FeatureId, Incarnation, ProjectId, RegionId, ResidencyId, Revision,
-        SchemaVersion, Sequence, StreamId, ViewId,
+        EntityId, FeatureId, Incarnation, ProjectId, RegionId, ResidencyId, Revision, RowSetId,
+        SchemaVersion, Sequence, StreamId,
     },
     key::{EntityKey, KeyHash},
     schema::{Column, RowSchema},
@@ -65,7 +65,7 @@ impl CacheTest {
 /// A lookup of these customers; the shard is the customer number modulo 2.
 fn fetch(customers: std::ops::Range<i64>) -> Arc<FetchRequest> {
     let columns = vec![Column::new("int64".parse().unwrap())];
-    let schema = Arc::new(RowSchema::new(ViewId(1), SchemaVersion(1), columns));
+    let schema = Arc::new(RowSchema::new(RowSetId(1), SchemaVersion(1), columns));
     let mut group = EntityRead {
         entity: EntityId(1),
         keys: KeyBatch::default(),

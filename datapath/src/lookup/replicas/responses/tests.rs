@@ -12,8 +12,8 @@ use bytes::Bytes;
 use proto::{
     hlc::Hlc,
     id::{
-        EntityId, FeatureId, Incarnation, ProjectId, ResidencyId, Revision, SchemaVersion,
-        Sequence, ShardId, StreamId, ViewId,
+        EntityId, FeatureId, Incarnation, ProjectId, ResidencyId, Revision, RowSetId,
+        SchemaVersion, Sequence, ShardId, StreamId,
     },
     key::{EntityKey, KeyHash},
     schema::{Column, RowSchema},
@@ -27,7 +27,7 @@ const CLUSTER: ClusterId = ClusterId(4);
 /// A lookup with one key in each of the shards 10, 11 and 12.
 fn fetch(max_staleness_micros: Option<u64>) -> Arc<FetchRequest> {
     let columns = vec![Column::new("int64".parse().unwrap())];
-    let schema = Arc::new(RowSchema::new(ViewId(1), SchemaVersion(1), columns));
+    let schema = Arc::new(RowSchema::new(RowSetId(1), SchemaVersion(1), columns));
     let mut keys = KeyBatch::default();
     for number in 0..3 {
         let mut key = EntityKey::new();

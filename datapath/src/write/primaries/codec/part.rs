@@ -17,8 +17,8 @@ use proto::{
     codec::{ByteReader, DecodeError},
     hlc::Hlc,
     id::{
-        Epoch, Incarnation, ProjectId, RegionId, ResidencyId, Revision, SchemaVersion, ShardId,
-        SourcePartition, ViewId,
+        Epoch, Incarnation, ProjectId, RegionId, ResidencyId, Revision, RowSetId, SchemaVersion,
+        ShardId, SourcePartition,
     },
     key::{EntityKey, KeyHash},
     limits::{CELL_BYTES, ENTRY_BYTES, FEATURES_PER_VIEW, KEY_BYTES, ROWS_PER_ENTRY},
@@ -170,7 +170,7 @@ fn decode_kind(reader: &mut ByteReader<'_>) -> Result<BatchKind, DecodeError> {
 fn encode_row(row: &WriteRow, out: &mut Vec<u8>) {
     out.extend(row.write.to_le_bytes());
     out.extend(row.row.to_le_bytes());
-    out.extend(row.view.0.to_le_bytes());
+    out.extend(row.row_set.0.to_le_bytes());
     out.extend(row.schema.0.to_le_bytes());
     out.extend(row.hash.0.to_le_bytes());
     let event_micros = row.event_time.map_or(NO_EVENT_TIME, EventTime::micros);
@@ -283,7 +283,7 @@ fn decode_write_part(mut reader: ByteReader<'_>, bytes: &Bytes) -> Result<WriteP
 
 fn decode_row(reader: &mut ByteReader<'_>, bytes: &Bytes) -> Result<WriteRow, DecodeError> {
     let (write, row) = (reader.u32()?, reader.u32()?);
-    let (view, schema) = (ViewId(reader.u32()?), SchemaVersion(reader.u16()?));
+    let (view, schema) = (RowSetId(reader.u32()?), SchemaVersion(reader.u16()?));
     let hash = KeyHash(reader.u64()?);
     let micros = reader.u64()?;
     let event_time = (micros != NO_EVENT_TIME).then(|| EventTime::saturating(micros));
@@ -294,7 +294,7 @@ fn decode_row(reader: &mut ByteReader<'_>, bytes: &Bytes) -> Result<WriteRow, De
     Ok(WriteRow {
         write,
         row,
-        view,
+        row_set: view,
         schema,
         key: EntityKey::from_canonical(reader.take(length)?),
         hash,

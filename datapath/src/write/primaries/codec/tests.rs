@@ -17,7 +17,7 @@ use proto::{
     hlc::Hlc,
     id::{
         Epoch, FeatureId, Incarnation, Position, ProjectId, RegionId, ResidencyId, Revision,
-        SchemaVersion, Sequence, ShardId, SourceId, SourcePartition, ViewId,
+        RowSetId, SchemaVersion, Sequence, ShardId, SourceId, SourcePartition,
     },
     key::{EntityKey, KeyHash},
     limits::{CELL_BYTES, ROWS_PER_ENTRY},
@@ -62,7 +62,7 @@ fn row(number: u32, key: &str, change: RowChange) -> WriteRow {
     WriteRow {
         write: 1,
         row: number,
-        view: ViewId(5),
+        row_set: RowSetId(5),
         schema: SchemaVersion(2),
         hash: KeyHash(u64::from(number) << 40),
         key: canonical,

@@ -23,10 +23,10 @@ use registry::{Catalog, catalog::CatalogView};
 pub fn check_part(message: &PartWriteMessage, catalog: &Catalog) -> Result<(), RequestError> {
     let record = catalog.cluster_settings().ok_or_else(not_ready)?;
     for row in &message.part.rows {
-        let view = catalog.view(row.view).ok_or_else(not_ready)?;
+        let view = catalog.view(row.row_set).ok_or_else(not_ready)?;
         let schema = view.schema(row.schema).ok_or_else(not_ready)?;
-        let is_consistent = view.view.project == message.project
-            && view.view.residency == message.part.residency
+        let is_consistent = view.definition.project == message.project
+            && view.definition.residency == message.part.residency
             && row.key.hash() == row.hash
             && shard_of(view, &row.key, &record.sharding) == Some(message.part.shard);
         if !is_consistent || !matches_schema(row, schema) {
@@ -46,7 +46,7 @@ pub fn shard_of(view: &CatalogView, key: &EntityKey, sharding: &Sharding) -> Opt
         let index = usize::from(*key_index);
         shard_key.push(types[index], &values[index]).ok()?;
     }
-    Some(sharding.shard_of(view.view.project, &shard_key, entity.distribution))
+    Some(sharding.shard_of(view.definition.project, &shard_key, entity.distribution))
 }
 
 fn matches_schema(row: &WriteRow, schema: &RowSchema) -> bool {
@@ -75,7 +75,7 @@ fn is_valid_record(record: &[u8], row: &WriteRow) -> bool {
         return false;
     };
     record.verify().is_ok()
-        && record.view() == row.view
+        && record.row_set() == row.row_set
         && record.schema_version() == row.schema
         && record.key() == row.key.as_bytes()
 }
@@ -89,7 +89,7 @@ fn mismatch_error(row: &WriteRow, view: &CatalogView) -> RequestError {
     let message = format!(
         "gateway and primary disagree on the shard or the schema of row {} of view {}; run the same release on all nodes",
         row.row,
-        view.view.label()
+        view.definition.label()
     );
     RequestError::new(ErrorReason::Internal, message)
 }

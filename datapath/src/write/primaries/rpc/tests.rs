@@ -244,7 +244,7 @@ fn batch(parts: u16, timeout: Duration) -> WriteBatch {
 
 /// Like [`batch`], but for the first view of `catalog`.
 pub(crate) fn batch_with(catalog: &Catalog, parts: u16, timeout: Duration) -> WriteBatch {
-    let view = &catalog.views().next().unwrap().view;
+    let view = &catalog.views().next().unwrap().definition;
     let key = customer(7);
     let shard = SHARDING.shard_of(view.project, &key, EntityDistribution::Sharded);
     let part = |number: u16| WritePart {
@@ -254,7 +254,7 @@ pub(crate) fn batch_with(catalog: &Catalog, parts: u16, timeout: Duration) -> Wr
         rows: vec![WriteRow {
             write: 0,
             row: u32::from(number),
-            view: view.id,
+            row_set: view.id.first_generation(),
             schema: SchemaVersion(1),
             hash: key.hash(),
             key: key.clone(),

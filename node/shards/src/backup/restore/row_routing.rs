@@ -43,7 +43,7 @@ pub(super) fn route_rows(
         let record = RecordView::parse(rest)?;
         record.verify()?;
         rest = &rest[record.bytes().len()..];
-        let view_and_sharding = catalog.view(record.view()).zip(sharding.as_ref());
+        let view_and_sharding = catalog.view(record.row_set()).zip(sharding.as_ref());
         let Some((view, sharding)) = view_and_sharding else {
             rows.skipped += 1;
             continue;
@@ -58,7 +58,7 @@ pub(super) fn route_rows(
         let mut row =
             route_row(with_local_regions(&bytes, &record, view, progress)?, view, sharding)?;
         row.row.row = rows.own_region.len() as u32;
-        rows.own_region.push((view.view.project, row));
+        rows.own_region.push((view.definition.project, row));
     }
     Ok(rows)
 }
@@ -74,12 +74,12 @@ pub(super) fn route_row(
     let shard = shard_of(view, &key, sharding);
     Ok(RoutedRow {
         shard: shard.ok_or(malformed("its key does not match the entity's key types"))?,
-        residency: view.view.residency,
+        residency: view.definition.residency,
         entry_bytes: bytes.len(),
         row: WriteRow {
             write: 0,
             row: 0,
-            view: record.view(),
+            row_set: record.row_set(),
             schema: record.schema_version(),
             hash: key.hash(),
             key,
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
     use proto::{
         hlc::Hlc,
-        id::{ClusterId, SchemaVersion, ViewId},
+        id::{ClusterId, RowSetId, SchemaVersion},
         name::Name,
         record::RecordKind,
         row::{Cell, CellValue, RegionalValue, Row},
@@ -218,7 +218,7 @@ views:
         let row = Row { deletion_mark: None, deletion: None, cells: vec![Some(cell)] };
         let mut key = EntityKey::new();
         key.push_number(customer).unwrap();
-        let schema = catalog.view(ViewId(view)).unwrap().newest_schema();
+        let schema = catalog.view(RowSetId(view)).unwrap().newest_schema();
         let mut record = encode(&row, RecordKind::Image, key.as_bytes(), schema).unwrap();
         seal(&mut record.bytes, Position(3));
         record.bytes
@@ -234,7 +234,7 @@ views:
         assert_eq!((rows.own_region.len(), rows.skipped), (100, 0));
         let shards: BTreeSet<u16> = rows.own_region.iter().map(|(_, row)| row.shard.0).collect();
         assert!(shards.len() > 40, "{shards:?}");
-        let schema = catalog.view(ViewId(1)).unwrap().schema(SchemaVersion(1));
+        let schema = catalog.view(RowSetId(1)).unwrap().schema(SchemaVersion(1));
         for (_, row) in rows.own_region {
             let Some(RowChange::Restore(record)) = row.row.content.change().cloned() else {
                 panic!("the change is no restore");

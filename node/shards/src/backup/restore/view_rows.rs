@@ -7,7 +7,7 @@ use super::{RestoreWriter, row_routing::route_row};
 use datapath::{error::ApiError, write::writer::BatchKind};
 use proto::{
     codec::DecodeError,
-    id::{FeatureId, Position, SchemaVersion},
+    id::{FeatureId, Position, RowSetId, SchemaVersion},
     key::EntityKey,
     reason::ErrorReason,
     record::{RecordKind, RecordView, UNKNOWN_WRITE_TIME, encode, seal},
@@ -40,10 +40,11 @@ impl BackedUpView {
             return Err(refuse(target, "in the backup, its features are computed from events"));
         }
         let features = self.match_features(target)?;
-        let (schemas, schema) = (Vec::from_iter(self.view.row_schemas()), target.newest_schema());
+        let (schemas, schema) =
+            (Vec::from_iter(self.view.row_schemas(RowSetId::NONE)), target.newest_schema());
         // The features of the backup in their order, with the types of the target.
         let columns = features.iter().map(|id| schema.columns()[usize::from(id.0)]);
-        let widened = RowSchema::new(self.view.id, SchemaVersion(u16::MAX), columns.collect());
+        let widened = RowSchema::new(RowSetId::NONE, SchemaVersion(u16::MAX), columns.collect());
         let (mut rows, malformed) =
             (Vec::new(), |error: DecodeError| refuse(target, &error.to_string()));
         while !records.is_empty() {
@@ -86,7 +87,7 @@ impl BackedUpView {
             };
             let present = (0..)
                 .map(FeatureId)
-                .zip(&target.view.features)
+                .zip(&target.definition.features)
                 .find(|(_, it)| it.has_name(&feature.name));
             let problem = || {
                 format!(
@@ -107,7 +108,7 @@ impl BackedUpView {
 fn refuse(target: &CatalogView, problem: &str) -> ApiError {
     let message = format!(
         "the backup does not fit view {}: {problem}; restore it into a new cluster, and export the view there",
-        target.view.label()
+        target.definition.label()
     );
     ApiError::new(ErrorReason::IncompatibleChange, message)
 }
@@ -123,8 +124,8 @@ impl RestoreWriter {
         let catalog = self.global.catalog();
         let generations = catalog.registry().generations.get(&view.definition.id);
         let in_progress = generations.and_then(|it| Some(it.replacement?.generation));
-        if in_progress != Some(view.view.id) {
-            return Err(ended_replacement_error(&view.view.label()).into());
+        if in_progress != Some(view.row_set) {
+            return Err(ended_replacement_error(&view.definition.label()).into());
         }
         self.write_cells(view, rows, BatchKind::Request).await
     }
@@ -152,6 +153,6 @@ impl RestoreWriter {
             routed.push(row);
         }
         let count = routed.len() as u64;
-        self.write_project(view.view.project, routed, kind).await.map(|()| count)
+        self.write_project(view.definition.project, routed, kind).await.map(|()| count)
     }
 }

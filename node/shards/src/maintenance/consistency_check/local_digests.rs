@@ -5,7 +5,7 @@ use super::messages::{RowListing, RowSetDigest, ShardDigest};
 use anyhow::Context as _;
 use bytes::{Bytes, BytesMut};
 use proto::{
-    id::{Position, ResidencyId, Revision, ShardId, ViewId},
+    id::{Position, ResidencyId, Revision, RowSetId, ShardId},
     record::{RecordKind, RecordView, encode},
 };
 use registry::{Catalog, catalog::CatalogView};
@@ -14,7 +14,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
-use store::{HASH_RANGES, HashRangeSet, HashRangeWrites, Store, ViewScan, hash_range_of};
+use store::{HASH_RANGES, HashRangeSet, HashRangeWrites, RowSetScan, Store, hash_range_of};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The approximate size of the rows that are in memory at once.
@@ -92,7 +92,7 @@ impl LocalRows {
         let ranges = cache.missing_ranges();
         if !ranges.is_empty() {
             let scan =
-                self.scan(self.catalog.views().map(|view| view.view.id).collect(), ranges)?;
+                self.scan(self.catalog.views().map(|view| view.row_set).collect(), ranges)?;
             let applied = scan.applied_position();
             let mut digests = vec![BTreeMap::<ResidencyId, RowSetDigest>::new(); HASH_RANGES];
             self.for_each_row(scan, |residency, hash, RowDigest { digest, .. }, _| {
@@ -152,19 +152,22 @@ impl LocalRows {
         Ok(records.freeze())
     }
 
-    fn views_in_residency(&self, residency: ResidencyId) -> BTreeSet<ViewId> {
+    fn views_in_residency(&self, residency: ResidencyId) -> BTreeSet<RowSetId> {
         self.catalog
             .views()
-            .map(|view| &view.view)
-            .filter(|view| view.residency == residency)
-            .map(|view| view.id)
+            .filter(|view| view.definition.residency == residency)
+            .map(|view| view.row_set)
             .collect()
     }
 
-    fn scan(&self, views: BTreeSet<ViewId>, hash_ranges: HashRangeSet) -> anyhow::Result<ViewScan> {
+    fn scan(
+        &self,
+        views: BTreeSet<RowSetId>,
+        hash_ranges: HashRangeSet,
+    ) -> anyhow::Result<RowSetScan> {
         Ok(self
             .store
-            .scan_views(self.shard, views)?
+            .scan_row_sets(self.shard, views)?
             .with_hash_ranges(hash_ranges)
             .with_tombstones())
     }
@@ -173,7 +176,7 @@ impl LocalRows {
     /// record, until `visit` returns false.
     fn for_each_row(
         &self,
-        mut scan: ViewScan,
+        mut scan: RowSetScan,
         mut visit: impl FnMut(ResidencyId, u64, RowDigest, &RecordView<'_>) -> bool,
     ) -> anyhow::Result<()> {
         while let Some(page) = scan.next_records(PAGE_BYTES)? {
@@ -181,11 +184,11 @@ impl LocalRows {
             while !rest.is_empty() {
                 let record = RecordView::parse(rest)?;
                 rest = &rest[record.bytes().len()..];
-                let Some(view) = self.catalog.view(record.view()) else {
+                let Some(view) = self.catalog.view(record.row_set()) else {
                     continue;
                 };
                 if !visit(
-                    view.view.residency,
+                    view.definition.residency,
                     record.index_hash(),
                     digest_row(&record, view)?,
                     &record,
@@ -203,14 +206,14 @@ impl LocalRows {
 fn digest_row(record: &RecordView<'_>, view: &CatalogView) -> anyhow::Result<RowDigest> {
     let version = record.schema_version();
     let schema = view.schema(version).with_context(|| {
-        let label = view.view.label();
+        let label = view.definition.label();
         format!("this node does not have schema {version} of view {label} yet; try again")
     })?;
     let newest = view.newest_schema();
     // Most rows have one version, and are already in the form in which they would be encoded below.
     if record.is_full()
         && version == newest.version()
-        && record.version().event_time >= view.view.expiry_watermark
+        && record.version().event_time >= view.definition.expiry_watermark
     {
         return Ok(RowDigest {
             digest: digest_content(record),
@@ -220,9 +223,9 @@ fn digest_row(record: &RecordView<'_>, view: &CatalogView) -> anyhow::Result<Row
     let row = record.to_row(schema)?;
     let mut row = row.widened(schema, newest);
     let newest_write_time = row.newest_write_time();
-    row.drop_expired(view.view.expiry_watermark);
+    row.drop_expired(view.definition.expiry_watermark);
     // Each replica collects tombstones in its own time, so collectable ones are left out.
-    if view.view.longest_lateness().is_some() {
+    if view.definition.longest_lateness().is_some() {
         row.retain_deletion(|_| false);
     }
     let digest = if row.is_empty() {

@@ -137,8 +137,8 @@ impl ConsistencyChecker {
     fn view_names(&self, records: &Bytes) -> BTreeSet<String> {
         let catalog = self.reader.catalog();
         parse_records(records)
-            .filter_map(|record| catalog.view(record.view()))
-            .map(|view| view.view.label())
+            .filter_map(|record| catalog.view(record.row_set()))
+            .map(|view| view.definition.label())
             .collect()
     }
 
@@ -150,7 +150,7 @@ impl ConsistencyChecker {
         for (node, records) in records_by_node {
             let record = parse_records(records).find(|record| record.index_hash() == hash);
             let row = record.and_then(|record| {
-                let view = catalog.view(record.view())?;
+                let view = catalog.view(record.row_set())?;
                 record.to_row(view.schema(record.schema_version())?).ok()
             });
             let state = row.map_or_else(|| "no row".to_owned(), |row| describe_row(&row));

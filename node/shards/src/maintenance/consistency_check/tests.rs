@@ -71,7 +71,7 @@ async fn compare_all_replicas(regions: &LinkedTestRegions) -> ListingComparison 
 fn fabricate_newer_row(cluster: &TestCluster) -> (u64, Bytes) {
     let (hash, bytes) = cluster.nodes[0].rows().pop_first().unwrap();
     let record = RecordView::parse(&bytes).unwrap();
-    let schema = cluster.catalog.schema(record.view(), record.schema_version());
+    let schema = cluster.catalog.schema(record.row_set(), record.schema_version());
     let schema = schema.unwrap();
     let mut row = record.to_row(schema).unwrap();
     for cell in row.cells.iter_mut().flatten() {
@@ -160,6 +160,6 @@ async fn digest_is_cached_until_a_row_in_its_hash_range_is_written() {
         .filter(|(_, (before, after))| before != after)
         .map(|(hash_range, _)| hash_range)
         .collect();
-    let hash = batch.parts[0].rows[0].hash.with_view(batch.parts[0].rows[0].view);
+    let hash = batch.parts[0].rows[0].hash.with_row_set(batch.parts[0].rows[0].row_set);
     assert_eq!(changed_ranges, [usize::from(hash_range_of(hash))]);
 }

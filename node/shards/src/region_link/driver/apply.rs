@@ -16,7 +16,7 @@ use proto::{
     entry::Arrival,
     environment::ClockReading,
     hlc::Hlc,
-    id::{RegionId, ResidencyId, ShardId, StreamKey, ViewId},
+    id::{RegionId, ResidencyId, RowSetId, ShardId, StreamKey},
     limits::{ENTRY_BYTES, ROWS_PER_ENTRY},
     reason::RequestError,
     record::{RecordView, UnsealedRecord},
@@ -40,7 +40,7 @@ const ENTRY_OVERHEAD_BYTES: usize = 4_096;
 /// Identifies a row by the hash of its entity key. Two entity keys may have the same hash.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct HashedRowKey {
-    view: ViewId,
+    view: RowSetId,
     hash: u64,
 }
 
@@ -180,7 +180,7 @@ impl RegionLinks {
         let catalog = Arc::clone(shards.catalog());
         for record in records {
             // A removed view has no rows.
-            let Some(view) = catalog.view(record.view()) else {
+            let Some(view) = catalog.view(record.row_set()) else {
                 continue;
             };
             if record.is_erasure() && record.kind().is_tombstone() {
@@ -189,7 +189,7 @@ impl RegionLinks {
                 self.append_merged_rows(shards, source, vec![notice])?;
             }
             let hash = record.index_hash();
-            let key = HashedRowKey { view: record.view(), hash };
+            let key = HashedRowKey { view: record.row_set(), hash };
             if merged_rows.must_append_first(key, &record) {
                 self.append_all(shards, source, mem::take(&mut merged_rows))?;
             }
@@ -237,14 +237,14 @@ impl RegionLinks {
         conflict: &MergeConflict,
     ) {
         let MergeConflict { cell_count, existing, incoming } = *conflict;
-        self.counters.add_conflicts(view.view.id, cell_count as u64);
+        self.counters.add_conflicts(view.row_set, cell_count as u64);
         let now = shards.monotonic();
         if now < self.next_conflict_log_at {
             return;
         }
         self.next_conflict_log_at = now.plus(CONFLICT_LOG_INTERVAL);
         tracing::info!(
-            view = view.view.label(),
+            view = view.definition.label(),
             cells = cell_count,
             existing_region = existing.origin.0,
             existing_event_micros = existing.event_time.micros(),

@@ -103,7 +103,7 @@ impl RegionLinks {
         let mut updated_rows = Vec::new();
         for row in rows {
             let record = RecordView::parse(row)?;
-            let Some(view) = catalog.view(record.view()) else {
+            let Some(view) = catalog.view(record.row_set()) else {
                 continue;
             };
             let row = remove_cells_deleted_at_source(

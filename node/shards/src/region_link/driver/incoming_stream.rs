@@ -500,7 +500,7 @@ fn find_block_reason(entry: &LinkEntry, catalog: &Catalog) -> Option<BlockReason
         return Some(BlockReason::UnknownRegion(origin));
     }
     entry.rows().find_map(|row| {
-        let (view, version) = (row.view(), row.schema_version());
+        let (view, version) = (row.row_set(), row.schema_version());
         if catalog.was_removed(view) || catalog.schema(view, version).is_some() {
             None
         } else if catalog.view(view).is_none() {

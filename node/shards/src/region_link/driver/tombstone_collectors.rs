@@ -41,7 +41,7 @@ impl TombstoneCollectorMap {
         self.remote_regions = catalog.registry().residency_regions(ALL_REGIONS);
         self.remote_regions.remove(&own_region_id);
         let lateness_limits: Vec<Duration> =
-            catalog.views().filter_map(|view| view.view.longest_lateness()).collect();
+            catalog.views().filter_map(|view| view.definition.longest_lateness()).collect();
         let shortest = lateness_limits.iter().filter(|late| !late.is_zero()).min();
         self.lateness = lateness_limits.iter().max().map(|longest| LatenessBounds {
             shortest: shortest.copied().unwrap_or(Duration::MAX),

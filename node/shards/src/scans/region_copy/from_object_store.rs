@@ -11,7 +11,7 @@ use crate::{
     },
 };
 use proto::{
-    id::{StreamKey, ViewId},
+    id::{RowSetId, StreamKey},
     token::StreamPosition,
 };
 use replication::{limits::GAP_READ_MARGIN, link::RegionCopy};
@@ -92,7 +92,7 @@ impl RegionCopyFetcher {
         &self,
         stored: &StoredSnapshot,
         command: RegionCopyCommand,
-        view: ViewId,
+        view: RowSetId,
         copy: &Arc<RegionCopy>,
     ) -> Result<Vec<u64>, RegionCopyError> {
         let mut hashes = Vec::new();

@@ -110,7 +110,7 @@ impl ShardDriver {
                 retry_after: Some(RETRY_AFTER),
             });
         }
-        let rows = || part.rows.iter().map(|row| (row.view, row.hash.with_view(row.view)));
+        let rows = || part.rows.iter().map(|row| (row.row_set, row.hash.with_row_set(row.row_set)));
         let own_disk_check = self.writer.store().check_write(part.shard, rows());
         let configuration = self.replicas.get(&part.shard).and_then(ReplicaProtocol::configuration);
         let other_disks_check = configuration
@@ -123,12 +123,13 @@ impl ShardDriver {
             return Err(WriteOutcome::Refused { error, retry_after: Some(RETRY_AFTER_WHEN_FULL) });
         }
         // Waiting does not help: the gateway must parse the rows again.
-        let check_generations =
-            |row: &WriteRow| self.catalog.check_generations_known(row.view, write.batch.revision);
+        let check_generations = |row: &WriteRow| {
+            self.catalog.check_generations_known(row.row_set, write.batch.revision)
+        };
         if let Err(error) = part.rows.iter().try_for_each(check_generations) {
             return Err(WriteOutcome::Refused { error, retry_after: None });
         }
-        let is_known = |row: &WriteRow| self.catalog.schema(row.view, row.schema).is_some();
+        let is_known = |row: &WriteRow| self.catalog.schema(row.row_set, row.schema).is_some();
         if part.rows.iter().all(is_known) {
             return Ok(());
         }
@@ -145,7 +146,7 @@ impl ShardDriver {
     fn check_backfill(&self, fingerprint: u32, part: &WritePart) -> Result<(), WriteOutcome> {
         let is_own = |row: &WriteRow| {
             let backfill =
-                self.catalog.view(row.view)?.view.aggregation.as_ref()?.backfill.as_ref()?;
+                self.catalog.view(row.row_set)?.as_aggregate()?.definition.backfill.as_ref()?;
             let region = self.catalog.registry().region(backfill.region.as_str())?;
             Some(backfill.fingerprint == fingerprint && region.id == self.host.region)
         };
@@ -163,7 +164,7 @@ impl ShardDriver {
     /// Whether the region is in the residency of the part's rows. All rows of a part have the same
     /// residency. An unknown view counts as resident, because the schema check refuses it later.
     fn is_resident(&self, part: &WritePart) -> bool {
-        let view = part.rows.first().and_then(|row| self.catalog.view(row.view));
+        let view = part.rows.first().and_then(|row| self.catalog.view(row.row_set));
         view.is_none_or(|view| view.regions.contains(&self.host.region))
     }
 
@@ -179,7 +180,7 @@ impl ShardDriver {
         };
         let is_replicated_event = |row: &WriteRow| {
             row.content.is_event()
-                && self.catalog.view(row.view).is_some_and(|view| view.regions.len() > 1)
+                && self.catalog.view(row.row_set).is_some_and(|view| view.regions.len() > 1)
         };
         self.replicas.get(&part.shard).is_some_and(may_lack_own_writes)
             && part.rows.iter().any(is_replicated_event)
@@ -294,8 +295,8 @@ impl ShardDriver {
         let is_not_before_last_write = prepared
             .default_event_time
             .is_none_or(|event_time| event_time >= last_write_time.event_time());
-        let is_committed = |IndexedRowKey { view, hash, key }| {
-            self.writer.newest_uncommitted(shard, view, hash, key).is_none()
+        let is_committed = |IndexedRowKey { row_set, hash, key }| {
+            self.writer.newest_uncommitted(shard, row_set, hash, key).is_none()
         };
         let is_current = prepared.revision == self.catalog.revision()
             && is_within_max_late

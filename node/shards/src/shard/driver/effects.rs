@@ -129,7 +129,7 @@ impl ShardDriver {
     /// drop its rows.
     fn drop_views_unknown_to_store(&mut self, entry: &LogEntry) -> anyhow::Result<()> {
         let mut previous = None;
-        for view in EntryView::parse(entry.bytes())?.records().map(|(_, record)| record.view()) {
+        for view in EntryView::parse(entry.bytes())?.records().map(|(_, record)| record.row_set()) {
             if previous.replace(view) == Some(view) || self.catalog.view(view).is_some() {
                 continue;
             }
@@ -242,8 +242,8 @@ pub(super) fn has_known_schemas(message: &ReplicaMessage, catalog: &Catalog) -> 
         let view =
             EntryView::parse(entry.bytes()).expect("entries are validated when they are received");
         view.records().all(|(_, record)| {
-            catalog.schema(record.view(), record.schema_version()).is_some()
-                || catalog.was_removed(record.view())
+            catalog.schema(record.row_set(), record.schema_version()).is_some()
+                || catalog.was_removed(record.row_set())
         })
     })
 }

@@ -4,7 +4,7 @@ mod injected_bugs;
 
 use super::{
     AdmittedRow, CurrentRows, IndexedRowKey, PreparedPart, SERVED, ValidationContext, current_row,
-    encode_row, find_erasure, find_view, new_version, too_large,
+    encode_row, find_erasure, find_view, new_version, too_large, wrong_kind,
 };
 use aggregate::{
     Event, EventCounts, KeyRows, Layer, TopicOffset, UpdateContext, add_events, encode_events,
@@ -12,7 +12,7 @@ use aggregate::{
 };
 use datapath::write::{
     event_time_limits::check_event_time,
-    writer::{EventOrigin, RowChange, RowWrite, WriteRow},
+    writer::{EventOrigin, WriteRow},
 };
 use proto::{
     injected_bug::InjectedBug,
@@ -23,7 +23,7 @@ use proto::{
     row::{EventWriter, PartialAggregate, Row},
     version::CellVersion,
 };
-use registry::{aggregation::ViewAggregates, catalog::CatalogView};
+use registry::catalog::{AggregateView, CatalogView};
 use replication::write::{EntryCapacity, PreparedRow, WriteOrder};
 use smallvec::SmallVec;
 use std::ops::ControlFlow;
@@ -107,43 +107,43 @@ fn change_key(
     context: &ValidationContext<'_>,
     current_rows: &impl CurrentRows,
 ) -> Result<KeyChange, RequestError> {
-    let (first, view) = (&rows[0], find_view(rows[0].view, context.catalog)?);
-    let aggregates = view.aggregates.as_ref().ok_or_else(|| wrong_kind(view))?;
+    let (first, view) = (&rows[0], find_view(rows[0].row_set, context.catalog)?);
+    let aggregate = view.as_aggregate().ok_or_else(|| wrong_kind(view, "rows, and no events"))?;
     let (mut events, mut rejected) = (Vec::with_capacity(rows.len()), Vec::new());
     for row in rows {
-        match check_event(row, view, aggregates, context) {
+        match check_event(row, view, aggregate, context) {
             Ok(event) => events.push(event),
             Err(error) => rejected.push(reject(row, error)),
         }
     }
     let outcome = RowSummary { accepted: events.len() as u32, rejected, ..RowSummary::default() };
     let mut change = KeyChange::without_records(outcome);
-    events.retain(|event| event.is_selected(&aggregates.schema));
+    events.retain(|event| event.is_selected(&aggregate.stored.schema));
     if events.is_empty() {
         return Ok(change);
     }
-    let overlay_view = find_view(aggregates.overlay, context.catalog)?;
+    let overlay_view = find_view(aggregate.stored.overlay, context.catalog)?;
     let read = |view: &CatalogView| {
-        let key = IndexedRowKey::in_view(first, view.view.id);
+        let key = IndexedRowKey::in_row_set(first, view.row_set);
         current_row(key, view, &Row::default(), current_rows).map(Option::unwrap_or_default)
     };
     let (mut base, overlay) = (read(view)?, read(overlay_view)?);
     let (earlier_erasure, selected) =
-        (find_earlier_erasure(first, view, context, current_rows)?, events.len());
+        (find_earlier_erasure(first, aggregate, context, current_rows)?, events.len());
     events.retain(|event| earlier_erasure.is_none_or(|erasure| event.time() > erasure.event_time));
     let erased = (selected - events.len()) as u32;
     // What this version has counted already was not deleted, and a tombstone would hide it.
     let inherited = earlier_erasure.filter(|_| base.is_empty());
     base.deletion = base.deletion.max(inherited);
     let update_context = UpdateContext {
-        schema: &aggregates.schema,
+        schema: &aggregate.stored.schema,
         writer: context
             .event_origin
             .map_or(EventWriter::Region(context.region), EventOrigin::writer),
         version: new_version(first, WriteOrder::WriteTime, context),
         // The write time is no earlier than this, even if the clock of an earlier primary was ahead.
         now: context.min_write_time.event_time().minus(context.catalog.max_offset()),
-        expiry_watermark: view.view.expiry_watermark,
+        expiry_watermark: view.definition.expiry_watermark,
         small_partial_bytes: SMALL_PARTIAL_BYTES,
     };
     let rows = KeyRows { base: &base, overlay: &overlay };
@@ -152,10 +152,10 @@ fn change_key(
         .map_err(|error| RequestError::new(ErrorReason::Damaged, error.to_string()))?;
     let records = &mut change.row.records;
     // The earlier version may be gone when these events are read again.
-    let inherited = inherited.filter(|it| it.event_time >= view.view.expiry_watermark);
+    let inherited = inherited.filter(|it| it.event_time >= view.definition.expiry_watermark);
     if let Some((layer, mut sent)) = update.change {
         sent.deletion = inherited;
-        if view.view.history().is_some() {
+        if view.history().is_some() {
             let bytes = encode_events(update.added.iter().map(|index| &events[*index])).into();
             let added = Row::from_partial(PartialAggregate { bytes, ..sent.partials()[0] });
             records.push(encode_row(
@@ -191,21 +191,21 @@ fn change_key(
 /// A new version of a view reads the same topics and files, which may still have the events of an erased key.
 fn find_earlier_erasure(
     row: &WriteRow,
-    view: &CatalogView,
+    aggregate: &AggregateView,
     context: &ValidationContext<'_>,
     current_rows: &impl CurrentRows,
 ) -> Result<Option<CellVersion>, RequestError> {
     let mut earlier =
-        view.earlier_versions.iter().filter_map(|id| context.catalog.current_view(*id));
+        aggregate.earlier_versions.iter().filter_map(|id| context.catalog.current_view(*id));
     earlier.try_fold(None, |latest, earlier| {
-        Ok(latest.max(find_erasure(row, earlier.view.id, context.catalog, current_rows)?))
+        Ok(latest.max(find_erasure(row, earlier.row_set, context.catalog, current_rows)?))
     })
 }
 
 fn check_event<'a>(
     row: &'a WriteRow,
     view: &CatalogView,
-    aggregates: &ViewAggregates,
+    aggregate: &AggregateView,
     context: &ValidationContext<'_>,
 ) -> Result<Event<'a>, RequestError> {
     let time = row.event_time.ok_or_else(|| {
@@ -214,7 +214,7 @@ fn check_event<'a>(
     })?;
     check_event_time(time, view, context.catalog, context.min_write_time)?;
     let is_backfill = matches!(context.event_origin, Some(EventOrigin::Backfill { .. }));
-    let since = view.view.aggregation.as_ref().and_then(|it| it.events.since);
+    let since = aggregate.definition.events.since;
     if is_backfill != since.is_some_and(|since| time < since.event_time())
         && !context.injected_bug.has(InjectedBug::BackfillOverlapsSources)
     {
@@ -231,44 +231,33 @@ fn check_event<'a>(
         partition: place.partition,
         offset: place.offset,
     });
-    Event::new(&aggregates.schema, time, &event.fields, offset)
-        .map_err(|error| view.view.describe_event_error(error))
+    Event::new(&aggregate.stored.schema, time, &event.fields, offset)
+        .map_err(|error| view.definition.describe_event_error(error))
 }
 
 /// Deletes both rows of a key. Every deletion is an erasure, because no event can be taken out
 /// of a total, not even one from the near future.
 pub(super) fn admit_deletion(
     row: &WriteRow,
-    write: &RowWrite,
     view: &CatalogView,
+    aggregate: &AggregateView,
     context: &ValidationContext<'_>,
 ) -> Result<AdmittedRow, RequestError> {
-    let is_deletion = matches!(write.change, RowChange::Delete | RowChange::Erase);
-    let aggregates =
-        view.aggregates.as_ref().filter(|_| is_deletion).ok_or_else(|| wrong_kind(view))?;
     if row.event_time.is_some() {
         let message = format!(
             "view {} can only delete all events of a key; leave out the event time",
-            view.view.label()
+            view.definition.label()
         );
         return Err(RequestError::for_field(ErrorReason::InvalidRequest, "event_time", message));
     }
     let order =
         WriteOrder::AfterWriteTime(context.catalog.max_future() + context.catalog.max_offset());
     let deletion = Row::deleted(new_version(row, order, context));
-    let records = [view, find_view(aggregates.overlay, context.catalog)?].into_iter().map(|view| {
-        encode_row(&deletion, RecordKind::Tombstone, row.key.as_bytes(), view.newest_schema())
-    });
+    let records =
+        [view, find_view(aggregate.stored.overlay, context.catalog)?].into_iter().map(|view| {
+            encode_row(&deletion, RecordKind::Tombstone, row.key.as_bytes(), view.newest_schema())
+        });
     let mut row = PreparedRow { records: records.collect::<Result<_, _>>()?, order };
     row.records[0].flag_as_erasure();
     Ok(AdmittedRow { row, effect: SERVED, max_write_time: None })
-}
-
-fn wrong_kind(view: &CatalogView) -> RequestError {
-    let takes =
-        if view.aggregates.is_some() { "events, and no rows" } else { "rows, and no events" };
-    RequestError::new(
-        ErrorReason::InvalidRequest,
-        format!("view {} takes {takes}", view.view.label()),
-    )
 }

@@ -4,7 +4,7 @@ use super::*;
 use crate::shard::row_merge::{MergeOptions, MergedRow, merge_row};
 use datapath::write::writer::{EventWrite, RowWrite, WriteContent};
 use proto::{
-    id::{FeatureId, SchemaVersion, ViewId},
+    id::{FeatureId, RowSetId, SchemaVersion},
     key::EntityKey,
     record::{seal, set_write_time},
     row::CellValue,
@@ -45,7 +45,7 @@ struct TestRows {
 
 impl CurrentRows for TestRows {
     fn known_state(&self, row: IndexedRowKey<'_>) -> KnownRowState {
-        let Some(bytes) = self.records.get(&row.view.0) else {
+        let Some(bytes) = self.records.get(&row.row_set.0) else {
             return KnownRowState::Absent;
         };
         let record = RecordView::parse(bytes).unwrap();
@@ -57,7 +57,7 @@ impl CurrentRows for TestRows {
     }
 
     fn read(&self, row: IndexedRowKey<'_>) -> Result<Option<Vec<u8>>, RequestError> {
-        Ok(self.records.get(&row.view.0).cloned())
+        Ok(self.records.get(&row.row_set.0).cloned())
     }
 
     fn tombstone_watermark(&self) -> Hlc {
@@ -81,9 +81,9 @@ impl CurrentRows for UnreadableRows {
     }
 }
 
-fn view(catalog: &Catalog, name: &str) -> ViewId {
-    let found = catalog.views().find(|view| view.view.name.as_str() == name);
-    found.unwrap().view.id
+fn view(catalog: &Catalog, name: &str) -> RowSetId {
+    let found = catalog.views().find(|view| view.definition.name.as_str() == name);
+    found.unwrap().row_set
 }
 
 fn new_write(catalog: &Catalog, name: &str, event_micros: u64, change: RowChange) -> WriteRow {
@@ -103,7 +103,7 @@ pub fn row(
     WriteRow {
         write: 0,
         row: 0,
-        view: view(catalog, name),
+        row_set: view(catalog, name),
         schema: SchemaVersion(1),
         hash: key.hash(),
         key,
@@ -151,7 +151,7 @@ fn write(catalog: &Catalog, rows: &mut TestRows, position: u64, row: WriteRow) -
             let record_view = RecordView::parse(&record.bytes).unwrap();
             kinds.push(record_view.kind());
             if record_view.kind().is_indexed() {
-                rows.records.insert(record_view.view().0, record.bytes);
+                rows.records.insert(record_view.row_set().0, record.bytes);
             }
         }
     }
@@ -262,14 +262,14 @@ fn copied_row_removes_no_newer_cell() {
     let merged = merge_row(
         &record_view,
         catalog_view,
-        hash.with_view(catalog_view.view.id),
+        hash.with_row_set(catalog_view.row_set),
         &rows,
         MergeOptions::default(),
     );
     let Some(MergedRow::Row(row)) = merged.unwrap().row else {
         panic!("nothing changed");
     };
-    rows.records.insert(catalog_view.view.id.0, row.bytes);
+    rows.records.insert(catalog_view.row_set.0, row.bytes);
     assert_eq!(cells(&catalog, &rows, "facts"), [Some(1), Some(8)]);
 }
 
@@ -469,10 +469,12 @@ fn events_that_were_erased_in_a_view_do_not_count_in_its_next_version() {
         &["eu"],
         &[DEFINITIONS.to_owned(), view("taps", 1), view("taps", 2), view("other", 2)].concat(),
     );
-    let id = |name: &str, version| catalog.project("shop").unwrap().views[name][&version];
+    let id = |name: &str, version| {
+        catalog.project("shop").unwrap().view(&format!("{name}@{version}")).unwrap().row_set
+    };
     let (first, second) = (id("taps", 1), id("taps", 2));
     let event = |view, minutes_ago: u64| WriteRow {
-        view,
+        row_set: view,
         content: WriteContent::Event(EventWrite { fields: Default::default(), offset: None }),
         ..new_write(&catalog, "taps", EVENT_MICROS - minutes_ago * 60_000_000, RowChange::Delete)
     };

@@ -322,7 +322,7 @@ impl TestCluster {
             .filter(|node| node.running.is_some());
         let decode = |bytes: &[u8]| {
             let record = RecordView::parse(bytes).unwrap();
-            let schema = self.catalog.schema(record.view(), record.schema_version());
+            let schema = self.catalog.schema(record.row_set(), record.schema_version());
             record.to_row(schema.unwrap()).unwrap()
         };
         let rows = |node: &TestNode| {

@@ -393,12 +393,12 @@ impl TestNode {
         let row = self.customer_row(customer);
         let requests = [ReadRequest {
             shard: SHARD,
-            view_index: 0,
-            hash: row.hash.with_view(row.view),
+            row_set_index: 0,
+            hash: row.hash.with_row_set(row.row_set),
             key: row.key.as_bytes(),
         }];
         let mut staging = StagingBuffer::new();
-        self.running().store.read_batch(&requests, &[row.view], &mut staging);
+        self.running().store.read_batch(&requests, &[row.row_set], &mut staging);
         staging.rows()[0].state
     }
 
@@ -411,7 +411,7 @@ impl TestNode {
         let rows = self.rows();
         for customer in customers {
             let row = self.customer_row(*customer);
-            self.corrupt_record(&rows[&row.hash.with_view(row.view)]);
+            self.corrupt_record(&rows[&row.hash.with_row_set(row.row_set)]);
         }
     }
 

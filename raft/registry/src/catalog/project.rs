@@ -1,0 +1,244 @@
+//! Resolves the names in a request to the objects of a project. Errors suggest similar names.
+
+use super::{CatalogColumn, CatalogView, FeatureSource, FeatureTable};
+use crate::{
+    generation::ended_replacement_error,
+    percentage::Percentage,
+    quota::Quota,
+    state::{Entity, Registry, Service},
+};
+use proto::{
+    id::{FeatureId, ProjectId, RowSetId},
+    name::Name,
+    reason::{ErrorReason, RequestError},
+    suggestion::suggest_names,
+};
+use std::{collections::BTreeMap, sync::Arc};
+
+type ViewsByRowSet = BTreeMap<RowSetId, Arc<CatalogView>>;
+
+/// The objects of one project, by name.
+#[derive(Debug)]
+pub struct CatalogProject {
+    pub id: ProjectId,
+    pub name: Name,
+    pub quota: Quota,
+    pub entities: BTreeMap<Name, Arc<Entity>>,
+    /// The current generation of each version of each view. A name alone means the last of its list.
+    pub views: BTreeMap<Name, Vec<Arc<CatalogView>>>,
+    /// All generations of the removed views whose rows are still stored. Only erasures reach them.
+    pub removed_views: Vec<Arc<CatalogView>>,
+    pub services: BTreeMap<Name, CatalogService>,
+    /// The generations that jobs are writing.
+    replacements: ViewsByRowSet,
+    /// Row sets from this one on belong to a later revision.
+    next_row_set: RowSetId,
+}
+
+/// One feature service.
+#[derive(Debug)]
+pub struct CatalogService {
+    /// The columns of a response, in order. Request features come last.
+    pub columns: Vec<CatalogColumn>,
+    /// The share of its lookups that the history keeps.
+    pub log: Percentage,
+}
+
+impl CatalogProject {
+    pub(super) fn new(registry: &Registry, id: ProjectId, views: &ViewsByRowSet) -> Self {
+        let mut project = Self {
+            id,
+            name: registry.projects[&id].clone(),
+            quota: registry.quota(id),
+            entities: registry
+                .entities
+                .values()
+                .filter(|entity| entity.project == id)
+                .filter_map(|entity| Some((entity.declared_name()?.clone(), Arc::clone(entity))))
+                .collect(),
+            views: BTreeMap::new(),
+            removed_views: Vec::new(),
+            services: registry
+                .services
+                .values()
+                .filter(|service| service.project == id)
+                .map(|service| {
+                    (service.name.clone(), CatalogService::new(registry, service, views))
+                })
+                .collect(),
+            replacements: BTreeMap::new(),
+            next_row_set: registry.next_ids.row_set(),
+        };
+        for view in
+            views.values().filter(|view| view.definition.project == id && !view.is_overlay())
+        {
+            let definition = &view.definition;
+            if registry.removed_views.contains_key(&definition.id) {
+                project.removed_views.push(Arc::clone(view));
+            } else if view.row_set == registry.current_generation(definition.id) {
+                project.views.entry(definition.name.clone()).or_default().push(Arc::clone(view));
+            } else if view.replacement() == Some(view.row_set) {
+                project.replacements.insert(view.row_set, Arc::clone(view));
+            }
+        }
+        for versions in project.views.values_mut() {
+            versions.sort_by_key(|view| view.definition.precedence());
+        }
+        project
+    }
+
+    /// Finds a view by a reference: `view@version`, or `view` for the newest version that is not
+    /// deprecated as a whole, as a rollback leaves one. `view@version#generation` is a replacement in progress.
+    pub fn view(&self, reference: &str) -> Result<&Arc<CatalogView>, RequestError> {
+        if let Some((view, generation)) = reference.split_once('#') {
+            return self.find_replacement(self.view(view)?, generation);
+        }
+        let (name, version) = match reference.split_once('@') {
+            Some((name, version)) => (name, Some(version)),
+            None => (reference, None),
+        };
+        let unknown =
+            |message| RequestError::for_field(ErrorReason::UnknownView, reference, message);
+        let versions =
+            self.views.get(name).filter(|versions| !versions.is_empty()).ok_or_else(|| {
+                let hint = suggest_names(name, self.views.keys().map(Name::as_str), "views");
+                unknown(format!("project {} has no view {name:?}; {hint}", self.name))
+            })?;
+        let Some(version) = version else {
+            return Ok(versions.last().expect("the catalog has no views without a version"));
+        };
+        let requested = version.parse().ok();
+        versions.iter().find(|view| Some(view.definition.version) == requested).ok_or_else(|| {
+            let known: Vec<String> =
+                versions.iter().map(|view| view.definition.version.to_string()).collect();
+            unknown(format!(
+                "view {name} has no version {version:?}; its versions are {}",
+                known.join(", ")
+            ))
+        })
+    }
+
+    fn find_replacement(
+        &self,
+        view: &CatalogView,
+        generation: &str,
+    ) -> Result<&Arc<CatalogView>, RequestError> {
+        let id = generation.parse().ok().map(RowSetId);
+        if id >= Some(self.next_row_set) {
+            let message = "this gateway does not know the replacement yet; try again";
+            return Err(RequestError::new(ErrorReason::NotReady, message));
+        }
+        view.replacement()
+            .filter(|replacement| Some(*replacement) == id)
+            .and_then(|replacement| self.replacements.get(&replacement))
+            .ok_or_else(|| ended_replacement_error(view.definition.name.as_str()))
+    }
+
+    /// Like [`Self::view_to_change`], for a write or deletion.
+    pub fn view_to_write(&self, reference: &str) -> Result<&Arc<CatalogView>, RequestError> {
+        let view = self.view_to_change(reference)?;
+        view.check_not_being_replaced().map(|()| view)
+    }
+
+    /// Like [`Self::view`], for a change of rows. Refuses a name without a version while a service
+    /// reads another version, because the change would never reach that service.
+    pub fn view_to_change(&self, reference: &str) -> Result<&Arc<CatalogView>, RequestError> {
+        let view = self.view(reference)?;
+        if reference.contains('@') || self.views[&view.definition.name].len() == 1 {
+            return Ok(view);
+        }
+        for (service, CatalogService { columns, .. }) in &self.services {
+            let mut read_views = columns.iter().filter_map(|column| column.source.view());
+            if let Some(other) = read_views.find(|read| {
+                read.definition.name == view.definition.name && read.row_set != view.row_set
+            }) {
+                let message = format!(
+                    "{reference} means {reference}@{}, but service {service} reads {reference}@{}; name the version to write, \
+                     and write both while services read both",
+                    view.definition.version, other.definition.version
+                );
+                return Err(RequestError::for_field(ErrorReason::InvalidRequest, "view", message));
+            }
+        }
+        Ok(view)
+    }
+
+    /// Finds an entity by name.
+    pub fn entity(&self, name: &str) -> Result<&Arc<Entity>, RequestError> {
+        self.entities.get(name).ok_or_else(|| {
+            let hint = suggest_names(name, self.entities.keys().map(Name::as_str), "entities");
+            let message = format!("project {} has no entity {name:?}; {hint}", self.name);
+            RequestError::for_field(ErrorReason::UnknownEntity, "entity", message)
+        })
+    }
+
+    /// Finds a feature service by name.
+    pub fn service(&self, name: &str) -> Result<&CatalogService, RequestError> {
+        self.services.get(name).ok_or_else(|| {
+            let hint = suggest_names(name, self.services.keys().map(Name::as_str), "services");
+            let message = format!("project {} has no feature service {name:?}; {hint}", self.name);
+            RequestError::for_field(ErrorReason::UnknownService, "service", message)
+        })
+    }
+
+    /// The columns that feature references select: `view:feature`, `view@version:feature`, or
+    /// `view:*` for all features of a view that are not deprecated.
+    pub fn features(&self, references: &[String]) -> Result<Vec<CatalogColumn>, RequestError> {
+        let mut columns = Vec::with_capacity(references.len());
+        for reference in references {
+            let Some((view_reference, feature)) = reference.split_once(':') else {
+                let message = format!(
+                    "{reference:?} is not a feature; write view:feature, or view:* for all of a view"
+                );
+                return Err(RequestError::for_field(
+                    ErrorReason::InvalidRequest,
+                    "features",
+                    message,
+                ));
+            };
+            let view = self.view(view_reference)?;
+            let mut push = |feature: FeatureId, name: &str| {
+                let label = format!("{view_reference}:{name}").into();
+                columns.push(CatalogColumn::new(FeatureSource::for_view(view), feature, label));
+            };
+            if feature == "*" {
+                for (id, feature) in
+                    view.features.iter().filter(|(_, feature)| !feature.is_deprecated)
+                {
+                    push(id, feature.name.as_str());
+                }
+            } else {
+                push(view.features.require(feature)?, feature);
+            }
+        }
+        Ok(columns)
+    }
+}
+
+impl CatalogService {
+    fn new(registry: &Registry, service: &Service, views: &ViewsByRowSet) -> Self {
+        let mut sources = BTreeMap::new();
+        let mut columns = Vec::new();
+        for (column, ty) in service.columns.iter().zip(&service.types) {
+            let view = &views[&registry.current_generation(column.view)];
+            let source =
+                sources.entry((column.view, &column.role)).or_insert_with(|| match &column.role {
+                    Some(role) => FeatureSource::for_role(view, role),
+                    None => FeatureSource::for_view(view),
+                });
+            columns.push(CatalogColumn {
+                source: source.clone(),
+                feature: column.feature,
+                label: registry.column_name(column).into(),
+                ty: *ty,
+                category_count: registry.count_categories(service, column),
+            });
+        }
+        let request = FeatureSource::Request(Arc::new(FeatureTable::for_request(&service.request)));
+        for (id, feature) in request.features().iter() {
+            let label = format!("{}:{}", request.name(), feature.name);
+            columns.push(CatalogColumn::new(request.clone(), id, label.into()));
+        }
+        Self { columns, log: service.log }
+    }
+}
