@@ -255,7 +255,7 @@ impl WriteExecutor {
     }
 }
 
-/// Gives the events of a backfill their offsets.
+/// Gives the events of a load their offsets.
 fn place_events(
     past: &packed::PastEvents,
     row_counts: &[usize],
@@ -276,7 +276,7 @@ fn place_events(
         }
     }
     Ok(EventBatch {
-        origin: EventOrigin::Backfill { fingerprint: past.fingerprint },
+        origin: EventOrigin::Load { fingerprint: past.fingerprint },
         incarnations: past.incarnations,
     })
 }

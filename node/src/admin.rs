@@ -5,7 +5,7 @@ mod backups;
 mod calls;
 mod cluster_backend;
 pub mod debug_bundle;
-mod event_backfill;
+mod event_load;
 mod failure_impact;
 mod failure_tolerance;
 pub mod freshness;

@@ -5,4 +5,4 @@ pub mod placement_driver;
 pub mod region_activation;
 pub mod region_operations;
 pub mod voter_manager;
-pub mod window_fill;
+pub mod window_build;

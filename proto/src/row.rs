@@ -41,32 +41,32 @@ pub enum EventWriter {
     /// A Kafka topic, whichever region reads it.
     Source(SourceId),
     /// What a version of the view's schema has added, for the events that a region had accepted before.
-    Fill { origin: RegionId, version: SchemaVersion },
+    WindowBuild { origin: RegionId, version: SchemaVersion },
     /// The one load of past events that a view can have.
-    Backfill,
+    Load,
 }
 
 impl EventWriter {
     const FIRST_SOURCE: u32 = 1 << u16::BITS;
-    const FIRST_FILL: u32 = 1 << 31;
+    const FIRST_WINDOW_BUILD: u32 = 1 << 31;
 
     /// The number that stands for the writer in records and messages.
     pub fn to_number(self) -> u32 {
         match self {
             Self::Region(region) => region.0.into(),
             Self::Source(source) => Self::FIRST_SOURCE + source.0,
-            Self::Fill { origin, version } => {
-                Self::FIRST_FILL | u32::from(origin.0) << u16::BITS | u32::from(version.0)
+            Self::WindowBuild { origin, version } => {
+                Self::FIRST_WINDOW_BUILD | u32::from(origin.0) << u16::BITS | u32::from(version.0)
             }
-            Self::Backfill => u32::MAX,
+            Self::Load => u32::MAX,
         }
     }
 
     pub const fn from_number(number: u32) -> Self {
         match number {
-            u32::MAX => Self::Backfill,
-            Self::FIRST_FILL.. => Self::Fill {
-                origin: RegionId(((number - Self::FIRST_FILL) >> u16::BITS) as u16),
+            u32::MAX => Self::Load,
+            Self::FIRST_WINDOW_BUILD.. => Self::WindowBuild {
+                origin: RegionId(((number - Self::FIRST_WINDOW_BUILD) >> u16::BITS) as u16),
                 version: SchemaVersion(number as u16),
             },
             Self::FIRST_SOURCE.. => Self::Source(SourceId(number - Self::FIRST_SOURCE)),
@@ -79,7 +79,7 @@ impl EventWriter {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartialAggregate<B = Bytes> {
     pub writer: EventWriter,
-    /// Its event time is the write time. That of a fill is the time through which it has read the history.
+    /// Its event time is the write time. That of a window build is the time through which it has read the history.
     pub version: CellVersion,
     /// It has no event that a deletion of this time or an earlier one removes. The time never falls as versions grow.
     pub deleted_through: EventTime,

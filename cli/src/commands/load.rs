@@ -163,7 +163,7 @@ pub async fn run(context: &CommandContext, mut arguments: LoadArguments) -> anyh
     if arguments.replace {
         return replace(context, arguments, &files).await;
     }
-    let backfill = begin_event_backfill(context, &mut arguments, &files).await?;
+    let backfill = begin_event_load(context, &mut arguments, &files).await?;
     let load = load_all(context, arguments.clone(), &files).await?;
     print_summary(context, &load, None)?;
     if load.summary.interrupted {
@@ -184,7 +184,7 @@ pub async fn run(context: &CommandContext, mut arguments: LoadArguments) -> anyh
 
 /// Records the files as the backfill of an aggregate view, and returns the request that completes it.
 /// `None` for any other view.
-async fn begin_event_backfill(
+async fn begin_event_load(
     context: &CommandContext,
     arguments: &mut LoadArguments,
     files: &[InputFile],

@@ -93,7 +93,7 @@ impl BatchKind {
             Self::Rows { reader } => Some(reader),
             Self::Events(events) => match events.origin {
                 EventOrigin::Topic { reader, .. } => Some(reader),
-                EventOrigin::Backfill { .. } | EventOrigin::Fill { .. } => None,
+                EventOrigin::Load { .. } | EventOrigin::WindowBuild { .. } => None,
             },
         }
     }
@@ -137,10 +137,10 @@ pub enum EventOrigin {
         is_synchronized: bool,
     },
     /// The files of `atoll load`, which the fingerprint identifies.
-    Backfill { fingerprint: u32 },
+    Load { fingerprint: u32 },
     /// The history of region `origin`, for the totals that a version of the schema has added. The
     /// sender has already added these events up, so the batch contains one stored row for each key.
-    Fill { origin: RegionId, version: SchemaVersion },
+    WindowBuild { origin: RegionId, version: SchemaVersion },
 }
 
 /// A Kafka topic with events.
@@ -157,8 +157,8 @@ impl EventOrigin {
     pub const fn writer(self) -> EventWriter {
         match self {
             Self::Topic { topic, .. } => topic.writer,
-            Self::Backfill { .. } => EventWriter::Backfill,
-            Self::Fill { origin, version } => EventWriter::Fill { origin, version },
+            Self::Load { .. } => EventWriter::Load,
+            Self::WindowBuild { origin, version } => EventWriter::WindowBuild { origin, version },
         }
     }
 
@@ -167,8 +167,8 @@ impl EventOrigin {
     pub const fn sequence_id(self) -> u32 {
         match self {
             Self::Topic { topic, .. } => topic.id_hash,
-            Self::Backfill { fingerprint } => fingerprint,
-            Self::Fill { .. } => 0,
+            Self::Load { fingerprint } => fingerprint,
+            Self::WindowBuild { .. } => 0,
         }
     }
 }

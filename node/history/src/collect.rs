@@ -112,10 +112,10 @@ impl Collector {
             if has_events {
                 explained_views.insert(record.row_set());
             } else if matches!(view.kind, ViewKind::Aggregate(_)) && record.deletion().is_none() {
-                // Events precede the partial aggregate that they change. Those of a fill came from the history.
-                let is_fill =
-                    |it: &PartialAggregate<_>| matches!(it.writer, EventWriter::Fill { .. });
-                if !record.partials()?.iter().all(is_fill)
+                // Events precede the partial aggregate that they change. Those of a window build came from the history.
+                let is_window_build =
+                    |it: &PartialAggregate<_>| matches!(it.writer, EventWriter::WindowBuild { .. });
+                if !record.partials()?.iter().all(is_window_build)
                     && explained_views.insert(record.row_set())
                 {
                     rows.gaps.push(self.gap_before(view.definition.id, header).to_row());

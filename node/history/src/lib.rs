@@ -7,7 +7,7 @@
 //! publisher     on the group's leader: commits the accepted batches to their tables, each once
 //! maintenance   on the group's leader: erases keys, folds old changes, compacts, and deletes files
 //! restore       on request: reads the rows that a view had at a time
-//! fill          on request: reads the earlier events for the new windows of an aggregate view
+//! window_build  on request: reads the earlier events for the new windows of an aggregate view
 //! ```
 //!
 //! The decisions about the tables are plain functions without a clock or an object store. The drivers in
@@ -35,7 +35,6 @@ mod changes;
 mod collect;
 mod data_file;
 pub mod delta;
-mod fill;
 mod log_hold;
 mod lookups;
 mod maintenance;
@@ -45,11 +44,12 @@ mod restore;
 pub mod table;
 #[cfg(test)]
 mod testing;
+mod window_build;
 
 pub use backfill::{BackfillError, BackfillKeys};
 pub use data_file::read_rows;
-pub use fill::EarlierEvents;
 pub use restore::{PastRows, RestoreError};
+pub use window_build::EarlierEvents;
 
 use anyhow::{Context as _, anyhow};
 use datapath::lookup::log::LookupLog;

@@ -73,7 +73,7 @@ impl RegistryHandler {
         let services = next.services.values().filter(|service| projects.contains(&service.project));
         let now = self.connector.clock.now().wall_millis();
         let views = next.views.values().filter(|view| projects.contains(&view.project));
-        let fills = views.flat_map(|it| next.warn_of_running_fills(it));
+        let fills = views.flat_map(|it| next.warn_of_running_builds(it));
         let warnings = fills.chain(services.flat_map(|it| next.warn_of_partial_windows(it, now)));
         (plan, checked.mappings, warnings.collect())
     }

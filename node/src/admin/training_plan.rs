@@ -142,7 +142,7 @@ fn describe_view(view: &CatalogView, read: &FeatureSource, catalog: &Catalog) ->
                 .collect(),
             max_future_us: (catalog.max_future() + catalog.max_offset()).as_micros() as u64,
             known_after_us: aggregation
-                .backfill
+                .load
                 .as_ref()
                 .and_then(|load| load.known_after_micros)
                 .unwrap_or(0),

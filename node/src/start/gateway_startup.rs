@@ -18,7 +18,7 @@ use crate::{
         view_stats::{CountActivity, CountRows, SampleRows},
     },
     config::{FeastCompat, NodeConfig, NodeRole},
-    controllers::{region_operations::RegionOperationDriver, window_fill},
+    controllers::{region_operations::RegionOperationDriver, window_build},
     endpoints::{
         access_guard,
         catalog_feed::CatalogFeed,
@@ -235,7 +235,7 @@ fn start_admin(
     peers.register(ErasureFinder(Arc::downgrade(node)));
     peers.register(RestoreHandler(admin.restore_writer.clone()));
     let state = (Arc::clone(node), admin.restore_writer.clone());
-    workers.spawn("window-fill", state, |(node, writer)| window_fill::run(node, writer));
+    workers.spawn("window-fill", state, |(node, writer)| window_build::run(node, writer));
     peers.register(admin.consistency_checker.clone());
     peers.register(admin.row_explainer.clone());
     peers.register(admin.position_collector.clone());

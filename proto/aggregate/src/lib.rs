@@ -9,7 +9,6 @@
 
 mod event;
 mod event_log;
-mod fill;
 mod float_sum;
 mod list;
 mod number;
@@ -20,17 +19,18 @@ mod schema;
 mod tiles;
 mod update;
 mod window;
+mod window_build;
 
 pub use event::{Event, EventError, TopicOffset};
 pub use event_log::{decode_events, encode_events};
-pub use fill::{Fill, FilledKey};
 pub use read::{AggregateQuery, AggregateReader, ReadError};
 pub use schema::{
-    Aggregate, AggregateError, AggregateFunction, AggregateSchema, EventFilter, FillError,
-    FloatSums, Operand, WindowAggregate,
+    Aggregate, AggregateError, AggregateFunction, AggregateSchema, EventFilter, FloatSums, Operand,
+    WindowAggregate, WindowBuildError,
 };
 pub use update::{EventCounts, KeyRows, Layer, Update, UpdateContext, add_events};
 pub use window::{InvalidWindowError, Window};
+pub use window_build::{BuiltKey, WindowBuild};
 
 /// The limits of aggregate views.
 pub mod limits {

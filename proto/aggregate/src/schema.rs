@@ -4,7 +4,7 @@
 //! same filter, window and length share one list, so that their elements line up.
 //!
 //! A later version of the view can add totals and lists. They count the events that are added from then on, and
-//! get the earlier ones from a [`Fill`](crate::Fill).
+//! get the earlier ones from a [`WindowBuild`](crate::WindowBuild).
 
 use crate::{
     float_sum::BinParity,
@@ -117,7 +117,7 @@ pub enum AggregateError {
 
 /// Why the history of a view cannot fill a new feature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum FillError {
+pub enum WindowBuildError {
     #[error("the history has only the events that the `where` of a present feature selects")]
     OtherEvents,
     #[error(
@@ -355,9 +355,9 @@ impl AggregateSchema {
     }
 
     /// Checks that the events which this schema has counted can fill what a later one adds.
-    pub fn check_fill(&self, later: &Self) -> Result<(), FillError> {
+    pub fn check_window_build(&self, later: &Self) -> Result<(), WindowBuildError> {
         if !later.lists.starts_with(&self.lists) {
-            return Err(FillError::NewListColumn);
+            return Err(WindowBuildError::NewListColumn);
         }
         let is_covered = |new: &EventFilter| {
             self.filters().any(|old| {
@@ -375,7 +375,7 @@ impl AggregateSchema {
             })
         };
         let has_events = later.filters().all(|it| is_covered(it) || is_covered_by_values(it));
-        has_events.then_some(()).ok_or(FillError::OtherEvents)
+        has_events.then_some(()).ok_or(WindowBuildError::OtherEvents)
     }
 
     pub(crate) fn filters(&self) -> impl Iterator<Item = &EventFilter> {

@@ -63,7 +63,7 @@ pub struct EventCounts {
 pub struct Update {
     /// The row to merge into one of the key's rows, and to ship. `None` if no event was added.
     pub change: Option<(Layer, Row)>,
-    /// The indexes of the events that the change has added, and that the history must get. Those of a backfill
+    /// The indexes of the events that the change has added, and that the history must get. Those of an event load
     /// may be older than all windows: examples of the past need them, and so does a longer window.
     pub added: Vec<usize>,
     pub skipped: EventCounts,
@@ -101,9 +101,9 @@ pub fn add_events(
     let (schema, time) = (context.schema, context.now.minus(CLOCK_MARGIN));
     let stored_offsets = overlay.iter().chain(&base).map(|stored| stored.view.offsets());
     let stored_offsets = stored_offsets.collect::<Result<Vec<_>, _>>()?;
-    // A replay could bring back events whose deletion is forgotten. A backfill is meant to bring old events.
+    // A replay could bring back events whose deletion is forgotten. An event load is meant to bring old events.
     let hidden_through =
-        if context.writer == EventWriter::Backfill { deletion } else { deleted_through };
+        if context.writer == EventWriter::Load { deletion } else { deleted_through };
     let (mut partial, added, skipped) =
         collect_events(events, &stored_offsets, hidden_through, context);
     if added.is_empty() {
@@ -161,7 +161,7 @@ fn collect_events(
     let (mut offsets, mut skipped) = (Offsets::default(), EventCounts::default());
     let (earliest, mut indexes) =
         (schema.longest_window().start(time), Vec::with_capacity(events.len()));
-    let is_backfill = context.writer == EventWriter::Backfill;
+    let is_load = context.writer == EventWriter::Load;
     for (index, event) in events.iter().enumerate() {
         let is_repeated = |TopicOffset { topic, partition, offset }| {
             let last =
@@ -170,7 +170,7 @@ fn collect_events(
         };
         if event.offset.is_some_and(is_repeated) {
             skipped.repeated += 1;
-        } else if event.time < earliest.max(schema.forgotten_before) && !is_backfill {
+        } else if event.time < earliest.max(schema.forgotten_before) && !is_load {
             skipped.expired += 1;
         } else if event.time <= hidden_through {
             skipped.deleted += 1;

@@ -4,13 +4,13 @@
 //! [`AggregateSchema`]. A later version of the schema can add to what such a view stores.
 
 use super::{
-    backfill::EventBackfill,
     definition::{FeatureDefinition, ViewDefinition},
     duration::HumanDuration,
-    fill::RegionFills,
+    event_load::EventLoad,
     schema,
     source::{EventTimeDefinition, ViewSourceDefinition},
     state::View,
+    window_build::RegionBuilds,
 };
 use aggregate::{
     Aggregate, AggregateError, AggregateFunction, AggregateSchema, EventError, EventFilter,
@@ -62,7 +62,7 @@ pub struct EventsDefinition {
     pub fields: Vec<EventField>,
 }
 
-/// The time that divides the events of the backfill from all others.
+/// The time that divides the events of the event load from all others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct EventsStart(Timestamp);
@@ -130,11 +130,11 @@ pub struct Aggregation {
     /// The source of each topic that has ever fed the view. Another one would count its records again.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub topics: BTreeMap<String, SourceId>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub backfill: Option<EventBackfill>,
+    #[serde(default, skip_serializing_if = "Option::is_none", rename = "backfill")]
+    pub load: Option<EventLoad>,
     /// For each version of the schema that has added totals or lists, how far they are filled.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub fills: BTreeMap<SchemaVersion, RegionFills>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty", rename = "fills")]
+    pub window_builds: BTreeMap<SchemaVersion, RegionBuilds>,
     /// See [`AggregateSchema::forgotten_before`].
     #[serde(default)]
     pub forgotten_before: EventTime,

@@ -176,13 +176,13 @@ impl Registry {
             RegistryRequest::ChangeGeneration { view, change } => {
                 self.change_generation(view, change, at_millis)
             }
-            RegistryRequest::RecordBackfill {
+            RegistryRequest::RecordEventLoad {
                 view,
                 region,
                 fingerprint,
                 is_complete,
                 known_after_micros,
-            } => self.record_backfill(
+            } => self.record_event_load(
                 view,
                 region,
                 fingerprint,
@@ -190,8 +190,8 @@ impl Registry {
                 known_after_micros,
                 at_millis,
             ),
-            RegistryRequest::RecordFill { view, version, origin, progress } => {
-                Ok(self.record_fill(view, version, origin, progress))
+            RegistryRequest::RecordWindowBuild { view, version, origin, progress } => {
+                Ok(self.record_window_build(view, version, origin, progress))
             }
             RegistryRequest::RecordReplacedBackfill { view } => {
                 Ok(self.record_replaced_backfill(view))

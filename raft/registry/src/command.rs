@@ -6,7 +6,6 @@
 use super::{
     access::{AccessToken, ClusterSecurity, JoinedNode, RotationChange, TokenPurpose},
     definition::DefinitionFile,
-    fill::FillProgress,
     generation::GenerationChange,
     plan::RegistryPlan,
     proposal::{Person, ProposedChange, ReviewDecision},
@@ -14,6 +13,7 @@ use super::{
     region::{ClusterSettings, RegionConfig, RegionState},
     restore::RestoreSource,
     state::Registry,
+    window_build::BuildProgress,
 };
 use proto::{
     format::ClusterFormat,
@@ -180,8 +180,9 @@ pub enum RegistryRequest {
     RaiseFormat { format: ClusterFormat },
     /// Takes a step in the rotation of the certificate authority. Since version 11.
     RotateAuthority { change: RotationChange },
-    /// Begins, continues or completes the backfill of an aggregate view. Since version 11.
-    RecordBackfill {
+    /// Begins, continues or completes the event load of an aggregate view. Since version 11.
+    #[serde(rename = "record_backfill")]
+    RecordEventLoad {
         view: ViewId,
         region: RegionId,
         fingerprint: u32,
@@ -191,7 +192,13 @@ pub enum RegistryRequest {
         known_after_micros: Option<u64>,
     },
     /// Records that the new totals and lists of an aggregate view have the earlier events of a region. Since version 11.
-    RecordFill { view: ViewId, version: SchemaVersion, origin: RegionId, progress: FillProgress },
+    #[serde(rename = "record_fill")]
+    RecordWindowBuild {
+        view: ViewId,
+        version: SchemaVersion,
+        origin: RegionId,
+        progress: BuildProgress,
+    },
     /// Records that a backfill of a view has taken back rows of earlier ones. Since version 12.
     RecordReplacedBackfill { view: ViewId },
 }
@@ -212,8 +219,8 @@ impl RegistryRequest {
             Self::CreateProposal { .. }
             | Self::ManageProject { .. }
             | Self::RaiseFormat { .. }
-            | Self::RecordBackfill { .. }
-            | Self::RecordFill { .. }
+            | Self::RecordEventLoad { .. }
+            | Self::RecordWindowBuild { .. }
             | Self::RecordReplacedBackfill { .. }
             | Self::RotateAuthority { .. }
             | Self::AddRegion { .. }
@@ -285,11 +292,11 @@ impl state_machine::VersionedCommand for RegistryCommand {
                 ..
             } => definitions.iter().map(format_of_definitions).max().unwrap_or_default(),
             RegistryRequest::Restore { registry, .. } => format_of_backup(registry),
-            RegistryRequest::RecordBackfill { known_after_micros: Some(_), .. }
+            RegistryRequest::RecordEventLoad { known_after_micros: Some(_), .. }
             | RegistryRequest::RecordReplacedBackfill { .. } => {
                 ClusterFormat::REPRODUCIBLE_TRAINING
             }
-            RegistryRequest::RecordBackfill { .. } | RegistryRequest::RecordFill { .. } => {
+            RegistryRequest::RecordEventLoad { .. } | RegistryRequest::RecordWindowBuild { .. } => {
                 ClusterFormat::AGGREGATES
             }
             _ => ClusterFormat::FIRST,
@@ -325,7 +332,7 @@ fn format_of_definitions(file: &DefinitionFile) -> ClusterFormat {
 /// The format that a cluster needs to restore the definitions of a backup.
 pub fn format_of_backup(registry: &Registry) -> ClusterFormat {
     let aggregations = || registry.views.values().filter_map(|view| view.aggregation.as_ref());
-    let mut loads = aggregations().filter_map(|aggregation| aggregation.backfill.as_ref());
+    let mut loads = aggregations().filter_map(|aggregation| aggregation.load.as_ref());
     if aggregations().any(|aggregation| !aggregation.float_sums.is_plain())
         || loads.any(|load| load.known_after_micros.is_some())
         || registry.views.values().any(|view| view.has_replaced_backfills)

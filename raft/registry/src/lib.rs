@@ -18,7 +18,6 @@ pub mod validate;
 pub mod yaml;
 
 pub mod access;
-pub mod fill;
 pub mod generation;
 pub mod history;
 pub mod object;
@@ -31,6 +30,7 @@ pub mod restore;
 pub mod search;
 pub mod source;
 pub mod state;
+pub mod window_build;
 
 mod columns;
 
@@ -43,8 +43,8 @@ mod planner;
 mod region_lifecycle;
 mod state_entries;
 
-pub mod backfill;
 pub mod catalog;
+pub mod event_load;
 #[doc(hidden)]
 pub mod testing;
 

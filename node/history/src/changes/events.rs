@@ -118,7 +118,7 @@ impl EventRows {
         let CellVersion { write_time, origin, .. } = head.version;
         let source = match head.writer {
             Some(EventWriter::Source(source)) => Some(source),
-            Some(EventWriter::Region(_) | EventWriter::Fill { .. } | EventWriter::Backfill)
+            Some(EventWriter::Region(_) | EventWriter::WindowBuild { .. } | EventWriter::Load)
             | None => None,
         };
         let is_erasure = [u8::from(head.writer.is_none())];
@@ -151,6 +151,6 @@ impl EventRows {
         deleted_through.push(&head.deleted_through.micros().to_le_bytes())?;
         deleted.push(&is_erasure)?;
         erased.push(&is_erasure)?;
-        Ok(backfill.push(&[u8::from(head.writer == Some(EventWriter::Backfill))])?)
+        Ok(backfill.push(&[u8::from(head.writer == Some(EventWriter::Load))])?)
     }
 }

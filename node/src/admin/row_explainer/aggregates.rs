@@ -121,13 +121,13 @@ impl ExplainedKey<'_> {
     fn describe(&self, writer: EventWriter) -> String {
         match writer {
             EventWriter::Region(region) => format!("region {}", region_name(region, self.context)),
-            EventWriter::Fill { origin, version } => {
+            EventWriter::WindowBuild { origin, version } => {
                 format!(
                     "history of region {} before schema {version}",
                     region_name(origin, self.context)
                 )
             }
-            EventWriter::Backfill => "backfill".to_owned(),
+            EventWriter::Load => "backfill".to_owned(),
             EventWriter::Source(id) => match self.context.catalog.registry().sources.get(&id) {
                 Some(source) => format!("source {}", source.name),
                 None => "a removed source".to_owned(),

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod features;
-mod fill;
 mod model;
 mod rules;
 mod support;
+mod window_build;

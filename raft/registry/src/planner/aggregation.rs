@@ -5,9 +5,9 @@ use super::{
     super::{
         aggregation::{Aggregation, Computation},
         definition::ViewDefinition,
-        fill::RegionFills,
         source::Source,
         state::View,
+        window_build::RegionBuilds,
     },
     draft::PlanDraft,
 };
@@ -44,8 +44,8 @@ impl PlanDraft {
             retention: Duration::ZERO,
             sources: BTreeSet::new(),
             topics: BTreeMap::new(),
-            backfill: None,
-            fills: BTreeMap::new(),
+            load: None,
+            window_builds: BTreeMap::new(),
             forgotten_before: EventTime::default(),
             halted_watermark: EventTime::default(),
         });
@@ -216,13 +216,13 @@ impl PlanDraft {
     }
 
     /// Lets the history fill what the rows of a view lack for its new features, or refuses these.
-    pub(super) fn plan_fill(&mut self, present: &View, view: &mut View, object: &str) {
+    pub(super) fn plan_window_build(&mut self, present: &View, view: &mut View, object: &str) {
         let (Ok(Some(before)), Ok(Some(after))) =
             (present.aggregate_schema(), view.aggregate_schema())
         else {
             return;
         };
-        if view.history().is_none() && !self.registry.warn_of_running_fills(present).is_empty() {
+        if view.history().is_none() && !self.registry.warn_of_running_builds(present).is_empty() {
             let message = format!(
                 "{object}: its history still fills new features; set `history: none` once that is done"
             );
@@ -235,13 +235,13 @@ impl PlanDraft {
         let aggregation = view.aggregation.as_mut().expect("it has a schema for aggregates");
         let obstacle = if !has_history {
             Some("the view has `history: none`".to_owned())
-        } else if aggregation.backfill.as_ref().is_some_and(|it| it.was_repeated_late) {
+        } else if aggregation.load.as_ref().is_some_and(|it| it.was_repeated_late) {
             Some(
                 "its backfill was repeated so late that the history may have those events twice"
                     .to_owned(),
             )
         } else {
-            before.check_fill(&after).err().map(|error| error.to_string())
+            before.check_window_build(&after).err().map(|error| error.to_string())
         };
         if let Some(obstacle) = obstacle {
             let names =
@@ -251,7 +251,7 @@ impl PlanDraft {
                 format!("the new features ({names}) cannot get the earlier events: {obstacle}");
             return self.require_new_version(present, object, reason);
         }
-        aggregation.fills.insert(view.schema, RegionFills::new());
+        aggregation.window_builds.insert(view.schema, RegionBuilds::new());
         if after.retention(self.max_future()) > aggregation.retention
             && view.expiry_watermark > aggregation.halted_watermark
         {

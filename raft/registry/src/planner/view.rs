@@ -222,7 +222,7 @@ impl PlanDraft {
         view.max_late = max_late;
         self.alter_events(&mut view, definition, object);
         self.alter_features(&mut view, definition, object);
-        self.plan_fill(present, &mut view, object);
+        self.plan_window_build(present, &mut view, object);
         if view != **present {
             self.registry.views.insert(view.id, Arc::new(view));
         }

@@ -3,7 +3,7 @@
 use super::{apply, apply_with, check_refused, command, empty_registry, rollback};
 use crate::{
     Catalog, OmittedObjects, RegistryOutcome, RegistryRequest, command::BreakingChanges,
-    fill::FillProgress, parse_yaml, region::RegionState, state::Registry,
+    parse_yaml, region::RegionState, state::Registry, window_build::BuildProgress,
 };
 use proto::{format::ClusterFormat, reason::ErrorReason, state_machine::VersionedCommand as _};
 use std::sync::Arc;
@@ -131,7 +131,7 @@ fn new_window_is_filled_if_the_history_has_its_events() {
     apply(&mut registry, &with_filter("action: [view, click], dwell: 3")).unwrap();
     let filling = view(&registry);
     assert!(filling.retention().unwrap().as_secs() > 2 * 86_400);
-    let [warning] = &registry.warn_of_running_fills(&filling)[..] else { panic!("it warns once") };
+    let [warning] = &registry.warn_of_running_builds(&filling)[..] else { panic!("it warns once") };
     assert!(warning.contains("fills new from its history") && warning.contains("eu"), "{warning}");
     let without_history = with_filter("action: [view, click], dwell: 3")
         .replace("    events:", "    history: none\n    events:");
@@ -142,14 +142,14 @@ fn new_window_is_filled_if_the_history_has_its_events() {
         &["still fills"],
     );
     for origin in registry.residency_regions(filling.residency) {
-        assert_eq!(registry.warn_of_running_fills(&view(&registry)).len(), 1);
+        assert_eq!(registry.warn_of_running_builds(&view(&registry)).len(), 1);
         let mut record = |before_millis| {
-            let progress = FillProgress { before_millis, lacks_before_millis: 0 };
-            registry.record_fill(filling.id, filling.schema, origin, progress).len()
+            let progress = BuildProgress { before_millis, lacks_before_millis: 0 };
+            registry.record_window_build(filling.id, filling.schema, origin, progress).len()
         };
         assert_eq!([5, 5, 4, 6].map(&mut record), [1, 0, 0, 1]);
     }
-    assert_eq!(registry.warn_of_running_fills(&view(&registry)), [""; 0]);
+    assert_eq!(registry.warn_of_running_builds(&view(&registry)), [""; 0]);
 }
 
 #[test]

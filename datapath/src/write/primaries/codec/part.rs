@@ -158,9 +158,9 @@ fn decode_kind(reader: &mut ByteReader<'_>) -> Result<BatchKind, DecodeError> {
             reader: token,
             is_synchronized: synchronized_flag == 1,
         },
-        (None, EventWriter::Backfill, 0) => EventOrigin::Backfill { fingerprint: sequence_id },
-        (None, EventWriter::Fill { origin, version }, 0) if sequence_id == 0 => {
-            EventOrigin::Fill { origin, version }
+        (None, EventWriter::Load, 0) => EventOrigin::Load { fingerprint: sequence_id },
+        (None, EventWriter::WindowBuild { origin, version }, 0) if sequence_id == 0 => {
+            EventOrigin::WindowBuild { origin, version }
         }
         _ => return Err(reader.malformed("its events have an unknown origin")),
     };

@@ -135,8 +135,8 @@ fn each_kind_of_batch_round_trips_with_the_positions_of_its_rows_and_events() {
         BatchKind::Request,
         BatchKind::Rows { reader: READER },
         events(TOPIC),
-        events(EventOrigin::Backfill { fingerprint: 5 }),
-        events(EventOrigin::Fill { origin: RegionId(2), version: SchemaVersion(3) }),
+        events(EventOrigin::Load { fingerprint: 5 }),
+        events(EventOrigin::WindowBuild { origin: RegionId(2), version: SchemaVersion(3) }),
     ] {
         let batch = WriteBatch { kind, ..batch(rows.to_vec()) };
         let bytes = encode_part(&batch, 0, FENCE, AFTER_HLC, TIMEOUT).unwrap();

@@ -78,8 +78,8 @@ impl ShardDriver {
             if !self.injected_bug.has(InjectedBug::OldReadersAccepted) {
                 check_no_loss_since(&self.fences, incarnations)?;
             }
-            if let EventOrigin::Backfill { fingerprint } = origin {
-                self.check_backfill(fingerprint, write.part())?;
+            if let EventOrigin::Load { fingerprint } = origin {
+                self.check_event_load(fingerprint, write.part())?;
             }
         }
         let part = write.part();
@@ -142,15 +142,14 @@ impl ShardDriver {
         })
     }
 
-    /// Only the backfill that a view has, in its region, may write the partial aggregates of backfills.
-    fn check_backfill(&self, fingerprint: u32, part: &WritePart) -> Result<(), WriteOutcome> {
+    /// Only the event load that a view has, in its region, may write the partial aggregates of event loads.
+    fn check_event_load(&self, fingerprint: u32, part: &WritePart) -> Result<(), WriteOutcome> {
         let is_own = |row: &WriteRow| {
-            let backfill =
-                self.catalog.view(row.row_set)?.as_aggregate()?.definition.backfill.as_ref()?;
-            let region = self.catalog.registry().region(backfill.region.as_str())?;
-            Some(backfill.fingerprint == fingerprint && region.id == self.host.region)
+            let load = self.catalog.view(row.row_set)?.as_aggregate()?.definition.load.as_ref()?;
+            let region = self.catalog.registry().region(load.region.as_str())?;
+            Some(load.fingerprint == fingerprint && region.id == self.host.region)
         };
-        // All rows of a backfill belong to one view.
+        // All rows of an event load belong to one view.
         if part.rows.first().and_then(is_own) == Some(true) {
             return Ok(());
         }

@@ -213,12 +213,12 @@ fn check_event<'a>(
         RequestError::for_field(ErrorReason::InvalidRequest, "event_time", message)
     })?;
     check_event_time(time, view, context.catalog, context.min_write_time)?;
-    let is_backfill = matches!(context.event_origin, Some(EventOrigin::Backfill { .. }));
+    let is_load = matches!(context.event_origin, Some(EventOrigin::Load { .. }));
     let since = aggregate.definition.events.since;
-    if is_backfill != since.is_some_and(|since| time < since.event_time())
+    if is_load != since.is_some_and(|since| time < since.event_time())
         && !context.injected_bug.has(InjectedBug::BackfillOverlapsSources)
     {
-        let message = if is_backfill {
+        let message = if is_load {
             "the event is not older than the view's events.since, so a source or a write counts it; the backfill does not need it, so keep the files as they are"
         } else {
             "the event is older than the view's events.since; add it to the backfill of `atoll load`"

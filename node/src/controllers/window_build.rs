@@ -1,6 +1,6 @@
 //! Fills the totals and lists that were added to aggregate views from the history, on the leader of the regional group.
 //!
-//! A fill replaces what an earlier attempt has written, so it can stop at any moment, and two leaders can run it at
+//! A window build replaces what an earlier attempt has written, so it can stop at any moment, and two leaders can run it at
 //! once. It runs again if a node with old definitions has added further events. `docs/explanation/aggregates.md` has more.
 
 use crate::node::Node;
@@ -12,31 +12,31 @@ use proto::{
     id::{RegionId, SchemaVersion, ViewId},
     time::EventTime,
 };
-use registry::{Catalog, RegistryRequest, catalog::CatalogView, fill::FillProgress};
+use registry::{Catalog, RegistryRequest, catalog::CatalogView, window_build::BuildProgress};
 use runtime::workers::record_error;
 use shards::backup::restore::RestoreWriter;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A fill begins when no node has added events by an earlier version for this long.
+/// A window build begins when no node has added events by an earlier version for this long.
 const QUIET_PERIOD: Duration = Duration::from_secs(2);
-/// The pause between two checks of a fill doubles up to this.
+/// The pause between two checks of a window build doubles up to this.
 const MAX_PAUSE: Duration = Duration::from_mins(10);
 const FLUSH_TIMEOUT: Duration = Duration::from_mins(1);
 const ROWS_PER_WRITE: usize = 1_024;
-/// A pass or a write that fails is repeated after a second. After so many failures, the fill begins again later.
+/// A pass or a write that fails is repeated after a second. After so many failures, the window build begins again later.
 const MAX_FAILURES: usize = 120;
 
-/// The fill of one version with the events of one region.
-struct FillJob {
+/// The window build of one version with the events of one region.
+struct BuildJob {
     view: Arc<CatalogView>,
     version: SchemaVersion,
     origin: RegionId,
-    done: Option<FillProgress>,
+    done: Option<BuildProgress>,
 }
 
-/// Checks the fills of this region for as long as the node runs.
+/// Checks the window builds of this region for as long as the node runs.
 pub async fn run(node: Arc<Node>, writer: RestoreWriter) {
     // When each is checked next, and the pause before that.
     let mut checks = BTreeMap::<(ViewId, SchemaVersion, RegionId), (Instant, Duration)>::new();
@@ -67,7 +67,7 @@ pub async fn run(node: Arc<Node>, writer: RestoreWriter) {
 }
 
 /// This region also fills in the events of removed regions, if its store has them.
-fn list_jobs(node: &Node, catalog: &Catalog) -> Vec<FillJob> {
+fn list_jobs(node: &Node, catalog: &Catalog) -> Vec<BuildJob> {
     let (own, now_millis, mut jobs) =
         (node.region.id(), node.clock().now().wall_millis(), Vec::new());
     let is_held = |view: &&Arc<CatalogView>| view.regions.contains(&own);
@@ -75,14 +75,14 @@ fn list_jobs(node: &Node, catalog: &Catalog) -> Vec<FillJob> {
         let Some(aggregation) = &view.definition.aggregation else { continue };
         let origins = catalog.registry().regions.values();
         for origin in origins.filter(|it| it.id == own || !it.state.holds_data()) {
-            for (version, fills) in &aggregation.fills {
-                let done = fills.get(&origin.settings.name).copied();
+            for (version, window_builds) in &aggregation.window_builds {
+                let done = window_builds.get(&origin.settings.name).copied();
                 let retention = aggregation.retention.as_millis() as u64;
                 // Without earlier events so far, it is unknown how old the version is.
                 if done.is_none_or(|it| {
                     it.before_millis == 0 || it.before_millis + retention > now_millis
                 }) {
-                    jobs.push(FillJob {
+                    jobs.push(BuildJob {
                         view: Arc::clone(view),
                         version: *version,
                         origin: origin.id,
@@ -95,7 +95,7 @@ fn list_jobs(node: &Node, catalog: &Catalog) -> Vec<FillJob> {
     jobs
 }
 
-impl FillJob {
+impl BuildJob {
     async fn run(
         &self,
         node: &Node,
@@ -103,29 +103,29 @@ impl FillJob {
         catalog: &Catalog,
     ) -> anyhow::Result<()> {
         let progress = match &node.history {
-            Some(history) => self.fill(history, writer, catalog).await?,
+            Some(history) => self.build(history, writer, catalog).await?,
             None => {
                 let lacks_before_millis = node.clock().now().wall_millis();
                 self.done
                     .is_none()
-                    .then_some(FillProgress { before_millis: 0, lacks_before_millis })
+                    .then_some(BuildProgress { before_millis: 0, lacks_before_millis })
             }
         };
         if let Some(progress) = progress {
             let (view, version, origin) = (self.view.definition.id, self.version, self.origin);
-            let request = RegistryRequest::RecordFill { view, version, origin, progress };
+            let request = RegistryRequest::RecordWindowBuild { view, version, origin, progress };
             outcome_to_revision(node.global.propose("atoll", None, request).await?)?;
         }
         Ok(())
     }
 
     /// Returns `None` if there is nothing to do yet.
-    async fn fill(
+    async fn build(
         &self,
         history: &History,
         writer: &RestoreWriter,
         catalog: &Catalog,
-    ) -> anyhow::Result<Option<FillProgress>> {
+    ) -> anyhow::Result<Option<BuildProgress>> {
         let open = |millis: u64| {
             let (view, time) = (Arc::clone(&self.view), EventTime::saturating(millis * 1_000));
             EarlierEvents::open(history, view, catalog, (self.origin, self.version), time)
@@ -146,7 +146,7 @@ impl FillJob {
         if events.progress.before_millis + QUIET_PERIOD.as_millis() as u64 > now_millis {
             return Ok(None);
         }
-        let origin = EventOrigin::Fill { origin: self.origin, version: self.version };
+        let origin = EventOrigin::WindowBuild { origin: self.origin, version: self.version };
         let kind = BatchKind::Events(EventBatch { origin, incarnations });
         let mut failures = 0;
         let mut pause_after = |error: anyhow::Error| {

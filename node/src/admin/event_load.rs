@@ -1,4 +1,4 @@
-//! Records the backfill of an aggregate view. Its events are sent as writes.
+//! Records the event load of an aggregate view. Its events are sent as writes.
 
 use super::AdminHandler;
 use datapath::error::ApiError;
@@ -25,7 +25,7 @@ impl AdminHandler {
             return Err(ApiError::new(ErrorReason::RevisionChanged, message));
         }
         let (region, is_complete) = (self.node.region.id(), sent_with.is_some());
-        let request = RegistryRequest::RecordBackfill {
+        let request = RegistryRequest::RecordEventLoad {
             view,
             region,
             fingerprint: *fingerprint,

@@ -16,7 +16,7 @@ use proto::{id::SchemaVersion, time::EventTime};
 
 /// Fills what one version has added, for lookups from one time on.
 #[derive(Debug)]
-pub struct Fill<'a> {
+pub struct WindowBuild<'a> {
     schema: &'a AggregateSchema,
     version: SchemaVersion,
     now: EventTime,
@@ -25,20 +25,20 @@ pub struct Fill<'a> {
 
 /// The earlier events of one key.
 #[derive(Debug, Default)]
-pub struct FilledKey {
+pub struct BuiltKey {
     tiles: SeparateTiles,
     lists: Vec<Vec<ListEntry>>,
     list_bytes: usize,
 }
 
-impl FilledKey {
+impl BuiltKey {
     /// About the memory that it has allocated.
     pub const fn bytes(&self) -> usize {
         self.tiles.bytes() + self.list_bytes
     }
 }
 
-impl<'a> Fill<'a> {
+impl<'a> WindowBuild<'a> {
     pub fn new(schema: &'a AggregateSchema, version: SchemaVersion, now: EventTime) -> Self {
         Self { schema, version, now, grid: TileGrid::new(schema, now.minus(CLOCK_MARGIN)) }
     }
@@ -49,7 +49,7 @@ impl<'a> Fill<'a> {
     }
 
     /// Adds an event that a primary has added under an earlier version.
-    pub fn add(&self, key: &mut FilledKey, event: &Event<'_>) {
+    pub fn add(&self, key: &mut BuiltKey, event: &Event<'_>) {
         key.tiles.add(event, &self.grid, |total| total.since == self.version);
         key.lists.resize(self.schema.lists.len(), Vec::new());
         for (list, entries) in self.schema.lists.iter().zip(&mut key.lists) {
@@ -68,7 +68,7 @@ impl<'a> Fill<'a> {
     }
 
     /// The bytes of the key's partial aggregate; `None` if it would add nothing to any feature.
-    pub fn finish(&self, key: FilledKey) -> Option<Vec<u8>> {
+    pub fn finish(&self, key: BuiltKey) -> Option<Vec<u8>> {
         let (tiles, mut lists) = (key.tiles.accumulate(self.schema), key.lists);
         for (list, entries) in self.schema.lists.iter().zip(&mut lists) {
             list.keep_newest(entries, self.now.minus(CLOCK_MARGIN));

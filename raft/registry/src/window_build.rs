@@ -1,4 +1,4 @@
-//! Fills: how far the totals and lists that were added to an aggregate view have got its earlier events. Each region
+//! Window builds: how far the totals and lists that were added to an aggregate view have got its earlier events. Each region
 //! reads those that it had accepted from its history.
 
 use super::state::{Registry, View};
@@ -9,12 +9,12 @@ use proto::{
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
 
-/// The fill of what one version of the schema has added, by the region that had accepted the events.
-pub type RegionFills = BTreeMap<Name, FillProgress>;
+/// The window build of what one version of the schema has added, by the region that had accepted the events.
+pub type RegionBuilds = BTreeMap<Name, BuildProgress>;
 
-/// A fill that is complete, unless a node goes on adding events by an earlier version. Times are since 1970.
+/// A window build that is complete, unless a node goes on adding events by an earlier version. Times are since 1970.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct FillProgress {
+pub struct BuildProgress {
     /// It has the events that were accepted before this time.
     pub before_millis: u64,
     /// The history may have lacked the events before this time.
@@ -22,18 +22,18 @@ pub struct FillProgress {
 }
 
 impl Registry {
-    pub(super) fn record_fill(
+    pub(super) fn record_window_build(
         &mut self,
         id: ViewId,
         version: SchemaVersion,
         origin: RegionId,
-        progress: FillProgress,
+        progress: BuildProgress,
     ) -> Vec<String> {
         let mut record = || {
             let (mut view, region) =
                 (View::clone(self.views.get(&id)?), &self.regions.get(&origin)?.settings.name);
-            let fills = view.aggregation.as_mut()?.fills.get_mut(&version)?;
-            let present = fills.insert(region.clone(), progress);
+            let window_builds = view.aggregation.as_mut()?.window_builds.get_mut(&version)?;
+            let present = window_builds.insert(region.clone(), progress);
             if present.is_some_and(|it| it.before_millis >= progress.before_millis) {
                 return None;
             }
@@ -47,12 +47,12 @@ impl Registry {
     }
 
     /// Warns of the features that still lack the earlier events of some region.
-    pub fn warn_of_running_fills(&self, view: &View) -> Vec<String> {
+    pub fn warn_of_running_builds(&self, view: &View) -> Vec<String> {
         let (Some(aggregation), Ok(Some(schema))) = (&view.aggregation, view.aggregate_schema())
         else {
             return Vec::new();
         };
-        let warn = |(version, fills): (&SchemaVersion, &RegionFills)| {
+        let warn = |(version, window_builds): (&SchemaVersion, &RegionBuilds)| {
             // Other regions fill in the events of a removed one.
             let holders = self.residency_regions(view.residency);
             let origins = self
@@ -60,8 +60,9 @@ impl Registry {
                 .values()
                 .filter(|it| holders.contains(&it.id) || !it.state.holds_data());
             let names = origins.map(|it| &it.settings.name);
-            let missing =
-                Vec::from_iter(names.filter(|it| !fills.contains_key(*it)).map(Name::as_str));
+            let missing = Vec::from_iter(
+                names.filter(|it| !window_builds.contains_key(*it)).map(Name::as_str),
+            );
             let features = (0..).map(FeatureId).zip(&view.features);
             let features = features.filter(|(id, _)| schema.versions_of(*id).contains(version));
             (!missing.is_empty()).then(|| {
@@ -74,6 +75,6 @@ impl Registry {
                 )
             })
         };
-        aggregation.fills.iter().filter_map(warn).collect()
+        aggregation.window_builds.iter().filter_map(warn).collect()
     }
 }

@@ -15,7 +15,7 @@ use crate::{
     run_in_background,
     table::{DELETED_THROUGH, ORIGIN, SCHEMA_VERSION, SHARD, TableDefinition},
 };
-use aggregate::{AggregateSchema, Event, Fill, FilledKey};
+use aggregate::{AggregateSchema, BuiltKey, Event, WindowBuild};
 use anyhow::Context as _;
 use arrow_array::{Array as _, RecordBatch, cast::AsArray as _, types::Int32Type};
 use net::object_location::ObjectLocation;
@@ -29,7 +29,7 @@ use proto::{
     types::FeatureType,
     version::CellVersion,
 };
-use registry::{Catalog, catalog::CatalogView, fill::FillProgress};
+use registry::{Catalog, catalog::CatalogView, window_build::BuildProgress};
 use runtime::BlockingExecutor;
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -41,7 +41,7 @@ use std::{
 /// The earlier events of one origin. Nothing has changed if a call fails, so it can be repeated.
 pub struct EarlierEvents {
     /// What is done once all rows are written.
-    pub progress: FillProgress,
+    pub progress: BuildProgress,
     selection: Arc<Selection>,
     root: ObjectLocation,
     blocking: BlockingExecutor,
@@ -74,7 +74,7 @@ struct Pass {
 
 struct PassKey {
     key: EntityKey,
-    events: FilledKey,
+    events: BuiltKey,
     /// The earliest of its events. A later deletion must hide them all.
     deleted_through: i64,
 }
@@ -119,7 +119,7 @@ impl EarlierEvents {
         let first_known = first_known.or_else(|| find_creation_micros(&selection.view, catalog));
         let last_gap = gaps.last().map(|gap| *gap.micros.end());
         let lacks_before = last_gap.max(first_known.and_then(|it| selection.skipped_before(it)));
-        let progress = FillProgress {
+        let progress = BuildProgress {
             before_millis: files.map(|(_, last)| last + 1).max().unwrap_or(0),
             lacks_before_millis: lacks_before.map_or(0, |micros| micros.cast_unsigned() / 1_000),
         };
@@ -136,7 +136,7 @@ impl EarlierEvents {
         let table = &self.selection.table;
         let files = list_files(std::slice::from_ref(&self.root), table).await?;
         let erasures = Arc::new(read_erasures(&files, table, self.blocking).await?);
-        let earliest = self.selection.fill().earliest_event_time();
+        let earliest = self.selection.build().earliest_event_time();
         // No event is far ahead of its known time.
         let earliest_millis = earliest.minus(self.selection.max_future).micros() / 1_000;
         let mut pass = Pass { hashes: first_hash..=u128::MAX, keys: BTreeMap::new(), bytes: 0 };
@@ -174,8 +174,8 @@ fn find_creation_micros(view: &CatalogView, catalog: &Catalog) -> Option<i64> {
 }
 
 impl Selection {
-    fn fill(&self) -> Fill<'_> {
-        Fill::new(&self.schema, self.version, self.time)
+    fn build(&self) -> WindowBuild<'_> {
+        WindowBuild::new(&self.schema, self.version, self.time)
     }
 
     /// The known time of the last earlier event in a file.
@@ -185,7 +185,7 @@ impl Selection {
     }
 
     /// Events before this time may have been skipped, because they were older than all windows at the first known time.
-    /// A backfill skips none, but only has those before `since`. While it is missing, the plan warns of that.
+    /// An event load skips none, but only has those before `since`. While it is missing, the plan warns of that.
     fn skipped_before(&self, first_known_micros: i64) -> Option<i64> {
         let reach = self.schema.longest_window_of(SchemaVersion(1)).length();
         let earliest = first_known_micros - reach.as_micros() as i64;
@@ -200,7 +200,7 @@ impl Selection {
     ) -> Option<(EntityKey, Row)> {
         let deleted_through = EventTime::saturating(deleted_through.cast_unsigned());
         let partial = PartialAggregate {
-            writer: EventWriter::Fill { origin: self.origin, version: self.version },
+            writer: EventWriter::WindowBuild { origin: self.origin, version: self.version },
             // What has read more of the table wins.
             version: CellVersion {
                 event_time: self.time,
@@ -208,7 +208,7 @@ impl Selection {
                 origin: self.origin,
             },
             deleted_through: deleted_through.max(self.view.definition.expiry_watermark),
-            bytes: self.fill().finish(events)?.into(),
+            bytes: self.build().finish(events)?.into(),
         };
         Some((key, Row::from_partial(partial)))
     }
@@ -225,8 +225,8 @@ impl Pass {
             .map(|name| times(batch, name).expect("a table of events has it"));
         let [origins, shards, schemas] =
             [ORIGIN, SHARD, SCHEMA_VERSION].map(|name| batch[name].as_primitive::<Int32Type>());
-        let (remaining, fill) = (erasures.find_remaining(batch), selection.fill());
-        let earliest = fill.earliest_event_time();
+        let (remaining, build) = (erasures.find_remaining(batch), selection.build());
+        let earliest = build.earliest_event_time();
         let fields = selection.view.definition.aggregation.iter().flat_map(|it| &it.events.fields);
         let mut fields =
             Vec::from_iter(fields.map(|it| (it.ty, &batch[it.name.as_str()], Vec::new())));
@@ -255,11 +255,11 @@ impl Pass {
                 }
                 Entry::Vacant(entry) => entry.insert(PassKey {
                     key: read_key(batch, row, &selection.view)?,
-                    events: FilledKey::default(),
+                    events: BuiltKey::default(),
                     deleted_through: i64::MAX,
                 }),
             };
-            fill.add(&mut key.events, &Event::archived(time, values));
+            build.add(&mut key.events, &Event::archived(time, values));
             key.deleted_through = key.deleted_through.min(deleted_through[row]);
             self.bytes += key.bytes();
             self.leave_keys_beyond(selection.max_bytes);

@@ -1,4 +1,4 @@
-//! The backfill of an aggregate view: one load of the events before its `since`, which fills its windows.
+//! The event load of an aggregate view: one load of the events before its `since`, which fills its windows.
 //!
 //! It is a writer like a source, and the numbers of its rows are their offsets. So it can be repeated, but only
 //! with the same rows, and by one region at a time.
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EventBackfill {
+pub struct EventLoad {
     /// The region that accepts its events.
     pub region: Name,
     /// A hash of its files, and of how they are read.
@@ -33,7 +33,7 @@ pub struct EventBackfill {
 }
 
 impl Registry {
-    pub(super) fn record_backfill(
+    pub(super) fn record_event_load(
         &mut self,
         id: ViewId,
         region: RegionId,
@@ -59,7 +59,7 @@ impl Registry {
         let region = self.regions[&region].settings.name.clone();
         let is_writing =
             |name: &Name| self.region(name.as_str()).is_some_and(|it| !it.state.has_handed_over());
-        let first = aggregation.backfill.as_ref();
+        let first = aggregation.load.as_ref();
         let offsets_kept_until_millis = first
             .map_or(now_millis + aggregation.retention.as_millis() as u64, |it| {
                 it.offsets_kept_until_millis
@@ -90,7 +90,7 @@ impl Registry {
                     first.region
                 ));
             }
-            _ if is_late && !aggregation.fills.is_empty() => {
+            _ if is_late && !aggregation.window_builds.is_empty() => {
                 return refuse(
                     "has forgotten which rows of its backfill it has, and its newer features would count them again; \
                      define the next version of the view",
@@ -100,7 +100,7 @@ impl Registry {
         }
         let is_complete = is_complete || first.is_some_and(|it| it.is_complete);
         let was_repeated_late = is_late || first.is_some_and(|it| it.was_repeated_late);
-        let backfill = EventBackfill {
+        let load = EventLoad {
             region,
             fingerprint,
             is_complete,
@@ -108,7 +108,7 @@ impl Registry {
             offsets_kept_until_millis,
             was_repeated_late,
         };
-        if aggregation.backfill.replace(backfill.clone()) == Some(backfill) {
+        if aggregation.load.replace(load.clone()) == Some(load) {
             return Ok(Vec::new());
         }
         let step = if is_complete { "complete" } else { "begin" };
@@ -124,8 +124,8 @@ impl Registry {
         let mut latest = BTreeMap::<ViewId, (u64, HumanDuration, bool)>::new();
         for column in &service.columns {
             let view = &self.views[&column.view];
-            let of_fills = lacks_before_millis(view, column.feature);
-            let Some(first) = self.first_event_millis(view, now_millis).max(of_fills) else {
+            let of_builds = lacks_before_millis(view, column.feature);
+            let Some(first) = self.first_event_millis(view, now_millis).max(of_builds) else {
                 continue;
             };
             for computation in
@@ -134,15 +134,15 @@ impl Registry {
                 let own = (
                     first + computation.window.millis(),
                     computation.window,
-                    of_fills == Some(first),
+                    of_builds == Some(first),
                 );
                 latest.entry(view.id).and_modify(|it| *it = own.max(*it)).or_insert(own);
             }
         }
-        let warn = |(id, (full_at, window, is_of_fill)): (ViewId, (u64, HumanDuration, bool))| {
+        let warn = |(id, (full_at, window, is_of_build)): (ViewId, (u64, HumanDuration, bool))| {
             let view = &self.views[&id];
             let hours = full_at.checked_sub(now_millis)?.div_ceil(3_600_000);
-            let advice = if is_of_fill {
+            let advice = if is_of_build {
                 "the history did not have them"
             } else if view.aggregation.as_ref()?.events.since.is_some() {
                 "fill it with `atoll load`"
@@ -163,7 +163,7 @@ impl Registry {
         let aggregation = view
             .aggregation
             .as_ref()
-            .filter(|it| !it.backfill.as_ref().is_some_and(|it| it.is_complete))?;
+            .filter(|it| !it.load.as_ref().is_some_and(|it| it.is_complete))?;
         let sources = view.sources().filter_map(|id| self.sources.get(&id));
         let starts = sources
             .filter(|it| it.settings.start != SourceStart::Earliest)
@@ -176,8 +176,10 @@ impl Registry {
 
 /// The time before which the history may have lacked events when it filled a feature.
 fn lacks_before_millis(view: &View, feature: FeatureId) -> Option<u64> {
-    let fills = &view.aggregation.as_ref().filter(|it| !it.fills.is_empty())?.fills;
+    let window_builds =
+        &view.aggregation.as_ref().filter(|it| !it.window_builds.is_empty())?.window_builds;
     let versions = view.aggregate_schema().ok()??.versions_of(feature);
-    let progress = versions.iter().filter_map(|it| fills.get(it)).flat_map(BTreeMap::values);
+    let progress =
+        versions.iter().filter_map(|it| window_builds.get(it)).flat_map(BTreeMap::values);
     progress.map(|it| it.lacks_before_millis).max()
 }

@@ -4,7 +4,7 @@ use crate::support::{TestEvent, TestKey, TestView, aggregate, at, last_n, versio
 use aggregate::{
     Aggregate,
     AggregateFunction::{Avg, Count, Max, Sum},
-    Event, Fill, FilledKey, Layer, TopicOffset, UpdateContext,
+    BuiltKey, Event, Layer, TopicOffset, UpdateContext, WindowBuild,
 };
 use proto::{
     id::{RegionId, SchemaVersion, SourceId, SourcePartition},
@@ -44,22 +44,22 @@ fn event(seconds: i64, value: i64, offset: u64) -> TestEvent {
 }
 
 /// Fills what a version has added from the archived events, each with the version by which it was added.
-fn fill(
+fn build(
     view: &TestView,
     key: &mut TestKey,
     number: u16,
     archive: &[(u16, TestEvent)],
     now: EventTime,
 ) {
-    let (fill, mut filled) =
-        (Fill::new(&view.schema, SchemaVersion(number), now), FilledKey::default());
+    let (build, mut filled) =
+        (WindowBuild::new(&view.schema, SchemaVersion(number), now), BuiltKey::default());
     for (_, event) in archive.iter().rev().filter(|(added_by, _)| *added_by < number) {
         let cells = view.encode_fields(&event.fields);
-        fill.add(&mut filled, &Event::new(&view.schema, event.time, &cells, None).unwrap());
+        build.add(&mut filled, &Event::new(&view.schema, event.time, &cells, None).unwrap());
     }
-    let Some(bytes) = fill.finish(filled) else { return };
+    let Some(bytes) = build.finish(filled) else { return };
     let partial = PartialAggregate {
-        writer: EventWriter::Fill { origin: RegionId(1), version: SchemaVersion(number) },
+        writer: EventWriter::WindowBuild { origin: RegionId(1), version: SchemaVersion(number) },
         version: version(now, 1),
         deleted_through: EventTime::default(),
         bytes: bytes.into(),
@@ -91,7 +91,7 @@ fn filled_features_equal_those_of_a_view_that_always_had_them() {
             if step == 100 || step > 100 && below(20) == 0 {
                 [3, 2]
                     .into_iter()
-                    .for_each(|number| fill(view, &mut key, number, &archive, at(now)));
+                    .for_each(|number| build(view, &mut key, number, &archive, at(now)));
             }
             let time = at(now - 59 + below(pause));
             let expected = whole.read(&whole_key, time).unwrap();
@@ -133,10 +133,8 @@ fn longer_window_does_not_take_the_events_of_expired_rows_again() {
 #[test]
 fn backfill_gives_the_history_its_old_events_once() {
     let (view, mut key) = (view_of(1), TestKey::default());
-    let context = UpdateContext {
-        expiry_watermark: at(-5_000),
-        ..view.context(EventWriter::Backfill, at(0))
-    };
+    let context =
+        UpdateContext { expiry_watermark: at(-5_000), ..view.context(EventWriter::Load, at(0)) };
     let events = [event(-9_000, 1, 0), event(-4_000, 1, 1)];
     let [first, second] = [(); 2].map(|()| view.add(&mut key, &events, &context));
     assert_eq!((first.added, first.skipped.expired, second.skipped.repeated), (vec![0, 1], 2, 2));
