@@ -10,7 +10,6 @@ mod topics;
 
 use self::stream::{StreamReceiver, StreamSender};
 use bytes::Bytes;
-use cli::inspect::{self, InspectedItem, InspectionReport, ItemFilter};
 use kafka::{BrokerAuthority, BrokerConfig, BrokerCredentials, BrokerSecurity, SaslMechanism};
 use replication::link::{LinkState, ReadStart};
 use shards::region_log::{
@@ -157,7 +156,6 @@ fn links_over_kafka() {
     delivery_reports_of_many_requests_are_collected_together(&broker);
     reader_starts_at_the_requested_position(&broker);
     paused_partition_delivers_no_records(&broker);
-    inspection_reads_a_partition_to_its_end(&broker);
     stream_arrives_complete_after_a_broker_kill(&broker);
 }
 
@@ -287,44 +285,6 @@ fn paused_partition_delivers_no_records(broker: &KafkaBroker) {
     assert_eq!(reader.poll(Duration::from_secs(1)), []);
     reader.set_flow(LogPartition(1), PartitionFlow::Open).unwrap();
     assert_eq!(read_numbers(&mut reader, 10), (10..20).collect::<Vec<_>>());
-}
-
-/// `atoll inspect topic --brokers` shows entries and heartbeats as they were sent, and ends at the
-/// end of the partition.
-fn inspection_reads_a_partition_to_its_end(broker: &KafkaBroker) {
-    let brokers = BrokerConfig::plaintext(broker.address());
-    let name = create_topic("inspected", &brokers);
-    let mut writer = KafkaWriter::open(&brokers, &name).unwrap();
-    let records = [
-        &include_bytes!("../../proto/tests/golden/link-entry-v1.bin")[..],
-        &include_bytes!("../../proto/tests/golden/link-heartbeat-v1.bin")[..],
-        b"damaged",
-    ];
-    for (tag, record) in records.into_iter().enumerate() {
-        let record = Bytes::from_static(record);
-        writer.send(LogPartition(1), RecordTag(tag), &record).unwrap();
-    }
-    let mut delivered = BTreeSet::new();
-    wait_until("all records to be delivered", || {
-        collect_delivery_reports(&mut writer, &mut delivered);
-        delivered.len() == records.len()
-    });
-    let mut items = Vec::new();
-    let mut collect_item = |line: &InspectedItem| {
-        items.push(line.json("a topic"));
-        Ok(())
-    };
-    let mut report = InspectionReport::new(ItemFilter::default(), &mut collect_item);
-    inspect::topic::read_partition(&brokers, &name, LogPartition(1), &mut report).unwrap();
-    assert_eq!(report.end().unwrap().damaged, 1);
-    let kinds: Vec<_> = items.iter().map(|line| line["kind"].as_str()).collect();
-    assert_eq!(kinds, [Some("entry"), Some("heartbeat"), Some("bytes")]);
-    assert_eq!(items[2]["offset"], 2);
-    // The other partition is empty.
-    let mut reject_item =
-        |line: &InspectedItem| -> std::io::Result<()> { panic!("{}", line.text()) };
-    let mut report = InspectionReport::new(ItemFilter::default(), &mut reject_item);
-    inspect::topic::read_partition(&brokers, &name, LogPartition(0), &mut report).unwrap();
 }
 
 /// Runs both ends of a link. The broker is killed while entries are in flight, and then started

@@ -159,9 +159,14 @@ pub async fn restore_view(
         .values()
         .find(|it| registry.projects[&it.project].as_str() == project && it.label() == label);
     let view = view.with_context(|| {
+        let labels: Vec<String> = registry
+            .views
+            .values()
+            .filter(|view| registry.projects[&view.project].as_str() == project)
+            .map(|view| view.label())
+            .collect();
         format!(
-            "the backup has no view {project}/{label}; see `atoll inspect {}`",
-            backup.folder.url()
+            "the backup has no view {project}/{label}; its views of that project are {labels:?}"
         )
     })?;
     let (generation, keys) =

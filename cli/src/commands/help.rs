@@ -147,15 +147,7 @@ const GROUPS: [CommandGroup; 4] = [
                 &["atoll explain --project shop --view customer_activity customer_id=17850"],
             ),
             ("audit-log", &["atoll audit-log --limit 20"]),
-            (
-                "inspect",
-                &[
-                    "atoll inspect segment atoll-data/store/*",
-                    "atoll inspect raft atoll-data/raft/*",
-                    "atoll inspect snapshot backup/*",
-                    "atoll inspect topic records",
-                ],
-            ),
+            ("inspect", &["atoll inspect segment atoll-data/store/*"]),
             ("debug", &["atoll debug bundle --to atoll-debug.tar.gz"]),
         ],
     },

@@ -152,15 +152,10 @@ fn plan_and_apply_accept_files() {
 }
 
 #[test]
-fn inspect_accepts_files_and_topics() {
+fn inspect_requires_files() {
     assert!(parse("atoll inspect segment a.log b.log --rows --limit 5 --shard 3").is_ok());
-    assert!(parse("atoll inspect topic records").is_ok());
-    let topic = "atoll inspect topic --brokers a:9092,b:9092 --topic atoll.shop.eu";
-    assert!(parse(&format!("{topic} --partition 3")).is_ok());
-    for bad in [topic, "atoll inspect topic", "atoll inspect raft"] {
-        let error = parse(bad).unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::MissingRequiredArgument, "{bad}");
-    }
+    let error = parse("atoll inspect segment").unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::MissingRequiredArgument);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Reads stored files for `atoll inspect`: files of a stopped node, or copies of them.
+//! Reads the files of a store for `atoll inspect`: files of a stopped node, or copies of them.
 //!
 //! It uses the same decoders as the node. It writes and locks nothing, and needs no cluster.
 //! Damaged parts are reported and skipped. The names of projects, views and features are in the
@@ -7,13 +7,7 @@
 mod report;
 mod rows;
 
-pub mod backup;
-pub mod raft;
 pub mod segment;
-pub mod topic;
-
-#[cfg(test)]
-mod tests;
 
 pub use report::{InspectedItem, InspectionCounts, InspectionReport, ItemFilter};
 

@@ -7,7 +7,7 @@ use std::io;
 /// An item in a file: its position, its content, and whether it is damaged.
 #[derive(Debug, Clone, PartialEq)]
 pub struct InspectedItem {
-    offset: Option<u64>,
+    offset: u64,
     bytes: u64,
     kind: &'static str,
     version: Option<u32>,
@@ -34,11 +34,10 @@ enum Depth {
 }
 
 impl InspectedItem {
-    /// Creates a record with a valid checksum. `offset` is a byte offset in a file or a position in
-    /// a topic.
+    /// Creates a record with a valid checksum. `offset` is a byte offset in the file.
     pub fn new(kind: &'static str, offset: u64, bytes: u64) -> Self {
         Self {
-            offset: Some(offset),
+            offset,
             bytes,
             kind,
             version: None,
@@ -61,13 +60,6 @@ impl InspectedItem {
     pub fn version(self, version: impl Into<u32>) -> Self {
         let version = Some(version.into());
         Self { version, ..self }
-    }
-
-    /// Removes the offset, for an item within a text.
-    #[must_use]
-    pub fn without_offset(self) -> Self {
-        let offset = None;
-        Self { offset, ..self }
     }
 
     /// Marks the item as having no checksum of its own.
@@ -118,7 +110,7 @@ impl InspectedItem {
     /// Formats the item as a line of text.
     pub fn text(&self) -> String {
         let (bytes, kind) = (self.bytes, self.kind);
-        let offset = self.offset.map_or("-".to_owned(), |at| at.to_string());
+        let offset = self.offset;
         let checksum = self.checksum.padded_name();
         let mut text = format!("{offset:>10} {bytes:>8}  {kind:<9} {checksum}");
         if let Some(shard) = self.shard {
@@ -141,6 +133,7 @@ impl InspectedItem {
         let mut json = Map::new();
         let mut put = |name: &str, value: Json| json.insert(name.to_owned(), value);
         put("file", file.into());
+        put("offset", self.offset.into());
         put("bytes", self.bytes.into());
         put("kind", self.kind.into());
         put("checksum", self.checksum.padded_name().trim_end().into());
@@ -148,7 +141,6 @@ impl InspectedItem {
             put(name, value.clone());
         }
         let optional = [
-            ("offset", self.offset.map(Json::from)),
             ("version", self.version.map(Json::from)),
             ("shard", self.shard.map(Json::from)),
             ("error", self.error.as_deref().map(Json::from)),
@@ -239,12 +231,59 @@ impl<'a> InspectionReport<'a> {
     }
 
     /// Whether no further items will be shown.
-    pub fn is_full(&self) -> bool {
+    fn is_full(&self) -> bool {
         self.show_error.is_some() || self.filter.limit.is_some_and(|limit| self.shown >= limit)
     }
 
     /// Returns the counts, or the error with which showing an item failed.
     pub fn end(self) -> io::Result<InspectionCounts> {
         self.show_error.map_or(Ok(self.counts), Err)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ROWS: ItemFilter = ItemFilter { rows: true, shard: None, limit: None };
+
+    /// Returns the items that the filter selects, and the counts.
+    fn inspect(
+        filter: ItemFilter,
+        read: impl FnOnce(&mut InspectionReport<'_>),
+    ) -> (Vec<Json>, InspectionCounts) {
+        let mut shown = Vec::new();
+        let mut show = |item: &InspectedItem| {
+            assert!(!item.text().is_empty());
+            shown.push(item.json("a file"));
+            Ok(())
+        };
+        let mut report = InspectionReport::new(filter, &mut show);
+        read(&mut report);
+        let counts = report.end().unwrap();
+        (shown, counts)
+    }
+
+    #[test]
+    fn filter_selects_items_but_all_are_counted() {
+        let item = |shard| InspectedItem::new("entry", 0, 1).shard(Some(shard));
+        let all = |report: &mut InspectionReport<'_>| {
+            report.add(InspectedItem::new("segment", 0, 64));
+            for shard in [3, 4, 3, 3] {
+                report.add(item(shard));
+                report.add(InspectedItem::row("row", 0, 1).shard(Some(shard)));
+            }
+            report.add(InspectedItem::new("bytes", 0, 1).damaged(Some("lost".into())));
+        };
+        let (shown, counts) = inspect(ItemFilter::default(), all);
+        assert_eq!(shown.len(), 6);
+        let expected = InspectionCounts { records: 6, rows: 4, damaged: 1 };
+        assert_eq!(counts, expected);
+        let of_shard = ItemFilter { shard: Some(3), ..ROWS };
+        // The damaged item may belong to any shard.
+        assert_eq!(inspect(of_shard, all).0.len(), 7);
+        let few = ItemFilter { limit: Some(2), ..of_shard };
+        let (shown, counts) = inspect(few, all);
+        assert_eq!((shown.len(), counts), (2, expected));
     }
 }

@@ -1,5 +1,4 @@
-//! `atoll inspect` reads the files of a stopped node and of its backup without a running node, and
-//! reports corrupt records.
+//! `atoll inspect` reads the files of a stopped node, and reports corrupt records.
 
 use serde_json::{Value as Json, json};
 use std::{
@@ -34,9 +33,9 @@ fn find_files(folder: &Path, ending: &str) -> Vec<PathBuf> {
     paths
 }
 
-fn run_inspect(format: &str, files: &[PathBuf], flags: &[&str]) -> CommandOutput {
+fn run_inspect(files: &[PathBuf], flags: &[&str]) -> CommandOutput {
     let mut command = atoll();
-    let command = command.args(["inspect", format, "--output", "json"]);
+    let command = command.args(["inspect", "segment", "--output", "json"]);
     command.args(flags).args(files).output().unwrap().into()
 }
 
@@ -50,8 +49,7 @@ fn count_records(records: &[Json], kind: &str) -> usize {
 }
 
 #[test]
-fn files_of_a_stopped_node_and_of_its_backup_are_read_and_corruption_is_reported() {
-    let folder = tempfile::tempdir().unwrap();
+fn files_of_a_stopped_node_are_read_and_corruption_is_reported() {
     let mut node = SingleNode::start();
     node.apply(DEFINITIONS);
     let row = |id: i64| json!({ "id": id, "at": "größe", "x": id });
@@ -59,11 +57,10 @@ fn files_of_a_stopped_node_and_of_its_backup_are_read_and_corruption_is_reported
     let body = json!({ "project": "shop", "view": "orders", "rows": rows });
     let (status, response) = http::post(node.http_port(), "/v1/write", &body.to_string()).unwrap();
     assert_eq!((status, &response["accepted"]), (200, &json!(ROWS)));
-    node.atoll(&["backup", "--to", folder.path().to_str().unwrap()]).expect_success();
     assert!(node.terminate().success());
 
     let segment_files = find_files(&node.data_dir.join("store"), ".log");
-    let output = run_inspect("segment", &segment_files, &["--rows"]);
+    let output = run_inspect(&segment_files, &["--rows"]);
     let records = parse_records(&output);
     output.expect_success();
     let row_records: Vec<&Json> = records.iter().filter(|line| line["kind"] == "row").collect();
@@ -71,28 +68,13 @@ fn files_of_a_stopped_node_and_of_its_backup_are_read_and_corruption_is_reported
     let row_42 = row_records.iter().find(|row| row["key"] == json!([42, "größe"]));
     let row_42 = row_42.expect("the output has the row with key 42");
     let shard = row_42["shard"].to_string();
-    let shard_records =
-        parse_records(&run_inspect("segment", &segment_files, &["--rows", "--shard", &shard]));
+    let shard_records = parse_records(&run_inspect(&segment_files, &["--rows", "--shard", &shard]));
     assert!(shard_records.iter().all(|line| line["shard"] == row_42["shard"]));
     assert!(shard_records.contains(row_42) && shard_records.len() < records.len());
 
-    let raft_files = find_files(&node.data_dir.join("raft"), ".log");
-    let output = run_inspect("raft", &raft_files, &["--rows"]);
-    let records = parse_records(&output);
-    output.expect_success();
-    assert!(count_records(&records, "vote") > 0 && count_records(&records, "command") > 0);
-
-    let backup_files = find_files(folder.path(), "");
-    let output = run_inspect("snapshot", &backup_files, &["--rows"]);
-    let records = parse_records(&output);
-    output.expect_success();
-    assert_eq!(count_records(&records, "row"), ROWS as usize);
-    assert_eq!((count_records(&records, "manifest"), count_records(&records, "registry")), (1, 1));
-
     check_corrupt_file_is_reported_and_read_to_its_end(&segment_files, row_42);
-    run_inspect("segment", &[node.data_dir.clone()], &[])
-        .expect_failure(2, &["name the files in it"]);
-    run_inspect("raft", &[node.data_dir.join("none")], &[]).expect_failure(1, &["read", "none"]);
+    run_inspect(&[node.data_dir.clone()], &[]).expect_failure(2, &["name the files in it"]);
+    run_inspect(&[node.data_dir.join("none")], &[]).expect_failure(1, &["read", "none"]);
 }
 
 fn check_corrupt_file_is_reported_and_read_to_its_end(segment_files: &[PathBuf], row: &Json) {
@@ -102,7 +84,7 @@ fn check_corrupt_file_is_reported_and_read_to_its_end(segment_files: &[PathBuf],
     let mut bytes = fs::read(&file).unwrap();
     bytes[offset] ^= 1;
     fs::write(&file, bytes).unwrap();
-    let output = run_inspect("segment", segment_files, &["--rows"]);
+    let output = run_inspect(segment_files, &["--rows"]);
     assert_eq!(output.status, Some(1), "{}", output.stderr);
     let records = parse_records(&output);
     assert_eq!(count_records(&records, "row"), ROWS as usize);

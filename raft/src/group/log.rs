@@ -2,7 +2,7 @@
 //! replays and truncates the files, and `storage` implements openraft's log interface.
 //!
 //! A record of a log file is a version byte and JSON. Metadata changes rarely, so size does not
-//! matter, and `atoll inspect` can show the records to people.
+//! matter, and people can read the records.
 
 mod file;
 mod storage;

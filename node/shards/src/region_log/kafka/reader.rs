@@ -156,7 +156,7 @@ impl KafkaReader {
     }
 
     /// The first position in the partition, and the one after the last.
-    pub fn watermarks(&self, partition: LogPartition) -> Result<(u64, u64), KafkaError> {
+    fn watermarks(&self, partition: LogPartition) -> Result<(u64, u64), KafkaError> {
         let partition = i32::from(partition.0);
         let (low, high) =
             self.consumer().fetch_watermarks(&self.topic, partition, REQUEST_TIMEOUT)?;
