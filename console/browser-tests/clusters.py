@@ -162,7 +162,7 @@ def start_demo(folder: Path, *arguments: str) -> Iterator[Cluster]:
     with start(
         ["demo", "--port", str(cluster.port), "--data-dir", str(folder / "data"), *load, *arguments], log
     ) as demo:
-        wait_for("the demo's load", lambda: "lookups/s" in log.read_text() or demo.poll() is not None)
+        wait_for("the demo's load", lambda: "demo is running" in log.read_text() or demo.poll() is not None)
         assert demo.poll() is None, log.read_text()
         yield cluster
     shutil.rmtree(folder / "data")

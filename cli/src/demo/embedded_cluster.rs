@@ -226,10 +226,6 @@ async fn wait_until_ready(member: DemoMember, node: &RunningNode) -> anyhow::Res
     Ok(())
 }
 
-/// Timeout of the status request. It is shorter than a second, so that a slow answer does not delay
-/// the next line.
-pub const STATUS_DEADLINE: Duration = Duration::from_millis(900);
-
 /// Clients of one region's gateway, with the counts of their calls.
 pub struct RegionClient {
     pub region: DemoRegion,

@@ -1,5 +1,4 @@
-//! Prints commands to try next, which can be run as they are: another demo, and lookups and writes
-//! in its cluster.
+//! Formats commands to try while the demo runs, such as lookups and writes in its cluster.
 
 use super::{
     definitions::{ARTICLE_SERVICE, ITEM_SERVICE, PROJECT},
@@ -23,21 +22,10 @@ pub struct NextStepExamples<'a> {
 
 impl NextStepExamples<'_> {
     /// The start of a command that calls the gateway at this port.
-    pub fn command_for_port(&self, port: u16) -> String {
+    fn command_for_port(&self, port: u16) -> String {
         match port {
             DEFAULT_PORT => self.program.to_owned(),
             _ => format!("{} --gateway 127.0.0.1:{port}", self.program),
-        }
-    }
-
-    fn demo_command(&self) -> String {
-        let mut command = format!("{} demo", self.program);
-        if self.gateways.len() > 1 {
-            command.push_str(&format!(" --regions {}", self.gateways.len()));
-        }
-        match self.gateways[0].1 {
-            DEFAULT_PORT => command,
-            port => format!("{command} --port {port}"),
         }
     }
 }
@@ -50,7 +38,6 @@ pub fn commands(examples: &NextStepExamples<'_>) -> Vec<(String, String)> {
     let http = port + 1;
     let example = |description: &str, command: String| (description.to_owned(), command);
     let mut commands = vec![
-        example("start the same demo again", examples.demo_command()),
         example(
             "look up one customer and two items in one call",
             format!(
@@ -162,7 +149,7 @@ mod tests {
 
     #[test]
     fn printed_commands_are_accepted_by_the_command_line_parser() {
-        for (gateways, expected) in [(&ONE[..], 8), (&ALL, 13)] {
+        for (gateways, expected) in [(&ONE[..], 7), (&ALL, 12)] {
             let commands = commands(&examples(gateways));
             let mut count = 0;
             for words in commands.iter().flat_map(|(_, command)| parse_commands(command)) {
@@ -184,12 +171,10 @@ mod tests {
     }
 
     #[test]
-    fn commands_name_ports_and_regions_that_are_not_the_default() {
+    fn commands_name_ports_that_are_not_the_default() {
         let text = format_commands(&examples(&ONE));
-        assert!(text.contains("target/release/atoll demo --port 7000"), "{text}");
         assert!(text.contains("target/release/atoll --gateway 127.0.0.1:7000 status"), "{text}");
         let text = format_commands(&examples(&ALL));
-        assert!(text.contains("atoll demo --regions 3\n"), "{text}");
         assert!(text.contains("target/release/atoll --gateway 127.0.0.1:6580 lag"), "{text}");
     }
 }

@@ -2,14 +2,14 @@
 //! meanwhile.
 
 use super::{
-    display,
-    embedded_cluster::{EmbeddedCluster, RegionClient, STATUS_DEADLINE},
+    embedded_cluster::{EmbeddedCluster, RegionClient},
     load_meter::{CountsByRegion, LoadCounts},
     load_monitor::LoadMonitor,
     members::{DemoMember, DemoRegion},
     outage::{Outage, OutageTarget},
-    verification,
+    summaries, verification,
 };
+use anstream::println;
 use anyhow::Context as _;
 use client::duration;
 use std::time::Duration;
@@ -20,6 +20,8 @@ use wire::v1;
 const OUTAGE_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout for the shards to be fully replicated after a node rejoined.
 const IN_SYNC_TIMEOUT: Duration = Duration::from_mins(2);
+/// Timeout of one request for the status of a region, after which the request is repeated.
+const STATUS_DEADLINE: Duration = Duration::from_millis(900);
 
 /// Runs the outages one after the other.
 pub async fn run_outages(
@@ -40,7 +42,7 @@ pub async fn run_outages(
                     .await
             }
         };
-        monitor.report(&message);
+        println!("{message}");
         monitor.restore(&previous_counts);
     }
     Ok(())
@@ -54,19 +56,19 @@ async fn stop_and_restart_node(
     node: DemoMember,
     duration: Duration,
 ) -> anyhow::Result<String> {
-    monitor.announce(format!("node {node} is stopped for {}", duration::format(duration)));
+    println!("--- node {node} is stopped for {} ---", duration::format(duration));
     cluster.kill_node(node).await;
     sleep(duration).await;
     let restarted = cluster.restart_node(node).await;
     restarted.with_context(|| format!("restart {node}"))?;
-    monitor.announce(format!("node {node} is ready again, and catches up"));
+    println!("--- node {node} is ready again, and catches up ---");
     let region_client =
         region_clients.iter().find(|region_client| region_client.region == node.region);
     let in_sync =
         wait_until_in_sync(region_client.expect("every region of the cluster has a client")).await;
     let counts = monitor.take();
     monitor.restore(&counts);
-    Ok(display::node_outage_report(node, &sum(&counts), in_sync))
+    Ok(summaries::node_outage_report(node, &sum(&counts), in_sync))
 }
 
 /// Waits until every shard is fully replicated, and returns how long that took. `None` after the
@@ -96,18 +98,18 @@ async fn isolate_and_reconnect_region(
     region: DemoRegion,
     duration: Duration,
 ) -> String {
-    monitor.announce(format!(
-        "region {region} is cut off from the other regions for {}",
+    println!(
+        "--- region {region} is cut off from the other regions for {} ---",
         duration::format(duration)
-    ));
+    );
     cluster.isolate_region(region);
     sleep(duration).await;
     let counts = monitor.take();
     monitor.restore(&counts);
-    monitor.announce(format!("region {region} is reconnected, and all regions catch up"));
+    println!("--- region {region} is reconnected, and all regions catch up ---");
     cluster.heal_region(region);
     let caught_up = verification::wait_until_replicated(region_clients, Instant::now()).await;
-    display::partition_report(region, &counts, caught_up)
+    summaries::partition_report(region, &counts, caught_up)
 }
 
 fn sum(counts: &CountsByRegion) -> LoadCounts {

@@ -3,7 +3,6 @@
 
 use super::{
     definitions::{self, ITEM_SERVICE, PROJECT},
-    display,
     embedded_cluster::{EmbeddedCluster, RegionClient},
     event_stream::{EventStream, PurchaseTopic},
     history::{self, ExampleKeys, InitialState},
@@ -14,8 +13,8 @@ use super::{
     next_steps::{self, NextStepExamples},
     outage::Outage,
     outage_runner,
-    screen::ScreenExample,
     shop_views::ShopViews,
+    summaries,
     throttle::{LoadRates, Throttle},
     verification,
 };
@@ -73,13 +72,10 @@ pub async fn run<Stopped: Future<Output = ()>>(
     let throttle = Arc::new(Throttle::new(options.rates));
     let mut tasks =
         start_load(&region_clients, &throttle, initial, views, purchases, &lookup_keys)?;
-    let (example, next_commands) = find_examples(cluster, &example_keys, &lookup_keys);
-    let (started, monitor) = (Instant::now(), LoadMonitor::new(example.clone()));
-    if !monitor.has_screen() {
-        let legend = legend(options, region_clients.len());
-        println!("\n{}\n\n{legend}", example.format_commands());
-    }
-    println!();
+    let commands = format_commands(cluster, &example_keys, &lookup_keys);
+    print_instructions(options, &cluster.layout().console_url(), &commands);
+    let started = Instant::now();
+    let monitor = LoadMonitor::default();
     let end_of_demo = async {
         outage_runner::run_outages(cluster, &region_clients, &monitor, &options.outages).await?;
         match options.duration {
@@ -94,7 +90,6 @@ pub async fn run<Stopped: Future<Output = ()>>(
         () = monitor.watch_load(&region_clients, &throttle) => {}
         Some(result) = tasks.join_next() => result.context("stream or look up")??,
     }
-    monitor.close_screen();
     let elapsed = started.elapsed();
     throttle.stop();
     // Calls that are still in flight get their result, so that one that hangs counts as failed.
@@ -103,7 +98,7 @@ pub async fn run<Stopped: Future<Output = ()>>(
         () = wait_for_interrupt() => {}
     }
     let total = monitor.total(&region_clients);
-    println!("\n{}", display::format_summary(elapsed, &total));
+    println!("\n{}", summaries::format_summary(elapsed, &total));
     if let Some(limit) = throttle.describe_limit() {
         println!("{limit}");
     }
@@ -115,9 +110,6 @@ pub async fn run<Stopped: Future<Output = ()>>(
             Ok(())
         }
     };
-    println!(
-        "\nCommands to try next: run the first in one terminal, where it continues until Ctrl-C, and the others in another.\n{next_commands}"
-    );
     verified?;
     verification::check_load(&total, &options.outages)
 }
@@ -201,7 +193,7 @@ async fn load_history(
         initial.first_day,
     ));
     if region_clients.len() > 1 {
-        print_paragraph(&display::customers_per_region(shares));
+        print_paragraph(&summaries::customers_per_region(shares));
     }
     let started = Instant::now();
     let (rows, articles) = history::load(region_clients, shares, views).await?;
@@ -219,7 +211,7 @@ async fn load_history(
     Ok(LookupKeys { customers, items: items.iter().map(ToString::to_string).collect(), articles })
 }
 
-/// Makes one lookup and prints its size and duration, as an example for the rates that follow.
+/// Makes one lookup and prints its size and duration.
 async fn print_example_lookup(
     region_client: &RegionClient,
     lookup_keys: &LookupKeys,
@@ -279,12 +271,12 @@ fn start_load(
     Ok(tasks)
 }
 
-/// Returns what the screen shows as an example, and the commands to try after the demo.
-fn find_examples(
+/// Returns commands that work while the demo runs.
+fn format_commands(
     cluster: &EmbeddedCluster,
     example_keys: &ExampleKeys,
     lookup_keys: &LookupKeys,
-) -> (ScreenExample, String) {
+) -> String {
     let layout = cluster.layout();
     let gateway = |region: &DemoRegion| (*region, layout.gateway_port(*region));
     let gateways: Vec<(DemoRegion, u16)> = layout.regions().iter().map(gateway).collect();
@@ -296,26 +288,23 @@ fn find_examples(
         items: [0, 1].map(|index| example_keys.items.get(index).map_or("", AsRef::as_ref)),
         article: lookup_keys.articles.first().map_or("", String::as_str),
     };
-    let example = ScreenExample {
-        console_url: layout.console_url(),
-        program: examples.command_for_port(gateways[0].1),
-        customer: examples.customer,
-        item: examples.items[0].to_owned(),
-    };
-    (example, next_steps::format_commands(&examples))
+    next_steps::format_commands(&examples)
 }
 
-/// Explains the line that is printed each second.
-fn legend(options: &DemoOptions, regions: usize) -> String {
-    let mut text = format!(
-        "The demo now writes up to {} events per second, far faster than they happened, and makes up to {} lookups per second, each for one customer with 50 items or 50 articles. It sends less if this machine cannot keep up.",
-        options.rates.events, options.rates.lookups
-    );
-    if regions > 1 {
-        text.push_str(
-            " Each line shows the worst lag between regions: \"lag 0.4 s\" means that answers in every region \
-             contain everything that was written in the others more than 0.4 s ago.",
-        );
+/// Says what the demo does from now on, and what the user can do meanwhile. The console comes last,
+/// so that its address stays visible in a small terminal.
+fn print_instructions(options: &DemoOptions, console_url: &str, commands: &str) {
+    println!("\nCommands to try in another terminal while the demo runs:\n{commands}\n");
+    let LoadRates { events, lookups } = options.rates;
+    print_paragraph(&format!(
+        "The demo is running. It writes up to {events} events per second, far faster than they \
+         happened, and makes up to {lookups} lookups per second, each for one customer with 50 \
+         items or 50 articles. It sends less if this machine cannot keep up."
+    ));
+    println!("\nWatch it in the console: {console_url}");
+    match options.duration.map(duration::format) {
+        Some(duration) if options.outages.is_empty() => println!("It stops after {duration}."),
+        Some(duration) => println!("It stops after {duration}, or later if an outage is not over."),
+        None => println!("Press Ctrl-C to stop it and see a summary."),
     }
-    text
 }

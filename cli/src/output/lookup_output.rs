@@ -77,7 +77,7 @@ pub fn format_table(
 }
 
 /// Formats one line per value, so that any number of features and rows fits a terminal.
-pub fn format_values(
+fn format_values(
     response: &LookupResponse,
     shared: &[KeyColumn],
     rows: &[KeyColumn],

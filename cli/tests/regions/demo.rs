@@ -110,6 +110,8 @@ fn assert_all_regions_served_during_partition(text: &str) {
 #[test]
 fn demo_without_a_terminal_ends_by_itself_and_fails_no_lookup() {
     let text = run_demo(&[]);
+    assert!(find_line(&text, "Watch it in the console: ").ends_with("/console/"), "{text}");
+    find_line(&text, "Commands to try in another terminal");
     let summary = text.lines().find(|line| line.contains(" lookups (")).unwrap();
     assert!(parse_number_before(summary, " lookups (") > 0, "{text}");
     assert_eq!(parse_number_before(summary, " failed"), 0, "{text}");

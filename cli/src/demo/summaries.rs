@@ -1,4 +1,4 @@
-//! Formats the lines that the demo prints.
+//! Formats the summaries that the demo prints: of its data, of each outage and of the whole run.
 
 use super::{
     history::RegionShare,
@@ -8,15 +8,7 @@ use super::{
 use client::duration;
 use hdrhistogram::Histogram;
 use std::time::Duration;
-use wire::v1::{StatusResponse, ValueStatus};
-
-/// The counts and the status of one region in one second.
-pub struct RegionSecond {
-    pub region: DemoRegion,
-    pub counts: LoadCounts,
-    /// The answer of the region's gateway. `None` if it did not answer in time.
-    pub status: Option<StatusResponse>,
-}
+use wire::v1::ValueStatus;
 
 /// Says how many customers belong to each region.
 pub fn customers_per_region(shares: &[RegionShare]) -> String {
@@ -30,47 +22,13 @@ pub fn customers_per_region(shares: &[RegionShare]) -> String {
     )
 }
 
-/// The line that is printed for one second of the demo. It fits 100 columns unless a region is
-/// degraded.
-pub fn format_second(elapsed: Duration, regions: &[RegionSecond]) -> String {
-    let mut all = LoadCounts::default();
-    regions.iter().for_each(|region| all.add(&region.counts));
-    let mut parts = vec![
-        format!("{:>4} s", elapsed.as_secs()),
-        format!("{:>5} events/s {:>5} rows/s", all.events, all.rows),
-        format!("{:>4} lookups/s {}", all.lookups, format_percentiles(&all.latencies())),
-        format!("{} failed", count_failures(&all)),
-    ];
-    if regions.len() > 1 {
-        parts.push(format_worst_lag(regions));
-    }
-    parts.extend(regions.iter().filter_map(degraded_status));
-    parts.join(" | ")
-}
-
 /// Counts failed calls and rejected rows.
-pub fn count_failures(counts: &LoadCounts) -> u64 {
+fn count_failures(counts: &LoadCounts) -> u64 {
     counts.failed_lookups + counts.failed_writes + counts.rejected_rows
 }
 
-/// The longest lag of any region behind another. It is unknown if one lag is unknown, or if a region
-/// did not answer.
-fn format_worst_lag(regions: &[RegionSecond]) -> String {
-    let lags: Vec<ObservedLag> = regions
-        .iter()
-        .flat_map(|second| lags_behind_others(second.region, &second.counts))
-        .map(|(_, lag)| lag)
-        .collect();
-    let is_known = regions.iter().all(|second| !second.counts.lags.is_empty())
-        && lags.iter().all(|lag| !lag.was_unknown);
-    match lags.iter().map(|lag| lag.longest).max() {
-        Some(longest) if is_known => format!("lag {:.1} s", longest.as_secs_f64()),
-        Some(_) | None => "lag unknown".to_owned(),
-    }
-}
-
 /// The lags behind the other regions, in the order of the regions.
-pub fn lags_behind_others(
+fn lags_behind_others(
     region: DemoRegion,
     counts: &LoadCounts,
 ) -> impl Iterator<Item = (&'static str, ObservedLag)> + '_ {
@@ -78,29 +36,6 @@ pub fn lags_behind_others(
         .into_iter()
         .filter(move |other| *other != region)
         .filter_map(|other| Some((other.name(), *counts.lags.get(other.name())?)))
-}
-
-/// Describes a region that has unreachable members or shards that are not fully replicated. `None`
-/// for a healthy region.
-fn degraded_status(second: &RegionSecond) -> Option<String> {
-    let region = second.region;
-    let Some(status) = &second.status else {
-        return Some(format!("{region}: replicas unknown"));
-    };
-    let (nodes, shards) = (status.nodes.len(), status.shards);
-    let reachable = status.nodes.iter().filter(|node| node.reachable).count();
-    let fully_replicated = shards.saturating_sub(status.shards_under_replicated);
-    let shards_without_primary = status.shards_without_primary;
-    if reachable == nodes && fully_replicated == shards && shards_without_primary == 0 {
-        return None;
-    }
-    let mut text = format!(
-        "{region}: {reachable}/{nodes} members reachable, {fully_replicated}/{shards} shards fully replicated"
-    );
-    if shards_without_primary > 0 {
-        text.push_str(&format!(", {shards_without_primary} without a primary"));
-    }
-    Some(text)
 }
 
 /// Summarizes the load while a node was stopped and rejoined.
@@ -170,7 +105,7 @@ pub fn partition_report(
 }
 
 /// The share of present values, and of each other status that occurred.
-pub fn format_statuses(counts: &LoadCounts) -> String {
+fn format_statuses(counts: &LoadCounts) -> String {
     let all = counts.all_values();
     if all == 0 {
         return "no values".to_owned();
@@ -192,7 +127,7 @@ pub fn format_statuses(counts: &LoadCounts) -> String {
 }
 
 /// Formats p50 and p99 in milliseconds. The histogram is in microseconds.
-pub fn format_percentiles(histogram: &Histogram<u64>) -> String {
+fn format_percentiles(histogram: &Histogram<u64>) -> String {
     if histogram.is_empty() {
         return "p50 - p99 - ms".to_owned();
     }
@@ -234,7 +169,7 @@ pub fn format_summary(elapsed: Duration, total: &LoadCounts) -> String {
 }
 
 /// The most frequent errors of failed calls, the most frequent first.
-pub fn format_errors(counts: &LoadCounts) -> Vec<String> {
+fn format_errors(counts: &LoadCounts) -> Vec<String> {
     const MAX_ERRORS: usize = 5;
     let mut errors: Vec<_> = counts.errors.iter().collect();
     errors.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
@@ -248,70 +183,25 @@ pub fn format_errors(counts: &LoadCounts) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wire::v1::NodeStatus;
 
-    fn region_second(region: DemoRegion, lags: &[(&str, Option<u64>)]) -> RegionSecond {
-        let node = |reachable| NodeStatus { reachable, ..Default::default() };
-        let status = StatusResponse {
-            nodes: vec![node(true), node(region != DemoRegion::Us)],
-            shards: 64,
-            shards_under_replicated: if region == DemoRegion::Us { 60 } else { 0 },
-            ..Default::default()
-        };
-        let lag = |(origin, millis): &(&str, Option<u64>)| {
+    fn counts_with_lags(lags: [(&str, Option<u64>); 2]) -> LoadCounts {
+        let lags = lags.map(|(origin, millis)| {
             let lag = ObservedLag {
                 longest: Duration::from_millis(millis.unwrap_or(2_000)),
                 was_unknown: millis.is_none(),
             };
-            ((*origin).to_owned(), lag)
-        };
-        let counts = LoadCounts { lags: lags.iter().map(lag).collect(), ..LoadCounts::default() };
-        RegionSecond { region, counts, status: Some(status) }
-    }
-
-    #[test]
-    fn line_of_a_second_shows_staleness_and_degraded_regions() {
-        let eu = region_second(DemoRegion::Eu, &[("eu", Some(100)), ("us", Some(420))]);
-        let us = region_second(DemoRegion::Us, &[("eu", None), ("us", Some(100))]);
-        let single_region = format_second(Duration::from_secs(3), std::slice::from_ref(&eu));
-        assert_eq!(
-            single_region,
-            "   3 s |     0 events/s     0 rows/s |    0 lookups/s p50 - p99 - ms | 0 failed"
-        );
-        let two_regions = format_second(Duration::from_secs(3), &[eu, us]);
-        let expected = "| lag unknown | us: 1/2 members reachable, 4/64 shards fully replicated";
-        assert!(two_regions.ends_with(expected), "{two_regions}");
-    }
-
-    #[test]
-    fn line_of_three_healthy_regions_shows_the_worst_lag_in_100_columns() {
-        let mut regions = DemoRegion::ALL.map(|region| {
-            let lags = [("eu", Some(100)), ("us", Some(420)), ("ap", Some(200))];
-            let mut second = region_second(region, &lags);
-            second.status = Some(StatusResponse::default());
-            (second.counts.events, second.counts.rows) = (10_000, 30_000);
-            second.counts.lookups = 1_000;
-            second.counts.items.saturating_record(25_000);
-            second
+            (origin.to_owned(), lag)
         });
-        let line = format_second(Duration::from_secs(3_600), &regions);
-        assert!(line.ends_with("| 0 failed | lag 0.4 s"), "{line}");
-        assert!(line.len() <= 100, "{line}");
-
-        regions[2].counts.lags.clear();
-        let line = format_second(Duration::from_secs(3_600), &regions);
-        assert!(line.ends_with("| lag unknown"), "{line}");
+        LoadCounts { lags: lags.into(), ..LoadCounts::default() }
     }
 
     #[test]
     fn partition_report_has_one_line_per_region() {
         let regions = [
-            region_second(DemoRegion::Eu, &[("us", None), ("ap", None)]),
-            region_second(DemoRegion::Ap, &[("us", Some(420)), ("eu", None)]),
+            (DemoRegion::Eu, counts_with_lags([("us", None), ("ap", None)])),
+            (DemoRegion::Ap, counts_with_lags([("us", Some(420)), ("eu", None)])),
         ];
-        let during = regions.into_iter().map(|second| (second.region, second.counts));
-        let text =
-            partition_report(DemoRegion::Eu, &during.collect(), Some(Duration::from_secs(2)));
+        let text = partition_report(DemoRegion::Eu, &regions.into(), Some(Duration::from_secs(2)));
         let lines: Vec<&str> = text.lines().collect();
         assert!(
             lines[1].ends_with(
