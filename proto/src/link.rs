@@ -126,13 +126,6 @@ pub fn decode(bytes: &Bytes) -> Result<LinkRecord, LinkRecordError> {
     }
 }
 
-/// The length of the record at the start of `bytes`, if there can be one. For records that are
-/// stored one after the other.
-pub fn length_of(bytes: &[u8]) -> Option<usize> {
-    let length = u32::from_le_bytes(*bytes.get(4..)?.first_chunk()?) as usize;
-    ((HEAD_BYTES..=LINK_RECORD_BYTES).contains(&length) && length <= bytes.len()).then_some(length)
-}
-
 fn read_head(bytes: &[u8]) -> Result<LinkRecordHeader, DecodeError> {
     if !(HEAD_BYTES..=LINK_RECORD_BYTES).contains(&bytes.len()) {
         return Err(malformed("its length is invalid"));

@@ -81,7 +81,7 @@ pub trait VersionedCommand: Serialize + DeserializeOwned + Debug + Send + Sync +
 
 /// Splits a command's stored form into version and JSON, for any state machine. The version is 0 if
 /// there is none.
-pub fn split_version(text: &str) -> (u32, &str) {
+fn split_version(text: &str) -> (u32, &str) {
     let mut chars = text.chars();
     let version = chars.next().map_or(0, u32::from);
     (version, chars.as_str())

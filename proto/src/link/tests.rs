@@ -162,16 +162,6 @@ fn heartbeat_round_trips() {
 }
 
 #[test]
-fn concatenated_records_are_separated_by_their_lengths() {
-    let (entry, heartbeat) = (shipped(&rows()), heartbeat().encode());
-    let concatenated = [&entry[..], &heartbeat].concat();
-    assert_eq!(length_of(&concatenated), Some(entry.len()));
-    assert_eq!(length_of(&concatenated[entry.len()..]), Some(heartbeat.len()));
-    assert_eq!(length_of(&concatenated[..entry.len() - 1]), None);
-    assert_eq!(length_of(&[]), None);
-}
-
-#[test]
 fn closed_timestamp_without_elapsed_time_round_trips() {
     let mut heartbeat_without_time = heartbeat();
     heartbeat_without_time.closed_timestamps[0].elapsed_micros = None;

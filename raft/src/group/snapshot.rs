@@ -105,11 +105,6 @@ fn encode(header: &SnapshotHeader, body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Whether a file that begins with these bytes is a snapshot, valid or not.
-pub fn is_snapshot(bytes: &[u8]) -> bool {
-    bytes.starts_with(MAGIC)
-}
-
 /// Decodes a snapshot file into its header and its body.
 pub fn decode(bytes: &[u8]) -> Result<(SnapshotHeader, &[u8]), SnapshotFormatError> {
     let damaged = SnapshotFormatError::Damaged;

@@ -113,10 +113,3 @@ pub fn strip_header(bytes: &Bytes) -> Option<Bytes> {
 pub fn row_object_name(shard: u32, residency: u32, number: usize) -> String {
     format!("{ROWS}/{shard:05}-{residency:05}-{number:04}")
 }
-
-/// Parses the shard from the name of an object with rows.
-pub fn parse_shard(name: &str) -> Option<u32> {
-    let (folder, object) = name.rsplit_once('/')?;
-    let shard = object.split('-').next()?.parse().ok()?;
-    folder.ends_with(ROWS).then_some(shard)
-}
