@@ -12,10 +12,9 @@ use std::fmt;
 pub struct ClusterFormat(pub u16);
 
 impl ClusterFormat {
-    /// The format of nodes and metadata that name none.
-    pub const FIRST: Self = Self(1);
-    /// Adds reusable join tokens, gateways that leave, and the rotation of the authority.
-    pub const KUBERNETES: Self = Self(2);
+    /// Stands for metadata that names no format: the registry of a backup, or of a cluster that does not
+    /// exist yet. No node works in a cluster with this format.
+    const UNNAMED: Self = Self(1);
     /// Packs rows on disk, and hashes keys without their entity. No release wrote the formats before
     /// it, and there is no upgrade from them.
     pub const PACKED_ROWS: Self = Self(3);
@@ -25,15 +24,15 @@ impl ClusterFormat {
     /// their categories, the delay of loaded events, and backfills that replace earlier ones.
     pub const REPRODUCIBLE_TRAINING: Self = Self(5);
 
-    /// For `skip_serializing_if`: releases that read only the first format know no such field.
-    pub fn is_first(&self) -> bool {
-        *self == Self::FIRST
+    /// For `skip_serializing_if`: such metadata is stored without the field.
+    pub fn is_unnamed(&self) -> bool {
+        *self == Self::UNNAMED
     }
 }
 
 impl Default for ClusterFormat {
     fn default() -> Self {
-        Self::FIRST
+        Self::UNNAMED
     }
 }
 
@@ -44,7 +43,7 @@ impl fmt::Display for ClusterFormat {
 }
 
 /// The formats that a release can read and write.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FormatRange {
     pub oldest: ClusterFormat,
     pub newest: ClusterFormat,
@@ -80,7 +79,7 @@ impl FormatRange {
         if used > self.newest {
             return Err(FormatError::TooOld { newest: self.newest, used });
         }
-        if used < self.oldest && used < ClusterFormat::PACKED_ROWS {
+        if used < ClusterFormat::PACKED_ROWS {
             return Err(FormatError::Unreleased { used });
         }
         if used < self.oldest {

@@ -42,8 +42,15 @@ fn read_credentials(nodes: &SecuredTestNodes, node: usize) -> NodeCredentials {
 }
 
 fn write_credentials(nodes: &SecuredTestNodes, node: usize, credentials: &NodeCredentials) {
+    #[derive(serde::Serialize)]
+    struct Identity<'a> {
+        #[serde(flatten)]
+        credentials: &'a NodeCredentials,
+        key: String,
+    }
+    let identity = Identity { credentials, key: nodes.read_secret(node, "node.key") };
     let file = nodes.secret_path(node, "identity.json");
-    fs::write(file, serde_json::to_string(credentials).unwrap()).unwrap();
+    fs::write(file, serde_json::to_string(&identity).unwrap()).unwrap();
 }
 
 /// Returns credentials for the key of `node` that the authority of `authority_node` signed at the

@@ -178,23 +178,27 @@ impl Hello {
                 "the other side uses another wire version; run the same release on both nodes",
             ));
         }
-        let mut hello = Self {
+        // Later releases may append more fields.
+        Ok(Self {
             cluster: ClusterId(u128::from_le_bytes(reader.array()?)),
             node: NodeId(reader.u64()?),
             process_run: ProcessRunId(reader.u64()?),
             target: NodeId(reader.u64()?),
             class: TrafficClass::from_number(reader.u8()?)
                 .ok_or(reader.malformed("the traffic class is unknown"))?,
-            formats: FormatRange::default(),
-            used_format: None,
-        };
-        // A release that reads only the first format names none. Later ones may append more.
-        if !reader.rest().is_empty() {
-            let (oldest, newest) = (ClusterFormat(reader.u16()?), ClusterFormat(reader.u16()?));
-            hello.formats = FormatRange { oldest, newest };
-            hello.used_format = Some(ClusterFormat(reader.u16()?)).filter(|format| format.0 > 0);
+            formats: Self::decode_formats(&mut reader)?,
+            used_format: Some(ClusterFormat(reader.u16()?)).filter(|format| format.0 > 0),
+        })
+    }
+
+    fn decode_formats(reader: &mut ByteReader<'_>) -> Result<FormatRange, DecodeError> {
+        if reader.rest().is_empty() {
+            return Err(reader.malformed("the other side is older than the first release; run the same release on both nodes"));
         }
-        Ok(hello)
+        Ok(FormatRange {
+            oldest: ClusterFormat(reader.u16()?),
+            newest: ClusterFormat(reader.u16()?),
+        })
     }
 }
 
@@ -225,23 +229,24 @@ mod tests {
     }
 
     #[test]
-    fn hello_is_read_with_fewer_and_with_more_fields() {
-        let sent = hello(1, 2, 3, Some(2));
+    fn hello_is_read_with_more_fields_and_refused_without_formats() {
+        let sent = hello(1, 4, 5, Some(4));
         let bytes = sent.encode();
         assert_eq!(Hello::decode(&[&bytes[..], b"more"].concat()), Ok(sent));
-        assert_eq!(Hello::decode(&bytes[..bytes.len() - 6]), Ok(hello(1, 1, 1, None)));
+        let error = Hello::decode(&bytes[..bytes.len() - 6]).unwrap_err();
+        assert!(error.to_string().contains("older than the first release"), "{error}");
     }
 
     #[test]
     fn refusal_names_the_node_that_is_too_old_or_too_new() {
         let check =
             |caller: Hello, own: Hello| caller.check_formats(&own).map_err(|it| it.to_string());
-        assert_eq!(check(hello(1, 1, 2, None), hello(2, 2, 3, Some(2))), Ok(()));
-        assert_eq!(check(hello(1, 2, 3, Some(3)), hello(2, 2, 3, Some(2))), Ok(()));
+        assert_eq!(check(hello(1, 3, 4, None), hello(2, 4, 5, Some(4))), Ok(()));
+        assert_eq!(check(hello(1, 4, 5, Some(5)), hello(2, 4, 5, Some(4))), Ok(()));
         for (caller, own, node, fault) in [
-            (hello(1, 1, 2, Some(2)), hello(2, 2, 3, Some(3)), 1, "too old"),
-            (hello(1, 2, 3, Some(3)), hello(2, 1, 2, Some(2)), 2, "too old"),
-            (hello(1, 4, 5, None), hello(2, 3, 4, Some(3)), 1, "too new"),
+            (hello(1, 3, 4, Some(4)), hello(2, 4, 5, Some(5)), 1, "too old"),
+            (hello(1, 4, 5, Some(5)), hello(2, 3, 4, Some(4)), 2, "too old"),
+            (hello(1, 6, 7, None), hello(2, 5, 6, Some(5)), 1, "too new"),
         ] {
             let reason = check(caller, own).unwrap_err();
             assert!(reason.contains(&format!("node {} is {fault}", NodeId(node))), "{reason}");

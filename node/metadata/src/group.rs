@@ -20,6 +20,7 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use peer::{Handler, Mesh, PeerHandlerError};
 use proto::{
+    format::FormatRange,
     id::{NodeId, Revision},
     state_machine::{StateMachine, VersionedCommand as _},
 };
@@ -170,7 +171,8 @@ impl<S: StateMachine> MetadataGroup<S> {
     ) -> Result<AppliedCommand<S::Outcome>, ProposeError> {
         // A node that cannot read a committed command has to stop.
         let required = command.required_format();
-        if required > self.0.mesh.local_node().cluster.format().unwrap_or_default() {
+        let used = self.0.mesh.local_node().cluster.format();
+        if required > used.unwrap_or(FormatRange::SUPPORTED.oldest) {
             return Err(ProposeError::NeedsFormat(required));
         }
         let deadline = Instant::now() + timeout;

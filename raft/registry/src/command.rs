@@ -4,7 +4,7 @@
 //! added, with a higher `VERSION`. A node stops at a command whose version it does not know.
 
 use super::{
-    access::{AccessToken, ClusterSecurity, JoinedNode, RotationChange, TokenPurpose},
+    access::{AccessToken, ClusterSecurity, JoinedNode, RotationChange},
     definition::DefinitionFile,
     generation::GenerationChange,
     plan::RegistryPlan,
@@ -64,7 +64,7 @@ pub enum RegistryRequest {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         security: Option<ClusterSecurity>,
         /// Since version 11.
-        #[serde(default, skip_serializing_if = "ClusterFormat::is_first")]
+        #[serde(default, skip_serializing_if = "ClusterFormat::is_unnamed")]
         format: ClusterFormat,
     },
     /// Applies definition files. The plan is made again, for the present revision.
@@ -282,15 +282,15 @@ impl state_machine::VersionedCommand for RegistryCommand {
 
     fn required_format(&self) -> ClusterFormat {
         match &self.request {
-            RegistryRequest::RotateAuthority { .. }
-            | RegistryRequest::CreateToken {
-                token: AccessToken { purpose: TokenPurpose::JoinMany(_), .. },
-            } => ClusterFormat::KUBERNETES,
             RegistryRequest::Apply { definitions, .. }
             | RegistryRequest::ReviewProposal {
                 decision: ReviewDecision::Approve { definitions, .. },
                 ..
-            } => definitions.iter().map(format_of_definitions).max().unwrap_or_default(),
+            } => definitions
+                .iter()
+                .map(format_of_definitions)
+                .max()
+                .unwrap_or(ClusterFormat::PACKED_ROWS),
             RegistryRequest::Restore { registry, .. } => format_of_backup(registry),
             RegistryRequest::RecordEventLoad { known_after_micros: Some(_), .. }
             | RegistryRequest::RecordReplacedBackfill { .. } => {
@@ -299,7 +299,7 @@ impl state_machine::VersionedCommand for RegistryCommand {
             RegistryRequest::RecordEventLoad { .. } | RegistryRequest::RecordWindowBuild { .. } => {
                 ClusterFormat::AGGREGATES
             }
-            _ => ClusterFormat::FIRST,
+            _ => ClusterFormat::PACKED_ROWS,
         }
     }
 
@@ -309,13 +309,7 @@ impl state_machine::VersionedCommand for RegistryCommand {
             | RegistryRequest::RaiseFormat { format } => format,
             _ => self.required_format(),
         };
-        if format >= ClusterFormat::REPRODUCIBLE_TRAINING {
-            Self::VERSION
-        } else if format.is_first() {
-            10
-        } else {
-            11
-        }
+        if format >= ClusterFormat::REPRODUCIBLE_TRAINING { Self::VERSION } else { 11 }
     }
 }
 
@@ -325,7 +319,7 @@ fn format_of_definitions(file: &DefinitionFile) -> ClusterFormat {
     } else if file.views.iter().any(|view| view.events.is_some()) {
         ClusterFormat::AGGREGATES
     } else {
-        ClusterFormat::FIRST
+        ClusterFormat::PACKED_ROWS
     }
 }
 
@@ -342,6 +336,6 @@ pub fn format_of_backup(registry: &Registry) -> ClusterFormat {
     } else if aggregations().next().is_some() {
         ClusterFormat::AGGREGATES
     } else {
-        ClusterFormat::FIRST
+        ClusterFormat::PACKED_ROWS
     }
 }

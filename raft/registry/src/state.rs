@@ -75,7 +75,7 @@ pub struct Registry {
     /// The settings that were fixed when the cluster was created; `None` before that.
     pub cluster_settings: Option<Arc<ClusterSettings>>,
     /// The format that all nodes write.
-    #[serde(default, skip_serializing_if = "ClusterFormat::is_first")]
+    #[serde(default, skip_serializing_if = "ClusterFormat::is_unnamed")]
     pub format: ClusterFormat,
     /// The next free ids. Ids are never reused.
     pub next_ids: NextIds,

@@ -38,7 +38,7 @@ struct RegistryHeader {
     restore_progress: Option<Arc<RestoreProgress>>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     removed_nodes: BTreeSet<NodeId>,
-    #[serde(default, skip_serializing_if = "ClusterFormat::is_first")]
+    #[serde(default, skip_serializing_if = "ClusterFormat::is_unnamed")]
     format: ClusterFormat,
     #[serde(default, skip_serializing_if = "AuthorityRotation::is_unused")]
     rotation: AuthorityRotation,

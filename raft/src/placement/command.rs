@@ -262,14 +262,10 @@ impl state_machine::VersionedCommand for PlacementCommand {
     const VERSION: u8 = 6;
 
     fn required_format(&self) -> ClusterFormat {
-        match self {
-            Self::Once { command, .. } => command.required_format(),
-            Self::Deregister { .. } => ClusterFormat::KUBERNETES,
-            _ => ClusterFormat::FIRST,
-        }
+        ClusterFormat::PACKED_ROWS
     }
 
     fn version(&self) -> u8 {
-        if self.required_format().is_first() { 5 } else { Self::VERSION }
+        Self::VERSION
     }
 }

@@ -68,8 +68,7 @@ struct StoredIdentity<'a> {
 /// Read by itself, because serde cannot read the cluster's id from a flattened struct.
 #[derive(Deserialize)]
 struct StoredKey {
-    /// Releases of the first format did not write it.
-    key: Option<String>,
+    key: String,
 }
 
 impl NodeIdentity {
@@ -77,14 +76,14 @@ impl NodeIdentity {
     /// cluster yet.
     pub fn load(storage: &dyn SecretStore) -> Result<Option<Self>, CredentialsError> {
         let read = |name| storage.secret(name).map_err(credentials_error("read a secret"));
-        let (Some(first_key), Some(stored)) = (read(KEY)?, read(IDENTITY)?) else {
+        let Some(stored) = read(IDENTITY)? else {
             return Ok(None);
         };
         let parsed = serde_json::from_str(&stored)
             .and_then(|credentials| Ok((credentials, serde_json::from_str(&stored)?)));
         let (credentials, StoredKey { key }) =
             parsed.map_err(credentials_error("read the node's credentials"))?;
-        Ok(Some(Self { key: key.unwrap_or(first_key), credentials }))
+        Ok(Some(Self { key, credentials }))
     }
 
     /// Saves new credentials with the key that they were issued for.
