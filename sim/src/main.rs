@@ -156,6 +156,7 @@ enum ReplicationBugArgument {
     OldEpochAckCounts,
     WipedDiskKeepsStoreId,
     SegmentsAreNotListed,
+    SyncedWritesAreLost,
     IndexBeforeCommit,
     ArchivePositionNotChecked,
     BatchPublishedAgain,
@@ -184,6 +185,7 @@ impl ReplicationBugArgument {
                 RegionInjectedBug::Replication(InjectedBug::OldEpochAckCounts)
             }
             Self::WipedDiskKeepsStoreId => RegionInjectedBug::WipedDiskKeepsStoreId,
+            Self::SyncedWritesAreLost => RegionInjectedBug::SyncedWritesAreLost,
             Self::SegmentsAreNotListed => RegionInjectedBug::SegmentsAreNotListed,
             Self::ArchivePositionNotChecked => {
                 RegionInjectedBug::Replication(InjectedBug::ArchivePositionNotChecked)

@@ -16,6 +16,7 @@ mod disks;
 mod fault_generator;
 mod fault_triggers;
 mod faults;
+mod lying_disks;
 mod operator;
 mod scenario_driver;
 mod scripted_scenarios;
@@ -69,6 +70,8 @@ pub enum RegionInjectedBug {
     WipedDiskKeepsStoreId,
     /// No manifest tells a log that segments are missing.
     SegmentsAreNotListed,
+    /// All disks report writes as synced, and lose them when the power fails after the load.
+    SyncedWritesAreLost,
 }
 
 /// A simulation of one region.
@@ -146,6 +149,9 @@ impl RegionScenario {
 
     /// Generates the faults of this scenario without running it.
     pub fn faults(&self) -> RegionFaults {
+        if self.injected_bug == Some(RegionInjectedBug::SyncedWritesAreLost) {
+            return lying_disks::plan_faults(&self.times());
+        }
         match self.durability {
             Durability::Fsync => {
                 fault_generator::generate(self.seed, &self.times(), self.fault_scenario)
@@ -169,7 +175,7 @@ impl RegionScenario {
                 RegionInjectedBug::WipedDiskKeepsStoreId | RegionInjectedBug::SegmentsAreNotListed,
             ) => BugInjection::with(InjectedBug::RestartedLogIsTrusted),
             Some(RegionInjectedBug::Replication(bug)) => BugInjection::with(bug),
-            None => BugInjection::NONE,
+            Some(RegionInjectedBug::SyncedWritesAreLost) | None => BugInjection::NONE,
         }
     }
 
@@ -370,6 +376,10 @@ impl SimulatedRegion {
         node_log: &NodeLog,
         driver: &ScenarioDriver,
     ) {
+        if self.scenario.injected_bug == Some(RegionInjectedBug::SyncedWritesAreLost) {
+            let client = lying_disks::lose_writes(self.machines.clone(), self.scenario.times());
+            simulation.add_client("lying-disks", client);
+        }
         let Some(fault) = self.planned_faults.volume_fault else {
             return;
         };
@@ -486,7 +496,11 @@ impl SimulatedRegion {
     fn disk_loss_kind(&self, without_bug: DiskLossKind) -> DiskLossKind {
         match self.scenario.injected_bug {
             Some(RegionInjectedBug::WipedDiskKeepsStoreId) => DiskLossKind::StoreButNotItsId,
-            Some(RegionInjectedBug::Replication(_) | RegionInjectedBug::SegmentsAreNotListed)
+            Some(
+                RegionInjectedBug::Replication(_)
+                | RegionInjectedBug::SegmentsAreNotListed
+                | RegionInjectedBug::SyncedWritesAreLost,
+            )
             | None => without_bug,
         }
     }

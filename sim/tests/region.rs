@@ -7,8 +7,11 @@
 //! runs. `ATOLL_SIM_SEEDS` sets the number of seeds.
 
 use crate::programs::{failure_dir, start_sim, wait_for_output};
-use sim::region::{self, RareStateCounts, RegionScenario, coverage};
-use std::process::Child;
+use sim::{
+    checker::Invariant,
+    region::{self, RareStateCounts, RegionInjectedBug, RegionScenario, coverage},
+};
+use std::{collections::BTreeSet, process::Child, time::Duration};
 
 /// The default number of seeds.
 const SEEDS: u64 = 50;
@@ -40,11 +43,25 @@ const INJECTED_BUGS: [(&str, &str, u64); 10] = [
 /// The number of seeds per scripted scenario that run without an injected bug.
 const SEEDS_WITHOUT_BUG: u64 = 2;
 
+fn short_scenario(seed: u64) -> RegionScenario {
+    RegionScenario { load_duration: Duration::from_secs(8), ..RegionScenario::from_seed(seed) }
+}
+
+/// The short form of the next test.
+#[test]
+fn first_seed_has_a_repeatable_trace() {
+    let [first, repeated] = [1, 1].map(|seed| {
+        region::run(&short_scenario(seed)).unwrap_or_else(|error| panic!("{error}")).hash
+    });
+    assert_eq!(first, repeated);
+}
+
 #[test]
 fn equal_seeds_have_equal_traces() {
     let scenario_name = "promise-of-old-epoch".parse();
     let scripted_scenario =
         RegionScenario::with_scenario(1, scenario_name.expect("a scripted scenario has this name"));
+    let mut hashes = BTreeSet::new();
     for scenario in [RegionScenario::from_seed(1), RegionScenario::from_seed(5), scripted_scenario]
     {
         let run = || region::run(&scenario).unwrap_or_else(|error| panic!("{error}"));
@@ -56,6 +73,7 @@ fn equal_seeds_have_equal_traces() {
             .zip(second.history.entries())
             .find(|(first, second)| first != second);
         assert_eq!(first.hash, second.hash, "{scenario:?} differs at {difference:#?}");
+        assert!(hashes.insert(first.hash), "{scenario:?} has the trace of another scenario");
     }
 }
 
@@ -166,4 +184,14 @@ fn every_injected_bug_is_detected() {
     for ((bug, ..), text) in INJECTED_BUGS.iter().zip(run_processes(&runs)) {
         println!("{bug}: {text}");
     }
+}
+
+#[test]
+fn checker_detects_disks_that_lose_synced_data() {
+    let scenario = RegionScenario {
+        injected_bug: Some(RegionInjectedBug::SyncedWritesAreLost),
+        ..short_scenario(1)
+    };
+    let report = region::run(&scenario).unwrap_or_else(|error| panic!("{error}")).report;
+    assert!(report.violates(Invariant::NoLostWrites), "{report}");
 }

@@ -152,7 +152,13 @@ const LONG_TESTS: TestList = &[
     (
         "sim::simulations",
         "region",
-        &["equal_seeds", "every_injected_bug", "no_scripted_scenario_violates", "no_seed_violates"],
+        &[
+            "checker_detects",
+            "equal_seeds",
+            "every_injected_bug",
+            "no_scripted_scenario_violates",
+            "no_seed_violates",
+        ],
     ),
     (
         "sim::simulations",

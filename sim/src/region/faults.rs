@@ -55,7 +55,7 @@ pub struct FaultTrigger {
 }
 
 /// The faults of one run.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RegionFaults {
     /// The faults of hosts, links and clocks.
     pub schedule: FaultSchedule,
