@@ -3,13 +3,9 @@
 //!
 //! [`HostFault`] and [`VolumeFaultKind`] name the faults. The simulation injects them into simulated
 //! hosts, and `chaos` into real processes.
-//!
-//! The budget of a schedule limits how many faults are active at once, because acknowledged writes
-//! could be lost beyond it, and the checker could not require them any more. At the end of a
-//! schedule all faults are healed.
 
-mod generator;
+mod power_loss;
 mod schedule;
 
-pub use generator::{FaultBudget, PowerLoss, generate};
+pub use power_loss::PowerLoss;
 pub use schedule::{FaultSchedule, Host, HostFault, ScheduledFault, VolumeFaultKind};

@@ -2,12 +2,12 @@
 //!
 //! These modules also test real processes: [`history`] records the calls of clients, [`checker`]
 //! reports which guarantees a history violates, [`workload`] generates requests, [`client`] sends
-//! them, [`conflicts`] writes the same rows in several regions and [`faults`] generates fault
+//! them, [`conflicts`] writes the same rows in several regions and [`faults`] describes fault
 //! schedules.
 //!
 //! These modules run simulated nodes under one seed: [`entropy`] replaces the kernel's randomness
 //! and clocks for a thread, [`run`] runs each simulation on its own thread, [`simulation`] has the
-//! hosts and the network, [`one_node`] simulates one node, [`region`] a region of three nodes,
+//! hosts and the network, [`region`] simulates a region of three nodes,
 //! [`regions`] a cluster of three regions and [`scale`] a large one.
 //!
 //! Decisions about replication, reads and writes are made by production code only, never by this
@@ -34,9 +34,8 @@ pub mod simulation;
 mod outcome;
 mod shared_history;
 
-pub use outcome::{RunError, RunOutcome, StopCause};
+pub use outcome::{RunError, StopCause};
 
-pub mod one_node;
 pub mod region;
 pub mod regions;
 pub mod scale;

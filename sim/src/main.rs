@@ -7,7 +7,6 @@ use peer::TrafficClass;
 use proto::injected_bug::InjectedBug;
 use sim::{
     history::HistoryEvent,
-    one_node,
     region::{self, RareStateCounts, RegionInjectedBug, RegionOutcome, RunError},
     regions,
     scale::{self, ScaleOutcome, ScaleScenario},
@@ -15,7 +14,6 @@ use sim::{
 };
 use std::{
     collections::BTreeSet,
-    io::Write as _,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -29,21 +27,8 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum SimulationCommand {
-    /// Simulates one node with its gateway under crashes, power losses, pauses and network
-    /// partitions.
-    OneNode {
-        /// The seed that decides every event.
-        #[arg(long)]
-        seed: u64,
-        /// Simulated seconds of load.
-        #[arg(long, default_value_t = 12)]
-        seconds: u64,
-        /// Directory to write the recorded history to.
-        #[arg(long)]
-        output: Option<PathBuf>,
-    },
-    /// Simulates a region of three nodes with their gateways. In addition, disks are lost, clocks
-    /// are wrong, and nodes are partitioned from each other.
+    /// Simulates a region of three nodes with their gateways under crashes, power losses, pauses,
+    /// network partitions, lost disks and wrong clocks.
     Region(RegionArguments),
     /// Simulates three regions that write the same rows while nodes, links and clocks fail.
     Regions(RegionsArguments),
@@ -260,9 +245,6 @@ impl LinkBugArgument {
 
 fn main() -> Result<()> {
     match Arguments::parse().command {
-        SimulationCommand::OneNode { seed, seconds, output } => {
-            run_one_node(seed, seconds, output.as_deref())
-        }
         SimulationCommand::Region(arguments) => run_region_seeds(&arguments),
         SimulationCommand::Regions(arguments) => run_multi_region_seeds(&arguments),
         SimulationCommand::Scale { seed, nodes, shards } => compare_sizes(seed, &nodes, shards),
@@ -299,25 +281,6 @@ fn compare_sizes(seed: u64, sizes: &[usize], shards: u16) -> Result<()> {
         format!("{:.1}", traffic.map_or(0, |traffic| traffic.bytes) as f64 / 1e6)
     });
     print_row("seconds to fill a new node", &|outcome, _| seconds(outcome.rebalance));
-    Ok(())
-}
-
-fn run_one_node(seed: u64, seconds: u64, history_dir: Option<&Path>) -> Result<()> {
-    let scenario = one_node::OneNodeScenario {
-        load_duration: Duration::from_secs(seconds),
-        ..one_node::OneNodeScenario::from_seed(seed)
-    };
-    let outcome = one_node::run(&scenario)?;
-    let mut out = std::io::stdout().lock();
-    writeln!(out, "trace {}", outcome.hash)?;
-    writeln!(out, "{:?}", outcome.coverage)?;
-    write!(out, "{}", outcome.report)?;
-    if let Some(folder) = history_dir {
-        writeln!(out, "history {}", outcome.write_history(folder, "one-node")?.display())?;
-    }
-    if !outcome.report.is_clean() {
-        bail!("seed {seed} violates guarantees; its faults were\n{}", outcome.schedule);
-    }
     Ok(())
 }
 
@@ -495,7 +458,7 @@ fn write_run_files(
 ) -> Result<()> {
     write_node_log(folder, &format!("region-{seed}"), lines)?;
     if let Some(outcome) = outcome {
-        outcome.write_history(folder, "region")?;
+        outcome.write_history(folder)?;
     }
     Ok(())
 }

@@ -6,6 +6,7 @@ use crate::{
     checker::{self, CheckerReport},
     faults::FaultSchedule,
     history::History,
+    region::RareStateCounts,
     simulation::{RunTrace, SimulationError, TraceHash},
 };
 use std::{
@@ -15,9 +16,9 @@ use std::{
     time::Duration,
 };
 
-/// A run that finished. `S` counts the rare states that it reached.
+/// A run that finished.
 #[derive(Debug, Clone)]
-pub struct RunOutcome<S> {
+pub struct RegionOutcome {
     pub seed: u64,
     /// The hash of everything that clients sent and received, with times in microseconds, of all
     /// faults, and of the other events of the history.
@@ -28,16 +29,16 @@ pub struct RunOutcome<S> {
     /// The faults that were injected.
     pub schedule: FaultSchedule,
     /// How often the run reached each rare state.
-    pub coverage: S,
+    pub coverage: RareStateCounts,
 }
 
-impl<S> RunOutcome<S> {
+impl RegionOutcome {
     /// Checks the history of a run.
     pub(crate) fn from_history(
         trace: &RunTrace,
         history: History,
         schedule: FaultSchedule,
-        coverage: S,
+        coverage: RareStateCounts,
     ) -> Result<Self, RunError> {
         let seed = history.header().seed;
         let report =
@@ -50,10 +51,9 @@ impl<S> RunOutcome<S> {
     }
 
     /// Writes the history into `folder`, so that it can be checked again later. Returns the path.
-    /// `kind` is the first part of the file name.
-    pub fn write_history(&self, folder: &Path, kind: &str) -> io::Result<PathBuf> {
+    pub fn write_history(&self, folder: &Path) -> io::Result<PathBuf> {
         std::fs::create_dir_all(folder)?;
-        let path = folder.join(format!("{kind}-{}.jsonl", self.seed));
+        let path = folder.join(format!("region-{}.jsonl", self.seed));
         let mut out = BufWriter::new(File::create(&path)?);
         self.history.write_jsonl(&mut out)?;
         out.flush()?;

@@ -24,14 +24,13 @@ mod sequential_faults;
 mod status;
 mod volume_faults;
 
-pub use crate::outcome::RunError;
+pub use crate::outcome::{RegionOutcome, RunError};
 pub use coverage::RareStateCounts;
 pub use operator::{IN_SYNC_TIMEOUT, RESPONSE_TIMEOUT};
 
 use crate::{
     faults::{Host, HostFault, VolumeFaultKind},
     history::{History, HistoryEvent, HistoryTime},
-    outcome,
     random::Random,
     run,
     shared_history::{SCHEMA, SharedHistory},
@@ -57,9 +56,6 @@ use scenario_driver::ScenarioDriver;
 use scripted_scenarios::ScriptedScenario;
 use std::{cell::RefCell, rc::Rc, sync::Arc, time::Duration};
 use volume_faults::{COPY_HOST, VolumeFaultContext};
-
-/// The outcome of a run.
-pub type RegionOutcome = outcome::RunOutcome<RareStateCounts>;
 
 /// A bug that a test injects to check that the simulation detects it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,9 +2,7 @@
 //!
 //! They are modules of one program, because each further program is compiled and linked separately.
 
-mod echo_simulation;
 mod histories;
-mod one_node;
 mod programs;
 mod region;
 mod regions;

@@ -146,9 +146,7 @@ const LONG_TESTS: TestList = &[
         &["no_entry_is_skipped", "rows_are_merged_before", "timestamps_are_closed_before"],
     ),
     ("replication::protocols", "model", &["acknowledgement_of_old_epoch", "no_claim_is_wrong"]),
-    ("sim::simulations", "echo_simulation", &["equal_seeds"]),
     ("sim::simulations", "histories", &["histories_of_a_correct_cluster_pass"]),
-    ("sim::simulations", "one_node", &["checker_detects", "no_seed_violates"]),
     (
         "sim::simulations",
         "region",

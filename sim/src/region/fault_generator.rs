@@ -3,7 +3,7 @@
 //! for the complete run. In all seeds, wall clocks are wrong and jump, and hosts crash after the
 //! load, often because of a power loss during a write.
 //!
-//! Unlike [`crate::faults::generate`], this generator does not limit how many hosts are down,
+//! This generator does not limit how many hosts are down,
 //! because synced data survives any number of crashes. Only the loss of a disk is critical, so the
 //! operator checks just before it whether other nodes have all data. All faults except the final
 //! crashes end before the load does.

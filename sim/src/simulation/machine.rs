@@ -25,9 +25,6 @@ use std::{
 use store::disk::{Disk, DiskFault, FaultDisk};
 use tokio::time::{Instant, sleep_until};
 
-/// Wraps the disk of a node.
-pub type DiskWrapper = Arc<dyn Fn(Arc<dyn Disk>) -> Arc<dyn Disk> + Send + Sync>;
-
 /// What a machine loses when its disk is lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskLossKind {
@@ -48,7 +45,6 @@ pub type HostResult = Result<(), Box<dyn std::error::Error>>;
 pub struct SimulatedMachine {
     disk: FaultDisk,
     unsynced: UnsyncedWriteMap,
-    disk_wrapper: Option<DiskWrapper>,
     identity: Arc<Mutex<MachineIdentity>>,
     has_power_loss: Arc<AtomicBool>,
 }
@@ -73,17 +69,9 @@ impl SimulatedMachine {
         Self {
             disk,
             unsynced: UnsyncedWriteMap::default(),
-            disk_wrapper: None,
             identity: Arc::default(),
             has_power_loss: Arc::default(),
         }
-    }
-
-    /// Puts a wrapper between the node and its disk.
-    #[must_use]
-    pub fn with_disk_wrapper(mut self, disk_wrapper: DiskWrapper) -> Self {
-        self.disk_wrapper = Some(disk_wrapper);
-        self
     }
 
     /// The cluster that the node joined, if it has joined one.
@@ -256,11 +244,7 @@ impl NodeStorage for SimulatedMachine {
     fn disk(&self) -> io::Result<Arc<dyn Disk>> {
         let tracked_disk =
             WriteTrackingDisk::new(Arc::new(self.disk.clone()), self.unsynced.clone());
-        let disk: Arc<dyn Disk> = Arc::new(tracked_disk);
-        Ok(match &self.disk_wrapper {
-            Some(wrap_disk) => wrap_disk(disk),
-            None => disk,
-        })
+        Ok(Arc::new(tracked_disk))
     }
 
     fn record_removal(&self) -> Result<(), DataDirError> {

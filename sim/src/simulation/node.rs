@@ -131,17 +131,6 @@ pub async fn run_in_region(
     run_until_crash(machine, started).await
 }
 
-/// Runs a single node until its host crashes. If the node stops itself while its machine loses
-/// power, the host waits for the crash. If the node stops itself at any other time, the run fails.
-pub async fn run_single(
-    machine: SimulatedMachine,
-    components: Components,
-) -> Result<(), Box<dyn std::error::Error>> {
-    let (settings, config) = single_node_config();
-    let started = node::start_single(settings, config, components).await;
-    run_until_crash(machine, started).await
-}
-
 /// A guarantee is violated in a way that no client's history shows.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeViolationError {
@@ -152,6 +141,8 @@ pub enum NodeViolationError {
     SecondProcess,
 }
 
+/// If the node stops itself while its machine loses power, the host waits for the crash. If the node
+/// stops itself at any other time, the run fails.
 async fn run_until_crash(
     machine: SimulatedMachine,
     started: Result<RunningNode, StartError>,

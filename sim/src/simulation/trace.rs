@@ -29,16 +29,7 @@ impl fmt::Display for TraceHash {
 pub struct RunTrace(Arc<Mutex<Vec<String>>>);
 
 impl RunTrace {
-    /// Adds an event of the host that is currently running.
-    ///
-    /// # Panics
-    /// If no host of a simulation is running.
-    pub fn add_event(&self, what: impl fmt::Display) {
-        let at = turmoil::sim_elapsed().expect("only running hosts record events here");
-        self.add_event_at(at, what);
-    }
-
-    /// Adds an event with its time. This also works outside of a host.
+    /// Adds an event with its time.
     pub fn add_event_at(&self, at: Duration, event: impl fmt::Display) {
         let line = format!("{} {event}", at.as_micros());
         self.0.lock().unwrap_or_else(PoisonError::into_inner).push(line);
