@@ -10,7 +10,7 @@ use clap::ValueEnum;
 use comfy_table::{Table, presets};
 use indicatif::{ProgressBar, ProgressStyle};
 use prost::Name;
-use serde_json::Value as Json;
+use serde::Serialize;
 use std::io::{self, IsTerminal as _, Write as _};
 
 /// How results are printed.
@@ -40,12 +40,12 @@ impl Output {
     }
 
     /// Prints a result as text or as one JSON document.
-    pub fn print_result(
+    pub fn print_result<T: Serialize>(
         self,
         text: impl FnOnce() -> String,
-        json: impl FnOnce() -> Json,
+        json: impl FnOnce() -> T,
     ) -> io::Result<()> {
-        if self.is_json() { print(&json().to_string()) } else { print(&text()) }
+        if self.is_json() { print_json(&json()) } else { print(&text()) }
     }
 
     /// Prints the response to an administrative call as text, or as the JSON that HTTP returns for it.
@@ -61,12 +61,12 @@ impl Output {
     pub fn print_records(
         self,
         table: impl FnOnce() -> String,
-        records: impl IntoIterator<Item = Json>,
+        records: impl IntoIterator<Item = impl Serialize>,
     ) -> io::Result<()> {
         if !self.is_json() {
             return print(&table());
         }
-        records.into_iter().try_for_each(|record| print(&record.to_string()))
+        records.into_iter().try_for_each(|record| print_json(&record))
     }
 
     /// Prints a note on standard error, unless `--quiet` is set.
@@ -75,6 +75,11 @@ impl Output {
             eprintln!("{text}");
         }
     }
+}
+
+/// Prints one line of JSON. The detour through a value sorts the fields by name.
+fn print_json(document: &impl Serialize) -> io::Result<()> {
+    print(&serde_json::to_value(document)?.to_string())
 }
 
 /// Prints on standard output. A closed pipe is no failure, as in `atoll shards | head`.

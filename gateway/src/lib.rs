@@ -24,3 +24,4 @@ mod body_time_limit;
 pub mod grpc;
 pub mod http;
 pub mod local_client;
+mod message_json;

@@ -6,7 +6,6 @@ use crate::output::{format_staleness, format_staleness_by_origin, format_table};
 use clap::Args;
 use client::calls::COMMAND_DEADLINE;
 use gateway::cluster::lag_json::{LagJson, describe_blocked_streams};
-use serde_json::Value as Json;
 use wire::v1::{LagRequest, LagResponse, NodeLag, OriginLag, OutboxLag};
 
 /// The arguments of `atoll lag`.
@@ -18,7 +17,7 @@ pub struct LagArguments {
 
 pub async fn run(context: &CommandContext) -> anyhow::Result<()> {
     let lag = context.gateways.lag(LagRequest {}, COMMAND_DEADLINE).await?;
-    context.output.print_result(|| format_lag(&lag), || to_json(&lag))?;
+    context.output.print_result(|| format_lag(&lag), || LagJson::from_response(&lag))?;
     Ok(())
 }
 
@@ -92,11 +91,6 @@ fn node_row(node: &NodeLag) -> [String; 2] {
     [node.node.clone(), staleness]
 }
 
-fn to_json(lag: &LagResponse) -> Json {
-    serde_json::to_value(LagJson::from_response(lag))
-        .expect("a lag report has only strings and numbers")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -165,8 +159,8 @@ mod tests {
         ] {
             assert!(lines.iter().any(|line| line == expected), "{expected}\n{text}");
         }
-        let json = to_json(&lag());
-        assert_eq!(json["origins"]["us"], Json::Null);
+        let json = serde_json::json!(LagJson::from_response(&lag()));
+        assert_eq!(json["origins"]["us"], serde_json::Value::Null);
         assert_eq!(json["links"]["us"]["shards"]["blocked"], 2);
     }
 

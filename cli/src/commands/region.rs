@@ -8,7 +8,6 @@ use crate::output::{confirm_cluster_name, format_table};
 use clap::{Args, Subcommand};
 use client::calls::{CHANGE_DEADLINE, COMMAND_DEADLINE};
 use gateway::cluster::json::RegionWithGatewaysJson;
-use serde_json::Value as Json;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use wire::v1::{
@@ -107,7 +106,7 @@ async fn list(context: &CommandContext) -> anyhow::Result<()> {
         ["region", "state", "copies", "nodes", "shards", "global voters", "gateways", "waits for"];
     context.output.print_records(
         || format_table(header, response.regions.iter().map(format_row)),
-        response.regions.iter().map(to_json),
+        response.regions.iter().map(RegionWithGatewaysJson::from_status),
     )?;
     Ok(())
 }
@@ -313,11 +312,6 @@ fn format_state(region: &RegionStatus) -> String {
     format!("{}{target}{reason_suffix}", region.state)
 }
 
-fn to_json(region: &RegionStatus) -> Json {
-    serde_json::to_value(RegionWithGatewaysJson::from_status(region))
-        .expect("a region status has only strings and numbers")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -341,7 +335,10 @@ mod tests {
         assert_eq!(format_row(&region)[1], "active");
         assert_eq!(format_row(&region)[4], "19 of 20 have a primary");
         assert_eq!(format_row(&region)[6], "eu-1:6570 eu-2:6570 (unreachable)");
-        assert_eq!(to_json(&region)["gateways"][0]["region"], "eu");
+        assert_eq!(
+            serde_json::json!(RegionWithGatewaysJson::from_status(&region))["gateways"][0]["region"],
+            "eu"
+        );
         region.shards = 0;
         assert_eq!(format_row(&region)[4], "unknown");
     }

@@ -5,7 +5,6 @@ use crate::output::format_table;
 use clap::Args;
 use client::calls::COMMAND_DEADLINE;
 use gateway::cluster::json;
-use serde_json::Value as Json;
 use wire::v1::{ReplicaStatus, ShardStatus, ShardsRequest};
 
 /// The arguments of `atoll shards`.
@@ -28,7 +27,7 @@ pub async fn run(context: &CommandContext, arguments: ShardsArguments) -> anyhow
             let map = format_table(header, response.shards.iter().map(format_row));
             format!("{map}\n\nrevision {}", response.revision)
         },
-        response.shards.iter().map(to_json),
+        response.shards.iter().map(json::ShardStatusJson::from_status),
     )?;
     Ok(())
 }
@@ -54,11 +53,6 @@ fn format_position(known: Option<u64>) -> String {
     known.map_or_else(|| "?".to_owned(), |position| position.to_string())
 }
 
-fn to_json(shard: &ShardStatus) -> Json {
-    serde_json::to_value(json::ShardStatusJson::from_status(shard))
-        .expect("a shard status has only strings and numbers")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -75,6 +69,9 @@ mod tests {
         assert_eq!(format_row(&shard)[1], "none");
         assert_eq!(format_row(&shard)[5], "eu-2 joining at 7 (not in sync)");
         assert_eq!(format_row(&shard)[4], "?");
-        assert_eq!(to_json(&shard)["primary"], Json::Null);
+        assert_eq!(
+            serde_json::json!(json::ShardStatusJson::from_status(&shard))["primary"],
+            serde_json::Value::Null
+        );
     }
 }

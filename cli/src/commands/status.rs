@@ -5,7 +5,6 @@ use crate::output::format_table;
 use clap::Args;
 use client::calls::COMMAND_DEADLINE;
 use gateway::cluster::json;
-use serde_json::Value as Json;
 use wire::v1::{
     GroupStatus, ListWorkersRequest, ListWorkersResponse, NodeStatus, ReplicaMove, StatusRequest,
     StatusResponse, ViewFreshness, WorkerStatus,
@@ -29,7 +28,10 @@ pub async fn run(context: &CommandContext, arguments: &StatusArguments) -> anyho
         return Ok(context.output.print_response(&response, format_workers)?);
     }
     let status = context.gateways.status(StatusRequest {}, COMMAND_DEADLINE).await?;
-    context.output.print_result(|| format_status(&status), || to_json(&status))?;
+    context.output.print_result(
+        || format_status(&status),
+        || json::ClusterStatusJson::from_response(&status),
+    )?;
     Ok(())
 }
 
@@ -203,11 +205,6 @@ pub fn format_bytes(count: u64) -> String {
     }
 }
 
-fn to_json(status: &StatusResponse) -> Json {
-    serde_json::to_value(json::ClusterStatusJson::from_response(status))
-        .expect("a cluster status has only strings and numbers")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -231,7 +228,10 @@ mod tests {
         assert!(text.contains("64 shards: 0 without a primary, 3 under-replicated"), "{text}");
         assert!(text.contains("1.5 GiB"), "{text}");
         assert!(text.ends_with("! region eu has 2 voters"), "{text}");
-        assert_eq!(to_json(&status)["groups"][0]["leader"], Json::Null);
+        assert_eq!(
+            serde_json::json!(json::ClusterStatusJson::from_response(&status))["groups"][0]["leader"],
+            serde_json::Value::Null
+        );
     }
 
     #[test]
@@ -249,6 +249,9 @@ mod tests {
         replica_move.stage = "log".to_owned();
         assert_eq!(format_progress(&replica_move), "log at ? of 9");
         let status = StatusResponse { moves: vec![replica_move], ..Default::default() };
-        assert_eq!(to_json(&status)["moves"][0]["from_drained_node"], Json::Null);
+        assert_eq!(
+            serde_json::json!(json::ClusterStatusJson::from_response(&status))["moves"][0]["from_drained_node"],
+            serde_json::Value::Null
+        );
     }
 }

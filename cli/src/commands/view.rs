@@ -79,7 +79,7 @@ pub async fn run(context: &CommandContext, arguments: ViewArguments) -> anyhow::
             let request =
                 ViewStatsRequest { project, view, sample_rows: rows, ..Default::default() };
             let lines = context.gateways.view_stats(request, COMMAND_DEADLINE).await?.sample;
-            let records: Vec<_> =
+            let records: Vec<serde_json::Value> =
                 lines.iter().map(|line| serde_json::from_str(line)).collect::<Result<_, _>>()?;
             return Ok(context.output.print_records(|| lines.join("\n"), records)?);
         }

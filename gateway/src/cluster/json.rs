@@ -1,6 +1,7 @@
 //! The JSON documents that describe the cluster. HTTP responses and the command line use the same
 //! ones.
 
+use crate::message_json::MessageJson;
 use proto::duration::format_seconds;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -21,59 +22,18 @@ pub struct ClusterStatusJson {
     shards_without_primary: u32,
     /// Shards with fewer in-sync replicas than the region requires.
     shards_under_replicated: u32,
-    nodes: Vec<NodeStatusJson>,
+    nodes: Vec<MessageJson<v1::NodeStatus>>,
     groups: Vec<MetadataGroupJson>,
     /// What data could be lost now, and by which failures.
     safety: String,
     /// Where the history is, or why there is none.
     history: String,
     /// The views that have a `freshness`.
-    freshness: Vec<ViewFreshnessJson>,
+    freshness: Vec<MessageJson<v1::ViewFreshness>>,
     /// The replicas that are being copied.
     moves: Vec<ReplicaMoveJson>,
     /// Problems that need attention, the most urgent first.
     warnings: Vec<String>,
-}
-
-/// Whether a view has new enough events.
-#[derive(Debug, Serialize, JsonSchema)]
-pub struct ViewFreshnessJson {
-    project: String,
-    view: String,
-    /// "fresh", "late", "empty", or "unknown" if some shard did not answer.
-    state: String,
-    /// The age of its newest event time.
-    age_seconds: Option<f64>,
-    freshness_seconds: f64,
-}
-
-/// A node of the region.
-#[derive(Debug, Serialize, JsonSchema)]
-pub struct NodeStatusJson {
-    name: String,
-    id: String,
-    zone: String,
-    roles: Vec<String>,
-    /// Whether the node sent a heartbeat recently.
-    reachable: bool,
-    primaries: u32,
-    secondaries: u32,
-    store_bytes: u64,
-    index_bytes: u64,
-    /// An upper bound on the staleness of the node's shards, in seconds; null if it is unknown or
-    /// the node has no shards.
-    staleness_seconds: Option<f64>,
-    version: String,
-    grpc_address: String,
-    http_address: String,
-    /// "serving", "draining", "drained" or "unreachable".
-    state: String,
-    /// Whether the node is a voter of the region's Raft group.
-    is_voter: bool,
-    /// The number of replicas that are being copied to the node.
-    joining_replicas: u32,
-    /// The seconds since the node's last heartbeat; null if there was none.
-    last_seen_seconds: Option<f64>,
 }
 
 /// A replica that is being copied to a node.
@@ -111,10 +71,6 @@ pub struct MetadataGroupJson {
 impl ClusterStatusJson {
     /// Converts a response of the gRPC API.
     pub fn from_response(status: &v1::StatusResponse) -> Self {
-        let convert =
-            |v1::ViewFreshness { project, view, state, age_seconds, freshness_seconds }| {
-                ViewFreshnessJson { project, view, state, age_seconds, freshness_seconds }
-            };
         Self {
             cluster_name: status.cluster_name.clone(),
             cluster_id: status.cluster_id.clone(),
@@ -124,37 +80,13 @@ impl ClusterStatusJson {
             shards: status.shards,
             shards_without_primary: status.shards_without_primary,
             shards_under_replicated: status.shards_under_replicated,
-            nodes: status.nodes.iter().map(NodeStatusJson::from_status).collect(),
+            nodes: MessageJson::list(&status.nodes),
             groups: status.groups.iter().map(MetadataGroupJson::from_status).collect(),
             safety: status.safety.clone(),
             history: status.history.clone(),
-            freshness: status.freshness.iter().cloned().map(convert).collect(),
+            freshness: MessageJson::list(&status.freshness),
             moves: status.moves.iter().map(ReplicaMoveJson::from_move).collect(),
             warnings: status.warnings.clone(),
-        }
-    }
-}
-
-impl NodeStatusJson {
-    fn from_status(node: &v1::NodeStatus) -> Self {
-        Self {
-            name: node.name.clone(),
-            id: node.id.clone(),
-            zone: node.zone.clone(),
-            roles: node.roles.clone(),
-            reachable: node.reachable,
-            primaries: node.primaries,
-            secondaries: node.secondaries,
-            store_bytes: node.store_bytes,
-            index_bytes: node.index_bytes,
-            staleness_seconds: node.staleness_seconds,
-            version: node.version.clone(),
-            grpc_address: node.grpc_address.clone(),
-            http_address: node.http_address.clone(),
-            state: node.state.clone(),
-            is_voter: node.is_voter,
-            joining_replicas: node.joining_replicas,
-            last_seen_seconds: node.last_seen_seconds,
         }
     }
 }
@@ -207,18 +139,7 @@ pub struct ShardStatusJson {
     primary: Option<String>,
     /// The last committed log position, according to the primary; null while it does not answer.
     committed: Option<u64>,
-    replicas: Vec<ReplicaStatusJson>,
-}
-
-/// One replica of a shard.
-#[derive(Debug, Serialize, JsonSchema)]
-pub struct ReplicaStatusJson {
-    node: String,
-    /// "primary", "secondary", "joining" or "read_replica".
-    role: String,
-    in_sync: bool,
-    /// The last position of the replica's log; null while its node does not answer.
-    position: Option<u64>,
+    replicas: Vec<MessageJson<v1::ReplicaStatus>>,
 }
 
 impl ShardMapJson {
@@ -234,19 +155,13 @@ impl ShardMapJson {
 impl ShardStatusJson {
     /// Converts the status of one shard.
     pub fn from_status(shard: &v1::ShardStatus) -> Self {
-        let replica = |replica: &v1::ReplicaStatus| ReplicaStatusJson {
-            node: replica.node.clone(),
-            role: replica.role.clone(),
-            in_sync: replica.in_sync,
-            position: replica.position,
-        };
         Self {
             shard: shard.shard,
             incarnation: shard.incarnation,
             epoch: shard.epoch,
             primary: Some(shard.primary.clone()).filter(|name| !name.is_empty()),
             committed: shard.committed,
-            replicas: shard.replicas.iter().map(replica).collect(),
+            replicas: MessageJson::list(&shard.replicas),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The JSON document about the staleness of reads, and sentences about streams that make no progress.
 //! HTTP responses and the command line use the same ones.
 
+use crate::message_json::MessageJson;
 use proto::duration::format_seconds;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -19,7 +20,7 @@ pub struct LagJson {
     /// For each other region, the state of its replication streams into this region.
     links: BTreeMap<String, LinkStatusJson>,
     /// The entries that this region has not sent yet, by the regions that hold them.
-    outboxes: Vec<OutboxJson>,
+    outboxes: Vec<MessageJson<v1::OutboxLag>>,
     /// Regions that send no more writes, because they are evacuated, lost or decommissioned.
     excluded_regions: Vec<String>,
     /// How stale reads from each node can be.
@@ -35,30 +36,7 @@ pub struct LinkStatusJson {
     /// report the state). States without shards are omitted.
     shards: BTreeMap<String, u32>,
     /// Why shards are in the states "disconnected" and "blocked".
-    blocked: Vec<BlockedShardsJson>,
-}
-
-/// The reason why the replication streams of some shards make no progress.
-#[derive(Debug, Serialize, JsonSchema)]
-pub struct BlockedShardsJson {
-    /// The reason, and what to do about it.
-    reason: String,
-    shards: u32,
-}
-
-/// The streams of this region to one set of regions.
-#[derive(Debug, Serialize, JsonSchema)]
-pub struct OutboxJson {
-    /// The regions that hold the rows, including this one.
-    regions: Vec<String>,
-    /// The number of shards with such a stream.
-    shards: u32,
-    /// The number of entries that are not sent yet; null if it is unknown.
-    entries: Option<u64>,
-    /// The size of these entries in bytes; null if it is unknown.
-    bytes: Option<u64>,
-    /// Why entries cannot be sent.
-    blocked: Vec<BlockedShardsJson>,
+    blocked: Vec<MessageJson<v1::BlockedLinks>>,
 }
 
 /// How stale reads from one node can be.
@@ -85,19 +63,12 @@ impl LagJson {
             .iter()
             .filter(|origin| origin.origin != lag.region)
             .map(|origin| (origin.origin.clone(), LinkStatusJson::from_lag(origin)));
-        let outbox = |outbox: &v1::OutboxLag| OutboxJson {
-            regions: outbox.regions.clone(),
-            shards: outbox.shards,
-            entries: outbox.entries,
-            bytes: outbox.bytes,
-            blocked: BlockedShardsJson::from_links(&outbox.blocked),
-        };
         let node = |node: &v1::NodeLag| NodeLagJson::from_lag(node, &lag.region);
         Self {
             region: lag.region.clone(),
             origins: lag.origins.iter().map(staleness).collect(),
             links: links.collect(),
-            outboxes: lag.outboxes.iter().map(outbox).collect(),
+            outboxes: MessageJson::list(&lag.outboxes),
             excluded_regions: lag.excluded_regions.clone(),
             nodes: lag.nodes.iter().map(node).collect(),
         }
@@ -109,16 +80,8 @@ impl LinkStatusJson {
         let counts = origin.links.iter().filter(|count| count.shards > 0);
         Self {
             shards: counts.map(|count| (count.state.clone(), count.shards)).collect(),
-            blocked: BlockedShardsJson::from_links(&origin.blocked),
+            blocked: MessageJson::list(&origin.blocked),
         }
-    }
-}
-
-impl BlockedShardsJson {
-    fn from_links(links: &[v1::BlockedLinks]) -> Vec<Self> {
-        let to_json =
-            |links: &v1::BlockedLinks| Self { reason: links.reason.clone(), shards: links.shards };
-        links.iter().map(to_json).collect()
     }
 }
 

@@ -22,6 +22,7 @@ use crate::{
         Permission::{Define, Read, See, Write},
     },
     cluster::{json, lag_json::LagJson},
+    registry::json::{ApplyResultJson, PlanJson, RegistryObjectJson},
 };
 use axum::{
     Json,
@@ -124,7 +125,7 @@ fn registry_operations() -> Vec<HttpOperation> {
             "plan",
             "Shows the difference between definition files and the registry, and changes nothing",
             json_body::<registry::DefinitionsBody>(PLANS),
-            json_body_with_schema(registry::schema::plan_schema(), PLAN_RESPONSES),
+            json_body::<PlanJson>(PLAN_RESPONSES),
         ),
         new_change_operation(
             with_audit_log(post("/v1/registry/apply", InProject(Define))),
@@ -132,7 +133,7 @@ fn registry_operations() -> Vec<HttpOperation> {
             "apply",
             "Applies the difference between definition files and the registry: all of it in one revision, or nothing",
             json_body::<registry::DefinitionsBody>(PLANS),
-            json_body_with_schema(registry::schema::apply_schema(), APPLY_RESPONSES),
+            json_body::<ApplyResultJson>(APPLY_RESPONSES),
         ),
         read_operation(
             get("/v1/registry/history", InCluster(See)),
@@ -140,7 +141,7 @@ fn registry_operations() -> Vec<HttpOperation> {
             "history",
             "registry",
             "The changes of the registry, newest first",
-            json_body_with_schema(registry::schema::history_schema(), HISTORIES),
+            json_body::<registry::RegistryHistoryJson>(HISTORIES),
             DEFINITION_READ_ERRORS,
         ),
         read_operation(
@@ -150,7 +151,7 @@ fn registry_operations() -> Vec<HttpOperation> {
             "listProjects",
             "registry",
             "The projects",
-            json_body_with_schema(registry::schema::list_schema(), &[]),
+            json_body::<registry::RegistryListJson>(&[]),
             DEFINITION_READ_ERRORS,
         ),
         read_operation(
@@ -159,7 +160,7 @@ fn registry_operations() -> Vec<HttpOperation> {
             "listObjects",
             "registry",
             "The entities, views and services of a project",
-            json_body_with_schema(registry::schema::list_schema(), &[]),
+            json_body::<registry::RegistryListJson>(&[]),
             DEFINITION_READ_ERRORS,
         ),
         read_operation(
@@ -168,7 +169,7 @@ fn registry_operations() -> Vec<HttpOperation> {
             "getObject",
             "registry",
             "An entity, view or service; a view may be named with its version",
-            json_body_with_schema(registry::schema::object_schema(), &[]),
+            json_body::<RegistryObjectJson>(&[]),
             DEFINITION_READ_ERRORS,
         ),
     ]

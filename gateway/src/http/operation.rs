@@ -130,8 +130,3 @@ pub(super) fn object(properties: &[(&str, Value)]) -> Value {
         properties.iter().map(|(name, schema)| ((*name).to_owned(), schema.clone())).collect();
     json!({ "type": "object", "properties": properties, "required": required })
 }
-
-/// The schema of an array.
-pub(super) fn list(items: &Value) -> Value {
-    json!({ "type": "array", "items": items })
-}

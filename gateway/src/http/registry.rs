@@ -1,25 +1,27 @@
 //! `/v1/registry/…`: the registry's definitions as JSON.
 
-pub mod schema;
-
 use super::{body::JsonBody, error::HttpError, write::parse_request_id};
 use crate::{
     Gateway,
     access::{AuditNote, Caller},
-    registry::{self, json as registry_json},
+    registry::{
+        self,
+        json::{
+            self as registry_json, ApplyResultJson, HistoryEntryJson, PlanJson, RegistryObjectJson,
+        },
+    },
 };
 use axum::{
     Json,
     extract::{Path, State},
 };
 use schemars::JsonSchema;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use wire::v1;
 
 type GatewayState = State<Arc<Gateway>>;
-type JsonResult = Result<Json<Value>, HttpError>;
+type JsonResult<T> = Result<Json<T>, HttpError>;
 
 /// One definition file.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -56,6 +58,19 @@ pub struct DefinitionsBody {
     request_id: Option<String>,
 }
 
+/// The recent revisions of the registry.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct RegistryHistoryJson {
+    entries: Vec<HistoryEntryJson>,
+}
+
+/// Objects of the registry at one revision.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct RegistryListJson {
+    revision: u64,
+    objects: Vec<RegistryObjectJson>,
+}
+
 fn new_definition_files(files: Vec<DefinitionFileBody>) -> Vec<v1::DefinitionFile> {
     files.into_iter().map(|file| v1::DefinitionFile { name: file.name, text: file.text }).collect()
 }
@@ -64,7 +79,7 @@ pub async fn plan(
     State(gateway): GatewayState,
     caller: Caller,
     JsonBody(body): JsonBody<DefinitionsBody>,
-) -> JsonResult {
+) -> JsonResult<PlanJson> {
     let request = v1::PlanRequest {
         files: new_definition_files(body.files),
         project: body.project,
@@ -80,7 +95,7 @@ pub async fn apply(
     caller: Caller,
     note: AuditNote,
     JsonBody(body): JsonBody<DefinitionsBody>,
-) -> JsonResult {
+) -> JsonResult<ApplyResultJson> {
     let request = v1::ApplyRequest {
         files: new_definition_files(body.files),
         project: body.project,
@@ -95,13 +110,16 @@ pub async fn apply(
     Ok(Json(registry_json::apply_result(&apply_response)))
 }
 
-pub async fn history(State(gateway): GatewayState, caller: Caller) -> JsonResult {
+pub async fn history(
+    State(gateway): GatewayState,
+    caller: Caller,
+) -> JsonResult<RegistryHistoryJson> {
     let history = gateway.registry().history(&caller, v1::HistoryRequest::default()).await?;
-    let entries: Vec<Value> = history.entries.iter().map(registry_json::history_entry).collect();
-    Ok(Json(json!({ "entries": entries })))
+    let entries = history.entries.iter().map(registry_json::history_entry).collect();
+    Ok(Json(RegistryHistoryJson { entries }))
 }
 
-pub async fn projects(state: GatewayState, caller: Caller) -> JsonResult {
+pub async fn projects(state: GatewayState, caller: Caller) -> JsonResult<RegistryListJson> {
     list(state, caller, String::new()).await
 }
 
@@ -109,24 +127,28 @@ pub async fn objects(
     state: GatewayState,
     caller: Caller,
     Path(project): Path<String>,
-) -> JsonResult {
+) -> JsonResult<RegistryListJson> {
     list(state, caller, project).await
 }
 
-async fn list(State(gateway): GatewayState, caller: Caller, project: String) -> JsonResult {
+async fn list(
+    State(gateway): GatewayState,
+    caller: Caller,
+    project: String,
+) -> JsonResult<RegistryListJson> {
     let list = gateway
         .registry()
         .list(&caller, v1::ListRequest { project, object: String::new(), at_revision: None })
         .await?;
-    let objects: Vec<Value> = list.objects.iter().map(registry_json::object).collect();
-    Ok(Json(json!({ "revision": list.revision, "objects": objects })))
+    let objects = list.objects.iter().map(registry_json::object).collect();
+    Ok(Json(RegistryListJson { revision: list.revision, objects }))
 }
 
 pub async fn object(
     State(gateway): GatewayState,
     caller: Caller,
     Path((project, name)): Path<(String, String)>,
-) -> JsonResult {
+) -> JsonResult<RegistryObjectJson> {
     let request = v1::GetRequest { project, object: String::new(), name };
     let object = gateway.registry().get(&caller, request).await?;
     Ok(Json(registry_json::object(&object)))

@@ -1,98 +1,129 @@
 //! The registry's responses as JSON. HTTP responses and the command line use the same form. It is
 //! an interface: docs/reference/registry.md describes it, and fields are only added.
 
+use crate::message_json::MessageJson;
 use proto::conversion::value_text::format_timestamp;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::{Map, Value};
 use wire::v1;
 
-/// Converts a plan.
-pub fn plan(plan: &v1::PlanResponse) -> Value {
-    let convert_error = |change: &v1::PlanError| json!({ "reason": change.reason, "field": change.field, "message": change.message });
-    json!({
-        "base_revision": plan.base_revision,
-        "breaks_readers": plan.breaks_readers,
-        "changes": changes(&plan.changes),
-        "unlisted": plan.unlisted,
-        "errors": plan.errors.iter().map(convert_error).collect::<Vec<_>>(),
-        "mappings": plan.mappings.iter().map(mapping).collect::<Vec<_>>(),
-        "warnings": plan.warnings,
-    })
+/// What applying some definitions would change.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct PlanJson {
+    base_revision: u64,
+    breaks_readers: bool,
+    changes: Vec<ChangeJson>,
+    unlisted: Vec<String>,
+    errors: Vec<MessageJson<v1::PlanError>>,
+    mappings: Vec<MessageJson<v1::SourceMapping>>,
+    warnings: Vec<String>,
 }
 
-/// Converts the mapping of a source to a view.
-fn mapping(mapping: &v1::SourceMapping) -> Value {
-    let fields = mapping.fields.iter().map(|field| {
-        json!({
-            "name": field.name,
-            "type": field.r#type,
-            "field": field.field,
-            "field_type": field.field_type,
-            "problem": field.problem,
-        })
-    });
-    json!({
-        "project": mapping.project,
-        "source": mapping.source,
-        "view": mapping.view,
-        "format": mapping.format,
-        "fields": fields.collect::<Vec<_>>(),
-        "warnings": mapping.warnings,
-    })
+/// The result of an apply or a rollback.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct ApplyResultJson {
+    revision: u64,
+    changes: Vec<ChangeJson>,
+}
+
+/// A planned or applied change.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct ChangeJson {
+    #[schemars(extend("enum" = ["create", "alter", "deprecate", "remove"]))]
+    action: String,
+    project: String,
+    object: String,
+    field: String,
+    from: Option<String>,
+    to: Option<String>,
+    breaks_readers: bool,
+    read_by: Vec<String>,
+    summary: String,
+}
+
+/// One object of the registry.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct RegistryObjectJson {
+    /// The kind of the object, such as "project", "entity", "view" or "service".
+    object: String,
+    project: String,
+    name: String,
+    revision: u64,
+    changed_revision: u64,
+    summary: String,
+    read_by: Vec<String>,
+    columns: Vec<String>,
+    definition: Option<Map<String, Value>>,
+}
+
+/// One revision of the registry.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct HistoryEntryJson {
+    revision: u64,
+    applied_at: Option<String>,
+    author: String,
+    changes: Vec<String>,
+}
+
+/// Converts a plan.
+pub fn plan(plan: &v1::PlanResponse) -> PlanJson {
+    PlanJson {
+        base_revision: plan.base_revision,
+        breaks_readers: plan.breaks_readers,
+        changes: plan.changes.iter().map(change).collect(),
+        unlisted: plan.unlisted.clone(),
+        errors: MessageJson::list(&plan.errors),
+        mappings: MessageJson::list(&plan.mappings),
+        warnings: plan.warnings.clone(),
+    }
 }
 
 /// Converts the result of an apply or a rollback.
-pub fn apply_result(response: &v1::ApplyResponse) -> Value {
-    json!({ "revision": response.revision, "changes": changes(&response.changes) })
+pub fn apply_result(response: &v1::ApplyResponse) -> ApplyResultJson {
+    ApplyResultJson {
+        revision: response.revision,
+        changes: response.changes.iter().map(change).collect(),
+    }
 }
 
-/// Converts planned or applied changes.
-pub fn changes(changes: &[v1::Change]) -> Value {
-    let convert_change = |change: &v1::Change| {
-        json!({
-            "action": change.action().as_str_name().to_lowercase(),
-            "project": change.project,
-            "object": change.object,
-            "field": change.field,
-            "from": change.from,
-            "to": change.to,
-            "breaks_readers": change.breaks_readers,
-            "read_by": change.read_by,
-            "summary": change.summary,
-        })
-    };
-    changes.iter().map(convert_change).collect()
+fn change(change: &v1::Change) -> ChangeJson {
+    let action = change.action().as_str_name().to_lowercase();
+    let v1::Change { project, object, field, from, to, breaks_readers, read_by, summary, .. } =
+        change.clone();
+    ChangeJson { action, project, object, field, from, to, breaks_readers, read_by, summary }
 }
 
 /// Converts one object. Its definition is null if it is not JSON, which does not occur in a valid
 /// registry.
-pub fn object(object: &v1::RegistryObject) -> Value {
-    let definition: Value = serde_json::from_str(&object.definition).unwrap_or(Value::Null);
-    json!({
-        "object": object.object,
-        "project": object.project,
-        "name": object.name,
-        "revision": object.revision,
-        "changed_revision": object.changed_revision,
-        "summary": object.summary,
-        "read_by": object.read_by,
-        "columns": object.columns,
-        "definition": definition,
-    })
+pub fn object(object: &v1::RegistryObject) -> RegistryObjectJson {
+    RegistryObjectJson {
+        object: object.object.clone(),
+        project: object.project.clone(),
+        name: object.name.clone(),
+        revision: object.revision,
+        changed_revision: object.changed_revision,
+        summary: object.summary.clone(),
+        read_by: object.read_by.clone(),
+        columns: object.columns.clone(),
+        definition: serde_json::from_str(&object.definition).ok(),
+    }
 }
 
 /// Converts one revision of the history.
-pub fn history_entry(entry: &v1::HistoryEntry) -> Value {
-    json!({
-        "revision": entry.revision,
-        "applied_at": format_timestamp(entry.applied_at_us),
-        "author": entry.author,
-        "changes": entry.changes,
-    })
+pub fn history_entry(entry: &v1::HistoryEntry) -> HistoryEntryJson {
+    HistoryEntryJson {
+        revision: entry.revision,
+        applied_at: format_timestamp(entry.applied_at_us),
+        author: entry.author.clone(),
+        changes: entry.changes.clone(),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     #[test]
     fn plan_has_its_documented_fields() {
@@ -131,6 +162,6 @@ mod tests {
             "mappings": [],
             "warnings": [],
         });
-        assert_eq!(actual, expected);
+        assert_eq!(json!(actual), expected);
     }
 }
