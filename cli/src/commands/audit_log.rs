@@ -4,7 +4,7 @@ use super::{arguments::AccessArguments, context::CommandContext};
 use crate::output::format_table;
 use clap::Args;
 use client::{calls::COMMAND_DEADLINE, value_text};
-use serde_json::{Value as Json, json};
+use serde_json::Value as Json;
 use wire::v1::{AuditLogEntry, AuditLogRequest};
 
 /// The arguments of `atoll audit-log`.
@@ -38,13 +38,7 @@ fn format_row(entry: &AuditLogEntry) -> [String; 5] {
 }
 
 fn to_json(entry: &AuditLogEntry) -> Json {
-    json!({
-        "time": value_text::format_micros(entry.at_us),
-        "caller": entry.caller,
-        "token_id": entry.token_id,
-        "method": entry.method,
-        "request": entry.request,
-        "outcome": entry.outcome,
-        "message": entry.message,
-    })
+    let mut json = wire::admin::to_json(entry);
+    json["time"] = value_text::format_micros(entry.at_us).into();
+    json
 }

@@ -52,7 +52,7 @@ pub async fn run(context: &CommandContext, arguments: AuthorityArguments) -> any
             (rotate(context, timeout).await?, text.to_owned())
         }
     };
-    Ok(context.output.print_result(|| text, || wire::admin::to_json(&status))?)
+    Ok(context.output.print_response(&status, |_| text)?)
 }
 
 async fn rotate(

@@ -10,10 +10,9 @@ use crate::output::format_table;
 use anyhow::bail;
 use clap::Args;
 use client::{calls::COMMAND_DEADLINE, definition, value_text::format_micros};
-use serde_json::{Value as Json, json};
+use serde_json::Value as Json;
 use wire::v1::{
-    ExplainRequest, ExplainResponse, ExplainedCell, ExplainedReplica, ExplainedTiles,
-    ExplainedVersion,
+    ExplainRequest, ExplainResponse, ExplainedCell, ExplainedReplica, ExplainedVersion,
 };
 
 /// The arguments of `atoll explain`.
@@ -136,47 +135,53 @@ fn format_row(cell: &ExplainedCell) -> [String; 6] {
     ]
 }
 
+/// The API's message, with times as text, values as documents, and null in place of empty texts.
 fn to_json(response: &ExplainResponse) -> Json {
-    let version = |version: &ExplainedVersion| {
-        json!({
-            "event_time": format_micros(version.event_time_us),
-            "write_time": format_write_time(version),
-            "origin": version.origin,
-        })
-    };
-    let cell = |cell: &ExplainedCell| {
-        let cell_version = cell.version.clone().unwrap_or_default();
-        let mut json = json!({
-            "feature": cell.feature,
-            "value_region": Some(&cell.value_region).filter(|region| !region.is_empty()),
-            "value": serde_json::from_str::<Json>(&cell.value).unwrap_or_default(),
-            "status": cell.status,
-            "version": version(&cell_version),
-        });
-        if !cell.writer.is_empty() {
-            json["writer"] = cell.writer.as_str().into();
-        }
-        json
-    };
-    let replica = |replica: &ExplainedReplica| {
-        json!({
-            "region": replica.region,
-            "node": replica.node,
-            "error": Some(&replica.error).filter(|error| !error.is_empty()),
-            "deletion": replica.deletion.as_ref().map(version),
-            "cells": replica.cells.iter().map(cell).collect::<Vec<_>>(),
-        })
-    };
-    let tiles = |tiles: &ExplainedTiles| json!({ "feature": tiles.feature, "start": format_micros(tiles.start_us), "hop_seconds": tiles.hop_us / 1_000_000, "values": tiles.values });
-    let mut json = json!({
-        "view": response.view,
-        "shard": response.shard,
-        "replicas": response.replicas.iter().map(replica).collect::<Vec<_>>(),
-    });
-    if !response.tiles.is_empty() {
-        json["tiles"] = response.tiles.iter().map(tiles).collect();
+    let mut json = wire::admin::to_json(response);
+    json["replicas"] = response.replicas.iter().map(replica_to_json).collect();
+    for (index, tiles) in response.tiles.iter().enumerate() {
+        let json = &mut json["tiles"][index];
+        json["start"] = format_micros(tiles.start_us).into();
+        json["hop_seconds"] = (tiles.hop_us / 1_000_000).into();
+        // A value that is not finite is null here, and a text in the API.
+        json["values"] = tiles.values.clone().into();
+    }
+    if response.tiles.is_empty() {
+        remove_field(&mut json, "tiles");
     }
     json
+}
+
+fn replica_to_json(replica: &ExplainedReplica) -> Json {
+    let mut json = wire::admin::to_json(replica);
+    json["error"] = text_or_null(&replica.error);
+    json["deletion"] = replica.deletion.as_ref().map(version_to_json).into();
+    for (index, cell) in replica.cells.iter().enumerate() {
+        let json = &mut json["cells"][index];
+        if cell.writer.is_empty() {
+            remove_field(json, "writer");
+        }
+        json["value_region"] = text_or_null(&cell.value_region);
+        json["value"] = serde_json::from_str(&cell.value).unwrap_or_default();
+        json["version"] = version_to_json(&cell.version.clone().unwrap_or_default());
+    }
+    json
+}
+
+fn version_to_json(version: &ExplainedVersion) -> Json {
+    let mut json = wire::admin::to_json(version);
+    json["event_time"] = format_micros(version.event_time_us).into();
+    json["write_time"] = format_write_time(version).into();
+    json
+}
+
+/// Programs recognize aggregates by the presence of some fields, so these must not be present but empty.
+fn remove_field(message: &mut Json, name: &str) {
+    message.as_object_mut().expect("a message is an object").remove(name);
+}
+
+fn text_or_null(text: &str) -> Json {
+    if text.is_empty() { Json::Null } else { text.into() }
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use client::{
     calls::{CHANGE_DEADLINE, COMMAND_DEADLINE},
     duration, value_text,
 };
-use serde_json::{Value as Json, json};
+use serde_json::Value as Json;
 use std::time::Duration;
 use wire::v1::{
     ListSourcesRequest, OperateSourceRequest, PeekSourceRequest, PeekedRecord, SourceProblem,
@@ -242,16 +242,13 @@ fn format_record(record: &PeekedRecord) -> String {
     text
 }
 
+/// The API's message, with documents in place of the texts that contain JSON.
 fn record_to_json(record: &PeekedRecord) -> Json {
     let parse = |text: &str| serde_json::from_str(text).unwrap_or(Json::Null);
-    let rows =
-        record.rows.iter().map(|row| json!({ "view": row.view, "result": parse(&row.result) }));
-    json!({
-        "partition": record.partition,
-        "offset": record.offset,
-        "timestamp_us": record.timestamp_us,
-        "format": record.format,
-        "value": parse(&record.value),
-        "rows": rows.collect::<Vec<_>>(),
-    })
+    let mut json = wire::admin::to_json(record);
+    json["value"] = parse(&record.value);
+    for (index, row) in record.rows.iter().enumerate() {
+        json["rows"][index]["result"] = parse(&row.result);
+    }
+    json
 }

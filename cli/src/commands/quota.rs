@@ -5,7 +5,6 @@ use crate::output::format_table;
 use clap::{Args, Subcommand};
 use client::{calls::CHANGE_DEADLINE, calls::COMMAND_DEADLINE};
 use node::config::{ByteSize, ItemCount};
-use serde_json::json;
 use std::str::FromStr;
 use wire::admin::to_json;
 use wire::v1::{ListQuotasRequest, ListQuotasResponse, Quota, SetQuotaRequest, StoredData};
@@ -98,7 +97,7 @@ pub async fn run(context: &CommandContext, arguments: QuotaArguments) -> anyhow:
             let records = quotas.iter().map(|quota| {
                 let mut record = to_json(quota);
                 if let Some(usage) = usage_of(quota) {
-                    record["usage"] = json!({ "rows": usage.rows, "bytes": usage.bytes });
+                    record["usage"] = to_json(usage);
                 }
                 record
             });

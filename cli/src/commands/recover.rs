@@ -206,15 +206,16 @@ fn format_row(shard: &RecoveredShard) -> [String; 5] {
     ]
 }
 
+/// The API's message, with null for an incarnation or an error that the shard does not have.
 fn to_json(shard: &RecoveredShard) -> Json {
-    json!({
-        "shard": shard.shard,
-        "node": shard.node,
-        "position": shard.position,
-        "unreachable_nodes": shard.unreachable_nodes,
-        "incarnation": (shard.incarnation > 0).then_some(shard.incarnation),
-        "error": (!shard.error.is_empty()).then_some(&shard.error),
-    })
+    let mut json = wire::admin::to_json(shard);
+    if shard.incarnation == 0 {
+        json["incarnation"] = Json::Null;
+    }
+    if shard.error.is_empty() {
+        json["error"] = Json::Null;
+    }
+    json
 }
 
 #[cfg(test)]

@@ -215,16 +215,8 @@ fn format_row(info: &TokenInfo) -> [String; 6] {
 }
 
 fn to_json(info: &TokenInfo) -> Json {
-    json!({
-        "id": info.id,
-        "name": info.name,
-        "grants": info.grants.iter().map(wire::admin::to_json).collect::<Vec<_>>(),
-        "join": info.join,
-        "reusable_for": info.reusable_for.as_ref().map(wire::admin::to_json),
-        "used_by": info.used_by,
-        "created_at": value_text::format_micros(info.created_at_us),
-        "created_by": info.created_by,
-        "expires_at": info.expires_at_us.map(value_text::format_micros),
-        "expired": info.expired,
-    })
+    let mut json = wire::admin::to_json(info);
+    json["created_at"] = value_text::format_micros(info.created_at_us).into();
+    json["expires_at"] = info.expires_at_us.map(value_text::format_micros).into();
+    json
 }

@@ -33,7 +33,7 @@ pub async fn run(context: &CommandContext, arguments: UpgradeArguments) -> anyho
             gateways.finalize_upgrade(FinalizeUpgradeRequest::default(), CHANGE_DEADLINE).await?
         }
     };
-    Ok(context.output.print_result(|| describe(&status), || wire::admin::to_json(&status))?)
+    Ok(context.output.print_response(&status, describe)?)
 }
 
 fn describe(UpgradeStatus { format, newest_format, waiting_for }: &UpgradeStatus) -> String {
