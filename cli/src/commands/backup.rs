@@ -11,7 +11,7 @@ use crate::{
 use clap::{Args, Subcommand};
 use client::value_text::format_micros;
 use net::object_location::ObjectLocation;
-use serde_json::{Value as Json, json};
+use serde::Serialize;
 use shards::backup::manifest::BackupManifest;
 use std::time::Instant;
 
@@ -81,11 +81,10 @@ pub async fn run(context: &CommandContext, arguments: BackupArguments) -> anyhow
         }
         text
     };
-    output.print_result(text, || {
-        let mut json = to_json(&manifest);
-        json["resumed_parts"] = resumed_parts.into();
-        json["seconds"] = seconds.into();
-        json
+    output.print_result(text, || CreatedBackupJson {
+        backup: to_json(&manifest),
+        resumed_parts,
+        seconds,
     })?;
     Ok(())
 }
@@ -121,17 +120,38 @@ fn describe_backup(manifest: &BackupManifest) -> String {
     )
 }
 
-fn to_json(manifest: &BackupManifest) -> Json {
-    json!({
-        "cluster": manifest.cluster.name,
-        "cluster_id": manifest.cluster.id,
-        "began_at": format_time(manifest.began_at_us),
-        "ended_at": format_time(manifest.ended_at_us),
-        "revision": manifest.revision,
-        "parts": manifest.parts.len(),
-        "rows": manifest.rows(),
-        "bytes": manifest.bytes(),
-    })
+/// A backup as `--output json` prints it.
+#[derive(Serialize)]
+struct BackupJson<'a> {
+    cluster: &'a str,
+    cluster_id: &'a str,
+    began_at: String,
+    ended_at: String,
+    revision: u64,
+    parts: usize,
+    rows: u64,
+    bytes: u64,
+}
+
+#[derive(Serialize)]
+struct CreatedBackupJson<'a> {
+    #[serde(flatten)]
+    backup: BackupJson<'a>,
+    resumed_parts: usize,
+    seconds: f64,
+}
+
+fn to_json(manifest: &BackupManifest) -> BackupJson<'_> {
+    BackupJson {
+        cluster: &manifest.cluster.name,
+        cluster_id: &manifest.cluster.id,
+        began_at: format_time(manifest.began_at_us),
+        ended_at: format_time(manifest.ended_at_us),
+        revision: manifest.revision,
+        parts: manifest.parts.len(),
+        rows: manifest.rows(),
+        bytes: manifest.bytes(),
+    }
 }
 
 fn format_time(micros: u64) -> String {

@@ -18,7 +18,7 @@ use client::{
 };
 use proto::reason::ErrorReason;
 use proto::request::RequestId;
-use serde_json::{Value as Json, json};
+use serde::Serialize;
 use std::time::Duration;
 use uuid::Uuid;
 use wire::v1::{EraseRequest, EraseResponse, ErasedRegion, ListRequest};
@@ -151,24 +151,42 @@ fn format_receipt(receipt: &EraseResponse, related: &[String]) -> String {
     )
 }
 
-fn to_json(receipt: &EraseResponse, related: &[String]) -> Json {
-    let region = |region: &ErasedRegion| {
-        json!({
-            "region": region.region,
-            "unreadable_since": region.unreadable_at_us.map(format_micros),
-            "erased_from_disks_by": region.erased_from_disks_at_us.map(format_micros),
-            "erased_from_topics_by": region.erased_from_topics_at_us.map(format_micros),
-            "erased_from_history_by": region.erased_from_history_at_us.map(format_micros),
-        })
+/// The result as `--output json` prints it.
+#[derive(Serialize)]
+struct ReceiptJson {
+    id: String,
+    revision: u64,
+    views: u32,
+    entities_not_erased: Vec<String>,
+    complete: bool,
+    regions: Vec<ErasedRegionJson>,
+}
+
+#[derive(Serialize)]
+struct ErasedRegionJson {
+    region: String,
+    unreadable_since: Option<String>,
+    erased_from_disks_by: Option<String>,
+    erased_from_topics_by: Option<String>,
+    erased_from_history_by: Option<String>,
+}
+
+fn to_json(receipt: &EraseResponse, related: &[String]) -> ReceiptJson {
+    let region = |region: &ErasedRegion| ErasedRegionJson {
+        region: region.region.clone(),
+        unreadable_since: region.unreadable_at_us.map(format_micros),
+        erased_from_disks_by: region.erased_from_disks_at_us.map(format_micros),
+        erased_from_topics_by: region.erased_from_topics_at_us.map(format_micros),
+        erased_from_history_by: region.erased_from_history_at_us.map(format_micros),
     };
-    json!({
-        "id": format_request_id(receipt),
-        "revision": receipt.revision,
-        "views": receipt.views,
-        "entities_not_erased": related,
-        "complete": unconfirmed(receipt).next().is_none(),
-        "regions": receipt.regions.iter().map(region).collect::<Vec<_>>(),
-    })
+    ReceiptJson {
+        id: format_request_id(receipt),
+        revision: receipt.revision,
+        views: receipt.views,
+        entities_not_erased: related.to_vec(),
+        complete: unconfirmed(receipt).next().is_none(),
+        regions: receipt.regions.iter().map(region).collect(),
+    }
 }
 
 #[cfg(test)]
@@ -196,8 +214,8 @@ mod tests {
             text.contains(&format_request_id(&receipt)) && text.contains("1970-01-02"),
             "{text}"
         );
-        let json = to_json(&receipt, &[]);
+        let json = serde_json::json!(to_json(&receipt, &[]));
         assert_eq!(json["complete"], false);
-        assert_eq!(json["regions"][1]["unreadable_since"], Json::Null);
+        assert_eq!(json["regions"][1]["unreadable_since"], serde_json::Value::Null);
     }
 }

@@ -15,7 +15,7 @@ use client::{
 };
 use net::object_location::ObjectLocation;
 use proto::types::{ElementType, FeatureType};
-use serde_json::json;
+use serde::Serialize;
 use wire::v1::GetClusterRequest;
 
 /// The arguments of `atoll export`.
@@ -128,16 +128,26 @@ fn print_summary(
         }
         text
     };
-    context.output.print_result(text, || {
-        json!({
-            "view": summary.view,
-            "rows": summary.rows,
-            "files": summary.files,
-            "bytes": summary.bytes,
-            "shards": summary.shards,
-            "resumed_shards": summary.resumed_shards,
-            "seconds": seconds,
-        })
+    context.output.print_result(text, || ExportJson {
+        view: &summary.view,
+        rows: summary.rows,
+        files: &summary.files,
+        bytes: summary.bytes,
+        shards: summary.shards,
+        resumed_shards: summary.resumed_shards,
+        seconds,
     })?;
     Ok(())
+}
+
+/// The result as `--output json` prints it.
+#[derive(Serialize)]
+struct ExportJson<'a> {
+    view: &'a str,
+    rows: u64,
+    files: &'a [String],
+    bytes: u64,
+    shards: usize,
+    resumed_shards: usize,
+    seconds: f64,
 }

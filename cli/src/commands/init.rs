@@ -8,6 +8,7 @@ use node::{
     components::SystemEntropy,
     config::{self, ClusterConfig},
 };
+use serde::Serialize;
 use serde_json::json;
 use std::{path::PathBuf, time::Duration};
 
@@ -60,14 +61,22 @@ pub async fn run(output: Output, arguments: InitArguments) -> anyhow::Result<()>
         }
         text
     };
-    let json = || {
-        json!({
-            "created": !initialized_cluster.has_existed,
-            "cluster": initialized_cluster.cluster.to_string(),
-            "name": name,
-            "node": initialized_cluster.node.to_string(),
-            "first_token_file": initialized_cluster.first_token,
-        })
+    let json = || InitJson {
+        created: !initialized_cluster.has_existed,
+        cluster: initialized_cluster.cluster.to_string(),
+        name: name.clone(),
+        node: initialized_cluster.node.to_string(),
+        first_token_file: initialized_cluster.first_token.clone(),
     };
     Ok(output.print_result(text, json)?)
+}
+
+/// The result as `--output json` prints it.
+#[derive(Serialize)]
+struct InitJson {
+    created: bool,
+    cluster: String,
+    name: String,
+    node: String,
+    first_token_file: Option<PathBuf>,
 }

@@ -29,7 +29,7 @@ use proto::{
     name::KNOWN_TIME,
     types::{FeatureType, ScalarType},
 };
-use serde_json::{Value as Json, json};
+use serde::Serialize;
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
@@ -479,6 +479,34 @@ fn append_extension(file: &Path, ending: &str) -> PathBuf {
     name.into()
 }
 
+/// The result as `--output json` prints it.
+#[derive(Serialize)]
+struct LoadJson<'a> {
+    accepted: u64,
+    superseded: u64,
+    superseded_values: u64,
+    superseded_by: Option<String>,
+    expired: u64,
+    rejected: u64,
+    resumed_after: u64,
+    done: u64,
+    seconds: f64,
+    rows_per_second: f64,
+    rejects: Option<&'a str>,
+    reject_reasons: Vec<RejectReasonJson<'a>>,
+    absent_features: &'a [String],
+    interrupted: bool,
+    replaced: bool,
+}
+
+#[derive(Serialize)]
+struct RejectReasonJson<'a> {
+    rows: u64,
+    reason: &'a str,
+    field: &'a str,
+    example: &'a str,
+}
+
 fn print_summary(
     context: &CommandContext,
     load: &Load,
@@ -490,15 +518,13 @@ fn print_summary(
     let rows = summary.completed_rows - summary.resumed_rows;
     let rate = rows as f64 / seconds.max(0.001);
     let reject_counts = summary.reject_counts.sorted();
-    let reject_reasons: Vec<Json> = reject_counts
+    let reject_reasons = reject_counts
         .iter()
-        .map(|count| {
-            json!({
-                "rows": count.rows,
-                "reason": count.reason,
-                "field": count.field,
-                "example": count.example,
-            })
+        .map(|count| RejectReasonJson {
+            rows: count.rows,
+            reason: &count.reason,
+            field: &count.field,
+            example: &count.example,
         })
         .collect();
     let text = || {
@@ -549,24 +575,22 @@ fn print_summary(
         }
         text
     };
-    context.output.print_result(text, || {
-        json!({
-            "accepted": counts.accepted,
-            "superseded": counts.superseded,
-            "superseded_values": counts.superseded_values,
-            "superseded_by": counts.superseded_by_us.map(format_micros),
-            "expired": counts.expired,
-            "rejected": counts.rejected,
-            "resumed_after": summary.resumed_rows,
-            "done": summary.completed_rows,
-            "seconds": seconds,
-            "rows_per_second": rate,
-            "rejects": (counts.rejected > 0).then_some(rejects),
-            "reject_reasons": reject_reasons,
-            "absent_features": summary.absent_features,
-            "interrupted": summary.interrupted,
-            "replaced": replaced.is_some(),
-        })
+    context.output.print_result(text, || LoadJson {
+        accepted: counts.accepted,
+        superseded: counts.superseded,
+        superseded_values: counts.superseded_values,
+        superseded_by: counts.superseded_by_us.map(format_micros),
+        expired: counts.expired,
+        rejected: counts.rejected,
+        resumed_after: summary.resumed_rows,
+        done: summary.completed_rows,
+        seconds,
+        rows_per_second: rate,
+        rejects: (counts.rejected > 0).then_some(rejects.as_str()),
+        reject_reasons,
+        absent_features: &summary.absent_features,
+        interrupted: summary.interrupted,
+        replaced: replaced.is_some(),
     })?;
     Ok(())
 }

@@ -21,7 +21,7 @@ use node::{
 use peer::security::{AUTHORITY, FIRST_TOKEN};
 use proto::reason::ErrorReason;
 use registry::restore::RestoreSource;
-use serde_json::json;
+use serde::Serialize;
 use std::{
     fs,
     net::SocketAddr,
@@ -60,6 +60,20 @@ pub struct RestoreArguments {
 
     #[command(flatten)]
     pub access: AccessArguments,
+}
+
+/// The result as `--output json` prints it.
+#[derive(Serialize)]
+struct RestoreJson<'a> {
+    cluster: &'a str,
+    cluster_id: &'a str,
+    shards: u32,
+    revision: u64,
+    rows: u64,
+    parts: usize,
+    resumed_parts: usize,
+    first_token_file: Option<PathBuf>,
+    seconds: f64,
 }
 
 /// Restores the backup and prints a summary.
@@ -129,18 +143,16 @@ pub async fn run(
         );
         text
     };
-    context.output.print_result(text, || {
-        json!({
-            "cluster": state.cluster_name,
-            "cluster_id": state.cluster_id,
-            "shards": state.shards,
-            "revision": state.revision,
-            "rows": manifest.rows(),
-            "parts": manifest.parts.len(),
-            "resumed_parts": restored.resumed_parts,
-            "first_token_file": first_token,
-            "seconds": seconds,
-        })
+    context.output.print_result(text, || RestoreJson {
+        cluster: &state.cluster_name,
+        cluster_id: &state.cluster_id,
+        shards: state.shards,
+        revision: state.revision,
+        rows: manifest.rows(),
+        parts: manifest.parts.len(),
+        resumed_parts: restored.resumed_parts,
+        first_token_file: first_token.clone(),
+        seconds,
     })?;
     Ok(())
 }

@@ -8,6 +8,7 @@ use crate::{
 use clap::{Args, value_parser};
 use node::config::{ByteSize, ItemCount};
 use proto::limits::{KEY_BYTES, REGIONS, ROW_BYTES};
+use serde::Serialize;
 use serde_json::{Value as Json, json};
 
 const MAX_CHART_COPIES: u8 = 5;
@@ -128,16 +129,23 @@ pub fn run(output: Output, arguments: &SizeArguments) -> anyhow::Result<()> {
         let note = "# The nodes are sized to answer clients themselves, so there are no gateways.";
         return Ok(output.print_result(|| format!("{note}\n{}", yaml.trim_end()), || values)?);
     }
-    let record = |need: &ResourceRequirement| {
-        json!({
-            "need": need.name,
-            "amount": round_amount(need.amount),
-            "unit": need.amount.unit(),
-            "source": need.source,
-        })
+    let record = |need: &ResourceRequirement| RequirementJson {
+        need: need.name,
+        amount: round_amount(need.amount),
+        unit: need.amount.unit(),
+        source: need.source.clone(),
     };
     output.print_records(|| format_requirements(&needs), needs.iter().map(record))?;
     Ok(())
+}
+
+/// A requirement as `--output json` prints it.
+#[derive(Serialize)]
+struct RequirementJson {
+    need: &'static str,
+    amount: Json,
+    unit: &'static str,
+    source: String,
 }
 
 /// The values of `deploy/helm/atoll` for one region. The estimate has no separate gateways, so it lets the

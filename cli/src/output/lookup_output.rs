@@ -2,7 +2,9 @@
 
 use client::{column, key_column, value_json, value_text};
 use proto::value::TypedValue;
-use serde_json::{Map, Value as Json, json};
+use serde::Serialize;
+use serde_json::Value as Json;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use wire::v1::{Column, KeyColumn, LookupResponse, ValueStatus};
 
@@ -145,58 +147,76 @@ fn format_keys(columns: &[KeyColumn], row: usize) -> String {
     texts.collect::<Vec<_>>().join(" ")
 }
 
+#[derive(Serialize)]
+struct LookupJson<'a> {
+    rows: u32,
+    features: Vec<FeatureJson<'a>>,
+    region: &'a str,
+    fetched_from: &'a [String],
+    revision: u64,
+    stale: bool,
+    staleness: StalenessJson<'a>,
+    excluded_regions: &'a [String],
+    token: String,
+}
+
+#[derive(Serialize)]
+struct StalenessJson<'a> {
+    worst: Option<String>,
+    origins: BTreeMap<&'a str, Option<String>>,
+}
+
+#[derive(Serialize)]
+struct FeatureJson<'a> {
+    name: &'a str,
+    r#type: String,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    shared: bool,
+    values: Vec<Json>,
+    statuses: Vec<&'static str>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    defaulted: Vec<usize>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    event_times: Option<Vec<Option<String>>>,
+}
+
 /// The body of the response to `POST /v1/lookup`.
-pub fn format_json(response: &LookupResponse) -> Json {
-    let features: Vec<Json> =
-        response.columns.iter().map(|column| feature_to_json(response, column)).collect();
-    let origins: Map<String, Json> = response
+pub fn format_json(response: &LookupResponse) -> impl Serialize {
+    let origins = response
         .staleness
         .iter()
-        .map(|staleness| {
-            (
-                staleness.origin.clone(),
-                staleness.micros.map(format_seconds).map_or(Json::Null, Json::from),
-            )
-        })
+        .map(|staleness| (staleness.origin.as_str(), staleness.micros.map(format_seconds)))
         .collect();
     let all_staleness: Option<Vec<u64>> =
         response.staleness.iter().map(|staleness| staleness.micros).collect();
     let worst =
         all_staleness.and_then(|all_micros| all_micros.into_iter().max()).map(format_seconds);
-    json!({
-        "rows": response.row_count,
-        "features": features,
-        "region": response.region,
-        "fetched_from": response.fetched_from,
-        "revision": response.revision,
-        "stale": response.stale,
-        "staleness": { "worst": worst, "origins": origins },
-        "excluded_regions": response.excluded_regions,
-        "token": value_text::encode_bytes(&response.token),
-    })
+    LookupJson {
+        rows: response.row_count,
+        features: response.columns.iter().map(|column| feature_to_json(response, column)).collect(),
+        region: &response.region,
+        fetched_from: &response.fetched_from,
+        revision: response.revision,
+        stale: response.stale,
+        staleness: StalenessJson { worst, origins },
+        excluded_regions: &response.excluded_regions,
+        token: value_text::encode_bytes(&response.token),
+    }
 }
 
-fn feature_to_json(response: &LookupResponse, column: &Column) -> Json {
+fn feature_to_json<'a>(response: &LookupResponse, column: &'a Column) -> FeatureJson<'a> {
     let values: Vec<PrintedValue<'_>> = values_of_column(response, column).collect();
-    let ty = column::type_of(column).map_or_else(|| "unspecified".to_owned(), |ty| ty.to_string());
-    let mut feature = Map::new();
-    feature.insert("name".to_owned(), column.feature.clone().into());
-    feature.insert("type".to_owned(), ty.into());
-    if column.shared {
-        feature.insert("shared".to_owned(), true.into());
+    let times = values.iter().map(|value| value.event_time.map(value_text::format_micros));
+    FeatureJson {
+        name: &column.feature,
+        r#type: column::type_of(column)
+            .map_or_else(|| "unspecified".to_owned(), |ty| ty.to_string()),
+        shared: column.shared,
+        values: values.iter().map(PrintedValue::to_json).collect(),
+        statuses: values.iter().map(|value| value.status).collect(),
+        defaulted: values.iter().filter(|value| value.defaulted).map(|value| value.row).collect(),
+        event_times: (column.times != 0).then(|| times.collect()),
     }
-    feature.insert("values".to_owned(), values.iter().map(PrintedValue::to_json).collect());
-    feature.insert("statuses".to_owned(), values.iter().map(|value| value.status).collect());
-    let defaulted: Vec<usize> =
-        values.iter().filter(|value| value.defaulted).map(|value| value.row).collect();
-    if !defaulted.is_empty() {
-        feature.insert("defaulted".to_owned(), defaulted.into());
-    }
-    if column.times != 0 {
-        let times = values.iter().map(|value| value.event_time.map(value_text::format_micros));
-        feature.insert("event_times".to_owned(), times.collect());
-    }
-    feature.into()
 }
 
 fn format_seconds(micros: u64) -> String {
@@ -208,6 +228,7 @@ mod tests {
     use super::*;
     use bytes::Bytes;
     use client::table_text;
+    use serde_json::json;
     use wire::v1::{OriginStaleness, Times, Type};
 
     fn lookup_response() -> LookupResponse {
@@ -259,7 +280,7 @@ mod tests {
             "excluded_regions": ["ap"],
             "token": "/wA=",
         });
-        assert_eq!(format_json(&lookup_response()), expected);
+        assert_eq!(json!(format_json(&lookup_response())), expected);
     }
 
     #[test]

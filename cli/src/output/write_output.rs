@@ -1,7 +1,7 @@
 //! The outcome of a write, as text and as JSON. The JSON is the body of `POST /v1/write`.
 
 use client::value_text;
-use serde_json::{Value as Json, json};
+use serde::Serialize;
 use std::collections::BTreeSet;
 use wire::v1::{RejectedRow, WriteResponse};
 
@@ -20,6 +20,29 @@ pub struct WriteSummary {
     copies: u32,
     confirmed: Vec<String>,
     token: Vec<u8>,
+}
+
+#[derive(Serialize)]
+struct WriteJson<'a> {
+    accepted: u64,
+    superseded: u64,
+    superseded_by: Option<String>,
+    expired: u64,
+    rejected: Vec<RejectedRowJson<'a>>,
+    unknown: &'a [u64],
+    region: &'a str,
+    forwarded_to: &'a BTreeSet<String>,
+    copies: u32,
+    confirmed: &'a [String],
+    token: String,
+}
+
+#[derive(Serialize)]
+struct RejectedRowJson<'a> {
+    row: u64,
+    reason: &'a str,
+    field: &'a str,
+    message: &'a str,
 }
 
 impl WriteSummary {
@@ -114,28 +137,26 @@ impl WriteSummary {
 
     /// The body of the response to `POST /v1/write`, but with the numbers that rows have in the
     /// input.
-    pub fn to_json(&self) -> Json {
-        let rejected = self.rejected.iter().map(|(number, rejected)| {
-            json!({
-                "row": number,
-                "reason": rejected.reason,
-                "field": rejected.field,
-                "message": rejected.message,
-            })
+    pub fn to_json(&self) -> impl Serialize {
+        let rejected = self.rejected.iter().map(|(number, rejected)| RejectedRowJson {
+            row: *number,
+            reason: &rejected.reason,
+            field: &rejected.field,
+            message: &rejected.message,
         });
-        json!({
-            "accepted": self.accepted,
-            "superseded": self.superseded,
-            "superseded_by": self.superseded_by_us.map(value_text::format_micros),
-            "expired": self.expired,
-            "rejected": rejected.collect::<Vec<_>>(),
-            "unknown": self.unknown,
-            "region": self.region,
-            "forwarded_to": self.forwarded_to,
-            "copies": self.copies,
-            "confirmed": self.confirmed,
-            "token": value_text::encode_bytes(&self.token),
-        })
+        WriteJson {
+            accepted: self.accepted,
+            superseded: self.superseded,
+            superseded_by: self.superseded_by_us.map(value_text::format_micros),
+            expired: self.expired,
+            rejected: rejected.collect(),
+            unknown: &self.unknown,
+            region: &self.region,
+            forwarded_to: &self.forwarded_to,
+            copies: self.copies,
+            confirmed: &self.confirmed,
+            token: value_text::encode_bytes(&self.token),
+        }
     }
 }
 
@@ -175,6 +196,6 @@ mod tests {
             total.format_row_errors(),
             ["row 12, event_time: the event is an hour ahead [EVENT_TIME_IN_FUTURE]"]
         );
-        assert_eq!(total.to_json()["rejected"][0]["row"], 12);
+        assert_eq!(serde_json::json!(total.to_json())["rejected"][0]["row"], 12);
     }
 }
