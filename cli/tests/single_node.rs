@@ -14,6 +14,7 @@ mod dynamic_messages;
 mod exact_values;
 mod export;
 mod inspect;
+mod json_output;
 mod limited_resources;
 mod memory_bound;
 mod merge;
