@@ -1,4 +1,4 @@
-//! `benches` measures the cost of the store, of lookups and of the replication between regions. It
+//! `benches` measures the cost of the store, of lookups, of writes and of loads. It
 //! prints each result with its ratio to a limit of the machine or to a reference value.
 //!
 //! No timing is asserted, because machines differ and are shared. Compare a result only with other
@@ -9,8 +9,6 @@ mod results;
 mod server_process;
 
 mod aggregates;
-mod ingest;
-mod links;
 mod load;
 mod lookup;
 mod scale;
@@ -30,7 +28,6 @@ use std::{
     process::Command,
     time::Duration,
 };
-use test_harness::broker::TransportArgument;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum BenchmarkName {
@@ -46,15 +43,9 @@ enum BenchmarkName {
     Lookup,
     /// Lookups at several times the rate that the node can answer
     Overload,
-    /// Replication of rows between two regions over QUIC and over Kafka: CPU time per row, lag, and
-    /// recovery after an outage (takes minutes)
-    Links,
     /// `atoll load` of a Parquet file with 20 columns: CPU time per row, also compared with another
     /// build (takes minutes)
     Load,
-    /// A Kafka topic that feeds a view, compared with a Java consumer that writes to Redis: CPU time
-    /// per record, throughput, and the time until a record can be read (takes minutes)
-    Ingest,
     /// The pages of the console with 25,000 features and 1,024 shards, and lookups beside ten open
     /// consoles (takes minutes)
     Console,
@@ -77,7 +68,7 @@ enum BenchmarkName {
     All,
 }
 
-/// Measures the cost of the store, of lookups and of the replication between regions
+/// Measures the cost of the store, of lookups, of writes and of loads
 #[derive(Debug, Parser)]
 #[command(name = "benches")]
 struct BenchmarkArguments {
@@ -85,7 +76,7 @@ struct BenchmarkArguments {
     #[arg(value_enum, default_value = "all")]
     benchmark: BenchmarkName,
 
-    /// Number of rows in the store or in the file to load, or of records in each round of `ingest`
+    /// Number of rows in the store or in the file to load
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1_000..=2_000_000_000))]
     rows: u64,
 
@@ -97,25 +88,7 @@ struct BenchmarkArguments {
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=300))]
     seconds: u64,
 
-    /// For `links`: seconds for which the regions are disconnected
-    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=3_600))]
-    outage: u64,
-
-    /// For `links`: measure only how a bulk load of this number of rows affects the replication of
-    /// a steady stream of other rows
-    #[arg(long, value_parser = clap::value_parser!(u64).range(1_000..=50_000_000))]
-    bulk_rows: Option<u64>,
-
-    /// With `--bulk-rows`: maximum number of rows to load per second [default: as fast as they are
-    /// accepted]
-    #[arg(long, requires = "bulk_rows", value_parser = clap::value_parser!(u64).range(1..))]
-    bulk_rows_per_second: Option<u64>,
-
-    /// For `links`: transport between the regions [default: measure both]
-    #[arg(long, value_enum)]
-    transport: Option<TransportArgument>,
-
-    /// For `quick`, `report`, `load`, `ingest` and `scale`: the `atoll` program of another build to compare with
+    /// For `quick`, `report`, `load` and `scale`: the `atoll` program of another build to compare with
     #[arg(long, value_name = "PROGRAM")]
     baseline: Option<PathBuf>,
 
@@ -180,20 +153,6 @@ fn main() -> anyhow::Result<()> {
     if is_selected(BenchmarkName::Overload) {
         result_rows.extend(lookup::overload::measure(window)?);
     }
-    if arguments.benchmark == BenchmarkName::Links {
-        let outage = Duration::from_secs(arguments.outage);
-        result_rows.extend(links::measure(
-            arguments.transport,
-            links::MeasurementTimes {
-                measurement_duration: window,
-                outage_duration: outage,
-                bulk_load: arguments.bulk_rows.map(|rows| links::BulkLoadOptions {
-                    rows,
-                    rows_per_second: arguments.bulk_rows_per_second,
-                }),
-            },
-        )?);
-    }
     if arguments.benchmark == BenchmarkName::Console {
         result_rows.extend(lookup::console::measure(window * 4)?);
     }
@@ -202,9 +161,6 @@ fn main() -> anyhow::Result<()> {
     }
     if arguments.benchmark == BenchmarkName::Load {
         result_rows.extend(load::measure(arguments.rows, baseline)?);
-    }
-    if arguments.benchmark == BenchmarkName::Ingest {
-        result_rows.extend(ingest::measure(arguments.rows, window, baseline)?);
     }
     if arguments.benchmark == BenchmarkName::Aggregates {
         result_rows.extend(aggregates::measure()?);

@@ -1,7 +1,7 @@
 //! The processes of `FlinkWindows.java` and of its Valkey.
 
 use super::{Consumer, events::MARKER};
-use crate::{ingest::download_jars, lookup::redis::RedisServer};
+use crate::lookup::redis::RedisServer;
 use anyhow::{Context as _, Result, ensure};
 use std::{
     fs,
@@ -29,6 +29,17 @@ pub fn build(folder: &Path) -> Result<()> {
     javac.args(["-proc:none", "-cp", "*", "-d", ".", &format!("{SOURCES}/FlinkWindows.java")]);
     let status = javac.current_dir(folder).status().context("start javac; install a JDK")?;
     ensure!(status.success(), "the job of Flink does not compile");
+    Ok(())
+}
+
+/// Downloads the libraries that a file of Maven names.
+fn download_jars(pom: &str, folder: &Path) -> Result<()> {
+    let download = Command::new("mvn")
+        .args(["-q", "-B", "-Dstyle.color=never", "dependency:copy-dependencies", "-f", pom])
+        .arg(format!("-DoutputDirectory={}", folder.display()))
+        .status()
+        .context("start mvn; install Maven")?;
+    ensure!(download.success(), "Maven did not download the libraries of {pom}");
     Ok(())
 }
 

@@ -9,7 +9,6 @@ mod flink;
 mod lookups;
 
 use crate::{
-    ingest::start_node,
     machine::{read_process_cpu, read_process_memory},
     results::{Latencies, ResultRow, average, ratio},
     server_process::build_atoll,
@@ -19,12 +18,14 @@ use events::{EVENTS_PER_SECOND, EventTopic, MARKER, Popularity, TOP_ARTICLE};
 use flink::FlinkJob;
 use serde_json::{Value as Json, json};
 use std::{
+    path::Path,
     sync::mpsc,
     thread,
     time::{Duration, Instant},
 };
 use test_harness::{
     broker::{BrokerOptions, KafkaBroker},
+    node::NodeProcess,
     single_node::SingleNode,
 };
 
@@ -129,6 +130,17 @@ pub fn measure(window: Duration) -> Result<Vec<ResultRow>> {
     }
     rows.extend(lookup_rows);
     Ok(rows)
+}
+
+/// Starts a node that knows the broker as `lab`.
+fn start_node(program: &Path, broker: &KafkaBroker, definitions: &str) -> Result<SingleNode> {
+    let mut process = NodeProcess::single()?;
+    program.clone_into(&mut process.program);
+    let brokers = json!([broker.address()]).to_string();
+    process.environment.insert("ATOLL_KAFKA__LAB__BROKERS".into(), brokers);
+    let node = SingleNode::start_from(process);
+    node.apply_definitions(definitions)?;
+    Ok(node)
 }
 
 fn wait_until(what: &str, mut is_done: impl FnMut() -> Result<bool>) -> Result<()> {

@@ -43,10 +43,6 @@ impl TransportArgument {
 pub struct BrokerOptions {
     /// The address to listen on, instead of loopback.
     pub address: Option<Ipv4Addr>,
-    /// The port to listen on, instead of any free one. The broker needs the next port too.
-    pub port: Option<u16>,
-    /// The port that the broker tells its clients, if they connect through a proxy.
-    pub advertised_port: Option<u16>,
     /// The file of the network namespace that has this address.
     pub namespace: Option<PathBuf>,
     /// The file with the broker's key and certificates, and the password of user `atoll`. `None` if
@@ -99,7 +95,7 @@ impl KafkaBroker {
             region: region.to_owned(),
             folder: tempfile::tempdir()?,
             // The next port is that of its controller.
-            port: options.port.map_or_else(|| find_free_ports(2), Ok)?,
+            port: find_free_ports(2)?,
             options,
         };
         broker.restart()?;
@@ -109,15 +105,11 @@ impl KafkaBroker {
     /// The address for clients.
     pub fn address(&self) -> String {
         let address = self.options.address.unwrap_or(Ipv4Addr::LOCALHOST);
-        format!("{address}:{}", self.client_port())
-    }
-
-    fn client_port(&self) -> u16 {
-        self.options.advertised_port.unwrap_or(self.port)
+        format!("{address}:{}", self.port)
     }
 
     /// The id of the broker's process.
-    pub fn process_id(&self) -> Result<u32> {
+    fn process_id(&self) -> Result<u32> {
         Ok(self.run(&["pid", &self.region])?.trim().parse()?)
     }
 
@@ -143,8 +135,7 @@ impl KafkaBroker {
 
     /// Starts the broker at the same address and with the same data as before.
     pub fn restart(&self) -> Result<()> {
-        let [port, client_port] = [self.port, self.client_port()].map(|port| port.to_string());
-        self.run(&["start", &self.region, &port, &client_port]).map(drop)
+        self.run(&["start", &self.region, &self.port.to_string()]).map(drop)
     }
 
     /// Deletes the broker's data and starts it again.

@@ -89,27 +89,13 @@ impl UserTopic {
         let records = records.into_iter();
         self.deliver(
             &self.producer,
-            records.map(|(partition, value)| (partition, None, value.to_string().into())),
+            records.map(|(partition, value)| (partition, value.to_string().into())),
         );
     }
 
-    /// Like [`Self::send`], with a Kafka key for each record.
-    pub fn send_with_keys(&self, records: impl IntoIterator<Item = (i32, String, Json)>) {
-        let records = records.into_iter();
-        self.deliver(
-            &self.producer,
-            records.map(|(partition, key, value)| (partition, Some(key), value.to_string().into())),
-        );
-    }
-
-    fn deliver(
-        &self,
-        producer: &FutureProducer,
-        records: impl Iterator<Item = (i32, Option<String>, Vec<u8>)>,
-    ) {
-        let send = |(partition, key, value): (i32, Option<String>, Vec<u8>)| {
-            let record =
-                FutureRecord::<str, [u8]> { key: key.as_deref(), ..FutureRecord::to(&self.name) };
+    fn deliver(&self, producer: &FutureProducer, records: impl Iterator<Item = (i32, Vec<u8>)>) {
+        let send = |(partition, value): (i32, Vec<u8>)| {
+            let record = FutureRecord::<str, [u8]>::to(&self.name);
             let sent = producer.send_result(record.partition(partition).payload(&value));
             sent.map_err(|(error, _)| error).unwrap()
         };
@@ -159,7 +145,7 @@ impl UserTopic {
     pub fn send_bytes(&self, codec: &str, value: &[u8]) {
         let mut config = self.config.clone();
         config.set("compression.type", codec).set("message.max.bytes", "10000000");
-        self.deliver(&config.create().unwrap(), [(0, None, value.to_vec())].into_iter());
+        self.deliver(&config.create().unwrap(), [(0, value.to_vec())].into_iter());
     }
 
     /// Reads the first `count` records that Atoll has rejected from source `source`.
