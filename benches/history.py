@@ -214,8 +214,14 @@ def main() -> None:
     parser.add_argument("binary")
     parser.add_argument("part", nargs="?", choices=["query", "server"])
     parser.add_argument("--changes", type=int, default=1_000_000)
+    parser.add_argument("--smoke", action="store_true", help="only check that the benchmark works")
     options = parser.parse_args()
-    if "quick build" in subprocess.check_output([options.binary, "--version"], text=True):
+    if options.smoke:
+        global ROUNDS, STEPS_PER_ROUND
+        ROUNDS = 1
+        STEPS_PER_ROUND = 2
+        options.changes = 2_000
+    elif "quick build" in subprocess.check_output([options.binary, "--version"], text=True):
         parser.error(f"{options.binary} is a quick build; build it with `cargo build --release --bin atoll`")
     with tempfile.TemporaryDirectory() as name, run_server(options.binary, Path(name)) as (address, process):
         if options.part != "query":

@@ -7,6 +7,7 @@
 use crate::{
     machine::thread_cpu,
     results::{ResultRow, average, ratio},
+    smoke,
 };
 use aggregate::{
     Aggregate, AggregateFunction, AggregateQuery, AggregateReader, AggregateSchema, Event,
@@ -281,7 +282,7 @@ fn measure_lookup(
     const LOOKUPS: usize = 2_000;
     let query = AggregateQuery::new(Arc::clone(schema), (0..20).map(FeatureId));
     let (mut keys, started) = (keys.iter().cycle(), thread_cpu());
-    for _ in 0..LOOKUPS {
+    for _ in 0..smoke::shorten(LOOKUPS, 1) {
         let mut reader = AggregateReader::new(&query, FEED_KEYS, now);
         for (key, records) in keys.by_ref().take(FEED_KEYS).enumerate() {
             for (layer, record) in [Layer::Base, Layer::Overlay].into_iter().zip(records) {
@@ -307,7 +308,9 @@ fn measure_form(kind: KeyKind, small_partial_bytes: usize) -> Result<FormCosts> 
         (new_schema(kind)?, RowSchema::for_aggregates(RowSetId(1), SchemaVersion(1)));
     let (mut volume, mut keys, mut key_bytes, mut weights) =
         (Volume::default(), Vec::new(), 0.0, 0.0);
-    for (random, (rate, weight)) in (0..).zip(sample_keys(kind)) {
+    for (random, (rate, weight)) in
+        (0..).zip(sample_keys(kind)).take(smoke::shorten(usize::MAX, FEED_KEYS))
+    {
         let (rows, cells) = (Default::default(), CellListBuilder::new(1_000, 6));
         let mut key = KeySimulation {
             schema: &schema,
@@ -318,7 +321,7 @@ fn measure_form(kind: KeyKind, small_partial_bytes: usize) -> Result<FormCosts> 
             rows,
             cells,
         };
-        key.run(rate, weight, &mut volume)?;
+        key.run(smoke::shorten(rate, USER_EVENTS_PER_SECOND), weight, &mut volume)?;
         let records = key.rows.each_ref().map(|row| to_record(row, &row_schema).ok());
         key_bytes += weight * records.iter().flatten().map(Vec::len).sum::<usize>() as f64;
         weights += weight;

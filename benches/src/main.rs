@@ -7,6 +7,7 @@
 mod machine;
 mod results;
 mod server_process;
+mod smoke;
 
 mod aggregates;
 mod load;
@@ -92,6 +93,10 @@ struct BenchmarkArguments {
     #[arg(long, value_name = "PROGRAM")]
     baseline: Option<PathBuf>,
 
+    /// Only check that the benchmark works: do little work, accept a quick build, and save no results
+    #[arg(long)]
+    smoke: bool,
+
     #[command(subcommand)]
     server: Option<ServerCommand>,
 }
@@ -130,9 +135,15 @@ fn main() -> anyhow::Result<()> {
     if let Some(ServerCommand::ServeNull { address, response }) = &arguments.server {
         return lookup::null_server::run(*address, response);
     }
-    let window = Duration::from_secs(arguments.seconds);
     let baseline = arguments.baseline.as_deref();
-    refuse_quick_builds(baseline)?;
+    if arguments.smoke {
+        smoke::enable();
+        println!("This is a smoke test, so its figures mean nothing.");
+    } else {
+        refuse_quick_builds(baseline)?;
+    }
+    let window = smoke::shorten(Duration::from_secs(arguments.seconds), Duration::from_millis(300));
+    let rows = smoke::shorten(arguments.rows, 2_000);
     let machine = machine::describe();
     println!("{machine}\n");
     let mut result_rows: Vec<ResultRow> = Vec::new();
@@ -145,7 +156,7 @@ fn main() -> anyhow::Result<()> {
     }
     let is_selected = |benchmark| [benchmark, BenchmarkName::All].contains(&arguments.benchmark);
     if is_selected(BenchmarkName::Store) {
-        result_rows.extend(store_engine::measure(arguments.rows, window)?);
+        result_rows.extend(store_engine::measure(rows, window)?);
     }
     if is_selected(BenchmarkName::Lookup) {
         result_rows.extend(lookup::measure(window)?);
@@ -160,7 +171,7 @@ fn main() -> anyhow::Result<()> {
         result_rows.extend(report::measure_tokens(window * 3)?);
     }
     if arguments.benchmark == BenchmarkName::Load {
-        result_rows.extend(load::measure(arguments.rows, baseline)?);
+        result_rows.extend(load::measure(rows, baseline)?);
     }
     if arguments.benchmark == BenchmarkName::Aggregates {
         result_rows.extend(aggregates::measure()?);
@@ -168,7 +179,6 @@ fn main() -> anyhow::Result<()> {
     if arguments.benchmark == BenchmarkName::Windows {
         result_rows.extend(windows::measure(window)?);
     }
-    let rows = arguments.rows;
     if arguments.benchmark == BenchmarkName::Scale {
         result_rows.extend(scale::measure(rows, window, baseline)?);
         let command =

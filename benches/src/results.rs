@@ -1,5 +1,6 @@
 //! Benchmark results, and the table in which they are printed.
 
+use crate::smoke;
 use hdrhistogram::Histogram;
 use std::{fs, path::Path, time::Duration};
 
@@ -148,6 +149,9 @@ pub struct ResultPage<'a> {
 impl ResultPage<'_> {
     /// Saves the page and its plot under today's date.
     pub fn save(&self, machine: &str, result_rows: &[ResultRow], plot: &str) -> anyhow::Result<()> {
+        if smoke::is_enabled() {
+            return Ok(());
+        }
         let Self { name, title, command, text } = self;
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("results");
         let today = jiff::Timestamp::now().strftime("%Y-%m-%d").to_string();

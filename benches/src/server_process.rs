@@ -3,7 +3,7 @@
 //!
 //! `/proc` has CPU times only in steps of 10 ms, so each server reports its own on a Unix socket.
 
-use crate::machine::own_process_cpu;
+use crate::{machine::own_process_cpu, smoke};
 use anyhow::{Context as _, Result};
 use cli::commands::{dispatch, help::parse_command_line};
 use std::{
@@ -167,5 +167,9 @@ pub fn run_atoll_command() -> Result<()> {
 /// Builds the `atoll` command in this program's build profile if it is not up to date. Returns its
 /// path.
 pub fn build_atoll() -> Result<std::path::PathBuf> {
+    if smoke::is_enabled() {
+        // The tests have built the program, and another build would replace it while they use it.
+        return test_harness::process::atoll_path();
+    }
     test_harness::process::build_atoll(&["--package", "cli", "--package", "benches"])
 }

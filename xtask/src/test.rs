@@ -25,7 +25,8 @@ const SERVERS: [Server; 5] = [
     ("an Azure server", &["deploy/dev/object-store.sh", "install", "azure"], &[NPM]),
     ("promtool", &["deploy/observability/check.sh", "install"], &[APT_OR_GO]),
 ];
-const SERVERS_OF_LONG_TESTS: [Server; 3] = [
+const SERVERS_OF_LONG_TESTS: [Server; 4] = [
+    ("Valkey, Kvrocks and fio", &["deploy/dev/peers.sh"], &[MICROMAMBA]),
     ("SeaweedFS", &["deploy/dev/object-store.sh", "install", "seaweedfs"], &[MICROMAMBA]),
     ("Keycloak", &["deploy/dev/keycloak.sh", "install"], &[JAVA, MAVEN]),
     ("the previous release", &["deploy/dev/previous-release.sh", "install"], &[]),
@@ -145,14 +146,18 @@ fn list_other_suites(root: &Path, level: TestLevel, atoll: &Path) -> Vec<Backgro
     };
     let mut doctests = cargo(root, &["test", "--doc", "--quiet"]);
     doctests.args(WORKSPACE).args(kafka_tls_argument());
-    vec![
+    let mut suites = vec![
         suite("clients/python", python_arguments, &[PYTHON]),
         suite("console", arguments, &[PYTHON, NPM, CHROMIUM]),
         suite("clients/feast-atoll", &["test"], &[PYTHON]),
         suite("clients/go", &["test"], &[GO]),
         suite("deploy/helm", arguments, &[PYTHON, MICROMAMBA]),
         BackgroundStep { name: "Rust doctests".to_owned(), command: doctests, tools: &[] },
-    ]
+    ];
+    if level == TestLevel::Full {
+        suites.push(suite("benches", &[], &[PYTHON, MICROMAMBA]));
+    }
+    suites
 }
 
 fn print_omissions(level: TestLevel, test_levels: &[TestLevel]) {
@@ -167,7 +172,7 @@ fn print_omissions(level: TestLevel, test_levels: &[TestLevel]) {
     }
     if level < TestLevel::Full {
         println!(
-            "- {} long Rust tests (more seeds, fault scenarios, Flink, an upgrade), and the tests of\n  \
+            "- {} long Rust tests (more seeds, fault scenarios, Flink, an upgrade, benchmarks), and the tests of\n  \
              Kubernetes, single sign-on and the server's wheel: cargo xtask test --full",
             count(TestLevel::Full)
         );

@@ -46,6 +46,7 @@ const QUICK_PROCESS_TESTS: TestList = &[
 
 /// The tests that run only with `--full`.
 const LONG_TESTS: TestList = &[
+    ("benches::smoke", "benchmarks", &[""]),
     ("chaos::scenarios", "frozen", &[""]),
     ("chaos::scenarios", "full_disk", &[""]),
     ("chaos::scenarios", "no_primary", &[""]),

@@ -5,7 +5,7 @@
 //! server.
 
 use super::grpc_connection::GrpcConnection;
-use crate::results::Latencies;
+use crate::{results::Latencies, smoke};
 use bytes::Bytes;
 use std::{
     net::SocketAddr,
@@ -95,7 +95,7 @@ impl LoadClient {
     /// Sends requests until the server does not reject one as overloaded, which it does after the
     /// machine has stalled. The time and the work of all attempts count for the one that succeeds.
     pub async fn call_until_admitted(&self) -> Result<Bytes, Status> {
-        for _ in 1..MAX_ATTEMPTS {
+        for _ in 1..smoke::shorten(MAX_ATTEMPTS, 1_000) {
             match self.call_once().await {
                 Err(status) if status.code() == Code::ResourceExhausted => sleep(RETRY_PAUSE).await,
                 result => return result,
@@ -131,7 +131,9 @@ impl LoadClient {
     pub async fn run(&self, rate: RequestRate, window: Duration) -> anyhow::Result<LoadResult> {
         let started = Instant::now();
         let latencies = match rate {
-            RequestRate::Steady(per_second) => self.run_at_steady_rate(per_second, window).await?,
+            RequestRate::Steady(per_second) => {
+                self.run_at_steady_rate(smoke::shorten(per_second, 20), window).await?
+            }
             RequestRate::Saturating => self.run_saturating(window).await?,
         };
         Ok(LoadResult { latencies, duration: started.elapsed() })
@@ -140,7 +142,7 @@ impl LoadClient {
     async fn run_saturating(&self, window: Duration) -> anyhow::Result<Latencies> {
         let end = Instant::now() + window;
         let mut workers = JoinSet::new();
-        for _ in 0..CONNECTIONS * IN_FLIGHT {
+        for _ in 0..smoke::shorten(CONNECTIONS * IN_FLIGHT, 2) {
             let client = self.clone();
             workers.spawn(async move {
                 let mut latencies = Latencies::default();

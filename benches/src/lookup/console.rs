@@ -9,6 +9,7 @@ use super::{
 use crate::{
     results::{Latencies, ResultRow, ratio},
     server_process::ServerProcess,
+    smoke,
 };
 use anyhow::{Result, ensure};
 use serde_json::{Map, Value as Json, json};
@@ -58,12 +59,16 @@ const PAGES: [&str; 22] = [
 
 pub fn measure(round_duration: Duration) -> Result<Vec<ResultRow>> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    let processes = ServerProcess::region_with_shards(SHARDS)?;
+    let processes = ServerProcess::region_with_shards(smoke::shorten(SHARDS, 16))?;
     let gateway = processes.last().expect("the region has a gateway");
     let data = runtime.block_on(Dataset::load(gateway.address()))?;
     load_large_project(gateway)?;
     let mut rows = Vec::new();
     for page in PAGES {
+        if smoke::is_enabled() && page.contains("&page=") {
+            // The catalog of a smoke test is too short for this page.
+            continue;
+        }
         rows.push(measure_page(gateway, page)?);
     }
 
@@ -90,7 +95,7 @@ pub fn measure(round_duration: Duration) -> Result<Vec<ResultRow>> {
     // The second run without consoles shows how much two equal runs differ.
     let mut runs = [("no console", 0), ("ten consoles", CONSOLES), ("no console again", 0)]
         .map(|it| (it, Latencies::default()));
-    for round in 0..ROUNDS {
+    for round in 0..smoke::shorten(ROUNDS, 1) {
         for index in 0..runs.len() {
             let ((_, consoles), latencies) = &mut runs[(index + round) % 3];
             latencies.add(&run_round(*consoles)?.latencies);
@@ -112,8 +117,8 @@ fn measure_page(gateway: &ServerProcess, page: &str) -> Result<ResultRow> {
     let (path, mut cpu_times, mut latencies) =
         (format!("/console/{page}"), Vec::new(), Latencies::default());
     let html = gateway.process().get(&path)?;
-    for _ in 0..LOADS_PER_PAGE {
-        if html.contains("hx-trigger=\"every") {
+    for _ in 0..smoke::shorten(LOADS_PER_PAGE, 1) {
+        if html.contains("hx-trigger=\"every") && !smoke::is_enabled() {
             thread::sleep(REFRESH_INTERVAL);
         }
         let (before, started) = (gateway.read_cpu()?, Instant::now());
@@ -133,7 +138,7 @@ fn measure_page(gateway: &ServerProcess, page: &str) -> Result<ResultRow> {
     Ok(ResultRow::new(path)
         .rate(bytes as f64 / 1e3, "kB")
         .latency(&latencies)
-        .cpu(cpu_times[LOADS_PER_PAGE / 2]))
+        .cpu(cpu_times[cpu_times.len() / 2]))
 }
 
 /// Fetches a live page as a browser does. Most consoles show the overview.
@@ -148,14 +153,16 @@ fn refresh_console(gateway: &ServerProcess, index: u32, is_over: &AtomicBool) ->
 }
 
 fn load_large_project(gateway: &ServerProcess) -> Result<()> {
+    let wide_features = smoke::shorten(WIDE_FEATURES, 20);
     let new_view = |name: String, features: usize| {
         let features = (0..features).map(|index| {
             json!({ "name": format!("clicks_{index}"), "type": "float64", "description": format!("Clicks in the last {index} hours") })
         });
         json!({ "name": name, "entity": "user", "owner": "growth", "freshness": "1d", "features": Vec::from_iter(features) })
     };
-    let narrow = (0..NARROW_VIEWS).map(|index| new_view(format!("view_{index}"), 50));
-    let services = (0..SERVICES).map(|index| {
+    let narrow =
+        (0..smoke::shorten(NARROW_VIEWS, 4)).map(|index| new_view(format!("view_{index}"), 50));
+    let services = (0..smoke::shorten(SERVICES, 1)).map(|index| {
         let views = (0..4)
             .map(|view| format!("view_{}:*", 4 * index + view))
             .chain((index == 0).then(|| "wide:*".into()));
@@ -164,7 +171,7 @@ fn load_large_project(gateway: &ServerProcess) -> Result<()> {
     let definitions = json!({
         "project": "large",
         "entities": [{ "name": "user", "keys": [{ "name": "user_id", "type": "int64" }] }],
-        "views": Vec::from_iter(narrow.chain([new_view("wide".into(), WIDE_FEATURES)])),
+        "views": Vec::from_iter(narrow.chain([new_view("wide".into(), wide_features)])),
         "services": Vec::from_iter(services),
     });
     post(
@@ -173,11 +180,11 @@ fn load_large_project(gateway: &ServerProcess) -> Result<()> {
         &json!({ "files": [{ "name": "large.json", "text": definitions.to_string() }] }),
     )?;
     let new_row = |key: usize| {
-        let values = (0..WIDE_FEATURES)
+        let values = (0..wide_features)
             .map(|index| (format!("clicks_{index}"), json!((key * index % 997) as f64 / 8.0)));
         Json::Object(Map::from_iter(values.chain([("user_id".into(), json!(key))])))
     };
-    for first in (0..WIDE_ROWS).step_by(100) {
+    for first in (0..smoke::shorten(WIDE_ROWS, 100)).step_by(100) {
         let rows = Vec::from_iter((first..first + 100).map(new_row));
         post(
             gateway,

@@ -1,6 +1,7 @@
 //! The data of the lookup benchmarks: customers and articles of the shop in `examples/`, and
 //! requests for them.
 
+use crate::smoke;
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use cli::demo::{
@@ -69,8 +70,10 @@ impl Dataset {
         let request = v1::ApplyRequest { files, ..Default::default() };
         gateways.apply(request, CHANGE_DEADLINE).await.context("apply the definitions")?;
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?.as_micros();
+        let mut lines = data::lines()?;
+        lines.truncate(smoke::shorten(lines.len(), 2_000));
         let mut initial_history =
-            history::compute(data::lines()?, i64::try_from(now)?, &DemoRegion::ALL[..1]);
+            history::compute(lines, i64::try_from(now)?, &DemoRegion::ALL[..1]);
         initial_history.shares[0].recent_lines.clear();
         let customers = Vec::from_iter(initial_history.shares[0].shop.customers().keys().copied());
         write_activity(&gateways, &customers).await?;
@@ -107,7 +110,7 @@ impl Dataset {
                 (0..candidates).map(|_| &*self.urls[random_index(&mut random, self.urls.len())]);
             (customer, urls.collect())
         };
-        (0..REQUEST_COUNT).map(choose).collect()
+        (0..smoke::shorten(REQUEST_COUNT, 8)).map(choose).collect()
     }
 }
 

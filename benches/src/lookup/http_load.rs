@@ -4,6 +4,7 @@ use super::{
     client::{CONNECTIONS, IN_FLIGHT},
     dataset::Dataset,
 };
+use crate::smoke;
 use anyhow::{Context as _, ensure};
 use cli::demo::{
     definitions::{ARTICLE_SERVICE, PROJECT},
@@ -45,8 +46,8 @@ impl HttpLoad {
     /// Returns the number of lookups.
     pub async fn run(&self, window: Duration) -> anyhow::Result<u64> {
         let end = Instant::now() + window;
-        let connections =
-            (0..CONNECTIONS * IN_FLIGHT).map(|number| self.clone().run_connection(number, end));
+        let connections = (0..smoke::shorten(CONNECTIONS * IN_FLIGHT, 1))
+            .map(|number| self.clone().run_connection(number, end));
         let counts = connections.collect::<JoinSet<_>>().join_all().await;
         counts.into_iter().sum()
     }

@@ -21,6 +21,7 @@ pub mod report;
 use crate::{
     results::{Latencies, ResultRow, average, ratio},
     server_process::ServerProcess,
+    smoke,
 };
 use anyhow::ensure;
 use client::{LoadClient, LoadResult, RequestRate};
@@ -105,7 +106,7 @@ pub fn measure(duration: Duration) -> anyhow::Result<Vec<ResultRow>> {
         benchmarks.extend([single, region_benchmark]);
     }
     println!();
-    for _ in 0..ROUNDS {
+    for _ in 0..smoke::shorten(ROUNDS, 1) {
         for benchmark in &mut benchmarks {
             benchmark.run_round(&runtime, &processes, duration / ROUNDS)?;
         }

@@ -12,6 +12,7 @@ use crate::{
     machine::read_process_cpu,
     results::{Latencies, ResultRow, average, ratio},
     server_process::{ServerProcess, build_atoll},
+    smoke,
 };
 use std::{
     path::Path,
@@ -149,7 +150,7 @@ pub fn measure_region_sizes(duration: Duration) -> anyhow::Result<Vec<ResultRow>
     let runtime = Runtime::new()?;
     let mut comparison =
         Comparison { runtime: &runtime, workloads: Vec::new(), servers: Vec::new() };
-    for (node_count, name) in SIZES {
+    for (node_count, name) in SIZES.into_iter().take(smoke::shorten(SIZES.len(), 1)) {
         let members = ServerProcess::region_of(node_count, 64)?;
         comparison.add_region(name, members, Some(SIZES[0].1))?;
     }
@@ -298,7 +299,7 @@ impl Comparison<'_> {
     }
 
     fn run(mut self, duration: Duration) -> anyhow::Result<Vec<ResultRow>> {
-        for _ in 0..CPU_ROUNDS {
+        for _ in 0..smoke::shorten(CPU_ROUNDS, 1) {
             for workload in &mut self.workloads {
                 self.runtime.block_on(workload.run_round(duration / CPU_ROUNDS))?;
             }
@@ -368,7 +369,7 @@ async fn measure_latency_during_writes(
     let (rate, window) = (RequestRate::Steady(LOOKUPS_PER_SECOND), duration / LATENCY_ROUNDS);
     let writes_per_second = WRITTEN_ROWS_PER_SECOND / ROWS_PER_WRITE;
     let (mut alone, mut with_writes) = (Latencies::default(), Latencies::default());
-    for _ in 0..LATENCY_ROUNDS {
+    for _ in 0..smoke::shorten(LATENCY_ROUNDS, 1) {
         alone.add(&lookups.run(rate, window).await?.latencies);
         let (result, ()) = tokio::try_join!(
             lookups.run(rate, window),

@@ -10,6 +10,7 @@ use crate::{
     machine::read_process_memory,
     results::{Latencies, ResultRow},
     server_process::build_atoll,
+    smoke,
 };
 use anyhow::{Result, ensure};
 use std::{
@@ -86,16 +87,17 @@ impl LongRun {
         mut latencies: Option<Latencies>,
     ) -> Result<ResultRow> {
         let shape = self.shape;
+        let interval = smoke::shorten(SAMPLE_INTERVAL, LOOKUP_TIME);
         let cost = thread::scope(|scope| {
             let load = scope.spawn(|| node.load(shape, file));
             while !load.is_finished() {
                 let p99 = if let Some(latencies) = &mut latencies {
                     let recent = self.look_up(node)?;
                     latencies.add(&recent);
-                    thread::sleep(SAMPLE_INTERVAL.saturating_sub(LOOKUP_TIME));
+                    thread::sleep(interval.saturating_sub(LOOKUP_TIME));
                     Some(recent.quantile(0.99))
                 } else {
-                    thread::sleep(SAMPLE_INTERVAL);
+                    thread::sleep(interval);
                     None
                 };
                 let sample = Sample {
@@ -120,8 +122,9 @@ impl LongRun {
             rows::choose_rows(self.samples.len() as u64, self.row_count, ROWS_PER_LOOKUP, count);
         let client = self.connect(node, &calls)?;
         let mut latencies = Latencies::default();
-        for (response, latency) in
-            self.runtime.block_on(client.call_at_rate(LOOKUPS_PER_SECOND, LOOKUP_TIME))?
+        for (response, latency) in self
+            .runtime
+            .block_on(client.call_at_rate(smoke::shorten(LOOKUPS_PER_SECOND, 10), LOOKUP_TIME))?
         {
             // A refusal counts as slower than any answer.
             let is_refused = response

@@ -16,6 +16,7 @@ use crate::{
     machine::{self, read_process_cpu},
     results::{Latencies, ResultRow, average, ratio},
     server_process::build_atoll,
+    smoke,
 };
 use anyhow::{Context as _, Result};
 use node::{LargeNode, StepCost};
@@ -141,7 +142,7 @@ fn measure_stores(
         ..StoreCosts::default()
     }));
     println!("measuring restarts, exports and checks");
-    for _ in 0..RESTART_ROUNDS {
+    for _ in 0..smoke::shorten(RESTART_ROUNDS, 1) {
         for ((_, node), costs) in nodes.iter_mut().zip(&mut costs) {
             costs.restarts.push(node.restart()?);
             costs.memory_bytes = machine::read_process_memory(node.id())?;
@@ -192,8 +193,9 @@ fn measure_feed(
     folder: &Path,
 ) -> Result<Vec<ResultRow>> {
     let (valkey, file) = (RedisServer::start()?, folder.join("feed.parquet"));
-    RowShape::Wide.write_file(&file, FEED_ROWS)?;
-    runtime.block_on(valkey.set_all((0..FEED_ROWS).map(to_pair)))?;
+    let feed_rows = smoke::shorten(FEED_ROWS, 1_000);
+    RowShape::Wide.write_file(&file, feed_rows)?;
+    runtime.block_on(valkey.set_all((0..feed_rows).map(to_pair)))?;
     let mut nodes = Vec::new();
     for (name, program) in builds {
         let node = LargeNode::start(program, "1y")?;
@@ -201,8 +203,13 @@ fn measure_feed(
         nodes.push((*name, node));
     }
     let mut costs = Vec::from_iter((0..=nodes.len()).map(|_| CallCost::default()));
-    for round in 0..ROUNDS {
-        let calls = rows::choose_rows(round + 1, FEED_ROWS, FEED_ROWS_PER_CALL, FEED_CALLS);
+    for round in 0..smoke::shorten(ROUNDS, 1) {
+        let calls = rows::choose_rows(
+            round + 1,
+            feed_rows,
+            FEED_ROWS_PER_CALL,
+            smoke::shorten(FEED_CALLS, 10),
+        );
         let servers = nodes
             .iter()
             .map(|(_, node)| WideServer::Atoll(node))
@@ -236,8 +243,13 @@ fn measure_cold_rows(
     node::wait_until_idle(kvrocks.id())?;
     let mut costs = Vec::from_iter((0..=nodes.len()).map(|_| CallCost::default()));
     let mut device_time = Duration::ZERO;
-    for round in 0..ROUNDS {
-        let calls = rows::choose_rows(round + 1, file.rows, COLD_ROWS_PER_CALL, COLD_CALLS);
+    for round in 0..smoke::shorten(ROUNDS, 1) {
+        let calls = rows::choose_rows(
+            round + 1,
+            file.rows,
+            COLD_ROWS_PER_CALL,
+            smoke::shorten(COLD_CALLS, 2),
+        );
         let servers = nodes.iter().map(|(_, node)| (WideServer::Atoll(node), &*node.0.data_dir));
         for ((server, files), cost) in
             servers.chain([(WideServer::Redis(&kvrocks), folder.path())]).zip(&mut costs)

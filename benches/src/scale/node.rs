@@ -4,6 +4,7 @@ use super::rows::{self, PROJECT, RowShape};
 use crate::{
     machine::{self, ProcessIo},
     server_process::disable_log,
+    smoke,
 };
 use anyhow::{Context as _, Result};
 use std::{
@@ -112,6 +113,10 @@ impl LargeNode {
 }
 
 pub fn wait_until_idle(process: u32) -> Result<()> {
+    // A quick build can use more than the threshold even while it is idle.
+    if smoke::is_enabled() {
+        return Ok(());
+    }
     let started = Instant::now();
     while started.elapsed() < STEP_TIMEOUT {
         let before = machine::read_process_cpu(process)?;

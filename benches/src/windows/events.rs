@@ -1,5 +1,6 @@
 //! A topic with the views and clicks of articles. Its records have no key, so those of an article are in all partitions.
 
+use crate::smoke;
 use proto::random::split_mix;
 use serde_json::{Value as Json, json};
 use std::{
@@ -58,8 +59,8 @@ impl EventTopic {
             top_article_views: 0,
         };
         let start = now_millis() - PAST_MILLIS;
-        let times =
-            Vec::from_iter((0..PAST_EVENTS).map(|it| start + it * PAST_MILLIS / PAST_EVENTS));
+        let count = smoke::shorten(PAST_EVENTS, 1_000);
+        let times: Vec<_> = (0..count).map(|index| start + index * PAST_MILLIS / count).collect();
         for times in times.chunks(20_000) {
             topic.send(times, Popularity::Zipf);
         }
@@ -113,7 +114,8 @@ impl EventTopic {
         while started.elapsed() < duration {
             let batch_started = Instant::now();
             // A batch has all events that are due, so a slow broker does not lower the rate.
-            let due = (started.elapsed().as_secs_f64() * EVENTS_PER_SECOND as f64) as u64;
+            let rate = smoke::shorten(EVENTS_PER_SECOND, 200);
+            let due = (started.elapsed().as_secs_f64() * rate as f64) as u64;
             self.send(&vec![now_millis(); (due - sent).min(50_000) as usize], popularity);
             sent = due.min(sent + 50_000);
             after_batch(self);

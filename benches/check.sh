@@ -1,0 +1,21 @@
+#!/usr/bin/env bash
+# Runs the Python benchmarks briefly, to check that they still work. Their figures mean nothing here.
+# ATOLL_BINARY names the server. ATOLL_DEV_DIR overrides the folder of the virtual environment, target/dev.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+venv="${ATOLL_DEV_DIR:-$PWD/target/dev}/benches"
+
+# A change of the dependencies makes a new environment.
+wanted="$(git hash-object benches/check.sh clients/python/pyproject.toml)"
+if [[ "$(cat "$venv/installed" 2>/dev/null)" != "$wanted" ]]; then
+    python3 -m venv --clear "$venv"
+    "$venv/bin/pip" install --quiet --disable-pip-version-check --no-compile \
+        "./clients/python[history]" pandas "feast[duckdb,redis]==0.68.0" msgpack pytest hopsworks==5.2.1
+    echo "$wanted" >"$venv/installed"
+fi
+
+# The sources precede the installed client, which may be older. Nothing is written to the tree.
+export PYTHONPATH="$PWD/clients/python/src:$PWD/clients/feast-atoll/src" PYTHONPYCACHEPREFIX="$venv/bytecode"
+unset PYTHONDONTWRITEBYTECODE
+"$venv/bin/python" benches/history.py "$ATOLL_BINARY" --smoke
+ROUNDS=1 REDIS_SERVER="$(deploy/dev/peers.sh)/valkey-server" "$venv/bin/python" clients/feast-atoll/benchmark.py
