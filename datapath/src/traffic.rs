@@ -2,15 +2,17 @@
 //!
 //! Latencies are kept as histograms, because the percentiles of several gateways cannot be combined.
 
+use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, time::Duration};
 
-/// Four buckets for each doubling, from 16 µs to 16 s.
-const BUCKETS: usize = 80;
-const FIRST_POWER: u32 = 4;
+/// Latencies are clamped to this range, from 16 µs to 16 s, which limits the size of a histogram.
+const MIN_MICROS: u64 = 1 << 4;
+const MAX_MICROS: u64 = (1 << 24) - 1;
 
-/// How finely, and for how long, calls are counted. Both together take at most half a megabyte.
+/// How finely, and for how long, calls are counted. Both together take about 1 MB, and at most
+/// 3 MB if calls take seconds all the time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Resolution {
     /// Ten minutes in steps of two seconds.
@@ -43,7 +45,7 @@ impl Resolution {
 }
 
 /// The calls of one step.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct TrafficCounts {
     pub lookups: LatencyHistogram,
     pub writes: LatencyHistogram,
@@ -102,56 +104,85 @@ impl TrafficCounts {
     }
 }
 
-/// The number of calls in each bucket, up to the last one that has any.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LatencyHistogram(Vec<u32>);
+/// The latencies of calls in microseconds.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(from = "SentHistogram", into = "SentHistogram")]
+pub struct LatencyHistogram(Histogram<u32>);
+
+impl Default for LatencyHistogram {
+    fn default() -> Self {
+        // One significant digit takes 64 bytes for each doubling, up to the longest recorded latency.
+        let mut histogram =
+            Histogram::new_with_bounds(4, MIN_MICROS, 1).expect("the bounds are valid");
+        histogram.auto(true);
+        Self(histogram)
+    }
+}
 
 impl LatencyHistogram {
     pub fn count(&self) -> u64 {
-        self.0.iter().copied().map(u64::from).sum()
+        self.0.len()
     }
 
     /// The latency that this share of the calls did not exceed. `None` without calls.
     pub fn quantile(&self, share: f64) -> Option<Duration> {
-        let mut remaining = (self.count() as f64 * share).max(0.5);
-        self.0.iter().enumerate().find_map(|(bucket, count)| {
-            let count = f64::from(*count);
-            if remaining > count {
-                remaining -= count;
-                return None;
-            }
-            let (low, high) = (lower_bound_micros(bucket), lower_bound_micros(bucket + 1));
-            // The middle of the call's share of the bucket.
-            let position = (remaining.ceil() - 0.5) / count;
-            Some(Duration::from_secs_f64((low + (high - low) * position) / 1e6))
-        })
+        if self.0.is_empty() {
+            return None;
+        }
+        Some(Duration::from_micros(self.0.median_equivalent(self.0.value_at_quantile(share))))
     }
 
     fn record(&mut self, elapsed: Duration) {
-        let micros = elapsed.as_micros().max(1 << FIRST_POWER);
-        let (power, quarter) = (micros.ilog2(), (micros >> (micros.ilog2() - 2)) & 3);
-        let bucket = ((power - FIRST_POWER) as usize * 4 + quarter as usize).min(BUCKETS - 1);
-        self.extend_to(bucket + 1);
-        self.0[bucket] = self.0[bucket].saturating_add(1);
+        self.record_calls(elapsed.as_micros().try_into().unwrap_or(MAX_MICROS), 1);
+    }
+
+    fn record_calls(&mut self, micros: u64, calls: u32) {
+        self.0.record_n(micros.clamp(MIN_MICROS, MAX_MICROS), calls).expect("the histogram grows");
     }
 
     fn add(&mut self, other: &Self) {
-        self.extend_to(other.0.len());
-        for (count, more) in self.0.iter_mut().zip(&other.0) {
-            *count = count.saturating_add(*more);
-        }
-    }
-
-    fn extend_to(&mut self, buckets: usize) {
-        if self.0.len() < buckets {
-            self.0.reserve_exact(buckets - self.0.len());
-            self.0.resize(buckets, 0);
-        }
+        self.0.add(&other.0).expect("the histogram grows");
     }
 }
 
-fn lower_bound_micros(bucket: usize) -> f64 {
-    ((4 + bucket as u64 % 4) << (bucket as u64 / 4 + u64::from(FIRST_POWER) - 2)) as f64
+/// A histogram as nodes have sent it since release 0.2.0: the number of calls in each of the
+/// [`sent_buckets`], up to the last bucket that contains any.
+#[derive(Serialize, Deserialize)]
+struct SentHistogram(Vec<u32>);
+
+/// The start and the width of each bucket in microseconds. Each doubling has four buckets.
+fn sent_buckets() -> impl Iterator<Item = (u64, u64)> {
+    (MIN_MICROS.ilog2()..=MAX_MICROS.ilog2()).flat_map(|power| {
+        let width = 1 << (power - 2);
+        (4..8).map(move |multiple| (multiple * width, width))
+    })
+}
+
+impl From<LatencyHistogram> for SentHistogram {
+    fn from(LatencyHistogram(histogram): LatencyHistogram) -> Self {
+        let counts = sent_buckets()
+            .take_while(|(start, _)| *start <= histogram.max())
+            .map(|(start, width)| histogram.count_between(start, start + width - 1))
+            .map(|calls| calls.try_into().unwrap_or(u32::MAX));
+        Self(counts.collect())
+    }
+}
+
+impl From<SentHistogram> for LatencyHistogram {
+    fn from(sent: SentHistogram) -> Self {
+        let mut histogram = Self::default();
+        for ((start, width), calls) in sent_buckets().zip(sent.0) {
+            // The calls are spread over the quarters of their bucket, the middle ones first.
+            // Otherwise a plotted percentile would jump from one bucket to the next.
+            for (earlier_quarters, quarter) in (0..calls).zip([1, 2, 0, 3]) {
+                histogram.record_calls(
+                    start + quarter * width / 4,
+                    (calls - earlier_quarters).div_ceil(4),
+                );
+            }
+        }
+        histogram
+    }
 }
 
 #[cfg(test)]
@@ -163,7 +194,7 @@ mod tests {
         let (mut fast, mut slow) = (LatencyHistogram::default(), LatencyHistogram::default());
         (1..=900).for_each(|index| fast.record(Duration::from_micros(100 + index)));
         (1..=100).for_each(|index| slow.record(Duration::from_millis(index)));
-        fast.add(&slow);
+        fast.add(&SentHistogram::from(slow).into());
         assert_eq!(fast.count(), 1_000);
         for (share, expected_micros) in [(0.5, 600.0), (0.99, 90_000.0)] {
             let ratio = fast.quantile(share).unwrap().as_micros() as f64 / expected_micros;
@@ -177,9 +208,28 @@ mod tests {
         for micros in (16..16_000_000).step_by(997) {
             let mut histogram = LatencyHistogram::default();
             histogram.record(Duration::from_micros(micros));
-            let ratio = histogram.quantile(0.99).unwrap().as_micros() as f64 / micros as f64;
-            assert!((0.875..=1.125).contains(&ratio), "{micros}: {ratio}");
+            let received = SentHistogram::from(histogram.clone()).into();
+            for histogram in [histogram, received] {
+                let ratio = histogram.quantile(0.99).unwrap().as_micros() as f64 / micros as f64;
+                assert!((0.875..=1.125).contains(&ratio), "{micros}: {ratio}");
+            }
         }
+    }
+
+    #[test]
+    fn histogram_is_sent_in_the_buckets_of_the_first_release() {
+        let mut histogram = LatencyHistogram::default();
+        assert!(SentHistogram::from(histogram.clone()).0.is_empty());
+        for micros in [0, 19, 20, 32, 39, 40] {
+            histogram.record(Duration::from_micros(micros));
+        }
+        assert_eq!(SentHistogram::from(histogram.clone()).0, [2, 1, 0, 0, 2, 1]);
+        histogram.record(Duration::MAX);
+        assert_eq!(SentHistogram::from(histogram).0[78..], [0, 1]);
+
+        let counts: Vec<u32> = (0..80).collect();
+        let received = LatencyHistogram::from(SentHistogram(counts.clone()));
+        assert_eq!(SentHistogram::from(received).0, counts);
     }
 
     #[test]
