@@ -82,8 +82,8 @@ struct KeySimulation<'a> {
 fn new_schema(kind: KeyKind) -> Result<Arc<AggregateSchema>> {
     let mut schema = AggregateSchema::new(vec![ScalarType::Int64; TOTAL_MEANS.len() + 1]);
     let mut add = |function, field, minutes, n| -> Result<()> {
-        let (operand, window) =
-            (Some(Operand::Field(field)), Window::new(Duration::from_mins(minutes))?);
+        let operand = Some(Operand::Field(field));
+        let window = Window::new(Duration::from_mins(minutes))?;
         schema.add_feature(&Aggregate::Window(WindowAggregate {
             function,
             operand,
@@ -176,7 +176,8 @@ impl KeySimulation<'_> {
         second: u32,
         events: &[(EventTime, CellList, TopicOffset)],
     ) -> Result<Volume> {
-        let (now, started) = (at(second.into()), thread_cpu());
+        let now = at(second.into());
+        let started = thread_cpu();
         let context = UpdateContext {
             schema: self.schema,
             writer: EventWriter::Source(SourceId(region.into())),
@@ -200,10 +201,10 @@ impl KeySimulation<'_> {
         };
         let row = &mut self.rows[layer as usize];
         *row = merge(std::mem::take(row), sent.clone(), &self.row_schema);
-        let (delta, image) =
-            (to_record(&sent, &self.row_schema)?, to_record(row, &self.row_schema)?);
-        let (stored_delta, stored_image) =
-            (if *row == sent { 0.0 } else { packed_bytes(&delta)? }, packed_bytes(&image)?);
+        let delta = to_record(&sent, &self.row_schema)?;
+        let image = to_record(row, &self.row_schema)?;
+        let stored_delta = if *row == sent { 0.0 } else { packed_bytes(&delta)? };
+        let stored_image = packed_bytes(&image)?;
         let regions = f64::from(REGIONS);
         Ok(Volume {
             rows: 1.0 / regions,
@@ -225,7 +226,8 @@ impl KeySimulation<'_> {
             if self.kind == KeyKind::User { (86_400, 0) } else { (0, WARM_UP_SECONDS) };
         for second in first..first + warm_up + SECONDS {
             for region in 1..=regions {
-                let (mut events, mut time) = (Vec::new(), self.pause(rate));
+                let mut events = Vec::new();
+                let mut time = self.pause(rate);
                 while time < 1.0 {
                     events.push(self.new_event(f64::from(second) + time, 1.0));
                     time += self.pause(rate);
@@ -281,7 +283,8 @@ fn measure_lookup(
 ) -> Result<Duration> {
     const LOOKUPS: usize = 2_000;
     let query = AggregateQuery::new(Arc::clone(schema), (0..20).map(FeatureId));
-    let (mut keys, started) = (keys.iter().cycle(), thread_cpu());
+    let mut keys = keys.iter().cycle();
+    let started = thread_cpu();
     for _ in 0..smoke::shorten(LOOKUPS, 1) {
         let mut reader = AggregateReader::new(&query, FEED_KEYS, now);
         for (key, records) in keys.by_ref().take(FEED_KEYS).enumerate() {
@@ -304,14 +307,17 @@ struct FormCosts {
 }
 
 fn measure_form(kind: KeyKind, small_partial_bytes: usize) -> Result<FormCosts> {
-    let (schema, row_schema) =
-        (new_schema(kind)?, RowSchema::for_aggregates(RowSetId(1), SchemaVersion(1)));
-    let (mut volume, mut keys, mut key_bytes, mut weights) =
-        (Volume::default(), Vec::new(), 0.0, 0.0);
+    let schema = new_schema(kind)?;
+    let row_schema = RowSchema::for_aggregates(RowSetId(1), SchemaVersion(1));
+    let mut volume = Volume::default();
+    let mut keys = Vec::new();
+    let mut key_bytes = 0.0;
+    let mut weights = 0.0;
     for (random, (rate, weight)) in
         (0..).zip(sample_keys(kind)).take(smoke::shorten(usize::MAX, FEED_KEYS))
     {
-        let (rows, cells) = (Default::default(), CellListBuilder::new(1_000, 6));
+        let rows = Default::default();
+        let cells = CellListBuilder::new(1_000, 6);
         let mut key = KeySimulation {
             schema: &schema,
             row_schema: row_schema.clone(),
@@ -338,8 +344,8 @@ fn measure_form(kind: KeyKind, small_partial_bytes: usize) -> Result<FormCosts> 
 pub fn measure() -> Result<Vec<ResultRow>> {
     let mut results = Vec::new();
     for (name, kind) in [("articles", KeyKind::Article), ("users", KeyKind::User)] {
-        let (new, old) =
-            (measure_form(kind, SMALL_PARTIAL_BYTES)?, measure_form(kind, usize::MAX)?);
+        let new = measure_form(kind, SMALL_PARTIAL_BYTES)?;
+        let old = measure_form(kind, usize::MAX)?;
         results.push(
             ResultRow::new(format!("{name}: own writes of a region"))
                 .rate(new.volume.rows, "rows/s"),

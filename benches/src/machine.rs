@@ -78,7 +78,8 @@ fn ticks_to_duration(ticks: u64) -> Duration {
 fn parse_ticks(stat: &str, field: usize) -> Option<u64> {
     let (_, fields) = stat.rsplit_once(')')?;
     let mut times = fields.split_whitespace().skip(field);
-    let (user, system) = (times.next()?, times.next()?);
+    let user = times.next()?;
+    let system = times.next()?;
     Some(user.parse::<u64>().ok()? + system.parse::<u64>().ok()?)
 }
 

@@ -188,11 +188,11 @@ fn main() -> anyhow::Result<()> {
         page.save(&machine, &result_rows, &results::plot_cpu(&result_rows))?;
     }
     if arguments.benchmark == BenchmarkName::LongRun {
-        let (shape, (results, plot)) =
-            (arguments.shape.row_set(), scale::long_run::measure(arguments.shape, rows)?);
+        let shape = arguments.shape.row_set();
+        let (results, plot) = scale::long_run::measure(arguments.shape, rows)?;
         result_rows.extend(results);
-        let (name, command) =
-            (format!("long-run-{shape}"), format!("long-run --shape {shape} --rows {rows}"));
+        let name = format!("long-run-{shape}");
+        let command = format!("long-run --shape {shape} --rows {rows}");
         let text = "During the overwrites, 500 lookups of 51 random rows come in two of every ten seconds.";
         ResultPage { name: &name, title: "A long run", command: &command, text }.save(
             &machine,

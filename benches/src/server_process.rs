@@ -92,7 +92,8 @@ impl ServerProcess {
 
     /// Waits until every shard is fully replicated, so that none is copied during a measurement.
     fn start_cluster(builder: &ClusterBuilder<'_>) -> Result<Vec<Self>> {
-        let (mut cluster, program) = (builder.build()?, env::current_exe()?);
+        let mut cluster = builder.build()?;
+        let program = env::current_exe()?;
         cluster.iter_mut().for_each(|node| prepare(node, &program));
         cluster.start()?;
         for node in cluster.iter() {
@@ -105,7 +106,8 @@ impl ServerProcess {
     pub fn null_server(response: &[u8]) -> Result<Self> {
         let mut server = NodeProcess::single()?;
         prepare(&mut server, &env::current_exe()?);
-        let (address, file) = (server.grpc_address(), server.file("response"));
+        let address = server.grpc_address();
+        let file = server.file("response");
         std::fs::write(&file, response)?;
         let mut command = server.command(&["serve-null", &address.to_string()]);
         command.arg(file).envs(&server.environment);

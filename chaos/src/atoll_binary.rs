@@ -99,7 +99,8 @@ mod tests {
     fn binary_older_than_a_source_is_stale() {
         let folder = tempfile::tempdir().unwrap();
         let path_of = |name: &str| folder.path().join(name);
-        let (binary, source) = (path_of("atoll"), path_of("source.rs"));
+        let binary = path_of("atoll");
+        let source = path_of("source.rs");
         assert!(is_stale(&binary), "a missing binary is stale");
         let source_files = find_source_files("chaos/src");
         assert!(source_files.iter().any(|path| path.ends_with("regions/cluster.rs")));

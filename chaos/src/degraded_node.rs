@@ -209,7 +209,8 @@ impl DegradedNodeRun {
             let gap = self.load.longest_gap(from, to);
             self.report.print(format!("          {phase:6}: {latencies}, longest gap {gap}"));
         }
-        let (departure, recovery_time) = (period.departure, period.recovery_time.as_secs_f64());
+        let departure = period.departure;
+        let recovery_time = period.recovery_time.as_secs_f64();
         self.report.print(format!(
             "          {departure}; fully replicated {recovery_time:.1} s after its end"
         ));

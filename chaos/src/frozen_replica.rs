@@ -96,7 +96,8 @@ fn check_hedges(
     to: HedgeCounts,
     report: &mut RunReport,
 ) {
-    let (lookups, hedges) = (to.lookups - from.lookups, to.hedges - from.hedges);
+    let lookups = to.lookups - from.lookups;
+    let hedges = to.hedges - from.hedges;
     let percent = 100.0 * hedges / lookups.max(1.0);
     let line = format!("hedges {phase}: {hedges} of {lookups} lookups, {percent:.1} %");
     let saved_hedges = HEDGE_BURST * gateway_count as f64;

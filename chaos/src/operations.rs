@@ -143,8 +143,9 @@ impl OperationsRun<'_> {
         operation: impl FnOnce(&mut Self) -> Result<()>,
     ) -> Result<()> {
         self.load.add_note(title)?;
-        let (from, started, before) =
-            (self.clock.now(), Instant::now(), self.total_catch_up_bytes());
+        let from = self.clock.now();
+        let started = Instant::now();
+        let before = self.total_catch_up_bytes();
         operation(self).with_context(|| title.to_owned())?;
         self.cluster.wait_until_fully_replicated(self.options.recovery_timeout)?;
         let elapsed = started.elapsed();
@@ -335,7 +336,8 @@ impl OperationsRun<'_> {
     /// Restarts a node gracefully, like a service manager.
     fn restart_gracefully(&mut self, title: &str, index: usize) -> Result<()> {
         self.load.add_note(title)?;
-        let (from, started) = (self.clock.now(), Instant::now());
+        let from = self.clock.now();
+        let started = Instant::now();
         self.cluster.stop(index, STOP_TIMEOUT)?;
         let stop_duration = started.elapsed();
         let stopped_at = self.clock.now();

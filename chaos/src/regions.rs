@@ -175,7 +175,8 @@ impl RegionsRun<'_> {
 
     fn run_fault(&mut self, fault: RegionFault, region: usize) -> Result<()> {
         self.usage_history.record(&self.cluster)?;
-        let (from, started) = (self.clock.now(), Instant::now());
+        let from = self.clock.now();
+        let started = Instant::now();
         let duration = self.options.fault_duration;
         let node = fault.inject_for(&mut self.cluster, region, duration);
         let node = node.with_context(|| format!("{fault} in region {}", REGIONS[region]))?;
@@ -278,7 +279,8 @@ impl ProbeCounts {
 impl fmt::Display for ProbeCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { current, stale, failed, unknown_staleness, .. } = self;
-        let (median, p99) = (self.staleness_seconds(50), self.staleness_seconds(99));
+        let median = self.staleness_seconds(50);
+        let p99 = self.staleness_seconds(99);
         write!(f, " {current:7} {stale:6} {failed:6} {median:7.3} {p99:7.3} {unknown_staleness:7}")
     }
 }

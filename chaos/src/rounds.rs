@@ -92,8 +92,10 @@ impl RoundsRun<'_> {
             Round::PowerLoss => ("power loss".to_owned(), None),
         };
         self.load.add_note(&format!("round {number}: {description}"))?;
-        let (from, started) = (self.clock.now(), Instant::now());
-        let (cluster, options) = (&mut self.cluster, self.options);
+        let from = self.clock.now();
+        let started = Instant::now();
+        let cluster = &mut self.cluster;
+        let options = self.options;
         match fault {
             Some(pause @ HostFault::Pause(_)) => {
                 cluster.inject_for(pause, options.pause_duration)?;

@@ -129,12 +129,15 @@ impl GatewayObservations {
 
     fn check(&self, client_count: usize, resident_bytes_after: u64, report: &mut RunReport) {
         let mib = |bytes: u64| bytes >> 20;
-        let (requested, read) = (mib(self.requested_bytes as u64), self.read_bytes >> 10);
+        let requested = mib(self.requested_bytes as u64);
+        let read = self.read_bytes >> 10;
         report.print(format!(
             "          {client_count} slow clients requested {requested} MiB and read {read} KiB"
         ));
-        let (before, maximum) = (mib(self.resident_bytes_before), mib(self.max_resident_bytes));
-        let (after, limit) = (mib(resident_bytes_after), mib(self.max_allowed_bytes()));
+        let before = mib(self.resident_bytes_before);
+        let maximum = mib(self.max_resident_bytes);
+        let after = mib(resident_bytes_after);
+        let limit = mib(self.max_allowed_bytes());
         let pending = mib(self.max_pending_bytes as u64);
         report.print(format!(
             "          memory: {before} MiB before, {maximum} MiB at most, {after} MiB after, limit {limit} MiB; \

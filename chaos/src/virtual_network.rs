@@ -57,7 +57,8 @@ impl VirtualNetwork {
     }
 
     fn connect_host(&self, index: usize) -> Result<()> {
-        let (name, port) = (host_name(index), router_device(index));
+        let name = host_name(index);
+        let port = router_device(index);
         let [router, host_address] = [1, 2].map(|last| address(index, last));
         run_ip(&format!("netns add {name}"))?;
         run_ip(&format!("link add {port} type veth peer name uplink netns {name}"))?;
@@ -80,7 +81,8 @@ impl VirtualNetwork {
 
     /// The options of a Kafka broker on the host with this index.
     pub fn broker_options(&self, index: usize) -> BrokerOptions {
-        let (address, namespace) = (Some(address(index, 2)), Some(namespace_file(index)));
+        let address = Some(address(index, 2));
+        let namespace = Some(namespace_file(index));
         BrokerOptions { address, namespace, ..BrokerOptions::default() }
     }
 

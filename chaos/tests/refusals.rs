@@ -19,7 +19,8 @@ entities:
 /// Creates a node without seeds, and returns it with the settings of its cluster.
 fn create_node() -> (NodeProcess, String) {
     let cluster = SINGLE_NODE.build().unwrap();
-    let (config, mut node) = (cluster.config.clone(), cluster.into_nodes().remove(0));
+    let config = cluster.config.clone();
+    let mut node = cluster.into_nodes().remove(0);
     node.set_seeds(&[]);
     (node, config)
 }

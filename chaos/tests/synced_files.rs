@@ -47,7 +47,8 @@ fn backup_and_export_sync_all_files_and_folders() {
     let export = ["export", "--project", "lab", "--view", "state"];
     for (arguments, last_file) in [(&["backup"][..], "manifest.json"), (&export[..], "_SUCCESS")] {
         let parent = folder.join(arguments[0]);
-        let (target, log) = (parent.join("first"), folder.join("log"));
+        let target = parent.join("first");
+        let log = folder.join("log");
         let mut command = cluster[0].command(arguments);
         command.arg("--to").arg(&target);
         command.args(["--gateway", &cluster[0].grpc_address().to_string()]);

@@ -249,10 +249,12 @@ fn network(load: &SizingInput) -> Vec<ResourceRequirement> {
 
 /// What aggregate views add to each requirement. For bytes, each event is assumed to need an update of its own.
 fn events(load: &SizingInput) -> [(&'static str, f64, String); 7] {
-    let (keys, bytes) = (load.event_keys * load.copies, load.event_key_bytes);
+    let keys = load.event_keys * load.copies;
+    let bytes = load.event_key_bytes;
     let key_bytes =
         (sizing::row_bytes(load.key_bytes, bytes) + sizing::row_bytes(load.key_bytes, 0)) as f64;
-    let (events, window) = (load.events_per_second, StoreConfig::default().deduplication_window);
+    let events = load.events_per_second;
+    let window = StoreConfig::default().deduplication_window;
     let logged = format!("at most {EVENT_LOG_BYTES} bytes each: {VOLUME_REPORT}");
     let stored = format!("{bytes} bytes per key (--event-key-bytes)");
     [

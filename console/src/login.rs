@@ -63,7 +63,8 @@ pub fn ask_to_log_in(request: &Parts) -> Response {
 }
 
 pub async fn show(State(console): State<Arc<Console>>, request: Request) -> Response {
-    let (parameters, headers) = (Parameters::from_query(request.uri()), request.headers());
+    let parameters = Parameters::from_query(request.uri());
+    let headers = request.headers();
     let next = check_target(parameters.get("next"));
     let Err(failure) = authenticate(&console, headers) else {
         return Redirect::to(next).into_response();
@@ -95,7 +96,8 @@ pub async fn log_in(State(console): State<Arc<Console>>, request: Request) -> Re
     if let Err(failure) = form.read_form(&request, body, MAX_FORM_BYTES).await {
         return page::respond_without_caller(&failure);
     }
-    let (token, next) = (form.get("token").trim(), check_target(form.get("next")));
+    let token = form.get("token").trim();
+    let next = check_target(form.get("next"));
     // A proxy may have ended the browser's TLS.
     let origin = request.headers.get(header::ORIGIN);
     let is_secure =

@@ -168,7 +168,8 @@ pub fn respond(request: &PageRequest, section: Section, result: PageResult) -> R
         }
         Err(error) => Content::from_error(&error),
     };
-    let (caller, sees_cluster) = (request.client.caller(), request.can_in_cluster(Permission::See));
+    let caller = request.client.caller();
+    let sees_cluster = request.can_in_cluster(Permission::See);
     let is_listed = |link: &&NavigationLink| {
         sees_cluster || !matches!(link.section, Section::Overview | Section::Operations)
     };
@@ -263,7 +264,8 @@ impl Pager {
 
     /// The page with this row.
     pub fn around(request: &PageRequest, row: usize, total: usize) -> Self {
-        let (size, query) = (PAGE_ROWS as usize, Parameters::from_query(&request.uri));
+        let size = PAGE_ROWS as usize;
+        let query = Parameters::from_query(&request.uri);
         let link = |index: usize| {
             let page = (index + 1).to_string();
             let others =

@@ -137,7 +137,8 @@ async fn redeem(
     if !["", login.issuer.as_str()].contains(&parameters.get("iss")) {
         return Err(refuse(format!("the answer is not from {}; log in again", login.issuer)));
     }
-    let (error, description) = (parameters.get("error"), parameters.get("error_description"));
+    let error = parameters.get("error");
+    let description = parameters.get("error_description");
     if !error.is_empty() {
         return Err(refuse(format!("the identity provider refuses with {error}: {description}")));
     }

@@ -473,7 +473,8 @@ fn deadline_error() -> ApiError {
 
 impl Drop for AdmissionPermit {
     fn drop(&mut self) {
-        let (class, now_micros) = (self.class, self.controller.clock.now().monotonic_micros());
+        let class = self.class;
+        let now_micros = self.controller.clock.now().monotonic_micros();
         let duration_micros = now_micros.saturating_sub(self.admitted_at_micros);
         let must_yield =
             class == RequestClass::Bulk && self.controller.has_foreground_calls(now_micros);
@@ -482,8 +483,8 @@ impl Drop for AdmissionPermit {
         };
         // While other calls are served, bulk loads may work half of the time: the permit is
         // returned only after a pause as long as the call.
-        let (controller, delay_micros) =
-            (Arc::clone(&self.controller), duration_micros.min(MAX_RELEASE_DELAY_MICROS));
+        let controller = Arc::clone(&self.controller);
+        let delay_micros = duration_micros.min(MAX_RELEASE_DELAY_MICROS);
         runtime.spawn(async move {
             sleep(Duration::from_micros(delay_micros)).await;
             controller.release(class, duration_micros);

@@ -50,7 +50,8 @@ impl LogWindow {
     /// since the last line.
     pub fn next(&mut self, now_micros: u64) -> Option<u64> {
         if now_micros.saturating_sub(self.started_micros) >= SECOND_MICROS {
-            (self.started_micros, self.lines) = (now_micros, 0);
+            self.started_micros = now_micros;
+            self.lines = 0;
         }
         if self.lines >= LINES_PER_SECOND {
             self.omitted_lines += 1;
@@ -102,8 +103,10 @@ impl SlowLog {
         let Some(omitted_lines) = self.next_line(elapsed) else {
             return;
         };
-        let (project, selection) = (&request.project, describe_selection(request.select.as_ref()));
-        let (took_ms, trace) = (in_millis(elapsed), format_trace(trace));
+        let project = &request.project;
+        let selection = describe_selection(request.select.as_ref());
+        let took_ms = in_millis(elapsed);
+        let trace = format_trace(trace);
         match outcome {
             Ok((profile, totals)) => tracing::warn!(
                 target: "atoll::slow_lookup",
@@ -151,7 +154,8 @@ impl SlowLog {
         let Some(omitted_lines) = self.next_line(elapsed) else {
             return;
         };
-        let (took_ms, trace) = (in_millis(elapsed), format_trace(trace));
+        let took_ms = in_millis(elapsed);
+        let trace = format_trace(trace);
         match write {
             Ok(CompletedWrite { response, slowest }) => tracing::warn!(
                 target: "atoll::slow_write",

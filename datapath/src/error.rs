@@ -63,7 +63,8 @@ impl From<DecoderPanicError> for ApiError {
 impl From<RequestError> for ApiError {
     fn from(error: RequestError) -> Self {
         let RequestError { reason, ref message, ref field } = error;
-        let (message, at_field) = (message.clone(), !field.is_empty());
+        let message = message.clone();
+        let at_field = !field.is_empty();
         let fields = if at_field { vec![error] } else { Vec::new() };
         Self { reason, message, fields, retry_after: None }
     }

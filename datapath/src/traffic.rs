@@ -191,7 +191,8 @@ mod tests {
 
     #[test]
     fn percentiles_of_two_gateways_are_those_of_all_their_calls() {
-        let (mut fast, mut slow) = (LatencyHistogram::default(), LatencyHistogram::default());
+        let mut fast = LatencyHistogram::default();
+        let mut slow = LatencyHistogram::default();
         (1..=900).for_each(|index| fast.record(Duration::from_micros(100 + index)));
         (1..=100).for_each(|index| slow.record(Duration::from_millis(index)));
         fast.add(&SentHistogram::from(slow).into());

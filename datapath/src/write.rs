@@ -149,7 +149,8 @@ impl WriteExecutor {
         let parser = RowParser { catalog, project };
         let mut rows = ParsedRows::with_rejected(already_rejected);
         for (write_index, view) in (0..).zip(views) {
-            let (keys, event_time) = (&request.keys, request.event_time_us);
+            let keys = &request.keys;
+            let event_time = request.event_time_us;
             let parse = parser.parse_deletions(write_index, view, keys, event_time, &mut rows);
             catch_async_decoder_panic(parse).await??;
         }
@@ -193,7 +194,8 @@ impl WriteExecutor {
             kind: BatchKind::Request,
             row_counts: vec![1; views.len()],
         };
-        let (parser, mut rows) = (RowParser { catalog, project }, ParsedRows::default());
+        let parser = RowParser { catalog, project };
+        let mut rows = ParsedRows::default();
         for (write_index, view) in (0..).zip(&views) {
             parser.parse_erasures(write_index, view, &request.keys, &mut rows).await?;
         }

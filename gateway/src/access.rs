@@ -631,7 +631,8 @@ impl CallRecorder {
             return;
         };
         let message: String = message.chars().take(MESSAGE_CHARACTERS).collect();
-        let (method, caller) = (method.as_str(), caller.author());
+        let method = method.as_str();
+        let caller = caller.author();
         if reason == ErrorReason::Internal {
             tracing::error!(
                 target: "atoll::refused_call",

@@ -105,7 +105,8 @@ impl AdminCalls {
         request: Bytes,
     ) -> Result<Responses<Bytes>, ApiError> {
         let unhandled = || ApiError::internal(format!("the call {} has no handler", method.name));
-        let (guard, caller) = (guard.clone(), context.caller.clone());
+        let guard = guard.clone();
+        let caller = context.caller.clone();
         let responses = self.0.get(method.name).ok_or_else(unhandled)?(context, request).await;
         let responses = responses.map_err(|failure| caller.redact(failure))?;
         if !method.is_streaming {

@@ -53,14 +53,16 @@ impl LocalClient {
     /// Makes an administrative call with one response.
     pub async fn call<C: AdminCall>(&self, request: C) -> Result<C::Response, ApiError> {
         let response = self.run(C::METHOD.grpc_path, |note| async move {
-            let (method, max_bytes) = (C::METHOD, max_request_bytes(C::METHOD));
+            let method = C::METHOD;
+            let max_bytes = max_request_bytes(C::METHOD);
             if request.encoded_len() > max_bytes {
                 let message = format!("this request may have {max_bytes} bytes; split it");
                 return Err(ApiError::new(ErrorReason::TooLarge, message));
             }
             let context =
                 AdminContext::new(self.caller.clone(), note).with_peer_timeout(PEER_TIMEOUT);
-            let (admin, guard) = (self.gateway.admin(), self.gateway.guard());
+            let admin = self.gateway.admin();
+            let guard = self.gateway.guard();
             let mut responses =
                 admin.call(guard, method, context, request.encode_to_vec().into()).await?;
             Ok(responses.try_next().await?.expect("a unary call has one response"))

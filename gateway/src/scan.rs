@@ -144,10 +144,8 @@ pub fn to_json_columns(
     schemas: &dyn SchemaProvider,
     now: EventTime,
 ) -> Result<Vec<Vec<Json>>, ApiError> {
-    let (selection, limits) = (
-        select_features(catalog, project, view, features)?,
-        EventTimeLimits::for_view(catalog, view, now),
-    );
+    let selection = select_features(catalog, project, view, features)?;
+    let limits = EventTimeLimits::for_view(catalog, view, now);
     let (keys, page) = read_rows(records, &selection, schemas, limits, EventTime::default())?;
     let mut columns =
         Vec::from_iter(keys.iter().map(|values| values.iter().map(value_json::render).collect()));
@@ -246,7 +244,9 @@ fn encode_integers(values: impl Iterator<Item = i64>) -> Bytes {
 
 fn new_key_column(name: &str, values: Vec<TypedValue>) -> packed::KeyColumn {
     let mut column = packed::KeyColumn { name: name.to_owned(), ..Default::default() };
-    let (mut ints, mut joined, mut ends) = (Vec::new(), Vec::new(), Vec::new());
+    let mut ints = Vec::new();
+    let mut joined = Vec::new();
+    let mut ends = Vec::new();
     for value in values {
         match value {
             TypedValue::Bool(flag) => ints.push(i64::from(flag)),

@@ -370,7 +370,8 @@ impl Gateway {
         let permission = caller.require_in_project(Permission::Read, &request.project);
         let completed_lookup = match permission.and_then(|()| self.catalog()) {
             Ok(catalog) => {
-                let (deadline, trace) = (self.deadline(caller, timeout), caller.trace());
+                let deadline = self.deadline(caller, timeout);
+                let trace = caller.trace();
                 self.lookup_within_quota(&catalog, request, deadline, trace).await
             }
             Err(failure) => Err(failure),
@@ -420,7 +421,8 @@ impl Gateway {
                 self.write_within_quota(&catalog, &request.project, request, write).await
             }
             Ok(catalog) => {
-                let (deadline, trace) = (self.deadline(caller, timeout), caller.trace());
+                let deadline = self.deadline(caller, timeout);
+                let trace = caller.trace();
                 let write = self.writes.write(&catalog, request, already_rejected, deadline, trace);
                 self.write_within_quota(&catalog, &request.project, request, write).await
             }
@@ -443,7 +445,8 @@ impl Gateway {
         let permission = caller.require_in_project(Permission::Write, &request.project);
         let write = match permission.and_then(|()| self.catalog()) {
             Ok(catalog) => {
-                let (deadline, trace) = (self.deadline(caller, timeout), caller.trace());
+                let deadline = self.deadline(caller, timeout);
+                let trace = caller.trace();
                 let delete =
                     self.writes.delete(&catalog, request, already_rejected, deadline, trace);
                 self.write_within_quota(&catalog, &request.project, request, delete).await
@@ -505,7 +508,8 @@ impl Gateway {
         let Some(project) = ProjectQuota::find(&catalog, project) else {
             return Ok(());
         };
-        let (now, gateways) = (self.clock.now().monotonic_micros(), self.cluster.gateways());
+        let now = self.clock.now().monotonic_micros();
+        let gateways = self.cluster.gateways();
         let bytes = page.encoded_len() as u64;
         let delay = self.quotas.delay_page(project, bytes, now, gateways)?;
         if !delay.is_zero() {
@@ -524,7 +528,8 @@ impl Gateway {
         let Some(project) = ProjectQuota::find(catalog, &request.project) else {
             return self.lookups.lookup(catalog, request, deadline, trace).await;
         };
-        let (now, gateways) = (self.clock.now().monotonic_micros(), self.cluster.gateways());
+        let now = self.clock.now().monotonic_micros();
+        let gateways = self.cluster.gateways();
         let units = [QuotaUnit::Lookups, QuotaUnit::Bytes];
         self.quotas.check(project, &units, now, gateways)?;
         // A lookup counts even if it fails, because it costs as much.
@@ -546,7 +551,8 @@ impl Gateway {
         let Some(project) = ProjectQuota::find(catalog, project) else {
             return write.await;
         };
-        let (now, gateways) = (self.clock.now().monotonic_micros(), self.cluster.gateways());
+        let now = self.clock.now().monotonic_micros();
+        let gateways = self.cluster.gateways();
         let units = [QuotaUnit::Rows, QuotaUnit::Bytes];
         self.quotas.check(project, &units, now, gateways)?;
         let bytes = request.encoded_len() as u64;

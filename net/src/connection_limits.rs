@@ -87,7 +87,8 @@ impl ConnectionSlot {
         F: Future<Output = ()> + Send + 'static,
     {
         let slot = Arc::new(self);
-        let (serving, task_slot) = (serve(Arc::clone(&slot)), Arc::clone(&slot));
+        let serving = serve(Arc::clone(&slot));
+        let task_slot = Arc::clone(&slot);
         let task = tokio::spawn(async move {
             serving.await;
             drop(task_slot);
@@ -318,7 +319,8 @@ mod tests {
     async fn new_connection_replaces_the_oldest_one_without_a_request() {
         let tasks = ConnectionTasks::new(3);
         let mut used = open(&tasks, true).unwrap();
-        let (first, mut second) = (open(&tasks, false).unwrap(), open(&tasks, false).unwrap());
+        let first = open(&tasks, false).unwrap();
+        let mut second = open(&tasks, false).unwrap();
         tokio::task::yield_now().await;
         let mut third = open(&tasks, true).unwrap();
         first.await.unwrap_err();

@@ -362,7 +362,8 @@ mod tests {
             if self.parts != self.failing_part {
                 return self.inner.put_part(data);
             }
-            let (store, source) = ("test", "the part failed".into());
+            let store = "test";
+            let source = "the part failed".into();
             Box::pin(async move { Err(object_store::Error::Generic { store, source }) })
         }
 
@@ -378,7 +379,8 @@ mod tests {
 
     #[tokio::test]
     async fn upload_is_aborted_if_its_first_or_last_part_fails() {
-        let (store, path) = (object_store::memory::InMemory::new(), ObjectPath::from("a"));
+        let store = object_store::memory::InMemory::new();
+        let path = ObjectPath::from("a");
         let bytes = Bytes::from(vec![7; PARTS_IN_FLIGHT * PART_BYTES + 1]);
         for (failing_part, fails) in [(1, true), (5, true), (6, false)] {
             let mut upload = FailingUpload {

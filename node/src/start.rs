@@ -133,8 +133,9 @@ async fn run(
 
     // 3. Create what the parts of the node share.
     let DataDirectory { storage, store, .. } = directory;
-    let (clock_offsets, clock, blocking) =
-        (ClockOffsets::new(clock), Arc::clone(&components.clock), components.blocking);
+    let clock_offsets = ClockOffsets::new(clock);
+    let clock = Arc::clone(&components.clock);
+    let blocking = components.blocking;
     let global = Arc::new(RegistryClient::new(groups.global.clone(), Arc::clone(&clock), &workers));
     let (placements, placement) = watch::channel(groups.regional.latest());
     let shard_status_table = ShardStatusTable::default();
@@ -211,7 +212,8 @@ async fn run(
     node.peers.register(safe_stop.clone());
 
     // 7. Serve clients and administrators, and read the region's sources.
-    let (grpc, http) = (client_listeners.grpc.address(), client_listeners.http.address());
+    let grpc = client_listeners.grpc.address();
+    let http = client_listeners.http.address();
     let (readiness, admin) =
         gateway_startup::start(&node, liveness, survey, client_listeners, &*storage, &workers)?;
     probes.follow(readiness.clone());
@@ -244,7 +246,8 @@ fn keep_registered(
     node: &Node,
     workers: &Workers,
 ) -> watch::Receiver<Option<String>> {
-    let (local_node, regional) = (node.me(), &node.regional);
+    let local_node = node.me();
+    let regional = &node.regional;
     let (failure, receiver) = watch::channel(None);
     workers.spawn_job(
         "registration",
@@ -437,10 +440,8 @@ async fn join_cluster(
     }
     let is_in_kubernetes = settings.kubernetes.is_some();
     peers.register(cluster_init::InitHandler { requests, is_in_kubernetes, me: me.clone() });
-    let (guard, server) = (
-        peers.clear_on_drop(),
-        peer::serve(peer_listener, me.clone(), peers.clone(), max_handshakes),
-    );
+    let guard = peers.clear_on_drop();
+    let server = peer::serve(peer_listener, me.clone(), peers.clone(), max_handshakes);
     workers.spawn_consumer("peer-server", async move {
         let _guard = guard;
         server.await;

@@ -168,7 +168,8 @@ impl CellListBuilder {
 
 #[inline]
 fn encode_head(feature: FeatureId, length: u32) -> [u8; HEAD_BYTES] {
-    let ([a, b], [c, d, e, f]) = (feature.0.to_le_bytes(), length.to_le_bytes());
+    let [a, b] = feature.0.to_le_bytes();
+    let [c, d, e, f] = length.to_le_bytes();
     [a, b, c, d, e, f]
 }
 

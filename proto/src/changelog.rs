@@ -235,7 +235,8 @@ mod tests {
             let mut primary = Primary::default();
             primary.read(&records, 0, are_pairs_joined);
             let mut other = Row::deleted(primary.version(30));
-            let (version, content) = (primary.version(40), CellValue::Value(vec![99].into()));
+            let version = primary.version(40);
+            let content = CellValue::Value(vec![99].into());
             other.set(FeatureId(0), Cell::Latest { version, content });
             primary.row = merge(primary.row.clone(), other.clone(), &schema());
             primary.read(&records, 0, are_pairs_joined);
@@ -250,7 +251,8 @@ mod tests {
             replay_from in 0_usize..12,
             are_pairs_joined: [bool; 2],
         ) {
-            let (mut primary, expected) = (Primary::default(), expected_value(&records));
+            let mut primary = Primary::default();
+            let expected = expected_value(&records);
             primary.read(&records, 0, are_pairs_joined[0]);
             prop_assert_eq!(value(&primary.row), expected);
 

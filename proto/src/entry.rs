@@ -384,7 +384,8 @@ impl<'a> EntryView<'a> {
 
     /// The records with their offsets in the entry.
     pub fn records(&self) -> impl Iterator<Item = (usize, RecordView<'a>)> + use<'a> {
-        let (bytes, mut next_offset) = (self.bytes, self.head.bytes.len());
+        let bytes = self.bytes;
+        let mut next_offset = self.head.bytes.len();
         std::iter::from_fn(move || {
             if next_offset == bytes.len() {
                 return None;

@@ -43,8 +43,8 @@ mod tests {
 
     #[test]
     fn event_counts_for_an_hour_and_at_most_five_minutes_more() {
-        let (count, minute) =
-            (HourlyCount::default(), |minute: u64| (29_000_000 + minute) * 60_000);
+        let count = HourlyCount::default();
+        let minute = |minute: u64| (29_000_000 + minute) * 60_000;
         count.add(2, minute(4));
         count.add(3, minute(5));
         assert_eq!([64, 65, 69, 70].map(|now| count.sum(minute(now))), [5, 3, 3, 0]);

@@ -244,7 +244,8 @@ mod tests {
 
     #[test]
     fn int32_key_equals_the_int64_key_of_equal_value() {
-        let (mut narrow, mut wide) = (EntityKey::new(), EntityKey::new());
+        let mut narrow = EntityKey::new();
+        let mut wide = EntityKey::new();
         narrow.push(ScalarType::Int32, &TypedValue::Int32(-7)).unwrap();
         wide.push(ScalarType::Int64, &TypedValue::Int64(-7)).unwrap();
         assert_eq!(narrow, wide);
@@ -275,7 +276,8 @@ mod tests {
                 key.push_bytes(bytes).unwrap();
                 key
             };
-            let (left, right) = (build(&a), build(&b));
+            let left = build(&a);
+            let right = build(&b);
             prop_assert_eq!(left == right, a == b);
             let values = left.values(&types).unwrap();
             prop_assert_eq!(&left.untyped_values().unwrap(), &values);

@@ -115,7 +115,8 @@ const fn malformed(fault: &'static str) -> DecodeError {
 pub fn decode(bytes: &Bytes) -> Result<LinkRecord, LinkRecordError> {
     let head = read_head(bytes)?;
     let unknown = |field, number| LinkRecordError::Unsupported { head, what: field, number };
-    let (version, kind) = (bytes[8], bytes[9]);
+    let version = bytes[8];
+    let kind = bytes[9];
     if version != VERSION {
         return Err(unknown(UnsupportedField::Version, version));
     }

@@ -425,7 +425,8 @@ mod tests {
 
         #[test]
         fn widening_before_or_after_a_merge_gives_the_same_row(left in rows(4), right in rows(4)) {
-            let (narrow, wide) = (schema("int32"), RowSchema::new(RowSetId(1), SchemaVersion(2), schema("int64").columns().to_vec()));
+            let narrow = schema("int32");
+            let wide = RowSchema::new(RowSetId(1), SchemaVersion(2), schema("int64").columns().to_vec());
             let after = merge(left.clone(), right.clone(), &narrow).widened(&narrow, &wide);
             let before = merge(left.widened(&narrow, &wide), right.widened(&narrow, &wide), &wide);
             prop_assert_eq!(after, before);
@@ -438,7 +439,8 @@ mod tests {
             let watermark = EventTime::saturating(watermark);
             let mut after = merge(left.clone(), right.clone(), &schema("int64"));
             after.drop_expired(watermark);
-            let (mut left, mut right) = (left, right);
+            let mut left = left;
+            let mut right = right;
             left.drop_expired(watermark);
             right.drop_expired(watermark);
             prop_assert_eq!(merge(left, right, &schema("int64")), after);

@@ -255,8 +255,11 @@ impl RowSummary {
 
     /// Decodes an outcome.
     pub fn decode(reader: &mut ByteReader<'_>) -> Result<Self, DecodeError> {
-        let (accepted, superseded, count) = (reader.u32()?, reader.u32()?, reader.u32()?);
-        let (mut expired, mut superseded_by) = (0, None);
+        let accepted = reader.u32()?;
+        let superseded = reader.u32()?;
+        let count = reader.u32()?;
+        let mut expired = 0;
+        let mut superseded_by = None;
         if count & HAS_DETAILS != 0 {
             expired = reader.u32()?;
             let micros = i64::try_from(reader.u64()?).ok();
@@ -289,12 +292,14 @@ impl RowSummary {
 }
 
 fn decode_rejection(reader: &mut ByteReader<'_>) -> Result<RowRejection, DecodeError> {
-    let (write, row) = (reader.u32()?, reader.u32()?);
+    let write = reader.u32()?;
+    let row = reader.u32()?;
     let number = reader.u16()?;
     // A later release may have written an unknown reason. The row is still rejected, but without
     // that reason.
     let reason = ErrorReason::from_number(number).unwrap_or(ErrorReason::InvalidRequest);
-    let (field, message) = (decode_text(reader)?, decode_text(reader)?);
+    let field = decode_text(reader)?;
+    let message = decode_text(reader)?;
     Ok(RowRejection { write, row, error: RequestError { reason, field, message } })
 }
 

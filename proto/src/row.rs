@@ -223,7 +223,8 @@ impl Row {
             return self;
         }
         for (index, cell) in self.cells.iter_mut().enumerate() {
-            let (old, new) = (from.columns()[index].ty, to.columns()[index].ty);
+            let old = from.columns()[index].ty;
+            let new = to.columns()[index].ty;
             if old != new
                 && let Some(cell) = cell
             {

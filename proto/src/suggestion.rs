@@ -42,7 +42,8 @@ pub fn find_similar_name<'a>(given: &str, names: impl Iterator<Item = &'a str>) 
 
 /// The Levenshtein distance over bytes; names are ASCII.
 fn edit_distance(left: &str, right: &str) -> usize {
-    let (left, right) = (left.as_bytes(), right.as_bytes());
+    let left = left.as_bytes();
+    let right = right.as_bytes();
     // The distance between two long texts is of no use, and the limit keeps the table small.
     if left.len() > 200 || right.len() > 200 {
         return usize::MAX;

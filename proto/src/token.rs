@@ -225,8 +225,8 @@ impl ConsistencyToken {
     }
 
     fn read_group(&mut self, reader: &mut ByteReader<'_>) -> Result<(), DecodeError> {
-        let (origin, residency) =
-            (RegionId(read_bounded_number(reader)?), ResidencyId(read_bounded_number(reader)?));
+        let origin = RegionId(read_bounded_number(reader)?);
+        let residency = ResidencyId(read_bounded_number(reader)?);
         let common_incarnation = Incarnation(read_bounded_number(reader)?);
         let mut previous_shard: u16 = 0;
         for _ in 0..read_number(reader)? {

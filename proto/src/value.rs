@@ -393,21 +393,26 @@ mod tests {
     proptest! {
         #[test]
         fn ties_are_decided_equally_before_and_after_widening(left: i32, right: i32, a: u32, b: u32) {
-            let (int32, int64) = ("int32".parse().unwrap(), "int64".parse().unwrap());
-            let (float32, float64) = ("float32".parse().unwrap(), "float64".parse().unwrap());
+            let int32 = "int32".parse().unwrap();
+            let int64 = "int64".parse().unwrap();
+            let float32 = "float32".parse().unwrap();
+            let float64 = "float64".parse().unwrap();
             for (narrow, wide, x, y) in [
                 (int32, int64, left.to_le_bytes(), right.to_le_bytes()),
                 (float32, float64, a.to_le_bytes(), b.to_le_bytes()),
             ] {
-                let (wide_x, wide_y) = (widen(narrow, wide, &x).unwrap(), widen(narrow, wide, &y).unwrap());
+                let wide_x = widen(narrow, wide, &x).unwrap();
+                let wide_y = widen(narrow, wide, &y).unwrap();
                 prop_assert_eq!(canonical_order(narrow, &x, &y), canonical_order(wide, &wide_x, &wide_y));
             }
         }
 
         #[test]
         fn narrowing_reverses_widening_and_refuses_what_does_not_fit(int: i32, float: f32, wide: i64) {
-            let (int32, int64) = ("int32".parse().unwrap(), "int64".parse().unwrap());
-            let (float32, float64) = ("float32".parse().unwrap(), "float64".parse().unwrap());
+            let int32 = "int32".parse().unwrap();
+            let int64 = "int64".parse().unwrap();
+            let float32 = "float32".parse().unwrap();
+            let float64 = "float64".parse().unwrap();
             for (from, to, bytes) in [(int32, int64, int.to_le_bytes()), (float32, float64, float.to_le_bytes())] {
                 let widened = widen(from, to, &bytes).unwrap().try_into().unwrap();
                 prop_assert_eq!(narrow(from, widened), Some(bytes));

@@ -24,7 +24,8 @@ static MOVES: [Moves; 256] = {
     let mut table = [Moves { kept: 0, steps: [0; 3] }; 256];
     let mut cell = 0;
     while cell < 256 * 8 {
-        let (mask, byte) = (cell / 8, cell % 8);
+        let mask = cell / 8;
+        let byte = cell % 8;
         if mask >> byte & 1 == 1 {
             let zeros_before = (!mask & ((1_usize << byte) - 1)).count_ones() as usize;
             let moves = &mut table[mask];
@@ -43,7 +44,8 @@ static MOVES: [Moves; 256] = {
 
 /// The number of bits in each mask. Not all processors have an instruction for it.
 static BYTE_COUNTS: [u8; 256] = {
-    let (mut table, mut mask) = ([0; 256], 0);
+    let mut table = [0; 256];
+    let mut mask = 0;
     while mask < 256 {
         table[mask] = mask.count_ones() as u8;
         mask += 1;
@@ -135,7 +137,8 @@ mod tests {
         fn words_survive_a_round_trip_and_a_missing_byte_is_detected(
             words in prop::collection::vec(prop::array::uniform8(prop_oneof![Just(0), any::<u8>()]), 1..40),
         ) {
-            let (mut packed, mut unpacked) = (Vec::new(), Vec::new());
+            let mut packed = Vec::new();
+            let mut unpacked = Vec::new();
             pack(&words, &mut packed);
             let mut reader = ByteReader::new(&packed, "words");
             unpack(&mut reader, words.len(), &mut unpacked).unwrap();
@@ -150,7 +153,8 @@ mod tests {
     fn every_pattern_of_zeros_is_packed_byte_by_byte() {
         for (mask, filler) in (0..=255).flat_map(|mask| [1, 0x79, 0xf8].map(|it| (mask, it))) {
             let word = std::array::from_fn(|byte| (mask >> byte & 1) * (filler + byte as u8));
-            let (mut packed, mut unpacked) = (Vec::new(), Vec::new());
+            let mut packed = Vec::new();
+            let mut unpacked = Vec::new();
             pack(&[word], &mut packed);
             let kept = word.into_iter().filter(|byte| *byte != 0);
             assert_eq!(packed, Vec::from_iter([mask].into_iter().chain(kept)));

@@ -77,10 +77,13 @@ fn admin_calls(files: &FileDescriptorSet) -> String {
     let file =
         files.file.iter().find(|file| file.name() == ADMIN_FILE).expect("the schema has this file");
     let comments = &file.source_code_info.as_ref().expect("protox keeps comments").location;
-    let (mut table, mut calls, mut unary, mut streaming) =
-        (String::new(), String::new(), String::new(), String::new());
+    let mut table = String::new();
+    let mut calls = String::new();
+    let mut unary = String::new();
+    let mut streaming = String::new();
     for (index, method) in file.service[0].method.iter().enumerate() {
-        let (name, is_streaming) = (method.name(), method.server_streaming());
+        let name = method.name();
+        let is_streaming = method.server_streaming();
         let [request, response] = [method.input_type(), method.output_type()]
             .map(|name| name.trim_start_matches(".atoll.v1."));
         // The path of a method: field 6 of the file has its services, and field 2 of a service its methods.

@@ -146,7 +146,8 @@ impl AsynchronousReplica {
         core.log.reset(ctx.budget, effects);
         core.freshness.reset();
         core.pending_snapshot = Some(PendingSnapshot { fence, session });
-        (core.damaged, core.is_outdated) = (false, false);
+        core.damaged = false;
+        core.is_outdated = false;
         self.needs_snapshot = false;
         self.receiver.restart(core, session);
     }

@@ -54,7 +54,8 @@ fn put_member(out: &mut Vec<u8>, member: ReplicaId) {
 }
 
 fn read_member(reader: &mut ByteReader<'_>) -> Result<ReplicaId, DecodeError> {
-    let (node, store) = (NodeId(reader.u64()?), StoreId(reader.u64()?));
+    let node = NodeId(reader.u64()?);
+    let store = StoreId(reader.u64()?);
     let has_process_run = read_flag(reader)?;
     let process_run = ProcessRunId(reader.u64()?);
     Ok(ReplicaId { node, store, process_run: has_process_run.then_some(process_run) })
@@ -88,7 +89,8 @@ fn read_configuration(reader: &mut ByteReader<'_>) -> Result<ReplicaSetConfig, D
     let revision = Revision(reader.u64()?);
     let primary =
         PrimaryId { node: NodeId(reader.u64()?), process_run: ProcessRunId(reader.u64()?) };
-    let (min_in_sync, replication_factor) = (reader.u32()? as usize, reader.u32()? as usize);
+    let min_in_sync = reader.u32()? as usize;
+    let replication_factor = reader.u32()? as usize;
     Ok(ReplicaSetConfig {
         fence,
         revision,

@@ -265,7 +265,8 @@ impl LogReceiver {
         let Some(newest) = self.rounds.back().map(|received| &received.round) else {
             return;
         };
-        let (number, hlc) = (newest.number, newest.hlc);
+        let number = newest.number;
+        let hlc = newest.hlc;
         if number > self.promised_round
             && let Some(promised) = core.try_promise(ctx, hlc, effects)
         {
@@ -332,10 +333,12 @@ impl LogReceiver {
 
     /// Continues under a new session, from an empty log or from an installed snapshot.
     pub(crate) fn restart(&mut self, core: &ReplicaCore, session: u32) {
-        let (promised_round, promised) = (self.promised_round, self.promised);
+        let promised_round = self.promised_round;
+        let promised = self.promised;
         *self = Self::new(core, self.primary);
         self.session = session;
-        (self.promised_round, self.promised) = (promised_round, promised);
+        self.promised_round = promised_round;
+        self.promised = promised;
     }
 }
 

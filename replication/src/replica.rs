@@ -158,11 +158,13 @@ impl ReplicaProtocol {
             ReplicaEvent::Durable { through } => self.core.log.update_synced(*through),
             ReplicaEvent::Written { through } => self.core.log.update_written(*through),
             ReplicaEvent::StoreDamaged => {
-                (self.core.damaged, self.core.is_outdated) = (true, false);
+                self.core.damaged = true;
+                self.core.is_outdated = false;
             }
             ReplicaEvent::SnapshotAborted => self.core.pending_snapshot = None,
             ReplicaEvent::SnapshotInstalled { fence, session, base } => {
-                let (fence, session) = (*fence, *session);
+                let fence = *fence;
+                let session = *session;
                 if self.core.pending_snapshot == Some(PendingSnapshot { fence, session }) {
                     ctx.observe(base.hlc);
                     self.core.log.install(base.clone(), ctx);
@@ -295,7 +297,8 @@ impl ReplicaProtocol {
         let core = &mut self.core;
         let is_loss_accepted = new.fence.incarnation > core.fence().incarnation;
         if is_loss_accepted && core.is_outdated {
-            (core.damaged, core.is_outdated) = (false, false);
+            core.damaged = false;
+            core.is_outdated = false;
         }
         let member_in_this_run =
             ReplicaId { process_run: Some(core.me.process_run), ..core.me.member() };

@@ -114,7 +114,8 @@ fn consistency_check_without_watermarks_reports_deleted_rows_as_lost() {
         origin: RegionId(1),
     };
     let mut row = Row::default();
-    let (version, content) = (version_at(5), CellValue::Null);
+    let version = version_at(5);
+    let content = CellValue::Null;
     row.set(FeatureId(0), Cell::Latest { version, content });
     let region = |closed: u64, collected| {
         let known_region_ids = vec![RegionId(1), RegionId(2)];
@@ -128,7 +129,8 @@ fn consistency_check_without_watermarks_reports_deleted_rows_as_lost() {
         region.apply(0, &row);
         region
     };
-    let (behind, mut ahead) = (region(6, 0), region(100_000, 90_000));
+    let behind = region(6, 0);
+    let mut ahead = region(100_000, 90_000);
     ahead.apply(0, &Row::deleted(version_at(8)));
     ahead.disk.rows.clear();
     assert_eq!(ahead.check(), Ok(()));

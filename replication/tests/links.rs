@@ -86,7 +86,8 @@ fn first_seeds_violate_no_guarantee() {
 #[test]
 fn no_entry_is_skipped_staleness_is_sound_and_regions_converge() {
     let mut states: BTreeMap<&str, u64> = BTreeMap::new();
-    let (mut acknowledged, mut staleness_claims) = (0, 0);
+    let mut acknowledged = 0;
+    let mut staleness_claims = 0;
     for seed in seeds() {
         let outcome = run(seed, LinkSimulationBug::Nothing, focus_of(seed));
         if let Some(violation) = outcome.violation {
@@ -111,7 +112,8 @@ fn no_entry_is_skipped_staleness_is_sound_and_regions_converge() {
 fn same_seed_gives_same_trace() {
     let simulate = |seed| run(seed, LinkSimulationBug::Nothing, focus_of(seed));
     for seed in 0..10 {
-        let (first, second) = (simulate(seed), simulate(seed));
+        let first = simulate(seed);
+        let second = simulate(seed);
         assert_eq!((first.trace, first.states), (second.trace, second.states), "seed {seed}");
     }
 }

@@ -70,7 +70,8 @@ fn first_seeds_violate_no_guarantee() {
 #[test]
 fn no_claim_is_wrong_and_all_replicas_recover() {
     let mut states: BTreeMap<&str, u64> = BTreeMap::new();
-    let (mut acknowledged, mut trace) = (0, 0_u64);
+    let mut acknowledged = 0;
+    let mut trace = 0_u64;
     for seed in seeds() {
         let outcome = run(seed, ReplicaSimulationBug::Nothing);
         if let Some(violation) = outcome.violation {
@@ -94,8 +95,8 @@ fn no_claim_is_wrong_and_all_replicas_recover() {
 #[test]
 fn same_seed_gives_same_trace() {
     for seed in 0..20 {
-        let (first, second) =
-            (run(seed, ReplicaSimulationBug::Nothing), run(seed, ReplicaSimulationBug::Nothing));
+        let first = run(seed, ReplicaSimulationBug::Nothing);
+        let second = run(seed, ReplicaSimulationBug::Nothing);
         assert_eq!(first.trace, second.trace, "seed {seed}");
         assert_eq!(first.states, second.states, "seed {seed}");
     }

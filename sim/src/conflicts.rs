@@ -253,7 +253,8 @@ impl ConflictWorkload {
             });
             errors.extend(mismatches);
         }
-        let (items, expected_counts) = (JobCounts::items(), self.total_counts());
+        let items = JobCounts::items();
+        let expected_counts = self.total_counts();
         let returned_rows =
             gateways.read_with_retries(region, &["counts:n".into()], &items).await?;
         for ((item, values), expected) in items.iter().zip(returned_rows).zip(expected_counts) {

@@ -213,7 +213,8 @@ mod tests {
 
     #[test]
     fn unseeded_threads_use_the_kernels_randomness_and_clocks() {
-        let (before, keys) = (SystemTime::now(), RandomState::new().hash_one("a key"));
+        let before = SystemTime::now();
+        let keys = RandomState::new().hash_one("a key");
         let unseeded = on_fresh_thread(1, CLOCKS, || {
             let unseeded_thread = std::thread::spawn(|| {
                 (is_thread_seeded(), SystemTime::now(), RandomState::new().hash_one("a key"))
@@ -234,7 +235,8 @@ mod tests {
             fill_with_getrandom(&mut bytes);
             bytes
         };
-        let (first, second) = (on_fresh_thread(3, CLOCKS, fill), on_fresh_thread(3, CLOCKS, fill));
+        let first = on_fresh_thread(3, CLOCKS, fill);
+        let second = on_fresh_thread(3, CLOCKS, fill);
         assert_eq!(first, second);
         assert!(first[32..].iter().any(|byte| *byte != 0));
         assert_ne!(fill(), fill(), "the kernel fills the buffer of an unseeded thread");

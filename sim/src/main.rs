@@ -290,8 +290,8 @@ fn run_region_seeds(arguments: &RegionArguments) -> Result<()> {
     if arguments.show {
         for seed in arguments.seed..arguments.seed + arguments.seeds {
             let scenario = build_region_scenario(seed, arguments);
-            let (replicas, log_retention) =
-                (scenario.replicas_per_shard(), scenario.log_retention());
+            let replicas = scenario.replicas_per_shard();
+            let log_retention = scenario.log_retention();
             println!(
                 "seed {seed}, {replicas} replicas of each shard, log retention {log_retention:?}\n{}",
                 scenario.faults()

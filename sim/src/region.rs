@@ -389,7 +389,8 @@ impl SimulatedRegion {
         if fault.kind != VolumeFaultKind::SecondProcess {
             return simulation.add_client("volumes", context.damage_volume());
         }
-        let (scenario, driver) = (self.scenario, driver.clone());
+        let scenario = self.scenario;
+        let driver = driver.clone();
         let window = scenario.log_retention().deduplication_window();
         let (_, host) = COPY_HOST;
         simulation.add_host(host, move || {
@@ -455,7 +456,8 @@ impl SimulatedRegion {
             shared(),
             Rc::clone(&self.rare_states),
         );
-        let (object_store, tables) = (self.object_store.clone(), Rc::clone(&self.tables));
+        let object_store = self.object_store.clone();
+        let tables = Rc::clone(&self.tables);
         simulation.add_client("operator", async move {
             operator.await?;
             if let Some(store) = object_store {

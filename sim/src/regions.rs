@@ -286,7 +286,8 @@ fn add_nodes(
         node_components.history_store.clone_from(&history_store);
         node_components.injected_bug =
             scenario.injected_bug.map_or(BugInjection::NONE, BugInjection::with);
-        let (machine, config) = (machine.clone(), (index == 0).then(|| cluster_config.clone()));
+        let machine = machine.clone();
+        let config = (index == 0).then(|| cluster_config.clone());
         let region = REGIONS[region_of_host(Host(index))];
         simulation.add_host(&host, move || {
             let settings =
@@ -344,7 +345,8 @@ fn add_clients(
     }
     for (number, client) in clients.into_iter().enumerate() {
         running_clients.set(running_clients.get() + 1);
-        let (started, working) = (started.clone(), Rc::clone(&running_clients));
+        let started = started.clone();
+        let working = Rc::clone(&running_clients);
         simulation
             .add_client(&format!("client-{}", number + 1), run_client(client, started, working));
     }

@@ -87,7 +87,8 @@ fn simulate(scenario: ScaleScenario) -> Result<ScaleOutcome> {
     for index in 0..=scenario.nodes {
         add_node(&mut simulation, scenario, index, &meter, &may_start);
     }
-    let (faults, outcome) = (Rc::default(), Rc::new(RefCell::new(ScaleOutcome::default())));
+    let faults = Rc::default();
+    let outcome = Rc::new(RefCell::new(ScaleOutcome::default()));
     let operator = Operator { scenario, meter, faults: Rc::clone(&faults), start_new_node };
     let measured = Rc::clone(&outcome);
     simulation.add_client("operator", async move {
@@ -185,11 +186,13 @@ impl Operator {
             is_complete(status) && replicas == Some(0)
         };
         wait_for(0, "the copies are restored", is_restored).await?;
-        let (repair, repair_traffic) = (crashed_at.elapsed(), self.meter.take());
+        let repair = crashed_at.elapsed();
+        let repair_traffic = self.meter.take();
         wait_until_settled(0, "the region is balanced again", |_| true).await?;
 
         self.start_new_node.send_replace(true);
-        let (started_at, name) = (Instant::now(), node::node_name(self.scenario.nodes));
+        let started_at = Instant::now();
+        let name = node::node_name(self.scenario.nodes);
         let has_shards = |status: &StatusResponse| {
             find_node(status, &name).is_some_and(|node| node.primaries > 0)
         };
@@ -243,7 +246,8 @@ async fn wait_for(
     goal: &str,
     mut is_reached: impl FnMut(&StatusResponse) -> bool,
 ) -> Result<StatusResponse> {
-    let (mut admin, mut last) = (admin_client(region)?, None);
+    let mut admin = admin_client(region)?;
+    let mut last = None;
     let waiting = async {
         loop {
             match admin.status(StatusRequest {}).await.map(tonic::Response::into_inner) {
@@ -264,7 +268,8 @@ async fn wait_until_settled(
     goal: &str,
     is_reached: impl Fn(&StatusResponse) -> bool,
 ) -> Result<Instant> {
-    let (mut revision, mut changed_at) = (0, Instant::now());
+    let mut revision = 0;
+    let mut changed_at = Instant::now();
     wait_for(region, goal, |status| {
         if std::mem::replace(&mut revision, status.regional_revision) != revision {
             changed_at = Instant::now();

@@ -65,7 +65,8 @@ fn equal_seeds_have_equal_traces() {
     for scenario in [RegionScenario::from_seed(1), RegionScenario::from_seed(5), scripted_scenario]
     {
         let run = || region::run(&scenario).unwrap_or_else(|error| panic!("{error}"));
-        let (first, second) = (run(), run());
+        let first = run();
+        let second = run();
         let difference = first
             .history
             .entries()

@@ -57,7 +57,8 @@ const EVENT_OPERATIONS: [(&str, &[&str]); 5] = [
 fn equal_seeds_have_equal_traces() {
     let scenario = MultiRegionScenario::from_seed(1);
     let run = || regions::run(&scenario).unwrap_or_else(|error| panic!("{error}"));
-    let (first, second) = (run(), run());
+    let first = run();
+    let second = run();
     assert_eq!(first, second);
 }
 
@@ -100,7 +101,8 @@ fn no_seed_violates_a_guarantee_and_all_together_reach_the_required_states() {
     let seeds = std::env::var("ATOLL_SIM_REGIONS_SEEDS");
     let seeds = seeds.map_or(SEEDS, |seeds| seeds.parse().expect("a number of seeds"));
     let seeds_per_process = seeds.div_ceil(PROCESSES);
-    let (failure_dir, first_seed) = (failure_dir(), |process| 1 + process * seeds_per_process);
+    let failure_dir = failure_dir();
+    let first_seed = |process| 1 + process * seeds_per_process;
     let start_process = |process| {
         start_sim(
             "regions",

@@ -271,7 +271,8 @@ fn inspect_log_group(group: &WriteGroup, visit: ElementVisitor<'_>) {
     });
     let decode = |bytes| StoredEntry::parse(bytes).map(|entry| (entry, entry.len()));
     for (range, entry) in decode_skipping_corruption(group.payload(), ALIGNMENT, decode) {
-        let (offset, bytes) = (group.payload_offset() + range.start as u64, range.len() as u64);
+        let offset = group.payload_offset() + range.start as u64;
+        let bytes = range.len() as u64;
         let entry = match entry {
             Ok(entry) => entry,
             Err(error) => {
@@ -304,7 +305,8 @@ fn inspect_base_group(group: &WriteGroup, visit: ElementVisitor<'_>) {
 fn inspect_records(records: &[u8], start: u64, shard: Option<ShardId>, visit: ElementVisitor<'_>) {
     let decode = |bytes| unpack_record(bytes, &mut Vec::new()).map(|(_, length)| ((), length));
     for (range, result) in decode_skipping_corruption(records, ALIGNMENT, decode) {
-        let (offset, bytes) = (start + range.start as u64, range.len() as u64);
+        let offset = start + range.start as u64;
+        let bytes = range.len() as u64;
         let mut unpacked = Vec::new();
         let element_kind = match unpack_unverified(&records[range], &mut unpacked) {
             Ok((record, _)) => FileElementKind::Row(shard, record),

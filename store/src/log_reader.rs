@@ -52,7 +52,8 @@ impl Store {
     /// The position after which the log still has the entries of a shard, unless some are corrupt.
     /// May wait for the disk.
     pub fn log_start(&self, shard: ShardId) -> Position {
-        let (mut low, mut high) = (0, self.applied_position(shard).0);
+        let mut low = 0;
+        let mut high = self.applied_position(shard).0;
         while low < high {
             let middle = low + (high - low) / 2;
             if matches!(self.read_committed(shard, Position(middle), 1), Err(LogReadError::Gap(_)))

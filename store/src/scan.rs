@@ -217,9 +217,11 @@ impl RowSetScan {
         let address = |row| RecordAddress { tracked: self.segment(row), location: row.location };
         let addresses = Vec::from_iter(self.rows[rest..].iter().rev().map(address));
         let since = self.sample.as_ref().map_or(EventTime::default(), |sample| sample.since);
-        let (mut result, mut found) = (Ok(()), 0);
+        let mut result = Ok(());
+        let mut found = 0;
         read_records(&addresses, |index, stored, _| {
-            let (hash, start) = (self.rows[self.rows.len() - 1 - index].hash, records.len());
+            let hash = self.rows[self.rows.len() - 1 - index].hash;
+            let start = records.len();
             let record = stored.map_err(ScanError::Disk).and_then(|stored| {
                 let record =
                     self.store.verify_record(self.shard, hash, addresses[index], stored, records);

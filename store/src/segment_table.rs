@@ -150,7 +150,8 @@ impl TrackedSegment {
     /// Replaces the lower bounds of all row sets.
     pub(crate) fn set_oldest_event_times(&self, time: EventTime) {
         for bounds in self.event_times.write().values_mut() {
-            (bounds.oldest, bounds.oldest_tombstone) = (time, time);
+            bounds.oldest = time;
+            bounds.oldest_tombstone = time;
         }
     }
 

@@ -40,7 +40,8 @@ pub(crate) fn unpack_unverified<'a>(
     stored: &[u8],
     out: &'a mut Vec<u8>,
 ) -> Result<(RecordView<'a>, usize), DecodeError> {
-    let (mut reader, start) = (ByteReader::new(stored, "record"), out.len());
+    let mut reader = ByteReader::new(stored, "record");
+    let start = out.len();
     record::unpack(&mut reader, out)?;
     let packed_bytes = stored.len() - reader.rest().len();
     let length = stored_length(packed_bytes);
@@ -109,7 +110,8 @@ impl<'a> StoredEntry<'a> {
     /// Parses the entry at the start of `bytes`; more bytes may follow.
     pub(crate) fn parse(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         let mut reader = ByteReader::new(bytes, "entry");
-        let (length, crc) = (reader.u32()?, reader.u32()?);
+        let length = reader.u32()?;
+        let crc = reader.u32()?;
         let head = EntryHead::parse(reader.take((length as usize).saturating_sub(FRAME_BYTES))?)?;
         if frame_crc(length, head.bytes()) != crc {
             return Err(reader.malformed("its checksum differs"));
@@ -131,7 +133,8 @@ impl<'a> StoredEntry<'a> {
     pub(crate) fn unpack(&self) -> Result<(Bytes, EntryRows), DecodeError> {
         let mut entry = Vec::with_capacity(2 * self.len());
         entry.extend_from_slice(self.head.bytes());
-        let (mut rest, mut rows) = (self.records(), EntryRows::new());
+        let mut rest = self.records();
+        let mut rows = EntryRows::new();
         while !rest.is_empty() {
             let offset = entry.len();
             let (record, length) = unpack_record(rest, &mut entry)?;

@@ -64,7 +64,8 @@ impl UncommittedEntry {
         group: u64,
     ) -> Option<Self> {
         let (bytes, rows) = stored.unpack().ok()?;
-        let (header, segment) = (*stored.head.header(), Arc::clone(segment));
+        let header = *stored.head.header();
+        let segment = Arc::clone(segment);
         Some(Self { header, bytes, segment, offset, stored_bytes: stored.len(), group, rows })
     }
 

@@ -114,14 +114,16 @@ pub fn measure(round_duration: Duration) -> Result<Vec<ResultRow>> {
 /// The median of several loads, none of which finds the shared responses of another. The CPU time includes what the
 /// gateway does meanwhile anyway, and the size includes the scripts and style sheets.
 fn measure_page(gateway: &ServerProcess, page: &str) -> Result<ResultRow> {
-    let (path, mut cpu_times, mut latencies) =
-        (format!("/console/{page}"), Vec::new(), Latencies::default());
+    let path = format!("/console/{page}");
+    let mut cpu_times = Vec::new();
+    let mut latencies = Latencies::default();
     let html = gateway.process().get(&path)?;
     for _ in 0..smoke::shorten(LOADS_PER_PAGE, 1) {
         if html.contains("hx-trigger=\"every") && !smoke::is_enabled() {
             thread::sleep(REFRESH_INTERVAL);
         }
-        let (before, started) = (gateway.read_cpu()?, Instant::now());
+        let before = gateway.read_cpu()?;
+        let started = Instant::now();
         gateway.process().get(&path)?;
         latencies.record(started.elapsed());
         cpu_times.push(gateway.read_cpu()? - before);

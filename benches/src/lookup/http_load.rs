@@ -56,7 +56,8 @@ impl HttpLoad {
         let mut stream = BufReader::new(TcpStream::connect(self.address).await?);
         let first = number * self.requests.len() / (CONNECTIONS * IN_FLIGHT);
         let requests = self.requests.iter().cycle().skip(first);
-        let (mut count, mut body) = (0, Vec::new());
+        let mut count = 0;
+        let mut body = Vec::new();
         for request in requests.take_while(|_| Instant::now() < end) {
             stream.write_all(request.as_bytes()).await?;
             let mut head = String::new();

@@ -67,8 +67,9 @@ pub fn measure(window: Duration) -> anyhow::Result<Vec<ResultRow>> {
                     .cpu(average(cpu, load.latencies.count())),
             );
             let offered_rate = (peak_rate * f64::from(multiple)) as u32;
-            let (before, client_cpu_before, started) =
-                (node.read_cpu()?, own_process_cpu(), Instant::now());
+            let before = node.read_cpu()?;
+            let client_cpu_before = own_process_cpu();
+            let started = Instant::now();
             let responses = runtime.block_on(client.call_at_rate(offered_rate, window))?;
             let cpu = node.read_cpu()?.saturating_sub(before);
             let client_cpu = own_process_cpu().saturating_sub(client_cpu_before);

@@ -219,7 +219,8 @@ impl RedisLoad {
         window: Duration,
     ) -> anyhow::Result<Latencies> {
         let mut connection = RedisConnection::open(self.address).await?;
-        let (began, mut latencies) = (Instant::now(), Latencies::default());
+        let began = Instant::now();
+        let mut latencies = Latencies::default();
         for lookup in
             self.lookups.iter().cycle().take(max_count).take_while(|_| began.elapsed() < window)
         {
@@ -244,7 +245,8 @@ impl RedisLoad {
         let mut connection = RedisConnection::open(self.address).await?;
         let first = number * self.lookups.len() / CONNECTIONS;
         let mut lookups = self.lookups.iter().cycle().skip(first);
-        let (mut sent, mut answered) = (0, 0);
+        let mut sent = 0;
+        let mut answered = 0;
         while Instant::now() < end || answered < sent {
             while Instant::now() < end && sent - answered < IN_FLIGHT as u64 {
                 connection.send(lookups.next().context("no lookups")?).await?;

@@ -345,7 +345,8 @@ impl LoadGenerator {
                 Ok(result.latencies.count())
             }
             Self::SingleGrpc(client) => {
-                let (started, mut count) = (Instant::now(), 0);
+                let started = Instant::now();
+                let mut count = 0;
                 while started.elapsed() < window {
                     client.call_until_admitted().await?;
                     count += 1;
@@ -366,9 +367,11 @@ async fn measure_latency_during_writes(
     writes: &ArticleWriteLoad,
     duration: Duration,
 ) -> anyhow::Result<[ResultRow; 2]> {
-    let (rate, window) = (RequestRate::Steady(LOOKUPS_PER_SECOND), duration / LATENCY_ROUNDS);
+    let rate = RequestRate::Steady(LOOKUPS_PER_SECOND);
+    let window = duration / LATENCY_ROUNDS;
     let writes_per_second = WRITTEN_ROWS_PER_SECOND / ROWS_PER_WRITE;
-    let (mut alone, mut with_writes) = (Latencies::default(), Latencies::default());
+    let mut alone = Latencies::default();
+    let mut with_writes = Latencies::default();
     for _ in 0..smoke::shorten(LATENCY_ROUNDS, 1) {
         alone.add(&lookups.run(rate, window).await?.latencies);
         let (result, ()) = tokio::try_join!(

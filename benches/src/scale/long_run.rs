@@ -40,7 +40,8 @@ struct Sample {
 
 /// Returns the results, and the plot as SVG.
 pub fn measure(shape: RowShape, row_count: u64) -> Result<(Vec<ResultRow>, String)> {
-    let (runtime, folder) = (Runtime::new()?, tempfile::tempdir()?);
+    let runtime = Runtime::new()?;
+    let folder = tempfile::tempdir()?;
     let file = folder.path().join("rows.parquet");
     shape.write_file(&file, row_count)?;
     let mut node = LargeNode::start(&build_atoll()?, "none")?;
@@ -159,8 +160,8 @@ fn plot(samples: &[Sample]) -> String {
             let y = top + 120.0 * (1.0 - quantity(sample)? / largest);
             Some(format!("{:.0},{y:.0} ", 60.0 + 680.0 * sample.seconds / seconds))
         };
-        let (points, bottom) =
-            (String::from_iter(samples.iter().filter_map(to_point)), top + 120.0);
+        let points = String::from_iter(samples.iter().filter_map(to_point));
+        let bottom = top + 120.0;
         let _ = writeln!(
             svg,
             "<text x='60' y='{}'>{title}</text>\n<path d='M60 {top}V{bottom}H740' fill='none' stroke='gray'/>\n\

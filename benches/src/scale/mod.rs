@@ -78,7 +78,8 @@ pub fn measure(
     let builds = Vec::from_iter(
         [("Atoll", &*this_build)].into_iter().chain(baseline.map(|it| ("baseline", it))),
     );
-    let (runtime, folder) = (Runtime::new()?, tempfile::tempdir()?);
+    let runtime = Runtime::new()?;
+    let folder = tempfile::tempdir()?;
     let mut results = measure_feed(&runtime, &builds, folder.path())?;
     results.extend(report::measure(report::ReportScope::Sizing, window, baseline)?);
     results.extend(report::measure_region_sizes(window)?);
@@ -165,9 +166,10 @@ impl StoreCosts {
         let restart = |value: fn(&StepCost) -> f64| {
             self.restarts.iter().map(value).sum::<f64>() / self.restarts.len() as f64
         };
-        let ((wide_bytes, wide_index), (all_bytes, all_index)) = (self.wide_sizes, self.all_sizes);
-        let (all_rows, written) =
-            (wide.rows + narrow.rows, self.wide_load.io.written + self.narrow_load.io.written);
+        let (wide_bytes, wide_index) = self.wide_sizes;
+        let (all_bytes, all_index) = self.all_sizes;
+        let all_rows = wide.rows + narrow.rows;
+        let written = self.wide_load.io.written + self.narrow_load.io.written;
         [
             ("CPU to load a wide row", micros(self.wide_load, wide.rows), "µs"),
             ("CPU to load a narrow row", micros(self.narrow_load, narrow.rows), "µs"),
@@ -192,7 +194,8 @@ fn measure_feed(
     builds: &[(&str, &Path)],
     folder: &Path,
 ) -> Result<Vec<ResultRow>> {
-    let (valkey, file) = (RedisServer::start()?, folder.join("feed.parquet"));
+    let valkey = RedisServer::start()?;
+    let file = folder.join("feed.parquet");
     let feed_rows = smoke::shorten(FEED_ROWS, 1_000);
     RowShape::Wide.write_file(&file, feed_rows)?;
     runtime.block_on(valkey.set_all((0..feed_rows).map(to_pair)))?;

@@ -48,8 +48,10 @@ impl LargeNode {
 
     /// Runs a command of `atoll`. Its cost includes the node's work until `finish` returns.
     fn measure(&self, arguments: &[&str], finish: impl FnOnce() -> Result<()>) -> Result<StepCost> {
-        let (started, id) = (Instant::now(), self.id());
-        let (cpu, io) = (machine::read_process_cpu(id)?, machine::read_process_io(id)?);
+        let started = Instant::now();
+        let id = self.id();
+        let cpu = machine::read_process_cpu(id)?;
+        let io = machine::read_process_io(id)?;
         self.0.run(arguments, STEP_TIMEOUT)?.into_stdout()?;
         let wall = started.elapsed();
         finish()?;
@@ -86,8 +88,8 @@ impl LargeNode {
         let started = Instant::now();
         self.0.start()?;
         self.0.wait_until_ready(STEP_TIMEOUT)?;
-        let (cpu, io) =
-            (machine::read_process_cpu(self.id())?, machine::read_process_io(self.id())?);
+        let cpu = machine::read_process_cpu(self.id())?;
+        let io = machine::read_process_io(self.id())?;
         Ok(StepCost { wall: started.elapsed(), cpu, io })
     }
 

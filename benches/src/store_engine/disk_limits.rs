@@ -89,7 +89,8 @@ fn measure_appends(path: &Path) -> anyhow::Result<Latencies> {
 fn measure_reads(path: &Path) -> anyhow::Result<(Latencies, Duration)> {
     let file = File::open(path)?;
     let mut buffer = vec![0; RECORD_BYTES];
-    let (mut random, mut latencies) = (FastRandom::new(3), Latencies::default());
+    let mut random = FastRandom::new(3);
+    let mut latencies = Latencies::default();
     let mut sink = std::io::sink();
     let cpu = thread_cpu();
     for _ in 0..READ_BATCH_COUNT {

@@ -82,9 +82,11 @@ fn measure_index(store: &Store, rows: u64) -> anyhow::Result<ResultRow> {
 }
 
 fn measure_restart(name: &str, path: &Path, rows: u64) -> anyhow::Result<ResultRow> {
-    let (started, cpu) = (Instant::now(), own_process_cpu());
+    let started = Instant::now();
+    let cpu = own_process_cpu();
     let (store, writer) = open_store(path, 0)?;
-    let (elapsed, cpu) = (started.elapsed(), own_process_cpu() - cpu);
+    let elapsed = started.elapsed();
+    let cpu = own_process_cpu() - cpu;
     let indexed_rows: usize =
         (0..SHARD_COUNT).map(|shard| store.row_count(rows::shard_id(shard))).sum();
     ensure!(

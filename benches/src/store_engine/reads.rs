@@ -66,7 +66,8 @@ impl CachedReads {
         let ratio = |measured: &ReadMeasurement, reference| {
             ratio(measured.latencies.quantile(0.5), reference)
         };
-        let (zipf, uniform) = (&self.zipf, &self.uniform);
+        let zipf = &self.zipf;
+        let uniform = &self.uniform;
         vec![
             to_result_row("51 keys in the page cache, zipf", zipf)
                 .compared_with("prototype 41 µs", ratio(zipf, REFERENCE_ZIPF)),
@@ -129,10 +130,12 @@ fn measure_cached_batches(
     mut next_key: impl FnMut() -> u64,
 ) -> anyhow::Result<ReadMeasurement> {
     let mut latencies = Latencies::default();
-    let (started, mut cpu) = (Instant::now(), Duration::ZERO);
+    let started = Instant::now();
+    let mut cpu = Duration::ZERO;
     while started.elapsed() < window {
         let keys: Vec<u64> = (0..KEYS_PER_BATCH).map(|_| next_key()).collect();
-        let (start, before) = (Instant::now(), thread_cpu());
+        let start = Instant::now();
+        let before = thread_cpu();
         reader.read(&keys)?;
         cpu += thread_cpu() - before;
         latencies.record(start.elapsed());
@@ -145,11 +148,13 @@ fn measure_uncached_batches(
     path: &Path,
     mut next_key: impl FnMut() -> u64,
 ) -> anyhow::Result<ReadMeasurement> {
-    let (mut latencies, mut cpu) = (Latencies::default(), Duration::ZERO);
+    let mut latencies = Latencies::default();
+    let mut cpu = Duration::ZERO;
     for _ in 0..UNCACHED_BATCH_COUNT {
         let keys: Vec<u64> = (0..KEYS_PER_BATCH).map(|_| next_key()).collect();
         drop_page_cache(path)?;
-        let (start, before) = (Instant::now(), thread_cpu());
+        let start = Instant::now();
+        let before = thread_cpu();
         reader.read(&keys)?;
         cpu += thread_cpu() - before;
         latencies.record(start.elapsed());

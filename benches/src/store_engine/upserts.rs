@@ -35,7 +35,8 @@ type LastPositions = Vec<(ShardId, Position)>;
 
 /// Writes every row once, with 1,000 rows per sync.
 pub fn load(table: &BenchmarkTable, writer: &mut StoreWriter) -> anyhow::Result<ResultRow> {
-    let (started, cpu) = (Instant::now(), own_process_cpu());
+    let started = Instant::now();
+    let cpu = own_process_cpu();
     let mut first_row = 0;
     while first_row < table.row_count {
         let end_row = (first_row + LOAD_BATCH_ROWS).min(table.row_count);
@@ -58,8 +59,10 @@ pub fn measure_single_thread(
     window: Duration,
     limits: &DiskLimits,
 ) -> anyhow::Result<ResultRow> {
-    let (mut random, mut latencies) = (FastRandom::new(5), Latencies::default());
-    let (started, cpu) = (Instant::now(), own_process_cpu());
+    let mut random = FastRandom::new(5);
+    let mut latencies = Latencies::default();
+    let started = Instant::now();
+    let cpu = own_process_cpu();
     let mut event_time = 2;
     while started.elapsed() < window {
         let keys = random_keys(table, &mut random);
@@ -96,8 +99,10 @@ pub fn measure_with_disk_thread(
             }
         }
     });
-    let (mut random, mut latencies) = (FastRandom::new(6), Latencies::default());
-    let (started, cpu) = (Instant::now(), own_process_cpu());
+    let mut random = FastRandom::new(6);
+    let mut latencies = Latencies::default();
+    let started = Instant::now();
+    let cpu = own_process_cpu();
     let mut event_time = 1 << 40;
     let mut in_flight: Option<(LastPositions, Instant)> = None;
     loop {

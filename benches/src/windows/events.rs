@@ -110,7 +110,8 @@ impl EventTopic {
         duration: Duration,
         mut after_batch: impl FnMut(&mut Self),
     ) -> u64 {
-        let (started, mut sent) = (Instant::now(), 0);
+        let started = Instant::now();
+        let mut sent = 0;
         while started.elapsed() < duration {
             let batch_started = Instant::now();
             // A batch has all events that are due, so a slow broker does not lower the rate.

@@ -42,14 +42,15 @@ pub fn measure(
     store_values(node)?;
     let mut rows = Vec::new();
     // Without writes, each key is computed once. With them, the popular ones change each second.
-    let (process, mut add_rows) = (node.process()?.id(), |state: &str, costs: Vec<Duration>| {
+    let process = node.process()?.id();
+    let mut add_rows = |state: &str, costs: Vec<Duration>| {
         println!("lookups{state}: {costs:.1?}");
         rows.extend(VIEWS.iter().zip(&costs).map(|((_, name), cpu)| {
             ResultRow::new(format!("lookup of 51 keys, {name}{state}"))
                 .cpu(*cpu)
                 .compared_with("CPU with stored features", ratio(*cpu, costs[0]))
         }));
-    });
+    };
     add_rows("", measure_views(node, &VIEWS, window, 0.0)?);
     let is_done = AtomicBool::new(false);
     let costs = thread::scope(|scope| {
@@ -60,7 +61,8 @@ pub fn measure(
         });
         let measure = || {
             thread::sleep(window);
-            let (before, duration) = (read_process_cpu(process)?, 5 * window);
+            let before = read_process_cpu(process)?;
+            let duration = 5 * window;
             thread::sleep(duration);
             let cores_for_events =
                 read_process_cpu(process)?.saturating_sub(before).div_duration_f64(duration);
@@ -82,7 +84,8 @@ fn measure_views(
     other_cores: f64,
 ) -> Result<Vec<Duration>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let (process, mut totals) = (node.process()?.id(), vec![(Duration::ZERO, 0); views.len()]);
+    let process = node.process()?.id();
+    let mut totals = vec![(Duration::ZERO, 0); views.len()];
     for _ in 0..ROUNDS {
         for ((view, _), (cpu, count)) in views.iter().zip(&mut totals) {
             let client =

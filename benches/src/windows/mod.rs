@@ -94,7 +94,8 @@ fn define_view(name: &str, sources: &[&str]) -> String {
 
 /// Each consumer follows the topic for 30 times `window`.
 pub fn measure(window: Duration) -> Result<Vec<ResultRow>> {
-    let (program, folder) = (build_atoll()?, tempfile::tempdir()?);
+    let program = build_atoll()?;
+    let folder = tempfile::tempdir()?;
     flink::build(folder.path())?;
     let broker = KafkaBroker::start_with("windows", BrokerOptions::default())?;
     let mut topic = EventTopic::create(&broker, "events", 1);
@@ -196,7 +197,8 @@ fn measure_delays(
                 let _ = sender.send((it.send_probe(), Instant::now()));
             })
         });
-        let (mut delays, mut waiting) = (Latencies::default(), Vec::<(u64, Instant)>::new());
+        let mut delays = Latencies::default();
+        let mut waiting = Vec::<(u64, Instant)>::new();
         while let Some(probe) = waiting.pop().or_else(|| probes.recv().ok()) {
             waiting.extend([probe].into_iter().chain(probes.try_iter()));
             ensure!(probe.1.elapsed() < TIMEOUT, "an event did not arrive");

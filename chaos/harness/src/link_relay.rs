@@ -23,15 +23,18 @@ pub struct LinkRelay {
 impl LinkRelay {
     /// Lets other regions reach a node only through the relay. The node must not have started yet.
     pub fn add(&self, node: &mut NodeProcess) {
-        let (front, target, is_cut) = (bind(), node.link_address(), Arc::downgrade(&self.is_cut));
+        let front = bind();
+        let target = node.link_address();
+        let is_cut = Arc::downgrade(&self.is_cut);
         node.configure(&format!("advertise.link = '{}'", front.local_addr().unwrap()));
         thread::spawn(move || {
             // Each sender gets a socket of its own, to which the node answers.
             let mut backs = BTreeMap::new();
             receive_all(&front, &is_cut, |bytes, sender| {
                 let back = backs.entry(sender).or_insert_with(|| {
-                    let (back, front, is_cut) =
-                        (bind(), front.try_clone().unwrap(), is_cut.clone());
+                    let back = bind();
+                    let front = front.try_clone().unwrap();
+                    let is_cut = is_cut.clone();
                     let answers = back.try_clone().unwrap();
                     thread::spawn(move || {
                         receive_all(&answers, &is_cut, |bytes, _| {

@@ -234,7 +234,8 @@ impl NodeProcess {
 
     /// Kills the process with SIGKILL, so it has no time to flush data, and waits until it has ended.
     pub fn kill(&mut self) {
-        (self.process, self.is_paused) = (None, false);
+        self.process = None;
+        self.is_paused = false;
     }
 
     /// Sends SIGTERM, like a service manager, and waits until the process has ended.
@@ -298,7 +299,8 @@ impl NodeProcess {
         let mut copy = Self::create(&self.name, self.region.as_deref())?;
         let own_seed = |node: &Self| format!("{:?}", node.peer_address());
         copy.configure(&self.settings.to_string().replace(&own_seed(self), &own_seed(&copy)));
-        (copy.program, copy.environment) = (self.program.clone(), self.environment.clone());
+        copy.program = self.program.clone();
+        copy.environment = self.environment.clone();
         self.signal(Signal::STOP);
         // The signal may take a moment to stop all threads, and a file may vanish until then.
         wait_until("a copy of the data directory", DEADLINE, || {

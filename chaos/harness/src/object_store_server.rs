@@ -159,7 +159,8 @@ impl ObjectStoreServer {
 
     /// Returns the section of the cluster's settings that gives the last region a folder in the bucket.
     pub fn region_settings(&self, path: &str) -> String {
-        let (url, endpoint) = (self.url(path), self.endpoint());
+        let url = self.url(path);
+        let endpoint = self.endpoint();
         format!("[region.object_store]\nurl = {url:?}\nendpoint = {endpoint:?}\n")
     }
 

@@ -64,7 +64,8 @@ mod tests {
 
     #[test]
     fn port_blocks_are_disjoint_and_used_ports_are_not_free() {
-        let (first, second) = (free_ports(), free_ports());
+        let first = free_ports();
+        let second = free_ports();
         assert!(first.abs_diff(second) >= PORTS_PER_NODE);
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, second + 2)).unwrap();
         assert!(!is_free(listener.local_addr().unwrap().port()));

@@ -10,8 +10,8 @@ use std::{
 
 /// Compiles the library `name` from C source code in `folder`, and returns its path.
 pub fn build_library(name: &str, source: &str, folder: &Path) -> Result<PathBuf> {
-    let (source_file, library) =
-        (folder.join(format!("{name}.c")), folder.join(format!("{name}.so")));
+    let source_file = folder.join(format!("{name}.c"));
+    let library = folder.join(format!("{name}.so"));
     fs::write(&source_file, source)?;
     let mut compiler = Command::new("cc");
     compiler.args(["-shared", "-fPIC", "-O1", "-Wall", "-Werror", "-o"]);

@@ -109,7 +109,8 @@ pub fn command_without_settings(program: &Path) -> Command {
 /// Runs a command and waits until it ends. It is an error if that takes longer than `timeout`.
 pub fn run_with_timeout(command: &mut Command, timeout: Duration) -> Result<CommandOutput> {
     let folder = tempfile::tempdir().context("create a folder for the output of a command")?;
-    let (out, err) = (folder.path().join("out"), folder.path().join("err"));
+    let out = folder.path().join("out");
+    let err = folder.path().join("err");
     let mut child = ChildProcess::spawn_with_output_files(command, &out, &err)?;
     let status = wait_until(&format!("{command:?}"), timeout, || {
         child.exit_status().context("it did not end")

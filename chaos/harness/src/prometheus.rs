@@ -82,7 +82,8 @@ impl Scrape {
 
 fn parse(page: &str) -> BTreeMap<String, Sample> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
-    let (mut kind, mut samples) = (String::new(), BTreeMap::new());
+    let mut kind = String::new();
+    let mut samples = BTreeMap::new();
     for line in page.lines() {
         if let Some(family) = line.strip_prefix("# TYPE ") {
             kind = family.rsplit(' ').next().unwrap().to_owned();

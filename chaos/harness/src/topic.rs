@@ -128,7 +128,8 @@ impl UserTopic {
             let value = decode(value);
             headers = headers.insert(Header { key, value: value.as_deref() });
         }
-        let (key, value) = (decode(&line["key"]), decode(&line["value"]));
+        let key = decode(&line["key"]);
+        let value = decode(&line["value"]);
         let record = FutureRecord {
             topic: &self.name,
             partition: Some(0),

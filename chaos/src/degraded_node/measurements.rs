@@ -27,7 +27,8 @@ impl WriteLatencies {
 
 impl fmt::Display for WriteLatencies {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (count, calls) = (self.sorted_latencies.len(), self.call_kind);
+        let count = self.sorted_latencies.len();
+        let calls = self.call_kind;
         if count == 0 {
             return write!(f, "no {calls}");
         }

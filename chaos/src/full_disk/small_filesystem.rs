@@ -91,7 +91,8 @@ impl DiskFiller {
         let file = File::create(&path).with_context(|| format!("create {}", path.display()))?;
         let mut reserved_bytes = reserve_more(mount_point, &file, 0)?;
         let stop = Arc::<AtomicBool>::default();
-        let (mount_point, should_stop) = (mount_point.to_owned(), Arc::clone(&stop));
+        let mount_point = mount_point.to_owned();
+        let should_stop = Arc::clone(&stop);
         // A store that is nearly full compacts its log, which frees space.
         let handle = thread::spawn(move || {
             while !should_stop.load(Ordering::Relaxed) {

@@ -178,7 +178,8 @@ fn check_response(response: &v1::LookupResponse, ids: &[u64]) -> LookupResult {
             "the response has another number of rows or columns than requested".into(),
         );
     }
-    let (mut unavailable, mut mismatch) = (0, None);
+    let mut unavailable = 0;
+    let mut mismatch = None;
     for (index, column) in response.columns.iter().enumerate() {
         for (row, id) in ids.iter().enumerate() {
             match decode_status(response, column, row) {

@@ -82,7 +82,8 @@ async fn execute_operation(
     client: &mut RecordingClient,
     generator: &mut WorkloadGenerator,
 ) -> Result<bool> {
-    let (wall_micros, gateway) = (context.clock.wall_micros(), client.gateway());
+    let wall_micros = context.clock.wall_micros();
+    let gateway = client.gateway();
     match generator.next_operation(EventTime::saturating(wall_micros)) {
         WorkloadOperation::Write { request_id_seed: id, rows } => {
             client.write(id, rows, wall_micros / 1_000).await?;

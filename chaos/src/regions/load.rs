@@ -149,7 +149,8 @@ impl KafkaTopics {
 
 impl EventTopics for KafkaTopics {
     async fn publish(&self, region: usize, partition: u32, value: String) -> Result<()> {
-        let (topics, value) = (Arc::clone(&self.topics), serde_json::from_str(&value)?);
+        let topics = Arc::clone(&self.topics);
+        let value = serde_json::from_str(&value)?;
         Ok(spawn_blocking(move || topics[region].send([(partition.cast_signed(), value)])).await?)
     }
 
@@ -168,13 +169,15 @@ impl EventTopics for KafkaTopics {
 /// Returns channels that connect to any gateway of a region, as through a load balancer. When a
 /// connection breaks, the next call connects to the next gateway.
 fn gateway_connector(cluster: &RegionCluster) -> GatewayConnector {
-    let (addresses, attempts) = (cluster.gateway_addresses(), Arc::<AtomicUsize>::default());
+    let addresses = cluster.gateway_addresses();
+    let attempts = Arc::<AtomicUsize>::default();
     Arc::new(move |region| {
         let endpoint = Endpoint::from_static("http://gateway")
             .connect_timeout(CONNECT_TIMEOUT)
             .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE);
-        let (addresses, attempts) = (Arc::clone(&addresses), Arc::clone(&attempts));
+        let addresses = Arc::clone(&addresses);
+        let attempts = Arc::clone(&attempts);
         let connector = service_fn(move |_: Uri| {
             let attempt = attempts.fetch_add(1, Ordering::Relaxed);
             connect_to_any_gateway(Arc::clone(&addresses), region, attempt)

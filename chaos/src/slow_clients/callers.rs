@@ -135,7 +135,9 @@ async fn read_slowly(mut connection: TcpStream, read_bytes: &AtomicU64) {
 /// open.
 fn parse_open_ports(line: &str) -> Option<(u16, u16)> {
     let mut words = line.split_whitespace().skip(1);
-    let (local, remote, state) = (words.next()?, words.next()?, words.next()?);
+    let local = words.next()?;
+    let remote = words.next()?;
+    let state = words.next()?;
     let port = |address: &str| u16::from_str_radix(address.split_once(':')?.1, 16).ok();
     (state == ESTABLISHED_STATE).then_some((port(local)?, port(remote)?))
 }

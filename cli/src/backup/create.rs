@@ -218,7 +218,9 @@ impl BackupRun<'_> {
         let began_at_us = now_us();
         let request = v1::BackUpPartRequest { shard, residency };
         let mut pages = self.gateways.backup_part(request, PAGE_TIMEOUT).await?;
-        let (mut builder, mut objects, mut rows) = (RowObjectBuilder::default(), Vec::new(), 0);
+        let mut builder = RowObjectBuilder::default();
+        let mut objects = Vec::new();
+        let mut rows = 0;
         while let Some(page) = pages.next(PAGE_TIMEOUT).await? {
             let name = |number| objects::row_object_name(shard, residency, number);
             let Some(end) = page.end else {

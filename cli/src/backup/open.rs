@@ -66,7 +66,8 @@ impl Backup {
         let parts = &self.manifest.parts;
         let verifications = stream::iter(parts).map(|part| self.verify_part(part));
         let mut verifications = std::pin::pin!(verifications.buffer_unordered(CONCURRENT_PARTS));
-        let (mut verified, mut rows) = (0, 0);
+        let mut verified = 0;
+        let mut rows = 0;
         while let Some(rows_of_part) = verifications.next().await {
             verified += 1;
             rows += rows_of_part?;

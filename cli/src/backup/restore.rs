@@ -79,7 +79,9 @@ pub async fn restore(
     let remaining = stream::iter(parts.iter().skip(resumed_parts));
     let loading = remaining.map(|part| load_part(backup, gateways, part));
     let mut loading = std::pin::pin!(loading.buffered(CONCURRENT_PARTS));
-    let (mut loaded, mut rows, mut reported_at) = (resumed_parts, 0, Instant::now());
+    let mut loaded = resumed_parts;
+    let mut rows = 0;
+    let mut reported_at = Instant::now();
     while let Some(rows_of_part) = loading.next().await {
         rows += rows_of_part?;
         loaded += 1;
@@ -152,8 +154,8 @@ pub async fn restore_view(
     target: &str,
     mut progress: impl FnMut(usize, usize, u64),
 ) -> anyhow::Result<()> {
-    let ((_, registry), label) =
-        (backup.definitions().await?, target.split('#').next().unwrap_or_default());
+    let (_, registry) = backup.definitions().await?;
+    let label = target.split('#').next().unwrap_or_default();
     let view = registry
         .views
         .values()
@@ -169,8 +171,8 @@ pub async fn restore_view(
             "the backup has no view {project}/{label}; its views of that project are {labels:?}"
         )
     })?;
-    let (generation, keys) =
-        (registry.current_generation(view.id), registry.entities[&view.entity].keys.clone());
+    let generation = registry.current_generation(view.id);
+    let keys = registry.entities[&view.entity].keys.clone();
     let definition = serde_json::to_string(&BackedUpView { view: View::clone(view), keys })?;
     let parts = Vec::from_iter(
         backup.manifest.parts.iter().filter(|it| it.residency == u32::from(view.residency.0)),
@@ -178,8 +180,8 @@ pub async fn restore_view(
     let mut rows = 0;
     for (done, part) in parts.iter().enumerate() {
         for object in &part.objects {
-            let (all, mut own) =
-                (objects::read_row_object(&backup.folder, object).await?, Vec::new());
+            let all = objects::read_row_object(&backup.folder, object).await?;
+            let mut own = Vec::new();
             let mut rest = &all[..];
             while !rest.is_empty() {
                 let record = RecordView::parse(rest)?;
@@ -191,8 +193,9 @@ pub async fn restore_view(
                 });
             }
             for records in split_into_batches(&own.into())? {
-                let (project, target, definition) =
-                    (project.into(), target.into(), definition.clone());
+                let project = project.into();
+                let target = target.into();
+                let definition = definition.clone();
                 let request = v1::RestoreViewRowsRequest { project, target, definition, records };
                 rows += retry(RETRY_TIMEOUT, || {
                     gateways.restore_view_rows(request.clone(), BATCH_TIMEOUT)
@@ -208,7 +211,9 @@ pub async fn restore_view(
 
 /// Splits records that follow each other into batches of about [`BATCH_BYTES`].
 fn split_into_batches(records: &Bytes) -> Result<Vec<Bytes>, DecodeError> {
-    let (mut batches, mut start, mut end) = (Vec::new(), 0, 0);
+    let mut batches = Vec::new();
+    let mut start = 0;
+    let mut end = 0;
     while end < records.len() {
         end += RecordView::parse(&records[end..])?.bytes().len();
         if end - start >= BATCH_BYTES || end == records.len() {
@@ -224,7 +229,8 @@ async fn retry<A, F: Future<Output = Result<A, ClientError>>>(
     timeout: Duration,
     call: impl Fn() -> F,
 ) -> Result<A, ClientError> {
-    let (started, mut pause) = (Instant::now(), FIRST_PAUSE);
+    let started = Instant::now();
+    let mut pause = FIRST_PAUSE;
     loop {
         match call().await {
             Err(error) if error.is_retryable() && started.elapsed() < timeout => {}

@@ -59,7 +59,8 @@ async fn rotate(
     context: &CommandContext,
     timeout: ConfigDuration,
 ) -> anyhow::Result<AuthorityStatus> {
-    let (gateways, deadline) = (&context.gateways, Instant::now() + timeout.0);
+    let gateways = &context.gateways;
+    let deadline = Instant::now() + timeout.0;
     let mut status =
         gateways.rotate_authority(RotateAuthorityRequest::default(), CHANGE_DEADLINE).await?;
     let mut printed = String::new();

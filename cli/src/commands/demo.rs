@@ -90,7 +90,8 @@ impl DemoArguments {
 
 /// Runs the demo until its duration is over or the user presses Ctrl-C.
 pub async fn run(arguments: DemoArguments) -> anyhow::Result<()> {
-    let (layout, options) = (arguments.cluster_layout(), arguments.options());
+    let layout = arguments.cluster_layout();
+    let options = arguments.options();
     for outage in &options.outages {
         outage.check(&layout).map_err(|error| UsageError(error.to_string()))?;
     }

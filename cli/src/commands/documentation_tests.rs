@@ -32,7 +32,9 @@ fn extract_code(page: &str) -> Vec<String> {
 
 /// Splits a line into words as a shell does. Each operator becomes the word `;`.
 fn split_words(line: &str) -> Vec<String> {
-    let (mut words, mut word, mut quote) = (Vec::new(), String::new(), None);
+    let mut words = Vec::new();
+    let mut word = String::new();
+    let mut quote = None;
     for character in line.chars() {
         match (quote, character) {
             (Some(open), _) if open == character => quote = None,

@@ -52,7 +52,8 @@ pub struct EraseArguments {
 
 /// Erases the key and prints the receipt. Fails if a region has not confirmed yet.
 pub async fn run(context: &CommandContext, arguments: EraseArguments) -> anyhow::Result<()> {
-    let (project, entity) = (arguments.project, arguments.entity);
+    let project = arguments.project;
+    let entity = arguments.entity;
     let keys = definition::load_entity_keys(&context.gateways, &project, &entity).await.inspect_err(|error| {
         if matches!(error, LoadDefinitionError::Call(it) if it.reason() == Some(ErrorReason::UnknownEntity)) {
             context.output.print_note("if the entity was removed within a day, its views still have rows; drop them with `atoll view purge`");

@@ -51,7 +51,8 @@ pub async fn run(context: &CommandContext, arguments: HistoryArguments) -> anyho
     let HistoryCommand::Flush { deadline } = arguments.command else {
         return Ok(context.output.print_response(&status, format_status)?);
     };
-    let (through_us, started) = (Some(status.now_us), Instant::now());
+    let through_us = Some(status.now_us);
+    let started = Instant::now();
     let is_late =
         |region: &&HistoryRegion| region.is_writing && region.complete_through_us < through_us;
     let status = loop {

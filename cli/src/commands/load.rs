@@ -189,7 +189,8 @@ async fn begin_event_load(
     arguments: &mut LoadArguments,
     files: &[InputFile],
 ) -> anyhow::Result<Option<BackfillEventsRequest>> {
-    let (project, view) = (arguments.project.clone(), arguments.view.clone());
+    let project = arguments.project.clone();
+    let view = arguments.view.clone();
     let schema = definition::load_view_schema(&context.gateways, &project, &view).await?;
     let Some(events) = schema.view.events else {
         if arguments.known_after.is_some() && !arguments.backfill {
@@ -206,7 +207,8 @@ async fn begin_event_load(
         );
         return Err(UsageError(message).into());
     }
-    let (mut descriptions, mut oldest) = (Vec::new(), i64::MAX);
+    let mut descriptions = Vec::new();
+    let mut oldest = i64::MAX;
     // Spark leaves nulls out of JSON lines, so a field may be missing in some files.
     let mut unseen_fields = Vec::from_iter(events.fields.iter().map(|it| it.name.clone()));
     let mut is_all_at_midnight = true;
@@ -342,7 +344,9 @@ async fn load_all(
             break;
         }
     }
-    let (project, view, count) = (&arguments.project, &arguments.view, load.summary.counts.expired);
+    let project = &arguments.project;
+    let view = &arguments.view;
+    let count = load.summary.counts.expired;
     load.expired = definition::describe_expired_rows(&context.gateways, project, view, count).await;
     Ok(load)
 }
@@ -368,8 +372,8 @@ async fn load_one(
         keep_state,
         ..build_load_options(context, arguments, &local_file, file.partition.clone()).await?
     };
-    let (rejects_path, state_path) =
-        (load_options.rejects_path.clone(), load_options.state_path.clone());
+    let rejects_path = load_options.rejects_path.clone();
+    let state_path = load_options.state_path.clone();
     let quiet = load_options.quiet;
     let interrupted = async {
         // If the handler cannot be installed, the load runs to its end.
@@ -512,7 +516,9 @@ fn print_summary(
     load: &Load,
     replaced: Option<&CompleteReplacementResponse>,
 ) -> anyhow::Result<()> {
-    let (summary, rejects, expired) = (&load.summary, &load.rejects.join(", "), &load.expired);
+    let summary = &load.summary;
+    let rejects = &load.rejects.join(", ");
+    let expired = &load.expired;
     let counts = summary.counts;
     let seconds = summary.elapsed.as_secs_f64();
     let rows = summary.completed_rows - summary.resumed_rows;

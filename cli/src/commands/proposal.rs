@@ -86,7 +86,8 @@ pub enum ProposalCommand {
 
 /// Runs the sub-command.
 pub async fn run(context: &CommandContext, arguments: ProposalArguments) -> anyhow::Result<()> {
-    let (gateways, output) = (&context.gateways, context.output);
+    let gateways = &context.gateways;
+    let output = context.output;
     let get = |id| {
         gateways.get_proposal(v1::GetProposalRequest { id, ..Default::default() }, COMMAND_DEADLINE)
     };
@@ -150,7 +151,9 @@ async fn create(
     context: &CommandContext,
     request: v1::CreateProposalRequest,
 ) -> anyhow::Result<v1::Proposal> {
-    let (files, project, prune) = (request.files.clone(), request.project.clone(), request.prune);
+    let files = request.files.clone();
+    let project = request.project.clone();
+    let prune = request.prune;
     let planned = context
         .gateways
         .plan(v1::PlanRequest { files, project, prune, expect_revision: None }, COMMAND_DEADLINE)

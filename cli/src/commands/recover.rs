@@ -104,7 +104,8 @@ async fn recover_group(
     name: &str,
     arguments: &RecoverArguments,
 ) -> anyhow::Result<()> {
-    let (gateways, output) = (&context.gateways, &context.output);
+    let gateways = &context.gateways;
+    let output = &context.output;
     let mut request = RecoverRequest { group: name.to_owned(), ..Default::default() };
     let planned = gateways.recover(request.clone(), CHANGE_DEADLINE).await?;
     let Some(plan) = planned.group else {

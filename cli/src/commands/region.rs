@@ -375,7 +375,8 @@ mod tests {
             compare_with_target(&region, &operation_to("draining")),
             RegionProgress::Reached
         );
-        (region.state, region.goal) = ("active".into(), String::new());
+        region.state = "active".into();
+        region.goal = String::new();
         assert_eq!(compare_with_target(&region, &operation_to("active")), RegionProgress::Reached);
     }
 }

@@ -118,7 +118,8 @@ pub async fn run(
         None => error.into(),
     })?;
     let first_token = secure_cluster.map(|secure_cluster| secure_cluster.secrets.join(FIRST_TOKEN));
-    let (state, manifest) = (&restored.state, &backup.manifest);
+    let state = &restored.state;
+    let manifest = &backup.manifest;
     let seconds = started.elapsed().as_secs_f64();
     let text = || {
         let mut text = format!(
@@ -261,7 +262,8 @@ impl SecureCluster {
                 )
             })
         };
-        let (authority, token) = (read(AUTHORITY)?, read(FIRST_TOKEN)?);
+        let authority = read(AUTHORITY)?;
+        let token = read(FIRST_TOKEN)?;
         // The node may use a certificate of another authority for clients.
         let mut tls_options = tls_options(globals)?;
         let authorities = tls_options.authorities.get_or_insert_default();
@@ -272,7 +274,8 @@ impl SecureCluster {
 
     /// The command that restores the backup into this cluster, or continues an interrupted restore.
     fn restore_command(&self, backup_url: &str) -> String {
-        let (gateway, secrets) = (&self.gateway, self.secrets.display());
+        let gateway = &self.gateway;
+        let secrets = self.secrets.display();
         format!(
             "atoll --gateway {gateway} --ca-file {secrets}/{AUTHORITY} --token \"$(cat {secrets}/{FIRST_TOKEN})\" \
              restore --from {backup_url}"

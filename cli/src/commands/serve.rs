@@ -93,7 +93,8 @@ pub async fn run(mut arguments: ServeArguments) -> anyhow::Result<()> {
         Err(StartError::Removed(removal)) => return exit_after_removal(removal),
         started => started?,
     };
-    let (grpc, http) = (node.grpc, node.http);
+    let grpc = node.grpc;
+    let http = node.http;
     if has_free_ports || log_format == LogFormat::Json {
         println!(
             "{}",

@@ -90,7 +90,8 @@ mod tests {
             shard(2, VerifyResult::Incomplete, "writes are still being replicated"),
         ];
         let response = VerifyResponse { shards };
-        let (report, shards) = (ConsistencyReport::from_response(&response), &response.shards);
+        let report = ConsistencyReport::from_response(&response);
+        let shards = &response.shards;
         let text = format_report(shards, &report);
         assert!(report.check().unwrap_err().to_string().contains("different rows"));
         assert!(

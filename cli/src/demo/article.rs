@@ -14,7 +14,8 @@ use wire::v1;
 /// Returns the URLs of all articles, and their rows in requests of bounded size.
 pub fn load_articles() -> anyhow::Result<(Vec<String>, Vec<v1::ViewRows>)> {
     let view_schema = definitions::view_schema("article_features")?;
-    let (mut urls, mut writes) = (Vec::new(), Vec::new());
+    let mut urls = Vec::new();
+    let mut writes = Vec::new();
     for batch in data::articles()? {
         let rows = read_rows(&view_schema, &batch)?;
         urls.extend(rows.iter().filter_map(|row| match row.keys.first() {

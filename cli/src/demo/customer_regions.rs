@@ -74,8 +74,8 @@ mod tests {
     fn each_region_has_about_a_third_of_the_lines_and_each_customer_one_region() {
         let lines = data::lines().unwrap();
         let customer_regions = CustomerRegions::from_lines(&lines, &DemoRegion::ALL);
-        let (mut lines_by_region, mut regions_by_customer) =
-            (BTreeMap::new(), BTreeMap::<_, BTreeSet<_>>::new());
+        let mut lines_by_region = BTreeMap::new();
+        let mut regions_by_customer = BTreeMap::<_, BTreeSet<_>>::new();
         for line in &lines {
             let region = customer_regions.region_of_line(line);
             *lines_by_region.entry(region).or_insert(0) += 1;

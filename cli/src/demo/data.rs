@@ -67,7 +67,8 @@ impl LineReader {
         let times = column("invoice_time")?.as_primitive::<TimestampMicrosecondType>();
         let customers = column("customer_id")?.as_primitive::<Int64Type>();
         for row in 0..batch.num_rows() {
-            let (invoice, quantity) = (invoices.value(row), quantities.value(row));
+            let invoice = invoices.value(row);
+            let quantity = quantities.value(row);
             let description = descriptions.is_valid(row).then(|| descriptions.value(row));
             let (invoice_number, number) = self.count_line(invoice);
             let line = TransactionLine {

@@ -74,7 +74,8 @@ impl EventStream {
         let mut ticks = interval(TICK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut in_flight = JoinSet::new();
-        let (mut due_events, mut last_tick_at) = (0.0, Instant::now());
+        let mut due_events = 0.0;
+        let mut last_tick_at = Instant::now();
         while !throttle.is_stopped() {
             ticks.tick().await;
             while in_flight.len() >= MAX_REQUESTS_IN_FLIGHT {
@@ -98,7 +99,9 @@ impl EventStream {
     /// Applies the next `events` lines at the time `now_micros`, and returns their events and the rows
     /// that they change.
     fn next_batch(&mut self, events: usize, now_micros: i64) -> anyhow::Result<EventBatch> {
-        let (mut customers, mut items, mut lines) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
+        let mut customers = BTreeSet::new();
+        let mut items = BTreeSet::new();
+        let mut lines = Vec::new();
         for _ in 0..events {
             let line = self.lines[self.next].clone();
             self.next = (self.next + 1) % self.lines.len();

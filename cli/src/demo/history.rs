@@ -110,7 +110,8 @@ pub fn compute(
     let mut shares: Vec<RegionShare> = regions.iter().map(share).collect();
     for line in &lines {
         let region = customer_regions.region_of_line(line);
-        let (share, time_micros) = (share_of(&mut shares, region), line.time_micros + shift);
+        let share = share_of(&mut shares, region);
+        let time_micros = line.time_micros + shift;
         share.shop.apply(line, time_micros);
         if time_micros > now_micros - RECENT_MICROS {
             share.recent_lines.push(TransactionLine { time_micros, ..line.clone() });

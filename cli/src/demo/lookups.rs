@@ -120,7 +120,8 @@ pub async fn run_lookups(
         if pending.len() >= MAX_PENDING {
             pending.join_next().await;
         }
-        let (gateways, meter) = (Arc::clone(&gateways), Arc::clone(&meter));
+        let gateways = Arc::clone(&gateways);
+        let meter = Arc::clone(&meter);
         pending.spawn(async move {
             match gateways.lookup(request, DEADLINE).await {
                 Ok(response) => meter.record_lookup(kind, due.elapsed(), &response),

@@ -261,7 +261,8 @@ mod tests {
         let layout = ClusterLayout { port: 6570, regions: 2, nodes: 2 };
         let expected = ["eu/1", "eu/2", "eu/gateway", "us/1", "us/2", "us/gateway"];
         assert_eq!(names(&layout), expected);
-        let (members, dir) = (layout.members(), Path::new("d"));
+        let members = layout.members();
+        let dir = Path::new("d");
         let initial_copies = |member: &DemoMember| {
             let config = layout.initial_config(*member)?;
             Some(config.regions.iter().map(|region| region.copies).sum())
@@ -275,7 +276,8 @@ mod tests {
 
         let single = ClusterLayout { port: 7000, regions: 1, nodes: 1 };
         assert_eq!(names(&single), ["eu/1"]);
-        let (only, dir) = (single.members()[0], Path::new("d"));
+        let only = single.members()[0];
+        let dir = Path::new("d");
         assert_eq!(single.settings(only, dir).listen.grpc.port(), 7000);
         assert_eq!(single.initial_config(only).unwrap().regions[0].copies, 1);
     }

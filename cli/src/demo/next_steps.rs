@@ -83,8 +83,8 @@ fn multi_region_commands(examples: &NextStepExamples<'_>) -> Vec<(String, String
     let [(first, first_port), (second, second_port), ..] = examples.gateways else {
         return Vec::new();
     };
-    let (atoll, atoll_second) =
-        (examples.command_for_port(*first_port), examples.command_for_port(*second_port));
+    let atoll = examples.command_for_port(*first_port);
+    let atoll_second = examples.command_for_port(*second_port);
     let customer = examples.customer;
     let write_command = write_command(&atoll, customer);
     vec![

@@ -92,7 +92,8 @@ mod tests {
     fn outage_is_parsed_from_target_and_duration() {
         let node = DemoMember { region: DemoRegion::Eu, kind: MemberKind::Node(1) };
         let duration = Duration::from_secs(20);
-        let (node, region) = (OutageTarget::Node(node), OutageTarget::Region(DemoRegion::Eu));
+        let node = OutageTarget::Node(node);
+        let region = OutageTarget::Region(DemoRegion::Eu);
         assert_eq!(parse_node_outage("eu/1:20s"), Ok(Outage { target: node, duration }));
         assert_eq!(parse_region_outage("eu:20s"), Ok(Outage { target: region, duration }));
         for bad in ["eu/1", ":20s", "eu/1:", "eu/1:soon", "eu:20s"] {

@@ -102,7 +102,8 @@ impl RegionPath {
 
     /// Resolves when the path is open, or with an error after the idle timeout.
     fn wait_until_open(&self) -> BoxFuture<'static, io::Result<()>> {
-        let (mut isolated, ends) = (self.isolated.clone(), self.ends);
+        let mut isolated = self.isolated.clone();
+        let ends = self.ends;
         Box::pin(async move {
             match timeout(IDLE_TIMEOUT, isolated.wait_for(|regions| is_open(regions, ends))).await {
                 Ok(Ok(_)) => Ok(()),

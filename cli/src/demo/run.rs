@@ -182,7 +182,8 @@ async fn load_history(
     initial: &InitialState,
     views: &ShopViews,
 ) -> anyhow::Result<LookupKeys> {
-    let (shares, items) = (&initial.shares, initial.items());
+    let shares = &initial.shares;
+    let items = initial.items();
     let customers: Vec<i64> =
         shares.iter().flat_map(|share| share.shop.customers().keys()).copied().collect();
     print_paragraph(&format!(
@@ -250,14 +251,16 @@ fn start_load(
     for (region_client, share) in region_clients.iter().zip(shares) {
         // The stream of each region ends at about the same time.
         let fraction = share.remaining_lines.len() as f64 / lines as f64;
-        let (lines, views) = (share.remaining_lines, Arc::clone(&views));
+        let lines = share.remaining_lines;
+        let views = Arc::clone(&views);
         let stream = EventStream::new(share.shop, lines, views, purchases.take());
-        let (gateways, meter) =
-            (Arc::clone(&region_client.gateways), Arc::clone(&region_client.meter));
+        let gateways = Arc::clone(&region_client.gateways);
+        let meter = Arc::clone(&region_client.meter);
         tasks.spawn(stream.run(gateways, meter, Arc::clone(throttle), fraction));
         for _ in 0..LOOKUP_CONNECTIONS {
             let client = GatewayClient::new(std::slice::from_ref(&region_client.address), None)?;
-            let (lookup_keys, meter) = (Arc::clone(lookup_keys), Arc::clone(&region_client.meter));
+            let lookup_keys = Arc::clone(lookup_keys);
+            let meter = Arc::clone(&region_client.meter);
             let throttle = Arc::clone(throttle);
             let share = 1.0 / f64::from(connections);
             let seed = tasks.len() as u64;

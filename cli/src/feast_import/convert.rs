@@ -157,7 +157,8 @@ impl Conversion {
         object: &str,
         view: &ViewSpec,
     ) -> (Vec<Value>, BTreeSet<String>) {
-        let (mut features, mut imported) = (Vec::new(), BTreeSet::new());
+        let mut features = Vec::new();
+        let mut imported = BTreeSet::new();
         let fields = view.features.iter().collect();
         for field in
             self.names.keep_distinct(&format!("{object}: feature"), fields, |field| &field.name)
@@ -252,7 +253,8 @@ impl Conversion {
         match view.entities.as_slice() {
             [entity] => {
                 if let Some(entity) = specs.get(entity) {
-                    let (owner, description) = (&entity.owner, &entity.description);
+                    let owner = &entity.owner;
+                    let description = &entity.description;
                     add_metadata(&mut definition, owner, description, &entity.tags);
                 }
             }
@@ -311,7 +313,8 @@ impl Conversion {
         let name = self.names.convert("feature service", &service.name);
         let mut definition = Map::new();
         definition.insert("name".into(), name.clone().into());
-        let (owner, description) = (&service.owner, &service.description);
+        let owner = &service.owner;
+        let description = &service.description;
         add_metadata(&mut definition, owner, description, &service.tags);
         definition.insert("features".into(), references.into());
         // Clients ask for a service by its name in Feast, so a service that grew keeps its name.
@@ -398,7 +401,8 @@ impl NameConverter {
             *counts.entry(Name::from_foreign(name_of(object))).or_default() += 1;
         }
         let is_distinct = |object: &T| {
-            let (in_feast, name) = (name_of(object), Name::from_foreign(name_of(object)));
+            let in_feast = name_of(object);
+            let name = Name::from_foreign(name_of(object));
             if counts[&name] > 1 {
                 self.note(format!("{kind} {in_feast:?} was not imported: another one also has the name {name} in Atoll; rename one"));
             }

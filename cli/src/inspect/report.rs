@@ -109,7 +109,8 @@ impl InspectedItem {
 
     /// Formats the item as a line of text.
     pub fn text(&self) -> String {
-        let (bytes, kind) = (self.bytes, self.kind);
+        let bytes = self.bytes;
+        let kind = self.kind;
         let offset = self.offset;
         let checksum = self.checksum.padded_name();
         let mut text = format!("{offset:>10} {bytes:>8}  {kind:<9} {checksum}");

@@ -76,7 +76,8 @@ impl CheckedWriter {
 
 impl Client {
     fn run(&self) -> Vec<String> {
-        let (mut failures, mut ports) = (Vec::new(), self.ports.iter().copied().cycle());
+        let mut failures = Vec::new();
+        let mut ports = self.ports.iter().copied().cycle();
         while !self.is_done.load(Ordering::Relaxed) {
             thread::sleep(PAUSE);
             let id = self.acknowledged.load(Ordering::Relaxed);

@@ -46,8 +46,8 @@ impl OperatorAuthority {
 #[test]
 fn gateway_with_client_ca_requires_client_certificates() {
     let mut nodes = SecuredTestNodes::new();
-    let (trusted_authority, other_authority) =
-        (OperatorAuthority::new("operator"), OperatorAuthority::new("stranger"));
+    let trusted_authority = OperatorAuthority::new("operator");
+    let other_authority = OperatorAuthority::new("stranger");
     let file = tempfile::NamedTempFile::new().unwrap();
     let authority = file.path();
     std::fs::write(authority, trusted_authority.certificate()).unwrap();

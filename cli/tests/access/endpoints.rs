@@ -301,7 +301,8 @@ impl EndpointTest<'_> {
                 let (_, id) = self.node.create_token("reader", project, None).await.unwrap();
                 body = serde_json::json!({ "id": id }).to_string();
             }
-            let (address, method) = (self.node.node.http_address(), endpoint.method);
+            let address = self.node.node.http_address();
+            let method = endpoint.method;
             let token = token.map(str::to_owned);
             let send =
                 move || raw_calls::call_http(address, method, &path, token.as_deref(), &body);
@@ -398,7 +399,8 @@ impl EndpointTest<'_> {
         callers: &CallerTokens,
         project: &'static str,
     ) {
-        let (caller, token) = (format!("{role} of {project:?}"), callers.token(role, project));
+        let caller = format!("{role} of {project:?}");
+        let token = callers.token(role, project);
         if has_permission {
             self.assert_accepted(&caller, token, CALLERS_PROJECT).await;
         } else {

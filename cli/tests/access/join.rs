@@ -62,7 +62,8 @@ async fn join_token_admits_one_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_without_valid_token_does_not_join_and_reports_why() {
-    let (secured_node, other_cluster) = (SecuredNode::start().await, SecuredNode::start().await);
+    let secured_node = SecuredNode::start().await;
+    let other_cluster = SecuredNode::start().await;
     let without_token = create_second_node(&secured_node, None);
     wait_for_refusal(without_token, "joins with a token in cluster.join_token_file");
     // With a token of another cluster, the node trusts only that cluster's authority, so it refuses

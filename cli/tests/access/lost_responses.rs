@@ -35,8 +35,8 @@ impl LossyProxy {
             for client in listener.incoming() {
                 let client = client.unwrap();
                 let gateway = TcpStream::connect(gateway).unwrap();
-                let (mut requests, mut sink) =
-                    (client.try_clone().unwrap(), gateway.try_clone().unwrap());
+                let mut requests = client.try_clone().unwrap();
+                let mut sink = gateway.try_clone().unwrap();
                 thread::spawn(move || {
                     let _ = io::copy(&mut requests, &mut sink);
                     let _ = sink.shutdown(Shutdown::Both);
@@ -170,7 +170,8 @@ impl AdminCommands {
 #[tokio::test(flavor = "multi_thread")]
 async fn change_is_made_once_if_its_response_is_lost() {
     let node = SecuredNode::start().await;
-    let (gateway, token) = (node.node.grpc_address(), node.admin_token.clone());
+    let gateway = node.node.grpc_address();
+    let token = node.admin_token.clone();
     let check = tokio::task::spawn_blocking(move || {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("shop.yaml");

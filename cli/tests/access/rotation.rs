@@ -47,7 +47,8 @@ fn read_identity(nodes: &SecuredTestNodes, node: usize) -> Json {
 #[test]
 fn rotation_replaces_all_keys_while_clients_write() {
     let (mut nodes, admin, join_token) = start_region();
-    let (old, old_key) = (read_identity(&nodes, 1), nodes.read_secret(1, "authority.key"));
+    let old = read_identity(&nodes, 1);
+    let old_key = nodes.read_secret(1, "authority.key");
     let old_node_key = nodes.read_secret(1, "node.key");
     let writer = CheckedWriter::start(&nodes, &admin);
 
@@ -182,14 +183,12 @@ fn reusable_token_admits_only_the_nodes_of_its_scope() {
 
 #[test]
 fn cluster_is_created_with_a_given_key_and_token() {
-    let (key, token) = (
-        rcgen::KeyPair::generate().unwrap().serialize_pem(),
-        format!("atoll_0123456789abcdef_{}", "A".repeat(43)),
-    );
+    let key = rcgen::KeyPair::generate().unwrap().serialize_pem();
+    let token = format!("atoll_0123456789abcdef_{}", "A".repeat(43));
     let mut nodes = SecuredTestNodes::new();
     nodes.add_node("eu-0", &SecuredNodeOptions { is_voter: true, ..Default::default() });
-    let (key_file, token_file) =
-        (nodes[0].write_file("key", &key), nodes[0].write_file("token", "guess"));
+    let key_file = nodes[0].write_file("key", &key);
+    let token_file = nodes[0].write_file("token", "guess");
     nodes[0].configure(&format!(
         "[cluster]\nauthority_key_file = {key_file:?}\nadmin_token_file = {token_file:?}"
     ));

@@ -62,7 +62,8 @@ fn region_is_upgraded_under_load_and_can_go_back_until_the_upgrade_is_final() {
     let new = atoll_path().unwrap();
     let mut nodes = SecuredTestNodes::with_program(Some(&old));
     nodes.add_node("eu-0", &SecuredNodeOptions { is_voter: true, ..Default::default() });
-    let (admin, seeds) = (nodes.init_cluster(0), [nodes[0].peer_address()]);
+    let admin = nodes.init_cluster(0);
+    let seeds = [nodes[0].peer_address()];
     let join = |nodes: &mut SecuredTestNodes, name: &str| {
         let token = nodes.create_join_token(0, &admin);
         let options = SecuredNodeOptions {

@@ -32,7 +32,8 @@ fn replace_volumes(text: &str, volumes: &Json, dir: &Path) -> String {
     let mut text = text.to_owned();
     for volume in volumes.as_array().unwrap() {
         let mut parts = volume.as_str().unwrap().split(':');
-        let (source, target) = (parts.next().unwrap(), parts.next().unwrap());
+        let source = parts.next().unwrap();
+        let target = parts.next().unwrap();
         let folder = dir.join(source.trim_start_matches("./"));
         text = text.replace(target, folder.to_str().unwrap());
     }

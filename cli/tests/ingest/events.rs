@@ -63,10 +63,8 @@ const fn is_view(number: i64) -> bool {
 
 impl Feed {
     fn event(&self, number: i64) -> Json {
-        let (ts, action) = (
-            self.start_millis - age_in_hours(number) * HOUR_MILLIS,
-            if is_view(number) { "view" } else { "click" },
-        );
+        let ts = self.start_millis - age_in_hours(number) * HOUR_MILLIS;
+        let action = if is_view(number) { "view" } else { "click" };
         json!({ "item": { "id": key_of(number) }, "ts": ts, "action": action, "stats": { "n": number } })
     }
 
@@ -245,7 +243,8 @@ fn check_corrections(cluster: &MultiRegionCluster, broker: &KafkaBroker) {
                 .then_some(())
         });
     };
-    let (topic, now) = (UserTopic::create(broker, "taps", 2), Timestamp::now().as_millisecond());
+    let topic = UserTopic::create(broker, "taps", 2);
+    let now = Timestamp::now().as_millisecond();
     let tap = |partition, id: i32| (partition, json!({ "id": id, "t": now }));
     topic.send(
         (0..150).map(|it| tap(1, it % 2)).chain([(1, json!({ "id": 0, "t": now, "ts": now }))]),
@@ -308,7 +307,8 @@ views:
     features: [{{ name: all_30d, aggregate: count, window: 30d }}]"
         )
     };
-    let (topic, now) = (UserTopic::create(&broker, "taps", 3), Timestamp::now().as_millisecond());
+    let topic = UserTopic::create(&broker, "taps", 3);
+    let now = Timestamp::now().as_millisecond();
     let send = |days: i64| {
         topic.send((0..4 * days).map(|it| {
             ((it % 3) as i32, json!({ "id": it % 4, "ts": now - it / 4 * 24 * HOUR_MILLIS }))

@@ -61,7 +61,8 @@ fn record(number: i64) -> (i32, Json) {
 /// Sends records until the faults are over, and returns their number.
 fn send_records(topic: &UserTopic, are_faults_over: &AtomicBool) -> i64 {
     let min_count = env::var("ATOLL_TEST_RECORDS").map_or(4 * KEYS, |text| text.parse().unwrap());
-    let (mut count, batch) = (0, min_count / BATCHES + 1);
+    let mut count = 0;
+    let batch = min_count / BATCHES + 1;
     while !are_faults_over.load(Ordering::Relaxed) || count < min_count {
         topic.send((count..count + batch).map(record));
         count += batch;

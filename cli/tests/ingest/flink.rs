@@ -162,7 +162,8 @@ impl Shop {
 
     /// Sends orders and reads on these nodes, until all of them have the next `count` orders.
     fn run(&mut self, cluster: &SingleRegionCluster, nodes: &[usize], count: i64) {
-        let (start, last_order) = (Instant::now(), self.order_count + count);
+        let start = Instant::now();
+        let last_order = self.order_count + count;
         let mut is_current = false;
         while !is_current {
             assert!(start.elapsed() < TIMEOUT, "order {last_order} did not arrive");

@@ -33,7 +33,8 @@ fn create_certificates(folder: &Path) -> (PathBuf, PathBuf) {
     let broker_key = KeyPair::generate().unwrap();
     let broker_certificate = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
     let broker_certificate = broker_certificate.signed_by(&broker_key, &issuer).unwrap();
-    let (authority_file, keys_file) = (folder.join("ca.pem"), folder.join("broker.pem"));
+    let authority_file = folder.join("ca.pem");
+    let keys_file = folder.join("broker.pem");
     fs::write(&authority_file, authority_certificate.pem()).unwrap();
     let chain = broker_certificate.pem() + &authority_certificate.pem();
     fs::write(&keys_file, broker_key.serialize_pem() + &chain).unwrap();

@@ -117,7 +117,8 @@ impl StreamSender {
     }
 
     pub fn send_closed_timestamp(&mut self) {
-        let (position, sent_at) = (stream_position(self.written_count()), self.clock());
+        let position = stream_position(self.written_count());
+        let sent_at = self.clock();
         let hlc = Hlc::from_millis(wall_millis());
         self.step(OutboxEvent::Closed { position, hlc, sent_at });
         let (position, hlc, sent_at) = self.outbox.newest_closed_timestamp();

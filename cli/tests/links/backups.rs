@@ -47,8 +47,10 @@ pub fn check_backup_and_restore(
     assert_eq!((status, &response["accepted"]), (200, &json!(ids)), "{response}");
 
     let folder = tempfile::tempdir().unwrap();
-    let (backup, settings) = (folder.path().join("backup"), folder.path().join("one.toml"));
-    let (backup, file) = (backup.to_str().unwrap(), settings.to_str().unwrap());
+    let backup = folder.path().join("backup");
+    let settings = folder.path().join("one.toml");
+    let backup = backup.to_str().unwrap();
+    let file = settings.to_str().unwrap();
     wait_for("region c to know the view", || {
         let (_, output) = cluster.run(2, &["registry", "list", "--project", "home"]);
         output.contains("secrets").then_some(())
@@ -57,7 +59,8 @@ pub fn check_backup_and_restore(
     run_command(&["backup", "--to", backup, "--gateway", &cluster.grpc_address(2)]);
     fs::write(&settings, ONE_REGION).unwrap();
     let mut node = NodeProcess::start_unjoined("a");
-    let (gateway, peer_address) = (format!("127.0.0.1:{}", node.grpc_port()), node.peer_address());
+    let gateway = format!("127.0.0.1:{}", node.grpc_port());
+    let peer_address = node.peer_address();
     let restore = [
         "restore",
         "--from",

@@ -25,7 +25,8 @@ fn write_until_stopped(
     stop: &AtomicBool,
     accepted_writes: &AtomicU64,
 ) -> u64 {
-    let (mut accepted, mut round) = (0, 0_u64);
+    let mut accepted = 0;
+    let mut round = 0_u64;
     while !stop.load(Ordering::Relaxed) {
         round += 1;
         let row = |index: u64| {
@@ -56,7 +57,8 @@ fn write_until_stopped(
 #[test]
 fn regions_have_the_same_rows_after_kills_under_load() {
     let mut cluster = start_cluster(&direct_settings());
-    let (stop, accepted_writes) = (AtomicBool::new(false), AtomicU64::new(0));
+    let stop = AtomicBool::new(false);
+    let accepted_writes = AtomicU64::new(0);
     let wait_for_writes = |count: u64| {
         let target = accepted_writes.load(Ordering::Relaxed) + count;
         wait_for("writes", || (accepted_writes.load(Ordering::Relaxed) >= target).then_some(()));
@@ -67,7 +69,9 @@ fn regions_have_the_same_rows_after_kills_under_load() {
         let accepted: u64 = thread::scope(|scope| {
             let writers: Vec<_> = (0..REGIONS.len())
                 .map(|region| {
-                    let (cluster, stop, rounds) = (&cluster, &stop, &accepted_writes);
+                    let cluster = &cluster;
+                    let stop = &stop;
+                    let rounds = &accepted_writes;
                     scope.spawn(move || write_until_stopped(cluster, region, stop, rounds))
                 })
                 .collect();

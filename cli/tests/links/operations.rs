@@ -41,7 +41,8 @@ fn write_until_stopped(
 
 /// Returns the event time of a number. A higher number has a later event time.
 fn event_time(number: i64) -> String {
-    let (minute, second) = (number / 60 % 60, number % 60);
+    let minute = number / 60 % 60;
+    let second = number % 60;
     format!("2026-11-20T{:02}:{minute:02}:{second:02}Z", 13 + number / 3_600)
 }
 

@@ -149,7 +149,8 @@ fn corrupt_row_is_read_and_repaired_from_another_replica() {
             SingleRegionCluster::nodes().filter(|node| is_in_complete_segment(*node)).collect();
         (replica_nodes.len() == 2).then_some(replica_nodes)
     });
-    let (corrupt_node, healthy_node) = (replica_nodes[0], replica_nodes[1]);
+    let corrupt_node = replica_nodes[0];
+    let healthy_node = replica_nodes[1];
     let store = cluster[corrupt_node].data_dir.join("store");
     let initial_attachments = list_snapshot_attachments(&store);
     for (path, offset) in find_in_segments(&store, needle.as_bytes()) {

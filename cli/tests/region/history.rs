@@ -122,7 +122,8 @@ fn check_outage(kind: ObjectStoreKind, min_lag_seconds: f64) {
     let Some(mut server) = ObjectStoreServer::start(kind) else {
         return;
     };
-    let (mut cluster, mut rounds) = (start_region(&server, INTERVAL), Rounds::default());
+    let mut cluster = start_region(&server, INTERVAL);
+    let mut rounds = Rounds::default();
     rounds.write(&cluster, 0);
     rounds.assert_archived_once(&cluster[0], &server);
 
@@ -165,7 +166,8 @@ fn node_is_killed_at_each_step_and_archives_each_change_once() {
     let Some(server) = ObjectStoreServer::start(ObjectStoreKind::S3) else {
         return;
     };
-    let ((mut cluster, proxy), mut rounds) = (start_behind_proxy(&server), Rounds::default());
+    let (mut cluster, proxy) = start_behind_proxy(&server);
+    let mut rounds = Rounds::default();
     rounds.assert_archived_once(&cluster[0], &server);
     for step in [
         StoreFault::HoldRequest(DATA_FILE),
@@ -194,7 +196,8 @@ fn full_bucket_and_ignored_put_if_absent_are_reported_and_lose_no_change() {
     let Some(server) = ObjectStoreServer::start(ObjectStoreKind::S3) else {
         return;
     };
-    let ((mut cluster, proxy), mut rounds) = (start_behind_proxy(&server), Rounds::default());
+    let (mut cluster, proxy) = start_behind_proxy(&server);
+    let mut rounds = Rounds::default();
     for (fault, problem) in [
         (StoreFault::Full, "QuotaExceeded"),
         (StoreFault::IgnorePutIfAbsent, "ignores put-if-absent"),
@@ -217,7 +220,8 @@ fn drained_node_hands_over_only_what_is_archived() {
     let Some(server) = ObjectStoreServer::start(ObjectStoreKind::S3) else {
         return;
     };
-    let ((mut cluster, proxy), mut rounds) = (start_behind_proxy(&server), Rounds::default());
+    let (mut cluster, proxy) = start_behind_proxy(&server);
+    let mut rounds = Rounds::default();
     rounds.write(&cluster, 0);
     rounds.assert_archived_once(&cluster[0], &server);
     proxy.set_fault(StoreFault::Full);

@@ -18,7 +18,8 @@ fn restart_each_node_during_writes(cluster: &mut SingleRegionCluster) -> Vec<(Js
     for killed_node in SingleRegionCluster::nodes() {
         let other_nodes: Vec<usize> =
             SingleRegionCluster::nodes().filter(|node| *node != killed_node).collect();
-        let (stop, response_count) = (AtomicBool::new(false), AtomicUsize::new(0));
+        let stop = AtomicBool::new(false);
+        let response_count = AtomicUsize::new(0);
         requests.extend(thread::scope(|scope| {
             let shared_cluster = &*cluster;
             let writer = scope.spawn(|| {

@@ -49,8 +49,8 @@ fn count_present(cluster: &SingleRegionCluster, node: usize) -> Option<i64> {
     };
     let feature = &response["features"][0];
     let is_present = |id: &&i64| {
-        let (status, value) =
-            (&feature["statuses"][**id as usize], &feature["values"][**id as usize]);
+        let status = &feature["statuses"][**id as usize];
+        let value = &feature["values"][**id as usize];
         assert!(value == **id || status == "UNAVAILABLE", "row {id} is {status} at node {node}");
         value == **id
     };

@@ -101,7 +101,8 @@ fn node_with_an_empty_volume_retires_its_predecessor() {
 
 #[test]
 fn probes_have_a_port_of_their_own_that_says_what_the_node_waits_for() {
-    let (mut cluster, port) = (SingleRegionCluster::start_one_node(), free_ports());
+    let mut cluster = SingleRegionCluster::start_one_node();
+    let port = free_ports();
     cluster[0].kill();
     let node = cluster.add_node(ALL_ROLES);
     cluster[node].configure(&format!("listen.probes = '127.0.0.1:{port}'"));

@@ -81,7 +81,8 @@ fn retry_after_failover_returns_the_original_outcome() {
     });
     assert!(initial_status["nodes"][0]["primaries"].as_u64() > Some(0), "{initial_status}");
 
-    let (stop, response_count) = (AtomicBool::new(false), AtomicUsize::new(0));
+    let stop = AtomicBool::new(false);
+    let response_count = AtomicUsize::new(0);
     let requests = thread::scope(|scope| {
         let writer = scope.spawn(|| write_until_stopped(&cluster, [1, 2], &stop, &response_count));
         // Stops the writers if this scope panics. Otherwise the scope would wait for them forever.

@@ -152,7 +152,9 @@ fn list_primaries(cluster: &MultiRegionCluster, region: usize) -> BTreeSet<Strin
 #[test]
 fn regions_share_definitions_and_serve_without_each_other() {
     let mut cluster = MultiRegionCluster::start();
-    let (a, b, c) = (0, 1, 2);
+    let a = 0;
+    let b = 1;
+    let c = 2;
     check_regions_form_one_cluster(&cluster);
 
     apply(&cluster, b, DEFINITIONS);
@@ -246,7 +248,9 @@ fn run_until_success(cluster: &MultiRegionCluster, region: usize, arguments: &[&
 #[test]
 fn removed_node_stays_removed_and_the_last_region_rebuilds_the_global_group() {
     let mut cluster = MultiRegionCluster::start();
-    let (a, b, c) = (0, 1, 2);
+    let a = 0;
+    let b = 1;
+    let c = 2;
     check_regions_form_one_cluster(&cluster);
     apply(&cluster, a, DEFINITIONS);
     wait_for_view(&cluster, c, "state");

@@ -102,7 +102,8 @@ fn write_with_event_times(target: &Path) {
 pub fn load_articles(node: &SingleNode) {
     let file = node.file("articles.parquet");
     write_with_event_times(&file);
-    let (state_file, rejects_file) = (node.file("state"), node.file("rejects"));
+    let state_file = node.file("state");
+    let rejects_file = node.file("rejects");
     let output = node.atoll(&[
         "load",
         "--project",
@@ -145,7 +146,8 @@ pub fn check_over_grpc(node: &SingleNode, project: &str, articles: &[Article]) {
             message.get_field_by_name(field).unwrap().as_u32().unwrap() as usize
         };
         assert_eq!(read_number(&response, "row_count"), chunk.len());
-        let (columns, times) = (read_list(&response, "columns"), read_list(&response, "times"));
+        let columns = read_list(&response, "columns");
+        let times = read_list(&response, "times");
         assert_eq!(columns.len(), FEATURES);
         for column in &columns {
             let column = column.as_message().unwrap();

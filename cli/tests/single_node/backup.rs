@@ -178,7 +178,8 @@ fn interrupted_backup_and_restore_resume_and_never_count_as_complete() {
     // complete.
     let last_part_with_rows = parts.iter().rfind(|part| part["rows"].as_u64() > Some(0));
     let object = last_part_with_rows.unwrap()["objects"][0]["name"].as_str().unwrap();
-    let (object, moved_object) = (folder.path().join(object), folder.path().join("aside"));
+    let object = folder.path().join(object);
+    let moved_object = folder.path().join("aside");
     fs::rename(&object, &moved_object).unwrap();
     let mut new_node = SingleNode::start();
     run_command(new_node.grpc_port(), &["restore", "--from", backup_path, "--shards", "7"])

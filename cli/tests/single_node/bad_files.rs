@@ -128,7 +128,8 @@ fn parquet_with_extra_columns_or_without_key_is_refused_before_any_row_is_writte
         node.atoll(&[&arguments, more_arguments].concat())
     };
     let ids = || ("id", int_column(&[1, 2]));
-    let (a, b) = (|| ("a", int_column(&[10, 20])), || ("b", text_column(&["x", "y"])));
+    let a = || ("a", int_column(&[10, 20]));
+    let b = || ("b", text_column(&["x", "y"]));
     let no_key = write_parquet(&node, "no_key.parquet", vec![a(), b()]);
     load_file(&no_key, &[]).expect_failure(1, &["join key id", "--map"]);
     let extra =

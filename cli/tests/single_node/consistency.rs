@@ -119,7 +119,8 @@ fn lookup_with_the_token_of_a_write_returns_that_write() {
 
 #[test]
 fn token_of_another_cluster_is_refused() {
-    let (node, other_node) = (start_node(), start_node());
+    let node = start_node();
+    let other_node = start_node();
     let token = other_node.write("state", json!([{ "id": 1, "a": 1 }]))["token"].clone();
     let lookup_request =
         json!({ "project": "lab", "features": ["state:a"], "rows": { "id": [1] }, "token": token });

@@ -147,7 +147,8 @@ fn incompatible_change_is_refused_with_reason_and_solution() {
     let node = SingleNode::start();
     node.apply(&definitions(OLD_FEATURES));
     node.write("state", json!([{ "id": 1, "event_time": TIME, "count": 1, "label": "one" }]));
-    let (row, initial_revision) = (node.row("state", 1), read_revision(&node));
+    let row = node.row("state", 1);
+    let initial_revision = read_revision(&node);
 
     let output = run_plan(&node, INCOMPATIBLE_FEATURES);
     assert_eq!(output.status, Some(1), "{output:?}");

@@ -126,8 +126,10 @@ fn interrupted_export_resumes_and_refuses_other_options() {
 #[test]
 fn interrupted_export_does_not_resume_after_a_replacement() {
     let node = start_node_with_articles();
-    let (complete, target) = (node.file("complete"), node.file("out"));
-    let (complete, target) = (complete.to_str().unwrap(), target.to_str().unwrap());
+    let complete = node.file("complete");
+    let target = node.file("out");
+    let complete = complete.to_str().unwrap();
+    let target = target.to_str().unwrap();
     let report = export_articles(&node, &Vec::new(), complete, &[]);
     let obstacle = node.file("out").join(report["files"][9].as_str().unwrap());
     fs::create_dir_all(&obstacle).unwrap();

@@ -139,7 +139,9 @@ fn node_stays_below_its_memory_under_unread_lookups_exports_and_a_load() {
     load("pages");
 
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let (mut unread, mut sent, mut most_scans) = (Vec::new(), 0, 0);
+    let mut unread = Vec::new();
+    let mut sent = 0;
+    let mut most_scans = 0;
     thread::scope(|scope| {
         let node = &node;
         let export = |number| {
@@ -158,7 +160,8 @@ fn node_stays_below_its_memory_under_unread_lookups_exports_and_a_load() {
             most_scans = most_scans.max(scans);
         }
     });
-    let (peak, answered) = (node.peak_memory_bytes() / MIB, unread.len());
+    let peak = node.peak_memory_bytes() / MIB;
+    let answered = unread.len();
     let summary = format!("{peak} MiB, {answered} of {sent} lookups answered, {most_scans} scans");
     println!("{summary}");
     assert!(peak < 1_024, "{summary}");

@@ -43,7 +43,8 @@ fn exports_and_backups_in_each_object_store_can_be_read_again() {
             let arguments: Vec<&str> = arguments.split(' ').collect();
             run_command(node, &environment, &arguments)
         };
-        let (export, backup) = (server.url("exports/state"), server.url("backups/1"));
+        let export = server.url("exports/state");
+        let backup = server.url("backups/1");
         let copy = format!("copy_{number}");
         node.apply(&format!("project: {copy}{DEFINITIONS}"));
         let export_arguments = format!("export --project lab --view state --to {export}");
@@ -73,8 +74,9 @@ fn backup_with_a_customer_key_cannot_be_read_without_it() {
     let node = SingleNode::start();
     node.apply(&format!("project: lab{DEFINITIONS}"));
     node.write("state", json!([{ "id": 1, "a": 10 }]));
-    let (backup, key, other_key) =
-        (server.url("backups/1"), "A".repeat(43) + "=", "Q".repeat(43) + "=");
+    let backup = server.url("backups/1");
+    let key = "A".repeat(43) + "=";
+    let other_key = "Q".repeat(43) + "=";
     let run = |kind: Option<&str>, key: Option<&str>, arguments: &[&str]| {
         let mut environment = server.environment_with_endpoint();
         let variables =
@@ -84,7 +86,8 @@ fn backup_with_a_customer_key_cannot_be_read_without_it() {
         );
         run_command(&node, &environment, arguments)
     };
-    let (create, verify) = (["backup", "--to", &backup], ["backup", "verify", &backup]);
+    let create = ["backup", "--to", &backup];
+    let verify = ["backup", "verify", &backup];
     run(None, Some(&key), &create).expect_failure(1, &["would be ignored", "=sse-c"]);
     run(Some("sse-c"), Some(&key), &create).expect_success();
     run(Some("sse-c"), Some(&key), &verify).expect_success();

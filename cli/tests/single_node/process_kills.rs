@@ -57,8 +57,9 @@ impl WriteLoad {
         let acknowledged = Arc::new(AtomicU64::new(0));
         let stop = Arc::new(AtomicBool::new(false));
         let writers = (0..WRITERS).map(|writer| {
-            let (port, acknowledged, stop) =
-                (Arc::clone(&port), Arc::clone(&acknowledged), Arc::clone(&stop));
+            let port = Arc::clone(&port);
+            let acknowledged = Arc::clone(&acknowledged);
+            let stop = Arc::clone(&stop);
             thread::spawn(move || run_writer(writer, &port, &acknowledged, &stop))
         });
         let writers = writers.collect();
@@ -195,10 +196,8 @@ fn terminated_node_stops_cleanly_and_keeps_acknowledged_writes() {
     let load = WriteLoad::start(&node);
     load.wait_for_acknowledged(60);
     // Idle client connections must not delay the stop.
-    let (_idle_grpc, _idle_http) = (
-        ReflectionClient::connect(&node),
-        TcpStream::connect((Ipv4Addr::LOCALHOST, node.http_port())).unwrap(),
-    );
+    let _idle_grpc = ReflectionClient::connect(&node);
+    let _idle_http = TcpStream::connect((Ipv4Addr::LOCALHOST, node.http_port())).unwrap();
     let status = node.terminate();
     assert_eq!(status.code(), Some(0), "{status}");
     let keys = load.stop();
@@ -227,7 +226,8 @@ fn restarted_node_serves_loaded_shards_and_reports_the_others_as_unavailable() {
     let request = json!({ "project": "lab", "features": ["state:a"], "rows": { "id": ids } });
     wait_for("the rows of the loaded shards", || {
         let (status, response) = node.post("/v1/lookup", &request);
-        let (column, mut present) = (&response["features"][0], 0);
+        let column = &response["features"][0];
+        let mut present = 0;
         for id in (0..ids.len()).filter(|_| status == 200) {
             if column["statuses"][id] != "UNAVAILABLE" {
                 assert_eq!(column["values"][id], id, "{}", column["statuses"][id]);

@@ -40,7 +40,8 @@ fn check_row_is_unchanged(node: &SingleNode) {
 /// Runs a start that must fail, and returns its output.
 fn run_refused_start(data_dir: &Path, port: u16) -> CommandOutput {
     let mut node = NodeProcess::single().unwrap();
-    (node.data_dir, node.port) = (data_dir.to_owned(), port);
+    node.data_dir = data_dir.to_owned();
+    node.port = port;
     node.start_refused()
 }
 

@@ -23,7 +23,8 @@ fn unjoined_node_binds_its_ports_and_reports_what_it_waits_for() {
     let builder =
         ClusterBuilder { nodes: &[VOTING_NODE], shards: 4, copies: 1, ..Default::default() };
     let mut cluster = builder.build().unwrap();
-    let (config, node) = (cluster.config.clone(), &mut cluster[0]);
+    let config = cluster.config.clone();
+    let node = &mut cluster[0];
     node.set_seeds(&[]);
     let port = node.grpc_port();
     let listener = TcpListener::bind(node.grpc_address()).unwrap();

@@ -113,7 +113,8 @@ fn renamed_feature_keeps_its_values_for_old_and_new_readers_and_writers() {
         .expect_success();
     for select in [json!({ "service": "live" }), json!({ "features": ["stock:units"] })] {
         let mut body = select;
-        (body["project"], body["rows"]) = (json!("lab"), json!({ "id": [1] }));
+        body["project"] = json!("lab");
+        body["rows"] = json!({ "id": [1] });
         let column = &node.post_ok("/v1/lookup", &body)["features"][0];
         assert_eq!((&column["name"], &column["values"]), (&json!("stock:units"), &json!([8])));
     }

@@ -93,8 +93,9 @@ async fn check_connections_without_a_call(port: u16) {
         flood.extend(frames::encode_frame(CONTINUATION, 0, 1, b""));
     }
     let partial_headers = with_preface(headers_without_end[..20].to_vec());
-    let (headers_without_end, long_headers, flood) =
-        (with_preface(headers_without_end), with_preface(long_headers), with_preface(flood));
+    let headers_without_end = with_preface(headers_without_end);
+    let long_headers = with_preface(long_headers);
+    let flood = with_preface(flood);
     let (silent_response, preface_response, _, _, _, flood_response) = tokio::join!(
         read_until_closed(port, b"", vec![], second),
         read_until_closed(port, b"", frames::PREFACE.to_vec(), 2 * second),

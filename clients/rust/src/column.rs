@@ -78,7 +78,8 @@ impl ColumnBuilder {
     }
 
     fn push_value(&mut self, value: &TypedValue) -> Result<(), TypeMismatchError> {
-        let (ty, column) = (self.ty, &mut self.column);
+        let ty = self.ty;
+        let column = &mut self.column;
         let mismatch = || TypeMismatchError { expected: ty, given: value.kind() };
         match (ty, value) {
             (FeatureType::Scalar(scalar), value) => {
@@ -285,7 +286,8 @@ fn vector_at(
     dimension: usize,
     row: usize,
 ) -> Option<TypedValue> {
-    let (start, end) = (row * dimension, (row + 1) * dimension);
+    let start = row * dimension;
+    let end = (row + 1) * dimension;
     let raw = || column.raw.get(start * element.width()..end * element.width());
     Some(match element {
         ElementType::Float32 => TypedValue::Float32Vector(column.f32.get(start..end)?.to_vec()),

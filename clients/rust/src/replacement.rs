@@ -65,8 +65,9 @@ impl<'a> Replacement<'a> {
         allow_smaller: bool,
         timeout: Duration,
     ) -> Result<v1::CompleteReplacementResponse, ClientError> {
-        let (project, target, started) =
-            (self.project.clone(), self.target.clone(), Instant::now());
+        let project = self.project.clone();
+        let target = self.target.clone();
+        let started = Instant::now();
         let request = v1::CompleteReplacementRequest { project, target, allow_smaller };
         loop {
             match self.gateways.complete_replacement(request.clone(), COMPLETE_DEADLINE).await {

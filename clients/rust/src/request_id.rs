@@ -20,7 +20,8 @@ mod tests {
 
     #[test]
     fn new_ids_have_version_7_and_differ() {
-        let (first, second) = (new_request_id(), new_request_id());
+        let first = new_request_id();
+        let second = new_request_id();
         assert_eq!(RequestId::from_bytes(first.as_bytes()), Ok(first));
         assert_ne!(first, second);
     }

@@ -41,7 +41,8 @@ struct ProjectDefinition {
 
 /// Begins with the definition of an object, with the files of a proposal, or with an example of a new object.
 pub async fn open(request: Arc<PageRequest>) -> PageResult {
-    let (mut project, kind) = (request.get("project").to_owned(), request.get("kind"));
+    let mut project = request.get("project").to_owned();
+    let kind = request.get("kind");
     let text = if let Some(id) = request.number("proposal")? {
         let proposal =
             request.client.call(v1::GetProposalRequest { id, ..Default::default() }).await?;
@@ -105,8 +106,8 @@ pub async fn submit(request: Arc<PageRequest>) -> PageResult {
                     && !projects.is_empty()
                     && projects.iter().all(|it| request.can(permission, it))
             };
-            (page.can_apply, page.can_propose) =
-                (is_offered(Permission::Define), is_offered(Permission::Propose));
+            page.can_apply = is_offered(Permission::Define);
+            page.can_propose = is_offered(Permission::Propose);
             page.unproposed = find_unproposed(&request, &plan).await.unwrap_or_default();
             page.plan = Some(plan);
         }
@@ -139,7 +140,8 @@ fn join_files(proposal: &v1::Proposal) -> Result<String, ApiError> {
         let message = "this proposal removes objects or has schema files; make a new one with `atoll proposal create`";
         return Err(ApiError::new(ErrorReason::InvalidRequest, message));
     }
-    let (project, mut documents) = (Name::new(&proposal.project).ok(), Vec::new());
+    let project = Name::new(&proposal.project).ok();
+    let mut documents = Vec::new();
     for v1::DefinitionFile { name, text } in &proposal.files {
         if registry::parse_yaml(name, text).is_ok() {
             documents.push(text.trim_start_matches("---\n").to_owned());

@@ -59,12 +59,15 @@ struct TileBar {
 impl TilePlot {
     fn new(tiles: &v1::ExplainedTiles) -> Self {
         let finite = || tiles.values.iter().copied().filter(|value| value.is_finite());
-        let (top, bottom) = (finite().fold(0.0, f64::max), finite().fold(0.0, f64::min));
-        let (scale, step) = (28.0 / (top - bottom), 170.0 / tiles.values.len() as f64);
+        let top = finite().fold(0.0, f64::max);
+        let bottom = finite().fold(0.0, f64::min);
+        let scale = 28.0 / (top - bottom);
+        let step = 170.0 / tiles.values.len() as f64;
         let values = (0..).zip(&tiles.values).filter(|(_, value)| value.is_normal());
         let bars = values.map(|(index, value): (u32, _)| {
             let start = tiles.start_us + i64::from(index) * tiles.hop_us.cast_signed();
-            let (x, zero) = (f64::from(index) * step, top * scale);
+            let x = f64::from(index) * step;
+            let zero = top * scale;
             TileBar {
                 path: format!(
                     "M{x:.2} {zero:.1}v{:.1}h{:.2}V{zero:.1}",

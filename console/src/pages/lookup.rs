@@ -228,8 +228,8 @@ async fn look_up(
     let response: LookupJson<'_> = serde_json::from_slice(&json)
         .map_err(|error| ApiError::internal(format!("the response cannot be read: {error}")))?;
     let pager = Pager::new(request, response.features.len())?;
-    let (features, columns) =
-        (pager.select(&response.features), || described.columns.iter().skip(pager.rows.start));
+    let features = pager.select(&response.features);
+    let columns = || described.columns.iter().skip(pager.rows.start);
 
     // A lookup does not say which region wrote a value. The replicas that it has read do.
     let with_values =

@@ -89,7 +89,8 @@ struct AuditPage<'a> {
 }
 
 pub async fn show_nodes(request: Arc<PageRequest>) -> PageResult {
-    let (client, shared) = (&request.client, &request.console.shared_calls);
+    let client = &request.client;
+    let shared = &request.console.shared_calls;
     let (status, impacts, workers) = tokio::try_join!(
         shared.status.get(client),
         shared.impacts.get(client),
@@ -134,7 +135,8 @@ pub async fn show_nodes(request: Arc<PageRequest>) -> PageResult {
 }
 
 pub async fn show_shards(request: Arc<PageRequest>) -> PageResult {
-    let (client, shared) = (&request.client, &request.console.shared_calls);
+    let client = &request.client;
+    let shared = &request.console.shared_calls;
     let (status, map) = tokio::try_join!(shared.status.get(client), shared.shards.get(client))?;
     let has_problem = |shard: &v1::ShardStatus| {
         let answering = shard.replicas.iter().filter(|it| it.in_sync && it.position.is_some());

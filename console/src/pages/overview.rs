@@ -51,7 +51,8 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
     if !request.can_in_cluster(Permission::See) {
         return Ok(Page::Redirect("/console/catalog".into()));
     }
-    let (client, shared) = (&request.client, &request.console.shared_calls);
+    let client = &request.client;
+    let shared = &request.console.shared_calls;
     let span_index = SPANS.iter().position(|(name, _)| *name == request.get("span")).unwrap_or(0);
     let (span, span_seconds) = SPANS[span_index];
     let (status, regions, traffic, workers, sources, proposals) = tokio::try_join!(
@@ -138,7 +139,8 @@ fn list_warnings(status: &v1::StatusResponse, workers: &v1::ListWorkersResponse)
 
 fn find_late_data(status: &v1::StatusResponse, sources: &v1::ListSourcesResponse) -> Vec<Notice> {
     let sources = sources.sources.iter().filter_map(|source| {
-        let (name, project) = (&source.name, &source.project);
+        let name = &source.name;
+        let project = &source.project;
         let (tone, text) = match source.state.as_str() {
             "stopped" => ("bad", format!("source {name} has stopped at records that it cannot use; repair them, then run `atoll ingest resume {name} --project {project}`")),
             "paused" => ("warn", format!("source {name} is paused; `atoll ingest resume {name} --project {project}` continues it")),

@@ -50,8 +50,8 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
 }
 
 pub async fn review(request: Arc<PageRequest>) -> PageResult {
-    let (id, comment) =
-        (request.number("id")?.unwrap_or(0), request.get("comment").trim().to_owned());
+    let id = request.number("id")?.unwrap_or(0);
+    let comment = request.get("comment").trim().to_owned();
     let reviewed = match request.get("action") {
         "approve" => {
             let break_readers = !request.get("break_readers").is_empty();

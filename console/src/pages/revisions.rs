@@ -63,8 +63,8 @@ pub async fn list_changes_of(
 }
 
 pub async fn list(request: Arc<PageRequest>) -> PageResult {
-    let (projects, sees_cluster) =
-        (request.list_projects().await?, request.can_in_cluster(Permission::See));
+    let projects = request.list_projects().await?;
+    let sees_cluster = request.can_in_cluster(Permission::See);
     let project = match request.get("project") {
         "" if !sees_cluster => projects.first().cloned().unwrap_or_default(),
         project => project.to_owned(),
@@ -91,8 +91,8 @@ pub async fn list(request: Arc<PageRequest>) -> PageResult {
 }
 
 pub async fn show(request: Arc<PageRequest>) -> PageResult {
-    let (revision, offset) =
-        (request.number::<u64>("revision")?.unwrap_or(0), Pager::offset(&request)?);
+    let revision = request.number::<u64>("revision")?.unwrap_or(0);
+    let offset = Pager::offset(&request)?;
     let history = v1::HistoryRequest {
         project: request.get("project").into(),
         before_revision: Some(revision.saturating_add(1)),
@@ -148,7 +148,8 @@ fn new_rollback(request: &PageRequest) -> Result<v1::RollbackRequest, ApiError> 
 
 async fn render_rollback(request: &PageRequest, error: Option<ApiError>) -> PageResult {
     let rollback = new_rollback(request)?;
-    let (revision, plan) = (rollback.revision, request.client.plan_rollback(rollback).await?);
+    let revision = rollback.revision;
+    let plan = request.client.plan_rollback(rollback).await?;
     let can_roll_back = request.can_in_cluster(Permission::Define)
         && plan.errors.is_empty()
         && !plan.changes.is_empty();

@@ -64,7 +64,8 @@ struct CodeSample<'a> {
 }
 
 pub async fn show(request: Arc<PageRequest>) -> PageResult {
-    let (project, name) = (request.get("project"), request.get("name"));
+    let project = request.get("project");
+    let name = request.get("name");
     let (object, service) = request.get_object(project, "service", name).await?;
     let (described, stats) = tokio::try_join!(
         request.client.call(v1::DescribeTrainingSetRequest {

@@ -56,7 +56,8 @@ pub async fn show_sources(request: Arc<PageRequest>) -> PageResult {
 }
 
 pub async fn show_source(request: Arc<PageRequest>) -> PageResult {
-    let (project, name) = (request.get("project"), request.get("name"));
+    let project = request.get("project");
+    let name = request.get("name");
     let sources =
         request.client.call(v1::ListSourcesRequest { project: project.into() }).await?.sources;
     let source = sources.into_iter().find(|it| it.name == name).ok_or_else(|| {

@@ -154,10 +154,8 @@ impl Histogram {
             (_, _, Some(value)) => format!("\"{}\"", value.shortened(40)),
             _ => "other values".into(),
         };
-        let (most, total) = (
-            bins.iter().map(|it| it.rows).max()?.max(1),
-            bins.iter().map(|it| it.rows).sum::<u32>(),
-        );
+        let most = bins.iter().map(|it| it.rows).max()?.max(1);
+        let total = bins.iter().map(|it| it.rows).sum::<u32>();
         let width = |bin: &v1::HistogramBin| bin.to() - bin.from();
         let is_rest = |bin: &v1::HistogramBin| match ranges.get(ranges.len() / 2) {
             Some(middle) => bin.from.is_none() || width(bin) > 1.5 * width(middle),

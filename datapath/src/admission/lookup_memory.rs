@@ -125,7 +125,8 @@ mod tests {
     fn large_lookups_share_the_limit_and_leave_space_for_small_ones() {
         let responses = PendingResponses::new(16 * MIB, Arc::<SteppedClock>::default());
         let start = || LookupMemory::new(&responses);
-        let (first, second) = (start(), start());
+        let first = start();
+        let second = start();
         first.add(FREE_BYTES + 10 * MIB).unwrap();
         second.add(FREE_BYTES + 5 * MIB).unwrap();
         assert_eq!(responses.bytes(), 15 * MIB);

@@ -237,7 +237,9 @@ impl DemandRatio {
     fn record_request(&mut self, now_micros: u64) {
         if now_micros.saturating_sub(self.window_start_micros) >= DEMAND_WINDOW_MICROS {
             self.ratio = self.requested as f64 / self.admitted.max(1) as f64;
-            (self.window_start_micros, self.requested, self.admitted) = (now_micros, 0, 0);
+            self.window_start_micros = now_micros;
+            self.requested = 0;
+            self.admitted = 0;
         }
         self.requested += 1;
     }
@@ -333,7 +335,8 @@ impl ConcurrencyLimit {
 
     fn adjust(&mut self, was_busy: bool) {
         let are_slow = self.window.slow_calls * 2 > self.window.calls;
-        let (min_calls, max_calls) = (self.config.min_calls as f64, self.config.max_calls as f64);
+        let min_calls = self.config.min_calls as f64;
+        let max_calls = self.config.max_calls as f64;
         if was_busy && are_slow {
             let target_total = self.config.target_latency_micros * u64::from(self.window.calls);
             let factor = target_total as f64 / self.window.total_micros.max(1) as f64;

@@ -252,7 +252,8 @@ mod tests {
 
     #[test]
     fn call_larger_than_quota_is_admitted_and_delays_the_next() {
-        let (quotas, name) = (QuotaLimiter::default(), name());
+        let quotas = QuotaLimiter::default();
+        let name = name();
         let project = ProjectQuota { id: ProjectId(1), name: &name, quota: &QUOTA };
         let check = |now| quotas.check(project, &[QuotaUnit::Rows], now, 1);
         check(0).unwrap();
@@ -270,7 +271,8 @@ mod tests {
 
     #[test]
     fn pages_of_scans_are_delayed_and_leave_the_quota_of_other_calls() {
-        let (quotas, name) = (QuotaLimiter::default(), name());
+        let quotas = QuotaLimiter::default();
+        let name = name();
         let project = ProjectQuota {
             id: ProjectId(1),
             name: &name,
@@ -286,7 +288,8 @@ mod tests {
 
     #[test]
     fn raised_quota_applies_at_once() {
-        let (quotas, name) = (QuotaLimiter::default(), name());
+        let quotas = QuotaLimiter::default();
+        let name = name();
         let project_with = |quota| ProjectQuota { id: ProjectId(1), name: &name, quota };
         quotas.check(project_with(&QUOTA), &[QuotaUnit::Rows], 0, 1).unwrap();
         quotas.consume(project_with(&QUOTA), &[(QuotaUnit::Rows, 1 << 40)]);

@@ -50,11 +50,12 @@ mod tests {
 
     #[tokio::test]
     async fn connection_tasks_run_before_the_next_call_starts() {
-        let (start_limiter, events) =
-            (Arc::new(StartLimiter::default()), Arc::<Mutex<Vec<_>>>::default());
+        let start_limiter = Arc::new(StartLimiter::default());
+        let events = Arc::<Mutex<Vec<_>>>::default();
         let mut calls = Vec::new();
         for call in 0..3 {
-            let (start_limiter, events) = (Arc::clone(&start_limiter), Arc::clone(&events));
+            let start_limiter = Arc::clone(&start_limiter);
+            let events = Arc::clone(&events);
             calls.push(tokio::spawn(async move {
                 let record = |event| events.lock().unwrap().push(event);
                 start_limiter

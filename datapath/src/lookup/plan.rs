@@ -241,7 +241,8 @@ pub fn plan(
     let mut groups = Vec::with_capacity(selection.groups.len());
     let mut response_bytes = 0;
     let mut is_shared = Vec::with_capacity(selection.groups.len());
-    let (mut null_keys, mut request_rows) = (BTreeMap::new(), None);
+    let mut null_keys = BTreeMap::new();
+    let mut request_rows = None;
     for (index, group) in selection.groups.iter().enumerate() {
         let first_view = &selection.views[group.views[0]];
         let keys = match &first_view.source {

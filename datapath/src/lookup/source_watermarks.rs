@@ -72,7 +72,8 @@ mod tests {
 
     #[test]
     fn watermark_counts_once_its_events_have_arrived_and_until_data_is_lost() {
-        let (watermarks, source) = (SourceWatermarks::default(), SourceId(1));
+        let watermarks = SourceWatermarks::default();
+        let source = SourceId(1);
         let record = |complete_as_of, known_at, incarnations| {
             let [complete_as_of, known_at] = [complete_as_of, known_at].map(MonotonicInstant);
             watermarks.record(source, SourceWatermark { complete_as_of, known_at, incarnations });

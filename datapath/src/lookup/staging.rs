@@ -100,8 +100,8 @@ impl RowLayout {
             .into_iter()
             .map(|feature| {
                 let column = schema.columns()[usize::from(feature.0)];
-                let (offset, width) =
-                    (row_bytes, column.ty.width().unwrap_or(VARIABLE_RANGE_BYTES));
+                let offset = row_bytes;
+                let width = column.ty.width().unwrap_or(VARIABLE_RANGE_BYTES);
                 row_bytes += width;
                 StagedColumn { feature, ty: column.ty, combine: column.combine, offset, width }
             })
@@ -422,7 +422,8 @@ impl StagedRows {
 
     /// Adds a row without an event time, which has a value or a null for each column.
     pub(super) fn push_values(&mut self, values: &[TypedValue]) -> Result<(), TypeMismatchError> {
-        let (layout, row) = (Arc::clone(&self.layout), self.push_empty_row());
+        let layout = Arc::clone(&self.layout);
+        let row = self.push_empty_row();
         let is_null = |value: &TypedValue| matches!(value, TypedValue::Null);
         for (column, value) in
             layout.columns().iter().zip(values).filter(|(_, value)| !is_null(value))
@@ -519,7 +520,8 @@ impl StagedRows {
         row: usize,
         reader: &mut AggregateReader<'_>,
     ) -> Result<(), ReadError> {
-        let (layout, now) = (Arc::clone(&self.layout), reader.now());
+        let layout = Arc::clone(&self.layout);
+        let now = reader.now();
         let mut cells = Vec::new();
         reader.finish_key(row, |index, value| match value {
             // A copy of constant length is one instruction.

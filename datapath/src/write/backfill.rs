@@ -84,7 +84,8 @@ impl WriteExecutor {
                 message,
             ));
         }
-        let (mut rows, mut rejected) = (Vec::new(), parsed.rejected);
+        let mut rows = Vec::new();
+        let mut rejected = parsed.rejected;
         for routed in parsed.rows {
             match known_times.for_row(&routed, now) {
                 Ok(known_time) => rows.push((routed, known_time)),

@@ -232,7 +232,8 @@ const fn is_complete() -> bool {
 }
 
 const fn are_equal(left: &str, right: &str) -> bool {
-    let (left_bytes, right_bytes) = (left.as_bytes(), right.as_bytes());
+    let left_bytes = left.as_bytes();
+    let right_bytes = right.as_bytes();
     let mut index = 0;
     while index < left_bytes.len()
         && index < right_bytes.len()

@@ -102,7 +102,8 @@ impl ResponseChunks {
         if slice.len() < MIN_SHARED_BYTES {
             return None;
         }
-        let (chunks, inner) = (self.0.lock(), slice.as_ptr_range());
+        let chunks = self.0.lock();
+        let inner = slice.as_ptr_range();
         let chunk = chunks.iter().find(|chunk| {
             let outer = chunk.as_ptr_range();
             outer.start <= inner.start && inner.end <= outer.end
@@ -323,7 +324,8 @@ mod tests {
         sender: CoalescingSender<impl AsyncWrite + Unpin>,
         future: F,
     ) -> io::Result<F::Output> {
-        let (lookups, limiter) = (InlineLookups::default(), StartLimiter::default());
+        let lookups = InlineLookups::default();
+        let limiter = StartLimiter::default();
         sender.drive(future, InlineRunner::new(&lookups, &limiter)).await
     }
 

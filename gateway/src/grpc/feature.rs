@@ -57,7 +57,8 @@ impl FeatureService for GrpcFeatureHandler {
         let timeout = parse_request_timeout(request.metadata().as_ref());
         let gateway = Arc::clone(&self.gateway);
         let acks = request.into_inner().then(move |batch| {
-            let (gateway, caller) = (Arc::clone(&gateway), caller.clone());
+            let gateway = Arc::clone(&gateway);
+            let caller = caller.clone();
             async move {
                 let batch = batch?;
                 // The token may have expired since the stream was opened.

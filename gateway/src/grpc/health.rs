@@ -75,7 +75,8 @@ impl health_server::Health for GrpcHealthHandler {
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let service = request.get_ref().service.as_str();
-        let (known, location) = (SERVICES.contains(&service), self.locate_service(service));
+        let known = SERVICES.contains(&service);
+        let location = self.locate_service(service);
         let unknown = HealthCheckResponse { status: ServingStatus::ServiceUnknown.into() };
         let responses = WatchStream::new(self.readiness.clone()).map(move |readiness| {
             Ok(if known { new_response(&readiness, location) } else { unknown })

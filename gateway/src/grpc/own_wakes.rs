@@ -76,7 +76,8 @@ mod tests {
     #[test]
     fn only_later_wakes_and_endless_ones_reach_the_runtime() {
         for (own_wakes, expected_polls, expected_wakes) in [(0, 1, 0), (2, 3, 0), (99, 3, 1)] {
-            let (count, wakers) = (Arc::new(WakeCount::default()), RefCell::new(Vec::new()));
+            let count = Arc::new(WakeCount::default());
+            let wakers = RefCell::new(Vec::new());
             let future = pin!(poll_until_quiet(|context| {
                 wakers.borrow_mut().push(context.waker().clone());
                 if wakers.borrow().len() <= own_wakes {

@@ -62,7 +62,8 @@ impl RegistryService for GrpcRegistryHandler {
         &self,
         request: Request<WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let (caller, guard) = (Caller::from_request(&request), self.gateway.guard().clone());
+        let caller = Caller::from_request(&request);
+        let guard = self.gateway.guard().clone();
         let notices = self.gateway.registry().watch(request.into_inner());
         // If the caller's token expires, the stream returns an error instead of the next notice.
         let notices =

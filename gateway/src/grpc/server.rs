@@ -68,7 +68,8 @@ pub(super) async fn serve<S, Connection, Fault>(
     let connection_tasks = ConnectionTasks::new(max_connections);
     let (stop_sender, stop_receiver) = watch::channel(());
     {
-        let (mut connections, mut shutdown) = (pin!(connections), pin!(shutdown));
+        let mut connections = pin!(connections);
+        let mut shutdown = pin!(shutdown);
         loop {
             let accepted = tokio::select! {
                 () = &mut shutdown => break,
@@ -85,8 +86,10 @@ pub(super) async fn serve<S, Connection, Fault>(
                 );
                 continue;
             };
-            let (service, stop_receiver) = (service.clone(), stop_receiver.clone());
-            let (pending_requests, limiter) = (pending_requests.clone(), start_limiter.clone());
+            let service = service.clone();
+            let stop_receiver = stop_receiver.clone();
+            let pending_requests = pending_requests.clone();
+            let limiter = start_limiter.clone();
             slot.spawn(|slot| {
                 let service = ConnectionService {
                     service,

@@ -44,7 +44,8 @@ fn encode_columns(
     response: &packed::LookupResponse,
     row_count: usize,
 ) -> Result<Vec<u8>, ArrowError> {
-    let (mut fields, mut arrays) = (Vec::new(), Vec::new());
+    let mut fields = Vec::new();
+    let mut arrays = Vec::new();
     for column in &response.columns {
         let statuses = (column.statuses as usize).checked_sub(1);
         let statuses = statuses.map(|index| &*response.statuses[index]);

@@ -240,7 +240,8 @@ fn parse_row_keys<'a>(name: &str, values: &'a RawValue) -> Result<Vec<&'a RawVal
         let message = format!("{path} must be a list with one value for each row");
         return Err(ApiError::for_field(ErrorReason::InvalidRequest, path, message));
     }
-    let (mut keys, mut count) = (Vec::new(), 0);
+    let mut keys = Vec::new();
+    let mut count = 0;
     for_each_element(values, &path, |key| {
         if count < ROWS_PER_LOOKUP {
             keys.push(key);
@@ -322,7 +323,8 @@ pub(super) fn new_typed_key_column<'a>(
     location: &str,
 ) -> Result<packed::KeyColumn, RequestError> {
     let mut column = packed::KeyColumn { name: name.to_owned(), ..Default::default() };
-    let (mut keys, mut nulls) = (KeyValueBuffer::default(), Vec::new());
+    let mut keys = KeyValueBuffer::default();
+    let mut nulls = Vec::new();
     for (row, value) in values.enumerate() {
         let is_null = value.as_ref().is_ok_and(|value| value.is_null());
         nulls.push(u8::from(is_null));

@@ -19,7 +19,8 @@ pub async fn read_body(body: &mut Body, pending: &mut PendingRequest) -> Result<
     }
     let mut timer = pin!(sleep(MIN_TIME_LIMIT));
     let start = timer.deadline() - MIN_TIME_LIMIT;
-    let (mut first, mut rest) = (Bytes::new(), Vec::new());
+    let mut first = Bytes::new();
+    let mut rest = Vec::new();
     let count_bytes = |first: &Bytes, rest: &Vec<u8>| first.len() + rest.len();
     loop {
         let received_bytes = count_bytes(&first, &rest);

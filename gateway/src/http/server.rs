@@ -61,7 +61,8 @@ where
             }
             continue;
         };
-        let (router, stop_receiver) = (router.clone(), stop_receiver.clone());
+        let router = router.clone();
+        let stop_receiver = stop_receiver.clone();
         slot.spawn(|slot| serve_connection(router, connection, slot, stop_receiver));
     }
     drop((listener, stop_receiver));

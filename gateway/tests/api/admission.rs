@@ -142,7 +142,8 @@ async fn cancelled_calls_release_their_permits() {
 
 /// A body that arrives 20 s after its call was admitted, on the gateway's clock.
 pub fn late_body(harness: &GatewayHarness, class: RequestClass, bytes: Vec<u8>) -> Body {
-    let (gateway, clock) = (Arc::clone(&harness.gateway), Arc::clone(&harness.clock));
+    let gateway = Arc::clone(&harness.gateway);
+    let clock = Arc::clone(&harness.clock);
     Body::from_stream(stream::once(async move {
         let status = || gateway.admission().concurrency_status(class);
         wait_until("the call should be admitted", || status().running_calls == 1).await;

@@ -188,7 +188,8 @@ async fn send(harness: &GatewayHarness, request: &Value) -> (u16, Value) {
 #[tokio::test]
 async fn responses_match_the_recorded_ones_of_feasts_python_server() {
     let harness = feast_harness(FeastCompatibility::Python);
-    let (mut equal_count, mut different_count) = (0, 0);
+    let mut equal_count = 0;
+    let mut different_count = 0;
     let mut differences = Vec::new();
     for line in RECORDED.lines() {
         let recorded: Value = serde_json::from_str(line).unwrap();

@@ -107,7 +107,8 @@ async fn response_reports_statuses_defaults_and_staleness() {
         lookup_body(&["activity:orders", "activity:spend"], &[1, 2, 3]),
     )
     .await;
-    let (orders, spend) = (&response["features"][0], &response["features"][1]);
+    let orders = &response["features"][0];
+    let spend = &response["features"][1];
     assert_eq!(orders["values"], json!([4, 7, 7]));
     assert_eq!(orders["statuses"], json!(["PRESENT", "NOT_FOUND", "NOT_FOUND"]));
     assert_eq!(orders["defaulted"], json!([1, 2]));

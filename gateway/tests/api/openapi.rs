@@ -95,7 +95,8 @@ fn undocumented_fields_and_statuses_fail_the_check() {
             openapi::check("POST", "/v1/registry/apply", sent, status, response);
         })
     };
-    let (sent, response) = (r#"{"files": []}"#, r#"{"revision": 1, "changes": []}"#);
+    let sent = r#"{"files": []}"#;
+    let response = r#"{"revision": 1, "changes": []}"#;
     check_exchange(sent, 200, response).unwrap();
     check_exchange(sent, 202, response).unwrap_err();
     check_exchange(sent, 200, r#"{"revision": 1, "changes": [], "more": 1}"#).unwrap_err();

@@ -88,7 +88,8 @@ async fn lookups_follow_applied_and_changed_definitions() {
 async fn selection_stays_cached_until_definitions_change() {
     let mut registry = new_registry();
     apply_yaml(&mut registry, SHOP);
-    let (cache, service) = (SelectionCache::default(), Select::Service("feed".into()));
+    let cache = SelectionCache::default();
+    let service = Select::Service("feed".into());
     let select = |registry: &Registry| {
         let catalog = to_catalog(registry);
         cache.select(&catalog, "shop", Some(&service)).unwrap()

@@ -42,11 +42,13 @@ pub struct CredentialsWatch(Arc<AtomicBool>);
 impl CredentialsWatch {
     /// Starts to watch, until the value is dropped. Call this before the credentials are read.
     pub fn start(settings: &Arc<dyn KafkaSettings>) -> Self {
-        let (watch, files) = (Self::default(), settings.read_credential_files());
+        let watch = Self::default();
+        let files = settings.read_credential_files();
         if files.is_empty() {
             return watch;
         }
-        let (has_changed, settings) = (Arc::downgrade(&watch.0), Arc::clone(settings));
+        let has_changed = Arc::downgrade(&watch.0);
+        let settings = Arc::clone(settings);
         let compare = move || {
             while let Some(has_changed) = has_changed.upgrade() {
                 if settings.read_credential_files() != files {

@@ -155,7 +155,8 @@ impl Issuer {
     }
 
     async fn fetch_keys(&self) -> anyhow::Result<Vec<Jwk>> {
-        let (config, token) = (&self.config, self.read_token()?);
+        let config = &self.config;
+        let token = self.read_token()?;
         let set: KeySet = match &config.keys {
             KeySource::Discovery => {
                 fetch(&self.new_client()?, &self.discover().await?, token.as_deref()).await?
@@ -198,7 +199,8 @@ impl Issuer {
             return Ok(key);
         }
         self.needs_refresh.notify_one();
-        let (id, issuer) = (id.unwrap_or_default(), self.config.url.clone());
+        let id = id.unwrap_or_default();
+        let issuer = self.config.url.clone();
         if id.len() > MAX_KEY_ID_BYTES || (state.absent_ids.contains(id) && state.error.is_none()) {
             return Err(TokenError::UnknownKey { issuer });
         }

@@ -112,7 +112,8 @@ async fn each_refusal_has_its_reason() {
 
 #[tokio::test]
 async fn remembered_token_ends_with_its_time_and_with_its_key() {
-    let (setup, token) = (Setup::new().await, sign(1, json!({})));
+    let setup = Setup::new().await;
+    let token = sign(1, json!({}));
     setup.verifier.verify(&token, NOW + 359_999).unwrap();
     assert!(matches!(setup.verifier.verify(&token, NOW + 360_000), Err(TokenError::Expired(_))));
     setup.publish(json!([public_key(2)])).await.unwrap();

@@ -62,7 +62,8 @@ impl PeerChannel {
             address: Arc::new(Mutex::new(address)),
             was_refused: Arc::default(),
         };
-        let (address, pending_calls) = (&channel.address, &channel.pending_calls);
+        let address = &channel.address;
+        let pending_calls = &channel.pending_calls;
         shared.runtime.clone().spawn(maintain(
             shared,
             Arc::clone(address),

@@ -65,7 +65,8 @@ pub fn serve(
             let Some(slot) = handshakes.reserve() else {
                 continue;
             };
-            let (local_node, handler) = (local_node.clone(), Arc::clone(&handler));
+            let local_node = local_node.clone();
+            let handler = Arc::clone(&handler);
             slot.spawn(|_| async move {
                 let log_end = move |result: io::Result<()>| {
                     if let Err(error) = result {
@@ -283,7 +284,8 @@ async fn handle_frames(
                     && frame.payload.len() <= MAX_INLINE_BYTES
                     && handler.is_short_call(frame.method);
                 inline_count += usize::from(is_inline);
-                let (response_sender, handler) = (responses.clone(), Arc::clone(handler));
+                let response_sender = responses.clone();
+                let handler = Arc::clone(handler);
                 let mut call = Box::pin(async move {
                     let response = handle_call(&*handler, from, frame).await;
                     // If the connection is closed, the caller notices that itself.

@@ -132,7 +132,8 @@ pub(crate) async fn run(history: Arc<History>) -> anyhow::Result<()> {
 impl Archiver {
     /// Those that are furthest behind come first, because a batch may not have space for all.
     fn list_candidates(&self) -> Vec<Candidate> {
-        let (statuses, now) = (self.history.shard_statuses.read(), self.history.clock.now());
+        let statuses = self.history.shard_statuses.read();
+        let now = self.history.clock.now();
         let is_paused =
             |shard| self.paused_until.get(shard).is_some_and(|until| Instant::now() < *until);
         let shards = self.placement.shards.iter().filter(|(shard, _)| !is_paused(*shard));
@@ -202,7 +203,8 @@ impl Archiver {
         let skipped_views: BTreeSet<_> =
             views.filter(|it| it.history().is_none()).map(|it| it.row_set).collect();
         let removed_regions = list_removed_regions(&batch.catalog);
-        let (mut rows, mut ranges) = (PendingRows::default(), Vec::new());
+        let mut rows = PendingRows::default();
+        let mut ranges = Vec::new();
         let mut has_baseline = false;
         for candidate in candidates {
             let shard = candidate.shard;
@@ -262,11 +264,13 @@ impl Archiver {
         batch: &mut BatchWriter<'_>,
         rows: &mut PendingRows,
     ) -> anyhow::Result<Option<Progress>> {
-        let (history, shard) = (Arc::clone(&self.history), candidate.shard);
+        let history = Arc::clone(&self.history);
+        let shard = candidate.shard;
         let Some(readable) = history.shards.begin_read(shard) else {
             return Ok(None);
         };
-        let (store, catalog) = (Arc::clone(history.shards.store()), Arc::clone(&batch.catalog));
+        let store = Arc::clone(history.shards.store());
+        let catalog = Arc::clone(&batch.catalog);
         let collector = Collector { store, catalog, region: history.region, shard };
         let archived_views = batch.catalog.views().filter(|it| it.history().is_some());
         let archived_views: BTreeSet<RowSetId> = archived_views.map(|it| it.row_set).collect();
@@ -283,7 +287,8 @@ impl Archiver {
             Ok(LogRead::Gap)
         } else {
             let start = from.map(|from| LogPosition { epoch: from.epoch, position: from.position });
-            let (collector, space) = (collector.clone(), history.config.batch_bytes - rows.bytes);
+            let collector = collector.clone();
+            let space = history.config.batch_bytes - rows.bytes;
             run_in_background(history.blocking, move || {
                 collector.read_log(start.unwrap_or_default(), space)
             })
@@ -379,7 +384,8 @@ async fn write_baseline(
     if views.is_empty() {
         return Ok(());
     }
-    let (store, shard) = (Arc::clone(&collector.store), collector.shard);
+    let store = Arc::clone(&collector.store);
+    let shard = collector.shard;
     let open = move || Ok(store.scan_row_sets(shard, views)?.with_tombstones());
     let mut scan = run_in_background(history.blocking, open).await?;
     loop {
@@ -388,7 +394,8 @@ async fn write_baseline(
             batch.write(PendingRows { changes, ..PendingRows::default() }).await?;
             rows.bytes = 0;
         }
-        let (collector, space) = (collector.clone(), history.config.batch_bytes - rows.bytes);
+        let collector = collector.clone();
+        let space = history.config.batch_bytes - rows.bytes;
         let read = move || Ok((collector.read_baseline(&mut scan, origin, space)?, scan));
         let read = run_in_background(history.blocking, read).await;
         let (Some(new_rows), rest) =

@@ -68,9 +68,11 @@ impl History {
     /// Returns for each key that was erased the event time up to which the erasure hides its rows, in
     /// microseconds since 1970.
     pub async fn find_erasures(&self, request: BackfillKeys) -> anyhow::Result<Vec<Option<u64>>> {
-        let (shards, region) = (self.shards.clone(), self.region);
+        let shards = self.shards.clone();
+        let region = self.region;
         let find = move || {
-            let (store, catalog) = (Arc::clone(shards.store()), shards.catalog());
+            let store = Arc::clone(shards.store());
+            let catalog = shards.catalog();
             let definition =
                 catalog.view(request.view).context("the view is not known there")?.definition.id;
             let generations = Vec::from_iter(

@@ -144,7 +144,9 @@ impl<'a> BatchWriter<'a> {
             return Err(PlacementError::TooManyWaitingBatches.into());
         }
         // Generations share a folder, so each needs a name.
-        let (root, catalog, name) = (self.history.root()?, Arc::clone(&self.catalog), self.name);
+        let root = self.history.root()?;
+        let catalog = Arc::clone(&self.catalog);
+        let name = self.name;
         self.name.random = name.random.wrapping_add(rows.changes.len().max(1) as u64);
         let files =
             run_in_background(self.history.blocking, move || rows.encode(&catalog, name)).await?;
@@ -167,7 +169,8 @@ impl<'a> BatchWriter<'a> {
         self,
         ranges: Vec<ArchiveRange>,
     ) -> anyhow::Result<Result<Arc<Placement>, PlacementError>> {
-        let (history, manifest) = (self.history, self.manifest_name());
+        let history = self.history;
+        let manifest = self.manifest_name();
         if let Some(name) = &manifest {
             manifest_location(history.root()?, name)
                 .put(serde_json::to_vec(&self.manifest)?.into())

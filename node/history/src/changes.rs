@@ -98,7 +98,8 @@ fn encode_rows(
     let generation = (generation != view.definition.id.first_generation()).then_some(generation);
     let mut rows = RowBuilder::new(view, generation, catalog);
     // A tombstone is small, but its row has a slot in each column.
-    let (min_row_bytes, mut bytes) = (view.newest_schema().fixed_bytes(), 0);
+    let min_row_bytes = view.newest_schema().fixed_bytes();
+    let mut bytes = 0;
     for (index, change) in changes.iter().enumerate() {
         rows.add(change)
             .with_context(|| format!("archive a row of view {}", view.definition.label()))?;

@@ -54,7 +54,8 @@ impl Collector {
             return Ok(if committed.epoch > from.epoch { LogRead::Gap } else { LogRead::Behind });
         }
         let mut reader = LogReader::open(&self.store, self.shard, from.position);
-        let (mut rows, mut end) = (PendingRows::default(), from);
+        let mut rows = PendingRows::default();
+        let mut end = from;
         while end.position < committed.position && rows.bytes < max_bytes {
             let entries = match reader.read(READ_BYTES) {
                 Ok(entries) if entries.is_empty() => return Ok(LogRead::Behind),

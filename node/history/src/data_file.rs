@@ -214,7 +214,8 @@ impl DataFileWriter {
         for name in COLUMNS_WITH_STATISTICS {
             for time in times(batch, name).unwrap_or_default() {
                 let (min, max) = self.ranges.entry(name).or_insert((*time, *time));
-                (*min, *max) = (*time.min(min), *time.max(max));
+                *min = *time.min(min);
+                *max = *time.max(max);
             }
         }
         if let Some((erased, known)) = batch.column_by_name(ERASED).zip(times(batch, KNOWN_TIME)) {
@@ -250,7 +251,8 @@ impl DataFileWriter {
         let Some(writer) = self.writer.filter(|_| self.rows > 0) else {
             return Ok(None);
         };
-        let (mut minima, mut maxima) = (json!({}), json!({}));
+        let mut minima = json!({});
+        let mut maxima = json!({});
         for (column, (min, max)) in self.ranges {
             // Statistics have milliseconds. Not all readers allow for a maximum that was cut.
             minima[column] = format_millis(min.div_euclid(1_000))?;

@@ -32,7 +32,8 @@ use tokio::time::sleep;
 use wire::packed::LookupResponse;
 
 pub(crate) async fn run(history: Arc<History>) -> anyhow::Result<()> {
-    let (config, mut placements) = (history.config, history.regional.watch());
+    let config = history.config;
+    let mut placements = history.regional.watch();
     // A batch is refused if its first lookup is older than the grace period.
     let interval = config.batch_interval().min(config.grace_period() / 2);
     let mut flushed = placements.borrow().archive.flush_through_millis;
@@ -142,8 +143,8 @@ impl ViewLookup<'_> {
 
     /// For the request features: a JSON object for each row, or one for all.
     fn render_request(&self) -> anyhow::Result<Vec<String>> {
-        let (features, mut objects) =
-            (self.lookup.selection.views[self.index].source.features(), Vec::new());
+        let features = self.lookup.selection.views[self.index].source.features();
+        let mut objects = Vec::new();
         for (row, place) in self.locate_rows().into_iter().enumerate() {
             let mut object = serde_json::Map::new();
             for (staged, statuses) in self.columns() {
@@ -222,8 +223,9 @@ impl TableWriter {
             *source.context("this node does not have the newest definitions yet")? =
                 Some((staged, statuses));
         }
-        let (logged, is_shared, places) =
-            (&lookup.keys[selected.group], part.is_shared(), part.locate_rows());
+        let logged = &lookup.keys[selected.group];
+        let is_shared = part.is_shared();
+        let places = part.locate_rows();
         let is_request_shared = lookup.is_shared.last() == Some(&true);
         let request_of = |row: usize| match request.first() {
             Some(_) if !is_request_shared && is_shared => {
@@ -232,13 +234,13 @@ impl TableWriter {
             Some(_) if !is_request_shared => Some(Cow::Borrowed(request[row].as_str())),
             only => only.map(Cow::from),
         };
-        let (staleness, ttl) = (
-            part.staleness_micros(),
-            selected.source.view().and_then(|view| view.ttl()).map(|it| it.as_micros() as u64),
-        );
+        let staleness = part.staleness_micros();
+        let ttl =
+            selected.source.view().and_then(|view| view.ttl()).map(|it| it.as_micros() as u64);
         let mut row_statuses = vec![0; sources.len()];
         for (key, row) in logged.rows.iter().map(|row| *row as usize).enumerate() {
-            let (place, request) = (places[row], request_of(row));
+            let place = places[row];
+            let request = request_of(row);
             self.keys.push(logged.keys.get(key))?;
             let [
                 times,

@@ -97,7 +97,8 @@ pub(crate) async fn read_gaps(
     roots: &[ObjectLocation],
     view: ViewId,
 ) -> anyhow::Result<Vec<ListedGap>> {
-    let (definition, mut tables) = (TableDefinition::gaps(), Vec::new());
+    let definition = TableDefinition::gaps();
+    let mut tables = Vec::new();
     for root in roots {
         tables.push(DeltaTable::open(root.join(&definition.path)).await?);
     }

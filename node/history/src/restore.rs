@@ -81,8 +81,9 @@ impl PastRows {
         catalog: &Catalog,
         at_micros: i64,
     ) -> Result<Self, RestoreError> {
-        let (id, at_millis, label) =
-            (view.definition.id, at_micros.cast_unsigned() / 1_000, view.definition.label());
+        let id = view.definition.id;
+        let at_millis = at_micros.cast_unsigned() / 1_000;
+        let label = view.definition.label();
         let refuse =
             |reason: String| RestoreError::NotInHistory { view: label.clone(), at_micros, reason };
         let switches = catalog.registry().generations.get(&id);
@@ -168,8 +169,9 @@ impl PastRows {
             Ok(cursor)
         };
         let cursor = self.cursor.insert(run_in_background(self.blocking, advance).await?);
-        let (batch, first_row, view) =
-            (cursor.batch.clone(), cursor.first_row, Arc::clone(&self.view));
+        let batch = cursor.batch.clone();
+        let first_row = cursor.first_row;
+        let view = Arc::clone(&self.view);
         let max_rows = MAX_ROWS.min(MAX_CELLS / view.definition.features.len().max(1));
         let in_batch = self
             .winners
@@ -197,7 +199,8 @@ impl PastRows {
         }
         let (winners, fold) =
             run_in_background(self.blocking, move || Ok((fold.take_winners(), fold))).await?;
-        (self.winners, self.fold) = (winners.into(), Some(fold));
+        self.winners = winners.into();
+        self.fold = Some(fold);
         Ok(true)
     }
 
@@ -205,7 +208,8 @@ impl PastRows {
     async fn read(&mut self, file: usize) -> anyhow::Result<Batches> {
         let batches =
             read_batches(download(&self.files[file], &self.table).await?, &self.table.schema)?;
-        let (erasures, at_micros) = (Arc::clone(&self.erasures), self.at_micros);
+        let erasures = Arc::clone(&self.erasures);
+        let at_micros = self.at_micros;
         Ok(Box::new(batches.map(move |batch| {
             let batch = batch?;
             let known = times(&batch, KNOWN_TIME).expect("the table of a view has it");
@@ -223,7 +227,8 @@ fn to_row(
     winner: &Winner,
     view: &CatalogView,
 ) -> anyhow::Result<(EntityKey, Row)> {
-    let (mut row, columns) = (Row::default(), view.newest_schema().columns());
+    let mut row = Row::default();
+    let columns = view.newest_schema().columns();
     let event_micros = times(batch, EVENT_TIME).expect("the table of a view has it")[index];
     let event_time = EventTime::saturating(event_micros.cast_unsigned());
     let version = CellVersion { event_time, write_time: Hlc::ZERO, origin: RegionId(0) };

@@ -85,7 +85,8 @@ impl TableDefinition {
     }
 
     pub fn gaps() -> Self {
-        let (integer, time) = (DataType::Int32, time_type());
+        let integer = DataType::Int32;
+        let time = time_type();
         let columns = [
             ("view_id", DataType::Int64),
             ("origin", integer.clone()),

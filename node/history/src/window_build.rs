@@ -94,7 +94,8 @@ impl EarlierEvents {
         (origin, version): (RegionId, SchemaVersion),
         time: EventTime,
     ) -> anyhow::Result<Self> {
-        let (root, table) = (history.root()?.clone(), TableDefinition::for_view(&view, catalog));
+        let root = history.root()?.clone();
+        let table = TableDefinition::for_view(&view, catalog);
         let files = list_files(std::slice::from_ref(&root), &table).await?;
         let mut gaps = read_gaps(std::slice::from_ref(&root), view.definition.id).await?;
         gaps.retain(|gap| gap.origin == Some(origin.0.into()));
@@ -123,7 +124,8 @@ impl EarlierEvents {
             before_millis: files.map(|(_, last)| last + 1).max().unwrap_or(0),
             lacks_before_millis: lacks_before.map_or(0, |micros| micros.cast_unsigned() / 1_000),
         };
-        let (selection, blocking) = (Arc::new(selection), history.blocking);
+        let selection = Arc::new(selection);
+        let blocking = history.blocking;
         Ok(Self { progress, selection, root, blocking, next_hash: Some(0) })
     }
 
@@ -144,7 +146,8 @@ impl EarlierEvents {
             files.iter().filter(|it| self.selection.last_millis(&it.1) >= Some(earliest_millis))
         {
             let batches = read_batches(download(file, table).await?, &table.schema)?;
-            let (selection, erasures) = (Arc::clone(&self.selection), Arc::clone(&erasures));
+            let selection = Arc::clone(&self.selection);
+            let erasures = Arc::clone(&erasures);
             let read = move || {
                 for batch in batches {
                     pass.add(&batch?, &selection, &erasures)?;
@@ -153,8 +156,8 @@ impl EarlierEvents {
             };
             pass = run_in_background(self.blocking, read).await?;
         }
-        let (next_hash, selection) =
-            (pass.hashes.end().checked_add(1), Arc::clone(&self.selection));
+        let next_hash = pass.hashes.end().checked_add(1);
+        let selection = Arc::clone(&self.selection);
         let to_rows =
             move || Ok(pass.keys.into_values().filter_map(|it| selection.to_row(it)).collect());
         let rows = run_in_background(self.blocking, to_rows).await?;
@@ -225,7 +228,8 @@ impl Pass {
             .map(|name| times(batch, name).expect("a table of events has it"));
         let [origins, shards, schemas] =
             [ORIGIN, SHARD, SCHEMA_VERSION].map(|name| batch[name].as_primitive::<Int32Type>());
-        let (remaining, build) = (erasures.find_remaining(batch), selection.build());
+        let remaining = erasures.find_remaining(batch);
+        let build = selection.build();
         let earliest = build.earliest_event_time();
         let fields = selection.view.definition.aggregation.iter().flat_map(|it| &it.events.fields);
         let mut fields =
@@ -341,12 +345,15 @@ views: [{ name: seen, entity: thing, events: {}, features: [{ name: n, aggregate
         let mut erasures = Erasures::new(1);
         erasures.add(&batch);
 
-        let (mut next_hash, mut passes, mut counts) = (Some(0), 0, Vec::new());
+        let mut next_hash = Some(0);
+        let mut passes = 0;
+        let mut counts = Vec::new();
         let query = AggregateQuery::for_all(Arc::clone(&selection.schema));
         while let Some(first) = next_hash {
             let mut pass = Pass { hashes: first..=u128::MAX, keys: BTreeMap::new(), bytes: 0 };
             pass.add(&batch, &selection, &erasures).unwrap();
-            (next_hash, passes) = (pass.hashes.end().checked_add(1), passes + 1);
+            next_hash = pass.hashes.end().checked_add(1);
+            passes = passes + 1;
             for (_, row) in pass.keys.into_values().filter_map(|it| selection.to_row(it)) {
                 let record =
                     encode(&row, RecordKind::Image, &[], selection.view.newest_schema()).unwrap();

@@ -327,7 +327,8 @@ struct HiddenRows {
 /// its key that must be written. That covers successive updates of a key.
 fn hide_rows(changes: &[RecordChange]) -> HiddenRows {
     let mut fates = vec![ChangeFate::Written; changes.len()];
-    let (mut keys, mut late_count) = (HashSet::new(), 0);
+    let mut keys = HashSet::new();
+    let mut late_count = 0;
     let mut last_by_hash: HashTable<(u64, usize)> = HashTable::with_capacity(changes.len());
     for (index, change) in changes.iter().enumerate() {
         let hash = change.hash();

@@ -35,7 +35,8 @@ impl SourceConnector {
         let catalog = self.catalogs.borrow();
         let region = catalog.registry().regions.get(&self.region);
         let region_kafka = region.and_then(|region| region.settings.kafka.as_ref());
-        let (name, options) = (&plan.source.name, &plan.source.settings);
+        let name = &plan.source.name;
+        let options = &plan.source.settings;
         let cluster = catalog.cluster_settings();
         let cluster = cluster.map_or_else(String::new, |cluster| cluster.id.to_string());
         let config = SourceTopicConfig {

@@ -438,7 +438,8 @@ fn to_source_record<'a>(
 
 /// What records have shown about their keys is forgotten if one of these settings changes.
 fn key_check_id(plan: &SourceReadPlan, view: &FedView) -> String {
-    let (source, mapping) = (&plan.source.settings, &view.mapping);
+    let source = &plan.source.settings;
+    let mapping = &view.mapping;
     let settings = (
         view.id,
         &mapping.keys,
@@ -556,7 +557,8 @@ fn route_row(
     content: WriteContent,
 ) -> Result<RoutedRow, RequestError> {
     let cluster = catalog.cluster_settings();
-    let (project, entity) = (view.definition.project, &view.entity);
+    let project = view.definition.project;
+    let entity = &view.entity;
     let shard = cluster.and_then(|cluster| {
         if entity.is_sharded_by_whole_key() {
             Some(cluster.sharding.shard_of(project, &key, entity.distribution))

@@ -58,7 +58,8 @@ impl DelayedDeletions {
         }
         let first_delayed_offset =
             records.last().map_or(0, |last| last.offset.saturating_sub(DELAY_OFFSETS));
-        let (mut written_keys, mut exchange) = (HashSet::new(), DeletionExchange::default());
+        let mut written_keys = HashSet::new();
+        let mut exchange = DeletionExchange::default();
         let mut new_records = Vec::new();
         for changes in batch.changes.chunk_by(|one, next| one.record == next.record).rev() {
             let index = changes[0].record;

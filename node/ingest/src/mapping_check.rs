@@ -71,7 +71,8 @@ pub async fn check_mappings(
     let next = Catalog::from_registry(next, present);
     let deadline = Instant::now() + CHECK_TIMEOUT;
     let now = EventTime::saturating(connector.clock.now().wall_micros);
-    let (mut checks, mut checked) = (Vec::new(), CheckedMappings::default());
+    let mut checks = Vec::new();
+    let mut checked = CheckedMappings::default();
     // The views that join a source which is being read, each with its project.
     let mut late_views = BTreeSet::new();
     for source in next.registry().sources.values() {
@@ -229,7 +230,8 @@ impl DecodedSample {
     /// wrong for the updates of a table, so the user has to say which they are.
     fn warn_about_late_rows(&self, view: &FedView, catalog: &Catalog) -> Option<String> {
         let field = &view.mapping.event_time.as_ref()?.field;
-        let (mut newest_by_key, mut count) = (BTreeMap::new(), 0);
+        let mut newest_by_key = BTreeMap::new();
+        let mut count = 0;
         for explanation in self.explanations[&view.label].iter().filter(|it| !it.is_window()) {
             match &explanation.outcome {
                 IngestOutcome::Write(row) => {

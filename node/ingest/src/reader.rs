@@ -259,7 +259,8 @@ impl PartitionReader {
                     }
                 }
                 Ok(Err(error)) => {
-                    (position.stream, position.is_at_end) = (None, false);
+                    position.stream = None;
+                    position.is_at_end = false;
                     self.report_and_back_off(position.next_offset(), &error.0).await;
                 }
                 Err(_) => break Vec::new(),
@@ -301,7 +302,8 @@ impl PartitionReader {
         let now = || self.environment.clock.now().monotonic_micros();
         let size_of =
             |records: &[TopicRecord]| records.iter().map(TopicRecord::bytes).sum::<usize>();
-        let (mut bytes, is_waiting) = (size_of(records), now() < position.next_write_micros);
+        let mut bytes = size_of(records);
+        let is_waiting = now() < position.next_write_micros;
         while records.len() < MAX_BATCH_RECORDS && bytes < MAX_BATCH_BYTES {
             let rest = Duration::from_micros(position.next_write_micros.saturating_sub(now()));
             match timeout(rest, self.read(position)).await {
@@ -312,7 +314,8 @@ impl PartitionReader {
                 }
                 // The next batch opens the partition again, and reports what still fails.
                 Ok(Err(_)) => {
-                    (position.stream, position.is_at_end) = (None, false);
+                    position.stream = None;
+                    position.is_at_end = false;
                     break;
                 }
                 Err(_) => break,
@@ -320,10 +323,8 @@ impl PartitionReader {
         }
         let is_due = now() >= position.next_write_micros;
         // Nodes share the wall clock. Each source has its own moment in a second.
-        let (clock, phase) = (
-            self.environment.clock.now(),
-            xxh3_64(&self.plan.source.id.0.to_le_bytes()) % COLLECT_MICROS,
-        );
+        let clock = self.environment.clock.now();
+        let phase = xxh3_64(&self.plan.source.id.0.to_le_bytes()) % COLLECT_MICROS;
         position.next_write_micros = clock.monotonic_micros() + COLLECT_MICROS
             - (clock.wall_micros + phase) % COLLECT_MICROS;
         is_waiting && is_due
@@ -459,7 +460,8 @@ impl PartitionReader {
         let mut missing = MissingSchemas::new();
         let mut attempts = 0;
         loop {
-            let (decoder, records) = (Arc::clone(&self.decoder), Arc::clone(records));
+            let decoder = Arc::clone(&self.decoder);
+            let records = Arc::clone(records);
             let catalog = Arc::clone(&self.environment.catalogs.borrow());
             let now = EventTime::saturating(self.environment.clock.now().wall_micros);
             let known_missing = missing.clone();
@@ -497,7 +499,8 @@ impl PartitionReader {
         stop: &watch::Receiver<bool>,
     ) -> Result<(), ReaderExit> {
         let now = self.environment.clock.now().wall_millis();
-        let (offset, class) = (batch.offset, request_class(&batch.records, now));
+        let offset = batch.offset;
+        let class = request_class(&batch.records, now);
         // A reader that waits for a registry or for its dead letters holds no permits.
         let kib = batch.records.iter().map(TopicRecord::bytes).sum::<usize>() >> 10;
         let kib = u32::try_from(kib.clamp(1, MAX_IN_FLIGHT_KIB)).expect("the limit fits");

@@ -57,7 +57,8 @@ async fn read_newest(
     offsets: Range<u64>,
     limit: usize,
 ) -> Result<Vec<(SourcePartition, TopicRecord)>, SourceTopicError> {
-    let (mut first, mut distance) = (offsets.end, limit as u64);
+    let mut first = offsets.end;
+    let mut distance = limit as u64;
     while first > offsets.start {
         first = offsets.end.saturating_sub(distance).max(offsets.start);
         let mut records = read_batch(topic, partition, first).await?;

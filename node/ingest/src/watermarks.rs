@@ -126,8 +126,8 @@ impl WatermarkPoller {
     async fn follow_own_losses(&self) {
         let mut placements = self.reporter.placements.clone();
         while placements.changed().await.is_ok() {
-            let (incarnations, catalog) =
-                (placements.borrow().incarnations(), self.catalogs.borrow());
+            let incarnations = placements.borrow().incarnations();
+            let catalog = self.catalogs.borrow();
             for source in catalog.registry().sources.values().filter(|it| it.region == self.region)
             {
                 self.reporter.watermarks.observe_incarnations(source.id, incarnations);
@@ -162,7 +162,8 @@ impl WatermarkPoller {
 
     async fn poll(&self, source: SourceId, region: RegionId, failures: usize) -> Option<()> {
         let now = || self.reporter.clock.now().monotonic_micros();
-        let (asked_at, placement) = (now(), Arc::clone(&self.reporter.placements.borrow()));
+        let asked_at = now();
+        let placement = Arc::clone(&self.reporter.placements.borrow());
         let node = if region == self.region {
             reader_of(&placement, source, 0)?
         } else {
@@ -227,7 +228,8 @@ fn reader_of(placement: &Placement, source: SourceId, partition: u32) -> Option<
 
 /// `None` unless each partition that any reader knows of has a watermark.
 fn oldest_age(watermarks: impl Iterator<Item = PartitionWatermark>) -> Option<Duration> {
-    let (mut ages, mut count) = (BTreeMap::new(), 1);
+    let mut ages = BTreeMap::new();
+    let mut count = 1;
     for watermark in watermarks {
         ages.insert(watermark.partition, watermark.age);
         count = count.max(watermark.topic_partitions);

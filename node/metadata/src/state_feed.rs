@@ -90,7 +90,8 @@ impl SentStates {
         }
         let newest = Arc::clone(&sent[0]);
         drop(sent);
-        let (old, new) = (base.as_ref().map(|base| &base.entries), &newest.entries);
+        let old = base.as_ref().map(|base| &base.entries);
+        let new = &newest.entries;
         let changed =
             new.iter().filter(|(key, json)| old.and_then(|it| it.get(*key)) != Some(json));
         MetadataStateResponse {
@@ -204,7 +205,9 @@ mod tests {
 
     #[test]
     fn follower_receives_only_changes_if_the_sender_knows_its_entries() {
-        let (voter, other_voter, mut base) = (SentStates::default(), SentStates::default(), None);
+        let voter = SentStates::default();
+        let other_voter = SentStates::default();
+        let mut base = None;
         let mut send = |sender: &SentStates, entries: &[(&str, &str)]| {
             let state = Entries(entries.iter().map(|it| (it.0.into(), it.1.into())).collect());
             let digest = base.as_ref().map(|base: &Arc<EncodedState>| base.digest);

@@ -19,7 +19,8 @@ type ReadFile<'a> = &'a dyn Fn(&Path) -> Option<String>;
 
 fn find_limit(read: ReadFile<'_>) -> Option<u64> {
     let read_text = |path: &str| read(Path::new(path)).unwrap_or_default();
-    let (groups, mounts) = (read_text("/proc/self/cgroup"), read_text("/proc/self/mountinfo"));
+    let groups = read_text("/proc/self/cgroup");
+    let mounts = read_text("/proc/self/mountinfo");
     let files = mounts.lines().filter_map(|mount| list_limit_files(mount, &groups));
     // Without a limit, version 2 has the text `max`, and version 1 a very large number.
     files
@@ -34,9 +35,11 @@ fn find_limit(read: ReadFile<'_>) -> Option<u64> {
 fn list_limit_files(mount: &str, groups: &str) -> Option<Vec<PathBuf>> {
     let (location, file_system) = mount.split_once(" - ")?;
     let mut location = location.split(' ').skip(3);
-    let (root, mount_point) = (location.next()?, Path::new(location.next()?));
+    let root = location.next()?;
+    let mount_point = Path::new(location.next()?);
     let mut file_system = file_system.split(' ');
-    let (kind, options) = (file_system.next()?, file_system.nth(1)?);
+    let kind = file_system.next()?;
+    let options = file_system.nth(1)?;
     let has = |list: &str, name: &str| list.split(',').any(|item| item == name);
     let (controller, file) = match kind {
         "cgroup2" => ("", "memory.max"),

@@ -276,7 +276,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn failing_worker_restarts_after_pauses_that_grow_up_to_a_limit() {
-        let (workers, started_at) = (Workers::default(), Instant::now());
+        let workers = Workers::default();
+        let started_at = Instant::now();
         let (sender, mut starts) = mpsc::unbounded_channel();
         workers.spawn("upload", sender, |sender| async move {
             sender.send(Instant::now())?;
@@ -300,7 +301,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn workers_end_with_their_supervisor() {
-        let (workers, (sender, mut receiver)) = (Workers::default(), mpsc::channel::<()>(1));
+        let workers = Workers::default();
+        let (sender, mut receiver) = mpsc::channel::<()>(1);
         workers.spawn("holder", sender, |_sender| pending::<()>());
         drop(workers);
         assert_eq!(receiver.recv().await, None);

@@ -105,13 +105,15 @@ impl BoundWriteQueue {
 
     pub fn take_write(&mut self, now_micros: u64) -> Option<BoundWrite> {
         let write = BoundWrite { bound: self.next_bound?, file: self.file.take()? };
-        (self.next_bound, self.in_progress) = (None, Some((write.bound, now_micros)));
+        self.next_bound = None;
+        self.in_progress = Some((write.bound, now_micros));
         Some(write)
     }
 
     /// Returns the bound, which is durable now.
     pub fn complete(&mut self, BoundWrite { file, bound }: BoundWrite) -> Hlc {
-        (self.file, self.in_progress) = (Some(file), None);
+        self.file = Some(file);
+        self.in_progress = None;
         bound
     }
 

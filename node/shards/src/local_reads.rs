@@ -100,7 +100,8 @@ impl LocalReplicas for LocalShardReader {
                 0 => KeySelection::from_shards(&request.fetch, |_| false),
                 _ => status_before_read.select_readable(request),
             };
-            let (reader, fetch) = (self.clone(), Arc::clone(&request.fetch));
+            let reader = self.clone();
+            let fetch = Arc::clone(&request.fetch);
             let read = self.blocking.run(move || reader.read_rows(&fetch, &selection)).await;
             if remaining_reads == 0 || self.table.reset_count() == reset_count {
                 return self.build_response(request, &status_before_read, read);
@@ -148,7 +149,8 @@ impl LocalShardReader {
         fetch: &FetchRequest,
         selection: &KeySelection,
     ) -> Option<StoreRows> {
-        let ((requests, views), catalog) = (new_requests(fetch, selection), self.catalog());
+        let (requests, views) = new_requests(fetch, selection);
+        let catalog = self.catalog();
         let mut sink = LookupSink::new(fetch, selection, &requests, &catalog, &self.aggregates);
         let cold = self.store.read_cached(&requests, &views, &mut sink);
         if !cold.is_empty() {
@@ -159,7 +161,8 @@ impl LocalShardReader {
     }
 
     fn read_rows(&self, fetch: &FetchRequest, selection: &KeySelection) -> StoreRows {
-        let ((requests, views), catalog) = (new_requests(fetch, selection), self.catalog());
+        let (requests, views) = new_requests(fetch, selection);
+        let catalog = self.catalog();
         let mut sink = LookupSink::new(fetch, selection, &requests, &catalog, &self.aggregates);
         self.store.read_batch(&requests, &views, &mut sink);
         sink.finish(fetch, selection)

@@ -81,7 +81,8 @@ impl ShardScanner {
         let store = Arc::clone(&self.store);
         let scan = move || store.scan_row_set(shard, view);
         let scan = self.blocking.run(scan).await.ok()?;
-        let (catalog, now) = (self.reader.catalog(), self.reader.now());
+        let catalog = self.reader.catalog();
+        let now = self.reader.now();
         let scan = FeatureScan::new(scan, &self.store, shard, view, &catalog, now);
         readable.is_unchanged().then_some(LocalScan {
             scan: Some(scan),
@@ -185,7 +186,8 @@ impl RemoteScan {
     async fn open(mut self, view: RowSetId, shard: ShardId) -> Result<Self, ApiError> {
         match self.send_request(ShardScanRequest::Open { view, shard }).await? {
             ShardScanResponse::Opened { session, applied } => {
-                (self.session, self.applied) = (session, applied);
+                self.session = session;
+                self.applied = applied;
                 Ok(self)
             }
             ShardScanResponse::Failed(reason) => Err(scan_error(&reason)),

@@ -24,7 +24,8 @@ impl AdminHandler {
         age_micros: u64,
     ) -> Result<v1::BackUpRegistryResponse, ApiError> {
         let catalog = self.node.global.catalog();
-        let (registry, record) = (catalog.registry(), founding(catalog.cluster_settings())?);
+        let registry = catalog.registry();
+        let record = founding(catalog.cluster_settings())?;
         if let Some(progress) = &registry.restore_progress {
             return Err(ApiError::new(ErrorReason::NotReady, progress.describe()));
         }
@@ -71,7 +72,8 @@ impl AdminHandler {
                     Some((Ok(page), Some((reader, end))))
                 }
                 Ok(None) => {
-                    let (records, end) = (Bytes::new(), Some(end));
+                    let records = Bytes::new();
+                    let end = Some(end);
                     Some((Ok(v1::BackUpPage { records, end }), None))
                 }
                 Err(failure) => Some((Err(failure), None)),

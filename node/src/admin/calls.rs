@@ -657,7 +657,8 @@ impl AdminCallHandler<v1::FailureImpactRequest> for AdminHandler {
         _: &AdminContext,
         _: v1::FailureImpactRequest,
     ) -> Result<v1::FailureImpactResponse> {
-        let (catalog, placement) = (self.node.global.catalog(), self.node.region.placement());
+        let catalog = self.node.global.catalog();
+        let placement = self.node.region.placement();
         let global_voters = self.node.global.group().voters().into_iter();
         let inputs = ImpactInputs {
             registry: catalog.registry(),

@@ -24,7 +24,8 @@ impl AdminHandler {
                 "the region has lost data during the backfill; run the load again with --restart";
             return Err(ApiError::new(ErrorReason::RevisionChanged, message));
         }
-        let (region, is_complete) = (self.node.region.id(), sent_with.is_some());
+        let region = self.node.region.id();
+        let is_complete = sent_with.is_some();
         let request = RegistryRequest::RecordEventLoad {
             view,
             region,

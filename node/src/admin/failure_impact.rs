@@ -71,7 +71,9 @@ impl ImpactInputs<'_> {
         replicas: &BTreeMap<ShardId, BTreeSet<NodeId>>,
     ) -> Consequences {
         let min_in_sync = self.placement.policy.map_or(1, |it| usize::from(it.min_in_sync));
-        let (mut without_replica, mut without_writes, mut failovers) = (Vec::new(), Vec::new(), 0);
+        let mut without_replica = Vec::new();
+        let mut without_writes = Vec::new();
+        let mut failovers = 0;
         for (shard, nodes) in replicas.iter().filter(|(_, nodes)| !nodes.is_disjoint(lost)) {
             match nodes.difference(lost).count() {
                 0 => without_replica.push(*shard),

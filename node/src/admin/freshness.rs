@@ -64,7 +64,8 @@ impl AdminHandler {
     }
 
     fn find_newest_event_times(&self) -> NewestEventTimes {
-        let (statuses, catalog) = (self.node.reader.replica_statuses(), self.node.global.catalog());
+        let statuses = self.node.reader.replica_statuses();
+        let catalog = self.node.global.catalog();
         let shards = BTreeSet::from_iter(
             statuses.iter().filter(|(_, it)| it.is_readable).map(|(shard, _)| shard),
         );
@@ -79,8 +80,8 @@ impl AdminHandler {
     }
 
     fn describe_freshness(&self, nodes: &[NewestEventTimes]) -> Vec<v1::ViewFreshness> {
-        let (catalog, now_micros) =
-            (self.node.global.catalog(), self.node.clock().now().wall_micros);
+        let catalog = self.node.global.catalog();
+        let now_micros = self.node.clock().now().wall_micros;
         let is_complete = self
             .node
             .regional

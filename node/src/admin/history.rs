@@ -111,7 +111,8 @@ impl Node {
 
     /// Removes the rows that an erasure hides, as it would in a write. Returns their number.
     async fn remove_erased_rows(&self, batch: &mut BackfillBatch) -> anyhow::Result<u64> {
-        let (placement, row_count) = (self.regional.latest(), batch.rows.len());
+        let placement = self.regional.latest();
+        let row_count = batch.rows.len();
         let mut rows_by_node = BTreeMap::<NodeId, Vec<_>>::new();
         for row in batch.rows.drain(..) {
             let config = placement.shards.get(&row.0.shard).context("a shard has no primary")?;
@@ -183,8 +184,9 @@ impl Node {
         view: &CatalogView,
         own: &ObjectLocation,
     ) -> Result<Vec<ObjectLocation>, ApiError> {
-        let (catalog, started, mut roots) =
-            (self.global.catalog(), Instant::now(), vec![own.clone()]);
+        let catalog = self.global.catalog();
+        let started = Instant::now();
+        let mut roots = vec![own.clone()];
         let through_millis =
             self.clock().now().wall_millis() + catalog.max_offset().as_millis() as u64;
         sleep(catalog.max_offset()).await;
@@ -271,9 +273,10 @@ impl AdminHandler {
         project: &str,
         flush_through_micros: Option<u64>,
     ) -> Result<v1::HistoryStatusResponse, ApiError> {
-        let (caller, timeout) = (&context.caller, context.peer_timeout(RESPONSE_TIMEOUT));
-        let (catalog, now) =
-            (self.node.global.catalog(), self.node.components.clock.now().wall_micros);
+        let caller = &context.caller;
+        let timeout = context.peer_timeout(RESPONSE_TIMEOUT);
+        let catalog = self.node.global.catalog();
+        let now = self.node.components.clock.now().wall_micros;
         if !project.is_empty() {
             caller.require_in_project(Permission::See, project)?;
             catalog.project(project)?;

@@ -63,7 +63,8 @@ impl AdminHandler {
         &self,
         request: v1::RemoveNodeRequest,
     ) -> Result<v1::NodeOperation, ApiError> {
-        let (key, mode) = (idempotency_key(&request.request_id, &request)?, request.dry_run.into());
+        let key = idempotency_key(&request.request_id, &request)?;
+        let mode = request.dry_run.into();
         // A move that was proposed just before a drain can give shards to a node that was reported
         // as drained. The controller takes them away again within moments.
         let deadline = Instant::now() + DRAIN_WAIT;

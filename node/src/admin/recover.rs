@@ -415,7 +415,8 @@ mod tests {
                 .for_each(|position| position.validity = validity);
             !find_lost_shards(&placement([9, 9]), &positions, &[]).is_empty()
         };
-        let (one, both) = ([(1, 7, 40)], [(1, 7, 40), (2, 7, 41)]);
+        let one = [(1, 7, 40)];
+        let both = [(1, 7, 40), (2, 7, 41)];
         assert!(!is_lost(&one, LogValidity::Validated));
         assert!(is_lost(&one, LogValidity::Unknown));
         assert!(!is_lost(&both, LogValidity::Unknown));

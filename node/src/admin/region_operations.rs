@@ -52,7 +52,8 @@ fn parse_operation(
 
 /// Checks that a region can be added to the cluster, given how the cluster was founded.
 fn check_new_region(registry: &Registry, region: &RegionSection) -> Result<(), ApiError> {
-    let (name, settings) = (&region.name, region_settings(region, Durability::Fsync));
+    let name = &region.name;
+    let settings = region_settings(region, Durability::Fsync);
     // A person who got no answer may call the command again. With the same settings, that is no
     // other region.
     let is_retry = |known_region: &Arc<Region>| {
@@ -113,8 +114,8 @@ impl AdminHandler {
         note: &AuditNote,
         operate_region_request: v1::OperateRegionRequest,
     ) -> Result<v1::RegionOperation, ApiError> {
-        let (operation_name, name) =
-            (&operate_region_request.operation, &operate_region_request.region);
+        let operation_name = &operate_region_request.operation;
+        let name = &operate_region_request.region;
         note.write(format!(
             "{operation_name} region {name}{}",
             dry_run_suffix(operate_region_request.dry_run)

@@ -137,7 +137,8 @@ impl AdminHandler {
         let catalog = self.node.global.catalog();
         let notes = catalog.registry().regions.values().filter_map(|region| {
             let order = region.operation.as_ref()?;
-            let (name, state) = (&region.settings.name, region.state);
+            let name = &region.settings.name;
+            let state = region.state;
             let goal_note = if order.target_state == state {
                 String::new()
             } else {

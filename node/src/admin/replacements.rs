@@ -110,7 +110,8 @@ impl AdminHandler {
         request: &v1::RenewReplacementRequest,
     ) -> Result<Revision, ApiError> {
         let target = self.find_target(context, &request.project, &request.target)?;
-        let (generation, catalog) = (target.require_generation()?, self.node.global.catalog());
+        let generation = target.require_generation()?;
+        let catalog = self.node.global.catalog();
         // Each of the thousands of tasks of a job may call this.
         let now_millis = self.node.clock().now().wall_millis();
         let is_fresh = |it: Replacement| {
@@ -130,12 +131,11 @@ impl AdminHandler {
         request: &v1::CompleteReplacementRequest,
     ) -> Result<v1::CompleteReplacementResponse, ApiError> {
         let target = self.find_target(context, &request.project, &request.target)?;
-        let (generation, current) = (target.require_generation()?, target.current.row_set);
+        let generation = target.require_generation()?;
+        let current = target.current.row_set;
         if generation == current {
-            let (revision, rows) = (
-                self.node.global.catalog().revision().0,
-                self.count_rows(generation, RESPONSE_TIMEOUT).await,
-            );
+            let revision = self.node.global.catalog().revision().0;
+            let rows = self.count_rows(generation, RESPONSE_TIMEOUT).await;
             return Ok(v1::CompleteReplacementResponse { revision, rows, previous_rows: None });
         }
         // That also fails early if it has ended.
@@ -151,10 +151,8 @@ impl AdminHandler {
         let complete_at_millis =
             self.node.clock().now().wall_millis() + max_offset.as_millis() as u64;
 
-        let (rows, previous_rows) = (
-            self.count_rows(generation, RESPONSE_TIMEOUT).await,
-            self.count_rows(current, RESPONSE_TIMEOUT).await,
-        );
+        let rows = self.count_rows(generation, RESPONSE_TIMEOUT).await;
+        let previous_rows = self.count_rows(current, RESPONSE_TIMEOUT).await;
         if !request.allow_smaller {
             check_size(&target.current, rows, previous_rows)?;
         }
@@ -170,7 +168,8 @@ impl AdminHandler {
         request: &v1::CancelReplacementRequest,
     ) -> Result<Revision, ApiError> {
         let target = self.find_target(context, &request.project, &request.view)?;
-        let (view, in_progress) = (&target.current.definition, self.find_replacement(&target));
+        let view = &target.current.definition;
+        let in_progress = self.find_replacement(&target);
         let Some(generation) = target.generation.or(in_progress.map(|it| it.generation)) else {
             let message = format!("view {} is not being replaced", view.label());
             return Err(ApiError::for_field(ErrorReason::InvalidRequest, "view", message));
@@ -229,7 +228,8 @@ impl AdminHandler {
         target: &str,
     ) -> Result<Arc<CatalogView>, ApiError> {
         let target = self.find_target(context, project, target)?;
-        let (generation, catalog) = (target.require_generation()?, self.node.global.catalog());
+        let generation = target.require_generation()?;
+        let catalog = self.node.global.catalog();
         let is_in_progress =
             self.find_replacement(&target).is_some_and(|it| it.generation == generation);
         let view = catalog.view(generation).filter(|_| is_in_progress).cloned();
@@ -293,7 +293,8 @@ impl AdminHandler {
         &self,
         view: &CatalogView,
     ) -> Result<(), ApiError> {
-        let (started, catalog) = (Instant::now(), self.node.global.catalog());
+        let started = Instant::now();
+        let catalog = self.node.global.catalog();
         let regions = view.regions.iter().map(|id| &catalog.registry().regions[id]);
         let mut late = Vec::from_iter(regions.filter(|region| region.state.serves_lookups()));
         loop {
@@ -351,7 +352,8 @@ impl AdminHandler {
         }
         let catalog = self.node.global.catalog();
         let registry = catalog.registry();
-        let (mut writing, mut complete) = (Vec::new(), Vec::new());
+        let mut writing = Vec::new();
+        let mut complete = Vec::new();
         for (id, generations) in &registry.generations {
             let Some(view) = registry.views.get(id) else { continue };
             let name = registry.projects[&view.project].as_str();

@@ -77,7 +77,8 @@ impl RowExplainer {
             hash: row.hash.with_row_set(view),
             key: Bytes::copy_from_slice(row.key.as_bytes()),
         };
-        let (request, catalog) = (request_in(row.row_set), self.0.reader.catalog());
+        let request = request_in(row.row_set);
+        let catalog = self.0.reader.catalog();
         let overlay = catalog.view(row.row_set).and_then(|it| Some(request_in(it.overlay()?)));
         let mut replicas = self.0.list_replicas(shard);
         replicas.retain(|replica| region.is_empty() || replica.region == region);

@@ -126,7 +126,8 @@ impl TokenHandler {
 
     /// The tokens that the caller may revoke.
     pub fn list(&self, caller: &Caller) -> Vec<v1::TokenInfo> {
-        let (catalog, now) = (self.global.catalog(), self.global.wall_millis());
+        let catalog = self.global.catalog();
+        let now = self.global.wall_millis();
         catalog
             .registry()
             .access

@@ -89,7 +89,8 @@ impl AdminHandler {
         let request = ReportTraffic { resolution, since_seconds };
         let reports = self.ask_live_nodes(&request, || self.report_local_traffic(&request)).await;
 
-        let (mut total, mut oldest_start) = (TrafficSteps::new(), end);
+        let mut total = TrafficSteps::new();
+        let mut oldest_start = end;
         for report in reports.values() {
             oldest_start = oldest_start.min(resolution.start_of_step(report.started_at_seconds));
             for (start, counts) in &report.steps {

@@ -59,8 +59,9 @@ impl AdminHandler {
             );
             return Err(ApiError::for_field(ErrorReason::InvalidRequest, "as_of_us", message));
         }
-        let (node, writer, rows) =
-            (Arc::clone(&self.node), self.restore_writer.clone(), Arc::new(AtomicU64::new(0)));
+        let node = Arc::clone(&self.node);
+        let writer = self.restore_writer.clone();
+        let rows = Arc::new(AtomicU64::new(0));
         let work =
             copy_past_rows(node, writer, view, request.as_of_us.cast_signed(), Arc::clone(&rows))
                 .boxed();
@@ -108,7 +109,8 @@ async fn copy_past_rows(
     view.history().ok_or_else(|| without_history("it has `history: none`"))?;
     let history = node.history.as_ref().ok_or_else(|| without_history(NO_OBJECT_STORE))?;
     let own = history.root.as_ref().map_err(|problem| without_history(problem))?;
-    let (roots, catalog) = (node.complete_history_of(&view, own).await?, node.global.catalog());
+    let roots = node.complete_history_of(&view, own).await?;
+    let catalog = node.global.catalog();
     let mut past = PastRows::open(history, &roots, Arc::clone(&view), &catalog, at_micros)
         .await
         .map_err(to_api_error)?;

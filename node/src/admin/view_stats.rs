@@ -236,7 +236,8 @@ impl AdminHandler {
             (node, self.node.mesh.call(node, &CountRows(view), timeout).await.unwrap_or_default())
         };
         let responses = join_all(self.live_nodes_with_store().into_iter().map(ask)).await;
-        let (placement, mut shards) = (self.node.regional.latest(), BTreeMap::new());
+        let placement = self.node.regional.latest();
+        let mut shards = BTreeMap::new();
         for (node, counts) in responses {
             for (shard, count) in counts {
                 let is_primary =
@@ -274,8 +275,8 @@ impl AdminHandler {
     }
 
     fn count_local_activity(&self, view: ViewId) -> ViewActivity {
-        let (catalog, now_millis) =
-            (self.node.global.catalog(), self.node.clock().now().wall_millis());
+        let catalog = self.node.global.catalog();
+        let now_millis = self.node.clock().now().wall_millis();
         let mut activity = ViewActivity {
             lookups_last_hour: self.lookup_counts.last_hour(view, now_millis),
             ..ViewActivity::default()
@@ -299,18 +300,19 @@ impl AdminHandler {
     }
 
     fn count_local_rows(&self, view: RowSetId) -> Vec<(ShardId, ShardCount)> {
-        let (statuses, catalog) = (self.node.reader.replica_statuses(), self.node.global.catalog());
+        let statuses = self.node.reader.replica_statuses();
+        let catalog = self.node.global.catalog();
         let overlay = catalog.view(view).and_then(|it| it.overlay());
         let count = |(shard, _)| {
             let contents = self.node.store.row_set_contents(shard, view);
-            let (rows, mut bytes) =
-                (contents.usage.rows - contents.tombstones, contents.usage.bytes);
+            let rows = contents.usage.rows - contents.tombstones;
+            let mut bytes = contents.usage.bytes;
             let mut newest = contents.newest_event_time;
             if let Some(overlays) =
                 overlay.map(|overlay| self.node.store.row_set_contents(shard, overlay))
             {
-                (bytes, newest) =
-                    (bytes + overlays.usage.bytes, newest.max(overlays.newest_event_time));
+                bytes = bytes + overlays.usage.bytes;
+                newest = newest.max(overlays.newest_event_time);
             }
             (shard, ShardCount { rows, bytes, newest_event_micros: newest.map(EventTime::micros) })
         };
@@ -324,7 +326,8 @@ impl AdminHandler {
         since_micros: u64,
         shards: &BTreeMap<ShardId, (NodeId, ShardCount)>,
     ) -> Result<Vec<u8>, ApiError> {
-        let (mut sampled, mut total) = (Vec::new(), 0);
+        let mut sampled = Vec::new();
+        let mut total = 0;
         for (shard, (node, count)) in shards.iter().filter(|(_, (_, count))| count.rows > 0) {
             if sampled.len() >= MIN_SAMPLED_SHARDS && total >= MIN_ROWS_IN_SAMPLED_SHARDS {
                 break;
@@ -334,7 +337,8 @@ impl AdminHandler {
         }
         let mut by_node = BTreeMap::<NodeId, Vec<ShardSample>>::new();
         // Rounding the running sum gives exactly the sample's size, however many shards there are.
-        let (mut rows_so_far, mut taken) = (0, 0);
+        let mut rows_so_far = 0;
+        let mut taken = 0;
         for (node, shard, rows) in sampled {
             rows_so_far += rows;
             let max_rows = (SAMPLE_ROWS as u64 * rows_so_far / total) as usize - taken;
@@ -361,10 +365,12 @@ impl AdminHandler {
     }
 
     async fn sample_local_rows(&self, request: SampleRows) -> anyhow::Result<Vec<u8>> {
-        let (store, catalog) = (Arc::clone(&self.node.store), self.node.global.catalog());
+        let store = Arc::clone(&self.node.store);
+        let catalog = self.node.global.catalog();
         let now = EventTime::saturating(self.node.clock().now().wall_micros);
         let read = move || {
-            let (since, mut records) = (EventTime::saturating(request.since_micros), Vec::new());
+            let since = EventTime::saturating(request.since_micros);
+            let mut records = Vec::new();
             let mut allowed_bytes = 0;
             for ShardSample { shard, max_rows, max_bytes } in request.shards {
                 // A scan returns at least one record, so large rows use up the share of the next shards.

@@ -126,7 +126,8 @@ impl WarningInputs<'_> {
         }
         let mut unreachable: BTreeMap<BTreeSet<NodeId>, usize> = BTreeMap::new();
         let mut without_primary: BTreeMap<NodeId, usize> = BTreeMap::new();
-        let (mut without_valid_replica, mut retired) = (0, 0);
+        let mut without_valid_replica = 0;
+        let mut retired = 0;
         for config in self.shards() {
             let in_sync_nodes: BTreeSet<NodeId> =
                 config.in_sync.iter().map(|replica| replica.node).collect();

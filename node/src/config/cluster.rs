@@ -94,7 +94,8 @@ impl RegionSection {
     /// Checks the rules that types do not express. The error says what to change, without the
     /// region's name.
     fn check(&self) -> anyhow::Result<()> {
-        let (copies, min_in_sync) = (self.copies, self.min_in_sync);
+        let copies = self.copies;
+        let min_in_sync = self.min_in_sync;
         if !(1..=5).contains(&copies) || !(1..=copies).contains(&min_in_sync) {
             bail!(
                 "copies is {copies} and min_in_sync {min_in_sync}; choose copies from 1 to 5 and min_in_sync from 1 \

@@ -78,7 +78,8 @@ impl MemoryBudget {
 
     /// Fails if the node may use more than its memory. The error says what to change.
     pub fn check(&self) -> anyhow::Result<()> {
-        let (total, sum) = (self.total / MIB, self.sum().div_ceil(MIB));
+        let total = self.total / MIB;
+        let sum = self.sum().div_ceil(MIB);
         if self.total < MIN_BYTES {
             bail!(
                 "node.memory is {total} MiB, and a node needs {} MiB; give it more memory",

@@ -363,8 +363,8 @@ impl PlacementDriver {
             match effect {
                 ControllerEffect::ChangeShard(update) => changes.push(update),
                 ControllerEffect::SetVoters(voters) => {
-                    let (group, completion_sender) =
-                        (self.group.clone(), completion_sender.clone());
+                    let group = self.group.clone();
+                    let completion_sender = completion_sender.clone();
                     tokio::spawn(async move {
                         let peers = peer_addresses(&group.latest(), &voters);
                         change_voters(&group, peers).await;
@@ -378,7 +378,8 @@ impl PlacementDriver {
         if changes.is_empty() {
             return;
         }
-        let (group, completion_sender) = (self.group.clone(), completion_sender.clone());
+        let group = self.group.clone();
+        let completion_sender = completion_sender.clone();
         tokio::spawn(async move {
             let shards: Vec<ShardId> = changes.iter().map(|update| update.shard).collect();
             propose_changes(group, changes).await;
@@ -423,7 +424,8 @@ impl PlacementDriver {
 
     fn status_report(&self, report: &NodeReport) -> NodeStatusReport {
         let log_end = |report: &ShardReport| {
-            let (incarnation, end) = (report.fence.incarnation, report.end);
+            let incarnation = report.fence.incarnation;
+            let end = report.end;
             (
                 report.shard,
                 ReplicaLogEnd {
@@ -540,7 +542,8 @@ pub async fn maintain_voters<S: StateMachine>(
 
 /// Logs the leader of the regional group if it has changed; 0 stands for none. The simulation reads these lines.
 fn log_new_leader(status: &RaftGroupStatus, known: &mut Option<(NodeId, u64)>) {
-    let (leader, term) = (status.leader.unwrap_or(NodeId(0)), status.term);
+    let leader = status.leader.unwrap_or(NodeId(0));
+    let term = status.term;
     if known.replace((leader, term)) != Some((leader, term)) {
         tracing::debug!(%leader, term, "the regional group has a new leader");
     }

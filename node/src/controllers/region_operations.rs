@@ -161,7 +161,8 @@ impl RegionOperationDriver {
             state_revision: region.state_revision,
             target_state: order.target_state,
         };
-        let (name, target) = (&region.settings.name, order.target_state.name());
+        let name = &region.settings.name;
+        let target = order.target_state.name();
         match self.global.propose("atoll", None, request).await {
             Ok(RegistryOutcome::Done { .. }) => {
                 tracing::info!(%name, target, "an operation on a region is complete");
@@ -195,7 +196,8 @@ impl RegionOperationDriver {
             let members = region_members.members.values();
             for member in members.filter(|member| member.store.is_some()) {
                 self.mesh.suggest_address(member.node, &member.addresses.peer);
-                let (region, node) = (region_members.region, member.node);
+                let region = region_members.region;
+                let node = member.node;
                 requests.push(async move { (region, node, self.fetch_report(node).await) });
             }
         }

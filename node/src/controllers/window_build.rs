@@ -68,8 +68,9 @@ pub async fn run(node: Arc<Node>, writer: RestoreWriter) {
 
 /// This region also fills in the events of removed regions, if its store has them.
 fn list_jobs(node: &Node, catalog: &Catalog) -> Vec<BuildJob> {
-    let (own, now_millis, mut jobs) =
-        (node.region.id(), node.clock().now().wall_millis(), Vec::new());
+    let own = node.region.id();
+    let now_millis = node.clock().now().wall_millis();
+    let mut jobs = Vec::new();
     let is_held = |view: &&Arc<CatalogView>| view.regions.contains(&own);
     for view in catalog.current_views().filter(is_held) {
         let Some(aggregation) = &view.definition.aggregation else { continue };
@@ -112,7 +113,9 @@ impl BuildJob {
             }
         };
         if let Some(progress) = progress {
-            let (view, version, origin) = (self.view.definition.id, self.version, self.origin);
+            let view = self.view.definition.id;
+            let version = self.version;
+            let origin = self.origin;
             let request = RegistryRequest::RecordWindowBuild { view, version, origin, progress };
             outcome_to_revision(node.global.propose("atoll", None, request).await?)?;
         }
@@ -127,7 +130,8 @@ impl BuildJob {
         catalog: &Catalog,
     ) -> anyhow::Result<Option<BuildProgress>> {
         let open = |millis: u64| {
-            let (view, time) = (Arc::clone(&self.view), EventTime::saturating(millis * 1_000));
+            let view = Arc::clone(&self.view);
+            let time = EventTime::saturating(millis * 1_000);
             EarlierEvents::open(history, view, catalog, (self.origin, self.version), time)
         };
         let now_millis = history.clock.now().wall_millis();

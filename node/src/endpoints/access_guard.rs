@@ -48,7 +48,8 @@ pub fn start(
     workers.spawn_consumer("access-tokens", async move {
         while catalogs.changed().await.is_ok() {
             let newest = Arc::clone(&catalogs.borrow_and_update());
-            let (before, now) = (applied_catalog.registry(), newest.registry());
+            let before = applied_catalog.registry();
+            let now = newest.registry();
             if before.access != now.access || before.cluster_settings.is_none() {
                 updated_guard.update_tokens(TokenSnapshot::from_registry(now));
             }

@@ -153,7 +153,8 @@ impl ReadinessSources {
         if readiness != Readiness::Ready {
             return readiness;
         }
-        let (placement, me) = (self.region.placement(), self.region.node_id());
+        let placement = self.region.placement();
+        let me = self.region.node_id();
         match catch_up.count_awaited(&placement, me, &self.table.read()) {
             0 => Readiness::Ready,
             count => Readiness::CatchingUp(format!(

@@ -58,7 +58,8 @@ impl SecretKeeper {
         admin: &AdminHandler,
         storage: &dyn NodeStorage,
     ) -> anyhow::Result<()> {
-        let (catalog, cluster) = (admin.node.global.catalog(), admin.node.cluster.to_string());
+        let catalog = admin.node.global.catalog();
+        let cluster = admin.node.cluster.to_string();
         let access = &catalog.registry().access;
         if access.authority.is_none() {
             return Ok(());

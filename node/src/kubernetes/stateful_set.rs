@@ -62,7 +62,8 @@ impl StatefulSet {
         settings: StatefulSetSection,
         node: &NodeConfig,
     ) -> anyhow::Result<Self> {
-        let (name, set) = (&node.node.name, &settings.name);
+        let name = &node.node.name;
+        let set = &settings.name;
         ensure!(
             settings.ordinal_of(name).is_some(),
             "node.name is {name:?}, which is no pod of the StatefulSet {set}; set it to the pod's name"
@@ -131,7 +132,8 @@ impl StatefulSet {
     }
 
     async fn run_on_leader(self, admin: Arc<AdminHandler>, storage: Weak<dyn NodeStorage>) {
-        let (mut keeper, settings) = (SecretKeeper::default(), &self.settings);
+        let mut keeper = SecretKeeper::default();
+        let settings = &self.settings;
         loop {
             admin.node.regional.wait_until_leader().await;
             let complete_secret = async {
@@ -197,7 +199,8 @@ impl StatefulSet {
 
     /// The number of pods that the set should have; 0 if it is gone.
     async fn count_replicas(&self) -> Result<u64, ApiServerError> {
-        let (namespace, name) = (&self.api.namespace, &self.settings.name);
+        let namespace = &self.api.namespace;
+        let name = &self.settings.name;
         match self
             .api
             .get(&format!("/apis/apps/v1/namespaces/{namespace}/statefulsets/{name}"))

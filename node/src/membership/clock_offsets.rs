@@ -189,7 +189,8 @@ impl ClockOffsets {
     /// Compares the clocks of the region's nodes for as long as the node runs: at regular
     /// intervals, and at once when this node's clock becomes wrong.
     pub async fn run(self, regional: MetadataGroup<Placement>, mesh: Arc<Mesh>) {
-        let (me, mut latest) = (mesh.local_node().node, LatestClocks::default());
+        let me = mesh.local_node().node;
+        let mut latest = LatestClocks::default();
         loop {
             let members = regional.latest();
             let others: Vec<_> = members.nodes.keys().copied().filter(|node| *node != me).collect();
@@ -268,7 +269,8 @@ mod tests {
 
     #[test]
     fn nodes_of_a_large_region_take_turns_unless_they_fail() {
-        let (nodes, mut latest) = (Vec::from_iter((0..32).map(NodeId)), LatestClocks::default());
+        let nodes = Vec::from_iter((0..32).map(NodeId));
+        let mut latest = LatestClocks::default();
         let clock = PeerClock { base: WallClockBase(0), error_micros: 0, is_trusted: true };
         let mut round = |answers: fn(u64) -> bool| {
             let due = latest.take_due(&nodes);
@@ -284,7 +286,8 @@ mod tests {
 
     #[test]
     fn sample_with_the_shortest_round_trip_counts_and_silent_nodes_lose_theirs() {
-        let (offsets, node) = (new_offsets(), NodeId(7));
+        let offsets = new_offsets();
+        let node = NodeId(7);
         let record = |ahead_micros, round_trip_micros| {
             let sample = ClockSample { ahead_micros, round_trip_micros, is_trusted: true };
             offsets.record_sample(node, Some(sample));

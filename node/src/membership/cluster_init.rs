@@ -289,7 +289,8 @@ impl Handler<InitOptions> for RepeatedInitHandler {
 fn check_repetition(registry: &Registry, options: &InitOptions) -> anyhow::Result<ClusterId> {
     let existing = registry.cluster_settings.as_ref();
     let existing = existing.expect("the handler is registered once the node has the registry");
-    let (cluster, regions) = (&options.config.cluster, &options.config.regions);
+    let cluster = &options.config.cluster;
+    let regions = &options.config.regions;
     let is_secure = registry.access.authority.is_some();
     let other_region = regions.iter().find(|section| {
         let region = registry.region(section.name.as_str());

@@ -36,7 +36,8 @@ const SEED_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// This node's entry in the region's placement.
 pub fn own_member(settings: &NodeConfig, me: &LocalNode, store: StoreId) -> RegisteredNode {
-    let (listen, advertise) = (&settings.listen, settings.advertise.clone());
+    let listen = &settings.listen;
+    let advertise = settings.advertise.clone();
     let advertised_or_listen = |advertised: Option<String>, listen: std::net::SocketAddr| {
         advertised.unwrap_or_else(|| listen.to_string())
     };
@@ -159,7 +160,8 @@ pub async fn update_mesh_addresses(regional: MetadataGroup<Placement>, mesh: Arc
 /// Tells the mesh which nodes vote.
 pub async fn update_mesh_voters(node: Arc<Node>) {
     loop {
-        let (regional, global) = (node.regional.voters(), node.global.group().voters());
+        let regional = node.regional.voters();
+        let global = node.global.group().voters();
         // The mesh treats all nodes as voters if it knows none.
         let are_known = !regional.is_empty() && !global.is_empty();
         let voters = regional.into_keys().chain(global.into_keys());
@@ -170,7 +172,8 @@ pub async fn update_mesh_voters(node: Arc<Node>) {
 
 /// Calls the seeds while this node knows no peer of a metadata group.
 pub async fn run_group_discovery(node: Arc<Node>) {
-    let (global, regional) = (node.global.group(), &node.regional);
+    let global = node.global.group();
+    let regional = &node.regional;
     loop {
         sleep(SEED_RETRY_INTERVAL).await;
         if global.is_reachable() && regional.is_reachable() {

@@ -28,7 +28,8 @@ impl RemovalEnforcer {
     /// Runs for as long as the node does.
     pub async fn run(self) {
         loop {
-            let (registry, placement) = (self.global.latest(), self.regional.latest());
+            let registry = self.global.latest();
+            let placement = self.regional.latest();
             let in_registry = &registry.access.removed_nodes;
             let only_in_region = placement.removed_nodes.difference(in_registry);
             let only_in_region = only_in_region.filter(|node| {

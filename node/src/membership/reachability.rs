@@ -129,7 +129,8 @@ mod tests {
 
     #[test]
     fn node_is_unreachable_while_calls_to_its_current_process_keep_failing() {
-        let (mut placement, mut map) = (region(&[1, 2]), ReachabilityMap::default());
+        let mut placement = region(&[1, 2]);
+        let mut map = ReachabilityMap::default();
         let mut count_after = |outcome, second: u64| {
             map.record(&member(2), outcome, second * 1_000_000);
             map.unreachable_nodes(&placement).len()

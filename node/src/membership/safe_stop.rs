@@ -73,7 +73,8 @@ impl Handler<AskIntention> for SafeStop {
 
 impl SafeStop {
     pub fn new(node: &Node) -> Self {
-        let (shards, progress) = (node.shard_events.clone(), node.snapshot_progress.clone());
+        let shards = node.shard_events.clone();
+        let progress = node.snapshot_progress.clone();
         Self {
             region: node.region.id(),
             global: node.global.group().clone(),
@@ -108,7 +109,8 @@ impl SafeStop {
 
     async fn find_obstacle(&self) -> Option<&'static str> {
         use RegionState::{Evacuated, Lost, Removed};
-        let (me, placement) = (self.mesh.local_node().node, self.regional.latest());
+        let me = self.mesh.local_node().node;
+        let placement = self.regional.latest();
         let state = self.global.latest().regions.get(&self.region)?.state;
         if placement.nodes.get(&me)?.is_stateless() || matches!(state, Evacuated | Lost | Removed) {
             return None;

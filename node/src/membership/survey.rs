@@ -91,7 +91,8 @@ impl Survey {
         &self,
         check: impl Fn(NodeProgress) -> Option<&'static str>,
     ) -> Laggards {
-        let (registry, mut laggards) = (self.global.latest(), Laggards::default());
+        let registry = self.global.latest();
+        let mut laggards = Laggards::default();
         let regions = registry.regions.values();
         for region in regions.filter(|it| it.group.is_some() && !it.state.is_lost_or_removed()) {
             let name = &region.settings.name;

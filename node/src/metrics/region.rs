@@ -81,7 +81,8 @@ impl Collector for RegionMetrics {
 
 impl RegionMetrics {
     fn encode_projects(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let (catalog, placement) = (self.0.node.global.catalog(), self.0.node.region.placement());
+        let catalog = self.0.node.global.catalog();
+        let placement = self.0.node.region.placement();
         let me = self.0.node.region.node_id();
         let by_replica = [("primary", true), ("other", false)].map(|(replica, is_primary)| {
             let shards = placement
@@ -146,7 +147,8 @@ impl RegionMetrics {
         let help = "Round trip time from this node to another region, while that region answers";
         let name = "atoll_region_round_trip_seconds";
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-        let (catalog, others) = (self.0.node.global.catalog(), &self.0.node.other_regions);
+        let catalog = self.0.node.global.catalog();
+        let others = &self.0.node.other_regions;
         let regions = || catalog.registry().regions.values();
         for region in regions() {
             if let Some(round_trip) = others.round_trip(region.id) {

@@ -202,7 +202,8 @@ mod tests {
 
     #[test]
     fn unknown_staleness_is_nan_and_link_states_without_shards_are_zero() {
-        let (own_region, other_region) = (RegionId(1), RegionId(2));
+        let own_region = RegionId(1);
+        let other_region = RegionId(2);
         let backlog = |bytes| OutboxBacklog { entries: Some(1), bytes };
         let text = encode_to_text(NodeLagReport {
             readable: [ShardId(0)].into(),

@@ -94,7 +94,8 @@ pub(super) async fn bind(
     }
     let share =
         |listener| SharedListener::new(listener).map_err(io("read the address of a listener"));
-    let (grpc, http) = (share(grpc)?, share(http)?);
+    let grpc = share(grpc)?;
+    let http = share(http)?;
     let gossip = components.datagrams.open(listen.gossip, &GossipAuthentication::Disabled).await;
     Ok(BoundListeners {
         grpc,

@@ -121,8 +121,8 @@ pub(super) fn start(
     start_sources(node, &gateway, &admin, workers);
 
     let ClientListeners { grpc, http, max_connections, .. } = listeners;
-    let (services, admission) =
-        (gateway::grpc::services(&gateway), Arc::clone(gateway.admission()));
+    let services = gateway::grpc::services(&gateway);
+    let admission = Arc::clone(gateway.admission());
     workers.spawn_server(
         "grpc-server",
         grpc.serve_grpc(services, guard, admission, max_connections, workers.wait_for_stop()),
@@ -288,8 +288,8 @@ fn start_lookups(node: &Node, hedges: HedgeMetrics) -> Arc<ReplicaFetcher> {
             memory_bytes: node.memory.remote_read_cache,
             disk_bytes: node.settings.remote_read_cache.disk.0,
         };
-        let (folder, erase_within) =
-            (node.settings.node.data_dir.join("cache"), node.store.settings().erase_within);
+        let folder = node.settings.node.data_dir.join("cache");
+        let erase_within = node.store.settings().erase_within;
         RemoteRowCache::new(capacity, folder, erase_within, node.clock(), node.cluster)
     });
     let replicas = Arc::new(replicas.with_remote_row_cache(cache));

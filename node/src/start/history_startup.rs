@@ -9,7 +9,8 @@ use std::sync::Arc;
 /// Returns `None` if the region has no place for a history. A store that cannot be used does not stop
 /// the node: the workers of the history report it.
 pub(super) fn create(node: &Node) -> Option<History> {
-    let (catalog, components) = (node.global.catalog(), &node.components);
+    let catalog = node.global.catalog();
+    let components = &node.components;
     let region = catalog.registry().regions.get(&node.region.id());
     let store = match region.and_then(|region| region.settings.objects.as_ref()) {
         Some(objects) => {

@@ -70,7 +70,8 @@ pub(super) fn start(
     workers: &Workers,
 ) -> Result<Survey, StartError> {
     let Node { settings, peers, regional, region_directory, .. } = &**node;
-    let (me, global) = (node.me(), node.global.group());
+    let me = node.me();
+    let global = node.global.group();
     peers.register(MetadataStateHandler { global: global.clone(), regional: regional.clone() });
     peers.register(JoinHandler {
         me: me.clone(),
@@ -128,7 +129,8 @@ fn start_certificates(
     workers: &Workers,
 ) -> Result<Survey, StartError> {
     let Node { settings, peers, regional, region_directory, .. } = node;
-    let (me, global) = (node.me(), node.global.group());
+    let me = node.me();
+    let global = node.global.group();
     let survey = Survey {
         global: global.clone(),
         region_directory: region_directory.clone(),

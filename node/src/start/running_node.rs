@@ -75,7 +75,8 @@ impl RunningNode {
 
     /// Waits until the node has to stop, and returns the reason.
     pub async fn wait_for_failure(&mut self) -> NodeFailure {
-        let (removed_nodes, node) = (self.removed_nodes.clone(), self.member.node);
+        let removed_nodes = self.removed_nodes.clone();
+        let node = self.member.node;
         tokio::select! {
             biased;
             () = removed_nodes.wait_for(node) => NodeFailure::Removed(NodeRemovedError(node)),
@@ -100,7 +101,8 @@ impl RunningNode {
         // `wait_for_failure` wakes up with each change of its group. In a task, that does not wake
         // the main thread.
         let mut group_failures = JoinSet::new();
-        let (global, regional) = (self.groups.global.clone(), self.groups.regional.clone());
+        let global = self.groups.global.clone();
+        let regional = self.groups.regional.clone();
         group_failures
             .spawn(async move { format!("the global group: {}", global.wait_for_failure().await) });
         group_failures.spawn(async move {

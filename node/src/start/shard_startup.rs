@@ -51,7 +51,9 @@ pub(super) async fn start(
     workers: &Workers,
 ) -> Result<watch::Receiver<Option<Option<String>>>, StartError> {
     let Node { settings, components, mesh, peers, store, shard_events, .. } = &**node;
-    let (me, region, blocking) = (node.me(), node.region.id(), components.blocking);
+    let me = node.me();
+    let region = node.region.id();
+    let blocking = components.blocking;
     peers.register(WriteHandler::new(
         node.writer.clone(),
         node.global.catalogs(),

@@ -22,7 +22,9 @@ const SAME_PARTITION: u8 = 1;
 const OTHER_PARTITION: u8 = 2;
 
 pub fn encode_events<'a, 'b: 'a>(events: impl IntoIterator<Item = &'a Event<'b>>) -> Vec<u8> {
-    let (mut out, mut micros, mut last) = (Vec::with_capacity(64), 0, TopicOffset::FIRST);
+    let mut out = Vec::with_capacity(64);
+    let mut micros = 0;
+    let mut last = TopicOffset::FIRST;
     for event in events {
         put_difference(event.time.micros(), micros, &mut out);
         micros = event.time.micros();
@@ -54,15 +56,17 @@ pub fn decode_events<'a>(
     schema: &AggregateSchema,
 ) -> Result<Vec<Event<'a>>, DecodeError> {
     let mut reader = ByteReader::new(bytes, "events");
-    let (mut events, mut micros, mut last) = (Vec::new(), 0, TopicOffset::FIRST);
+    let mut events = Vec::new();
+    let mut micros = 0;
+    let mut last = TopicOffset::FIRST;
     while !reader.rest().is_empty() {
         micros = reader.difference(micros)?;
         let origin = reader.u8()?;
         match origin {
             WITHOUT_OFFSET | SAME_PARTITION => {}
             OTHER_PARTITION => {
-                (last.topic, last.partition) =
-                    (reader.u32()?, SourcePartition(reader.varint_as()?));
+                last.topic = reader.u32()?;
+                last.partition = SourcePartition(reader.varint_as()?);
             }
             _ => return Err(reader.malformed("the origin of an event is unknown")),
         }

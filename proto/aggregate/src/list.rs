@@ -120,7 +120,8 @@ impl List {
         reader: &mut ByteReader<'_>,
         entries: &mut Vec<ListEntry>,
     ) -> Result<(), DecodeError> {
-        let (count, mut micros) = (reader.varint_as::<usize>()?, 0);
+        let count = reader.varint_as::<usize>()?;
+        let mut micros = 0;
         entries.reserve(count.min(LIST_LENGTH));
         for _ in 0..count {
             micros = reader.difference(micros)?;

@@ -77,7 +77,8 @@ mod tests {
     proptest! {
         #[test]
         fn number_survives_in_its_width_whatever_follows(number in any::<i128>(), shift in 0..128_u32, following in 0..9_usize) {
-            let (number, width) = (number >> shift, signed_width(number >> shift));
+            let width = signed_width(number >> shift);
+            let number = number >> shift;
             let bytes = [&number.to_le_bytes()[..width], &vec![0xa5; following]].concat();
             prop_assert_eq!(read_signed(&bytes, width), number);
         }

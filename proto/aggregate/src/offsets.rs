@@ -54,8 +54,8 @@ impl Offsets {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let (mut reader, mut last) =
-            (ByteReader::new(bytes, "offsets of events"), TopicOffset::FIRST);
+        let mut reader = ByteReader::new(bytes, "offsets of events");
+        let mut last = TopicOffset::FIRST;
         let mut offsets = Vec::with_capacity(bytes.len() / 2);
         while !reader.rest().is_empty() {
             let head: u16 = reader.varint_as()?;

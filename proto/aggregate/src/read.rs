@@ -44,7 +44,8 @@ impl AggregateQuery {
         let mut needed = Vec::from_iter(formulas.iter().flat_map(Formula::window_totals));
         needed.sort_unstable_by_key(|index| (schema.window_totals[*index].window, *index));
         needed.dedup();
-        let (mut windows, mut reads) = (Vec::<(Window, Range<usize>)>::new(), Vec::new());
+        let mut windows = Vec::<(Window, Range<usize>)>::new();
+        let mut reads = Vec::new();
         let mut read_indexes = vec![usize::MAX; schema.window_totals.len()];
         for (position, index) in needed.into_iter().enumerate() {
             let read = schema.window_totals[index];
@@ -73,7 +74,8 @@ impl AggregateQuery {
         overlay: Option<&RecordView<'_>>,
         now: EventTime,
     ) -> Result<Vec<Option<Vec<u8>>>, ReadError> {
-        let (mut reader, mut values) = (AggregateReader::new(self, 1, now), Vec::new());
+        let mut reader = AggregateReader::new(self, 1, now);
+        let mut values = Vec::new();
         for (layer, record) in [(Layer::Base, base), (Layer::Overlay, overlay)] {
             record.map_or(Ok(()), |record| reader.add_record(0, layer, record))?;
         }
@@ -190,8 +192,8 @@ impl<'a> AggregateReader<'a> {
         for partial in partials {
             tiles.extend(self.starts.iter().map(|start| partial.tiles.find(*start)));
         }
-        let (totals, mut tiles) =
-            (&mut self.totals[key * reads.len()..][..reads.len()], tiles.iter());
+        let totals = &mut self.totals[key * reads.len()..][..reads.len()];
+        let mut tiles = tiles.iter();
         for partial in partials {
             partial.tiles.locate(&mut self.places);
             for ((_, range), tile) in
@@ -211,11 +213,14 @@ impl<'a> AggregateReader<'a> {
     }
 
     fn add_overlay(&mut self, key: usize, record: &[u8]) -> Result<(), ReadError> {
-        let (schema, mut views) = (&*self.query.schema, PartialViews::new());
+        let schema = &*self.query.schema;
+        let mut views = PartialViews::new();
         for partial in RecordView::parse(record)?.partials()? {
-            let (view, state) = (PartialView::parse(partial.bytes)?, &self.keys[key]);
+            let view = PartialView::parse(partial.bytes)?;
+            let state = &self.keys[key];
             let base = state.bases.iter().find(|(writer, _)| *writer == partial.writer);
-            let (base, own_base) = (base.map(|(_, id)| *id), view.header.base);
+            let base = base.map(|(_, id)| *id);
+            let own_base = view.header.base;
             if base == Some(own_base) {
                 views.push(view);
                 continue;

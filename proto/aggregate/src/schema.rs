@@ -300,7 +300,8 @@ impl AggregateSchema {
         operand: Operand,
     ) -> Result<Formula, AggregateError> {
         let n = aggregate.n.filter(|n| (1..=LIST_LENGTH).contains(n));
-        let (n, ty) = (n.ok_or(AggregateError::InvalidLength)?, self.type_of(operand));
+        let n = n.ok_or(AggregateError::InvalidLength)?;
+        let ty = self.type_of(operand);
         let new = List {
             filter: aggregate.filter.clone(),
             window: aggregate.window,
@@ -430,7 +431,8 @@ impl AggregateSchema {
     pub fn max_partial_bytes(&self, max_future: Duration) -> usize {
         const HEADER_BYTES: usize = 40;
         const START_BYTES: usize = 4;
-        let (mut tile_count, mut covered) = (0, Duration::ZERO);
+        let mut tile_count = 0;
+        let mut covered = Duration::ZERO;
         for window in self.windows.keys() {
             let reach = window.length() + max_future + CLOCK_MARGIN;
             tile_count += (reach - covered).div_duration_f64(window.hop()) as usize + 2;

@@ -179,7 +179,8 @@ impl SeparateTiles {
     }
 
     pub(crate) fn accumulate(&self, schema: &AggregateSchema) -> Tiles {
-        let (mut tiles, count) = (Tiles::default(), schema.totals.len());
+        let mut tiles = Tiles::default();
+        let count = schema.totals.len();
         let mut running: SmallVec<[i128; 16]> = smallvec![0; count];
         for (tile, start) in self.starts.iter().enumerate() {
             let own = schema.totals.iter().zip(&self.totals[tile * count..]);
@@ -226,7 +227,8 @@ impl Tiles {
         };
         let mut combined: SmallVec<[i128; 16]> = smallvec![0; totals.len()];
         // How many tiles of each side start at or after the present one.
-        let (mut own, mut others) = (0, 0);
+        let mut own = 0;
+        let mut others = 0;
         while let Some(start) = self.starts.get(own).max(other.starts.get(others)) {
             let Some(rounded) = grid.round(*start) else { break };
             own += usize::from(self.starts.get(own) == Some(start));
@@ -309,8 +311,10 @@ impl<'a> TilesView<'a> {
         if count == 0 {
             return Ok(view);
         }
-        (view.newest, view.unit) = (reader.varint_as()?, reader.varint_as()?);
-        let (total_count, age_width) = (reader.varint_as::<u16>()?, reader.u8()?);
+        view.newest = reader.varint_as()?;
+        view.unit = reader.varint_as()?;
+        let total_count = reader.varint_as::<u16>()?;
+        let age_width = reader.u8()?;
         view.widths = reader.take(total_count.into())?;
         match age_width {
             2 => view.short_ages = reader.take(2 * count)?.as_chunks().0,

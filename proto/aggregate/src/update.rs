@@ -90,7 +90,8 @@ pub fn add_events(
         let skipped = EventCounts { deleted: events.len() as u32, ..EventCounts::default() };
         return Ok(Update { change: None, added: Vec::new(), skipped });
     }
-    let (base, overlay) = (find_partial(rows.base, context)?, find_partial(rows.overlay, context)?);
+    let base = find_partial(rows.base, context)?;
+    let overlay = find_partial(rows.overlay, context)?;
     let newest_id = base.iter().chain(&overlay).map(|it| it.view.header.base).max();
     let base = base.filter(|base| base.deleted_through >= deletion);
     let base_id = base.as_ref().map(|base| base.view.header.base);
@@ -98,7 +99,8 @@ pub fn add_events(
     let deleted_through =
         base.as_ref().map_or(deletion.max(context.expiry_watermark), |base| base.deleted_through);
 
-    let (schema, time) = (context.schema, context.now.minus(CLOCK_MARGIN));
+    let schema = context.schema;
+    let time = context.now.minus(CLOCK_MARGIN);
     let stored_offsets = overlay.iter().chain(&base).map(|stored| stored.view.offsets());
     let stored_offsets = stored_offsets.collect::<Result<Vec<_>, _>>()?;
     // A replay could bring back events whose deletion is forgotten. An event load is meant to bring old events.
@@ -110,7 +112,8 @@ pub fn add_events(
         return Ok(Update { change: None, added: Vec::new(), skipped });
     }
     let to_update = |layer, bytes: Vec<u8>| {
-        let (writer, version) = (context.writer, context.version);
+        let writer = context.writer;
+        let version = context.version;
         let row = Row::from_partial(PartialAggregate {
             writer,
             version,
@@ -157,10 +160,12 @@ fn collect_events(
     hidden_through: EventTime,
     context: &UpdateContext<'_>,
 ) -> (Partial, Vec<usize>, EventCounts) {
-    let (schema, time) = (context.schema, context.now.minus(CLOCK_MARGIN));
-    let (mut offsets, mut skipped) = (Offsets::default(), EventCounts::default());
-    let (earliest, mut indexes) =
-        (schema.longest_window().start(time), Vec::with_capacity(events.len()));
+    let schema = context.schema;
+    let time = context.now.minus(CLOCK_MARGIN);
+    let mut offsets = Offsets::default();
+    let mut skipped = EventCounts::default();
+    let earliest = schema.longest_window().start(time);
+    let mut indexes = Vec::with_capacity(events.len());
     let is_load = context.writer == EventWriter::Load;
     for (index, event) in events.iter().enumerate() {
         let is_repeated = |TopicOffset { topic, partition, offset }| {

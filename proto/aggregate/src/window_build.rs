@@ -69,7 +69,8 @@ impl<'a> WindowBuild<'a> {
 
     /// The bytes of the key's partial aggregate; `None` if it would add nothing to any feature.
     pub fn finish(&self, key: BuiltKey) -> Option<Vec<u8>> {
-        let (tiles, mut lists) = (key.tiles.accumulate(self.schema), key.lists);
+        let tiles = key.tiles.accumulate(self.schema);
+        let mut lists = key.lists;
         for (list, entries) in self.schema.lists.iter().zip(&mut lists) {
             list.keep_newest(entries, self.now.minus(CLOCK_MARGIN));
         }

@@ -95,7 +95,8 @@ fn advise(error: &ConversionError) -> Option<String> {
     if let ConversionError::MissingUnit(count) = error
         && let Some((unit, time)) = TimeUnit::guess(*count)
     {
-        let (time, unit) = (value_text::format_micros(time.micros().cast_signed()), unit.as_str());
+        let time = value_text::format_micros(time.micros().cast_signed());
+        let unit = unit.as_str();
         return Some(format!(
             "write the timestamp in RFC 3339, which is {time:?} if the number means {unit}"
         ));

@@ -81,7 +81,8 @@ fn entry_format_matches_the_golden_file() {
 
 #[test]
 fn records_of_another_entry_are_detected() {
-    let (mut bytes, good) = (entry().to_vec(), entry());
+    let mut bytes = entry().to_vec();
+    let good = entry();
     let offset = EntryView::parse(&good).unwrap().records().next().unwrap().0;
     let other = record(b"two");
     bytes[offset..offset + other.len()].copy_from_slice(&other);

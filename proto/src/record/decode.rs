@@ -152,7 +152,8 @@ impl<'a> RecordCells<'a> {
 
 fn decode_regional_value(bytes: &[u8], width: usize) -> Result<RegionalValue, DecodeError> {
     let mut reader = ByteReader::new(bytes, "regional value");
-    let (region, origin) = (RegionId(reader.u16()?), RegionId(reader.u16()?));
+    let region = RegionId(reader.u16()?);
+    let origin = RegionId(reader.u16()?);
     let state = reader.u32()?;
     let event_time = EventTime::saturating(reader.u64()?);
     let write_time = Hlc(reader.u64()?);

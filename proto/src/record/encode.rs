@@ -137,7 +137,8 @@ pub fn encode_cells(
     bytes.extend_from_slice(key);
     bytes.resize(variable_start, 0);
     for (feature, value) in cells.iter() {
-        let (index, offset) = (usize::from(feature.0), fixed_start + schema.offset(feature));
+        let index = usize::from(feature.0);
+        let offset = fixed_start + schema.offset(feature);
         if !has_all_values {
             bytes[states_start + index / 4] |= (1 + u8::from(value.is_none())) << (2 * (index % 4));
         }
@@ -261,7 +262,8 @@ struct RecordLayout {
 
 impl RecordLayout {
     fn new(version: CellVersion, kind: RecordKind, column_count: usize) -> Self {
-        let (extra_versions, inner_offsets) = (SmallVec::new(), SmallVec::new());
+        let extra_versions = SmallVec::new();
+        let inner_offsets = SmallVec::new();
         Self {
             version,
             kind,

@@ -19,7 +19,8 @@ use crate::{
 
 /// Appends the packed form of `record` to `out`.
 pub fn pack(record: &RecordView<'_>, out: &mut Vec<u8>) {
-    let (bytes, version) = (record.bytes(), record.version());
+    let bytes = record.bytes();
+    let version = record.version();
     let padded_body = &bytes[HEADER_BYTES..];
     let padding = padded_body.iter().rev().take(15).take_while(|byte| **byte == 0).count();
     let body = &padded_body[..padded_body.len() - padding];
@@ -46,15 +47,20 @@ pub fn pack(record: &RecordView<'_>, out: &mut Vec<u8>) {
 /// Reads a packed record, and appends the record to `out`. The caller parses and verifies it. After an error, `out`
 /// may end with a part of it.
 pub fn unpack(reader: &mut ByteReader<'_>, out: &mut Vec<u8>) -> Result<(), DecodeError> {
-    let (crc, write_time) = (reader.u32()?, Hlc(reader.u64()?));
-    let (flags_and_kind, body_field) = (reader.varint_as::<u16>()?, reader.varint_as::<u32>()?);
-    let (row_set, schema_version) = (reader.varint_as::<u32>()?, reader.varint_as::<u16>()?);
+    let crc = reader.u32()?;
+    let write_time = Hlc(reader.u64()?);
+    let flags_and_kind = reader.varint_as::<u16>()?;
+    let body_field = reader.varint_as::<u32>()?;
+    let row_set = reader.varint_as::<u32>()?;
+    let schema_version = reader.varint_as::<u16>()?;
     let event_micros = reader.difference(write_time.event_time().micros())?;
-    let (position, origin) = (reader.varint()?, reader.varint_as::<u16>()?);
+    let position = reader.varint()?;
+    let origin = reader.varint_as::<u16>()?;
     let [key_length, extra_versions, columns] =
         [reader.varint_as::<u16>()?, reader.varint_as()?, reader.varint_as()?];
 
-    let (body_length, omits_zeros) = (body_field as usize >> 1, body_field & 1 == 1);
+    let body_length = body_field as usize >> 1;
+    let omits_zeros = body_field & 1 == 1;
     let length = align16(HEADER_BYTES + body_length);
     let out_of_range = reader.malformed("a field of its header is out of range");
     let flags = u8::try_from(flags_and_kind >> 3).map_err(|_| out_of_range)?;

@@ -60,7 +60,8 @@ fn check_round_trip(row: &Row) {
     );
     assert_eq!(Some(view.version()), row.version());
     assert_eq!(view.deletion(), row.deletion);
-    let (mut packed, mut unpacked) = (Vec::new(), Vec::new());
+    let mut packed = Vec::new();
+    let mut unpacked = Vec::new();
     pack(&view, &mut packed);
     let mut reader = ByteReader::new(&packed, "record");
     unpack(&mut reader, &mut unpacked).unwrap();
@@ -69,7 +70,8 @@ fn check_round_trip(row: &Row) {
 
 /// A row with every kind of cell, two versions and a deletion.
 fn row_with_all_cell_kinds() -> Row {
-    let (new, old) = (version(200, 20, 1), version(150, 30, 2));
+    let new = version(200, 20, 1);
+    let old = version(150, 30, 2);
     let mut row =
         Row { deletion_mark: None, deletion: Some(version(100, 10, 1)), cells: Vec::new() };
     row.set(FeatureId(0), latest(new, value(&7_i64.to_le_bytes())));
@@ -136,11 +138,13 @@ fn partial_aggregates_survive_a_round_trip_and_only_a_new_one_gets_the_write_tim
 
 #[test]
 fn packed_form_matches_the_golden_file_and_no_flipped_bit_yields_another_record() {
-    let (record, mut packed) = (include_bytes!("../../tests/golden/record-v1.bin"), Vec::new());
+    let record = include_bytes!("../../tests/golden/record-v1.bin");
+    let mut packed = Vec::new();
     pack(&RecordView::parse(record).unwrap(), &mut packed);
     assert_eq!(packed, include_bytes!("../../tests/golden/packed-record-v1.bin"));
     for bit in 0..packed.len() * 8 {
-        let (mut flipped, mut unpacked) = (packed.clone(), Vec::new());
+        let mut flipped = packed.clone();
+        let mut unpacked = Vec::new();
         flipped[bit / 8] ^= 1 << (bit % 8);
         let verified = unpack(&mut ByteReader::new(&flipped, "record"), &mut unpacked)
             .and_then(|()| RecordView::parse(&unpacked)?.verify());

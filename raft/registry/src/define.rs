@@ -61,7 +61,8 @@ impl Registry {
             .iter()
             .take(QUOTED_REVISIONS)
             .map(|entry| {
-                let (revision, author) = (entry.revision, &entry.author);
+                let revision = entry.revision;
+                let author = &entry.author;
                 format!("revision {revision} by {author}: {}", quote(&entry.changes))
             })
             .collect();

@@ -226,7 +226,8 @@ impl Registry {
             .generations
             .get(&id)
             .map_or(Generations::new(id.first_generation()), |it| Generations::clone(it));
-        let (mut generations, revision) = (before.clone(), Revision(self.revision.0 + 1));
+        let mut generations = before.clone();
+        let revision = Revision(self.revision.0 + 1);
         let label = view.label();
         let action = match change {
             GenerationChange::Begin { lease_millis } => {

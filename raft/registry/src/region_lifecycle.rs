@@ -109,7 +109,8 @@ impl Registry {
         if expected_state != new_state {
             region.enter_state(new_state, revision);
         }
-        let (from, to) = (expected_state.name(), new_state.name());
+        let from = expected_state.name();
+        let to = new_state.name();
         let transition = if target_state == new_state {
             format!("region {name}: {from} → {to}")
         } else {
@@ -165,7 +166,8 @@ impl Registry {
 
 impl Region {
     fn enter_state(&mut self, state: RegionState, revision: Revision) {
-        (self.state, self.state_revision) = (state, revision);
+        self.state = state;
+        self.state_revision = revision;
         if state == RegionState::Active {
             self.operation = None;
         }

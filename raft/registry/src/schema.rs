@@ -96,7 +96,8 @@ pub(super) fn version(_: &mut SchemaGenerator) -> Schema {
 
 /// A text of this pattern, alone or with a role.
 fn reference(pattern: &str, generator: &mut SchemaGenerator) -> Schema {
-    let (text, name) = (json_schema!({ "type": "string", "pattern": pattern }), name(generator));
+    let text = json_schema!({ "type": "string", "pattern": pattern });
+    let name = name(generator);
     let keys =
         json_schema!({ "type": "object", "propertyNames": name, "additionalProperties": name });
     json_schema!({ "anyOf": [text, {

@@ -458,7 +458,8 @@ impl DefinitionValidator {
 /// Whether one of the service's references can select a column.
 fn can_select(service: &ServiceDefinition, column: &FeatureReference) -> bool {
     service.features.iter().any(|reference| {
-        let (view, column_view) = (&reference.view, &column.view);
+        let view = &reference.view;
+        let column_view = &column.view;
         (&view.name, &reference.role) == (&column_view.name, &column.role)
             && (view.version.is_none() || view.version == column_view.version)
             && (reference.feature.is_none() || reference.feature == column.feature)

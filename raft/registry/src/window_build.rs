@@ -30,14 +30,15 @@ impl Registry {
         progress: BuildProgress,
     ) -> Vec<String> {
         let mut record = || {
-            let (mut view, region) =
-                (View::clone(self.views.get(&id)?), &self.regions.get(&origin)?.settings.name);
+            let mut view = View::clone(self.views.get(&id)?);
+            let region = &self.regions.get(&origin)?.settings.name;
             let window_builds = view.aggregation.as_mut()?.window_builds.get_mut(&version)?;
             let present = window_builds.insert(region.clone(), progress);
             if present.is_some_and(|it| it.before_millis >= progress.before_millis) {
                 return None;
             }
-            let (project, label) = (&self.projects[&view.project], view.label());
+            let project = &self.projects[&view.project];
+            let label = view.label();
             self.views.insert(id, Arc::new(view));
             Some(format!(
                 "fill the new features of view {project}/{label} with the events of region {region}"

@@ -44,7 +44,8 @@ impl RaftGroupClient {
         timeout: Duration,
     ) -> Result<AppliedCommand<S::Outcome>, ProposeError> {
         let payload = EncodedCommand(command.encode());
-        let (bytes, limit) = (payload.0.len(), self.limit_bytes);
+        let bytes = payload.0.len();
+        let limit = self.limit_bytes;
         if bytes > limit {
             return Err(ProposeError::TooLarge { bytes, limit });
         }

@@ -125,7 +125,8 @@ impl<S: StateMachine> RaftGroup<S> {
         let config =
             Arc::new(config.validate().map_err(|error| raft_error("check the settings")(&error))?);
         let connector = RaftPeerConnector { network, group: id };
-        let (committed, closer) = (machine.watch(), machine.closer());
+        let committed = machine.watch();
+        let closer = machine.closer();
         let log_stop = log.stop_handle();
         let voter_count = log.voter_count().unwrap_or_else(|| machine.voter_count());
         let needs_confirmation = voter_count == 1 && settings.is_only_voter_confirmed_by_node;
@@ -134,7 +135,8 @@ impl<S: StateMachine> RaftGroup<S> {
         }
         let raft = Raft::new(node.0, config, connector.clone(), log.clone(), machine).await;
         let raft = raft.map_err(|error| raft_error("start the group")(&error))?;
-        let (peers, timing) = (connector.clone(), settings.timing);
+        let peers = connector.clone();
+        let timing = settings.timing;
         let elections = Arc::new(Elections::new(raft.clone(), log, peers, node, timing));
         elections.validation.lock().only_voter =
             needs_confirmation.then_some(OnlyVoterState::Unconfirmed);
@@ -221,7 +223,8 @@ impl<S: StateMachine> RaftGroup<S> {
         timeout: Duration,
     ) -> Result<AppliedCommand<S::Outcome>, ProposeError> {
         let payload = EncodedCommand(command.encode());
-        let (bytes, limit) = (payload.0.len(), self.settings.max_command_bytes());
+        let bytes = payload.0.len();
+        let limit = self.settings.max_command_bytes();
         if bytes > limit {
             return Err(ProposeError::TooLarge { bytes, limit });
         }
@@ -454,7 +457,8 @@ impl<S: StateMachine> RaftGroup<S> {
         timeout: Duration,
         is_reached: impl Fn(&RaftGroupStatus) -> bool,
     ) -> Option<RaftGroupStatus> {
-        let (mut metrics, mut leader) = (self.raft.metrics(), self.elections.watch_leader());
+        let mut metrics = self.raft.metrics();
+        let mut leader = self.elections.watch_leader();
         let deadline = Instant::now() + timeout;
         loop {
             let status = self.status();

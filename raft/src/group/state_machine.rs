@@ -343,11 +343,14 @@ impl StateFiles {
         received_entries: Option<StateEntryMap>,
     ) -> Result<(), StorageError> {
         let signature = meta.signature();
-        let (meta, body) = (Arc::new(meta), Arc::new(body));
+        let meta = Arc::new(meta);
+        let body = Arc::new(body);
         let mut is_delayed = false;
         // A snapshot only saves space, so the group can wait until there is some on the disk.
         loop {
-            let (storage, meta, body) = (Arc::clone(self), Arc::clone(&meta), Arc::clone(&body));
+            let storage = Arc::clone(self);
+            let meta = Arc::clone(&meta);
+            let body = Arc::clone(&body);
             let write = move || storage.files.write(&meta, &body);
             match self.blocking.run(write).await {
                 Ok(()) => break,

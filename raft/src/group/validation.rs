@@ -99,7 +99,8 @@ impl VoterValidation {
 
     /// Ends the validation if enough voters have responded. Returns whether it has ended.
     pub(super) fn try_finish(&mut self, now: Duration) -> bool {
-        let (voters, silent) = (self.voters().count(), self.silent_voters().len());
+        let voters = self.voters().count();
+        let silent = self.silent_voters().len();
         if !self.peers().is_empty() {
             self.only_voter = None;
         }

@@ -113,7 +113,8 @@ impl Placement {
             }
             PlacementCommand::Drain { node, draining, fewer_copies } => {
                 let member = Arc::make_mut(self.find_node_mut(node)?);
-                (member.draining, member.fewer_copies) = (draining, draining && fewer_copies);
+                member.draining = draining;
+                member.fewer_copies = draining && fewer_copies;
                 Ok(())
             }
             PlacementCommand::Remove { node } => {
@@ -180,7 +181,8 @@ impl Placement {
             return Err(PlacementError::StoreRetired(store));
         }
         if let Some(present) = self.nodes.get(&member.node) {
-            (member.draining, member.fewer_copies) = (present.draining, present.fewer_copies);
+            member.draining = present.draining;
+            member.fewer_copies = present.fewer_copies;
             // The node had another store before, whose acknowledged writes are lost. If that store
             // appears again, it must not count as a replica.
             self.retired_stores.extend(present.store.filter(|store| member.store != Some(*store)));
@@ -353,8 +355,9 @@ impl Placement {
         }
         config.in_sync.retain(|member| !removed.contains(member));
         check_minimum(&config.in_sync, policy)?;
-        (config.primary, config.process_run, config.epoch) =
-            (new_primary, process_run, next_epoch(config.epoch));
+        config.primary = new_primary;
+        config.process_run = process_run;
+        config.epoch = next_epoch(config.epoch);
         Ok(())
     }
 
@@ -366,7 +369,8 @@ impl Placement {
         // if replicas are identified by their process run.
         self.check_is_current(config.primary)?;
         self.check_process_run(config.primary, process_run)?;
-        (config.process_run, config.epoch) = (process_run, next_epoch(config.epoch));
+        config.process_run = process_run;
+        config.epoch = next_epoch(config.epoch);
         Ok(())
     }
 
@@ -388,7 +392,8 @@ impl Placement {
             .filter(|member| member.store != survivor.store && !policy.identified_by_process_run);
         self.retired_stores.extend(lost.map(|member| member.store));
         begin_incarnation(config);
-        (config.primary, config.process_run) = (survivor, process_run);
+        config.primary = survivor;
+        config.process_run = process_run;
         config.in_sync = BTreeSet::from([survivor]);
         Ok(())
     }
@@ -406,7 +411,8 @@ impl Placement {
             let Some(&primary) = primary.or(config.in_sync.first()).filter(|_| is_affected) else {
                 continue;
             };
-            (config.primary, config.process_run) = (primary, self.nodes[&primary.node].process_run);
+            config.primary = primary;
+            config.process_run = self.nodes[&primary.node].process_run;
             begin_incarnation(&mut config);
             self.shards.insert(shard, Arc::new(config));
         }
@@ -444,7 +450,8 @@ fn begin_incarnation(config: &mut ShardConfig) {
 }
 
 fn check_minimum(in_sync: &BTreeSet<ReplicaId>, policy: PlacementPolicy) -> ApplyResult {
-    let (remaining, min_in_sync) = (in_sync.len(), policy.min_in_sync);
+    let remaining = in_sync.len();
+    let min_in_sync = policy.min_in_sync;
     if remaining < usize::from(min_in_sync) {
         return Err(PlacementError::TooFewInSync { remaining, min_in_sync });
     }

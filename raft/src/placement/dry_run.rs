@@ -89,7 +89,8 @@ impl DryRunController<'_> {
     fn run(&mut self) {
         self.step(ControllerEvent::LeadershipChanged(Leadership::Leader));
         self.step(ControllerEvent::Voters(self.result.voters.clone()));
-        let (mut ticks, mut idle) = (0, 0);
+        let mut ticks = 0;
+        let mut idle = 0;
         while idle < IDLE_TICKS && ticks < MAX_TICKS {
             ticks += 1;
             idle = if self.tick() { 0 } else { idle + 1 };

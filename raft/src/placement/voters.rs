@@ -176,7 +176,8 @@ mod tests {
 
     #[test]
     fn drained_voter_leaves_a_group_of_two_but_not_one_of_three() {
-        let (one, two) = ((1, "a", true), (2, "b", true));
+        let one = (1, "a", true);
+        let two = (2, "b", true);
         check(&[one, two], &[1, 2], &[], &[1, 2]);
         check(&[two], &[1, 2], &[], &[2]);
         check(&[two], &[1], &[], &[2]);

@@ -187,8 +187,10 @@ fn read_promise_request(
     reader: &mut ByteReader<'_>,
     kind: u8,
 ) -> Result<ReplicaMessageBody, DecodeError> {
-    let (member, session) = (read_member(reader)?, reader.u32()?);
-    let (mut round, echo) = (read_round(reader)?, read_echo(reader)?);
+    let member = read_member(reader)?;
+    let session = reader.u32()?;
+    let mut round = read_round(reader)?;
+    let echo = read_echo(reader)?;
     if kind == REQUEST_PROMISE_WITH_ORIGINS {
         round.origin_staleness = read_origin_staleness(reader)?;
     }
@@ -210,7 +212,8 @@ fn read_append_request(
     reader: &mut ByteReader<'_>,
     bytes: &Bytes,
 ) -> Result<AppendRequest, DecodeError> {
-    let (member, session) = (read_member(reader)?, reader.u32()?);
+    let member = read_member(reader)?;
+    let session = reader.u32()?;
     let previous = read_log_position(reader)?;
     let committed = Position(reader.u64()?);
     let last_complete_round = CompleteRound { number: reader.u64()?, closed: Hlc(reader.u64()?) };
@@ -225,7 +228,9 @@ fn read_append_request(
 }
 
 fn read_round(reader: &mut ByteReader<'_>) -> Result<CloseRound, DecodeError> {
-    let (number, log_end, hlc) = (reader.u64()?, reader.u64()?, reader.u64()?);
+    let number = reader.u64()?;
+    let log_end = reader.u64()?;
+    let hlc = reader.u64()?;
     let count = reader.u32()?;
     let mut heads = Vec::new();
     for _ in 0..count {

@@ -66,7 +66,8 @@ impl LookupFailover {
             return LookupTarget::OtherRegion;
         }
         // This lookup probes this region; the others wait for its result.
-        (active.until_micros, active.is_probing) = (now_micros + active.span_micros, true);
+        active.until_micros = now_micros + active.span_micros;
+        active.is_probing = true;
         LookupTarget::LocalRegion
     }
 

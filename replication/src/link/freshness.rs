@@ -40,7 +40,8 @@ impl StreamFreshness {
     /// has an instant.
     pub(super) fn apply_committed(&mut self, committed: StreamPosition) -> bool {
         let mut has_instant = false;
-        let (closed, complete_as_of) = (&mut self.closed, &mut self.complete_as_of);
+        let closed = &mut self.closed;
+        let complete_as_of = &mut self.complete_as_of;
         self.waiting.retain(|timestamp| {
             if timestamp.position.incarnation == committed.incarnation
                 && timestamp.position.sequence <= committed.sequence

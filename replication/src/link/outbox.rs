@@ -249,7 +249,8 @@ impl Outbox {
         let is_short = self.window.last() < self.end && self.window.has_capacity();
         if is_short && !self.is_reading && !self.is_compacted {
             self.is_reading = true;
-            let (after, bytes) = (self.window.last(), MAX_MESSAGE_BYTES);
+            let after = self.window.last();
+            let bytes = MAX_MESSAGE_BYTES;
             effects.push(OutboxEffect::ReadLog { after, bytes });
         }
     }

@@ -48,7 +48,8 @@ impl RowComparer {
         replicas: impl IntoIterator<Item = TombstoneWatermarks>,
         injected_bug: BugInjection,
     ) -> Self {
-        let (mut complete, mut collected) = (Hlc(u64::MAX), Hlc::ZERO);
+        let mut complete = Hlc(u64::MAX);
+        let mut collected = Hlc::ZERO;
         for replica in replicas {
             complete = complete.min(replica.complete);
             collected = collected.max(replica.collected);

@@ -113,7 +113,8 @@ impl Primary {
     /// A round is complete once all required replicas have promised it and the entries before it
     /// are committed.
     fn complete_close_rounds(&mut self, core: &mut ReplicaCore, effects: &mut Vec<ReplicaEffect>) {
-        let (mut promised_round, mut promised) = (u64::MAX, Hlc(u64::MAX));
+        let mut promised_round = u64::MAX;
+        let mut promised = Hlc(u64::MAX);
         if !core.injected_bug.has(InjectedBug::ClosedWithoutPromises) {
             for peer in self.required_peers(core) {
                 promised_round = promised_round.min(peer.promised_round);

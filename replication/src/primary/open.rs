@@ -102,7 +102,8 @@ pub(super) fn next_entry_header(
     sequence: Sequence,
     hlc: Hlc,
 ) -> EntryHeader {
-    let (end, fence) = (core.log.end(), core.fence());
+    let end = core.log.end();
+    let fence = core.fence();
     EntryHeader {
         shard: core.me.shard,
         origin: core.me.region,

@@ -79,7 +79,8 @@ impl DeletionModelRegion {
 
     /// Collects some of the collectable tombstones. Returns their number.
     pub fn collect_tombstones(&mut self, rng: &mut Rng) -> u64 {
-        let (hlc, mut collected) = (self.disk.watermarks.collected, 0);
+        let hlc = self.disk.watermarks.collected;
+        let mut collected = 0;
         self.disk.rows.retain(|_, row| {
             if rng.chance_per_mille(300) {
                 return true;
@@ -105,7 +106,8 @@ impl DeletionModelRegion {
                 .map(|(key, row)| (*key, row.cells.clone()))
                 .collect()
         };
-        let (rows, cells) = (visible_cells(&self.disk.rows), visible_cells(&self.disk.uncollected));
+        let rows = visible_cells(&self.disk.rows);
+        let cells = visible_cells(&self.disk.uncollected);
         if rows == cells {
             return Ok(());
         }

@@ -130,7 +130,8 @@ impl DeleteSimulation {
 
     pub fn step(&mut self) -> Result<(), String> {
         self.millis += self.rng.between(0, 1_500);
-        let (region, other) = (self.random_region(), self.random_region());
+        let region = self.random_region();
+        let other = self.random_region();
         match self.rng.between(0, 999) {
             0..200 => self.write(region),
             200..450 => self.deliver(region, other),
@@ -300,8 +301,8 @@ impl DeleteSimulation {
 
     fn deliver(&mut self, id: RegionId, origin: RegionId) {
         let count = self.rng.between(1, 6) as usize;
-        let (stream, region) =
-            (&self.streams[&origin], self.regions.get_mut(&id).expect("regions are never removed"));
+        let stream = &self.streams[&origin];
+        let region = self.regions.get_mut(&id).expect("regions are never removed");
         if id == origin || !region.known_region_ids.contains(&origin) {
             return;
         }
@@ -389,8 +390,8 @@ impl DeleteSimulation {
     /// Restores the saved disk, unless the region has written since. So it loses rows of other
     /// regions, but none of its own.
     fn restore_saved_disk(&mut self, id: RegionId) {
-        let (length, tombstone_collector) =
-            (self.streams[&id].entries.len(), self.new_tombstone_collector());
+        let length = self.streams[&id].entries.len();
+        let tombstone_collector = self.new_tombstone_collector();
         let region = self.region(id);
         let Some((disk, _)) = region.saved.take_if(|(_, saved_length)| *saved_length == length)
         else {
@@ -432,8 +433,8 @@ impl DeleteSimulation {
             return;
         };
         let source = &self.regions[&source_id];
-        let (own_watermarks, source_watermarks) =
-            (self.regions[&id].disk.watermarks, source.disk.watermarks);
+        let own_watermarks = self.regions[&id].disk.watermarks;
+        let source_watermarks = source.disk.watermarks;
         let origins = source.known_region_ids.iter().copied().collect();
         let source_positions = source.disk.applied.clone();
         match RegionCopy::begin(own_watermarks, source_watermarks, origins) {
@@ -466,8 +467,8 @@ impl DeleteSimulation {
         }
         let key = copy.next_key;
         let row_or_default = |rows: &BTreeMap<u8, Row>| rows.get(&key).cloned().unwrap_or_default();
-        let (row, uncollected) =
-            (row_or_default(&source.rows), row_or_default(&source.uncollected));
+        let row = row_or_default(&source.rows);
+        let uncollected = row_or_default(&source.uncollected);
         let region = self.region(id);
         if copy.copy.removes_missing_rows() {
             let own_row = region.disk.rows.get(&key).cloned().unwrap_or_default();

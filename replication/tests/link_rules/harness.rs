@@ -134,7 +134,8 @@ impl LinkHarness {
         block_reason: Option<BlockReason>,
     ) -> Vec<LinkEffect> {
         self.position += 1;
-        let (entry, position) = (link_entry(entry), self.position);
+        let entry = link_entry(entry);
+        let position = self.position;
         self.step(LinkEvent::Entry { entry, position, block_reason })
     }
 

@@ -33,7 +33,8 @@ fn instants(protocol: &HeartbeatProtocol, heartbeat: &Heartbeat) -> Vec<Option<M
 
 /// Node 1 sends a heartbeat at 1,000 s of its clock; node 2 receives it at 7 s of its own clock.
 fn connected_nodes() -> (HeartbeatProtocol, HeartbeatProtocol) {
-    let (mut one, mut two) = (node(1, 5), node(2, 6));
+    let mut one = node(1, 5);
+    let mut two = node(2, 6);
     let heartbeat = one.next_heartbeat(MonotonicMicros(1_000_000_000), [], []);
     two.receive_heartbeat(&heartbeat, MonotonicMicros(7_000_000));
     (one, two)
@@ -70,7 +71,8 @@ fn echo_for_another_node_or_process_run_gives_no_instant() {
 
 #[test]
 fn instant_before_this_process_run_is_none() {
-    let (mut one, mut two) = (node(1, 5), node(2, 6));
+    let mut one = node(1, 5);
+    let mut two = node(2, 6);
     two.receive_heartbeat(
         &one.next_heartbeat(MonotonicMicros(500), [], []),
         MonotonicMicros(7_000_000),

@@ -35,8 +35,11 @@ impl LinkSimulation {
             return Ok(());
         }
         self.detect_new_topic(region, process_run, origin)?;
-        let (origin_id, topic) = (self.regions[origin].id, &self.regions[origin].topic);
-        let (start, end, generation) = (topic.start, topic.end(), topic.generation);
+        let origin_id = self.regions[origin].id;
+        let topic = &self.regions[origin].topic;
+        let start = topic.start;
+        let end = topic.end();
+        let generation = topic.generation;
         let Some(primary) = self.regions[region].find_primary(process_run) else {
             return Ok(());
         };
@@ -76,8 +79,8 @@ impl LinkSimulation {
         origin: usize,
     ) -> Result<(), String> {
         let origin_id = self.regions[origin].id;
-        let (generation, end) =
-            (self.regions[origin].topic.generation, self.regions[origin].topic.end());
+        let generation = self.regions[origin].topic.generation;
+        let end = self.regions[origin].topic.end();
         let checks_now = self.rng.chance_per_mille(10);
         let Some(primary) = self.regions[region].find_primary(process_run) else {
             return Ok(());
@@ -188,7 +191,8 @@ impl LinkSimulation {
         origin: RegionId,
         event: LinkEvent,
     ) -> Result<(), String> {
-        let (now, wall) = (self.now, self.regions[region].wall_millis(self.now));
+        let now = self.now;
+        let wall = self.regions[region].wall_millis(self.now);
         let Some(primary) = self.regions[region].find_primary(process_run) else {
             return Ok(());
         };
@@ -320,7 +324,8 @@ impl LinkSimulation {
             self.record_state("start applied after more entries than the origin retained");
         }
         self.oracle.record_append(self.regions[region].id, origin, entry.stream_position())?;
-        let (stream_position, hlc) = (entry.stream_position(), entry.hlc());
+        let stream_position = entry.stream_position();
+        let hlc = entry.hlc();
         let watermark = AppliedWatermark { stream_position, hlc, transport_position: position };
         let row = row_of(entry);
         self.regions[region].push(RegionLogEntry::Remote { origin, watermark, row });
@@ -355,7 +360,8 @@ impl LinkSimulation {
         else {
             return;
         };
-        let (id, committed) = (self.regions[origin].id, link.committed());
+        let id = self.regions[origin].id;
+        let committed = link.committed();
         let accepts_older = self.bug
             == LinkSimulationBug::Core(proto::injected_bug::InjectedBug::OlderRegionCopyAccepted);
         let sources: Vec<_> = (0..self.regions.len())
@@ -424,7 +430,8 @@ impl LinkSimulation {
     /// Checks the staleness that lookups would report now for every origin against the rows of this
     /// region.
     pub fn check_staleness(&mut self, region: usize) -> Result<(), String> {
-        let (now, wall) = (self.now, self.regions[region].wall_millis(self.now));
+        let now = self.now;
+        let wall = self.regions[region].wall_millis(self.now);
         let Some(primary) = &self.regions[region].primary else {
             return Ok(());
         };

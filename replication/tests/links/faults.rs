@@ -56,7 +56,8 @@ impl LinkSimulation {
     /// Replaces the primary. The old one has stopped, is paused, or continues without knowing.
     fn replace_primary(&mut self, region: usize) {
         let now = self.now;
-        let (old_primary, pause) = (self.rng.between(0, 2), self.rng.between(100_000, 8_000_000));
+        let old_primary = self.rng.between(0, 2);
+        let pause = self.rng.between(100_000, 8_000_000);
         let own_region = &mut self.regions[region];
         let Some(mut primary) = own_region.primary.take() else {
             return;
@@ -77,7 +78,8 @@ impl LinkSimulation {
 
     /// Truncates a random part of the uncommitted entries, which the new primary may lack.
     fn truncate_uncommitted(&mut self, region: usize) {
-        let (committed, length) = (self.regions[region].committed, self.regions[region].log.len());
+        let committed = self.regions[region].committed;
+        let length = self.regions[region].log.len();
         let retained = self.rng.between(committed as u64, length as u64) as usize;
         if retained == length {
             return;
@@ -93,7 +95,8 @@ impl LinkSimulation {
 
     fn reset_oracle(&mut self, region: usize) {
         let own_region = &self.regions[region];
-        let (id, log) = (own_region.id, &own_region.log);
+        let id = own_region.id;
+        let log = &own_region.log;
         self.oracle.record_truncation(id, |origin, position| {
             log.iter().any(|entry| {
                 matches!(entry, super::region::RegionLogEntry::Remote { origin: entry_origin, watermark, .. }

@@ -39,7 +39,8 @@ impl LinkSimulation {
     ) {
         let now = self.now;
         let own_region = &mut self.regions[region];
-        let (id, incarnation) = (own_region.id, own_region.incarnation);
+        let id = own_region.id;
+        let incarnation = own_region.incarnation;
         if own_region.appended.last_position().incarnation != incarnation {
             let ended_incarnations = own_region.ended_incarnations();
             let first = StreamPosition { incarnation, sequence: Sequence(1) };
@@ -79,7 +80,8 @@ impl LinkSimulation {
     }
 
     pub fn schedule_commit(&mut self, region: usize) {
-        let (epoch, length) = (self.regions[region].epoch, self.regions[region].log.len());
+        let epoch = self.regions[region].epoch;
+        let length = self.regions[region].log.len();
         let is_slow = self.rng.chance_per_mille(self.fault_rates.slow_commit);
         let delay =
             if is_slow { self.rng.between(20_000, 900_000) } else { self.rng.between(300, 6_000) };

@@ -97,7 +97,8 @@ fn describe(simulation: &LinkSimulation) -> String {
         let links = region.primary.iter().flat_map(|primary| {
             let time = primary.step_time(simulation.now, region.wall_millis(simulation.now));
             primary.links.iter().map(move |(origin, link)| {
-                let (state, staleness) = (link.state(), link.staleness(time));
+                let state = link.state();
+                let staleness = link.staleness(time);
                 format!(
                     "\n    link from region {origin}: committed {:?}, {state:?}, staleness {staleness:?}",
                     link.committed()

@@ -33,7 +33,8 @@ impl LinkSimulation {
         };
         let sent_at = primary.monotonic(now);
         let hlc = own_region.next_timestamp(now);
-        let (position, length) = (own_region.appended.last_position(), own_region.log.len());
+        let position = own_region.appended.last_position();
+        let length = own_region.log.len();
         let round = ModelCloseRound { position, hlc, sent_at, length };
         let delay = self.rng.between(500, 8_000);
         self.schedule(
@@ -87,7 +88,8 @@ impl LinkSimulation {
     }
 
     pub fn send_heartbeat(&mut self, region: usize, process_run: u64) -> Result<(), String> {
-        let (now, bug) = (self.now, self.bug);
+        let now = self.now;
+        let bug = self.bug;
         let Some(primary) = self.regions[region].find_primary(process_run) else {
             return Ok(());
         };
@@ -266,7 +268,8 @@ impl LinkSimulation {
         bytes: Bytes,
         stream_position: Option<StreamPosition>,
     ) {
-        let (now, delay) = (self.now, self.rng.between(500, 20_000));
+        let now = self.now;
+        let delay = self.rng.between(500, 20_000);
         let topic_down_until = self.regions[region].topic_down_until;
         let Some(primary) = self.regions[region].find_primary(process_run) else {
             return;
@@ -404,7 +407,8 @@ impl LinkSimulation {
         if !self.is_newest(region, process_run) {
             return Ok(());
         }
-        let (id, source_id) = (self.regions[region].id, self.regions[source].id);
+        let id = self.regions[region].id;
+        let source_id = self.regions[source].id;
         let mut cells = self.regions[source].visible.rows.clone();
         cells.retain(|_, version| version.origin == id);
         self.reissue_missing(region, &cells);

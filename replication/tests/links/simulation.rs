@@ -140,9 +140,16 @@ impl LinkFaultRates {
     }
 
     pub fn clear(&mut self) {
-        (self.loss, self.repeat, self.delay, self.damage) = (0, 0, 0, 0);
-        (self.failed, self.full, self.refused, self.unknown) = (0, 0, 0, 0);
-        (self.slow_commit, self.retained_entries) = (0, 10_000);
+        self.loss = 0;
+        self.repeat = 0;
+        self.delay = 0;
+        self.damage = 0;
+        self.failed = 0;
+        self.full = 0;
+        self.refused = 0;
+        self.unknown = 0;
+        self.slow_commit = 0;
+        self.retained_entries = 10_000;
     }
 }
 
@@ -171,8 +178,10 @@ impl LinkSimulation {
         let mut fault_rates = LinkFaultRates::random(&mut rng);
         let mut count = rng.between(2, 3) as u16;
         if focus != RunFocus::AllFaults {
-            (count, fault_rates.loses_log_entries) = (3, true);
-            (fault_rates.retained_entries, fault_rates.fault_interval) = (10_000, 1_500_000);
+            count = 3;
+            fault_rates.loses_log_entries = true;
+            fault_rates.retained_entries = 10_000;
+            fault_rates.fault_interval = 1_500_000;
         }
         let regions = (1..=count).map(|id| {
             let offset = rng.between(0, 400) as i64 - 200;

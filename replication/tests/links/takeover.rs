@@ -42,7 +42,8 @@ impl LinkSimulation {
 
     fn create_primary(&mut self, region: usize, others: &[RegionId]) -> Primary {
         let bug = self.core_bug();
-        let (clock_start, clock_ppm) = (self.rng.between(0, 40_000_000), self.rng.between(0, 300));
+        let clock_start = self.rng.between(0, 40_000_000);
+        let clock_ppm = self.rng.between(0, 300);
         let own_region = &self.regions[region];
         let recovery_sources = if own_region.needs_recovery { others } else { &[] };
         let mut primary = Primary::new(PrimaryStart {

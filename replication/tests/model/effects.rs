@@ -57,8 +57,8 @@ impl ReplicaSimulation {
         if !self.reports_unsynced_writes(node) {
             return;
         }
-        let (process_run, through) =
-            (self.nodes[node].process_run, self.nodes[node].disk.last_write_id());
+        let process_run = self.nodes[node].process_run;
+        let through = self.nodes[node].disk.last_write_id();
         let delay = self.rng.between(10, 400);
         self.schedule(delay, ReplicaSimulationAction::Written { node, process_run, through });
     }

@@ -147,8 +147,8 @@ impl ReplicaSimulation {
 
     fn partition(&mut self, node: usize) {
         let other = (node + self.rng.between(1, 2) as usize) % 3;
-        let (blocks_sending, blocks_receiving) =
-            (self.rng.chance_per_mille(800), self.rng.chance_per_mille(800));
+        let blocks_sending = self.rng.chance_per_mille(800);
+        let blocks_receiving = self.rng.chance_per_mille(800);
         self.partitioned[node][other] |= blocks_sending;
         self.partitioned[other][node] |= blocks_receiving;
         let duration = self.rng.between(50_000, 3_000_000);

@@ -127,7 +127,8 @@ impl Oracle {
     fn check_drain_state(&mut self, entry: &LogEntry) -> Result<(), String> {
         let before = self.heads.drain_state();
         self.heads.advance(entry);
-        let (header, after) = (entry.header(), self.heads.drain_state());
+        let header = entry.header();
+        let after = self.heads.drain_state();
         if header.kind == EntryKind::Rows && before.is_ended {
             return Err(format!("{:?} is a write after the end", entry.log_position()));
         }

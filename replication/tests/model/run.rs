@@ -68,7 +68,8 @@ fn is_fully_replicated(simulation: &ReplicaSimulation) -> bool {
 fn check_final_state(simulation: &ReplicaSimulation) -> Result<(), String> {
     for node in &simulation.nodes {
         let replica = node.replica.as_ref().ok_or("a replica is not running")?;
-        let (committed, end) = (replica.committed(), replica.log_end());
+        let committed = replica.committed();
+        let end = replica.log_end();
         if committed.position != simulation.oracle.end() || end != committed {
             return Err(format!(
                 "replicas differ without further writes: {}",
@@ -96,7 +97,8 @@ fn check_final_state(simulation: &ReplicaSimulation) -> Result<(), String> {
 fn describe(simulation: &ReplicaSimulation) -> String {
     let descriptions = simulation.nodes.iter().map(|node| {
         let state = |replica: &ReplicaProtocol| {
-            let (fence, end) = (replica.fence(), replica.log_end());
+            let fence = replica.fence();
+            let end = replica.log_end();
             format!("{:?} {} {:?} {:?}", replica.role(), fence.epoch, replica.committed(), end)
         };
         let state = node.replica.as_ref().map_or_else(|| "down".to_owned(), state);

@@ -127,8 +127,12 @@ impl ReplicaFaultRates {
     }
 
     pub fn clear(&mut self) {
-        (self.loss, self.repeat, self.delay, self.slow_sync) = (0, 0, 0, 0);
-        (self.write_interval, self.config_delay) = (100_000, 5_000);
+        self.loss = 0;
+        self.repeat = 0;
+        self.delay = 0;
+        self.slow_sync = 0;
+        self.write_interval = 100_000;
+        self.config_delay = 5_000;
     }
 }
 
@@ -308,7 +312,8 @@ impl ReplicaSimulation {
             ReplicaSimulationAction::Restart(node) => self.restart(node),
             ReplicaSimulationAction::Resume(node) => self.resume(node),
             ReplicaSimulationAction::Heal(a, b) => {
-                (self.partitioned[a][b], self.partitioned[b][a]) = (false, false);
+                self.partitioned[a][b] = false;
+                self.partitioned[b][a] = false;
                 self.notify_peers(a, b, ReplicaEvent::PeerUp);
                 Ok(())
             }

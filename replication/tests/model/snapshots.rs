@@ -47,7 +47,8 @@ impl ReplicaSimulation {
         if self.nodes[to].replica.is_none() || self.nodes[to].is_paused {
             return Ok(());
         }
-        let (process_run, resets_before) = (self.nodes[to].process_run, self.nodes[to].log_resets);
+        let process_run = self.nodes[to].process_run;
+        let resets_before = self.nodes[to].log_resets;
         self.step(
             to,
             ReplicaEvent::SnapshotBegun {

@@ -185,7 +185,8 @@ impl ReplicaHarness {
             is_validated: false,
             hlc: Hlc::ZERO,
         });
-        let (from, message) = (member.node, ReplicaMessage { fence, body });
+        let from = member.node;
+        let message = ReplicaMessage { fence, body };
         self.step(ReplicaEvent::Message { from, message })
     }
 

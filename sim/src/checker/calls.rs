@@ -225,7 +225,9 @@ fn combine_attempts<'a>(
     loss_accepted_at_micros: u64,
 ) -> Result<Option<PossibleWrite<'a>>, InvalidHistoryError> {
     let mut first_acknowledgement: Option<(u64, &WriteAcknowledgement, CallId)> = None;
-    let (mut last_acknowledgement, mut is_rejected, mut unwritten_attempts) = (0, false, 0);
+    let mut last_acknowledgement = 0;
+    let mut is_rejected = false;
+    let mut unwritten_attempts = 0;
     for attempt in &request.attempts {
         let (at, outcome) =
             attempt.response.map_or((u64::MAX, None), |(at, outcome)| (at, Some(outcome)));

@@ -16,7 +16,8 @@ pub fn check(calls: &CallIndex<'_>, report: &mut CheckerReport) {
             let (first_replica, first_cell) =
                 *first_reads.entry((&read.wanted.row, *feature)).or_insert((&read.replica, cell));
             if !are_compatible(first_cell, cell) {
-                let (row, replica) = (&read.wanted.row, &read.replica);
+                let row = &read.wanted.row;
+                let replica = &read.replica;
                 let message = format!(
                     "{row} feature {feature} is {} on {first_replica}, but {} on {replica}",
                     describe_cell(first_cell),

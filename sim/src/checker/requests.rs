@@ -66,7 +66,8 @@ fn describe_difference(
         rows.sort();
         rows
     };
-    let (before, after) = (permanent_rejections(first), permanent_rejections(later));
+    let before = permanent_rejections(first);
+    let after = permanent_rejections(later);
     if before != after {
         return Some(format!("it rejected {before:?}, and now {after:?}"));
     }

@@ -54,7 +54,8 @@ pub fn check(
 }
 
 fn find_lookup_error(lookup: &AnsweredLookup<'_>, header: &HistoryHeader) -> Option<String> {
-    let (requested_cells, rows) = (&lookup.request.wanted, &lookup.values.rows);
+    let requested_cells = &lookup.request.wanted;
+    let rows = &lookup.values.rows;
     if requested_cells.len() != rows.len() {
         return Some(format!(
             "{} rows were requested, but {} returned",
@@ -79,7 +80,8 @@ fn find_row_error(
     header: &HistoryHeader,
 ) -> Option<String> {
     if requested_cells.features.len() != cells.len() {
-        let (requested, returned) = (requested_cells.features.len(), cells.len());
+        let requested = requested_cells.features.len();
+        let returned = cells.len();
         return Some(format!(
             "{}: {requested} values were requested, but {returned} returned",
             requested_cells.row

@@ -635,8 +635,10 @@ fn request_and_its_retry_are_one_write() {
 #[test]
 fn epoch_has_one_primary_process_and_committed_entries_never_change() {
     let primary = |epoch, process_run| {
-        let (region, shard) = (RegionId(1), ShardId(2));
-        let (node, process_run) = (NodeId(1), ProcessRunId(process_run));
+        let region = RegionId(1);
+        let shard = ShardId(2);
+        let node = NodeId(1);
+        let process_run = ProcessRunId(process_run);
         HistoryEvent::Primary(PrimaryEvent {
             region,
             shard,
@@ -646,8 +648,11 @@ fn epoch_has_one_primary_process_and_committed_entries_never_change() {
         })
     };
     let committed = |position, digest| {
-        let (region, shard, epoch) = (RegionId(1), ShardId(2), Epoch(1));
-        let (position, node) = (Position(position), NodeId(1));
+        let region = RegionId(1);
+        let shard = ShardId(2);
+        let epoch = Epoch(1);
+        let position = Position(position);
+        let node = NodeId(1);
         HistoryEvent::Committed(EntryCommittedEvent {
             region,
             shard,
@@ -658,7 +663,8 @@ fn epoch_has_one_primary_process_and_committed_entries_never_change() {
         })
     };
     let shipped = |sequence, digest| {
-        let (incarnation, sequence) = (Incarnation(1), Sequence(sequence));
+        let incarnation = Incarnation(1);
+        let sequence = Sequence(sequence);
         HistoryEvent::Shipped(EntryShippedEvent {
             stream: STREAM,
             incarnation,

@@ -46,7 +46,8 @@ pub fn create_channel(network: Arc<dyn Network>, address: &str) -> Result<Channe
         .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
         .keep_alive_while_idle(true);
     let connector = service_fn(move |_: Uri| {
-        let (network, address) = (Arc::clone(&network), address.clone());
+        let network = Arc::clone(&network);
+        let address = address.clone();
         async move { network.connect(&address).await.map(TokioIo::new) }
     });
     Ok(endpoint.connect_with_connector_lazy(connector))
@@ -261,7 +262,8 @@ impl RecordingClient {
     ) -> Result<(), String> {
         let lookup = build_lookup(&self.schema, cells, None, true);
         let mut last_error = String::from("no answer");
-        let (mut client, call_timeout) = (self.client(), self.call_timeout);
+        let mut client = self.client();
+        let call_timeout = self.call_timeout;
         let reading = async {
             loop {
                 let began_at = (self.clock)();

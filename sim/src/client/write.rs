@@ -54,7 +54,9 @@ pub fn build_requests(
 }
 
 fn build_write(schema: &WorkloadSchema, rows: &[RecordedRowWrite], id: RequestId) -> RecordedWrite {
-    let (mut ordered_rows, mut first_rows, mut writes) = (Vec::new(), Vec::new(), Vec::new());
+    let mut ordered_rows = Vec::new();
+    let mut first_rows = Vec::new();
+    let mut writes = Vec::new();
     for view in WorkloadView::ALL {
         let rows_of_view: Vec<RecordedRowWrite> =
             rows.iter().filter(|row| row.row.view == schema.view_id(view)).cloned().collect();

@@ -124,7 +124,8 @@ impl RegionProbe {
     }
 
     async fn look_up(&mut self, token: &[u8]) -> Result<LookupResponse, Status> {
-        let (features, keys) = ([FEATURE.to_owned()], [self.key]);
+        let features = [FEATURE.to_owned()];
+        let keys = [self.key];
         self.gateways.look_up(self.read_region, &features, &keys, token).await
     }
 

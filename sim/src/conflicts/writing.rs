@@ -70,7 +70,8 @@ fn build_random_write(
     random: &mut Random,
 ) -> ConflictWrite {
     let is_deletion = random.next_chance(DELETION_PERCENT);
-    let (wall_micros, times) = (workload.wall_micros(), WriterEventTimes::for_writer(writer));
+    let wall_micros = workload.wall_micros();
+    let times = WriterEventTimes::for_writer(writer);
     let rows = workload.config.rows_per_request;
     let random_row =
         |random: &mut Random| random.next_below(workload.config.row_count as u64) as usize;

@@ -193,7 +193,8 @@ impl Tables {
         }
         self.check_final_rows(history)?;
         let (commits, merged_files) = self.commit_counts;
-        let (changes, gaps) = (self.changes.len(), self.gaps.len());
+        let changes = self.changes.len();
+        let gaps = self.gaps.len();
         Ok(format!(
             "{changes} changes archived in {commits} commits, {merged_files} merged files, {gaps} gaps"
         ))
@@ -205,8 +206,8 @@ impl Tables {
             _ => None,
         });
         for read in reads {
-            let (view, key) =
-                (find_view(read.wanted.row.view), SCHEMA.key_number(&read.wanted.row));
+            let view = find_view(read.wanted.row.view);
+            let key = SCHEMA.key_number(&read.wanted.row);
             for (feature, cell) in read.wanted.features.iter().zip(&read.cells) {
                 let changes = self.changes.iter().filter(|(change, _)| {
                     (change.view, change.key) == (view, key)
@@ -239,7 +240,8 @@ fn find_view(id: ViewId) -> WorkloadView {
 
 fn list_expectations(history: &History) -> BTreeMap<Change, Expectation> {
     let mut expectations = BTreeMap::<Change, Expectation>::new();
-    let (mut calls, mut first_attempts) = (BTreeMap::new(), BTreeMap::new());
+    let mut calls = BTreeMap::new();
+    let mut first_attempts = BTreeMap::new();
     for line in history.entries() {
         let now = history.header().wall_at_start + line.at.0;
         let (call, acknowledgement) = match &line.event {
@@ -258,7 +260,8 @@ fn list_expectations(history: &History) -> BTreeMap<Change, Expectation> {
                 RecordedRowChange::Set(cells) => cells.iter().cloned().collect(),
                 RecordedRowChange::Delete => BTreeMap::new(),
             };
-            let (view, key) = (find_view(write.row.view), SCHEMA.key_number(&write.row));
+            let view = find_view(write.row.view);
+            let key = SCHEMA.key_number(&write.row);
             let expected = expectations
                 .entry(Change { view, key, event_micros: write.event_time.micros(), cells })
                 .or_default();

@@ -195,8 +195,9 @@ pub(super) mod tests {
     /// Replays the faults. Checks that no fault begins while it is already active, and that no
     /// fault is active at the end.
     fn check_replay(region_faults: &RegionFaults) {
-        let (mut down, mut partitioned, mut clocks) =
-            (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
+        let mut down = BTreeSet::new();
+        let mut partitioned = BTreeSet::new();
+        let mut clocks = BTreeMap::new();
         let one_way = |from: Host, to: Host| (from.0, to.0, true);
         for event in region_faults.schedule.events() {
             let changed = match event.fault {

@@ -73,7 +73,8 @@ impl FaultTriggers {
     /// primary does, returns the primary.
     fn find_unaware_primary(&mut self, line: &NodeLogLine) -> Option<Host> {
         let number = |name| line.number_field(name).unwrap_or_default();
-        let (epoch, in_sync) = (number("epoch"), number("in_sync"));
+        let epoch = number("epoch");
+        let in_sync = number("in_sync");
         let newest_epoch = self.newest_epochs.entry(number("shard")).or_default();
         if epoch <= newest_epoch.0 {
             return None;

@@ -84,16 +84,19 @@ impl fmt::Display for RegionFaults {
             )?;
         }
         if let Some(fault) = self.volume_fault {
-            let (at, snapshot_at) = (fault.at.as_secs_f64(), fault.snapshot_at.as_secs_f64());
+            let at = fault.at.as_secs_f64();
+            let snapshot_at = fault.snapshot_at.as_secs_f64();
             let VolumeFault { host, kind, .. } = fault;
             writeln!(f, "{at:.6} {kind:?} {host}, snapshot at {snapshot_at:.6}")?;
         }
         for ClientPause { client, span } in &self.client_pauses {
-            let (start, end) = (span.start.as_secs_f64(), span.end.as_secs_f64());
+            let start = span.start.as_secs_f64();
+            let end = span.end.as_secs_f64();
             writeln!(f, "{start:.6} pause client {client} until {end:.6}")?;
         }
         for FaultTrigger { active_during: armed, duration } in &self.triggers {
-            let (start, end) = (armed.start.as_secs_f64(), armed.end.as_secs_f64());
+            let start = armed.start.as_secs_f64();
+            let end = armed.end.as_secs_f64();
             writeln!(
                 f,
                 "{start:.6} until {end:.6} isolate a primary whose in-sync set grows, for {duration:?}"

@@ -216,7 +216,8 @@ async fn do_others_agree_on_leader(host: usize, node: Option<NodeId>, node_log: 
         if !is_answering(index).await {
             return false;
         }
-        let (name, lines) = (node::node_name(index), node_log.lines());
+        let name = node::node_name(index);
+        let lines = node_log.lines();
         let newest = lines.iter().rfind(|line| {
             line.host == name && line.message == "the regional group has a new leader"
         });

@@ -107,10 +107,8 @@ async fn growth_unknown_to_primary(driver: ScenarioDriver, mut random: Random) {
     let find_grown_shard = |shards: &ObservedShards| {
         let mut led_shards = shards.shards_led_by(primary);
         led_shards.find(|shard| {
-            let (newest, known) = (
-                shards.newest_configuration(*shard),
-                shards.configuration_known_to(primary, *shard),
-            );
+            let newest = shards.newest_configuration(*shard);
+            let known = shards.configuration_known_to(primary, *shard);
             newest.epoch > known.epoch && newest.in_sync_replicas > known.in_sync_replicas
         })
     };

@@ -147,7 +147,8 @@ mod tests {
     fn crash_and_restart_are_skipped_unless_region_was_just_fully_replicated() {
         let crash_guard = CrashGuard::default();
         let at = Duration::from_millis;
-        let (crash, restart) = (HostFault::Crash(Host(1)), HostFault::Restart(Host(1)));
+        let crash = HostFault::Crash(Host(1));
+        let restart = HostFault::Restart(Host(1));
         assert!(
             !crash_guard.is_allowed(crash, at(100)) && !crash_guard.is_allowed(restart, at(200))
         );

@@ -119,7 +119,8 @@ impl Changelog {
         }
         if deletion_count == 0 || key < LIVE_KEYS || random.next_below(2) == 0 {
             state.row_count += 1;
-            let (at, number) = (now_millis - random.next_below(20_000), state.row_count);
+            let at = now_millis - random.next_below(20_000);
+            let number = state.row_count;
             publish(Some(format!(r#"{{"id": {key}, "at": {at}, "number": {number}}}"#)));
             state.expected[key] = state.expected[key].max(Some((at, number)));
         }

@@ -363,7 +363,8 @@ impl EventFeed {
 
     /// The times that a gateway may use at the workload's `now`. It follows a jump of its clock once its peers confirm that.
     fn gateway_time(&self, region: usize, now: u64) -> Range<u64> {
-        let (of_machine, error) = ((self.machine_clock)(), self.clock_error_micros[region]);
+        let of_machine = (self.machine_clock)();
+        let error = self.clock_error_micros[region];
         now.min(of_machine) - error..now.max(of_machine) + error
     }
 
@@ -451,14 +452,15 @@ impl EventFeed {
         for (region, name) in REGIONS.iter().enumerate() {
             let before = (self.machine_clock)();
             let rows = gateways.read_with_retries(region, &features(sums), &keys()).await?;
-            let (time, complete_until) =
-                (before..(self.machine_clock)(), [u64::MAX; REGIONS.len()]);
+            let time = before..(self.machine_clock)();
+            let complete_until = [u64::MAX; REGIONS.len()];
             self.check(&EventLookup { region, rows: &rows, time, complete_until })
                 .map_err(|error| error.context(format!("region {name}")))?;
             for key in keys().into_iter().filter(|key| *key != DELETED_KEY) {
                 let response =
                     gateways.look_up(region, &["events:recent".into()], &[key], &[]).await?;
-                let (found, expected) = (&response.columns[0].i64, self.list_newest(key));
+                let found = &response.columns[0].i64;
+                let expected = self.list_newest(key);
                 ensure!(
                     *found == expected,
                     "region {name} has the list {found:?} of key {key} instead of {expected:?}"

@@ -158,8 +158,8 @@ fn host_pairs(first_region: usize, second_region: usize) -> impl Iterator<Item =
 pub fn generate(seed: u64, period: &Range<Duration>, loss: Option<&DataLoss>) -> FaultSchedule {
     let mut random = Random::for_purpose(seed, "faults of regions");
     let mut next_outage_from = [Duration::ZERO; HOST_COUNT];
-    let (mut events, mut now) =
-        (Vec::from_iter(loss.into_iter().flat_map(DataLoss::faults)), period.start);
+    let mut events = Vec::from_iter(loss.into_iter().flat_map(DataLoss::faults));
+    let mut now = period.start;
     loop {
         now += Duration::from_micros(random.next_in(TIME_BETWEEN_FAULTS));
         let duration_range =
@@ -203,7 +203,8 @@ mod tests {
                 &during,
                 (seed % 2 == 0).then(|| DataLoss::from_seed(seed)).as_ref(),
             );
-            let (mut down, mut partitioned) = (BTreeSet::new(), BTreeSet::new());
+            let mut down = BTreeSet::new();
+            let mut partitioned = BTreeSet::new();
             for event in schedule.events() {
                 assert!(event.at >= during.start && event.at <= during.end);
                 let text = event.fault.to_string();

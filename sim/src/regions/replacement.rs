@@ -53,10 +53,13 @@ pub async fn run_job(
     switches: Arc<AtomicUsize>,
 ) -> anyhow::Result<()> {
     // After a call without an answer, the job does not know which night is served.
-    let (mut random, mut night, mut served) = (workload.random_for("nightly job"), 0, Some(0));
+    let mut random = workload.random_for("nightly job");
+    let mut night = 0;
+    let mut served = Some(0);
     while !workload.is_load_over() {
         workload.pause(PAUSE).await;
-        let (gateway, previous) = (connect(&mut random)?, served);
+        let gateway = connect(&mut random)?;
+        let previous = served;
         night += 1;
         let Ok(target) = write_night(&gateway, night).await else {
             continue;

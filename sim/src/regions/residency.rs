@@ -125,7 +125,8 @@ pub fn find_leaks(inspector: &TrafficInspector) -> Vec<String> {
     let owner = Some(OWNER_REGION);
     if let Some((from, to)) = connected_regions(0).find(|ends| *ends != (owner, owner)) {
         let name = |region: Option<usize>| region.map_or("?", |region| REGIONS[region]);
-        let (from, to) = (name(from), name(to));
+        let from = name(from);
+        let to = name(to);
         violations
             .push(format!("rows that must stay in one region were sent between {from} and {to}"));
     }

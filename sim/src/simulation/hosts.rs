@@ -179,12 +179,14 @@ impl Simulation {
             | HostFault::PartitionOneWay(..)
             | HostFault::RepairOneWay(..) => {}
             HostFault::SlowNetwork(one, other, millis) => {
-                let (one, other) = (&self.names[one.0][..], &self.names[other.0][..]);
+                let one = &self.names[one.0][..];
+                let other = &self.names[other.0][..];
                 let latency = Duration::from_millis(millis.unsigned_abs());
                 self.sim.set_link_latency(one, other, latency);
             }
             HostFault::EndSlowNetwork(one, other) => {
-                let (one, other) = (&self.names[one.0][..], &self.names[other.0][..]);
+                let one = &self.names[one.0][..];
+                let other = &self.names[other.0][..];
                 self.sim.set_link_latency(one, other, self.latency.start);
                 let max_latency = self.latency.end;
                 self.sim.set_link_max_message_latency(one, other, max_latency);
@@ -193,7 +195,8 @@ impl Simulation {
             HostFault::SetClock(..) => {}
         }
         for LinkChange { ends, before, after } in self.links.apply_fault(fault, self.names.len()) {
-            let (one, other) = (&self.names[ends.0][..], &self.names[ends.1][..]);
+            let one = &self.names[ends.0][..];
+            let other = &self.names[ends.1][..];
             if before != SimulatedLink::default() {
                 // This restores both directions whatever the old state was, and delivers the
                 // waiting messages.
@@ -205,7 +208,8 @@ impl Simulation {
             match after.partition {
                 LinkPartition::None => {}
                 LinkPartition::OneWay(from, to) => {
-                    let (from, to) = (&self.names[from][..], &self.names[to][..]);
+                    let from = &self.names[from][..];
+                    let to = &self.names[to][..];
                     self.sim.partition_oneway(from, to);
                 }
                 LinkPartition::Both => self.sim.partition(one, other),

@@ -130,7 +130,8 @@ mod tests {
     #[test]
     fn pause_and_partition_of_one_link_end_independently() {
         let mut links = LinkTable::default();
-        let (one, other) = (Host(0), Host(1));
+        let one = Host(0);
+        let other = Host(1);
         let paused = links.apply_fault(HostFault::Pause(one), 3);
         let pause_of = |ends| change(ends, CONNECTED, PAUSED);
         assert_eq!(paused, [pause_of((0, 1)), pause_of((0, 2))]);
@@ -145,7 +146,8 @@ mod tests {
     #[test]
     fn one_way_partition_of_a_link_overlaps_with_a_pause() {
         let mut links = LinkTable::default();
-        let (one, other) = (Host(0), Host(1));
+        let one = Host(0);
+        let other = Host(1);
         let one_way = LinkPartition::OneWay(1, 0);
         let partitioned = links.apply_fault(HostFault::PartitionOneWay(other, one), 2);
         assert_eq!(partitioned, [change((0, 1), CONNECTED, partitioned_link(one_way))]);

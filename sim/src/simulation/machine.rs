@@ -204,7 +204,8 @@ impl SecretStore for SimulatedMachine {
     }
 
     fn write_secret(&self, name: &str, text: &str) -> io::Result<()> {
-        let (name, text) = (name.to_owned(), text.to_owned());
+        let name = name.to_owned();
+        let text = text.to_owned();
         self.identity().secrets.insert(name, text);
         Ok(())
     }

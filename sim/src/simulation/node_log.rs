@@ -43,7 +43,8 @@ impl NodeLogLine {
 
 impl fmt::Display for NodeLogLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (seconds, micros) = (self.at.as_secs(), self.at.subsec_micros());
+        let seconds = self.at.as_secs();
+        let micros = self.at.subsec_micros();
         write!(f, "{seconds}.{micros:06} {}: {}", self.host, self.message)?;
         self.fields.iter().try_for_each(|(name, value)| write!(f, " {name}={value}"))
     }

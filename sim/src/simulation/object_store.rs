@@ -40,7 +40,8 @@ impl SimulatedObjectStore {
     async fn transmit(&self) -> Result<()> {
         let now = now();
         let (millis, is_lost) = {
-            let (mut random, has_faults) = (self.random.lock(), self.fault_period.contains(&now));
+            let mut random = self.random.lock();
+            let has_faults = self.fault_period.contains(&now);
             let max_millis = if has_faults && random.next_chance(1) { 5_000 } else { 30 };
             (
                 random.next_in(1..max_millis),
@@ -115,7 +116,8 @@ impl ObjectStore for SimulatedObjectStore {
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        let (store, prefix) = (self.clone(), prefix.cloned());
+        let store = self.clone();
+        let prefix = prefix.cloned();
         let list = async move {
             store
                 .call(async { store.objects.list(prefix.as_ref()).try_collect::<Vec<_>>().await })

@@ -142,7 +142,8 @@ mod tests {
 
     #[test]
     fn pattern_is_found_in_one_or_several_pieces() {
-        let (pattern, ends) = (*b"a marker", ("one".to_owned(), "other".to_owned()));
+        let pattern = *b"a marker";
+        let ends = ("one".to_owned(), "other".to_owned());
         for pieces in [vec!["xa markery"], vec!["say a ma", "", "r", "ker"]] {
             let inspector = TrafficInspector::new(&[*b"no word!", pattern]);
             let mut tail = Vec::new();

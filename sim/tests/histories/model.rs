@@ -267,7 +267,8 @@ impl Model {
         let versioned_rows = rows.iter().map(|row| {
             self.clock = Hlc(self.clock.0 + 1)
                 .max(Hlc::from_millis((WALL_AT_START + self.now_micros) / 1_000));
-            let (event_time, write_time) = (row.event_time, self.clock);
+            let event_time = row.event_time;
+            let write_time = self.clock;
             (row.clone(), CellVersion { event_time, write_time, origin: REGION })
         });
         let rows = versioned_rows.collect();
@@ -344,7 +345,8 @@ impl Model {
             for requested_cells in WorkloadGenerator::all_rows(&SCHEMA, &self.workload_config) {
                 let state = self.states[replica].get(&requested_cells.row);
                 let cells = read_cells(state, &requested_cells, WALL_AT_START + self.now_micros);
-                let (replica, time) = (format!("replica {replica}"), HistoryTime(self.now_micros));
+                let replica = format!("replica {replica}");
+                let time = HistoryTime(self.now_micros);
                 self.record(HistoryEvent::FinalRead(FinalReadEvent {
                     replica,
                     began: time,

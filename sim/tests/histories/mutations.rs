@@ -34,7 +34,8 @@ fn find_lookups(run: &ModelRun) -> Vec<IndexedLookup<'_>> {
                 answer: LookupCallOutcome::Values(values),
             }) => {
                 let (issued, lookup) = issued_lookups[call];
-                let (cells, token) = (&lookup.wanted[..], lookup.token.as_ref());
+                let cells = &lookup.wanted[..];
+                let token = lookup.token.as_ref();
                 found.push(IndexedLookup {
                     index,
                     issued_at_micros: issued,
@@ -222,7 +223,8 @@ pub fn restore_deleted_row(run: &ModelRun) -> Option<ModelRun> {
             if let Some((value, time)) =
                 older_value.filter(|_| is_deleted && cell.status == ReadCellStatus::NotFound)
             {
-                let (value, event_time) = (Some(value), Some(time));
+                let value = Some(value);
+                let event_time = Some(time);
                 *cell = ReadCell { status: ReadCellStatus::Present, value, event_time };
                 return Some(damaged);
             }
@@ -255,7 +257,8 @@ pub fn show_an_expired_value(run: &ModelRun) -> Option<ModelRun> {
             if let Some(value) = written_value.filter(|_| is_certainly_expired) {
                 let mut damaged = run.clone();
                 let cell = &mut lookup_values_mut(&mut damaged, lookup.index).rows[row][column];
-                (cell.status, cell.value) = (ReadCellStatus::Present, Some(value));
+                cell.status = ReadCellStatus::Present;
+                cell.value = Some(value);
                 return Some(damaged);
             }
         }

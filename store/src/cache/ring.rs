@@ -88,7 +88,8 @@ impl Ring {
         if self.id_at(found.position) != id {
             return None;
         }
-        let (flags, flag) = (&self.read_flags[found.bucket], 1 << found.way);
+        let flags = &self.read_flags[found.bucket];
+        let flag = 1 << found.way;
         // The flag is written rarely, so that readers on several cores can share the cache line.
         if flags.load(Ordering::Relaxed) & flag == 0 {
             flags.fetch_or(flag, Ordering::Relaxed);
@@ -178,7 +179,8 @@ impl Ring {
     /// Removes the oldest record. If it was read since it was inserted, it may be inserted again;
     /// returns whether that happened.
     fn evict_oldest(&mut self, may_reinsert: bool) -> bool {
-        let (position, start) = (self.tail, self.offset(self.tail));
+        let position = self.tail;
+        let start = self.offset(self.tail);
         let id = self.id_at(position);
         if id.address == END {
             self.tail += ((self.bytes.len() - start) / UNIT) as u64;

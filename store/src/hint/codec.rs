@@ -163,9 +163,11 @@ pub(super) fn decode_head(bytes: &[u8]) -> Result<HintFileHeader, DecodeError> {
         largest_hlc: Hlc(reader.u64()?),
         row_bytes: reader.u64()?,
     };
-    let (shard_count, truncation_count) = (reader.u32()? as usize, reader.u32()? as usize);
+    let shard_count = reader.u32()? as usize;
+    let truncation_count = reader.u32()? as usize;
     reader.take(8)?;
-    let (total_bytes, crc) = (reader.u32()? as usize, reader.u32()?);
+    let total_bytes = reader.u32()? as usize;
+    let crc = reader.u32()?;
     Ok(HintFileHeader { summary, shard_count, truncation_count, total_bytes, crc })
 }
 
@@ -177,7 +179,8 @@ pub(super) fn decode_listing(
     let sections =
         (0..head.shard_count).map(|_| decode_section(&mut reader)).collect::<Result<_, _>>()?;
     let mut truncation = || {
-        let (shard, after) = (ShardId(reader.u16()?), Position(reader.u64()?));
+        let shard = ShardId(reader.u16()?);
+        let after = Position(reader.u64()?);
         Ok(HintTruncation { shard, after, offset: reader.u64()? })
     };
     Ok((sections, (0..head.truncation_count).map(|_| truncation()).collect::<Result<_, _>>()?))
@@ -211,12 +214,15 @@ fn encode_entries(entries: &[HintEntry], out: &mut Vec<u8>) {
 }
 
 pub(super) fn decode_entries(packed: &[u8]) -> Result<Vec<HintEntry>, DecodeError> {
-    let (mut reader, mut bytes) = (ByteReader::new(packed, "hint entries"), Vec::new());
+    let mut reader = ByteReader::new(packed, "hint entries");
+    let mut bytes = Vec::new();
     let word_count = reader.u32()? as usize;
     zero_packing::unpack(&mut reader, word_count, &mut bytes)?;
-    let (mut reader, mut entries) = (ByteReader::new(&bytes, "hint entries"), Vec::new());
+    let mut reader = ByteReader::new(&bytes, "hint entries");
+    let mut entries = Vec::new();
     while !reader.rest().is_empty() {
-        let (offset, length) = (reader.u32()?, reader.u32()?);
+        let offset = reader.u32()?;
+        let length = reader.u32()?;
         let head = EntryHead::parse(reader.rest())?;
         reader.take(head.bytes().len())?;
         entries.push(HintEntry::new(&head, offset, length));

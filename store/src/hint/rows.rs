@@ -40,7 +40,9 @@ impl From<&HintRow> for PreviousRow {
 pub(super) fn encode(rows: &[HintRow], out: &mut Vec<u8>) {
     let mut previous = PreviousRow::default();
     for row in rows {
-        let (row_set, position, offset) = (row.row_set.0, row.position.0, row.location.offset());
+        let row_set = row.row_set.0;
+        let position = row.position.0;
+        let offset = row.location.offset();
         let begins_run =
             (row_set, position, offset) != (previous.row_set, previous.position, previous.end);
         let units = (row.location.length() / ALIGNMENT) as u64;
@@ -67,11 +69,13 @@ pub(super) fn decode(
     slot: SegmentSlot,
 ) -> Result<Vec<HintRow>, DecodeError> {
     let mut reader = ByteReader::new(bytes, "hint rows");
-    let (mut rows, mut previous) = (Vec::with_capacity(bytes.len() / 12), PreviousRow::default());
+    let mut rows = Vec::with_capacity(bytes.len() / 12);
+    let mut previous = PreviousRow::default();
     while !reader.rest().is_empty() {
         let first = reader.varint_as::<u32>()?;
-        let (mut row_set, mut position, mut offset) =
-            (previous.row_set, previous.position, previous.end);
+        let mut row_set = previous.row_set;
+        let mut position = previous.position;
+        let mut offset = previous.end;
         if first & 1 == 1 {
             row_set = reader.varint_as()?;
             position = reader.difference(position)?;

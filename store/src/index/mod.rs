@@ -95,7 +95,8 @@ impl Default for RowSetIndex {
 /// The table of a hash among `table_count` tables.
 #[inline]
 fn select_table(hash: u64, table_count: usize) -> usize {
-    let (bits, mask) = ((hash >> u32::BITS) as usize, table_count.next_power_of_two() - 1);
+    let bits = (hash >> u32::BITS) as usize;
+    let mask = table_count.next_power_of_two() - 1;
     if bits & mask < table_count { bits & mask } else { bits & mask >> 1 }
 }
 
@@ -228,10 +229,12 @@ impl RowSetIndex {
         let table_of = |row: &Row| select_table(hash_of(row), table_count);
         let ends = counting_sort(&rows, &mut by_table, table_count, table_of);
         let mut index = Self { tables: Vec::with_capacity(table_count), ..Self::default() };
-        let (mut start, mut entries) = (0, Vec::new());
+        let mut start = 0;
+        let mut entries = Vec::new();
         for end in ends {
             // A table fits the processor's cache. Sorted by two bytes, few of its rows need a comparison.
-            let (of_table, scratch) = (&mut by_table[start..end], &mut rows[..end - start]);
+            let of_table = &mut by_table[start..end];
+            let scratch = &mut rows[..end - start];
             let prefix_of = |row: &Row| (table::order_of(hash_of(row)) >> 16) as usize;
             counting_sort(of_table, scratch, 256, |row| prefix_of(row) % 256);
             counting_sort(scratch, of_table, 256, |row| prefix_of(row) / 256);

@@ -197,7 +197,8 @@ impl Table {
             if is_empty(&displaced) {
                 return;
             }
-            (inserted, start) = (displaced, 0);
+            inserted = displaced;
+            start = 0;
         }
         let mut page = Box::new([EMPTY; PAGE_SLOTS]);
         page[0] = inserted;
@@ -231,7 +232,8 @@ impl Table {
         }
         self.set(position, EMPTY);
         self.len -= 1;
-        let (len, home_count) = (self.len as usize, self.home_count as usize);
+        let len = self.len as usize;
+        let home_count = self.home_count as usize;
         if len * 100 < home_count * MIN_LOAD_PERCENT && count_pages(len) * PAGE_SLOTS < home_count {
             self.resize(count_pages(len));
         }

@@ -44,7 +44,8 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     #[test]
     fn index_agrees_with_a_set(steps in prop::collection::vec((0..5, crowded_hashes()), 0..1_500)) {
-        let (mut index, mut model) = (RowSetIndex::default(), BTreeSet::new());
+        let mut index = RowSetIndex::default();
+        let mut model = BTreeSet::new();
         for (place, (step, hash)) in (0..).zip(steps) {
             let new = entry(hash, place);
             let stored = |model: &BTreeSet<(u64, u64)>| {
@@ -93,7 +94,8 @@ fn row_takes_at_most_18_bytes_at_any_size_and_removed_rows_free_theirs() {
 #[test]
 fn clone_keeps_its_rows_while_the_index_changes() {
     let mut index = index_of(0..5_000);
-    let (clone, before) = (index.clone(), entries_of(&index));
+    let clone = index.clone();
+    let before = entries_of(&index);
     for number in 2_500..12_000 {
         index.upsert(entry(hash(number), number + 1), |_| true);
     }

@@ -199,7 +199,8 @@ impl Store {
             if !shard_rows.is_usable() {
                 return None;
             }
-            let (row_set, segments) = (chunk[0].0, self.segments.lock_slots());
+            let row_set = chunk[0].0;
+            let segments = self.segments.lock_slots();
             if let Some(index) = shard_rows.index.row_set(row_set) {
                 chunk.iter().for_each(|(_, hash)| index.prefetch(*hash));
             }
@@ -236,7 +237,8 @@ impl Store {
     ) -> ColdRows {
         let batch = self.new_batch(requests, row_sets);
         let mut uncached = self.read_row_cache(&batch, sink);
-        let (mut stored, mut buffer) = (Vec::new(), Vec::new());
+        let mut stored = Vec::new();
+        let mut buffer = Vec::new();
         let mut read_row = |(request_index, candidates): &&(usize, RecordCandidates)| {
             let mut row = RowReader::new(self, &batch, *request_index);
             for &(ref tracked, location) in candidates {
@@ -285,7 +287,8 @@ impl Store {
         rows: &[(usize, RecordCandidates)],
         sink: &mut impl RowSink,
     ) {
-        let (mut counts, mut buffer) = (ReadCounts::default(), Vec::new());
+        let mut counts = ReadCounts::default();
+        let mut buffer = Vec::new();
         let mut single = Vec::with_capacity(rows.len());
         for (request_index, candidates) in rows {
             let addresses = candidates
@@ -335,8 +338,8 @@ impl Store {
             let mut locations = vec![Some(RowLocation::ABSENT); requests.len()];
             uncached.iter().for_each(|(index, _)| locations[*index] = None);
             for IndexedRow { request_index, location } in &indexed_rows {
-                let (hash, segment) =
-                    (requests[*request_index].hash, segments.get(location.slot()).segment.id);
+                let hash = requests[*request_index].hash;
+                let segment = segments.get(location.slot()).segment.id;
                 locations[*request_index] =
                     Some(RowLocation(Some(RecordId::new(hash, segment, *location))));
             }
@@ -461,7 +464,8 @@ impl<'a> RowReader<'a> {
         buffer: &mut Vec<u8>,
     ) {
         let ReadRequest { shard, hash, .. } = self.batch.requests[self.request_index];
-        let (start, stored) = (buffer.len(), stored.unwrap_or_default());
+        let start = buffer.len();
+        let stored = stored.unwrap_or_default();
         let Some(record) = self.store.verify_record(shard, hash, address, stored, buffer) else {
             // The corrupt record may be the requested row, so the row does not count as absent.
             self.has_damaged_candidate = true;
@@ -494,7 +498,8 @@ impl<'a> RowReader<'a> {
 /// shard, which is faster than sorting.
 fn order_by_shard(requests: &[ReadRequest<'_>]) -> Vec<(ShardId, usize)> {
     let shards = || requests.iter().map(|request| usize::from(request.shard.0));
-    let (first, last) = (shards().min().unwrap_or(0), shards().max().unwrap_or(0));
+    let first = shards().min().unwrap_or(0);
+    let last = shards().max().unwrap_or(0);
     let mut starts: SmallVec<[usize; 128]> = SmallVec::from_elem(0, last - first + 2);
     let starts = starts.as_mut_slice();
     shards().for_each(|shard| starts[shard - first + 1] += 1);

@@ -26,7 +26,8 @@ impl UncachedRows {
     ) {
         let Some(shard) = store.shard(shard) else { return };
         for record in records {
-            let (row_set, hash) = (record.row_set(), record.index_hash());
+            let row_set = record.row_set();
+            let hash = record.index_hash();
             let rows = shard.rows.read();
             for location in rows.index.find(row_set, hash) {
                 let tracked = store.segments.get(location.slot());

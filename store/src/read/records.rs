@@ -46,7 +46,8 @@ pub(crate) fn read_records(
     records: &[RecordAddress<'_>],
     mut visit: impl FnMut(usize, io::Result<&[u8]>, ReadSource),
 ) {
-    let (mut buffer, mut pending) = (Vec::new(), Vec::new());
+    let mut buffer = Vec::new();
+    let mut pending = Vec::new();
     let mut start = 0;
     while start < records.len() {
         let run = start..start + count_adjacent(&records[start..]);
@@ -73,7 +74,8 @@ pub(crate) fn read_records(
 fn count_adjacent(records: &[RecordAddress<'_>]) -> usize {
     let start = records[0].location.offset();
     let is_apart = |pair: &[RecordAddress<'_>]| {
-        let (previous, next) = (pair[0].location, pair[1].location);
+        let previous = pair[0].location;
+        let next = pair[1].location;
         !std::ptr::eq(pair[0].tracked, pair[1].tracked)
             || !(previous.offset()..=previous.end() + MAX_GAP_BYTES).contains(&next.offset())
             || next.end() - start > MAX_READ_BYTES
@@ -89,7 +91,8 @@ fn read_run(
     buffer: &mut Vec<u8>,
     visit: &mut impl FnMut(usize, io::Result<&[u8]>, ReadSource),
 ) -> bool {
-    let (first, last) = (records[run.start], records[run.end - 1]);
+    let first = records[run.start];
+    let last = records[run.end - 1];
     let start = first.location.offset();
     let length = (last.location.end() - start) as usize;
     buffer.resize(buffer.len().max(length), 0);

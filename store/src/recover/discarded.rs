@@ -46,7 +46,8 @@ pub(super) fn discard_segments(
     }
     let rename_segments = || -> io::Result<()> {
         for (id, reason) in segments {
-            let (from, to) = (directory.path(*id, "base"), directory.path(*id, reason.extension()));
+            let from = directory.path(*id, "base");
+            let to = directory.path(*id, reason.extension());
             directory.manifest.remove(*id)?;
             directory.disk().rename(&from, &to)?;
             delete_if_exists(directory, &hint_path(directory, *id))?;
@@ -68,7 +69,8 @@ fn delete_oldest(directory: &SegmentDirectory) -> io::Result<()> {
         .collect();
     discarded.sort_unstable();
     let limit = RETAINED_SEGMENTS * directory.settings().segment_bytes;
-    let (mut retained, mut bytes) = (0, 0);
+    let mut retained = 0;
+    let mut bytes = 0;
     for (id, extension) in discarded.into_iter().rev() {
         let path = directory.path(id, extension);
         bytes += directory.disk().open(&path)?.size_bytes()?;

@@ -18,7 +18,8 @@ impl ReplayedStoreLog {
             store.segments.all().iter().filter_map(|it| it.lifecycle.lock().hint.clone()),
         );
         for (id, replayed) in &mut self.shards {
-            let (position, mut committed) = (replayed.state.commit.position, Vec::new());
+            let position = replayed.state.commit.position;
+            let mut committed = Vec::new();
             for hint in
                 hints.iter().filter(|it| it.summary.last_group >= replayed.state.reset_group)
             {

@@ -78,7 +78,8 @@ pub(super) fn persist_identity(
     if stored_id == Some(id) {
         return Ok(());
     }
-    let (disk, folder) = (directory.disk(), &directory.settings().directory);
+    let disk = directory.disk();
+    let folder = &directory.settings().directory;
     replace_file(&**disk, folder, ID_FILE, encode_id(id).as_bytes())
         .map_err(StoreOpenError::with_context("writing the store's id"))
 }

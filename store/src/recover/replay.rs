@@ -147,8 +147,10 @@ impl ReplayedStoreLog {
                 self.on_unknown_fragment();
                 return;
             };
-            let (header, extras) = (stored.head.header(), stored.head.extras());
-            let (offset, number) = (group.payload_offset() + start as u64, group.header.number);
+            let header = stored.head.header();
+            let extras = stored.head.extras();
+            let offset = group.payload_offset() + start as u64;
+            let number = group.header.number;
             start += stored.len();
             match header.kind {
                 EntryKind::Truncate => self.replay_truncation(header, extras, tracked, offset),

@@ -143,7 +143,8 @@ impl SegmentDirectory {
     }
 
     fn fill_with_zeros(&self, path: &str) -> io::Result<()> {
-        let (file, size) = (self.disk.open(path)?, self.settings.segment_bytes);
+        let file = self.disk.open(path)?;
+        let size = self.settings.segment_bytes;
         let zeros = vec![0; ZEROS_BYTES as usize];
         for offset in (0..size).step_by(zeros.len()) {
             file.write_at(offset, &zeros[..ZEROS_BYTES.min(size - offset) as usize])?;
@@ -177,7 +178,8 @@ impl SegmentDirectory {
     /// Takes a spare file, or creates one if there is none. Returns its path and its size. If the
     /// disk is full, the file is small, but has at least `min_bytes`.
     pub(super) fn take_spare(&self, min_bytes: u64) -> io::Result<(String, u64)> {
-        let (size, small_size) = (self.settings.segment_bytes, self.settings.small_segment_bytes);
+        let size = self.settings.segment_bytes;
+        let small_size = self.settings.small_segment_bytes;
         if let Some(spare) = self.spares.lock().pop() {
             return Ok((spare.path, size));
         }
@@ -196,7 +198,8 @@ impl SegmentDirectory {
     }
 
     fn create_file(&self, size_bytes: u64) -> io::Result<SpareFile> {
-        let (path, is_written) = (self.path(self.next_id(), "spare"), !self.has_large_syncs());
+        let path = self.path(self.next_id(), "spare");
+        let is_written = !self.has_large_syncs();
         if is_written {
             self.disk.create(&path, size_bytes)?;
         } else {

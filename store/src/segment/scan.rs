@@ -183,7 +183,8 @@ pub(super) fn later_headers(
             continue;
         }
         if let Some(header) = WriteGroupHeader::decode(&bytes[at..], segment.id) {
-            let (number, synced_through) = (header.number, header.synced_through);
+            let number = header.number;
+            let synced_through = header.synced_through;
             later.push(LaterHeader { offset: start + at as u64, number, synced_through });
         }
     }

@@ -93,7 +93,8 @@ mod tests {
         for _ in 0..13 {
             writer.append(&[], &[&vec![7; SYNC_STEP_BYTES / 4]], 1).unwrap();
         }
-        let (writes, syncs) = (13, 3);
+        let writes = 13;
+        let syncs = 3;
         assert_eq!(disk.change_count() - changes_before, writes + syncs);
     }
 }

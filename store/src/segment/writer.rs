@@ -149,7 +149,8 @@ impl SegmentLogWriter {
         let segment = Arc::clone(
             self.current.as_ref().expect("a segment was started above if there was none"),
         );
-        let (offset, number) = (self.end, self.next_group);
+        let offset = self.end;
+        let number = self.next_group;
         let with_crc = self.directory.settings.payload_crc;
         let encoded = group::encode(
             segment.id,

@@ -54,7 +54,8 @@ impl SnapshotReader {
             Stage::Rows => {
                 let Some(records) = self.scan.next_records(bytes)? else {
                     self.stage = Stage::Done;
-                    let (row_count, checksum) = (self.row_count, self.checksum);
+                    let row_count = self.row_count;
+                    let checksum = self.checksum;
                     return Ok(Some(chunk::encode_trailer(&SnapshotTrailer {
                         row_count,
                         checksum,

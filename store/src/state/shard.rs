@@ -58,8 +58,10 @@ impl ShardState {
     pub(crate) fn decode(reader: &mut ByteReader<'_>) -> Result<Self, DecodeError> {
         let mut end =
             || Ok(LogPosition { epoch: Epoch(reader.u32()?), position: Position(reader.u64()?) });
-        let (last, commit) = (end()?, end()?);
-        let (tombstone_watermark, largest_hlc) = (Hlc(reader.u64()?), Hlc(reader.u64()?));
+        let last = end()?;
+        let commit = end()?;
+        let tombstone_watermark = Hlc(reader.u64()?);
+        let largest_hlc = Hlc(reader.u64()?);
         let reset_group = reader.u64()?;
         let health = match reader.u8()? {
             0 => ShardHealth::Complete,

@@ -160,8 +160,8 @@ impl StoreWriter {
         &mut self,
         next: Option<(usize, usize)>,
     ) -> Result<(), segment::GroupAppendError> {
-        let (head, prefix) =
-            (pack_internal(&self.segment_head()), LogGroupPrefix::default().encode());
+        let head = pack_internal(&self.segment_head());
+        let prefix = LogGroupPrefix::default().encode();
         let ranges = split_into_groups(head.iter().map(Vec::len));
         let sizes = ranges
             .iter()

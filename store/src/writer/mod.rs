@@ -147,7 +147,8 @@ impl StoreWriter {
 
     fn start_segment(&mut self) -> Result<(), segment::GroupAppendError> {
         self.start_segment_with_head(None)?;
-        let (last, progress) = (self.log.last_group(), &self.store.progress);
+        let last = self.log.last_group();
+        let progress = &self.store.progress;
         progress.appended_group.store(last, Ordering::Release);
         progress.last_commit_group.store(last, Ordering::Release);
         Ok(())
@@ -157,7 +158,8 @@ impl StoreWriter {
     /// segment cannot be compacted while it is written to. Call it regularly. A segment without new
     /// groups stays.
     pub fn rotate_old_segment(&mut self) -> Result<(), segment::GroupAppendError> {
-        let (now, last) = (self.store.wall_millis(), self.log.last_group());
+        let now = self.store.wall_millis();
+        let last = self.log.last_group();
         let current = self.log.current().map(|(segment, _)| segment.id);
         let Some(id) = current else { return Ok(()) };
         let current_since = self.current_first_seen.get_or_insert((id, now, last));
@@ -248,11 +250,15 @@ impl StoreWriter {
 pub(crate) fn split_into_groups(
     lengths: impl Iterator<Item = usize>,
 ) -> Vec<std::ops::Range<usize>> {
-    let (mut ranges, mut start, mut bytes, mut end) = (Vec::new(), 0, 0, 0);
+    let mut ranges = Vec::new();
+    let mut start = 0;
+    let mut bytes = 0;
+    let mut end = 0;
     for length in lengths {
         if bytes > 0 && bytes + length > GROUP_BYTES {
             ranges.push(start..end);
-            (start, bytes) = (end, 0);
+            start = end;
+            bytes = 0;
         }
         bytes += length;
         end += 1;

@@ -53,7 +53,8 @@ fn readers_see_complete_entries_and_increasing_positions() {
         });
         for _ in 0..2 {
             scope.spawn(|| {
-                let (mut staging, mut last) = (StagingBuffer::new(), Position(0));
+                let mut staging = StagingBuffer::new();
+                let mut last = Position(0);
                 while !stop.load(Ordering::Relaxed) {
                     let applied = read_pairs(&store, &mut staging);
                     assert!(applied >= last);

@@ -258,13 +258,14 @@ fn check_recovered(
         "expiry watermark {expiry_watermark} of {}",
         model.expiry_watermark
     );
-    (model.expiry_watermark, model.synced_expiry_watermark) = (expiry_watermark, expiry_watermark);
+    model.expiry_watermark = expiry_watermark;
+    model.synced_expiry_watermark = expiry_watermark;
     for (shard, shard_model) in &mut model.shards {
         let id = ShardId(*shard);
         let found = recovered_store.shards.get(&id).cloned().unwrap_or_default();
         assert_eq!(found.state.health, ShardHealth::Complete, "shard {shard}");
-        let (commit, last) =
-            (found.state.commit.position.0 as usize, found.state.last.position.0 as usize);
+        let commit = found.state.commit.position.0 as usize;
+        let last = found.state.last.position.0 as usize;
         assert!(
             commit <= shard_model.committed,
             "position {commit} was not committed, only {}",
@@ -303,7 +304,8 @@ fn check_recovered(
 fn run_to_fault(seed: u64, prepare: impl FnOnce(&FaultDisk)) -> (FaultDisk, Model) {
     let disk = FaultDisk::new(seed);
     prepare(&disk);
-    let (mut model, mut random) = (Model::default(), Random(seed));
+    let mut model = Model::default();
+    let mut random = Random(seed);
     if let Some((store, mut writer, _)) = try_open(&disk) {
         run_operations(&store, &mut writer, &mut random, &mut model);
     }

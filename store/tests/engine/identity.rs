@@ -91,7 +91,8 @@ fn lost_or_corrupt_id_file_is_restored_from_the_segments() {
 
 #[test]
 fn directory_with_files_of_two_stores_is_refused() {
-    let (one, other) = (FaultDisk::new(1), FaultDisk::new(2));
+    let one = FaultDisk::new(1);
+    let other = FaultDisk::new(2);
     drop((open_with_id(&one, 7).unwrap(), open_with_id(&other, 8).unwrap()));
     one.kill_process();
     other.kill_process();

@@ -83,7 +83,8 @@ fn corruption_in_a_log_is_reported_and_hides_at_most_one_entry() {
     disk.kill_process();
     let path = files(&disk, ".log").remove(0);
     let summary = inspect_path(&disk, &path);
-    let (mut tried, mut reported) = (0, 0);
+    let mut tried = 0;
+    let mut reported = 0;
     for byte in (0..=last_used_byte(&disk, &path)).step_by(61) {
         disk.flip_bit(&path, byte, (byte % 8) as u32);
         let damaged_summary = inspect_path(&disk, &path);

@@ -25,7 +25,8 @@ struct ReopenedLog {
 }
 
 fn open(disk: &FaultDisk) -> Result<ReopenedLog, LogOpenError> {
-    let (mut payloads, mut damaged) = (Vec::new(), 0);
+    let mut payloads = Vec::new();
+    let mut damaged = 0;
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
     let opened =
         SegmentLogWriter::open(disk, settings(), &|_| true, &mut |scanned| match scanned {
@@ -231,7 +232,8 @@ fn recycled_file_never_returns_its_old_groups() {
     drop(log);
     disk.kill_process();
     let reopened = open(&disk).unwrap();
-    let (mut log, mut segments) = (reopened.opened.writer, reopened.opened.segments);
+    let mut log = reopened.opened.writer;
+    let mut segments = reopened.opened.segments;
     let oldest = segments.remove(0).0;
     let retained = segments.len();
     drop(segments);

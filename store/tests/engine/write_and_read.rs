@@ -174,7 +174,8 @@ fn rows_that_are_not_in_memory_are_left_for_read_cold() {
     let (store, mut writer, _) = opened.unwrap();
     write(&mut writer, SHARD, &[put(1, 10), put(2, 20)]);
     disk.set_cached(false);
-    let (one, two) = (key(1), key(2));
+    let one = key(1);
+    let two = key(2);
     let request =
         |n, key| ReadRequest { shard: SHARD, row_set_index: 0, hash: hash(ROW_SET, n), key };
     let requests =
@@ -199,7 +200,8 @@ fn only_rows_that_a_merge_will_read_are_preloaded() {
             .unwrap();
     write(&mut writer, SHARD, &[put(1, 10), tombstone(2, 10)]);
     let count_reads = |row| {
-        let (record, mut rows) = (record(&row, Position(9)), store::UncachedRows::default());
+        let record = record(&row, Position(9));
+        let mut rows = store::UncachedRows::default();
         let before = disk.read_count();
         rows.add(&store, SHARD, [proto::record::RecordView::parse(&record).unwrap()]);
         assert_eq!(disk.read_count(), before);

@@ -140,8 +140,8 @@ fn read(path: &Path) -> anyhow::Result<Vec<SavedLogin>> {
 /// The tokens of the login for these gateways, if there is one.
 pub fn find_token_source(gateways: &[GatewayAddress]) -> anyhow::Result<Option<TokenSource>> {
     let logins = find_path().map_or(Ok(Vec::new()), |path| read(&path))?;
-    let (has_login, gateways) =
-        (logins.iter().any(|login| login.is_for(gateways)), gateways.to_vec());
+    let has_login = logins.iter().any(|login| login.is_for(gateways));
+    let gateways = gateways.to_vec();
     Ok(has_login.then(|| {
         TokenSource::callback(move || {
             let gateways = gateways.clone();

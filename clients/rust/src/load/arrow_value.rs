@@ -419,9 +419,11 @@ mod tests {
             }
             let decimal = Decimal128Array::from(vec![i128::from(small)]);
             let decimal = decimal.with_precision_and_scale(38, scale as i8).unwrap();
-            let (size, divisor) = (small.unsigned_abs(), 10_u32.pow(scale));
+            let size = small.unsigned_abs();
+            let divisor = 10_u32.pow(scale);
             let sign = if small < 0 { "-" } else { "" };
-            let (whole, rest) = (size / divisor, size % divisor);
+            let whole = size / divisor;
+            let rest = size % divisor;
             let digits = format!("{sign}{whole}.{rest:0width$}", width = scale as usize);
             let digits = if scale == 0 { small.to_string() } else { digits };
             check_number(Arc::new(decimal), &digits);

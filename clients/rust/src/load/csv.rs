@@ -136,15 +136,19 @@ impl<R: Read> CsvSource<R> {
 /// Refuses a file that escapes quotes with a backslash, as Spark does by default. Its texts would
 /// be changed in silence. Such a file has `\"` in a quoted field, and is not valid by RFC 4180.
 pub fn check_quotes(file: impl Read) -> Result<(), FormatError> {
-    let (mut is_quoted, mut has_just_closed, mut previous) = (false, false, b'\n');
-    let (mut has_backslash, mut is_invalid) = (false, false);
+    let mut is_quoted = false;
+    let mut has_just_closed = false;
+    let mut previous = b'\n';
+    let mut has_backslash = false;
+    let mut is_invalid = false;
     // The reader of rows reports a file that cannot be read to its end.
     for byte in BufReader::new(file).bytes().map_while(Result::ok) {
         let was_closed = std::mem::take(&mut has_just_closed);
         match byte {
             b'"' if is_quoted => {
                 has_backslash |= previous == b'\\';
-                (is_quoted, has_just_closed) = (false, true);
+                is_quoted = false;
+                has_just_closed = true;
             }
             b'"' => is_quoted = was_closed || matches!(previous, b',' | b'\n' | b'\r'),
             b',' | b'\n' | b'\r' => {}

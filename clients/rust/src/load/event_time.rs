@@ -27,7 +27,8 @@ impl EventTimeColumn {
 /// If `text` is no time but a number, adds the option that reads it.
 pub(super) fn advise_unit(mut error: InvalidValueError, text: &str) -> InvalidValueError {
     if let Some((unit, _)) = text.parse().ok().and_then(TimeUnit::guess) {
-        let (name, symbol) = (unit.as_str(), unit.symbol());
+        let name = unit.as_str();
+        let symbol = unit.symbol();
         error.0 += &format!(
             "; it looks like {name}, which atoll load reads with --event-time COLUMN:{symbol}"
         );

@@ -162,7 +162,8 @@ fn select_files(folder: &str, mut names: Vec<String>) -> Result<Vec<String>, Inp
         path.extension().is_some() && FileFormat::from_path(path).is_err()
     };
     if let Some(name) = names.iter().find(is_unknown) {
-        let (folder, name) = (folder.to_owned(), name.clone());
+        let folder = folder.to_owned();
+        let name = name.clone();
         return Err(InputFileError::UnknownFile { folder, name });
     }
     // Beside files of another format, a .json file describes them.

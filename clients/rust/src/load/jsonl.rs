@@ -217,8 +217,10 @@ impl<R: BufRead> JsonlSource<R> {
 
 /// Puts quotes around NaN and the infinities, which Python and DuckDB write although JSON has none.
 fn quote_non_finite_numbers(line: &str) -> String {
-    let (mut quoted, mut rest) = (String::new(), line);
-    let (mut is_in_text, mut is_escaped) = (false, false);
+    let mut quoted = String::new();
+    let mut rest = line;
+    let mut is_in_text = false;
+    let mut is_escaped = false;
     while let Some(letter) = rest.chars().next() {
         let mut numbers = ["NaN", "Infinity", "-Infinity"].into_iter();
         if let Some(number) = numbers.find(|number| !is_in_text && rest.starts_with(number)) {

@@ -464,7 +464,8 @@ impl LoadRun {
         batch: LoadBatch,
         outcome: Result<v1::WriteResponse, ClientError>,
     ) -> Result<(), LoadError> {
-        let (first, last) = (batch.previous_row + 1, batch.last_row);
+        let first = batch.previous_row + 1;
+        let last = batch.last_row;
         let response =
             outcome.map_err(|cause| LoadError::NotAcknowledged { first, last, cause })?;
         let rows = send::count_unfinished_rows(&response);

@@ -240,7 +240,8 @@ impl RangeIndex {
     /// Refuses a file with only some rows of the frame, such as a partition. It still describes the
     /// index of the whole frame, so its rows would get the keys of others.
     fn check_length(&self, rows: u64) -> Result<(), FormatError> {
-        let (span, step) = (i128::from(self.stop) - i128::from(self.start), i128::from(self.step));
+        let span = i128::from(self.stop) - i128::from(self.start);
+        let step = i128::from(self.step);
         let length = ((span + step - step.signum()) / step).max(0);
         if length == i128::from(rows) {
             return Ok(());
@@ -381,7 +382,8 @@ fn check_types(
         if let Some(field) = target.value
             && !arrow_value::accepts_type(data_type, binding.type_of(field))
         {
-            let (name, ty) = (binding.name_of(field), binding.type_of(field));
+            let name = binding.name_of(field);
+            let ty = binding.type_of(field);
             messages.push(format!("column {column} is {data_type}, and {name} is {ty}"));
         }
     }

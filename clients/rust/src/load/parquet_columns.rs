@@ -261,7 +261,8 @@ fn to_micros(counts: impl Iterator<Item = Option<i64>>, unit: EpochUnit) -> Opti
 
 /// Concatenates texts, and returns the end of each. A null is empty.
 fn join_texts(array: &dyn Array) -> Option<(Bytes, Vec<u32>)> {
-    let (mut joined, mut ends) = (Vec::new(), Vec::with_capacity(array.len()));
+    let mut joined = Vec::new();
+    let mut ends = Vec::with_capacity(array.len());
     let mut push = |text: Option<&str>| {
         joined.extend_from_slice(text.unwrap_or_default().as_bytes());
         ends.push(u32::try_from(joined.len()).ok()?);

@@ -111,9 +111,10 @@ impl Arrow {
         lag: &v1::NodeStaleness,
         region_count: usize,
     ) -> Self {
-        let (width, height) =
-            (receiver.center.x - sender.center.x, receiver.center.y - sender.center.y);
-        let (angle, gap) = (height.atan2(width), sender.radius + 14.0);
+        let width = receiver.center.x - sender.center.x;
+        let height = receiver.center.y - sender.center.y;
+        let angle = height.atan2(width);
+        let gap = sender.radius + 14.0;
         let length = width.hypot(height) - 2.0 * gap;
         let from = sender.center.moved(angle, gap).moved(angle + FRAC_PI_2, 12.0);
         let label = (region_count <= MAX_LABELED_REGIONS).then(|| from.moved(angle, length * 0.68));

@@ -131,8 +131,8 @@ async fn old_unread_responses_are_dropped_when_memory_is_full() {
         AdmissionController::new(Arc::clone(&clock) as Arc<dyn Clock>, RejectionMetrics::default());
     let add_response =
         |bytes| TrackedResponseBody::new(&controller, bytes, None, Body::from("a response"));
-    let (mut old, half) =
-        (add_response(MAX_PENDING_RESPONSE_BYTES / 2), MAX_PENDING_RESPONSE_BYTES / 2);
+    let mut old = add_response(MAX_PENDING_RESPONSE_BYTES / 2);
+    let half = MAX_PENDING_RESPONSE_BYTES / 2;
     clock.0.store(MIN_RETENTION_MICROS - 1, Ordering::Relaxed);
     let mut new = add_response(half);
     assert!(

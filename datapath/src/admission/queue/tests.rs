@@ -112,7 +112,8 @@ fn retry_hints_grow_with_demand() {
         let later_hints = &hints[hints.len() / 2..];
         later_hints.iter().sum::<u64>() / later_hints.len() as u64
     };
-    let (few, many) = (retry(2), retry(10));
+    let few = retry(2);
+    let many = retry(10);
     assert!(many > few * 2, "{few} and {many}");
     assert!(many <= MAX_RETRY_MICROS);
 }

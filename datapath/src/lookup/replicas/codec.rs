@@ -166,7 +166,8 @@ pub fn decode_request(
     let trace = decode_trace(&mut reader)?;
     let token = read_token(&mut reader, cluster)?;
     let shards: Vec<ShardId> = read_numbers(&mut reader)?.map(ShardId).collect();
-    let (mut groups, mut known_views) = (Vec::<EntityRead>::new(), Vec::<Vec<bool>>::new());
+    let mut groups = Vec::<EntityRead>::new();
+    let mut known_views = Vec::<Vec<bool>>::new();
     for _ in 0..reader.u16()? {
         let (group, known_views_of_group) = read_entity_read(&mut reader, shards.len(), layouts)?;
         groups.push(group);
@@ -242,7 +243,8 @@ fn read_layout(
     reader: &mut ByteReader<'_>,
     layouts: &LayoutCache<impl LayoutSchemas>,
 ) -> Result<Option<Arc<RowLayout>>, DecodeError> {
-    let (view, version) = (RowSetId(reader.u32()?), SchemaVersion(reader.u16()?));
+    let view = RowSetId(reader.u32()?);
+    let version = SchemaVersion(reader.u16()?);
     let features: Vec<FeatureId> = read_numbers(reader)?.map(FeatureId).collect();
     if features.is_empty() || !features.is_sorted_by(|a, b| a < b) {
         return Err(reader.malformed("a view's features are missing or not in ascending order"));
@@ -384,7 +386,9 @@ fn read_shard(
     reader: &mut ByteReader<'_>,
     version: FetchVersion,
 ) -> Result<ShardReadStatus, DecodeError> {
-    let (is_read, coverage, staleness) = (reader.u8()?, reader.u8()?, read_staleness(reader)?);
+    let is_read = reader.u8()?;
+    let coverage = reader.u8()?;
+    let staleness = read_staleness(reader)?;
     let coverage = match coverage {
         COVERED => TokenCoverage::Covered,
         NOT_YET => TokenCoverage::NotYet,

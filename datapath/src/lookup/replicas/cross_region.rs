@@ -175,7 +175,8 @@ impl Handler<FetchRegionRows> for CrossRegionFetchHandler {
         };
         let malformed = |error: DecodeError| PeerHandlerError(error.to_string());
         let request = CrossRegionRequest::decode(&payload).map_err(malformed)?;
-        let (cluster, catalog) = (self.replicas.cluster, self.replicas.reader.catalog());
+        let cluster = self.replicas.cluster;
+        let catalog = self.replicas.reader.catalog();
         let layouts = self.layouts.for_catalog(Arc::clone(&catalog));
         let mut decoded_request =
             decode_request(request.request, cluster, &layouts).map_err(malformed)?;
@@ -283,7 +284,8 @@ impl<'a> CrossRegionRequest<'a> {
     /// Decodes a request.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         let mut reader = read_message(bytes, VERSION, "request of another region")?;
-        let (remaining, staleness) = (reader.u64()?, reader.u64()?);
+        let remaining = reader.u64()?;
+        let staleness = reader.u64()?;
         Ok(Self {
             remaining: Duration::from_micros(remaining),
             max_staleness: (staleness != ANY).then(|| Duration::from_micros(staleness)),

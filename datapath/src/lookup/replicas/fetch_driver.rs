@@ -216,7 +216,9 @@ impl<'a> FetchDriver<'a> {
             let request =
                 NodeFetchRequest::new(self.fetch, command.shard_indexes, self.token, token_wait);
             let remaining = Duration::from_micros(self.fetch.deadline.0.saturating_sub(now_micros));
-            let (replicas, attempt, node) = (self.replicas, command.attempt, command.node);
+            let replicas = self.replicas;
+            let attempt = command.attempt;
+            let node = command.node;
             let version = self.origins.fetch_version();
             self.calls.push(match region {
                 Some(region) => Box::pin(async move {

@@ -340,7 +340,8 @@ fn cache_keys<'a>(fetch: &FetchRequest, group: &'a EntityRead) -> impl Iterator<
 fn collect_misses(fetch: &FetchRequest, groups: &[Vec<Option<CachedRow>>]) -> Option<CacheMisses> {
     let mut shards: Vec<ShardId> = Vec::new();
     let mut new_indexes: BTreeMap<u16, u16> = BTreeMap::new();
-    let (mut missing_groups, mut key_indexes) = (Vec::new(), Vec::new());
+    let mut missing_groups = Vec::new();
+    let mut key_indexes = Vec::new();
     for (group, rows) in fetch.groups.iter().zip(groups) {
         let missing = (0..).zip(rows).filter(|(_, row)| row.is_none());
         let missing: Vec<u32> = missing.map(|(key, _)| key).collect();

@@ -287,7 +287,8 @@ impl ReplicaSelector {
     /// Stops waiting for an attempt and returns its shards.
     fn stop_waiting(&mut self, attempt: usize) -> Vec<u16> {
         let attempt = &mut self.attempts[attempt];
-        (attempt.hedge_at_micros, attempt.give_up_at_micros) = (None, None);
+        attempt.hedge_at_micros = None;
+        attempt.give_up_at_micros = None;
         let shard_indexes = attempt.shard_indexes.clone();
         if std::mem::take(&mut attempt.is_pending) {
             for index in &shard_indexes {

@@ -197,8 +197,8 @@ impl Handler<FetchRows> for FetchHandler {
         memory.check().map_err(memory_error)?;
         let bytes = encode_response(&response, &request.known_views, request.version, self.cluster);
         let elapsed_micros = self.clock.now().monotonic_micros().saturating_sub(started_at_micros);
-        let (shard_count, trace) =
-            (request.request.shard_indexes.len(), request.request.fetch.trace);
+        let shard_count = request.request.shard_indexes.len();
+        let trace = request.request.fetch.trace;
         self.slow_log.record_shard_read(
             caller,
             shard_count,

@@ -226,7 +226,8 @@ mod tests {
     #[test]
     fn region_holds_entries_up_to_its_reported_position_of_the_same_incarnation() {
         let confirmations = Confirmations::default();
-        let (us, ap) = (RegionId(2), RegionId(3));
+        let us = RegionId(2);
+        let ap = RegionId(3);
         confirmations.record(STREAM, us, position(1, 9));
         // A late report with a lower position changes nothing.
         confirmations.record(STREAM, us, position(1, 5));

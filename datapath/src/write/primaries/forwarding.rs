@@ -55,7 +55,8 @@ impl Handler<ForwardPart> for ForwardedWriteHandler {
         let own_region_id = self.write_router.own_region_id();
         let kib =
             u32::try_from((payload.len() >> 10).max(1)).expect("the size of a part is limited");
-        let (now, catalog) = (self.clock.now(), Arc::clone(&self.catalogs.borrow()));
+        let now = self.clock.now();
+        let catalog = Arc::clone(&self.catalogs.borrow());
         let response = match (
             self.in_flight_kib.try_acquire_many(kib),
             check_request(&message, &catalog, now),

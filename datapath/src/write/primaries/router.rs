@@ -263,10 +263,13 @@ impl ShardWriter for WriteRouter {
         for (index, part) in batch.parts.iter().enumerate() {
             part_indexes_by_shard.entry(part.shard).or_default().push(index);
         }
-        let (after_hlc, accepting_regions) = (request_token.hlc(), self.accepting_regions(&batch));
+        let after_hlc = request_token.hlc();
+        let accepting_regions = self.accepting_regions(&batch);
         let token = Mutex::new(request_token);
         let started_at = self.clock.now().monotonic;
-        let (batch_ref, accepting_regions, token_ref) = (&batch, &accepting_regions, &token);
+        let batch_ref = &batch;
+        let accepting_regions = &accepting_regions;
+        let token_ref = &token;
         let writes = part_indexes_by_shard.into_iter().map(|(shard, part_indexes)| async move {
             let responses =
                 self.write_shard(batch_ref, part_indexes, after_hlc, accepting_regions, token_ref);

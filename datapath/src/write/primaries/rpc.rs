@@ -224,7 +224,9 @@ impl WriteHandler {
         if let Err(error) = check_request(&message, &catalog, now) {
             return WriteOutcome::refused(error);
         }
-        let (fence, after_hlc, timeout) = (message.fence, message.after_hlc, message.timeout);
+        let fence = message.fence;
+        let after_hlc = message.after_hlc;
+        let timeout = message.timeout;
         let batch = Arc::new(into_write_batch(message, now));
         let part = PartAttempt { batch: &batch, index: 0, fence, after_hlc };
         self.shards.write(part, timeout).await
@@ -299,7 +301,8 @@ impl Handler<WritePartCall> for WriteHandler {
             tracing::warn!(from = %sender, %error, "refusing a part of a write that cannot be decoded");
             PeerHandlerError(error.to_string())
         })?;
-        let (shard, trace) = (message.part.shard, message.trace);
+        let shard = message.part.shard;
+        let trace = message.trace;
         let started_at = self.clock.now().monotonic;
         let response = self.write(message, payload.len()).await;
         let elapsed = self.clock.now().monotonic.saturating_sub(started_at);

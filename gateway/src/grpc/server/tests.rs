@@ -30,10 +30,13 @@ struct TestConnection {
 impl TestConnection {
     fn new() -> (Self, DuplexStream) {
         let (ours, theirs) = duplex(1 << 20);
-        let (release, stop) = (Arc::<Notify>::default(), Arc::<Notify>::default());
-        let (released, stopped) = (Arc::clone(&release), Arc::clone(&stop));
+        let release = Arc::<Notify>::default();
+        let stop = Arc::<Notify>::default();
+        let released = Arc::clone(&release);
+        let stopped = Arc::clone(&stop);
         let service = service_fn(move |request: Request<Body>| {
-            let (released, is_now) = (Arc::clone(&released), request.uri().path() == "/now");
+            let released = Arc::clone(&released);
+            let is_now = request.uri().path() == "/now";
             async move {
                 if !is_now {
                     released.notified().await;
@@ -96,7 +99,8 @@ async fn lookup_that_waits_for_its_turn_ends_with_its_connection() {
     let limiter = StartLimiter::default();
     limiter.permits().acquire().await.unwrap().forget();
     let connections = iter([Ok::<_, io::Error>(theirs)]).chain(tokio_stream::pending());
-    let (pending, never) = (PendingRequests::default(), std::future::pending());
+    let pending = PendingRequests::default();
+    let never = std::future::pending();
     tokio::spawn(serve(service, connections, 1, pending, limiter, never));
 
     let (mut calls, connection) = client::handshake(connection).await.unwrap();
@@ -137,7 +141,8 @@ async fn idle_connection_without_a_request_is_closed() {
 fn start_lookups(lookups: &InlineLookups, count: usize, ran: &Sender<usize>) -> usize {
     let start = |number: &usize| {
         let offer = lookups.offer_for(lookup::PATH);
-        let (number, ran) = (*number, ran.clone());
+        let number = *number;
+        let ran = ran.clone();
         let is_inline = offer.as_ref().map(InlineOffer::accept).is_some();
         assert!(lookups.start(Box::pin(async move {
             futures::pending!();
@@ -150,7 +155,8 @@ fn start_lookups(lookups: &InlineLookups, count: usize, ran: &Sender<usize>) -> 
 
 #[tokio::test]
 async fn only_the_first_lookups_run_on_the_task_of_the_connection() {
-    let (lookups, limiter) = (InlineLookups::default(), StartLimiter::default());
+    let lookups = InlineLookups::default();
+    let limiter = StartLimiter::default();
     let (sender, ran) = channel();
     assert!(lookups.offer_for("/other").is_none());
     let inline_count = start_lookups(&lookups, MAX_INLINE_LOOKUPS + 1, &sender);
@@ -164,10 +170,12 @@ async fn only_the_first_lookups_run_on_the_task_of_the_connection() {
 
 #[tokio::test]
 async fn inline_lookups_do_not_overtake_calls_that_wait_for_a_permit() {
-    let (lookups, limiter) = (InlineLookups::default(), StartLimiter::default());
+    let lookups = InlineLookups::default();
+    let limiter = StartLimiter::default();
     let (sender, ran) = channel();
     let only_permit = limiter.permits().acquire().await.unwrap();
-    let (other_limiter, other_sender) = (limiter.clone(), sender.clone());
+    let other_limiter = limiter.clone();
+    let other_sender = sender.clone();
     tokio::spawn(async move { other_limiter.run(async move { other_sender.send(99) }).await });
     yield_now().await;
     start_lookups(&lookups, 2, &sender);

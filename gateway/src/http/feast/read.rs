@@ -280,7 +280,8 @@ impl RequestedEntities {
         features: &'a [RequestedFeature],
         compat: FeastCompatibility,
     ) -> Result<(Vec<&'a RequestedFeature>, HashSet<usize>), FeastError> {
-        let (mut complete, mut partial) = (Vec::new(), HashSet::new());
+        let mut complete = Vec::new();
+        let mut partial = HashSet::new();
         for (index, feature) in features.iter().enumerate() {
             let required = || feature.source.keys().iter().map(|key| key.name.as_str());
             let missing: Vec<&str> =

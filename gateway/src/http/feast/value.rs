@@ -155,7 +155,8 @@ mod tests {
         check("int64", json!(1.5), Some(json!(1.5)), Some(json!(1)));
         check("int64", json!("x"), Some(json!("x")), None);
         check("string", json!(5), Some(json!(5)), Some(json!("5")));
-        let (second, text) = (json!("1970-01-01T00:00:01Z"), json!("2023-11-14T22:13:20Z"));
+        let second = json!("1970-01-01T00:00:01Z");
+        let text = json!("2023-11-14T22:13:20Z");
         check("timestamp", json!(1), Some(second.clone()), Some(second));
         check("timestamp", text.clone(), Some(text), None);
         check("bytes", json!("aGk="), Some(json!("aGk=")), None);

@@ -221,7 +221,8 @@ impl<'a> ViewRowsBuilder<'a> {
                 .chain(keys)
                 .chain([EVENT_TIME]);
             let hint = suggestion::suggest_names(name, names, "fields of a row");
-            let (view, kind) = (&self.view.definition.name, self.view.written_columns().noun);
+            let view = &self.view.definition.name;
+            let kind = self.view.written_columns().noun;
             let message = format!("view {view} has no {kind} {name:?}; {hint}");
             RequestError::for_field(ErrorReason::UnknownFeature, name, message)
         })

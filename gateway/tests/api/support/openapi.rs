@@ -46,7 +46,8 @@ pub fn operation(method: &str, path: &str) -> Option<&'static Value> {
     let path = path.split('?').next().unwrap_or(path);
     let paths = document()["paths"].as_object().expect("paths");
     let matches_path = |template: &str| {
-        let (template, actual) = (template.split('/'), path.split('/'));
+        let template = template.split('/');
+        let actual = path.split('/');
         template.clone().count() == actual.clone().count()
             && template.zip(actual).all(|(part, segment)| {
                 part == segment || part.starts_with('{') && !segment.is_empty()

@@ -239,7 +239,8 @@ fn close_when_refused(
     if removed_nodes.contains(node) {
         return refuse(REMOVED);
     }
-    let (connection, removed_nodes) = (connection.clone(), removed_nodes.clone());
+    let connection = connection.clone();
+    let removed_nodes = removed_nodes.clone();
     tokio::spawn(async move {
         tokio::select! {
             () = removed_nodes.wait_for(node) => connection.close(REFUSED, REMOVED.as_bytes()),
@@ -379,7 +380,8 @@ mod tests {
 
     #[tokio::test]
     async fn streams_share_a_connection_that_ends_with_the_last_of_them() {
-        let (security, any_port) = (PeerSecurity::default(), "127.0.0.1:0".parse().unwrap());
+        let security = PeerSecurity::default();
+        let any_port = "127.0.0.1:0".parse().unwrap();
         let config = server_config(&security.link_configs().unwrap()).unwrap();
         let server = Endpoint::server(config, any_port).unwrap();
         let address = server.local_addr().unwrap().to_string();

@@ -119,7 +119,8 @@ pub fn create_authority(
             TokenSecret::parse(text.trim()).map_err(credentials_error("read the first token"))?
         }
         None => {
-            let (id, bits) = (random_bits(), random_bits());
+            let id = random_bits();
+            let bits = random_bits();
             let id = u64::from_le_bytes(*id.first_chunk().expect("256 bits have 64"));
             let secret = TokenSecret::new(TokenId(id), bits);
             write(FIRST_TOKEN, &format!("{}\n", secret.text()))?;

@@ -200,9 +200,10 @@ mod tests {
 
     #[tokio::test]
     async fn only_datagrams_tagged_with_the_same_key_are_received() {
-        let (shared_key, other_key) = ("11".repeat(32), "22".repeat(32));
-        let (mut one, mut two) =
-            (socket_with_key(&shared_key).await, socket_with_key(&shared_key).await);
+        let shared_key = "11".repeat(32);
+        let other_key = "22".repeat(32);
+        let mut one = socket_with_key(&shared_key).await;
+        let mut two = socket_with_key(&shared_key).await;
         let mut socket = socket_with_key(&other_key).await;
         let plain = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = two.local_addr().unwrap();

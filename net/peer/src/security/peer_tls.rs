@@ -245,7 +245,8 @@ impl PeerSecurity {
     /// Completes soon after an authority that is trusted now is no longer. A connection calls this
     /// before its handshake, and then ends, so that the other node has to prove itself again.
     pub(crate) fn wait_until_distrusted(&self) -> BoxFuture<'static, ()> {
-        let (mut dropped, trust) = (self.trust.dropped.subscribe(), Arc::clone(&self.trust));
+        let mut dropped = self.trust.dropped.subscribe();
+        let trust = Arc::clone(&self.trust);
         Box::pin(async move {
             dropped.changed().await.expect("this task owns the sender");
             let slot = trust.closed_count.fetch_add(1, Ordering::Relaxed) % CLOSE_SLOTS;

@@ -59,8 +59,8 @@ mod tests {
 
     #[test]
     fn previous_certificate_proves_only_the_same_node_with_the_same_key() {
-        let (authority, other) =
-            (CertificateAuthority::generate().unwrap(), CertificateAuthority::generate().unwrap());
+        let authority = CertificateAuthority::generate().unwrap();
+        let other = CertificateAuthority::generate().unwrap();
         let (_, public_key) = generate_key_pair().unwrap();
         let request = CertificateRequest {
             node: NodeId(7),

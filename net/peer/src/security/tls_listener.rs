@@ -136,7 +136,8 @@ async fn accept_connections(
         let Some(slot) = handshakes.reserve() else {
             continue;
         };
-        let (acceptor, sender) = (shared_tls_acceptor.acceptor(), sender.clone());
+        let acceptor = shared_tls_acceptor.acceptor();
+        let sender = sender.clone();
         slot.spawn(|_| async move {
             if let Some(accepted) = complete_handshake(acceptor, connection, from).await {
                 let _ = sender.send(accepted).await;

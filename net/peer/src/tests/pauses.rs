@@ -38,8 +38,10 @@ impl Network for MemoryNetwork {
     }
 
     async fn connect(&self, _: &str) -> io::Result<Box<dyn Connection>> {
-        let ((client, near), (server, far)) = (duplex(4_096), duplex(4_096));
-        let (near, far) = (split(near), split(far));
+        let (client, near) = duplex(4_096);
+        let (server, far) = duplex(4_096);
+        let near = split(near);
+        let far = split(far);
         tokio::spawn(forward(near.0, far.1, Arc::clone(&self.wire)));
         tokio::spawn(forward(far.0, near.1, Arc::clone(&self.wire)));
         self.accepted.send(server).unwrap();

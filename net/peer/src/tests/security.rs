@@ -80,8 +80,8 @@ async fn nodes_with_certificates_of_one_authority_can_connect() {
 
 #[tokio::test]
 async fn node_of_another_cluster_is_refused_by_both_sides() {
-    let (ours, theirs) =
-        (CertificateAuthority::generate().unwrap(), CertificateAuthority::generate().unwrap());
+    let ours = CertificateAuthority::generate().unwrap();
+    let theirs = CertificateAuthority::generate().unwrap();
     // The node claims to belong to this cluster, but another authority signed its certificate.
     let foreign_node =
         || node_with_identity(CLUSTER, 1, &issue_identity(&theirs, CLUSTER, 1, now()));
@@ -99,8 +99,8 @@ async fn node_of_another_cluster_is_refused_by_both_sides() {
 
 #[tokio::test]
 async fn stranger_at_the_address_of_a_node_does_not_take_its_place() {
-    let (ours, theirs) =
-        (CertificateAuthority::generate().unwrap(), CertificateAuthority::generate().unwrap());
+    let ours = CertificateAuthority::generate().unwrap();
+    let theirs = CertificateAuthority::generate().unwrap();
     let node = |authority, node| {
         node_with_identity(CLUSTER, node, &issue_identity(authority, CLUSTER, node, now()))
     };
@@ -261,7 +261,8 @@ async fn removed_node_is_not_called_and_cannot_remove_its_caller() {
 
 #[tokio::test]
 async fn removal_closes_an_open_connection_also_without_tls() {
-    let (caller, callee) = (local_node(CLUSTER, 1), local_node(CLUSTER, 2));
+    let caller = local_node(CLUSTER, 1);
+    let callee = local_node(CLUSTER, 2);
     let (events, _events) = mpsc::unbounded_channel();
     let (address, _server) = start_server(callee.clone(), events.clone()).await;
     let mesh = mesh(caller.clone(), &address, events);

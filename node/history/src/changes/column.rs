@@ -69,7 +69,8 @@ impl ColumnBuilder {
         feature: FeatureId,
         schema: &RowSchema,
     ) -> Result<(), DecodeError> {
-        let (areas, offset) = (rows.iter().map(RecordCells::fixed_area), schema.offset(feature));
+        let areas = rows.iter().map(RecordCells::fixed_area);
+        let offset = schema.offset(feature);
         match (self.ty, self.width) {
             (FeatureType::Scalar(_), Some(8)) => {
                 self.values.extend(areas.map(|area| u64::from_ne_bytes(array_at(area, offset))));

@@ -31,8 +31,8 @@ fn identify(batch: &RecordBatch, key_count: usize) -> impl Iterator<Item = (u128
     let event_times = times(batch, DELETED_THROUGH).or_else(|| times(batch, EVENT_TIME));
     let event_times = event_times.expect("the table of a view has it");
     let write_times = batch[WRITE_TIME].as_primitive::<Int64Type>();
-    let (origins, deleted) =
-        (batch[ORIGIN].as_primitive::<Int32Type>(), batch[DELETED].as_boolean());
+    let origins = batch[ORIGIN].as_primitive::<Int32Type>();
+    let deleted = batch[DELETED].as_boolean();
     hash_keys(batch, key_count).enumerate().map(move |(row, key)| {
         (key, (event_times[row], write_times.value(row), origins.value(row), deleted.value(row)))
     })
@@ -231,7 +231,8 @@ impl Fold {
     pub fn add(&mut self, batch: &RecordBatch) {
         let (file, first_row) = self.next;
         let known_times = times(batch, KNOWN_TIME).expect("the table of a view has it");
-        let (backfill, erased) = (batch[BACKFILL].as_boolean(), batch[ERASED].as_boolean());
+        let backfill = batch[BACKFILL].as_boolean();
+        let erased = batch[ERASED].as_boolean();
         let value_regions = batch[VALUE_REGION].as_primitive::<Int32Type>();
         let backfill_times = batch[BACKFILL_TIME].as_primitive::<TimestampMicrosecondType>();
         let replaces = batch[REPLACES].as_boolean();
@@ -305,7 +306,8 @@ impl Fold {
             group
                 .chunk_by_mut(|one, other| one.version.0 == other.version.0)
                 .for_each(apply_replacements);
-            let (mut decided, mut is_deleted) = (BTreeMap::<Option<i32>, FeatureSet>::new(), false);
+            let mut decided = BTreeMap::<Option<i32>, FeatureSet>::new();
+            let mut is_deleted = false;
             let last_visible_micros = group.iter().map(|row| row.visible_micros).max().unwrap_or(0);
             for row in group {
                 let decided = decided

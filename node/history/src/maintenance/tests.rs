@@ -165,7 +165,8 @@ async fn recent_erasure_also_reaches_the_lookups_that_a_gateway_had_not_archived
 async fn fold_keeps_the_winner_of_each_cell_and_the_last_deletion_in_any_number_of_passes() {
     for batch_bytes in [1 << 20, 300] {
         let fixture = Fixture::new().await;
-        let (a, both) = (|| json!({ "a": 1 }), || json!({ "a": 1, "b": "x" }));
+        let a = || json!({ "a": 1 });
+        let both = || json!({ "a": 1, "b": "x" });
         let deletion = || json!({ "_deleted": true });
         let of_region = |region: i32| json!({ "a": 1, "_value_region": region });
         fixture
@@ -230,7 +231,8 @@ async fn compaction_merges_the_files_of_each_past_day() {
     for (time, day) in (0..).zip([0, 0, 0, 1, 1, 2, 2]) {
         fixture.add(1, day, &[change(1, time, json!({ "a": 1 }))]).await;
     }
-    let (before, mut maintenance) = (fixture.table_rows().await, fixture.on_day(2).await);
+    let before = fixture.table_rows().await;
+    let mut maintenance = fixture.on_day(2).await;
     maintenance.compact().await.unwrap();
     let row_counts =
         maintenance.own_files().into_iter().filter_map(|file| FileTag::Rows.get(&file));

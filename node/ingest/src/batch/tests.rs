@@ -125,7 +125,9 @@ fn too_large(row: u32) -> RowRejection {
 
 /// Writes changes as a reader does, while the shard refuses some records.
 fn write_changes(changes: &[RecordChange], refused: &[usize]) -> (Row, RefusalMap) {
-    let (mut row, mut write_time, mut refusals) = (Row::default(), 0, RefusalMap::new());
+    let mut row = Row::default();
+    let mut write_time = 0;
+    let mut refusals = RefusalMap::new();
     let mut next = Some(PendingWrite::new(changes.to_vec()));
     while let Some(mut pending) = next {
         let parts = pending.take_parts();
@@ -262,7 +264,8 @@ proptest! {
         let has_cells = |record: &usize| updates.get(*record).is_some_and(|update| !update.1.is_empty());
         let refused: Vec<usize> = refused.into_iter().filter(has_cells).collect();
         let all = changes(&updates);
-        let (mut expected, mut write_time) = (Row::default(), 0);
+        let mut expected = Row::default();
+        let mut write_time = 0;
         let every_row = PendingWrite::for_rows(all.clone());
         apply(&mut expected, &mut write_time, &every_row.parts, &refused, &every_row);
         let (row, refusals) = write_changes(&all, &refused);

@@ -51,7 +51,8 @@ fn record_that_makes_its_decoder_panic_is_refused_and_the_next_one_is_written() 
         headers: &[],
         timestamp_ms: None,
     };
-    let (now, mut cells) = (EventTime::saturating(1), CellListBuilder::new(2, 1));
+    let now = EventTime::saturating(1);
+    let mut cells = CellListBuilder::new(2, 1);
     for outcome in [
         decoder.decode(&record(TRIGGER), now, &mut cells),
         decoder.explain(&record(TRIGGER), now).outcome,

@@ -44,7 +44,8 @@ impl CompiledMapping {
     /// which may have the values of another one.
     pub fn read_key_of_tombstone(&self, key: &FieldValue<'_>) -> Result<EntityKey, RequestError> {
         let join_keys = self.find_join_keys(key)?;
-        let (mut used, mut others) = (Vec::new(), Vec::new());
+        let mut used = Vec::new();
+        let mut others = Vec::new();
         self.split_fields(key, &mut used, &mut others);
         // Avro has a field under each of its aliases too.
         match others.into_iter().find(|(_, value)| !used.contains(value)) {

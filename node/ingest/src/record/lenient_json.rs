@@ -14,7 +14,8 @@ const NUMBER_FIELD: &str = "$non-finite number";
 /// length of what it replaces there, and the replacement.
 fn rewrite(mut rest: &str, replace: impl Fn(&str) -> Option<(usize, String)>) -> String {
     let mut out = String::with_capacity(rest.len());
-    let (mut is_in_string, mut is_escaped) = (false, false);
+    let mut is_in_string = false;
+    let mut is_escaped = false;
     while let Some(character) = rest.chars().next() {
         if !is_in_string && let Some((length, replacement)) = replace(rest) {
             out.push_str(&replacement);

@@ -311,7 +311,8 @@ impl CompiledMapping {
     ) -> Result<EntityKey, RequestError> {
         let mut entity_key = EntityKey::new();
         for key in &self.keys {
-            let (name, field) = (&key.name, key.path.text.as_str());
+            let name = &key.name;
+            let field = key.path.text.as_str();
             let value = find(key).filter(|value| **value != FieldValue::Null).ok_or_else(|| {
                 let message = format!("the record has no {field}, which is join key {name}");
                 RequestError::for_field(ErrorReason::MissingKey, field, message)
@@ -398,7 +399,8 @@ impl CompiledMapping {
         let Some(event_time) = &self.event_time else {
             return read_timestamp(timestamp_ms, now);
         };
-        let (field, unit) = (event_time.path.text.as_str(), event_time.rules.unit);
+        let field = event_time.path.text.as_str();
+        let unit = event_time.rules.unit;
         let wrong_type = |message| RequestError::for_field(ErrorReason::WrongType, field, message);
         let value = fields.find(&event_time.path);
         let value = value.or_else(|| event_time.path.find_in(envelope?));
@@ -510,7 +512,8 @@ fn add_unit_hint(
     if let &FieldValue::Integer(number) = value
         && let Some((guess, _)) = TimeUnit::guess(number).filter(|(guess, _)| Some(*guess) != unit)
     {
-        let (name, symbol) = (guess.as_str(), guess.symbol());
+        let name = guess.as_str();
+        let symbol = guess.symbol();
         let hint =
             format!("; {number} looks like {name}, so set unit: {symbol} in {section}.event_time");
         error.message.push_str(&hint);

@@ -73,7 +73,8 @@ impl ProtobufSchema {
         imports: impl IntoIterator<Item = (&'a str, &'a str)>,
     ) -> anyhow::Result<Self> {
         let imports = imports.into_iter().chain([(ROOT_FILE, text)]);
-        let (mut files, mut edition_files) = (BTreeMap::new(), BTreeSet::new());
+        let mut files = BTreeMap::new();
+        let mut edition_files = BTreeSet::new();
         for (name, text) in imports {
             let text = text.trim_start_matches('\u{feff}');
             let rewritten = editions::to_proto2(text)?;

@@ -138,7 +138,8 @@ impl SchemaRegistryClient {
         };
         let number =
             |number: Option<u32>| number.map_or("?".to_owned(), |number| number.to_string());
-        let (id, version) = (number(response.id), number(response.version));
+        let id = number(response.id);
+        let version = number(response.version);
         let label = format!("schema {id}, version {version} of {subject}");
         self.complete(response, label).await.map(Some)
     }

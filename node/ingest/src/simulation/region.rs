@@ -325,7 +325,9 @@ pub struct SimulatedWriter {
 impl SimulatedWriter {
     /// Sends a part. It may arrive after the writer has given up.
     async fn write_part(&self, batch: &Arc<WriteBatch>, part: usize) -> WriteOutcome {
-        let (region, node, batch) = (Arc::clone(&self.region), self.node, Arc::clone(batch));
+        let region = Arc::clone(&self.region);
+        let node = self.node;
+        let batch = Arc::clone(batch);
         let call = tokio::spawn(async move {
             region.wait_until_awake(node).await;
             let placement = Arc::clone(&region.nodes[node].placement.borrow());
@@ -377,7 +379,9 @@ pub struct SimulatedProposer {
 #[async_trait]
 impl PlacementProposer for SimulatedProposer {
     async fn propose(&self, command: &PlacementCommand) -> Result<(), ProposeError> {
-        let (region, node, command) = (Arc::clone(&self.region), self.node, command.clone());
+        let region = Arc::clone(&self.region);
+        let node = self.node;
+        let command = command.clone();
         let call = tokio::spawn(async move {
             region.deliver(node).await;
             region.apply(command);

@@ -205,7 +205,8 @@ impl DeadLetterWriter {
         pass: &TopicPass,
         letters: &mut Vec<DeadLetter>,
     ) -> KafkaResult<()> {
-        let (mark, count) = (open.mark.as_ref(), letters.len());
+        let mark = open.mark.as_ref();
+        let count = letters.len();
         letters.retain(|letter| !mark.is_some_and(|mark| mark.covers(pass, letter)));
         if letters.len() < count {
             tracing::info!(

@@ -220,7 +220,8 @@ impl SourceTopic for KafkaTopic {
         partition: SourcePartition,
         offset: u64,
     ) -> Result<Box<dyn PartitionStream>, SourceTopicError> {
-        let (clients, consumer) = (&self.0, self.0.consumer());
+        let clients = &self.0;
+        let consumer = self.0.consumer();
         let number = partition_number(partition);
         // The queue is separated first. Otherwise the first records would go to the common queue.
         let queue = consumer.split_partition_queue(&clients.name, number);
@@ -247,12 +248,14 @@ impl SourceTopic for KafkaTopic {
         pass: TopicPass,
         letters: Vec<DeadLetter>,
     ) -> Result<(), SourceTopicError> {
-        let (clients, name) = (&self.0, &self.0.dead_letter_topic);
+        let clients = &self.0;
+        let name = &self.0.dead_letter_topic;
         let open = || DeadLetterWriter::open(&clients.brokers, &clients.name, name, &clients.owner);
         let opened = clients.dead_letters.get_or_try_init(open).await;
         opened.map_err(to_topic_error)?;
         // A process that stops would wait for a task of `spawn_blocking`, and so for the brokers.
-        let (clients, (reply, result)) = (Arc::clone(clients), oneshot::channel());
+        let clients = Arc::clone(clients);
+        let (reply, result) = oneshot::channel();
         let send = move || {
             let writer = clients.dead_letters.get().expect("it was just opened");
             // The reader may have stopped.
@@ -309,7 +312,8 @@ impl PartitionStream for KafkaRecords {
 
     async fn next(&mut self) -> Result<Vec<TopicRecord>, SourceTopicError> {
         let mut records = Vec::new();
-        let (mut bytes, mut buffer) = (0, BytesMut::new());
+        let mut bytes = 0;
+        let mut buffer = BytesMut::new();
         let mut messages = self.queue.stream();
         while self.failure.is_none() && records.len() < MAX_BATCH_RECORDS && bytes < MAX_BATCH_BYTES
         {

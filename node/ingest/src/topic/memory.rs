@@ -240,7 +240,8 @@ impl PartitionStream for MemoryRecords {
         let mut published = self.topics.published.subscribe();
         loop {
             published.borrow_and_update();
-            let (next_offset, batch_records) = (self.next_offset, self.topics.batch_records);
+            let next_offset = self.next_offset;
+            let batch_records = self.topics.batch_records;
             let read = |partition: &mut MemoryPartition| {
                 let first = next_offset.saturating_sub(partition.start) as usize;
                 partition.records.iter().skip(first).take(batch_records).cloned().collect()

@@ -122,7 +122,8 @@ pub(super) fn read_high_watermark<C: ClientContext>(
     partition: i32,
 ) -> Option<u64> {
     let name = CString::new(topic).ok()?;
-    let (mut low, mut high) = (-1, -1);
+    let mut low = -1;
+    let mut high = -1;
     // SAFETY: all pointers are valid during the call, and the library keeps none. After an error, it has
     // not changed `high`.
     unsafe {
@@ -144,7 +145,9 @@ pub(super) fn read_headers(message: &BorrowedMessage<'_>) -> Vec<(String, Option
     const OK: c::rd_kafka_resp_err_t = c::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR;
     let mut copies = Vec::new();
     let mut headers = std::ptr::null_mut();
-    let (mut name, mut value, mut size) = (std::ptr::null(), std::ptr::null(), 0);
+    let mut name = std::ptr::null();
+    let mut value = std::ptr::null();
+    let mut size = 0;
     // SAFETY: the headers belong to `message`, which outlives this function. A name ends with a null
     // byte, and a value is null or has `size` bytes.
     unsafe {

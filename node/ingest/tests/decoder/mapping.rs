@@ -90,7 +90,8 @@ fn join_key_can_be_the_key_of_the_record() {
 
 #[test]
 fn view_without_an_entity_takes_each_record_and_no_tombstone() {
-    let (recording, settings) = (Recording::parse(""), SourceSettings::default());
+    let recording = Recording::parse("");
+    let settings = SourceSettings::default();
     let mut global = view("unused", &[("country", "string")]);
     global.keys.clear();
     let mut topic = RecordedTopic::new(&recording, &settings, global, &ViewMapping::default());
@@ -104,7 +105,8 @@ fn view_without_an_entity_takes_each_record_and_no_tombstone() {
 fn tombstone_deletes_the_row_of_its_key() {
     let deletion = json!({ "customer_id": 17850, "event_time": "2026-11-20T10:00:00Z" });
     let value = br#"{"user": {"id": 17850}, "ts": 1795168800000, "country": "France"}"#;
-    let (recording, settings) = (Recording::parse(""), SourceSettings::default());
+    let recording = Recording::parse("");
+    let settings = SourceSettings::default();
     for key in [
         "17850",
         "\"17850\"",
@@ -180,7 +182,8 @@ fn record_in_another_format_is_refused_with_what_to_change() {
         let mut topic = RecordedTopic::new(&recording, &settings, activity, &activity_mapping());
         topic.explain(&record(None, Some(value))).result
     };
-    let (json, schema) = (br#"{"id": 1}"#, include_str!("../records/click.avsc"));
+    let json = br#"{"id": 1}"#;
+    let schema = include_str!("../records/click.avsc");
     let part = "the value does not match the source's schema: ";
     assert_refused(&read(RecordFormat::Auto, Some(schema), json), "", part);
     for format in [RecordFormat::Avro, RecordFormat::Protobuf] {
@@ -239,7 +242,8 @@ fn event_time_in_the_wrong_unit_is_refused_with_the_right_one() {
         };
         read_json(&mapping, &json!({ "customer_id": 1, "country": "France", "ts": number }))
     };
-    let (seconds, millis) = (Some(TimeUnit::Seconds), Some(TimeUnit::Milliseconds));
+    let seconds = Some(TimeUnit::Seconds);
+    let millis = Some(TimeUnit::Milliseconds);
     let early = at(millis, 1_795_168_800);
     assert_eq!(early["refuse"]["reason"], "EVENT_TIME_TOO_OLD");
     let hint = "before 2000; 1795168800 looks like seconds, so set unit: s in from.event_time";
@@ -386,7 +390,8 @@ fn report_without_a_schema_takes_the_format_and_missing_fields_from_records() {
     let recording = Recording::parse(include_str!("../records/debezium.jsonl"));
     let features = [("left", "int64"), ("note", "string"), ("other", "int64")];
     let mapping = mapping(&[], &[("left", "stok"), ("note", "note")]);
-    let (settings, fields) = (SourceSettings::default(), view("id", &features));
+    let settings = SourceSettings::default();
+    let fields = view("id", &features);
     let decoder = ingest::record::RecordDecoder::new(&settings, fields.clone(), &mapping).unwrap();
     let mut topic = RecordedTopic::new(&recording, &settings, fields, &mapping);
     let sample = ["snapshot", "insert", "delete", "tombstone"]

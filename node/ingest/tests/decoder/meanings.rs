@@ -314,8 +314,9 @@ fn plan_warns_of_several_windows_unless_they_are_closed_and_ordered_by_their_tim
     let warn = |mapping: &ViewMapping, ends: &[&str]| {
         plan_warnings(&SourceSettings::default(), mapping, "window_end", ends)
     };
-    let (later, open, by_end) =
-        ("2026-11-20T10:02:00Z", "2027-06-01T00:00:00Z", dated_by("window_end"));
+    let later = "2026-11-20T10:02:00Z";
+    let open = "2027-06-01T00:00:00Z";
+    let by_end = dated_by("window_end");
     assert!(
         warn(&ViewMapping::default(), &[later, TIME])
             .contains("take from.event_time from window_end")
@@ -341,8 +342,8 @@ fn send_keyed(topic: &mut RecordedTopic<'_>, key: &Json, value: &Json) -> Json {
 
 #[test]
 fn tombstone_with_more_than_the_join_key_deletes_only_if_the_view_fixes_the_rest() {
-    let (north, south) =
-        (json!({ "sku": 4, "depot": "north" }), json!({ "sku": 4, "depot": "south" }));
+    let north = json!({ "sku": 4, "depot": "north" });
+    let south = json!({ "sku": 4, "depot": "south" });
     let row = json!({ "sku": 4, "depot": "north", "units": 1 });
     let mut topic = stock(&SourceSettings::default(), &ViewMapping::default());
     assert_advice(&send_keyed(&mut topic, &south, &Json::Null), "depot besides the join keys");

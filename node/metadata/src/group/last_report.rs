@@ -51,7 +51,8 @@ impl<S: StateMachine> LastReportFile<S> {
 
     /// Replaces the report if the voters, the term or the state of an only voter have changed.
     pub(super) async fn update(&self, info: GroupInfo, state: Arc<S>) {
-        let (previous, revision) = (self.report(), state.revision());
+        let previous = self.report();
+        let revision = state.revision();
         let state = (info.voters.len() == 1).then_some(state);
         let has_same_state = state.is_none() || revision == previous.revision;
         if has_same_state && info.voters == previous.info.voters && info.term == previous.info.term
@@ -62,7 +63,8 @@ impl<S: StateMachine> LastReportFile<S> {
         let json = serde_json::to_vec(&StoredReport { revision, response })
             .expect("a report is plain data");
         *self.report.lock() = LastReport { info, revision, state };
-        let (disk, directory) = (Arc::clone(&self.disk), self.directory.clone());
+        let disk = Arc::clone(&self.disk);
+        let directory = self.directory.clone();
         let write = move || {
             disk.create_dir(&directory)?;
             replace_file(&*disk, &directory, FILE_NAME, &json)

@@ -47,7 +47,8 @@ impl RowObjectBuilder {
 
 /// Counts records that follow each other. Fails if one is damaged.
 pub fn count_records(records: &[u8]) -> Result<u64, DecodeError> {
-    let (mut rest, mut rows) = (records, 0);
+    let mut rest = records;
+    let mut rows = 0;
     while !rest.is_empty() {
         let (_, length) = parse_checked_record(rest)?;
         rest = &rest[length..];

@@ -77,7 +77,8 @@ impl AggregateSink<'_> {
     /// See [`RowSink::find_known_rows`]. The slices begin with the view's requests.
     fn find_cached(&mut self, locations: &[Option<RowLocation>], is_known: &mut [bool]) {
         let Some(cache) = self.cache else { return };
-        let (count, period) = (self.keys.len(), self.layout.query.period(self.reader.now()));
+        let count = self.keys.len();
+        let period = self.layout.query.period(self.reader.now());
         for (row, state) in self.keys.iter_mut().enumerate() {
             if let (KeyState::Read(_), Some(base), Some(overlay)) =
                 (&*state, locations[row], locations[count + row])
@@ -85,7 +86,8 @@ impl AggregateSink<'_> {
             {
                 let inputs = Inputs::new(self.layout, period, [base, overlay]);
                 let values = cache.get(&self.bases[row], inputs);
-                (is_known[row], is_known[count + row]) = (values.is_some(), values.is_some());
+                is_known[row] = values.is_some();
+                is_known[count + row] = values.is_some();
                 *state = values.map_or(KeyState::Read(Some(inputs)), KeyState::Cached);
             }
         }

@@ -174,7 +174,8 @@ impl CorruptionRepairer {
             results.map(|results| (copies, results))
         };
         let (copies, results) = self.blocking.run(write).await?;
-        let (mut is_corrupt, mut repaired_shards) = (BTreeMap::new(), BTreeSet::new());
+        let mut is_corrupt = BTreeMap::new();
+        let mut repaired_shards = BTreeSet::new();
         for ((candidate, _), result) in copies.iter().zip(results) {
             let is_still_corrupt = match result {
                 Ok(()) => {

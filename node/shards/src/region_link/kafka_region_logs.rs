@@ -116,7 +116,8 @@ impl KafkaRegionLogs {
     }
 
     fn open_writer_with_retries(self, residency: ResidencyId) {
-        let (mut last_reason, mut logged_reasons) = (String::new(), BTreeSet::new());
+        let mut last_reason = String::new();
+        let mut logged_reasons = BTreeSet::new();
         loop {
             match self.open_writer(residency).map_err(|error| error.to_string()) {
                 Ok(writer) => {
@@ -168,7 +169,8 @@ impl RegionLogs for KafkaRegionLogs {
             let topic = logs.topic(origin, residency)?;
             Ok(KafkaReader::open(&topic.brokers, &topic.topic.name)?.until_changed(credentials))
         };
-        let (shard_events, backlog) = (self.shard_events.clone(), ReceiveBacklog::default());
+        let shard_events = self.shard_events.clone();
+        let backlog = ReceiveBacklog::default();
         let store = Arc::clone(&self.store);
         let sink = move |poll_result: PollResult| {
             backlog.wait_for_capacity();

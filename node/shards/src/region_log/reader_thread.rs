@@ -356,7 +356,8 @@ mod tests {
             reader_loop.run_once(Duration::ZERO).unwrap();
             fake.0.lock().2
         };
-        let (open, paused) = (Some(PartitionFlow::Open), Some(PartitionFlow::Paused));
+        let open = Some(PartitionFlow::Open);
+        let paused = Some(PartitionFlow::Paused);
         let flow = |flow| Some(ReaderCommand::Flow(PARTITION, flow));
         let stop = Some(ReaderCommand::Stop(PARTITION));
         assert_eq!(flow_after(None), open);

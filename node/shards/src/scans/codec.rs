@@ -115,7 +115,8 @@ pub fn decode_watermarks(bytes: &[u8]) -> Result<ReplicaWatermarks, DecodeError>
     if reader.take(STORED_PREFIX.len())? != STORED_PREFIX {
         return Err(reader.malformed("unknown version; run the same release on all nodes"));
     }
-    let (revision, applied) = (Revision(reader.u64()?), Position(reader.u64()?));
+    let revision = Revision(reader.u64()?);
+    let applied = Position(reader.u64()?);
     let count = reader.u32()?;
     let mut streams = Vec::new();
     for _ in 0..count {
@@ -134,7 +135,8 @@ pub fn decode_watermarks(bytes: &[u8]) -> Result<ReplicaWatermarks, DecodeError>
             transport_position: 0,
         });
     }
-    let (complete, collected) = (Hlc(reader.u64()?), Hlc(reader.u64()?));
+    let complete = Hlc(reader.u64()?);
+    let collected = Hlc(reader.u64()?);
     let deletions = tombstone::TombstoneWatermarks { complete, collected };
     for watermark in &mut streams {
         watermark.transport_position = reader.u64()?;

@@ -72,12 +72,14 @@ impl FeatureScan {
 
 impl ComputedRows {
     fn compute_all(&self, mut bases: &[u8]) -> anyhow::Result<Vec<u8>> {
-        let (mut records, mut stored) = (Vec::new(), StagingBuffer::new());
+        let mut records = Vec::new();
+        let mut stored = StagingBuffer::new();
         while !bases.is_empty() {
             let scanned = RecordView::parse(bases)?;
             bases = &bases[scanned.bytes().len()..];
             // The overlay may belong to a newer base than the scan has, so both are read as by a lookup.
-            let (key, hash) = (scanned.key(), KeyHash::from_canonical(scanned.key()));
+            let key = scanned.key();
+            let hash = KeyHash::from_canonical(scanned.key());
             let request = |row_set_index: u16| {
                 let hash = hash.with_row_set(self.views[usize::from(row_set_index)]);
                 ReadRequest { shard: self.shard, row_set_index, hash, key }
@@ -93,8 +95,8 @@ impl ComputedRows {
             let overlay = stored.record(1);
             let values = self.query.evaluate(Some(&base), overlay.as_ref(), self.now)?;
             let newest = overlay.map_or(base.version(), |it| it.version().max(base.version()));
-            let (version, mut row) =
-                (CellVersion { event_time: self.now, ..newest }, Row::default());
+            let version = CellVersion { event_time: self.now, ..newest };
+            let mut row = Row::default();
             for (feature, value) in (0..).map(FeatureId).zip(values) {
                 let content = value.map_or(CellValue::Null, |bytes| CellValue::Value(bytes.into()));
                 row.set(feature, Cell::Latest { version, content });

@@ -74,7 +74,8 @@ impl ScanHandler {
         match request {
             ShardScanRequest::Watermarks { shard } => self.watermarks(shard).await,
             ShardScanRequest::Open { view, shard } => {
-                let (catalog, now) = (self.reader.catalog(), self.reader.now());
+                let catalog = self.reader.catalog();
+                let now = self.reader.now();
                 let with_features =
                     |scan| FeatureScan::new(scan, &self.store, shard, view, &catalog, now);
                 self.open_scan(from, shard, BTreeSet::from([view]), with_features).await
@@ -145,8 +146,8 @@ impl ScanHandler {
         let revision = self.reader.catalog().revision();
         let read_watermarks = move || {
             // These are read first. So the streams' watermarks include everything at or below them.
-            let (applied, deletions) =
-                (store.applied_position(shard), store.tombstone_watermarks(shard));
+            let applied = store.applied_position(shard);
+            let deletions = store.tombstone_watermarks(shard);
             let stream_watermarks = store.applied_watermarks(shard).into_iter();
             let to_stream_watermark =
                 |(stream, watermark): (StreamKey, StoredWatermark)| StreamWatermark {
@@ -181,7 +182,8 @@ impl ScanHandler {
     }
 
     fn add_session(&self, owner: NodeId, scan: FeatureScan) -> ShardScanResponse {
-        let (applied, last_used_micros) = (scan.rows.applied_position(), self.now_micros());
+        let applied = scan.rows.applied_position();
+        let last_used_micros = self.now_micros();
         let mut sessions = self.sessions.lock();
         sessions.last_number += 1;
         let number = sessions.last_number;

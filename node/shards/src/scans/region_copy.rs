@@ -136,7 +136,8 @@ impl RegionCopyFetcher {
     }
 
     async fn fetch(&self, command: RegionCopyCommand) {
-        let (shard, source_region) = (command.shard, command.source_region.0);
+        let shard = command.shard;
+        let source_region = command.source_region.0;
         let mut last_error = String::new();
         for _ in 0..MAX_COPY_ATTEMPTS {
             let Ok(permit) = self.copy_permits.acquire().await else {
@@ -163,7 +164,8 @@ impl RegionCopyFetcher {
     /// Copies from the object store of the source region, or else from the first of its nodes that
     /// can provide the copy. Returns the number of rows.
     async fn fetch_from_any(&self, command: RegionCopyCommand) -> Result<usize, RegionCopyError> {
-        let (shard, source_region) = (command.shard, command.source_region.0);
+        let shard = command.shard;
+        let source_region = command.source_region.0;
         match self.fetch_from_object_store(command).await {
             Some(Ok(rows)) => {
                 tracing::info!(%shard, source_region, "copied rows from the region's object store");
@@ -375,7 +377,8 @@ impl RegionCopyFetcher {
     ) -> Result<(), RegionCopyError> {
         let mut outcome = Ok(());
         for _ in 0..MAX_PAGE_ATTEMPTS {
-            let (page, copy) = (page.clone(), Arc::clone(copy));
+            let page = page.clone();
+            let copy = Arc::clone(copy);
             let rows = RegionCopyEvent::Rows { page, copy };
             outcome = self.send_event(command, rows).await;
             if matches!(outcome, Ok(()) | Err(RegionCopyError::Superseded)) {
@@ -395,7 +398,8 @@ impl RegionCopyFetcher {
         copy: &Arc<RegionCopy>,
         copied_hashes: &[u64],
     ) -> Result<(), RegionCopyError> {
-        let (store, executor) = (Arc::clone(&self.store), self.blocking);
+        let store = Arc::clone(&self.store);
+        let executor = self.blocking;
         let shard = command.shard;
         let mut scan = executor.run(move || store.scan_row_set(shard, view)).await?;
         loop {

@@ -197,7 +197,8 @@ impl SnapshotUploader {
             ShardScanResponse::Opened { session, .. } => session,
             other => return Err(response_error(other)),
         };
-        let (mut builder, mut view_objects) = (RowObjectBuilder::default(), Vec::new());
+        let mut builder = RowObjectBuilder::default();
+        let mut view_objects = Vec::new();
         loop {
             let (object, is_last) =
                 match self.send_request(ShardScanRequest::Next { session }).await {

@@ -165,7 +165,9 @@ impl StoredSnapshot {
 
 /// Splits records into pages of at most `max_bytes`. A longer record is a page of its own.
 pub fn split_records(records: &Bytes, max_bytes: usize) -> Result<Vec<Bytes>, DecodeError> {
-    let (mut pages, mut start, mut end) = (Vec::new(), 0, 0);
+    let mut pages = Vec::new();
+    let mut start = 0;
+    let mut end = 0;
     while end < records.len() {
         let (_, length) = parse_checked_record(&records[end..])?;
         if end > start && end + length - start > max_bytes {
@@ -226,7 +228,8 @@ mod tests {
             objects: vec![BackupObject { name: "3-0000".into(), bytes: 32, crc32c: 1 }],
         }];
         for (began_at_us, sequence) in [(5, 1), (1_797_925_597_660_123, 2)] {
-            let (before, after) = (watermarks_at(sequence), watermarks_at(sequence + 1));
+            let before = watermarks_at(sequence);
+            let after = watermarks_at(sequence + 1);
             write_manifest(&folder, began_at_us, &before, &after, views.clone()).await.unwrap();
         }
         // A snapshot whose upload was interrupted has no manifest.

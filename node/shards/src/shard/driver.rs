@@ -516,7 +516,8 @@ impl ShardDriver {
         let mut context = StepContext { now, clock: &mut self.clock, budget: &mut self.budget };
         let before = (replica.role(), replica.committed());
         let complete_before = replica.complete_as_of();
-        let (was_outdated, had_lost_entries) = (replica.is_outdated(), replica.has_lost_entries());
+        let was_outdated = replica.is_outdated();
+        let had_lost_entries = replica.has_lost_entries();
         replica.step(&mut context, event, &mut effects);
         if replica.has_lost_entries() && !had_lost_entries {
             tracing::warn!(

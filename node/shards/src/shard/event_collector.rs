@@ -89,7 +89,8 @@ impl EventCollector {
     }
 
     pub(super) async fn collect(&self, first: PartAttempt<'_>) -> Collected {
-        let (batch, part) = (first.batch, &first.batch.parts[first.index]);
+        let batch = first.batch;
+        let part = &first.batch.parts[first.index];
         let BatchKind::Events(EventBatch { origin, incarnations }) = batch.kind else {
             return Collected::Alone;
         };
@@ -114,7 +115,8 @@ impl EventCollector {
             let outcome = outcome.await.unwrap_or(Some(WriteOutcome::Unknown));
             return outcome.map_or(Collected::Alone, Collected::Done);
         };
-        let (mut others, mut row_count) = (Vec::new(), part.rows.len());
+        let mut others = Vec::new();
+        let mut row_count = part.rows.len();
         let fill = async {
             while row_count < ROWS_PER_ENTRY
                 && let Some(other) = arrivals.recv().await
@@ -158,7 +160,8 @@ impl EventCollector {
     }
 
     fn join(&self, first: PartAttempt<'_>, others: Vec<WaitingPart>) -> JoinedParts {
-        let (batch, part) = (&**first.batch, &first.batch.parts[first.index]);
+        let batch = &**first.batch;
+        let part = &first.batch.parts[first.index];
         let parts = [&part.rows[..]].into_iter().chain(others.iter().map(WaitingPart::rows));
         let mut rows = Vec::from_iter(
             parts.zip(0..).flat_map(|(rows, write)| rows.iter().map(move |row| (row, write))),

@@ -150,7 +150,8 @@ pub fn prepare(
     context: &ValidationContext<'_>,
     current_rows: &impl CurrentRows,
 ) -> PreparedPart {
-    let (mut prepared, mut capacity) = (PreparedPart::default(), EntryCapacity::default());
+    let mut prepared = PreparedPart::default();
+    let mut capacity = EntryCapacity::default();
     prepared.rows.reserve(rows.len());
     while let Some(row) = rows.get(prepared.row_count) {
         let write = match &row.content {

@@ -119,7 +119,8 @@ fn restore_stream_heads(state: &ShardState, region: RegionId) -> StreamHeadMap {
 /// Builds the head of a stream from its watermark and from the extras of the entry that started its
 /// incarnation.
 pub fn stream_head(watermark: &StoredWatermark, start: Option<&[u8]>) -> StreamHead {
-    let (incarnation, sequence) = (watermark.incarnation, watermark.sequence);
+    let incarnation = watermark.incarnation;
+    let sequence = watermark.sequence;
     let head = start.and_then(|extras| StreamHead::from_extras(incarnation, sequence, extras).ok());
     head.unwrap_or_else(|| StreamHead { incarnation, sequence, ..StreamHead::default() })
 }

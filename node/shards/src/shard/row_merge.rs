@@ -60,7 +60,8 @@ pub fn remove_cells_deleted_at_source(
     rows: &impl CurrentRows,
     copy: &RegionCopy,
 ) -> Result<Option<UnsealedRecord>, RequestError> {
-    let (key, empty_row) = (IndexedRowKey::from_record(record, hash), Row::default());
+    let key = IndexedRowKey::from_record(record, hash);
+    let empty_row = Row::default();
     let Some(current) = current_row(key, view, &empty_row, rows)? else {
         return Ok(None);
     };
@@ -103,7 +104,8 @@ pub fn merge_row(
     if let Some(copy) = options.complete_copy {
         let deletion = current.infer_deletion(&received, |version| copy.covers(version));
         if deletion > received.deletion {
-            (received.deletion, received.deletion_mark) = (deletion, None);
+            received.deletion = deletion;
+            received.deletion_mark = None;
         }
     }
     let mut merged = merge(current.clone(), received, newest_schema);

@@ -121,7 +121,8 @@ impl EventSource {
         loop {
             let remaining = self.tick_interval.saturating_sub(self.ticked_at.elapsed());
             if remaining.is_zero() {
-                (self.ticked_at, self.tick_interval) = (Instant::now(), IDLE_TICK_INTERVAL);
+                self.ticked_at = Instant::now();
+                self.tick_interval = IDLE_TICK_INTERVAL;
                 if !driver.has_peers() {
                     return Some(LogThreadEvent::Tick);
                 }

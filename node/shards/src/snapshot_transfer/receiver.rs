@@ -178,7 +178,8 @@ impl ReceiveTask {
     }
 
     async fn begin(&mut self) -> anyhow::Result<()> {
-        let (snapshot, process_run) = (self.snapshot, self.process_run);
+        let snapshot = self.snapshot;
+        let process_run = self.process_run;
         let begin = |reply| SnapshotEvent::Begin { snapshot, process_run, reply };
         self.installer = Some(self.send_event(begin).await?);
         Ok(())

@@ -89,7 +89,8 @@ impl SnapshotSender {
     }
 
     async fn finish(&self, request: SnapshotRequest, result: Result<u64, SnapshotSendError>) {
-        let (shard, node) = (request.snapshot.shard, request.to.node);
+        let shard = request.snapshot.shard;
+        let node = request.to.node;
         match result {
             Ok(bytes) => tracing::info!(%shard, %node, bytes, "a snapshot was sent"),
             Err(error) => {
@@ -111,7 +112,8 @@ impl SnapshotSender {
             piece_sender.send(SnapshotPieceContent::Base(Bytes::copy_from_slice(piece))).await?;
         }
         piece_sender.send(SnapshotPieceContent::Rows(snapshot.header)).await?;
-        let (mut reader, total_rows) = (snapshot.reader, snapshot.rows);
+        let mut reader = snapshot.reader;
+        let total_rows = snapshot.rows;
         loop {
             let read = move || {
                 let chunk = reader.next_chunk(PIECE_BYTES);

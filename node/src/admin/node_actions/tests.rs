@@ -144,7 +144,8 @@ fn only_voter_is_not_removed_nor_drained_without_a_successor() {
     let mut placement = placement(3, &[&[2, 3]]);
     for (node, member) in &mut placement.nodes {
         let member = Arc::make_mut(member);
-        (member.can_vote, member.draining) = (*node == NodeId(1), *node == NodeId(1));
+        member.can_vote = *node == NodeId(1);
+        member.draining = *node == NodeId(1);
     }
     let region = |voters: &[u64], global_voters: &[u64]| RegionSnapshot {
         placement: &placement,

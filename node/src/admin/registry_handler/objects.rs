@@ -104,7 +104,8 @@ pub fn search(
     let invalid = |field, message: String| {
         Err(ApiError::for_field(ErrorReason::InvalidRequest, field, message))
     };
-    let (words, kind) = (split_query(&request.query), request.object.as_str());
+    let words = split_query(&request.query);
+    let kind = request.object.as_str();
     if words.len() > MAX_WORDS {
         return invalid("query", format!("a search has at most {MAX_WORDS} words; leave some out"));
     }

@@ -87,10 +87,12 @@ impl RegistryHandler {
         caller: &Caller,
         request: &v1::GetProposalRequest,
     ) -> Result<v1::Proposal> {
-        let (id, catalog) = (Revision(request.id), self.catalog());
+        let id = Revision(request.id);
+        let catalog = self.catalog();
         let registry = catalog.registry();
         let proposal = find(registry, caller, &request.project, id)?;
-        let (change, is_open) = (&proposal.change, proposal.review.is_none());
+        let change = &proposal.change;
+        let is_open = proposal.review.is_none();
         let check_approval = || {
             registry.draft_approval(id, &person(caller), &parse(change)?)?;
             caller.require_in_project(Permission::Define, change.project.as_str())

@@ -28,7 +28,8 @@ impl ExplainedKey<'_> {
         let partials = || self.layers.iter().flat_map(Row::partials);
         let writers = BTreeSet::from_iter(partials().map(|it| it.writer));
         let all = (writers.len() > 1).then_some(None);
-        let (query, mut cells) = (AggregateQuery::for_all(Arc::clone(self.schema)), Vec::new());
+        let query = AggregateQuery::for_all(Arc::clone(self.schema));
+        let mut cells = Vec::new();
         for writer in all.into_iter().chain(writers.into_iter().map(Some)) {
             let own = partials().filter(|it| writer.is_none_or(|writer| it.writer == writer));
             let version = own.map(|it| it.version).max().map(|it| encode_version(it, self.context));
@@ -110,7 +111,8 @@ impl ExplainedKey<'_> {
         let [base, overlay] = records
             .each_ref()
             .map(|it| it.as_ref().map(|it| RecordView::parse(&it.bytes)).transpose());
-        let (base, overlay) = (base?, overlay?);
+        let base = base?;
+        let overlay = overlay?;
         ends.iter().map(|end| Ok(query.evaluate(base.as_ref(), overlay.as_ref(), *end)?)).collect()
     }
 

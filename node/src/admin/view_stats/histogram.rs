@@ -79,8 +79,8 @@ fn count_in_ranges(numbers: impl Iterator<Item = f64>) -> Vec<HistogramBin> {
             .collect();
     }
     // A few very large values, as amounts of money have, would leave all others in one range.
-    let (low, high) =
-        (numbers[numbers.len() / 20], numbers[numbers.len() - 1 - numbers.len() / 20]);
+    let low = numbers[numbers.len() / 20];
+    let high = numbers[numbers.len() - 1 - numbers.len() / 20];
     let is_outlier = |distance: f64| high > low && distance > high - low;
     let low = if is_outlier(low - min) { low } else { min };
     let high = if is_outlier(max - high) { high } else { max };

@@ -68,7 +68,8 @@ pub fn certificate_request(
     node: NodeId,
     settings: &NodeConfig,
 ) -> CertificateRequest {
-    let (listen, advertise) = (&settings.listen, &settings.advertise);
+    let listen = &settings.listen;
+    let advertise = &settings.advertise;
     let host = |address: &String| {
         let host = address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
         host.trim_matches(['[', ']']).to_owned()

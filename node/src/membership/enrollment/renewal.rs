@@ -25,7 +25,8 @@ impl CertificateIssuer {
     /// Runs for as long as the node does. This task alone changes the node's keys, so it also takes the
     /// steps of a rotation.
     pub async fn run_renewal(self, storage: Weak<dyn NodeStorage>, settings: NodeConfig) {
-        let (mut registries, mut driver) = (self.global.watch(), RotationDriver::new(&self));
+        let mut registries = self.global.watch();
+        let mut driver = RotationDriver::new(&self);
         loop {
             let rotation = self.global.latest().access.rotation.clone();
             let interval = if self.is_rotated() { CHECK_INTERVAL } else { ROTATION_CHECK_INTERVAL };
@@ -94,7 +95,8 @@ impl CertificateIssuer {
 
     /// Deletes the keys of replaced authorities, and fetches those that a voter lacks.
     async fn update_keys(&self, storage: &dyn NodeStorage) -> anyhow::Result<()> {
-        let (keys, mut trusted) = (self.signing.keys(), AuthorityKeys::default());
+        let keys = self.signing.keys();
+        let mut trusted = AuthorityKeys::default();
         let registry = self.global.latest();
         trusted.add_trusted(&keys, &registry.access);
         let is_unchanged = || self.global.latest().access.rotation == registry.access.rotation;

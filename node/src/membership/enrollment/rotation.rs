@@ -31,7 +31,8 @@ impl<'a> RotationDriver<'a> {
     pub(super) async fn take_step(&mut self, storage: &dyn NodeStorage) -> anyhow::Result<()> {
         let CertificateIssuer { global, clock, .. } = self.issuer;
         let registry = global.latest();
-        let (access, step) = (&registry.access, registry.access.rotation.step);
+        let access = &registry.access;
+        let step = registry.access.rotation.step;
         if self.step.0 != step {
             self.step = (step, Instant::now());
         }

@@ -150,7 +150,8 @@ impl NodeUsage {
 fn parse_project_usage(text: &str) -> Option<(ProjectId, StorageUsage)> {
     let mut fields = text.split(':');
     let project = ProjectId(fields.next()?.parse().ok()?);
-    let (rows, bytes) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+    let rows = fields.next()?.parse().ok()?;
+    let bytes = fields.next()?.parse().ok()?;
     Some((project, StorageUsage { rows, bytes }))
 }
 

@@ -40,7 +40,8 @@ pub struct UsageMeter {
 impl UsageMeter {
     /// Returns a function that measures the usage, and logs when the disk fills up.
     pub fn into_function(self) -> Box<dyn Fn() -> NodeUsage + Send + Sync> {
-        let (was_nearly_full, had_other_files) = (AtomicBool::new(false), AtomicBool::new(false));
+        let was_nearly_full = AtomicBool::new(false);
+        let had_other_files = AtomicBool::new(false);
         Box::new(move || {
             let usage = self.measure();
             let was_nearly_full = was_nearly_full.swap(usage.is_nearly_full, Ordering::Relaxed);

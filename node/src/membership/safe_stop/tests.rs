@@ -7,7 +7,8 @@ const STAYING: Intention = Intention { is_leaving: false, has_leader: [true; 2] 
 fn three_copies(members: u64, shards: &[&[u64]]) -> Placement {
     let mut placement = region(members, shards);
     let policy = placement.policy.as_mut().unwrap();
-    (policy.copies, policy.min_in_sync) = (3, 2);
+    policy.copies = 3;
+    policy.min_in_sync = 2;
     placement
 }
 

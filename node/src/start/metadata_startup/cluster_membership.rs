@@ -110,7 +110,8 @@ impl MetadataStartup<'_> {
         }
         let report =
             |reason| self.report_waiting(format!("no seed lets this node join yet: {reason}"));
-        let (settings, components) = (self.settings, self.components);
+        let settings = self.settings;
+        let components = self.components;
         let result =
             enrollment::request_credentials(settings, components, self.me, self.storage, report)
                 .await;

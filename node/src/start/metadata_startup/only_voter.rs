@@ -115,7 +115,8 @@ impl OnlyVoterCheck {
             .iter()
             .flat_map(|placement| placement.nodes.values())
             .map(|member| {
-                let (address, location) = (member.addresses.peer.clone(), member.zone.clone());
+                let address = member.addresses.peer.clone();
+                let location = member.zone.clone();
                 (member.node, PeerAddress { address, location })
             })
             .collect()

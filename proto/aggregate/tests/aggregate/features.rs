@@ -154,9 +154,11 @@ proptest! {
             1..50,
         ),
     ) {
-        let (features, mut now) = (features(), at(0));
+        let features = features();
+        let mut now = at(0);
         let view = TestView::new(&FIELDS, features.clone());
-        let (mut key, mut all_events) = (TestKey::default(), Vec::new());
+        let mut key = TestKey::default();
+        let mut all_events = Vec::new();
         for (pause, region, events, lookup_delay) in updates {
             now = now.plus(Duration::from_secs(pause) + Duration::from_millis(1));
             let events = Vec::from_iter(events.into_iter().map(|(span, is_ahead, fields)| {
@@ -190,7 +192,7 @@ fn key_with_extreme_events_in_every_hop_stays_below_the_bound() {
     }));
     let mut key = TestKey::default();
     view.add(&mut key, &events, &view.context(EventWriter::Region(RegionId(1)), at(0)));
-    let (bytes, bound) =
-        (key.0[0].partials()[0].bytes.len(), view.schema.max_partial_bytes(MAX_FUTURE));
+    let bytes = key.0[0].partials()[0].bytes.len();
+    let bound = view.schema.max_partial_bytes(MAX_FUTURE);
     assert!(bound / 3 < bytes && bytes < bound && bound < PARTIAL_BYTES, "{bytes} of {bound}");
 }

@@ -200,7 +200,8 @@ impl<'a> Model<'a> {
     }
 
     fn produce(&mut self) {
-        let (key, partition) = (self.below(KEYS), self.below(PARTITIONS));
+        let key = self.below(KEYS);
+        let partition = self.below(PARTITIONS);
         let age = [0, 0, 0, 0, 20, 25, 60, 200, 700][self.below(9)];
         let time = if self.happens(1_000) {
             self.now.plus(MAX_FUTURE)
@@ -232,8 +233,9 @@ impl<'a> Model<'a> {
                     saved[first..].iter().map(|(_, offset)| *offset).min().unwrap(),
                 ));
             }
-            let (next, region, replay) =
-                (saved.last().unwrap().1, self.homes[source], self.replays[source]);
+            let next = saved.last().unwrap().1;
+            let region = self.homes[source];
+            let replay = self.replays[source];
             self.present_readers[partition] = self.readers.len();
             self.readers.push(Reader {
                 partition,
@@ -252,7 +254,8 @@ impl<'a> Model<'a> {
     }
 
     fn read(&mut self, index: usize) {
-        let (count, may_overlap) = (1 + self.below(12), self.has(Bug::TwoBatchesInFlight));
+        let count = 1 + self.below(12);
+        let may_overlap = self.has(Bug::TwoBatchesInFlight);
         let reader = &mut self.readers[index];
         if reader.pending.is_empty() || may_overlap {
             let batch = Vec::from_iter(
@@ -285,7 +288,8 @@ impl<'a> Model<'a> {
 
     fn write(&mut self, part: &Part) {
         let Reader { partition, region, replay, .. } = self.readers[part.reader];
-        let (source, shard) = (partition / 2, shard_of(region, part.name.1));
+        let source = partition / 2;
+        let shard = shard_of(region, part.name.1);
         if region != self.homes[source] && !self.has(Bug::LiveMove)
             || self.recovering == Some(shard) && !self.has(Bug::NoRecovery)
             || replay < self.replays[source] && !self.has(Bug::OldReadersAccepted)
@@ -455,7 +459,9 @@ impl<'a> Model<'a> {
     }
 
     fn restore(&mut self) {
-        (self.links, self.copy, self.recovering) = (Vec::new(), None, None);
+        self.links = Vec::new();
+        self.copy = None;
+        self.recovering = None;
         for shard in 0..REGIONS * KEYS {
             self.shards[shard] =
                 Shard { rows: self.backup[shard % KEYS].clone(), ..Shard::default() };
@@ -466,7 +472,8 @@ impl<'a> Model<'a> {
 
     fn step(&mut self) {
         self.now = self.now.plus(if self.has_faults { STEP } else { STEP / 100 });
-        let (shard, partition) = (self.below(REGIONS * KEYS), self.below(PARTITIONS));
+        let shard = self.below(REGIONS * KEYS);
+        let partition = self.below(PARTITIONS);
         let recent_reader =
             self.readers.len() - 1 - self.below(self.readers.len().min(3 * PARTITIONS));
         let reader =
@@ -605,7 +612,8 @@ impl<'a> Model<'a> {
         for _ in 0..4 {
             for _ in 0..650 {
                 self.step();
-                let (shard, delay) = (self.below(REGIONS * KEYS), self.below(3) as u32);
+                let shard = self.below(REGIONS * KEYS);
+                let delay = self.below(3) as u32;
                 self.check_lookup(shard, self.now.minus(margin).plus(CLOCK_MARGIN * delay))?;
             }
             self.check_at_rest()?;

@@ -59,7 +59,8 @@ fn key_with_overlay(view: &TestView) -> TestKey {
 
 #[test]
 fn events_are_skipped_by_the_offsets_of_the_base_the_overlay_and_their_own_batch() {
-    let (view, mut key) = (view(), key_with_overlay(&view()));
+    let mut key = key_with_overlay(&view());
+    let view = view();
     let events = [
         event(2, 1, 1, 28),
         event(2, 1, 0, 30),
@@ -74,7 +75,8 @@ fn events_are_skipped_by_the_offsets_of_the_base_the_overlay_and_their_own_batch
 
 #[test]
 fn partitions_of_a_topic_that_was_created_again_change_over_one_by_one() {
-    let (view, mut key) = (view(), key_with_overlay(&view()));
+    let mut key = key_with_overlay(&view());
+    let view = view();
     // The reader of partition 1 still sends records of the old topic.
     for (second, events) in
         (2..).zip([[event(2, 2, 0, 0), event(2, 1, 1, 40)], [event(2, 2, 0, 0), event(2, 2, 1, 0)]])
@@ -86,7 +88,9 @@ fn partitions_of_a_topic_that_was_created_again_change_over_one_by_one() {
 
 #[test]
 fn most_updates_write_an_overlay_and_a_small_key_has_none() {
-    let (view, mut key, mut small_key) = (view(), key_with_overlay(&view()), TestKey::default());
+    let mut key = key_with_overlay(&view());
+    let view = view();
+    let mut small_key = TestKey::default();
     let layers = Vec::from_iter((2..62).map(|second| {
         let events = [event(second, 1, 0, 100 + second as u64)];
         let context = view.context(SOURCE, at(second));
@@ -101,7 +105,8 @@ fn most_updates_write_an_overlay_and_a_small_key_has_none() {
 
 #[test]
 fn overlay_without_its_base_is_an_error_until_a_new_base_replaces_it() {
-    let (view, mut key) = (view(), key_with_overlay(&view()));
+    let mut key = key_with_overlay(&view());
+    let view = view();
     key.0[0] = Row::default();
     assert_eq!(count(&view, &key, 2), Err(ReadError::MissingBase));
     // Its offsets do not count either, so a replay brings its event back.
@@ -111,7 +116,8 @@ fn overlay_without_its_base_is_an_error_until_a_new_base_replaces_it() {
 
 #[test]
 fn base_expires_only_when_its_overlay_has_nothing_to_add() {
-    let (view, mut key) = (view(), key_with_overlay(&view()));
+    let mut key = key_with_overlay(&view());
+    let view = view();
     // The last moment for an overlay, and an event that is as far ahead as possible.
     let update = view.add(&mut key, &[event(299 + 300, 1, 0, 31)], &view.context(SOURCE, at(299)));
     assert_eq!(update.change.unwrap().0, Layer::Overlay);
@@ -124,7 +130,8 @@ fn base_expires_only_when_its_overlay_has_nothing_to_add() {
 
 #[test]
 fn deletion_of_the_base_hides_the_overlay_and_all_events_up_to_its_time() {
-    let (view, mut key) = (view(), key_with_overlay(&view()));
+    let mut key = key_with_overlay(&view());
+    let view = view();
     key.apply(Layer::Base, &Row::deleted(version(at(300), 2)));
     assert_eq!(
         view.read(&key, at(2)),
@@ -141,7 +148,8 @@ fn deletion_of_the_base_hides_the_overlay_and_all_events_up_to_its_time() {
 
 #[test]
 fn partial_aggregate_survives_a_tombstone_that_had_expired_where_it_began() {
-    let (view, mut key) = (view(), TestKey::default());
+    let view = view();
+    let mut key = TestKey::default();
     let context = UpdateContext { expiry_watermark: at(-5_000), ..view.context(SOURCE, at(0)) };
     view.add(&mut key, &[event(0, 1, 0, 0)], &context);
     key.apply(Layer::Base, &Row::deleted(version(at(-5_001), 2)));
@@ -188,7 +196,8 @@ const GOLDEN: [(Layer, &[u8]); 2] = [
 
 #[test]
 fn records_match_the_golden_files() {
-    let (view, key) = (view(), key_with_overlay(&view()));
+    let key = key_with_overlay(&view());
+    let view = view();
     for (layer, golden) in GOLDEN {
         assert_eq!(key.record(layer).unwrap(), golden);
     }
@@ -201,7 +210,8 @@ fn records_match_the_golden_files() {
 
 #[test]
 fn no_flipped_bit_makes_a_lookup_or_an_update_panic() {
-    let (view, schema) = (view(), RowSchema::for_aggregates(RowSetId(1), SchemaVersion(1)));
+    let view = view();
+    let schema = RowSchema::for_aggregates(RowSetId(1), SchemaVersion(1));
     let cells = view.encode_fields(&[Null, Float64(1.0)]);
     let events = [Event::new(&view.schema, at(400), &cells, event(0, 1, 0, 99).offset).unwrap()];
     let mut errors = 0;

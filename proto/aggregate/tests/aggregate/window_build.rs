@@ -51,8 +51,8 @@ fn build(
     archive: &[(u16, TestEvent)],
     now: EventTime,
 ) {
-    let (build, mut filled) =
-        (WindowBuild::new(&view.schema, SchemaVersion(number), now), BuiltKey::default());
+    let build = WindowBuild::new(&view.schema, SchemaVersion(number), now);
+    let mut filled = BuiltKey::default();
     for (_, event) in archive.iter().rev().filter(|(added_by, _)| *added_by < number) {
         let cells = view.encode_fields(&event.fields);
         build.add(&mut filled, &Event::new(&view.schema, event.time, &cells, None).unwrap());
@@ -69,12 +69,16 @@ fn build(
 
 #[test]
 fn filled_features_equal_those_of_a_view_that_always_had_them() {
-    let (views, whole) = ([1, 2, 3].map(view_of), TestView::new(&FIELDS, versions().concat()));
+    let views = [1, 2, 3].map(view_of);
+    let whole = TestView::new(&FIELDS, versions().concat());
     for mut seed in 0..100 {
         let mut below = |count: i64| (split_mix(&mut seed) % count as u64) as i64;
-        let (mut key, mut whole_key, mut archive) =
-            (TestKey::default(), TestKey::default(), Vec::new());
-        let (mut now, mut sent, pause) = (0, Vec::new(), [5, 100, 900][below(3) as usize]);
+        let mut key = TestKey::default();
+        let mut whole_key = TestKey::default();
+        let mut archive = Vec::new();
+        let mut now = 0;
+        let mut sent = Vec::new();
+        let pause = [5, 100, 900][below(3) as usize];
         for step in 0..160 {
             let number = 1 + u16::from(step >= 60) + u16::from(step >= 90);
             let view = &views[usize::from(number) - 1];
@@ -110,7 +114,8 @@ fn filled_features_equal_those_of_a_view_that_always_had_them() {
 
 #[test]
 fn longer_window_does_not_take_the_events_of_expired_rows_again() {
-    let (short, mut key) = (view_of(1), TestKey::default());
+    let short = view_of(1);
+    let mut key = TestKey::default();
     let past = Vec::from_iter((0..30).map(|index| event(-100 * index, 1, index as u64)));
     short.add(&mut key, &past, &short.context(SOURCE, at(0)));
     let last = [event(299 + 300, 1, 30)];
@@ -118,7 +123,8 @@ fn longer_window_does_not_take_the_events_of_expired_rows_again() {
         short.add(&mut key, &last, &short.context(SOURCE, at(299))).change.unwrap().0,
         Layer::Overlay
     );
-    let (watermark, now) = (at(1), at(1).plus(short.schema.retention(MAX_FUTURE)));
+    let watermark = at(1);
+    let now = at(1).plus(short.schema.retention(MAX_FUTURE));
     key.0[0].drop_expired(watermark);
 
     let replay = |forgotten_before| {
@@ -132,7 +138,8 @@ fn longer_window_does_not_take_the_events_of_expired_rows_again() {
 
 #[test]
 fn backfill_gives_the_history_its_old_events_once() {
-    let (view, mut key) = (view_of(1), TestKey::default());
+    let view = view_of(1);
+    let mut key = TestKey::default();
     let context =
         UpdateContext { expiry_watermark: at(-5_000), ..view.context(EventWriter::Load, at(0)) };
     let events = [event(-9_000, 1, 0), event(-4_000, 1, 1)];

@@ -110,7 +110,8 @@ impl AccessControl {
             // A repeated request, or a proposal of an earlier leader.
             _ => return Ok(Vec::new()),
         };
-        (rotation.phase, rotation.step) = (phase, rotation.step + 1);
+        rotation.phase = phase;
+        rotation.step = rotation.step + 1;
         Ok(vec![description.into()])
     }
 }
@@ -163,7 +164,8 @@ mod tests {
     fn only_the_newest_cross_certificates_stay() {
         let access = &mut secured();
         for (step, name) in (0..).step_by(3).zip(["b", "c", "d", "e", "f"]) {
-            let (second, third) = (Advance { step: step + 1 }, Advance { step: step + 2 });
+            let second = Advance { step: step + 1 };
+            let third = Advance { step: step + 2 };
             for next in [Request, begin(step, name), second, third] {
                 change(access, next);
             }

@@ -90,7 +90,8 @@ impl PlanDraft {
             return;
         };
         let describe = |events| serde_json::to_string(events).expect("a definition is plain data");
-        let (from, to) = (describe(&aggregation.events), describe(events));
+        let from = describe(&aggregation.events);
+        let to = describe(events);
         self.add_setting_change(view.project, object, "events", from, to);
         aggregation.events = events.clone();
         self.resolve_event_sources(view, object);
@@ -120,7 +121,8 @@ impl PlanDraft {
     /// Checks a source that feeds an aggregate view. It may have to read its topic again, and each key must
     /// then meet the same records as before.
     pub(super) fn check_event_source(&mut self, view: &View, source: &Source) {
-        let (object, name) = (format!("view {}", view.label()), &source.name);
+        let object = format!("view {}", view.label());
+        let name = &source.name;
         let fed_before =
             BTreeSet::from_iter(self.original_registry.views_of_source(source.id).map(|it| it.id));
         let fed = Vec::from_iter(self.registry.views_of_source(source.id));
@@ -160,8 +162,9 @@ impl PlanDraft {
         else {
             return;
         };
-        let (old, new, region) =
-            (&present.settings, &source.settings, &self.registry.regions[&present.region]);
+        let old = &present.settings;
+        let new = &source.settings;
+        let region = &self.registry.regions[&present.region];
         let has_ended = region.state.has_handed_over();
         let message = if (&old.topic, &old.brokers, old.start)
             != (&new.topic, &new.brokers, new.start)

@@ -138,7 +138,8 @@ impl PlanDraft {
         let label = feature_label(object, &feature.name);
         let former_names =
             |feature: &Feature| Vec::from_iter(feature.former_names().map(Name::as_str)).join(", ");
-        let (old_name, old_former_names) = (feature.name.to_string(), former_names(feature));
+        let old_name = feature.name.to_string();
+        let old_former_names = former_names(feature);
         for name in definition.renamed_from.iter().chain([&definition.name]) {
             if !feature.has_name(name) {
                 if feature.names.is_empty() {
@@ -159,8 +160,10 @@ impl PlanDraft {
             let read_by = self.readers_of(view, feature);
             feature.name = definition.name.clone();
             let change = self.add_change(view.project, DefinitionAction::Alter, label);
-            (change.field, change.read_by) = ("name".to_owned(), read_by);
-            (change.from, change.to) = (Some(old_name), Some(feature.name.to_string()));
+            change.field = "name".to_owned();
+            change.read_by = read_by;
+            change.from = Some(old_name);
+            change.to = Some(feature.name.to_string());
         }
         if feature.former_names().count() > MAX_FORMER_NAMES {
             self.require_new_version(
@@ -286,7 +289,8 @@ impl PlanDraft {
         let present = feature.default_for_null;
         feature.default_for_null =
             self.resolve_setting(definition.default_for_null.as_ref(), &present, false);
-        let (from, to) = (present.to_string(), feature.default_for_null.to_string());
+        let from = present.to_string();
+        let to = feature.default_for_null.to_string();
         self.add_setting_change(project, label, "default_for_null", from, to);
     }
 
@@ -321,8 +325,9 @@ impl PlanDraft {
             DefinitionAction::Alter,
             feature_label(object, &feature.name),
         );
-        (change.field, change.to, change.read_by) =
-            (field.to_owned(), Some(shorten_list(&added.join(", "))), read_by);
+        change.field = field.to_owned();
+        change.to = Some(shorten_list(&added.join(", ")));
+        change.read_by = read_by;
         feature.categories.clone_from(categories);
     }
 

@@ -79,7 +79,8 @@ impl PlanDraft {
         let mut deprecated_view = View::clone(&view);
         let mut count = 0;
         for feature in deprecated_view.features.iter_mut().filter(|it| !it.deprecated) {
-            (feature.deprecated, feature.is_omitted) = (true, true);
+            feature.deprecated = true;
+            feature.is_omitted = true;
             count += 1;
         }
         if count > 0 {

@@ -88,7 +88,8 @@ impl PlanDraft {
         definition: &ServiceDefinition,
         object: &str,
     ) -> Vec<RequestFeature> {
-        let (old, new) = (&present.request, &definition.request);
+        let old = &present.request;
+        let new = &definition.request;
         let continues = |(old, new): (&RequestFeature, &RequestFeature)| {
             (&old.name, old.ty) == (&new.name, new.ty)
                 && new.categories().starts_with(old.categories())
@@ -180,8 +181,8 @@ impl PlanDraft {
     ) -> Vec<FeatureType> {
         let mut named = definition.types.clone();
         let types = columns.iter().map(|column| {
-            let (name, ty) =
-                (self.registry.column_name(column), self.registry.type_of_column(column));
+            let name = self.registry.column_name(column);
+            let ty = self.registry.type_of_column(column);
             match named.get(&name) {
                 Some(narrower) if *narrower == ty || narrower.widens_to(ty) => {
                     named.remove(&name).unwrap_or(ty)
@@ -317,7 +318,8 @@ impl PlanDraft {
         object: &str,
     ) -> Result<Vec<ServiceColumn>, RequestError> {
         let mut columns = Vec::new();
-        let (mut references_by_name, mut rows_by_prefix) = (BTreeMap::new(), BTreeMap::new());
+        let mut references_by_name = BTreeMap::new();
+        let mut rows_by_prefix = BTreeMap::new();
         let references = definition.columns.as_ref().unwrap_or(&definition.features);
         for reference in references {
             let selected = self.registry.select_columns(project, reference);
@@ -331,10 +333,8 @@ impl PlanDraft {
                 }
                 let name = self.registry.column_name(&column);
                 // One name must not stand for the rows of two keys.
-                let (prefix, rows) = (
-                    name.split(':').next().map(str::to_owned),
-                    self.registry.describe_rows_of(&column),
-                );
+                let prefix = name.split(':').next().map(str::to_owned);
+                let rows = self.registry.describe_rows_of(&column);
                 let first = rows_by_prefix.entry(prefix).or_insert_with(|| rows.clone());
                 if *first != rows {
                     let message = format!(

@@ -122,7 +122,8 @@ impl PlanDraft {
         object: &str,
     ) {
         let settings = self.resolve_source_options(definition, &present.settings);
-        let (from, to) = (describe_options(&present.settings), describe_options(&settings));
+        let from = describe_options(&present.settings);
+        let to = describe_options(&settings);
         let regions = ("region", self.region_name(present.region), self.region_name(region));
         let fields = from.into_iter().zip(to).map(|((field, from), (_, to))| (field, from, to));
         for (field, from, to) in std::iter::once(regions).chain(fields) {

@@ -95,9 +95,11 @@ impl PlanDraft {
                     DefinitionAction::Alter,
                     format!("view {}", old.name),
                 );
-                (change.field, change.read_by) = (DEFAULT_VERSION_FIELD.to_owned(), read_by);
+                change.field = DEFAULT_VERSION_FIELD.to_owned();
+                change.read_by = read_by;
                 change.breaks_readers = breaks_writers;
-                (change.from, change.to) = (Some(old.label()), Some(new.label() + effect));
+                change.from = Some(old.label());
+                change.to = Some(new.label() + effect);
             }
         }
     }
@@ -238,10 +240,8 @@ impl PlanDraft {
         object: &str,
     ) {
         if present.entity != entity.id {
-            let (from, to) = (
-                describe_entity(&self.registry.entities[&present.entity]),
-                describe_entity(entity),
-            );
+            let from = describe_entity(&self.registry.entities[&present.entity]);
+            let to = describe_entity(entity);
             self.require_new_version(
                 present,
                 object,

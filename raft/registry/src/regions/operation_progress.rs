@@ -345,7 +345,8 @@ impl<'a> ProgressEvaluator<'a> {
             let report = self.shard_report(*region, shard);
             let streams = report.into_iter();
             for stream in streams.flat_map(|(_, shard)| shard.streams_of(origin)) {
-                let (position, region) = (stream.position(), *region);
+                let position = stream.position();
+                let region = *region;
                 let longest_stream = LongestStream { position, region };
                 let most = longest.entry(stream.residency).or_insert(longest_stream);
                 if position > most.position {

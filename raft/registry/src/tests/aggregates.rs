@@ -269,7 +269,8 @@ fn view_joins_a_source_that_is_being_read_only_from_a_stated_time() {
         );
         fed_by("feed_eu") + &view
     };
-    let (count, invalid) = ("aggregate: count, window: 1h", ErrorReason::InvalidDefinition);
+    let count = "aggregate: count, window: 1h";
+    let invalid = ErrorReason::InvalidDefinition;
     let joining = with_row_set("events: { sources: [feed_eu] }", count);
     check_refused(&mut fed_registry(), &joining, invalid, &["is being read", "events.since"]);
     let rows = with_row_set("from: { source: feed_eu }", "type: int64");
@@ -286,7 +287,8 @@ fn view_joins_a_source_that_is_being_read_only_from_a_stated_time() {
 #[test]
 fn rollback_brings_back_a_removed_view_with_its_source() {
     let mut registry = fed_registry();
-    let (revision, file) = (registry.revision.0, fed_by("feed_eu"));
+    let revision = registry.revision.0;
+    let file = fed_by("feed_eu");
     apply_with(&mut registry, file.split_once("views:").unwrap().0, true).unwrap();
     assert!(matches!(rollback(&mut registry, revision), RegistryOutcome::Done { .. }));
     assert_eq!(registry.views.values().flat_map(|view| view.sources()).count(), 1);

@@ -60,8 +60,8 @@ fn file() -> impl Strategy<Value = Json> {
             json!({ "features": [["stock:a"], ["stock@1:b", "stock:c"]], "owner": ["me"] }),
         ))
     };
-    let (features, services) =
-        (["a", "b", "c"].map(feature), ["first", "second", "third"].map(service));
+    let features = ["a", "b", "c"].map(feature);
+    let services = ["first", "second", "third"].map(service);
     (source, view, features, services).prop_map(|(source, mut view, features, services)| {
         view["features"] = features.into_iter().flatten().collect();
         json!({

@@ -154,7 +154,8 @@ fn backup_has_the_generation_that_was_served_when_it_began() {
 fn loss_of_a_region_ends_a_replacement() {
     let registry = &mut catalog_with(&["eu", "us"], DEFINITIONS).registry().clone();
     change(registry, DAY, BEGIN).unwrap();
-    let (expected_state, new_state) = (RegionState::Active, RegionState::Lost);
+    let expected_state = RegionState::Active;
+    let new_state = RegionState::Lost;
     registry.apply(command(RegistryRequest::SetRegionState {
         region: RegionId(2),
         expected_state,

@@ -131,10 +131,8 @@ fn objects_record_the_revisions_that_created_and_changed_them() {
     let mut registry = shop_registry();
     apply(&mut registry, &SHOP.replace("ttl: 30d", "ttl: 7d")).unwrap();
     let revisions = |registry: &Registry| {
-        let (view, entity) = (
-            registry.views.values().next().unwrap().revisions,
-            registry.entities.values().next().unwrap().revisions,
-        );
+        let view = registry.views.values().next().unwrap().revisions;
+        let entity = registry.entities.values().next().unwrap().revisions;
         [view.created.0, view.changed.0, entity.created.0, entity.changed.0]
     };
     assert_eq!(revisions(&registry), [2, 3, 2, 2]);

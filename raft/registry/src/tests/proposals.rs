@@ -222,7 +222,8 @@ views:
 /// A difference that a plan does not list would be applied along with the next change, and undone by a stale approval.
 #[test]
 fn plan_lists_a_difference_at_the_end_of_a_long_value_and_says_what_it_deletes() {
-    let (text, zeros) = ("d".repeat(1_000), "0.0, ".repeat(99));
+    let text = "d".repeat(1_000);
+    let zeros = "0.0, ".repeat(99);
     let cases = [
         ("", format!("type: string, default: {text}VALUE"), "old", "new", "dold\" → …"),
         (

@@ -65,7 +65,9 @@ proptest! {
     fn entries_updated_after_each_command_restore_the_state(steps in prop::collection::vec(0..9_usize, 0..40)) {
         let requests = sample_requests();
         let commands = std::iter::once(cluster_creation()).chain(steps.iter().map(|step| command(requests[*step].clone())));
-        let (mut registry, mut replica, mut parts) = (Registry::default(), Registry::default(), Registry::default().entries());
+        let mut registry = Registry::default();
+        let mut replica = Registry::default();
+        let mut parts = Registry::default().entries();
         for command in commands {
             let before = registry.clone();
             let stored = RegistryCommand::decode(&command.encode()).unwrap();

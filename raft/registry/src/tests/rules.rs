@@ -528,8 +528,8 @@ fn categories_are_only_appended_and_request_features_never_change() {
              services: [{{ name: s, features: ['v:*'], request: [{request}] }}]"
         )
     };
-    let (registry, device) =
-        (&mut empty_registry(), "{ name: device, type: string, categories: [a] }");
+    let registry = &mut empty_registry();
+    let device = "{ name: device, type: string, categories: [a] }";
     let created = apply(registry, &define("x, y", device)).unwrap();
     assert!(created.iter().any(|change| change.contains("no entity")), "{created:?}");
     for (categories, request) in
@@ -542,7 +542,8 @@ fn categories_are_only_appended_and_request_features_never_change() {
             &["categories"],
         );
     }
-    let (earlier, more) = (registry.revision, define("x, y, z", &device.replace("[a]", "[a, b]")));
+    let earlier = registry.revision;
+    let more = define("x, y, z", &device.replace("[a]", "[a, b]"));
     assert_eq!(apply(registry, &more).unwrap().len(), 2);
     assert!(matches!(rollback(registry, earlier.0), RegistryOutcome::Done { .. }));
     assert_eq!(

@@ -86,7 +86,8 @@ async fn member_without_a_majority_names_no_leader_even_after_a_restart() {
     wait_until_equal(&groups).await;
     let follower = groups.iter().find(|group| !group.status().is_leader);
     let follower = follower.unwrap();
-    let (leader, node) = (leader.status().node, follower.status().node);
+    let leader = leader.status().node;
+    let node = follower.status().node;
     for other in (1..=3).map(NodeId).filter(|other| *other != node) {
         cluster.crash(other).await;
     }
@@ -267,7 +268,8 @@ async fn leader_hands_over_its_leadership_without_a_pause() {
     let leader = wait_for_leader(&groups).await;
     leader.propose(&command(1), TIMEOUT).await.unwrap();
     wait_until_equal(&groups).await;
-    let (node, term) = (leader.status().node, leader.status().term);
+    let node = leader.status().node;
+    let term = leader.status().term;
     assert!(!leader.transfer_leadership(|_| false).await, "no voter is eligible");
     assert!(leader.transfer_leadership(|_| true).await);
     let successor = wait_for_leader(&groups).await;
@@ -306,7 +308,8 @@ async fn group_survives_the_loss_of_its_first_voter_only_if_an_interrupted_chang
         let cluster = RaftTestCluster::new(3);
         let first = cluster.start_initialized(&[1]).await.remove(0);
         first.propose(&command(1), TIMEOUT).await.unwrap();
-        let (second, _third) = (cluster.start(2).await, cluster.start(3).await);
+        let second = cluster.start(2).await;
+        let _third = cluster.start(3).await;
         tokio::select! {
             biased;
             _ = first.wait_for_status(TIMEOUT, |status| status.voters.len() == 3) => {}

@@ -49,7 +49,8 @@ impl PeerNetwork for TestPeerNetwork {
         _: RaftGroupId,
         request: RaftRequest,
     ) -> RaftCallFuture {
-        let (from, state) = (self.from, Arc::clone(&self.state));
+        let from = self.from;
+        let state = Arc::clone(&self.state);
         Box::pin(async move {
             let unreachable = || RaftCallError::Unreachable(target, "it is disconnected".into());
             tokio::time::sleep(Duration::from_millis(2)).await;

@@ -41,7 +41,8 @@ async fn run_until_failure(
     acknowledged: &mut DurableState,
 ) -> Result<(), Box<dyn std::error::Error>> {
     let (mut log, mut machine) = open(disk, Box::new(MemoryState));
-    let (mut index, mut term) = (0, 1);
+    let mut index = 0;
+    let mut term = 1;
     for round in 0..6 {
         let vote = Vote::new(term, 1);
         acknowledged.unacknowledged_request = Some(LastRequest::Vote(vote));
@@ -57,7 +58,8 @@ async fn run_until_failure(
         acknowledged.unacknowledged_request = Some(LastRequest::Truncate(truncated_from));
         log.truncate(log_id(term, truncated_from)).await?;
         acknowledged.entries.split_off(&truncated_from);
-        (index, term) = (truncated_from, term + 1);
+        index = truncated_from;
+        term = term + 1;
 
         acknowledged.unacknowledged_request = Some(LastRequest::Other);
         let committed = acknowledged.entries[&(index - 1)];

@@ -173,8 +173,8 @@ impl PlacementController {
     }
 
     fn create_shard(&self, round: &mut DecisionRound) -> Option<ShardChange> {
-        let (copies, minimum) =
-            (usize::from(round.policy.copies), usize::from(round.policy.min_in_sync));
+        let copies = usize::from(round.policy.copies);
+        let minimum = usize::from(round.policy.min_in_sync);
         // Even if there are enough nodes for all copies, this waits for more, so that shards are
         // spread over all nodes.
         let has_waited = copies == 1

@@ -237,7 +237,9 @@ impl RegionModel {
     pub(super) fn start(&mut self, index: usize) {
         let process_run = self.new_id();
         let node = &mut self.nodes[index];
-        (node.is_running, node.process_run, node.is_stopping) = (true, process_run, false);
+        node.is_running = true;
+        node.process_run = process_run;
+        node.is_stopping = false;
         node.proposed_joiners.clear();
     }
 
@@ -253,8 +255,8 @@ impl RegionModel {
             )));
         }
         let logs = node.logs.iter().map(|(shard, log)| {
-            let (epoch, position) =
-                (log.last().map_or(Epoch(0), |entry| entry.0), Position(log.len() as u64));
+            let epoch = log.last().map_or(Epoch(0), |entry| entry.0);
+            let position = Position(log.len() as u64);
             (
                 *shard,
                 ReplicaLogEnd {
@@ -513,7 +515,8 @@ impl RegionModel {
 
     pub(super) fn end_faults(&mut self) {
         for index in 0..self.nodes.len() {
-            (self.nodes[index].is_disconnected, self.nodes[index].is_stopping) = (false, false);
+            self.nodes[index].is_disconnected = false;
+            self.nodes[index].is_stopping = false;
             self.nodes[index].disk_space = DiskSpace::Enough;
             if !self.nodes[index].is_running {
                 self.start(index);

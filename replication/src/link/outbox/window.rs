@@ -74,7 +74,8 @@ impl OutboxWindow {
     /// ones.
     pub(super) fn restart_with(&mut self, skip: LogEntry) {
         self.entries.clear();
-        (self.sent_count, self.sent_bytes) = (0, 0);
+        self.sent_count = 0;
+        self.sent_bytes = 0;
         self.bytes = skip.bytes().len();
         self.last_log_position = Some(skip.header().position);
         self.entries.push_back(skip);
@@ -116,7 +117,8 @@ impl OutboxWindow {
     /// Prepares a new session, which sends everything after the delivered position, or after the
     /// receiver's position.
     pub(super) fn rewind(&mut self, from: Option<StreamPosition>) {
-        (self.sent_count, self.sent_bytes) = (0, 0);
+        self.sent_count = 0;
+        self.sent_bytes = 0;
         let Some(from) = from else {
             return;
         };

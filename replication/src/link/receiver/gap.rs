@@ -73,7 +73,8 @@ impl RegionLink {
         for entry in &mut self.in_flight {
             entry.watermark.transport_position = 0;
         }
-        (self.watermark.transport_position, self.read_position) = (0, 0);
+        self.watermark.transport_position = 0;
+        self.read_position = 0;
         self.unreadable_through = 0;
         if matches!(self.state, ReceiverState::Replay | ReceiverState::Live) {
             let monotonic_now = now.monotonic;

@@ -131,7 +131,8 @@ async fn apply(definitions: String) -> Result<()> {
 }
 
 async fn change_region(operation: &str, goal: &str) -> Result<()> {
-    let (mut admin, name) = (connect(Host(0))?, REGIONS[MOVED_REGION]);
+    let mut admin = connect(Host(0))?;
+    let name = REGIONS[MOVED_REGION];
     loop {
         let list =
             timeout(CALL_TIMEOUT, admin.list_regions(v1::ListRegionsRequest::default())).await;
@@ -178,7 +179,8 @@ async fn send_backfill(
     workload: &ConflictWorkload,
     random: &mut Random,
 ) -> Result<()> {
-    let (mut admin, mut gateways) = (connect(Host(0))?, RegionGateways::connect(workload)?);
+    let mut admin = connect(Host(0))?;
+    let mut gateways = RegionGateways::connect(workload)?;
     let mut record = async |sent_with| -> Result<u64> {
         let request = v1::BackfillEventsRequest {
             project: PROJECT.into(),

@@ -68,7 +68,8 @@ impl Store {
             let index = guard.index.row_set_mut(row_set);
             chunk.iter().for_each(|relocated| index.prefetch(relocated.row.hash));
             let segments = self.segments.lock_slots();
-            let (mut old_locations, mut new_locations) = (Vec::new(), Vec::new());
+            let mut old_locations = Vec::new();
+            let mut new_locations = Vec::new();
             for &RelocatedRow { row: HintRow { hash, location, .. }, old_location } in chunk {
                 let new_location = location.with_slot(tracked.slot);
                 if index.relocate(IndexEntry { hash, location: old_location }, new_location) {
@@ -93,7 +94,8 @@ impl Store {
     ) -> io::Result<SealedSegment> {
         output.flush()?;
         let BaseSegmentWriter { writer, created_after_group, groups, rows, .. } = output;
-        let (mut content, mut encoder) = (HintContent::default(), HintEncoder::default());
+        let mut content = HintContent::default();
+        let mut encoder = HintEncoder::default();
         content.add_rows(&Vec::from_iter(rows.iter().map(|relocated| relocated.row)));
         content.shards.iter().for_each(|(shard, hint)| encoder.add_shard(*shard, hint));
         let summary = SegmentSummary {

@@ -266,7 +266,8 @@ impl Store {
         let count = job.rows[job.next_row..].iter().take_while(is_within_budget).count();
         let planned = &job.rows[job.next_row..job.next_row + count];
         job.next_row += count;
-        let (mut copied_bytes, mut record) = (0, Vec::new());
+        let mut copied_bytes = 0;
+        let mut record = Vec::new();
         for rows in planned.chunk_by(|one, other| one.shard == other.shard) {
             let to_address = |row: &HintRow| {
                 let victim = job.victims.iter().find(|victim| victim.slot == row.location.slot());

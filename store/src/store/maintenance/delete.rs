@@ -82,7 +82,8 @@ impl Store {
     }
 
     fn delete_segment(&self, tracked: Arc<TrackedSegment>) -> io::Result<()> {
-        let (slot, id) = (tracked.slot, tracked.segment.id);
+        let slot = tracked.slot;
+        let id = tracked.segment.id;
         self.segments.remove(slot);
         let segment = Arc::clone(&tracked.segment);
         drop(tracked);

@@ -57,7 +57,8 @@ impl Store {
             let hint = tracked.lifecycle.lock().unwritten_hint.shards.get(&shard).cloned();
             encoder.add_shard(shard, &hint.unwrap_or_default());
         }
-        let (id, header) = (tracked.segment.id, &tracked.segment.header);
+        let id = tracked.segment.id;
+        let header = &tracked.segment.header;
         let lifecycle = tracked.lifecycle.lock();
         let summary = SegmentSummary {
             segment: id.0,
@@ -128,7 +129,9 @@ pub(crate) fn base_group_rows(
     group: &WriteGroup,
 ) -> Option<Vec<HintRow>> {
     let shard = BaseGroupPrefix::decode(group.prefix()).ok()?.shard;
-    let (mut rows, mut buffer, mut start) = (Vec::new(), Vec::new(), 0);
+    let mut rows = Vec::new();
+    let mut buffer = Vec::new();
+    let mut start = 0;
     while start < group.payload().len() {
         buffer.clear();
         let (record, length) = unpack_record(&group.payload()[start..], &mut buffer).ok()?;

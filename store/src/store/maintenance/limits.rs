@@ -31,7 +31,8 @@ impl Store {
         rows: impl IntoIterator<Item = (RowSetId, u64)>,
     ) -> Result<(), StoreFullError> {
         self.check_disk()?;
-        let (used, limit) = (self.index_bytes(), self.settings.index_memory_bytes);
+        let used = self.index_bytes();
+        let limit = self.settings.index_memory_bytes;
         if used > self.max_index_bytes() && self.has_new_key(shard, rows) {
             return Err(StoreFullError::IndexMemory { used, limit });
         }
@@ -54,7 +55,8 @@ impl Store {
 
     /// How close the index is to refusing new keys.
     pub fn index_space(&self) -> IndexSpace {
-        let (used, limit) = (self.index_bytes(), self.max_index_bytes());
+        let used = self.index_bytes();
+        let limit = self.max_index_bytes();
         if used > limit {
             IndexSpace::Full
         } else if used + used / 4 > limit {

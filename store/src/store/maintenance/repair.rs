@@ -80,7 +80,8 @@ impl Store {
     /// a read had failed only temporarily.
     pub fn repair_candidates(&self, limit: usize) -> io::Result<Vec<RepairCandidate>> {
         let corrupt_rows = self.corrupt_rows.lock().next_to_repair(limit);
-        let (mut candidates, mut hint_rows) = (Vec::new(), HintRowCache::new());
+        let mut candidates = Vec::new();
+        let mut hint_rows = HintRowCache::new();
         for row in corrupt_rows {
             let row_candidates = self.find_candidates(row, &mut hint_rows)?;
             if row_candidates.is_empty() {
@@ -100,8 +101,8 @@ impl Store {
     ) -> io::Result<Vec<Vec<u8>>> {
         let mut copies = Vec::new();
         for (tracked, location) in self.find_records(shard, hash) {
-            let (stored, mut copy) =
-                (RecordAddress { tracked: &tracked, location }.read()?, Vec::new());
+            let stored = RecordAddress { tracked: &tracked, location }.read()?;
+            let mut copy = Vec::new();
             if unpack_record(&stored, &mut copy).is_ok_and(|(it, _)| it.position() == position) {
                 copies.push(copy);
             }

@@ -135,7 +135,8 @@ impl Store {
     ) -> u64 {
         let Some(shard) = self.shard(shard) else { return 0 };
         let tombstone_watermark = shard.rows.read().state.tombstone_watermark;
-        let (mut purgeable, mut remaining) = (Vec::new(), Vec::new());
+        let mut purgeable = Vec::new();
+        let mut remaining = Vec::new();
         for row in rows {
             let policy = policies.purge_policy(row.row_set);
             if row.event_time < policy.expiry_watermark {

@@ -202,8 +202,8 @@ fn response_has_the_version_that_the_caller_reads() {
         assert_eq!(bytes[..2], (version as u16).to_le_bytes());
         decode_response(&bytes, &node_fetch_request, CLUSTER).unwrap()
     };
-    let (older, newer) =
-        (read(FetchVersion::OwnRegionStaleness), read(FetchVersion::AllRegionsStaleness));
+    let older = read(FetchVersion::OwnRegionStaleness);
+    let newer = read(FetchVersion::AllRegionsStaleness);
     assert_eq!(newer, DecodedResponse::Rows(response.clone()));
     response.shards.iter_mut().for_each(|shard| shard.staleness_by_origin.clear());
     assert_eq!(

@@ -140,7 +140,8 @@ fn check(catalog: &Catalog, views: &[&str], expected: &[(u16, &str)]) {
 #[test]
 fn regions_that_hold_one_of_the_views_count() {
     let catalog = catalog(&["eu", "us", "ap"], &[]);
-    let (us, ap) = ((2, "us"), (3, "ap"));
+    let us = (2, "us");
+    let ap = (3, "ap");
     check(&catalog, &["all"], &[us, ap]);
     check(&catalog, &["eu_us"], &[us]);
     check(&catalog, &["eu_only"], &[]);

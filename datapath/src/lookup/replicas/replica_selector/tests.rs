@@ -207,7 +207,8 @@ fn shard_that_is_behind_is_retried_until_shortly_before_the_deadline() {
     let mut region = region(&[&[9]]);
     let mut selector = ReplicaSelector::new(&[true], DEADLINE);
     let mut commands = selector.start(0, &mut region);
-    let (mut now, mut rounds) = (0, 0);
+    let mut now = 0;
+    let mut rounds = 0;
     while !selector.is_settled() {
         now += commands[0].wait_micros + MS;
         rounds += 1;

@@ -225,7 +225,8 @@ fn quality_depends_on_rows_staleness_and_token_coverage() {
 
 #[test]
 fn staleness_relative_to_each_origin_is_the_maximum_of_all_shards() {
-    let (fetch, origins) = (fetch(None), three_regions());
+    let fetch = fetch(None);
+    let origins = three_regions();
     let complete_as_of = |shards: &[ShardReadStatus; 3]| {
         let mut merger = ResponseMerger::new(&fetch, &origins, &ConsistencyToken::default());
         merger.add(response_with(&fetch, &[0, 1, 2], shards, 1), |_| true);
@@ -236,8 +237,8 @@ fn staleness_relative_to_each_origin_is_the_maximum_of_all_shards() {
         let named = [("eu", Some(970)), ("us", us), ("ap", ap)];
         named.map(|(name, at)| (name.to_owned(), instant(at)))
     };
-    let (fresh, stale) =
-        (status_with_staleness(Some(5), Some(100)), status_with_staleness(Some(300), Some(7)));
+    let fresh = status_with_staleness(Some(5), Some(100));
+    let stale = status_with_staleness(Some(300), Some(7));
     let all = [fresh.clone(), stale.clone(), fresh.clone()];
     assert_eq!(complete_as_of(&all), expected(Some(700), Some(900)));
     let unknown = [fresh.clone(), status_with_staleness(None, Some(7)), stale.clone()];

@@ -231,10 +231,13 @@ pub fn decode_part(bytes: &Bytes) -> Result<PartWriteMessage, DecodeError> {
     let timeout = Duration::from_micros(reader.u64()?);
     let fence =
         FencingToken { incarnation: Incarnation(reader.u32()?), epoch: Epoch(reader.u32()?) };
-    let (after_hlc, project, revision) =
-        (Hlc(reader.u64()?), ProjectId(reader.u32()?), Revision(reader.u64()?));
-    let (request, ack) = (decode_request(&mut reader)?, decode_ack(&mut reader)?);
-    let (value_region, trace) = (RegionId(reader.u16()?), decode_trace(&mut reader)?);
+    let after_hlc = Hlc(reader.u64()?);
+    let project = ProjectId(reader.u32()?);
+    let revision = Revision(reader.u64()?);
+    let request = decode_request(&mut reader)?;
+    let ack = decode_ack(&mut reader)?;
+    let value_region = RegionId(reader.u16()?);
+    let trace = decode_trace(&mut reader)?;
     let kind = decode_kind(&mut reader)?;
     let part = decode_write_part(reader, bytes)?;
     Ok(PartWriteMessage {
@@ -270,7 +273,8 @@ fn decode_ack(reader: &mut ByteReader<'_>) -> Result<AckLevel, DecodeError> {
 }
 
 fn decode_write_part(mut reader: ByteReader<'_>, bytes: &Bytes) -> Result<WritePart, DecodeError> {
-    let (shard, residency) = (ShardId(reader.u16()?), ResidencyId(reader.u16()?));
+    let shard = ShardId(reader.u16()?);
+    let residency = ResidencyId(reader.u16()?);
     let part = RequestPartNumber(reader.u16()?);
     let count = reader.u32()? as usize;
     if !(1..=ROWS_PER_ENTRY).contains(&count) {
@@ -282,8 +286,10 @@ fn decode_write_part(mut reader: ByteReader<'_>, bytes: &Bytes) -> Result<WriteP
 }
 
 fn decode_row(reader: &mut ByteReader<'_>, bytes: &Bytes) -> Result<WriteRow, DecodeError> {
-    let (write, row) = (reader.u32()?, reader.u32()?);
-    let (view, schema) = (RowSetId(reader.u32()?), SchemaVersion(reader.u16()?));
+    let write = reader.u32()?;
+    let row = reader.u32()?;
+    let view = RowSetId(reader.u32()?);
+    let schema = SchemaVersion(reader.u16()?);
     let hash = KeyHash(reader.u64()?);
     let micros = reader.u64()?;
     let event_time = (micros != NO_EVENT_TIME).then(|| EventTime::saturating(micros));

@@ -90,7 +90,8 @@ fn decode_refused(reader: &mut ByteReader<'_>) -> Result<WriteOutcome, DecodeErr
     // The node may run a newer release with more reasons. The part is refused in any case.
     let reason = ErrorReason::from_number(number).unwrap_or(ErrorReason::InvalidRequest);
     let retry_micros = reader.u64()?;
-    let (field, message) = (decode_text(reader)?, decode_text(reader)?);
+    let field = decode_text(reader)?;
+    let message = decode_text(reader)?;
     Ok(WriteOutcome::Refused {
         error: RequestError { reason, field, message },
         retry_after: (retry_micros != NO_RETRY_AFTER).then(|| Duration::from_micros(retry_micros)),

@@ -117,7 +117,8 @@ impl ForwardingTest {
     /// Starts a write through eu's gateway. The task returns the outcome.
     fn write(&self, timeout: Duration) -> (ShardId, tokio::task::JoinHandle<WriteBatchOutcome>) {
         let batch: WriteBatch = batch_with(&self.catalog, 1, timeout);
-        let (shard, write_router) = (batch.parts[0].shard, Arc::clone(&self.eu));
+        let shard = batch.parts[0].shard;
+        let write_router = Arc::clone(&self.eu);
         let outcome = tokio::spawn(async move { write_router.write(Arc::new(batch)).await });
         (shard, outcome)
     }

@@ -328,7 +328,8 @@ async fn part_and_token_reach_primary_on_another_node() {
     let mut token = ConsistencyToken::default();
     token.advance(stream, position(3), after_hlc);
     batch.token = token.encode(CLUSTER).into();
-    let (id, write_part) = (batch.id, batch.parts[0].clone());
+    let id = batch.id;
+    let write_part = batch.parts[0].clone();
     let write = gateway.write(batch);
     let part = primary.next_part().await;
     assert_eq!(*part.part(), write_part);

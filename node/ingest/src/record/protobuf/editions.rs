@@ -24,7 +24,8 @@ pub(super) fn to_proto2(text: &str) -> anyhow::Result<Option<String>> {
         .filter(|it| it[0] == "option")
         .find_map(|it| find_presence(it))
         .unwrap_or(true);
-    let (mut out, mut scopes) = (Vec::<&str>::new(), Vec::new());
+    let mut out = Vec::<&str>::new();
+    let mut scopes = Vec::new();
     for statement in statements {
         match statement {
             ["edition", "=", ..] if scopes.is_empty() => out.push("syntax = 'proto2';"),
@@ -73,7 +74,9 @@ fn find_presence(statement: &[&str]) -> Option<bool> {
 
 /// Splits after each `;`, and after the braces of blocks. Those of an option's value are no block.
 fn split_statements<'t, 'a>(tokens: &'t [&'a str]) -> Vec<&'t [&'a str]> {
-    let (mut statements, mut start, mut depth) = (Vec::new(), 0, 0_usize);
+    let mut statements = Vec::new();
+    let mut start = 0;
+    let mut depth = 0_usize;
     for (index, token) in tokens.iter().enumerate() {
         match *token {
             "{" if depth > 0 || tokens[..index].last() == Some(&"=") => depth += 1,

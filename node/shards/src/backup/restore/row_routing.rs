@@ -258,7 +258,8 @@ views:
         let catalog = restored_catalog();
         let progress = catalog.registry().restore_progress.as_deref().unwrap();
         let records: Bytes = record(&catalog, 2, 1).into();
-        let (us, eu) = (RegionId(1), RegionId(2));
+        let us = RegionId(1);
+        let eu = RegionId(2);
         let rows = route_rows(&records, &catalog, progress, eu).unwrap();
         assert_eq!(rows.other_regions[&us], records);
         assert_eq!(route_rows(&records, &catalog, progress, us).unwrap().own_region.len(), 1);

@@ -40,13 +40,13 @@ impl BackedUpView {
             return Err(refuse(target, "in the backup, its features are computed from events"));
         }
         let features = self.match_features(target)?;
-        let (schemas, schema) =
-            (Vec::from_iter(self.view.row_schemas(RowSetId::NONE)), target.newest_schema());
+        let schemas = Vec::from_iter(self.view.row_schemas(RowSetId::NONE));
+        let schema = target.newest_schema();
         // The features of the backup in their order, with the types of the target.
         let columns = features.iter().map(|id| schema.columns()[usize::from(id.0)]);
         let widened = RowSchema::new(RowSetId::NONE, SchemaVersion(u16::MAX), columns.collect());
-        let (mut rows, malformed) =
-            (Vec::new(), |error: DecodeError| refuse(target, &error.to_string()));
+        let mut rows = Vec::new();
+        let malformed = |error: DecodeError| refuse(target, &error.to_string());
         while !records.is_empty() {
             let record = RecordView::parse(records).map_err(malformed)?;
             record.verify().map_err(malformed)?;
@@ -54,10 +54,8 @@ impl BackedUpView {
             let stored = schemas.iter().find(|it| it.version() == record.schema_version());
             let stored =
                 stored.ok_or_else(|| refuse(target, "a row has a schema that the backup lacks"))?;
-            let (cells, mut row) = (
-                record.to_row(stored).map_err(malformed)?.widened(stored, &widened).cells,
-                Row::default(),
-            );
+            let cells = record.to_row(stored).map_err(malformed)?.widened(stored, &widened).cells;
+            let mut row = Row::default();
             for (cell, id) in
                 cells.into_iter().zip(&features).filter_map(|(cell, id)| Some((cell?, *id)))
             {

@@ -130,7 +130,9 @@ fn residency_digests(digest: &ShardDigest, residency: ResidencyId) -> Vec<RowSet
 /// Returns the hash ranges whose digests differ between replicas, in groups that can be listed at
 /// once. `replicas` has the digests of each replica by hash range.
 fn group_differing_ranges(replicas: &[Vec<RowSetDigest>]) -> Vec<HashRangeSet> {
-    let (mut groups, mut group, mut group_rows) = (Vec::new(), Vec::new(), 0);
+    let mut groups = Vec::new();
+    let mut group = Vec::new();
+    let mut group_rows = 0;
     for hash_range in 0..=u8::MAX {
         let range_digests = || replicas.iter().map(|digests| digests[usize::from(hash_range)]);
         if are_equal(range_digests()) {
@@ -246,7 +248,8 @@ mod tests {
 
     #[test]
     fn digests_show_differing_ranges_and_missing_replicas() {
-        let (one, other) = (digest(1, None), digest(2, None));
+        let one = digest(1, None);
+        let other = digest(2, None);
         let both = |eu: &ShardDigest, us: &ShardDigest| [("eu", eu.clone()), ("us", us.clone())];
         assert_eq!(compare(&both(&one, &one), &[]), DigestComparison::default());
         let differing = compare(&both(&one, &other), &[]).differing_ranges;
@@ -269,7 +272,8 @@ mod tests {
 
     #[test]
     fn view_of_one_region_is_compared_there_and_must_not_exist_in_others() {
-        let (without_eu_view, with_eu_view) = (digest(1, None), digest(1, Some(4)));
+        let without_eu_view = digest(1, None);
+        let with_eu_view = digest(1, Some(4));
         let compare_three = |eu: [&ShardDigest; 2], us: &ShardDigest| {
             let [first, second] = eu.map(Clone::clone);
             compare(&[("eu", first), ("eu", second), ("us", us.clone())], &[])
@@ -301,7 +305,8 @@ mod tests {
 
     fn listing(applied: u64, complete: Option<u64>, rows: &[(u64, u64, u64)]) -> RowListing {
         let to_row_digest = |(hash, digest, newest): &(u64, u64, u64)| {
-            let (digest, newest) = (*digest, Hlc(*newest));
+            let digest = *digest;
+            let newest = Hlc(*newest);
             (*hash, RowDigest { digest, newest })
         };
         RowListing {

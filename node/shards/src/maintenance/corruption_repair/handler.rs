@@ -71,7 +71,8 @@ impl Handler<RepairRequest> for RepairHandler {
 /// Collects the requested copies. The store has only committed rows, so a copy is valid whatever
 /// role this replica has in the shard.
 fn read_copies(store: &Store, request: &RepairRequest) -> io::Result<RepairResponse> {
-    let (mut copies, mut bytes) = (Vec::new(), 0);
+    let mut copies = Vec::new();
+    let mut bytes = 0;
     for (index, (hash, position)) in (0..).zip(&request.rows) {
         for copy in store.find_record_copies(request.shard, *hash, *position)? {
             if bytes > 0 && bytes + copy.len() > RESPONSE_BYTES {

@@ -135,7 +135,8 @@ impl DirectLogReader {
             while receive_backlog.is_full() {
                 sleep(ReceiveBacklog::PAUSE).await;
             }
-            let (mut log_events, mut bytes) = (Vec::new(), 0);
+            let mut log_events = Vec::new();
+            let mut bytes = 0;
             let first = timeout(COMMAND_INTERVAL, session_events.recv()).await.ok().flatten();
             let mut next = first;
             while let Some((session, event)) = next {

@@ -143,7 +143,8 @@ impl DirectLogServer {
     ) -> Vec<(ShardId, Option<LogBatch>)> {
         let executor = self.blocking;
         let read = move || {
-            let (mut batches, mut bytes) = (Vec::new(), 0);
+            let mut batches = Vec::new();
+            let mut bytes = 0;
             for (shard, after) in after {
                 let batch = self.read_batch(shard, residency, after);
                 bytes += batch.as_ref().map_or(0, |batch| batch.bytes);

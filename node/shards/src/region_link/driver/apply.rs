@@ -344,7 +344,8 @@ pub(super) fn parse_page(
     max_offset: Duration,
 ) -> Result<(Vec<RecordView<'_>>, Hlc), RowMergeError> {
     let mut records = Vec::new();
-    let (mut rest, mut hlc) = (&page[..], Hlc::ZERO);
+    let mut rest = &page[..];
+    let mut hlc = Hlc::ZERO;
     while !rest.is_empty() {
         let record = RecordView::parse(rest)?;
         hlc = hlc.max(record.version().write_time);

@@ -79,7 +79,8 @@ impl RegionLinks {
             complete_copy: None,
             always_write: false,
         };
-        let (mut entry_rows, mut bytes) = (Vec::new(), ENTRY_OVERHEAD_BYTES);
+        let mut entry_rows = Vec::new();
+        let mut bytes = ENTRY_OVERHEAD_BYTES;
         for row in updated_rows {
             if entry_rows.len() == ROWS_PER_ENTRY || bytes + row.bytes.len() > ENTRY_BYTES {
                 self.append_merged_rows(shards, &source, mem::take(&mut entry_rows))?;

@@ -99,7 +99,8 @@ impl RegionLinks {
 
     /// Tells the shards how far each that this node leads has the writes of each other region.
     pub(super) fn share_staleness(&self, shards: &mut ShardDriver) {
-        let (now, regions) = (shards.now(), self.streams.regions());
+        let now = shards.now();
+        let regions = self.streams.regions();
         let complete_as_of = |links: &ShardLinks, origin: RegionId| {
             let streams = links.incoming_streams.iter().filter(|(key, _)| key.origin == origin);
             // `None` is less than every instant, so one unknown stream makes the result unknown.

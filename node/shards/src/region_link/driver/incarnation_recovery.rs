@@ -172,7 +172,8 @@ impl RegionLinks {
         let Some(replica) = shards.replica(shard) else {
             return;
         };
-        let (committed, head) = (replica.committed().position, replica.head(residency));
+        let committed = replica.committed().position;
+        let head = replica.head(residency);
         let is_complete = head.is_some_and(|head| !head.needs_recovery());
         let Some(outgoing_stream) = self.outgoing_stream(shard, residency) else {
             return;

@@ -426,7 +426,8 @@ impl RegionLinks {
         };
         let before = incoming_stream.link.state();
         incoming_stream.link.step(now, event, &mut effects);
-        let (after, partition) = (incoming_stream.link.state(), incoming_stream.partition);
+        let after = incoming_stream.link.state();
+        let partition = incoming_stream.partition;
         incoming_stream.progress.record_state(after, now.monotonic);
         if before != after {
             tracing::info!(
@@ -500,7 +501,8 @@ fn find_block_reason(entry: &LinkEntry, catalog: &Catalog) -> Option<BlockReason
         return Some(BlockReason::UnknownRegion(origin));
     }
     entry.rows().find_map(|row| {
-        let (view, version) = (row.row_set(), row.schema_version());
+        let view = row.row_set();
+        let version = row.schema_version();
         if catalog.was_removed(view) || catalog.schema(view, version).is_some() {
             None
         } else if catalog.view(view).is_none() {

@@ -351,7 +351,8 @@ impl RegionLinks {
         let header = *entry.header();
         let stream_position =
             StreamPosition { incarnation: header.incarnation, sequence: header.sequence };
-        let (cluster, partition) = (self.cluster, self.partition(self.region, shard));
+        let cluster = self.cluster;
+        let partition = self.partition(self.region, shard);
         let outgoing_log = self.outgoing_logs.get_mut(&residency)?;
         let full = OutboxEvent::Full { session, position: stream_position };
         let writer = outgoing_log.writer.as_mut().filter(|_| !outgoing_log.is_full);

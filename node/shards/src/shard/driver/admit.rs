@@ -187,7 +187,8 @@ impl ShardDriver {
 
     /// Submits all pieces of a part in order, until one is refused.
     fn submit_pieces(&mut self, part_id: u64) {
-        let (mut first_row, mut piece_index) = (0, 0);
+        let mut first_row = 0;
+        let mut piece_index = 0;
         while let Some(part) = self.pending_parts.get_mut(&part_id) {
             let rows = part.write.part().rows.len();
             if (piece_index > 0 && first_row >= rows) || !part.pieces.can_submit_next() {

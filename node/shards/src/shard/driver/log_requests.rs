@@ -83,7 +83,8 @@ impl ShardDriver {
     pub(in crate::shard) fn handle_log_read(&mut self, result: LogReadResult) {
         self.log_reads.is_reading = false;
         let LogReadResult { range, reader, entries, next } = result;
-        let (shard, from) = (range.shard, range.from);
+        let shard = range.shard;
+        let from = range.from;
         match reader {
             LogRequester::Replica { peer, fence, turn, .. } => {
                 let replica = self.replicas.get(&shard);
@@ -106,7 +107,8 @@ impl ShardDriver {
                 self.step(shard, event);
             }
             LogRequester::OtherRegions { stream, after } => {
-                let (residency, positions) = (stream.residency, from..next);
+                let residency = stream.residency;
+                let positions = from..next;
                 self.report(
                     shard,
                     PrimaryEvent::StreamRead { residency, after, positions, entries },

@@ -59,7 +59,8 @@ impl ShardDriver {
                 let _ = reply.send(self.open_snapshot(request));
             }
             SnapshotEvent::Ended(request) => {
-                let (peer, now) = (request.to, self.monotonic());
+                let peer = request.to;
+                let now = self.monotonic();
                 self.log_retention.start_expiry(request.snapshot.shard, peer, now);
                 self.step(request.snapshot.shard, ReplicaEvent::SnapshotEnded { peer });
             }

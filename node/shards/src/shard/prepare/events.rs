@@ -107,9 +107,11 @@ fn change_key(
     context: &ValidationContext<'_>,
     current_rows: &impl CurrentRows,
 ) -> Result<KeyChange, RequestError> {
-    let (first, view) = (&rows[0], find_view(rows[0].row_set, context.catalog)?);
+    let first = &rows[0];
+    let view = find_view(rows[0].row_set, context.catalog)?;
     let aggregate = view.as_aggregate().ok_or_else(|| wrong_kind(view, "rows, and no events"))?;
-    let (mut events, mut rejected) = (Vec::with_capacity(rows.len()), Vec::new());
+    let mut events = Vec::with_capacity(rows.len());
+    let mut rejected = Vec::new();
     for row in rows {
         match check_event(row, view, aggregate, context) {
             Ok(event) => events.push(event),
@@ -127,9 +129,10 @@ fn change_key(
         let key = IndexedRowKey::in_row_set(first, view.row_set);
         current_row(key, view, &Row::default(), current_rows).map(Option::unwrap_or_default)
     };
-    let (mut base, overlay) = (read(view)?, read(overlay_view)?);
-    let (earlier_erasure, selected) =
-        (find_earlier_erasure(first, aggregate, context, current_rows)?, events.len());
+    let mut base = read(view)?;
+    let overlay = read(overlay_view)?;
+    let earlier_erasure = find_earlier_erasure(first, aggregate, context, current_rows)?;
+    let selected = events.len();
     events.retain(|event| earlier_erasure.is_none_or(|erasure| event.time() > erasure.event_time));
     let erased = (selected - events.len()) as u32;
     // What this version has counted already was not deleted, and a tombstone would hide it.
@@ -180,11 +183,13 @@ fn change_key(
             ]);
         }
     } else if let Some(erasure) = inherited {
-        let (tombstone, key) = (Row::deleted(erasure), first.key.as_bytes());
+        let tombstone = Row::deleted(erasure);
+        let key = first.key.as_bytes();
         records.push(encode_row(&tombstone, RecordKind::Tombstone, key, view.newest_schema())?);
     }
     let EventCounts { repeated, deleted, expired } = update.skipped;
-    (change.outcome.superseded, change.outcome.expired) = (repeated + deleted + erased, expired);
+    change.outcome.superseded = repeated + deleted + erased;
+    change.outcome.expired = expired;
     Ok(change)
 }
 

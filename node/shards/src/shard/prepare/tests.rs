@@ -173,7 +173,8 @@ fn cells(catalog: &Catalog, rows: &TestRows, name: &str) -> Vec<Option<i64>> {
 
 #[test]
 fn row_with_every_feature_replaces_an_older_full_row_without_a_read() {
-    let (catalog, mut rows) = (catalog(), TestRows::default());
+    let catalog = catalog();
+    let mut rows = TestRows::default();
     write(
         &catalog,
         &mut rows,
@@ -200,7 +201,8 @@ fn unreadable_row_is_not_treated_as_absent() {
 
 #[test]
 fn older_row_is_replicated_and_changes_nothing() {
-    let (catalog, mut rows) = (catalog(), TestRows::default());
+    let catalog = catalog();
+    let mut rows = TestRows::default();
     write(
         &catalog,
         &mut rows,
@@ -219,7 +221,8 @@ fn older_row_is_replicated_and_changes_nothing() {
 
 #[test]
 fn partial_row_is_replicated_as_sent_and_stored_merged() {
-    let (catalog, mut rows) = (catalog(), TestRows::default());
+    let catalog = catalog();
+    let mut rows = TestRows::default();
     write(
         &catalog,
         &mut rows,
@@ -240,9 +243,11 @@ fn partial_row_is_replicated_as_sent_and_stored_merged() {
 /// is newer does not mean that the others are.
 #[test]
 fn copied_row_removes_no_newer_cell() {
-    let (catalog, mut rows) = (catalog_of(&["eu", "us"]), TestRows::default());
+    let catalog = catalog_of(&["eu", "us"]);
+    let mut rows = TestRows::default();
     let full = new_write(&catalog, "facts", EVENT_MICROS + 7, set(&[(0, 1), (1, 2)]));
-    let (key, hash) = (full.key.clone(), full.hash);
+    let key = full.key.clone();
+    let hash = full.hash;
     write(&catalog, &mut rows, 1, full);
     let catalog_view = catalog.view(view(&catalog, "facts")).unwrap();
     let mut copied = Row::default();
@@ -275,7 +280,8 @@ fn copied_row_removes_no_newer_cell() {
 
 #[test]
 fn deletion_hides_older_updates_and_allows_newer_ones() {
-    let (catalog, mut rows) = (catalog(), TestRows::default());
+    let catalog = catalog();
+    let mut rows = TestRows::default();
     write(
         &catalog,
         &mut rows,
@@ -312,7 +318,8 @@ fn deletion_hides_older_updates_and_allows_newer_ones() {
 
 #[test]
 fn deletion_that_leaves_newer_values_is_superseded() {
-    let (catalog, mut rows) = (catalog(), TestRows::default());
+    let catalog = catalog();
+    let mut rows = TestRows::default();
     let feature_a = new_write(&catalog, "facts", EVENT_MICROS, set(&[(0, 1)]));
     write(&catalog, &mut rows, 1, feature_a);
     let feature_b = new_write(&catalog, "facts", EVENT_MICROS + 9, set(&[(1, 2)]));
@@ -334,7 +341,8 @@ fn deletion_that_leaves_newer_values_is_superseded() {
 #[test]
 fn rows_older_than_the_ttl_are_counted_as_expired() {
     const TTL_MICROS: u64 = 30 * 86_400_000_000;
-    let (catalog, mut rows) = (catalog(), TestRows::default());
+    let catalog = catalog();
+    let mut rows = TestRows::default();
     let expired = |rows: &TestRows, time, change| {
         let row = new_write(&catalog, "recent", time, change);
         let outcome = prepare_one(&catalog, row, rows).outcome;
@@ -352,7 +360,8 @@ fn rows_older_than_the_ttl_are_counted_as_expired() {
 
 #[test]
 fn erased_row_stays_erased_when_events_are_dated_ahead() {
-    let (catalog, mut rows) = (catalog(), TestRows::default());
+    let catalog = catalog();
+    let mut rows = TestRows::default();
     let ahead = EVENT_MICROS + 299_000_000;
     let write = |rows: &mut TestRows, position, event_micros, change| {
         write(&catalog, rows, position, new_write(&catalog, "facts", event_micros, change))
@@ -373,7 +382,8 @@ fn erased_row_stays_erased_when_events_are_dated_ahead() {
 
 #[test]
 fn row_drops_its_deletion_once_the_tombstone_watermark_passed_it() {
-    let (catalog, mut rows) = (catalog(), TestRows::default());
+    let catalog = catalog();
+    let mut rows = TestRows::default();
     let write = |rows: &mut TestRows, position, event_micros, change| {
         write(&catalog, rows, position, new_write(&catalog, "facts", event_micros, change))
     };
@@ -392,7 +402,8 @@ fn row_drops_its_deletion_once_the_tombstone_watermark_passed_it() {
 
 #[test]
 fn later_write_wins_under_write_time_order() {
-    let (catalog, mut rows) = (catalog(), TestRows::default());
+    let catalog = catalog();
+    let mut rows = TestRows::default();
     write(&catalog, &mut rows, 1, new_write(&catalog, "log", EVENT_MICROS + 500, set(&[(0, 1)])));
     write(&catalog, &mut rows, 2, new_write(&catalog, "log", EVENT_MICROS - 500, set(&[(0, 2)])));
     assert_eq!(cells(&catalog, &rows, "log"), [Some(2)]);
@@ -400,7 +411,8 @@ fn later_write_wins_under_write_time_order() {
 
 #[test]
 fn combined_feature_is_written_as_a_regional_value() {
-    let (catalog, mut rows) = (catalog(), TestRows::default());
+    let catalog = catalog();
+    let mut rows = TestRows::default();
     write(&catalog, &mut rows, 1, new_write(&catalog, "counts", EVENT_MICROS, set(&[(0, 5)])));
     let id = view(&catalog, "counts");
     let record = RecordView::parse(&rows.records[&id.0]).unwrap();
@@ -430,7 +442,8 @@ fn rows_with_event_times_out_of_bounds_are_rejected() {
             .first()
             .map(|rejection| rejection.error.reason)
     };
-    let (minute, hour) = (60_000_000, 3_600_000_000);
+    let minute = 60_000_000;
+    let hour = 3_600_000_000;
     assert_eq!(rejection_reason(EVENT_MICROS + 5 * minute), None);
     assert_eq!(
         rejection_reason(EVENT_MICROS + 5 * minute + 1_000),
@@ -442,7 +455,8 @@ fn rows_with_event_times_out_of_bounds_are_rejected() {
 
 #[test]
 fn deletion_of_a_changelog_that_may_have_been_collected_leaves_newer_values() {
-    let (catalog, mut rows) = (catalog(), TestRows::default());
+    let catalog = catalog();
+    let mut rows = TestRows::default();
     let newer = new_write(&catalog, "facts", EVENT_MICROS, set(&[(0, 1)]));
     write(&catalog, &mut rows, 1, newer);
     let two_hours_ago = EVENT_MICROS - 7_200_000_000;
@@ -472,7 +486,8 @@ fn events_that_were_erased_in_a_view_do_not_count_in_its_next_version() {
     let id = |name: &str, version| {
         catalog.project("shop").unwrap().view(&format!("{name}@{version}")).unwrap().row_set
     };
-    let (first, second) = (id("taps", 1), id("taps", 2));
+    let first = id("taps", 1);
+    let second = id("taps", 2);
     let event = |view, minutes_ago: u64| WriteRow {
         row_set: view,
         content: WriteContent::Event(EventWrite { fields: Default::default(), offset: None }),

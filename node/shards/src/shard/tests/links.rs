@@ -81,7 +81,8 @@ pub async fn apply_copy(
 
 impl LinkedTestRegions {
     pub async fn new() -> Self {
-        let (topics, clock) = (Topics::default(), TestClock::new());
+        let topics = Topics::default();
+        let clock = TestClock::new();
         let catalog = Arc::new(catalog_of(&["eu", "us"]));
         let new_cluster = async |region, copy_commands| {
             let catalog = Arc::clone(&catalog);
@@ -353,7 +354,8 @@ async fn lost_rows_are_recovered_from_the_other_region_and_sent_again() {
     }
     regions.eu.start(0).await;
     let survivor = &regions.eu.nodes[0];
-    let (member, process_run) = (survivor.member(), survivor.process_run);
+    let member = survivor.member();
+    let process_run = survivor.process_run;
     regions.eu.region.accept_loss(member, process_run).await;
     // This write is accepted before any row is recovered.
     let batch = regions.eu.batch(140..160);

@@ -100,7 +100,8 @@ impl RegionLogs for MemoryLogs {
         let topics = self.topics.clone();
         let open = move || Ok(MemoryReader { topics: topics.clone(), region: origin, next: None });
         let mut reader_loop = ReaderLoop::new(commands, Arc::clone(&self.clock), open);
-        let (event_sender, backlog) = (self.event_sender.clone(), ReceiveBacklog::default());
+        let event_sender = self.event_sender.clone();
+        let backlog = ReceiveBacklog::default();
         tokio::spawn(async move {
             while let Some(turn) = reader_loop.run_once(Duration::ZERO) {
                 let batch = RemoteLogBatch {
@@ -171,7 +172,8 @@ impl RegionLogWriter for MemoryWriter {
     }
 
     fn take_delivery_reports(&mut self) -> Vec<DeliveryReport> {
-        let (millis, session) = (self.started.elapsed().as_millis() as u64, self.session);
+        let millis = self.started.elapsed().as_millis() as u64;
+        let session = self.session;
         let unreported = &mut self.unreported;
         self.topics.with_topic(self.region, |topic| {
             if topic.is_down || topic.mute_through >= session {

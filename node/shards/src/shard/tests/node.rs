@@ -416,7 +416,8 @@ impl TestNode {
     }
 
     fn corrupt_record(&self, record: &[u8]) {
-        let (mut packed, mut is_found) = (Vec::new(), false);
+        let mut packed = Vec::new();
+        let mut is_found = false;
         proto::record::pack(&proto::record::RecordView::parse(record).unwrap(), &mut packed);
         for (name, size) in self.disk.files() {
             let mut bytes = vec![0; size as usize];
@@ -438,7 +439,8 @@ impl TestNode {
 
     /// Collects all tombstones that the store may collect. Returns the number of removed rows.
     pub fn collect_tombstones(&self) -> u64 {
-        let (store, mut removed) = (&self.running().store, 0);
+        let store = &self.running().store;
+        let mut removed = 0;
         loop {
             let step = store.sweep_step(1_000).unwrap();
             removed += step.removed;

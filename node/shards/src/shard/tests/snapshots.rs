@@ -149,7 +149,8 @@ async fn shard_that_is_reset_for_a_snapshot_is_not_readable() {
     let table = cluster.nodes[1].running().table.clone();
     // The reads must fall between two ticks.
     sleep(Duration::from_millis(3)).await;
-    let (mut found, mut missing) = (0, 0);
+    let mut found = 0;
+    let mut missing = 0;
     cluster.region.accept_loss_among(&members, process_run).await;
     for _ in 0..1_000 {
         sleep(Duration::from_millis(1)).await;
