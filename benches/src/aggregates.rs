@@ -160,8 +160,8 @@ impl KeySimulation<'_> {
                 .map(|session| (f64::from(session) * 43_200.0 + self.uniform() * 9e3, 60.0))
                 .collect(),
         };
-        let mut events =
-            Vec::from_iter(spans.into_iter().rev().map(|(age, count)| self.new_event(-age, count)));
+        let mut events: Vec<_> =
+            spans.into_iter().rev().map(|(age, count)| self.new_event(-age, count)).collect();
         events
             .iter_mut()
             .zip((1..1_000).rev())

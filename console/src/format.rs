@@ -35,7 +35,11 @@ pub trait Number {
         }
         let digits = format!("{size:.0}");
         let groups = digits.as_bytes().rchunks(3).rev().map(String::from_utf8_lossy);
-        format!("{}{}", if number < 0.0 { "-" } else { "" }, Vec::from_iter(groups).join(","))
+        format!(
+            "{}{}",
+            if number < 0.0 { "-" } else { "" },
+            groups.into_iter().collect::<Vec<_>>().join(",")
+        )
     }
 
     /// Such as "1 row" and "1,200 rows".
@@ -183,7 +187,7 @@ pub fn format_value(json: &str, characters: usize) -> String {
     }
     match serde_json::from_str::<Vec<&RawValue>>(json) {
         Ok(items) => {
-            let items = Vec::from_iter(items.into_iter().take(characters).map(RawValue::get));
+            let items: Vec<_> = items.into_iter().take(characters).map(RawValue::get).collect();
             format!("[{}]", items.join(", ")).shortened(characters)
         }
         Err(_) => json.shortened(characters),

@@ -149,7 +149,10 @@ pub fn refuse(console: &Console, next: &str, failure: ApiError) -> Response {
 fn authenticate_token(console: &Console, token: &str) -> Result<LocalClient, ApiError> {
     let value = HeaderValue::try_from(format!("Bearer {token}"))
         .map_err(|_| ApiError::new(ErrorReason::Unauthenticated, "a token has only one line"))?;
-    LocalClient::new(&console.gateway, &HeaderMap::from_iter([(header::AUTHORIZATION, value)]))
+    LocalClient::new(
+        &console.gateway,
+        &[(header::AUTHORIZATION, value)].into_iter().collect::<HeaderMap>(),
+    )
 }
 
 fn find_token(headers: &HeaderMap) -> Option<&str> {

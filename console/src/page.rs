@@ -221,7 +221,8 @@ pub fn render(template: &impl Template) -> String {
 
 /// An address with a query. Empty parameters are left out.
 pub fn to_url<'a>(path: &str, parameters: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
-    let parameters = Vec::from_iter(parameters.into_iter().filter(|(_, value)| !value.is_empty()));
+    let parameters: Vec<_> =
+        parameters.into_iter().filter(|(_, value)| !value.is_empty()).collect();
     match serde_urlencoded::to_string(parameters).expect("pairs of texts can be encoded").as_str() {
         "" => path.to_owned(),
         query => format!("{path}?{query}"),

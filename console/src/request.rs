@@ -89,7 +89,7 @@ impl PageRequest {
     /// The names of the projects that the caller may see.
     pub async fn list_projects(&self) -> Result<Vec<String>, ApiError> {
         let projects = self.client.list(v1::ListRequest::default()).await?.objects;
-        let mut names = Vec::from_iter(projects.into_iter().map(|project| project.name));
+        let mut names: Vec<_> = projects.into_iter().map(|project| project.name).collect();
         names.sort();
         Ok(names)
     }

@@ -52,9 +52,14 @@ struct PendingLogin {
 
 /// The host name of each provider that offers logins, and the address that starts one.
 pub fn list_providers<'a>(console: &'a Console, next: &str) -> Vec<(&'a str, String)> {
-    let issuers = Vec::from_iter(
-        console.gateway.guard().oidc().issuers().iter().filter(|it| it.config.login.is_some()),
-    );
+    let issuers: Vec<_> = console
+        .gateway
+        .guard()
+        .oidc()
+        .issuers()
+        .iter()
+        .filter(|it| it.config.login.is_some())
+        .collect();
     let location =
         |issuer: &'a Issuer| issuer.config.url.split_once("://").map_or("", |(_, rest)| rest);
     let host = |issuer| location(issuer).split('/').next().unwrap_or_default();

@@ -242,6 +242,6 @@ mod tests {
         assert_eq!((minutes.len(), log.read(Resolution::Seconds, 0).len()), (361, 301));
         assert!(minutes.values().all(|counts| counts.rows == 60));
         log.record_rows(0, 1);
-        assert_eq!(Vec::from_iter(log.read(Resolution::Minutes, 0).into_keys()), [0]);
+        assert_eq!(log.read(Resolution::Minutes, 0).into_keys().collect::<Vec<_>>(), [0]);
     }
 }

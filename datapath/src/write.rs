@@ -176,9 +176,11 @@ impl WriteExecutor {
             .removed_views
             .iter()
             .filter(|it| (&it.entity.name, &it.entity.keys) == (&entity.name, &entity.keys));
-        let views = Vec::from_iter(
-            views.into_iter().flat_map(|view| catalog.generations_of(view)).chain(removed),
-        );
+        let views: Vec<_> = views
+            .into_iter()
+            .flat_map(|view| catalog.generations_of(view))
+            .chain(removed)
+            .collect();
         if count_rows(&request.keys)? != 1 {
             let message =
                 "an erasure needs exactly one entity key: give one value for each join key";

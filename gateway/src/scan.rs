@@ -147,8 +147,8 @@ pub fn to_json_columns(
     let selection = select_features(catalog, project, view, features)?;
     let limits = EventTimeLimits::for_view(catalog, view, now);
     let (keys, page) = read_rows(records, &selection, schemas, limits, EventTime::default())?;
-    let mut columns =
-        Vec::from_iter(keys.iter().map(|values| values.iter().map(value_json::render).collect()));
+    let mut columns: Vec<_> =
+        keys.iter().map(|values| values.iter().map(value_json::render).collect()).collect();
     for column in &page.columns {
         let statuses =
             (column.statuses as usize).checked_sub(1).map(|index| &*page.statuses[index]);
@@ -176,7 +176,7 @@ fn read_rows(
     let mut staging = StagedRows::with_capacity(Arc::clone(&selected.layout), 0);
     // Rows are not much larger than their headers, or there are few of them.
     let capacity = records.len() / (2 * record::HEADER_BYTES);
-    let mut keys = Vec::from_iter(scalars.iter().map(|_| Vec::with_capacity(capacity)));
+    let mut keys: Vec<_> = scalars.iter().map(|_| Vec::with_capacity(capacity)).collect();
     let mut times = Vec::with_capacity(capacity);
     let mut rest = records;
     while !rest.is_empty() {
@@ -239,7 +239,7 @@ fn unreadable_row(fault: impl std::fmt::Display) -> ApiError {
 }
 
 fn encode_integers(values: impl Iterator<Item = i64>) -> Bytes {
-    Vec::from_iter(values.map(i64::to_le_bytes)).into_flattened().into()
+    values.map(i64::to_le_bytes).into_iter().collect::<Vec<_>>().into_flattened().into()
 }
 
 fn new_key_column(name: &str, values: Vec<TypedValue>) -> packed::KeyColumn {

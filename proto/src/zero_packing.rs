@@ -157,7 +157,7 @@ mod tests {
             let mut unpacked = Vec::new();
             pack(&[word], &mut packed);
             let kept = word.into_iter().filter(|byte| *byte != 0);
-            assert_eq!(packed, Vec::from_iter([mask].into_iter().chain(kept)));
+            assert_eq!(packed, [mask].into_iter().chain(kept).collect::<Vec<_>>());
             // The bytes of the next word must not show.
             packed.extend([0xee; 8]);
             unpack(&mut ByteReader::new(&packed, "words"), 1, &mut unpacked).unwrap();

@@ -90,7 +90,7 @@ fn admin_calls(files: &FileDescriptorSet) -> String {
         let comment = comments.iter().find(|location| location.path == [6, 0, 2, index as i32]);
         let words =
             comment.into_iter().flat_map(|comment| comment.leading_comments().split_whitespace());
-        let summary = Vec::from_iter(words).join(" ");
+        let summary = words.into_iter().collect::<Vec<_>>().join(" ");
         table += &format!(
             "AdminMethod {{ name: {name:?}, grpc_path: \"/atoll.v1.AdminService/{name}\", \
              http_path: \"/v1/admin/{name}\", summary: {summary:?}, is_streaming: {is_streaming} }},\n"

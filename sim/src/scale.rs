@@ -205,7 +205,8 @@ impl Operator {
     /// each node is the primary of some.
     async fn write_to_all_shards(&self) -> Result<()> {
         let now = shared_history::wall_micros() as i64;
-        let rows = Vec::from_iter((0..4 * i64::from(self.scenario.shards)).map(|id| (id, 1, now)));
+        let rows: Vec<_> =
+            (0..4 * i64::from(self.scenario.shards)).map(|id| (id, 1, now)).collect();
         let writes = vec![calls::build_view_rows("state", &["a"], &rows)];
         let request = WriteRequest { project: "scale".into(), writes, ..WriteRequest::default() };
         let channel = shared_history::gateway_channel(&gateway_address(0))?;

@@ -165,7 +165,7 @@ fn no_seed_violates_a_guarantee_of_the_archive() {
     let start = |process| {
         start_sim("region", FIRST_SEED + process * ARCHIVE_SEEDS, ARCHIVE_SEEDS, &["--archive"])
     };
-    for child in Vec::from_iter((0..PROCESSES).map(start)) {
+    for child in (0..PROCESSES).map(start).collect::<Vec<_>>() {
         println!("{}", wait_for_output(child));
     }
 }

@@ -67,12 +67,10 @@ fn every_injected_bug_is_detected() {
     let of_events = EVENT_OPERATIONS.into_iter().flat_map(|(operation, bugs)| {
         bugs.iter().map(move |bug| vec!["--inject-bug", bug, "--events", operation])
     });
-    let runs = Vec::from_iter(
-        INJECTED_BUGS.map(|bug| vec!["--inject-bug", bug]).into_iter().chain(of_events),
-    );
-    let processes = Vec::from_iter(
-        runs.iter().map(|arguments| start_sim("regions", 1, SEEDS_PER_BUG, arguments)),
-    );
+    let runs: Vec<_> =
+        INJECTED_BUGS.map(|bug| vec!["--inject-bug", bug]).into_iter().chain(of_events).collect();
+    let processes: Vec<_> =
+        runs.iter().map(|arguments| start_sim("regions", 1, SEEDS_PER_BUG, arguments)).collect();
     for (arguments, child) in runs.iter().zip(processes) {
         println!("{}: {}", arguments[1], wait_for_output(child));
     }

@@ -215,7 +215,7 @@ impl RowSetScan {
     fn read_rows(&mut self, count: usize, records: &mut Vec<u8>) -> Result<(), ScanError> {
         let rest = self.rows.len() - count;
         let address = |row| RecordAddress { tracked: self.segment(row), location: row.location };
-        let addresses = Vec::from_iter(self.rows[rest..].iter().rev().map(address));
+        let addresses: Vec<_> = self.rows[rest..].iter().rev().map(address).collect();
         let since = self.sample.as_ref().map_or(EventTime::default(), |sample| sample.since);
         let mut result = Ok(());
         let mut found = 0;

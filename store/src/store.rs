@@ -219,7 +219,8 @@ impl Store {
         shards: impl IntoIterator<Item = ShardId>,
         row_sets: impl IntoIterator<Item = RowSetId>,
     ) -> BTreeMap<RowSetId, EventTime> {
-        let mut times = BTreeMap::from_iter(row_sets.into_iter().map(|row_set| (row_set, None)));
+        let mut times: BTreeMap<_, _> =
+            row_sets.into_iter().map(|row_set| (row_set, None)).collect();
         self.visit_contents(shards, |row_set, contents| {
             times.entry(row_set).and_modify(|time| *time = contents.newest_event_time.max(*time));
         });
@@ -278,7 +279,7 @@ impl Store {
 
     /// The row sets that have rows in a loaded shard, or a watermark or a lateness.
     pub fn row_sets(&self) -> BTreeSet<RowSetId> {
-        let mut row_sets = BTreeSet::from_iter(self.row_sets.read().ids());
+        let mut row_sets: BTreeSet<_> = self.row_sets.read().ids().into_iter().collect();
         let shards = self.all_shards().into_iter().map(|shard| shard.id);
         self.visit_contents(shards, |row_set, _| row_sets.extend([row_set]));
         row_sets

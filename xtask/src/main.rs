@@ -29,7 +29,7 @@ usage: cargo xtask <command>
 ";
 
 fn main() -> ExitCode {
-    let arguments = Vec::from_iter(std::env::args().skip(1));
+    let arguments: Vec<_> = std::env::args().skip(1).collect();
     let root = workspace_root();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let are_names = |words: &[&str]| !words.iter().any(|word| word.starts_with('-'));

@@ -79,10 +79,9 @@ pub fn measure(round_duration: Duration) -> Result<Vec<ResultRow>> {
         let is_over = AtomicBool::new(false);
         thread::scope(|scope| {
             let is_over = &is_over;
-            let consoles = Vec::from_iter(
-                (0..consoles)
-                    .map(|index| scope.spawn(move || refresh_console(gateway, index, is_over))),
-            );
+            let consoles: Vec<_> = (0..consoles)
+                .map(|index| scope.spawn(move || refresh_console(gateway, index, is_over)))
+                .collect();
             let load = runtime
                 .block_on(client.run(RequestRate::Steady(LOOKUPS_PER_SECOND), round_duration));
             is_over.store(true, Ordering::Relaxed);
@@ -129,8 +128,8 @@ fn measure_page(gateway: &ServerProcess, page: &str) -> Result<ResultRow> {
         cpu_times.push(gateway.read_cpu()? - before);
     }
     ensure!(!html.contains("values are not shown"), "{path} lacks its statistics");
-    let mut assets =
-        Vec::from_iter(html.split('"').filter(|it| it.starts_with("/console/assets/")));
+    let mut assets: Vec<_> =
+        html.split('"').filter(|it| it.starts_with("/console/assets/")).collect();
     assets.sort_unstable();
     assets.dedup();
     let bytes = assets
@@ -184,10 +183,10 @@ fn load_large_project(gateway: &ServerProcess) -> Result<()> {
     let new_row = |key: usize| {
         let values = (0..wide_features)
             .map(|index| (format!("clicks_{index}"), json!((key * index % 997) as f64 / 8.0)));
-        Json::Object(Map::from_iter(values.chain([("user_id".into(), json!(key))])))
+        Json::Object(values.chain([("user_id".into(), json!(key))]).collect::<Map<_, _>>())
     };
     for first in (0..smoke::shorten(WIDE_ROWS, 100)).step_by(100) {
-        let rows = Vec::from_iter((first..first + 100).map(new_row));
+        let rows: Vec<_> = (first..first + 100).map(new_row).collect();
         post(
             gateway,
             "/v1/write",

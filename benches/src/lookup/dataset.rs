@@ -75,7 +75,8 @@ impl Dataset {
         let mut initial_history =
             history::compute(lines, i64::try_from(now)?, &DemoRegion::ALL[..1]);
         initial_history.shares[0].recent_lines.clear();
-        let customers = Vec::from_iter(initial_history.shares[0].shop.customers().keys().copied());
+        let customers: Vec<_> =
+            initial_history.shares[0].shop.customers().keys().copied().collect();
         write_activity(&gateways, &customers).await?;
         let client =
             RegionClient { region: DemoRegion::Eu, address, gateways, meter: Arc::default() };

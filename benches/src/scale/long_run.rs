@@ -160,7 +160,7 @@ fn plot(samples: &[Sample]) -> String {
             let y = top + 120.0 * (1.0 - quantity(sample)? / largest);
             Some(format!("{:.0},{y:.0} ", 60.0 + 680.0 * sample.seconds / seconds))
         };
-        let points = String::from_iter(samples.iter().filter_map(to_point));
+        let points: String = samples.iter().filter_map(to_point).collect();
         let bottom = top + 120.0;
         let _ = writeln!(
             svg,

@@ -75,9 +75,8 @@ pub fn measure(
     baseline: Option<&Path>,
 ) -> Result<Vec<ResultRow>> {
     let this_build = build_atoll()?;
-    let builds = Vec::from_iter(
-        [("Atoll", &*this_build)].into_iter().chain(baseline.map(|it| ("baseline", it))),
-    );
+    let builds: Vec<_> =
+        [("Atoll", &*this_build)].into_iter().chain(baseline.map(|it| ("baseline", it))).collect();
     let runtime = Runtime::new()?;
     let folder = tempfile::tempdir()?;
     let mut results = measure_feed(&runtime, &builds, folder.path())?;
@@ -95,8 +94,8 @@ pub fn measure(
     let start =
         |(name, program): &(&'static str, &Path)| Ok((*name, LargeNode::start(program, "1y")?));
     let mut nodes = builds.iter().map(start).collect::<Result<Vec<_>>>()?;
-    let figures =
-        Vec::from_iter(measure_stores(&mut nodes, &files)?.iter().map(|it| it.figures(&files)));
+    let figures: Vec<_> =
+        measure_stores(&mut nodes, &files)?.iter().map(|it| it.figures(&files)).collect();
     for (index, (name, value, unit)) in figures[0].into_iter().enumerate() {
         let row = ResultRow::new(name).rate(value, unit);
         results.push(match figures.get(1).map(|baseline| baseline[index].1) {
@@ -123,25 +122,31 @@ fn measure_stores(
     println!("loading the stores");
     let load = |file: &RowFile| {
         thread::scope(|scope| {
-            let loads = Vec::from_iter(nodes.iter().map(|(_, node)| {
-                scope.spawn(|| {
-                    let cost = node.load(file.shape, &file.path)?;
-                    Ok((cost, (node.store_bytes(), node.index_bytes()?)))
+            let loads: Vec<_> = nodes
+                .iter()
+                .map(|(_, node)| {
+                    scope.spawn(|| {
+                        let cost = node.load(file.shape, &file.path)?;
+                        Ok((cost, (node.store_bytes(), node.index_bytes()?)))
+                    })
                 })
-            }));
+                .collect();
             let join = |load: thread::ScopedJoinHandle<'_, _>| load.join().expect("no load panics");
             loads.into_iter().map(join).collect::<Result<Vec<_>>>()
         })
     };
     let loads = load(wide)?.into_iter().zip(load(narrow)?).zip(&*nodes);
-    let mut costs = Vec::from_iter(loads.map(|((wide, narrow), (_, node))| StoreCosts {
-        wide_load: wide.0,
-        narrow_load: narrow.0,
-        wide_sizes: wide.1,
-        all_sizes: narrow.1,
-        directory_bytes: node.directory_bytes(),
-        ..StoreCosts::default()
-    }));
+    let mut costs: Vec<_> = loads
+        .map(|((wide, narrow), (_, node))| StoreCosts {
+            wide_load: wide.0,
+            narrow_load: narrow.0,
+            wide_sizes: wide.1,
+            all_sizes: narrow.1,
+            directory_bytes: node.directory_bytes(),
+            ..StoreCosts::default()
+        })
+        .into_iter()
+        .collect();
     println!("measuring restarts, exports and checks");
     for _ in 0..smoke::shorten(RESTART_ROUNDS, 1) {
         for ((_, node), costs) in nodes.iter_mut().zip(&mut costs) {
@@ -205,7 +210,7 @@ fn measure_feed(
         node.load(RowShape::Wide, &file)?;
         nodes.push((*name, node));
     }
-    let mut costs = Vec::from_iter((0..=nodes.len()).map(|_| CallCost::default()));
+    let mut costs: Vec<_> = (0..=nodes.len()).map(|_| CallCost::default()).collect();
     for round in 0..smoke::shorten(ROUNDS, 1) {
         let calls = rows::choose_rows(
             round + 1,
@@ -244,7 +249,7 @@ fn measure_cold_rows(
     let kvrocks = RedisServer::start_kvrocks(folder.path())?;
     runtime.block_on(kvrocks.set_all((0..file.rows).map(to_pair)))?;
     node::wait_until_idle(kvrocks.id())?;
-    let mut costs = Vec::from_iter((0..=nodes.len()).map(|_| CallCost::default()));
+    let mut costs: Vec<_> = (0..=nodes.len()).map(|_| CallCost::default()).collect();
     let mut device_time = Duration::ZERO;
     for round in 0..smoke::shorten(ROUNDS, 1) {
         let calls = rows::choose_rows(

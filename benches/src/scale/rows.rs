@@ -49,7 +49,7 @@ pub fn pack_wide_row(row: u64) -> Vec<u8> {
 pub fn definitions(history: &str) -> String {
     let ratios = (0..RATIOS).map(|column| format!("{{ name: f{column}, type: float32 }}"));
     let counts = (0..COUNTS).map(|column| format!("{{ name: n{column}, type: int64 }}"));
-    let features = Vec::from_iter(ratios.chain(counts)).join(", ");
+    let features = ratios.chain(counts).collect::<Vec<_>>().join(", ");
     format!(
         "
 project: {PROJECT}
@@ -168,7 +168,7 @@ impl RowShape {
             }
             Self::Narrow => vec![(row % 5) as f32, (row % 1_000) as f32 / 1_000.0],
         };
-        let expected = Vec::from_iter(rows.iter().flat_map(values).flat_map(f32::to_le_bytes));
+        let expected: Vec<_> = rows.iter().flat_map(values).flat_map(f32::to_le_bytes).collect();
         let matrix = v1::LookupResponse::decode(response.clone())?.matrix;
         ensure!(
             matrix == expected,

@@ -83,7 +83,8 @@ impl EventTopic {
     }
 
     fn send(&mut self, times: &[u64], popularity: Popularity) {
-        let events = Vec::from_iter(times.iter().map(|millis| self.new_event(*millis, popularity)));
+        let events: Vec<_> =
+            times.iter().map(|millis| self.new_event(*millis, popularity)).collect();
         self.topic.send(events);
     }
 

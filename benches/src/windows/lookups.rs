@@ -107,9 +107,8 @@ fn fill_from_three_sources(
     window: Duration,
 ) -> Result<()> {
     let names = ["eu", "us", "ap"];
-    let topics = Vec::from_iter(
-        names.iter().zip(2..).map(|(name, seed)| EventTopic::create(broker, name, seed)),
-    );
+    let topics: Vec<_> =
+        names.iter().zip(2..).map(|(name, seed)| EventTopic::create(broker, name, seed)).collect();
     node.apply_definitions(&define_view("three", &names))?;
     let mut markers = 0;
     for mut topic in topics {
@@ -123,8 +122,8 @@ fn fill_from_three_sources(
 }
 
 fn store_values(node: &SingleNode) -> Result<()> {
-    let ids = Vec::from_iter(1..=POPULAR_ARTICLES);
-    let rows = Vec::from_iter(ids.chunks(500).flat_map(|ids| node.rows("one", ids)));
+    let ids: Vec<_> = (1..=POPULAR_ARTICLES).collect();
+    let rows: Vec<_> = ids.chunks(500).flat_map(|ids| node.rows("one", ids)).collect();
     let cells = |row: &Json| row.as_object().cloned().unwrap_or_default().into_iter();
     let features = cells(&rows[0]).map(|(name, _)| json!({ "type": if name.starts_with("ctr") { "float64" } else { "int64" }, "name": name }));
     let view =
@@ -134,7 +133,7 @@ fn store_values(node: &SingleNode) -> Result<()> {
         let values = cells(row).map(|(name, cell)| {
             (name, if cell[0].is_null() { json!(0.0) } else { cell[0].clone() })
         });
-        Json::Object(Map::from_iter(values.chain([("id".into(), json!(id))])))
+        Json::Object(values.chain([("id".into(), json!(id))]).collect::<Map<_, _>>())
     };
     let written = node.write("stored", ids.iter().zip(&rows).map(to_row).collect());
     anyhow::ensure!(written["accepted"] == POPULAR_ARTICLES, "{written}");

@@ -202,7 +202,8 @@ fn measure_delays(
         while let Some(probe) = waiting.pop().or_else(|| probes.recv().ok()) {
             waiting.extend([probe].into_iter().chain(probes.try_iter()));
             ensure!(probe.1.elapsed() < TIMEOUT, "an event did not arrive");
-            let rows = view.0.rows(view.1, &Vec::from_iter(waiting.iter().map(|(key, _)| *key)));
+            let rows =
+                view.0.rows(view.1, &waiting.iter().map(|(key, _)| *key).collect::<Vec<_>>());
             let mut is_counted = rows.iter().map(|row| row["views_30d"][0] == 1);
             for (_, acknowledged_at) in waiting.extract_if(.., |_| is_counted.next() == Some(true))
             {

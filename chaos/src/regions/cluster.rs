@@ -254,9 +254,10 @@ impl RegionCluster {
             let page = node.get("/metrics").unwrap_or_default();
             let counts =
                 page.lines().filter_map(parse_record_count).filter(|(_, count)| *count > 0);
-            Vec::from_iter(
-                counts.map(|(labels, count)| (format!("{} {labels}", node.name()), count)),
-            )
+            counts
+                .map(|(labels, count)| (format!("{} {labels}", node.name()), count))
+                .into_iter()
+                .collect::<Vec<_>>()
         });
         counts.collect()
     }

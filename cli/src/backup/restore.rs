@@ -174,9 +174,12 @@ pub async fn restore_view(
     let generation = registry.current_generation(view.id);
     let keys = registry.entities[&view.entity].keys.clone();
     let definition = serde_json::to_string(&BackedUpView { view: View::clone(view), keys })?;
-    let parts = Vec::from_iter(
-        backup.manifest.parts.iter().filter(|it| it.residency == u32::from(view.residency.0)),
-    );
+    let parts: Vec<_> = backup
+        .manifest
+        .parts
+        .iter()
+        .filter(|it| it.residency == u32::from(view.residency.0))
+        .collect();
     let mut rows = 0;
     for (done, part) in parts.iter().enumerate() {
         for object in &part.objects {

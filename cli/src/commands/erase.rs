@@ -147,7 +147,7 @@ fn format_receipt(receipt: &EraseResponse, related: &[String]) -> String {
     format!(
         "erasure {} in {views} views, as defined at revision {revision}\n{}\n{}",
         format_request_id(receipt),
-        String::from_iter(notes),
+        notes.into_iter().collect::<String>(),
         format_table(header, receipt.regions.iter().map(row))
     )
 }

@@ -67,8 +67,8 @@ pub async fn run(context: &CommandContext, arguments: HistoryArguments) -> anyho
         sleep(RETRY_PAUSE).await;
     };
     context.output.print_response(&status, format_status)?;
-    let late =
-        Vec::from_iter(status.regions.iter().filter(is_late).map(|region| region.name.as_str()));
+    let late: Vec<_> =
+        status.regions.iter().filter(is_late).map(|region| region.name.as_str()).collect();
     ensure!(
         late.is_empty(),
         "the history of region {} is not complete; its line above says why, if that is known",

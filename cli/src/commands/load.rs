@@ -210,7 +210,7 @@ async fn begin_event_load(
     let mut descriptions = Vec::new();
     let mut oldest = i64::MAX;
     // Spark leaves nulls out of JSON lines, so a field may be missing in some files.
-    let mut unseen_fields = Vec::from_iter(events.fields.iter().map(|it| it.name.clone()));
+    let mut unseen_fields: Vec<_> = events.fields.iter().map(|it| it.name.clone()).collect();
     let mut is_all_at_midnight = true;
     for file in files {
         let local_file = file.fetch().await?;

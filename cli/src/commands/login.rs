@@ -79,7 +79,7 @@ fn choose_issuer(
             "the gateway offers no login, because no [[oidc]] section of it has a client_id; use --token"
         );
     }
-    let urls = Vec::from_iter(issuers.iter().map(|issuer| issuer.url.clone())).join(", ");
+    let urls = issuers.iter().map(|issuer| issuer.url.clone()).collect::<Vec<_>>().join(", ");
     issuers.retain(|issuer| wanted.as_ref().is_none_or(|wanted| *wanted == issuer.url));
     let [issuer] =
         issuers.try_into().map_err(|_| UsageError(format!("choose one with --issuer: {urls}")))?;

@@ -115,7 +115,7 @@ pub async fn run(context: &CommandContext, arguments: ProposalArguments) -> anyh
                     .files
                     .iter()
                     .map(|it| format!("\n\n# {}\n{}", it.name, it.text.trim_end()));
-                format_proposal(proposal) + &String::from_iter(files)
+                format_proposal(proposal) + &files.into_iter().collect::<String>()
             })?);
         }
         ProposalCommand::Approve { id, comment, yes, break_readers } => {

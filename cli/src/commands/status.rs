@@ -55,7 +55,7 @@ fn format_workers(response: &ListWorkersResponse) -> String {
     );
     let warnings =
         response.unreachable_nodes.iter().map(|node| format!("! node {node} does not answer"));
-    Vec::from_iter(std::iter::once(table).chain(warnings)).join("\n")
+    std::iter::once(table).chain(warnings).collect::<Vec<_>>().join("\n")
 }
 
 fn format_status(status: &StatusResponse) -> String {

@@ -64,7 +64,7 @@ impl CheckedWriter {
         self.wait_for_progress();
         self.client.is_done.store(true, Ordering::Relaxed);
         let failures = self.thread.join().unwrap();
-        let ids = Vec::from_iter(0..self.client.acknowledged.load(Ordering::Relaxed));
+        let ids: Vec<_> = (0..self.client.acknowledged.load(Ordering::Relaxed)).collect();
         for (port, ids) in
             self.client.ports.iter().flat_map(|port| ids.chunks(500).map(move |ids| (port, ids)))
         {

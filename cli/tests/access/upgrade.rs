@@ -96,7 +96,7 @@ fn region_is_upgraded_under_load_and_can_go_back_until_the_upgrade_is_final() {
         add_event(nodes, node, &admin, event_count);
     };
     let run = |nodes: &SecuredTestNodes, node, command: &str| {
-        nodes.atoll(node, node, &admin, &Vec::from_iter(command.split(' ')))
+        nodes.atoll(node, node, &admin, &command.split(' ').collect::<Vec<_>>())
     };
 
     replace(&mut nodes, 1, &new);

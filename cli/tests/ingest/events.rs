@@ -84,14 +84,14 @@ impl Feed {
                 .filter(move |it| key_of(*it) == id && age_in_hours(*it) < hours)
         };
         let recent = |id| {
-            let mut numbers = Vec::from_iter(within(id, 720));
+            let mut numbers: Vec<_> = within(id, 720).into_iter().collect();
             numbers.sort_by_key(|number| (age_in_hours(*number), -number));
-            Json::from_iter(numbers.into_iter().take(3))
+            numbers.into_iter().take(3).collect::<Json>()
         };
         json!([
-            Json::from_iter((0..KEYS).map(|id| within(id, 24).filter(|it| is_view(*it)).count())),
-            Json::from_iter((0..KEYS).map(|id| within(id, 720).sum::<i64>())),
-            Json::from_iter((0..KEYS).map(recent)),
+            (0..KEYS).map(|id| within(id, 24).filter(|it| is_view(*it)).count()).collect::<Json>(),
+            (0..KEYS).map(|id| within(id, 720).sum::<i64>()).collect::<Json>(),
+            (0..KEYS).map(recent).collect::<Json>(),
         ])
     }
 
@@ -109,7 +109,7 @@ impl Feed {
             });
             let values =
                 response["features"].as_array().unwrap().iter().map(|it| it["values"].clone());
-            assert_eq!(Json::from_iter(values), self.count(), "region {name}");
+            assert_eq!(values.into_iter().collect::<Json>(), self.count(), "region {name}");
         }
     }
 }

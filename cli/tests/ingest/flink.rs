@@ -79,9 +79,9 @@ fn flink_command(folder: &Path, broker: &KafkaBroker, statements: &str, end: &st
 
 /// Looks up all keys. A row is `None` if it is not found, and left out if it is unavailable.
 fn read_rows(cluster: &SingleRegionCluster, node: usize) -> BTreeMap<RowKey, Option<Json>> {
-    let users = Vec::from_iter((0..USERS).map(|id| vec![id]));
-    let places =
-        Vec::from_iter((0..SHOPS).flat_map(|shop| (1..=3).map(move |place| vec![shop, place])));
+    let users: Vec<_> = (0..USERS).map(|id| vec![id]).collect();
+    let places: Vec<_> =
+        (0..SHOPS).flat_map(|shop| (1..=3).map(move |place| vec![shop, place])).collect();
     let mut rows = BTreeMap::new();
     for (view, names, keys) in [
         ("joined", &["id"][..], &users),

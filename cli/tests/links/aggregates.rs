@@ -145,7 +145,8 @@ fn check_inspection(cluster: &MultiRegionCluster) {
     let explained = &run(&["explain", "--view=engagement", "id=7"])[0];
     let cells = explained["replicas"][0]["cells"].as_array().unwrap().iter();
     let clicks = cells.filter(|cell| cell["feature"] == "clicks_1h");
-    let clicks = Json::from_iter(clicks.map(|cell| json!([cell["writer"], cell["value"]])));
+    let clicks: Json =
+        clicks.map(|cell| json!([cell["writer"], cell["value"]])).into_iter().collect();
     assert_eq!(
         clicks,
         json!([[null, 6], ["region a", 0], ["region b", 6], ["region c", 0]]),
@@ -170,7 +171,7 @@ fn check_hot_key_and_bad_events(cluster: &MultiRegionCluster) {
         (json!({ "item": "x".repeat(65) }), "field item has more than the 64 bytes"),
         (json!({ "views_1h": 3 }), "no event field \"views_1h\""),
     ];
-    let mut rows = Vec::from_iter(bad_events.iter().map(|(changes, _)| event(changes.clone())));
+    let mut rows: Vec<_> = bad_events.iter().map(|(changes, _)| event(changes.clone())).collect();
     rows.push(event(json!({ "event_time": minutes_ago(40 * 1_440) })));
     rows.resize(rows.len() + 9_000, event(json!({})));
     let body = json!({ "project": "lab", "view": "engagement", "rows": rows, "deadline": "30s" });
@@ -347,7 +348,7 @@ fn region_that_lost_data_can_repeat_erasures_before_it_reads_its_events_again() 
         return;
     };
     let cluster = lose_events(&broker);
-    let run = |command: &str| cluster.gateway(1).atoll(&Vec::from_iter(command.split(' ')));
+    let run = |command: &str| cluster.gateway(1).atoll(&command.split(' ').collect::<Vec<_>>());
     wait_for("the advice", || {
         run("recover --region b --dry-run").stderr.contains("atoll ingest pause").then_some(())
     });

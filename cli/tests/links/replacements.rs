@@ -36,7 +36,7 @@ fn ids_of(night: i64) -> std::ops::Range<i64> {
 
 /// Returns the night whose rows a gateway serves, and fails if it is no single one.
 fn look_up_night(port: u16) -> i64 {
-    look_up_night_of(port, Vec::from_iter((0..2 * *ROWS).step_by(*ROWS as usize / 40 - 1)))
+    look_up_night_of(port, (0..2 * *ROWS).step_by(*ROWS as usize / 40 - 1).collect::<Vec<_>>())
 }
 
 fn look_up_night_of(port: u16, ids: Vec<i64>) -> i64 {
@@ -44,14 +44,14 @@ fn look_up_night_of(port: u16, ids: Vec<i64>) -> i64 {
     let (status, response) = http::post(port, "/v1/lookup", &body.to_string()).unwrap();
     assert_eq!(status, 200, "{response}");
     let values_of =
-        |night| Json::from_iter(ids.iter().map(|id| ids_of(night).contains(id).then_some(night)));
+        |night| ids.iter().map(|id| ids_of(night).contains(id).then_some(night)).collect::<Json>();
     let night = (0..2).find(|night| response["features"][0]["values"] == values_of(*night));
     night.unwrap_or_else(|| panic!("the response has neither night: {response}"))
 }
 
 fn start_replacement(cluster: &MultiRegionCluster, night: i64) -> ChildProcess {
     let gateway = cluster.gateway(0);
-    let lines = String::from_iter(ids_of(night).map(|id| format!("{id},{night}\n")));
+    let lines: String = ids_of(night).map(|id| format!("{id},{night}\n")).into_iter().collect();
     let file = gateway.write_file("night.csv", &format!("id,a\n{lines}"));
     let load = ["load", "--project", "lab", "--view", "state", "--replace"];
     let mut command = gateway.command(&[&load[..], &["--file", file.to_str().unwrap()]].concat());
@@ -155,7 +155,7 @@ fn replica_that_was_away_gets_past_the_rows_of_a_cancelled_replacement() {
     let view = json!({ "project": "lab", "view": "state" });
     let (status, begun) = cluster.post(0, "/v1/admin/BeginReplacement", &view);
     assert_eq!(status, 200, "{begun}");
-    let rows = Vec::from_iter((0..200).map(|id| json!({ "id": id, "a": id })));
+    let rows: Vec<_> = (0..200).map(|id| json!({ "id": id, "a": id })).collect();
     let rows = json!({ "project": "lab", "view": begun["target"], "rows": rows });
     wait_for("the rows", || {
         (cluster.post(0, "/v1/write", &rows).1["accepted"] == 200).then_some(())

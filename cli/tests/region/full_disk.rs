@@ -136,7 +136,7 @@ fn replacement_without_space_for_both_copies_fails_and_changes_nothing() {
     let node = FullDiskNode::start(None, 48 * MIB);
     assert!(node.write_batch(0));
     let blob = "y".repeat(ROW_BYTES);
-    let lines = String::from_iter((1_000..1_400).map(|id| format!("{id},{blob}\n")));
+    let lines: String = (1_000..1_400).map(|id| format!("{id},{blob}\n")).collect();
     let file = node.0.write_file("night.csv", &format!("id,blob\n{lines}"));
     let load = node.0.atoll(&[
         "load",

@@ -99,11 +99,11 @@ impl Rounds {
     fn assert_archived_once(&self, node: &NodeProcess, server: &ObjectStoreServer) {
         let url = flush_url(node, "state");
         let to_pair = |row: &Json| (row["a"].as_i64().unwrap(), row["id"].as_i64().unwrap());
-        let mut archived =
-            Vec::from_iter(read_table(open_in_bucket(server, &url)).iter().map(to_pair));
+        let mut archived: Vec<_> =
+            read_table(open_in_bucket(server, &url)).iter().map(to_pair).collect();
         archived.sort_unstable();
         let written = (0..self.0).flat_map(|round| (0..ROWS_PER_WRITE).map(move |id| (round, id)));
-        assert_eq!(archived, Vec::from_iter(written));
+        assert_eq!(archived, written.into_iter().collect::<Vec<_>>());
         let gaps = format!("{}gaps", url.split_once("views/").unwrap().0);
         assert_eq!(read_table(open_in_bucket(server, &gaps)), Vec::<Json>::new());
     }
@@ -335,7 +335,7 @@ fn single_node_archives_writes_and_backfills_in_its_data_directory() {
     assert!(Path::new(url.trim_start_matches("file://")).starts_with(&node.data_dir), "{url}");
     let mut rows = read_table(ObjectLocation::parse(&url).unwrap());
     rows.sort_by_key(|row| row["id"].as_i64());
-    let summary = Vec::from_iter(rows.iter().map(|row| json!([row["a"], row["_backfill"]])));
+    let summary: Vec<_> = rows.iter().map(|row| json!([row["a"], row["_backfill"]])).collect();
     assert_eq!(summary, [json!([10, false]), json!([20, true])]);
     assert_eq!(rows[1]["_known_time"], 1_704_240_000_000_000_i64);
 

@@ -12,7 +12,7 @@ use test_harness::{
 };
 
 fn write_to_all_shards(cluster: &SingleRegionCluster, node: usize) {
-    let rows = Vec::from_iter((0..100).map(|id| json!({ "id": id, "a": 1, "b": "x" })));
+    let rows: Vec<_> = (0..100).map(|id| json!({ "id": id, "a": 1, "b": "x" })).collect();
     cluster.write_rows(node, "state", &json!(rows));
 }
 

@@ -16,7 +16,7 @@ fn command_and_http_list_the_same_workers_and_none_has_failed() {
             workers.iter().all(|it| it["state"] == "running" || it["state"] == "done"),
             "{response}"
         );
-        Vec::from_iter(workers.iter().map(|worker| worker["name"].to_string()))
+        workers.iter().map(|worker| worker["name"].to_string()).collect::<Vec<_>>()
     };
     let over_http = names(&node.post_ok("/v1/admin/ListWorkers", &json!({})));
     assert!(over_http.contains(&r#""compaction""#.to_owned()), "{over_http:?}");

@@ -216,7 +216,7 @@ fn terminated_node_stops_cleanly_and_keeps_acknowledged_writes() {
 fn restarted_node_serves_loaded_shards_and_reports_the_others_as_unavailable() {
     let mut node = SingleNode::start();
     node.apply(DEFINITIONS);
-    let ids = Vec::from_iter(0..1_000);
+    let ids: Vec<_> = (0..1_000).collect();
     node.write("state", ids.iter().map(|id| json!({ "id": id, "a": id })).collect());
     node.kill();
     node.environment.insert("ATOLL_FAILPOINT".into(), "stop-loading:33".into());

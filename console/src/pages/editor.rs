@@ -98,7 +98,7 @@ pub async fn submit(request: Arc<PageRequest>) -> PageResult {
     }
     match request.client.plan(v1::PlanRequest { files, ..Default::default() }).await {
         Ok(plan) => {
-            let projects = BTreeSet::from_iter(plan.changes.iter().map(|it| it.project.as_str()));
+            let projects: BTreeSet<_> = plan.changes.iter().map(|it| it.project.as_str()).collect();
             page.files = find_files(&request, projects.iter().copied()).await;
             let is_offered = |permission| {
                 page.files.is_none()
@@ -164,7 +164,8 @@ async fn find_unproposed(request: &PageRequest, plan: &v1::PlanResponse) -> Opti
     let get =
         v1::GetProposalRequest { id: request.number("proposal").ok()??, ..Default::default() };
     let proposed = request.client.call(get).await.ok()?.plan?.changes;
-    let proposed = BTreeSet::from_iter(proposed.iter().map(|it| (&it.object, &it.field, &it.from)));
+    let proposed: BTreeSet<_> =
+        proposed.iter().map(|it| (&it.object, &it.field, &it.from)).collect();
     let others =
         plan.changes.iter().filter(|it| !proposed.contains(&(&it.object, &it.field, &it.from)));
     Some(others.map(|it| it.summary.clone()).collect())
@@ -228,7 +229,7 @@ async fn find_files(
     request: &PageRequest,
     projects: impl IntoIterator<Item = &str>,
 ) -> Option<String> {
-    for project in Vec::from_iter(projects) {
+    for project in projects.into_iter().collect::<Vec<_>>() {
         if let Ok((_, ProjectDefinition { files: Some(files) })) =
             request.get_object(project, "project", project).await
         {

@@ -91,11 +91,10 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
         }
         None => Vec::new(),
     };
-    let keys = Vec::from_iter(keys.iter().map(|key| LookupInput {
-        name: key.name.to_string(),
-        ty: key.ty,
-        is_key: true,
-    }));
+    let keys: Vec<_> = keys
+        .iter()
+        .map(|key| LookupInput { name: key.name.to_string(), ty: key.ty, is_key: true })
+        .collect();
     let to_column = |key: &LookupInput| match key.text(&request) {
         "" => Err(ApiError::new(
             ErrorReason::MissingKey,
@@ -116,8 +115,8 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
         Some(index) => Pager::around(&request, index, view.features.len()),
         None => Pager::new(&request, view.features.len())?,
     };
-    let readable =
-        Vec::from_iter(groups.iter().map(|it| it.replica).filter(|it| it.error.is_empty()));
+    let readable: Vec<_> =
+        groups.iter().map(|it| it.replica).filter(|it| it.error.is_empty()).collect();
     let rows = pager.select(&view.features).iter().map(|feature| {
         let name = feature.name.as_str();
         FeatureRow {

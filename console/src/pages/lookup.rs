@@ -234,7 +234,7 @@ async fn look_up(
     // A lookup does not say which region wrote a value. The replicas that it has read do.
     let with_values =
         features.iter().zip(columns()).filter(|(feature, _)| feature.event_times[0].is_some());
-    let views = BTreeSet::from_iter(with_values.map(|(_, column)| column.view));
+    let views: BTreeSet<_> = with_values.map(|(_, column)| column.view).into_iter().collect();
     let mut calls = Vec::new();
     for index in views {
         let call = request.client.call(new_explain_request(
@@ -244,7 +244,7 @@ async fn look_up(
         ));
         calls.push(async move { (index, call.await.unwrap_or_default()) });
     }
-    let explanations = BTreeMap::from_iter(join_all(calls).await);
+    let explanations: BTreeMap<_, _> = join_all(calls).await.into_iter().collect();
 
     let values = features.iter().zip(columns().map(Some).chain(std::iter::repeat(None))).map(
         |(feature, column)| {
@@ -309,10 +309,11 @@ fn find_origin(
         let versions = cells
             .filter(|cell| cell.value_region.is_empty() || cell.status == "PRESENT")
             .filter_map(|cell| cell.version.as_ref());
-        let origins = BTreeSet::from_iter(versions.clone().map(|it| it.origin.as_str()));
+        let origins: BTreeSet<_> =
+            versions.clone().map(|it| it.origin.as_str()).into_iter().collect();
         { versions }
             .any(|it| it.event_time_us == event_time_micros)
-            .then(|| Vec::from_iter(origins).join(", "))
+            .then(|| origins.into_iter().collect::<Vec<_>>().join(", "))
     })
 }
 
@@ -325,7 +326,7 @@ fn explain_url(
     let keys = view.keys.iter().map(|key| {
         (format!("key.{}", key.table_column), request.get(&format!("key.{}", key.name)))
     });
-    let keys = Vec::from_iter(keys);
+    let keys: Vec<_> = keys.into_iter().collect();
     let row =
         [("project", request.get("project")), ("view", &view.name), ("feature", &column.feature)];
     let url = to_url(

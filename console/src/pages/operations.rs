@@ -114,7 +114,7 @@ pub async fn show_nodes(request: Arc<PageRequest>) -> PageResult {
         remaining: count_replicas(node),
         share: share.max(count_replicas(node)).max(1),
     });
-    let mut nodes = Vec::from_iter(&status.nodes);
+    let mut nodes: Vec<_> = status.nodes.iter().collect();
     nodes.sort_by_key(|node| node.state == "serving");
     let pager = Pager::new(&request, nodes.len())?;
     let nodes = pager.select(&nodes);
@@ -143,7 +143,8 @@ pub async fn show_shards(request: Arc<PageRequest>) -> PageResult {
         shard.committed.is_none() || answering.count() < map.copies as usize
     };
     let shows_problems = !request.get("problems").is_empty();
-    let listed = Vec::from_iter(map.shards.iter().filter(|it| !shows_problems || has_problem(it)));
+    let listed: Vec<_> =
+        map.shards.iter().filter(|it| !shows_problems || has_problem(it)).collect();
     let pager = Pager::new(&request, listed.len())?;
     let shards = pager.select(&listed);
     let mut maps = map.shards.chunks(MAPPED_SHARDS);
@@ -183,7 +184,7 @@ pub async fn show_shards(request: Arc<PageRequest>) -> PageResult {
 
 pub async fn show_workers(request: Arc<PageRequest>) -> PageResult {
     let response = request.console.shared_calls.workers.get(&request.client).await?;
-    let mut workers = Vec::from_iter(&response.workers);
+    let mut workers: Vec<_> = response.workers.iter().collect();
     workers.sort_by_key(|it| (it.state != "failed", it.state != "backoff", it.errors == 0));
     let pager = Pager::new(&request, workers.len())?;
     Ok(Page::live(

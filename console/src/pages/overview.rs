@@ -63,7 +63,7 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
         shared.sources.get(client),
         client.call(v1::ListProposalsRequest::default()),
     )?;
-    let mut notices = Vec::from_iter(find_late_regions(&regions));
+    let mut notices: Vec<_> = find_late_regions(&regions).into_iter().collect();
     notices.extend(list_warnings(&status, &workers));
     notices.extend(find_late_data(&status, &sources));
     notices.sort_by_key(|notice| notice.tone != "bad");
@@ -101,7 +101,7 @@ fn find_late_regions(health: &v1::RegionHealthResponse) -> impl Iterator<Item = 
             Some(micros) => format!("{} behind {}", micros.micros_as_duration(), it.origin),
             None => format!("behind {} by an unknown time", it.origin),
         });
-        let late = Vec::from_iter(late);
+        let late: Vec<_> = late.into_iter().collect();
         let (tone, text) = match (region.has_answered, late.is_empty()) {
             (false, _) => ("bad", format!("region {name} does not answer {}: check its nodes and the network; if it is down for long, see `atoll region evacuate`", health.region)),
             (true, false) => ("warn", format!("region {name} is {}: `atoll lag` there shows why", late.join(", and "))),

@@ -79,16 +79,21 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
             .call(v1::ServiceStatsRequest { project: project.into(), service: name.into() }),
     )?;
     let share = |part: u64, values: u64| (values > 0).then(|| part as f64 / values as f64);
-    let mut views = Vec::from_iter(described.views.iter().map(|view| {
-        let name = if view.role.is_empty() { &view.name } else { &view.role };
-        let served = stats.views.iter().find(|it| it.name == *name).cloned().unwrap_or_default();
-        ViewRow {
-            view,
-            values: served.values,
-            missing_share: share(served.missing, served.values),
-            default_share: share(served.defaults, served.values),
-        }
-    }));
+    let mut views: Vec<_> = described
+        .views
+        .iter()
+        .map(|view| {
+            let name = if view.role.is_empty() { &view.name } else { &view.role };
+            let served =
+                stats.views.iter().find(|it| it.name == *name).cloned().unwrap_or_default();
+            ViewRow {
+                view,
+                values: served.values,
+                missing_share: share(served.missing, served.values),
+                default_share: share(served.defaults, served.values),
+            }
+        })
+        .collect();
     views.sort_by(|one, other| {
         other.missing_share.unwrap_or(0.0).total_cmp(&one.missing_share.unwrap_or(0.0))
     });
@@ -247,7 +252,7 @@ fn format_inputs(
     end: &str,
     example: impl Fn(ScalarType) -> String,
 ) -> String {
-    let pairs =
-        Vec::from_iter(inputs.iter().map(|it| format!("\"{}\": {}", it.name, example(it.ty))));
+    let pairs: Vec<_> =
+        inputs.iter().map(|it| format!("\"{}\": {}", it.name, example(it.ty))).collect();
     if pairs.is_empty() { String::new() } else { format!("{start}{}{end}", pairs.join(", ")) }
 }

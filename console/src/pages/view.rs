@@ -124,7 +124,7 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
         has_ttl: view.ttl.is_some_and(|ttl| ttl.span().is_some()),
         regions: match &view.regions {
             Some(ViewResidency::Only(names)) => {
-                Vec::from_iter(names.iter().map(ToString::to_string)).join(", ")
+                names.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
             }
             Some(ViewResidency::All) | None => "all".into(),
         },

@@ -127,7 +127,7 @@ impl RowLayout {
             let ids = features.clone().flat_map(|feature| feature.0.to_le_bytes());
             AggregateLayout {
                 fingerprint: xxh3_64_with_seed(
-                    &Vec::from_iter(ids),
+                    &ids.into_iter().collect::<Vec<_>>(),
                     self.schema.row_set().0.into(),
                 ),
                 query: AggregateQuery::new(Arc::clone(schema), features),

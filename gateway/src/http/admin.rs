@@ -154,7 +154,7 @@ fn with_comment(mut schema: Value, file: &FileDescriptor, path: &[i32]) -> Value
         .find(|location| location.path == path)
         .and_then(|location| location.leading_comments.as_ref())
     {
-        schema["description"] = Vec::from_iter(comment.split_whitespace()).join(" ").into();
+        schema["description"] = comment.split_whitespace().collect::<Vec<_>>().join(" ").into();
     }
     schema
 }

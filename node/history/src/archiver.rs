@@ -150,7 +150,7 @@ impl Archiver {
                 }
                 None => from.as_ref()?.complete_through_millis,
             };
-            let nodes = BTreeSet::from_iter(config.in_sync.iter().map(|member| member.node));
+            let nodes: BTreeSet<_> = config.in_sync.iter().map(|member| member.node).collect();
             let has_log = |node: &NodeId| self.placement.archive.has_log_on(*shard, *node);
             let is_substitute = !has_log(&config.primary.node)
                 && nodes.iter().copied().find(has_log) == Some(self.history.node);
@@ -163,7 +163,7 @@ impl Archiver {
                 complete_through_millis,
             })
         });
-        let mut candidates = Vec::from_iter(candidates);
+        let mut candidates: Vec<_> = candidates.into_iter().collect();
         candidates.sort_by_key(Candidate::archived_through_millis);
         candidates
     }
@@ -326,19 +326,22 @@ impl Archiver {
         let views = &lost_views | &new_views;
         // Writes that were in progress, and the clock of the last archiver, may precede the archived time.
         let margin = 2 * batch.catalog.max_offset().as_millis() as u64;
-        let mut gaps = Vec::from_iter(views.iter().map(|view| {
-            let (start_millis, reason) = match from {
-                Some(_) if new_views.contains(view) => {
-                    (0, "the history of the view was off, or its files were lost")
-                }
-                Some(from) if is_new_log => (from.complete_through_millis, DATA_LOSS),
-                Some(from) => {
-                    (from.complete_through_millis, "the log was deleted before it was archived")
-                }
-                None => (0, "the region had no history yet"),
-            };
-            (*view, history.region, Some(start_millis.saturating_sub(margin)), reason)
-        }));
+        let mut gaps: Vec<_> = views
+            .iter()
+            .map(|view| {
+                let (start_millis, reason) = match from {
+                    Some(_) if new_views.contains(view) => {
+                        (0, "the history of the view was off, or its files were lost")
+                    }
+                    Some(from) if is_new_log => (from.complete_through_millis, DATA_LOSS),
+                    Some(from) => {
+                        (from.complete_through_millis, "the log was deleted before it was archived")
+                    }
+                    None => (0, "the region had no history yet"),
+                };
+                (*view, history.region, Some(start_millis.saturating_sub(margin)), reason)
+            })
+            .collect();
         write_baseline(&history, &collector, history.region, views.clone(), batch, rows).await?;
         for origin in removed_regions {
             let mut views = views.clone();

@@ -75,9 +75,12 @@ impl History {
             let catalog = shards.catalog();
             let definition =
                 catalog.view(request.view).context("the view is not known there")?.definition.id;
-            let generations = Vec::from_iter(
-                catalog.views().filter(|it| it.definition.id == definition).cloned(),
-            );
+            let generations: Vec<_> = catalog
+                .views()
+                .filter(|it| it.definition.id == definition)
+                .cloned()
+                .into_iter()
+                .collect();
             let mut collector = Collector { store, catalog, region, shard: ShardId(0) };
             let find_one = |(shard, key): &(ShardId, Vec<u8>)| {
                 let readable = shards.begin_read(*shard);

@@ -150,12 +150,14 @@ impl<'a> BatchWriter<'a> {
         self.name.random = name.random.wrapping_add(rows.changes.len().max(1) as u64);
         let files =
             run_in_background(self.history.blocking, move || rows.encode(&catalog, name)).await?;
-        let uploads =
-            Vec::from_iter(files.into_iter().map(|(table, path, DataFile { add, bytes })| {
+        let uploads: Vec<_> = files
+            .into_iter()
+            .map(|(table, path, DataFile { add, bytes })| {
                 let location = root.join(&path).join(&add.path);
                 self.manifest.files.push((table, add));
                 async move { location.put(bytes).await }
-            }));
+            })
+            .collect();
         Ok(stream::iter(uploads).buffered(UPLOADS_IN_FLIGHT).try_collect().await?)
     }
 

@@ -140,7 +140,7 @@ pub(crate) struct KeyColumns {
 
 impl KeyColumns {
     pub fn new(view: &CatalogView) -> Self {
-        let types = Vec::from_iter(view.entity.keys.iter().map(|key| key.ty));
+        let types: Vec<_> = view.entity.keys.iter().map(|key| key.ty).collect();
         let columns = types.iter().map(|ty| ColumnBuilder::new(FeatureType::Scalar(*ty))).collect();
         Self { types, columns, scratch: Vec::new() }
     }

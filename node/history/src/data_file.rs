@@ -149,7 +149,7 @@ fn has_unique_values(column: &ArrayRef, sample_rows: &[usize]) -> bool {
         let bytes = &data.buffers()[0][(data.offset() + row) * width..][..width];
         bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
     };
-    let mut sample = Vec::from_iter(sample_rows.iter().map(value_of));
+    let mut sample: Vec<_> = sample_rows.iter().map(value_of).collect();
     sample.sort_unstable();
     let count = |times| sample.chunk_by(u64::eq).filter(|equal| equal.len() == times).count();
     // The number of values that the sample lacks (Chao, "Nonparametric estimation of the number of classes in a
@@ -165,7 +165,7 @@ fn create_writer(
 ) -> anyhow::Result<ArrowWriter<Vec<u8>>> {
     let is_sampled =
         |row: &usize| xxh3_64(&row.to_le_bytes()) % (first.num_rows() as u64) < sample_size;
-    let sample_rows = Vec::from_iter((0..first.num_rows()).filter(is_sampled));
+    let sample_rows: Vec<_> = (0..first.num_rows()).filter(is_sampled).collect();
     // Unlike zstd, Snappy needs little memory for each of a view's up to 2,048 columns.
     let mut properties = WriterProperties::builder()
         .set_compression(Compression::SNAPPY)
@@ -371,7 +371,10 @@ mod tests {
             let metadata = writer.close().unwrap();
             let columns = metadata.row_group(0).columns().iter();
             assert_eq!(
-                Vec::from_iter(columns.map(|it| it.dictionary_page_offset().is_some())),
+                columns
+                    .map(|it| it.dictionary_page_offset().is_some())
+                    .into_iter()
+                    .collect::<Vec<_>>(),
                 expected
             );
         }

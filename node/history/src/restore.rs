@@ -109,9 +109,8 @@ impl PastRows {
             FileTag::Generation.get(file).unwrap_or(id.0.into()) == u64::from(generation.0)
                 && first_known_micros(file) <= Some(at_micros)
         });
-        let row_counts = Vec::from_iter(
-            files.iter().map(|(_, file)| FileTag::Rows.get(file).unwrap_or(0) as usize),
-        );
+        let row_counts: Vec<_> =
+            files.iter().map(|(_, file)| FileTag::Rows.get(file).unwrap_or(0) as usize).collect();
         let fold = Some(Fold::new(&table, &row_counts, history.config.batch_bytes));
         let mut rows = Self {
             view,
@@ -178,7 +177,7 @@ impl PastRows {
             .iter()
             .take_while(|it| it.file == file && it.row < first_row + batch.num_rows());
         let count = in_batch.take(max_rows).count();
-        let winners = Vec::from_iter(self.winners.drain(..count));
+        let winners: Vec<_> = self.winners.drain(..count).collect();
         let convert = move || {
             winners.iter().map(|it| to_row(&batch, it.row - first_row, it, &view)).collect()
         };
@@ -213,7 +212,7 @@ impl PastRows {
         Ok(Box::new(batches.map(move |batch| {
             let batch = batch?;
             let known = times(&batch, KNOWN_TIME).expect("the table of a view has it");
-            let is_known = BooleanBuffer::from_iter(known.iter().map(|time| *time <= at_micros));
+            let is_known: BooleanBuffer = known.iter().map(|time| *time <= at_micros).collect();
             let was_served = &is_known & &!batch[BACKFILL].as_boolean().values();
             let counts = BooleanArray::from(&was_served & erasures.find_remaining(&batch).values());
             Ok(filter_record_batch(&batch, &counts)?)

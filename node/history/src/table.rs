@@ -193,8 +193,8 @@ impl TableDefinition {
         path: &str,
         columns: impl IntoIterator<Item = (&'a str, DataType)>,
     ) -> Self {
-        let fields =
-            Vec::from_iter(columns.into_iter().map(|(name, ty)| Field::new(name, ty, true)));
+        let fields: Vec<_> =
+            columns.into_iter().map(|(name, ty)| Field::new(name, ty, true)).collect();
         let schema = Arc::new(Schema::new(fields));
         Self { id, path: path.to_owned(), schema, schema_version: 1, key_count: 0 }
     }

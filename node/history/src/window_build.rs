@@ -232,8 +232,8 @@ impl Pass {
         let build = selection.build();
         let earliest = build.earliest_event_time();
         let fields = selection.view.definition.aggregation.iter().flat_map(|it| &it.events.fields);
-        let mut fields =
-            Vec::from_iter(fields.map(|it| (it.ty, &batch[it.name.as_str()], Vec::new())));
+        let mut fields: Vec<_> =
+            fields.map(|it| (it.ty, &batch[it.name.as_str()], Vec::new())).into_iter().collect();
         for (row, hash) in hash_keys(batch, selection.table.key_count).enumerate() {
             let time = EventTime::saturating(event_times[row].cast_unsigned());
             let counts = self.hashes.contains(&hash)
@@ -339,7 +339,8 @@ views: [{ name: seen, entity: thing, events: {}, features: [{ name: n, aggregate
             json!({ "_schema_version": 2 }),
             json!({ "event_time": NOW - 7_200_000_000 }),
         ];
-        let mut rows = Vec::from_iter(kinds.iter().flat_map(|it| (0..50).map(|id| event(id, it))));
+        let mut rows: Vec<_> =
+            kinds.iter().flat_map(|it| (0..50).map(|id| event(id, it))).collect();
         rows.push(event(7, &json!({ "_schema_version": null, "_deleted_through": 9, "_deleted": true, "_erased": true })));
         let batch = json_arrow::to_batch(&selection.table.schema, &rows).unwrap();
         let mut erasures = Erasures::new(1);

@@ -215,7 +215,7 @@ impl SourceDecoder {
         missing: &MissingSchemas,
     ) -> Result<DecodedBatch, SchemaReference> {
         let views = Arc::clone(&self.views.read());
-        let key_checks = || Vec::from_iter(views.iter().map(|view| view.decoder.key_check()));
+        let key_checks = || views.iter().map(|view| view.decoder.key_check()).collect::<Vec<_>>();
         loop {
             let checks_before = key_checks();
             let mut batch = DecodedBatch {
@@ -305,11 +305,10 @@ impl SourceDecoder {
         let views = Arc::clone(&self.views.read());
         let headers = borrow_headers(record);
         let source_record = to_source_record(record, &headers);
-        let mut explanations = Vec::from_iter(
-            views
-                .iter()
-                .map(|view| (view.label.clone(), view.decoder.explain(&source_record, now))),
-        );
+        let mut explanations: Vec<_> = views
+            .iter()
+            .map(|view| (view.label.clone(), view.decoder.explain(&source_record, now)))
+            .collect();
         let is_taken = explanations.iter().any(|(_, explanation)| {
             matches!(explanation.outcome, IngestOutcome::Write(_) | IngestOutcome::Delete { .. })
         });

@@ -187,7 +187,7 @@ async fn decode_sample(
         bail!("topic {} returned no records", plan.source.settings.topic);
     }
     let now = EventTime::saturating(connector.clock.now().wall_micros);
-    let contents = Vec::from_iter(records.iter().map(|(_, record)| record));
+    let contents: Vec<_> = records.iter().map(|(_, record)| record).collect();
     let mut explanations = BTreeMap::<String, Vec<_>>::new();
     for (view, explanation) in decoder.explain(&contents, catalog, now).await?.into_iter().flatten()
     {

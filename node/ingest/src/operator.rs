@@ -139,7 +139,7 @@ impl SourceOperator {
         let records = read_sample(&*topic, Some(&state), limit).await;
         let records = records.map_err(unavailable)?;
         let now = EventTime::saturating(self.connector.clock.now().wall_micros);
-        let contents = Vec::from_iter(records.iter().map(|(_, record)| record));
+        let contents: Vec<_> = records.iter().map(|(_, record)| record).collect();
         let explanations = decoder.explain(&contents, catalog, now).await;
         let records = records
             .iter()
@@ -180,7 +180,7 @@ impl SourceOperator {
         }
         let refusals = of_source
             .flat_map(|(node, report)| report.refusals.iter().map(move |it| (node.clone(), it)));
-        let mut refusals = Vec::from_iter(refusals);
+        let mut refusals: Vec<_> = refusals.into_iter().collect();
         refusals.sort_by_key(|(_, refusal)| refusal.refused_at_millis);
         for (node, refusal) in refusals.into_iter().rev().take(REPORTED_REFUSALS) {
             status.recent_refusals.push(describe_problem(&node, &refusal.record));

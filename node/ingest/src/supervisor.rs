@@ -200,8 +200,8 @@ impl SourceSupervisor {
             return TopicCheck::Unchanged;
         }
         // In this order, records that arrive in between are not taken for those of a transaction.
-        let high_watermarks =
-            Vec::from_iter(partitions.iter().map(|it| (*it, self.topic.high_watermark(*it))));
+        let high_watermarks: Vec<_> =
+            partitions.iter().map(|it| (*it, self.topic.high_watermark(*it))).collect();
         let mut ends = self.topic.end_offsets(partitions).await.unwrap_or_default();
         for (partition, high_watermark) in high_watermarks {
             self.progress.set_end_offset(

@@ -143,8 +143,8 @@ impl WatermarkPoller {
             let catalog = Arc::clone(&catalogs.borrow_and_update());
             let registry = catalog.registry();
             let aggregations = registry.views.values().filter_map(|view| view.aggregation.as_ref());
-            let sources =
-                BTreeSet::from_iter(aggregations.flat_map(|it| it.sources.iter().copied()));
+            let sources: BTreeSet<_> =
+                aggregations.flat_map(|it| it.sources.iter().copied()).collect();
             self.reporter.watermarks.retain(&sources);
             failures.retain(|source, _| sources.contains(source));
             if sources.is_empty() && catalogs.changed().await.is_err() {

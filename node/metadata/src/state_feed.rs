@@ -213,7 +213,7 @@ mod tests {
             let digest = base.as_ref().map(|base: &Arc<EncodedState>| base.digest);
             let json = serde_json::to_vec(&sender.respond(GroupInfo::default(), &state, digest));
             let response: MetadataStateResponse = serde_json::from_slice(&json.unwrap()).unwrap();
-            let sent = Vec::from_iter(response.parts.iter().flatten().map(|it| it.0.clone()));
+            let sent: Vec<_> = response.parts.iter().flatten().map(|it| it.0.clone()).collect();
             assert_eq!(response.into_parts(&mut base).unwrap().1, Some(state));
             sent.join(" ")
         };

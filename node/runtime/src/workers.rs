@@ -331,8 +331,9 @@ mod tests {
         });
         sleep(Duration::from_secs(1)).await;
         let table = workers.table();
-        let states =
-            || Vec::from_iter(table.statuses().iter().map(|it| (it.state.name(), it.error_count)));
+        let states = || {
+            table.statuses().iter().map(|it| (it.state.name(), it.error_count)).collect::<Vec<_>>()
+        };
         assert_eq!(states(), [("done", 0), ("failed", 1), ("running", 0), ("running", 1)]);
         workers.stop().await;
         assert_eq!(states()[2], ("done", 0));

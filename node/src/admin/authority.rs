@@ -55,6 +55,6 @@ impl AdminHandler {
         let is_open =
             self.node.global.catalog().registry().access.rotation.phase != RotationPhase::Complete;
         let warning = "the certificate authority is being replaced; `atoll authority show` says what that waits for";
-        Vec::from_iter(is_open.then(|| warning.into()))
+        is_open.then(|| warning.into()).into_iter().collect::<Vec<_>>()
     }
 }

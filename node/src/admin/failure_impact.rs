@@ -36,10 +36,9 @@ impl ImpactInputs<'_> {
         let replicas = self.placement.shards.iter().map(|(shard, config)| {
             (*shard, reachable_in_sync_nodes(self.placement, config, self.alive))
         });
-        let replicas = BTreeMap::from_iter(replicas);
-        let mut members = Vec::from_iter(
-            self.placement.nodes.values().filter(|it| self.alive.contains(&it.node)),
-        );
+        let replicas: BTreeMap<_, _> = replicas.into_iter().collect();
+        let mut members: Vec<_> =
+            self.placement.nodes.values().filter(|it| self.alive.contains(&it.node)).collect();
         members.sort_by_key(|member| &member.name);
         let mut zones = BTreeMap::<&str, BTreeSet<NodeId>>::new();
         let mut impacts = Vec::new();

@@ -55,7 +55,7 @@ impl AdminHandler {
             others.map(|node| self.node.mesh.call(node, &FindNewestEventTimes, REPORT_TIMEOUT)),
         )
         .await;
-        self.describe_freshness(&Vec::from_iter(responses.into_iter().flatten().chain([local])))
+        self.describe_freshness(&responses.into_iter().flatten().chain([local]).collect::<Vec<_>>())
     }
 
     /// By the shards of this node alone.
@@ -66,9 +66,8 @@ impl AdminHandler {
     fn find_newest_event_times(&self) -> NewestEventTimes {
         let statuses = self.node.reader.replica_statuses();
         let catalog = self.node.global.catalog();
-        let shards = BTreeSet::from_iter(
-            statuses.iter().filter(|(_, it)| it.is_readable).map(|(shard, _)| shard),
-        );
+        let shards: BTreeSet<_> =
+            statuses.iter().filter(|(_, it)| it.is_readable).map(|(shard, _)| shard).collect();
         let views =
             catalog.current_views().filter(|it| it.definition.settings.freshness.span().is_some());
         let times =

@@ -60,8 +60,10 @@ impl AdminHandler {
             self.node.call_region(region.id, &ReportRegion, REPORT_TIMEOUT).await
         };
         let members = self.node.region_directory.members_of(region.id);
-        let mut nodes =
-            Vec::from_iter(members.iter().flat_map(|it| it.members.values()).map(|member| {
+        let mut nodes: Vec<_> = members
+            .iter()
+            .flat_map(|it| it.members.values())
+            .map(|member| {
                 let state = report.as_ref().and_then(|it| it.nodes.get(&member.node.to_string()));
                 v1::RegionNode {
                     name: member.name.clone(),
@@ -72,7 +74,8 @@ impl AdminHandler {
                         String::new()
                     },
                 }
-            }));
+            })
+            .collect();
         nodes.sort_by(|one, other| one.name.cmp(&other.name));
         let has_answered = report.is_some();
         let behind = report.map_or_else(

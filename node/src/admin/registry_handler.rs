@@ -67,9 +67,8 @@ impl RegistryHandler {
         }
         let checked = check_mappings(&self.connector, &catalog, &next, reads_records).await;
         plan.refusals.extend(checked.refusals);
-        let projects = BTreeSet::from_iter(
-            definitions.iter().filter_map(|file| next.project(file.project.as_str())),
-        );
+        let projects: BTreeSet<_> =
+            definitions.iter().filter_map(|file| next.project(file.project.as_str())).collect();
         let services = next.services.values().filter(|service| projects.contains(&service.project));
         let now = self.connector.clock.now().wall_millis();
         let views = next.views.values().filter(|view| projects.contains(&view.project));
@@ -212,7 +211,7 @@ impl RegistryBackend for RegistryHandler {
         let project = project_id(registry, caller, &request.project)?;
         let objects = objects::list(registry, project, &request.object);
         let view_label = registry.view(project, &request.name, None).map(|view| view.label());
-        let names = Vec::from_iter(objects.iter().map(|object| object.label()));
+        let names: Vec<_> = objects.iter().map(|object| object.label()).collect();
         let index = names
             .iter()
             .rposition(|name| *name == request.name || Some(name) == view_label.as_ref());

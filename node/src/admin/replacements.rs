@@ -204,7 +204,7 @@ impl AdminHandler {
             .removed_views
             .iter()
             .filter(|it| it.definition.name.as_str() == name || it.definition.label() == *name);
-        let mut views = BTreeSet::from_iter(removed.map(|it| it.definition.id));
+        let mut views: BTreeSet<_> = removed.map(|it| it.definition.id).into_iter().collect();
         match project.view(name) {
             Ok(view) => drop(views.insert(view.definition.id)),
             Err(error) if views.is_empty() => return Err(error.into()),
@@ -296,7 +296,8 @@ impl AdminHandler {
         let started = Instant::now();
         let catalog = self.node.global.catalog();
         let regions = view.regions.iter().map(|id| &catalog.registry().regions[id]);
-        let mut late = Vec::from_iter(regions.filter(|region| region.state.serves_lookups()));
+        let mut late: Vec<_> =
+            regions.filter(|region| region.state.serves_lookups()).into_iter().collect();
         loop {
             sleep(POLL_INTERVAL).await;
             let elapsed = started.elapsed();
@@ -309,7 +310,8 @@ impl AdminHandler {
                 return Ok(());
             }
             if elapsed > ARRIVAL_WAIT {
-                let names = Vec::from_iter(late.iter().map(|region| region.settings.name.as_str()));
+                let names: Vec<_> =
+                    late.iter().map(|region| region.settings.name.as_str()).collect();
                 let message = format!(
                     "region {} may not have all new rows of view {} yet; see `atoll lag` there",
                     names.join(", "),

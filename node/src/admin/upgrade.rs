@@ -52,6 +52,6 @@ impl AdminHandler {
     pub(super) fn describe_open_upgrade(&self) -> Vec<String> {
         let warning = "the upgrade is not final: nodes can still return to the previous release, and what needs \
                        the new format is refused; when all nodes run this release, run `atoll upgrade finalize`";
-        Vec::from_iter((self.cluster_format() < NEWEST).then(|| warning.into()))
+        (self.cluster_format() < NEWEST).then(|| warning.into()).into_iter().collect::<Vec<_>>()
     }
 }

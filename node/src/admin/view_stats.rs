@@ -180,15 +180,15 @@ impl AdminHandler {
             to_json_columns(&records, &catalog, project, view, described.clone(), &*catalog, now)?;
         columns.iter_mut().for_each(|column| column.truncate(SAMPLE_ROWS));
         let keys = view.entity.keys.iter().map(|key| &key.name);
-        let names = Vec::from_iter(keys.chain(
-            view.definition.features[described.clone()].iter().map(|feature| &feature.name),
-        ));
+        let names: Vec<_> = keys
+            .chain(view.definition.features[described.clone()].iter().map(|feature| &feature.name))
+            .collect();
         let to_object = |row: usize| {
             let fields = names
                 .iter()
                 .zip(&columns)
                 .map(|(name, column)| format!("\"{name}\":{}", column[row]));
-            format!("{{{}}}", Vec::from_iter(fields).join(","))
+            format!("{{{}}}", fields.into_iter().collect::<Vec<_>>().join(","))
         };
 
         let counts = || shards.values().map(|(_, count)| count);
@@ -398,7 +398,7 @@ fn find_last_write_millis(mut records: &[u8]) -> Option<u64> {
 }
 
 fn describe(feature: &Feature, values: &[Json]) -> v1::FeatureStats {
-    let mut numbers = Vec::from_iter(values.iter().filter_map(Json::as_f64));
+    let mut numbers: Vec<_> = values.iter().filter_map(Json::as_f64).collect();
     numbers.sort_by(f64::total_cmp);
     let quantile =
         |quarter: usize| numbers.get(numbers.len().checked_sub(1)? * quarter / 4).copied();

@@ -35,7 +35,7 @@ impl Handler<ReportWorkers> for WorkerTable {
 impl Node {
     pub(super) async fn list_workers(&self) -> v1::ListWorkersResponse {
         let placement = self.region.placement();
-        let mut members = Vec::from_iter(placement.nodes.values());
+        let mut members: Vec<_> = placement.nodes.values().collect();
         members.sort_by_key(|member| &member.name);
         let reports = join_all(members.iter().map(|member| self.fetch_workers(member.node))).await;
         let mut response = v1::ListWorkersResponse::default();

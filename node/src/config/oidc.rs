@@ -133,7 +133,7 @@ mod tests {
         let issuers = OidcSection::to_issuers(&[parse("", "")]).unwrap();
         let projects =
             issuers[0].grants["ml"].iter().map(|it| it.project.as_ref().map(Name::as_str));
-        assert_eq!(Vec::from_iter(projects), [Some("shop"), None]);
+        assert_eq!(projects.into_iter().collect::<Vec<_>>(), [Some("shop"), None]);
     }
 
     #[test]

@@ -114,5 +114,5 @@ fn basic_authorization(username: &str, password: &str) -> HeaderMap {
     let mut value =
         HeaderValue::try_from(format!("Basic {login}")).expect("base64 has only plain letters");
     value.set_sensitive(true);
-    HeaderMap::from_iter([(AUTHORIZATION, value)])
+    [(AUTHORIZATION, value)].into_iter().collect::<HeaderMap>()
 }

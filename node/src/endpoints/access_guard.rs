@@ -62,7 +62,7 @@ pub fn start(
 
 fn start_issuers(sections: &[OidcSection], workers: &Workers) -> Result<Verifier, StartError> {
     let configs = OidcSection::to_issuers(sections).map_err(StartError::Setting)?;
-    let issuers = Vec::from_iter(configs.into_iter().map(|config| Arc::new(Issuer::new(config))));
+    let issuers: Vec<_> = configs.into_iter().map(|config| Arc::new(Issuer::new(config))).collect();
     for issuer in &issuers {
         let name = format!("keys of {}", issuer.config.url);
         workers.spawn(name, Arc::clone(issuer), |issuer| async move {

@@ -124,12 +124,16 @@ impl CatchUp {
         let Some((own, policy)) = own.zip(placement.policy) else {
             return 0;
         };
-        let predecessors = BTreeSet::from_iter(find_successors(placement, own).map(|it| it.node));
+        let predecessors: BTreeSet<_> =
+            find_successors(placement, own).map(|it| it.node).into_iter().collect();
         let mut settled = BTreeMap::new();
         for (shard, config) in &placement.shards {
             let replicas = config.in_sync.iter().filter(|it| placement.is_current(**it));
-            let nodes =
-                Vec::from_iter(replicas.map(|it| it.node).filter(|it| !predecessors.contains(it)));
+            let nodes: Vec<_> = replicas
+                .map(|it| it.node)
+                .filter(|it| !predecessors.contains(it))
+                .into_iter()
+                .collect();
             let is_in_sync = nodes.contains(&me);
             let is_complete = if is_in_sync {
                 statuses.get(*shard).is_some_and(|status| status.complete_as_of.is_some())
@@ -290,7 +294,7 @@ mod tests {
             complete_as_of: Some(replication::MonotonicMicros(1)),
             origins: Vec::new(),
         };
-        let statuses = ReplicaStatusMap::from_iter([(ShardId(0), status)]);
+        let statuses: ReplicaStatusMap<_, _> = [(ShardId(0), status)].into_iter().collect();
         let mut catch_up = CatchUp::default();
         let mut count =
             |in_sync: &[u64]| catch_up.count_awaited(&region(3, &[in_sync]), NodeId(1), &statuses);

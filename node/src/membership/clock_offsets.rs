@@ -110,7 +110,7 @@ impl LatestClocks {
     fn take_due(&mut self, nodes: &[NodeId]) -> Vec<NodeId> {
         self.0.retain(|(node, _)| nodes.contains(node));
         self.0.drain(..NODES_PER_ROUND.min(self.0.len()));
-        let known = BTreeSet::from_iter(self.0.iter().map(|(node, _)| node));
+        let known: BTreeSet<_> = self.0.iter().map(|(node, _)| node).collect();
         nodes.iter().filter(|node| !known.contains(node)).copied().collect()
     }
 
@@ -206,7 +206,7 @@ impl ClockOffsets {
             let due = latest.take_due(&others);
             let samples = due.iter().map(|node| self.sample(&mesh, &members.nodes[node]));
             latest.add(join_all(samples).await.into_iter().flatten().collect());
-            let peers = Vec::from_iter(latest.0.iter().map(|(_, clock)| *clock));
+            let peers: Vec<_> = latest.0.iter().map(|(_, clock)| *clock).collect();
             let interval = match self.clock.compare(&peers, peer_count) {
                 ClockState::Trusted if peers.is_empty() && !others.is_empty() => {
                     UNANSWERED_SAMPLE_INTERVAL
@@ -269,18 +269,18 @@ mod tests {
 
     #[test]
     fn nodes_of_a_large_region_take_turns_unless_they_fail() {
-        let nodes = Vec::from_iter((0..32).map(NodeId));
+        let nodes: Vec<_> = (0..32).map(NodeId).collect();
         let mut latest = LatestClocks::default();
         let clock = PeerClock { base: WallClockBase(0), error_micros: 0, is_trusted: true };
         let mut round = |answers: fn(u64) -> bool| {
             let due = latest.take_due(&nodes);
             latest.add(due.iter().filter(|it| answers(it.0)).map(|it| (*it, clock)).collect());
-            Vec::from_iter(due.iter().map(|node| node.0))
+            due.iter().map(|node| node.0).collect::<Vec<_>>()
         };
         assert_eq!(round(|_| true).len(), 32);
-        assert_eq!(round(|node| node != 3), Vec::from_iter(0..8));
+        assert_eq!(round(|node| node != 3), (0..8).collect::<Vec<_>>());
         assert_eq!(round(|_| true), [3, 8, 9, 10, 11, 12, 13, 14, 15]);
-        assert_eq!(round(|_| false), Vec::from_iter(16..24));
+        assert_eq!(round(|_| false), (16..24).collect::<Vec<_>>());
         assert_eq!(round(|_| true).len(), 32, "this node was cut off");
     }
 

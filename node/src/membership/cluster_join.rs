@@ -153,7 +153,7 @@ impl JoinHandler {
         match self.global.propose(&command, SEED_TIMEOUT).await?.outcome {
             RegistryOutcome::Done { .. } => Ok(()),
             RegistryOutcome::Refused { refusals, .. } => {
-                bail!(Vec::from_iter(refusals.into_iter().map(|it| it.message)).join("; "))
+                bail!(refusals.into_iter().map(|it| it.message).collect::<Vec<_>>().join("; "))
             }
         }
     }

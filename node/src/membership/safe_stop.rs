@@ -117,7 +117,7 @@ impl SafeStop {
         }
         let voters = [self.regional.voters(), self.global.voters()];
         let members = placement.nodes.values().filter(|it| !it.is_stateless()).map(|it| it.node);
-        let mut others = BTreeSet::from_iter(members);
+        let mut others: BTreeSet<_> = members.into_iter().collect();
         others.remove(&me);
         let validated = self.positions.collect_validated(others.iter().copied().collect());
         for (voter, peer) in voters[1].iter().filter(|(voter, _)| **voter != me) {

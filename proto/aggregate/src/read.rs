@@ -39,9 +39,9 @@ impl AggregateQuery {
         schema: Arc<AggregateSchema>,
         features: impl IntoIterator<Item = FeatureId>,
     ) -> Self {
-        let formulas =
-            Vec::from_iter(features.into_iter().map(|id| schema.features[usize::from(id.0)].0));
-        let mut needed = Vec::from_iter(formulas.iter().flat_map(Formula::window_totals));
+        let formulas: Vec<_> =
+            features.into_iter().map(|id| schema.features[usize::from(id.0)].0).collect();
+        let mut needed: Vec<_> = formulas.iter().flat_map(Formula::window_totals).collect();
         needed.sort_unstable_by_key(|index| (schema.window_totals[*index].window, *index));
         needed.dedup();
         let mut windows = Vec::<(Window, Range<usize>)>::new();

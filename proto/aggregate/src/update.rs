@@ -185,9 +185,9 @@ fn collect_events(
             indexes.push(index);
         }
     }
-    let added = Vec::from_iter(indexes.iter().map(|index| &events[*index]));
+    let added: Vec<_> = indexes.iter().map(|index| &events[*index]).collect();
     let lists = schema.lists.iter().map(|list| {
-        let mut entries = Vec::from_iter(added.iter().filter_map(|event| list.entry_of(event)));
+        let mut entries: Vec<_> = added.iter().filter_map(|event| list.entry_of(event)).collect();
         list.keep_newest(&mut entries, time);
         entries
     });

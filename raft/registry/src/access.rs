@@ -361,7 +361,7 @@ impl AccessControl {
 
     pub(super) fn record_removal(&mut self, node: NodeId) -> Vec<String> {
         let is_new = self.removed_nodes.insert(node);
-        Vec::from_iter(is_new.then(|| format!("node {node} was removed")))
+        is_new.then(|| format!("node {node} was removed")).into_iter().collect::<Vec<_>>()
     }
 
     fn remove_expired_tokens(&mut self, at_millis: u64) {

@@ -353,8 +353,9 @@ impl EventsDefinition {
 
     /// Whether both mean the same events. They may come from other sources and fields of records.
     pub(super) fn has_same_events(&self, other: &Self) -> bool {
-        let fields =
-            |events: &Self| Vec::from_iter(events.fields.iter().map(|it| (it.name.clone(), it.ty)));
+        let fields = |events: &Self| {
+            events.fields.iter().map(|it| (it.name.clone(), it.ty)).collect::<Vec<_>>()
+        };
         self.since == other.since && fields(self) == fields(other)
     }
 

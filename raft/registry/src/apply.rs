@@ -162,7 +162,10 @@ impl Registry {
             RegistryRequest::RaiseFormat { format } => {
                 let is_newer = format > self.format;
                 self.format = self.format.max(format);
-                Ok(Vec::from_iter(is_newer.then(|| format!("use cluster format {format}"))))
+                Ok(is_newer
+                    .then(|| format!("use cluster format {format}"))
+                    .into_iter()
+                    .collect::<Vec<_>>())
             }
             RegistryRequest::RotateAuthority { change } => self.access.rotate_authority(change),
             RegistryRequest::CreateToken { token } => self.access.create_token(token, at_millis),

@@ -55,8 +55,8 @@ impl Registry {
 
     fn check_role(&self, role: &Role, view: &View) -> Result<(), RequestError> {
         let entity = &self.entities[&view.entity];
-        let keys = Vec::from_iter(entity.keys.iter().map(|key| &key.name));
-        let names = BTreeSet::from_iter(keys.iter().map(|key| role.key_name(key)));
+        let keys: Vec<_> = entity.keys.iter().map(|key| &key.name).collect();
+        let names: BTreeSet<_> = keys.iter().map(|key| role.key_name(key)).collect();
         let problem = match role.keys.keys().find(|name| !keys.contains(name)) {
             Some(name) => {
                 let hint = suggestion::suggest_names(
@@ -175,10 +175,10 @@ impl Registry {
     /// The services that a plan changes, and those that read a view or a feature that it changes.
     pub fn affected_services(&self, changes: &[RegistryChange]) -> Vec<&Arc<Service>> {
         let changed = changes.iter().filter(|it| it.action != DefinitionAction::Create);
-        let changed = BTreeSet::from_iter(
-            changed.filter_map(|it| Some((self.project(it.project.as_str())?, it.object.as_str()))),
-        );
-        let projects = BTreeSet::from_iter(changed.iter().map(|(project, _)| *project));
+        let changed: BTreeSet<_> = changed
+            .filter_map(|it| Some((self.project(it.project.as_str())?, it.object.as_str())))
+            .collect();
+        let projects: BTreeSet<_> = changed.iter().map(|(project, _)| *project).collect();
         let is_affected = |service: &&Arc<Service>| {
             let is_changed = |object: String| changed.contains(&(service.project, object.as_str()));
             is_changed(format!("service {}", service.name))
@@ -242,7 +242,8 @@ impl Registry {
         let view = &self.views[&column.view];
         let renamed =
             column.role.iter().flat_map(|role| &role.keys).filter(|(key, name)| key != name);
-        let keys = String::from_iter(renamed.map(|(key, name)| format!(" with {name} as {key}")));
+        let keys: String =
+            renamed.map(|(key, name)| format!(" with {name} as {key}")).into_iter().collect();
         format!("view {}{keys}", view.name)
     }
 

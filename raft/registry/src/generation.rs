@@ -218,7 +218,7 @@ impl Registry {
             && (change == GenerationChange::Purge
                 || change == GenerationChange::Expire && removed.drop_at_millis <= now_millis)
         {
-            return Ok(Vec::from_iter(self.drop_removed_view(id)));
+            return Ok(self.drop_removed_view(id).into_iter().collect::<Vec<_>>());
         }
         let removed = || RequestError::new(ErrorReason::UnknownView, "the view was removed");
         let view = Arc::clone(self.views.get(&id).ok_or_else(removed)?);

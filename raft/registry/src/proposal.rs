@@ -257,7 +257,7 @@ impl Registry {
         let closed = self.proposals.iter().filter_map(|(id, it)| {
             Some((std::cmp::Reverse(it.review.as_ref()?.revision), *id, it.bytes))
         });
-        let mut closed = Vec::from_iter(closed);
+        let mut closed: Vec<_> = closed.into_iter().collect();
         closed.sort_unstable();
         let mut total_bytes = 0;
         for (index, (_, id, bytes)) in closed.into_iter().enumerate() {

@@ -45,8 +45,8 @@ impl Registry {
                 Arc::make_mut(generations).replacement = None;
             }
         }
-        let mut by_age =
-            Vec::from_iter(self.removed_views.iter().map(|(id, it)| (it.drop_at_millis, *id)));
+        let mut by_age: Vec<_> =
+            self.removed_views.iter().map(|(id, it)| (it.drop_at_millis, *id)).collect();
         by_age.sort_unstable();
         for (_, id) in by_age.into_iter().rev().skip(MAX_REMOVED_VIEWS) {
             self.removed_views.remove(&id);

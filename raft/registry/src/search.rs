@@ -170,13 +170,12 @@ impl Registry {
         includes: impl Fn(ProjectId) -> bool,
     ) -> Vec<RegistryItem<'_>> {
         let entities = self.entities.values().filter(|it| it.declared_name().is_some());
-        let mut objects = Vec::from_iter(
-            (self.views.values().map(|it| RegistryItem::View(it)))
-                .chain(self.services.values().map(|it| RegistryItem::Service(it)))
-                .chain(entities.map(|it| RegistryItem::Entity(it)))
-                .chain(self.sources.values().map(|it| RegistryItem::Source(it)))
-                .filter(|it| includes(it.project())),
-        );
+        let mut objects: Vec<_> = (self.views.values().map(|it| RegistryItem::View(it)))
+            .chain(self.services.values().map(|it| RegistryItem::Service(it)))
+            .chain(entities.map(|it| RegistryItem::Entity(it)))
+            .chain(self.sources.values().map(|it| RegistryItem::Source(it)))
+            .filter(|it| includes(it.project()))
+            .collect();
         objects.sort_by_key(|it| (it.kind_index(), it.name()));
         let views = objects.iter().filter_map(|it| match it {
             RegistryItem::View(view) => Some(*view),
@@ -185,7 +184,7 @@ impl Registry {
         let features = views
             .flat_map(|view| view.features.iter().map(move |it| RegistryItem::Feature(view, it)));
         let all = objects.iter().copied().chain(features);
-        let mut hits = Vec::from_iter(all.filter_map(|it| Some((it.rank(words)?, it))));
+        let mut hits: Vec<_> = all.filter_map(|it| Some((it.rank(words)?, it))).collect();
         hits.sort_by_key(|(rank, _)| *rank);
         hits.into_iter().map(|(_, hit)| hit).collect()
     }

@@ -44,7 +44,7 @@ impl Registry {
                 "fill the new features of view {project}/{label} with the events of region {region}"
             ))
         };
-        Vec::from_iter(record())
+        record().into_iter().collect::<Vec<_>>()
     }
 
     /// Warns of the features that still lack the earlier events of some region.
@@ -61,9 +61,11 @@ impl Registry {
                 .values()
                 .filter(|it| holders.contains(&it.id) || !it.state.holds_data());
             let names = origins.map(|it| &it.settings.name);
-            let missing = Vec::from_iter(
-                names.filter(|it| !window_builds.contains_key(*it)).map(Name::as_str),
-            );
+            let missing: Vec<_> = names
+                .filter(|it| !window_builds.contains_key(*it))
+                .map(Name::as_str)
+                .into_iter()
+                .collect();
             let features = (0..).map(FeatureId).zip(&view.features);
             let features = features.filter(|(id, _)| schema.versions_of(*id).contains(version));
             (!missing.is_empty()).then(|| {
@@ -71,7 +73,7 @@ impl Registry {
                     "view {} fills {} from its history, and lacks the earlier events of region {} until then; \
                      let models read them once this warning is gone",
                     view.label(),
-                    Vec::from_iter(features.map(|(_, it)| it.name.as_str())).join(", "),
+                    features.map(|(_, it)| it.name.as_str()).into_iter().collect::<Vec<_>>().join(", "),
                     missing.join(", ")
                 )
             })

@@ -228,7 +228,7 @@ mod tests {
         execute(archive, batch(0, Some(7), at(9))).unwrap();
         execute(archive, ArchiveCommand::RefuseBefore { millis: 51 }).unwrap();
         assert_eq!(execute(archive, batch(0, Some(9), at(10))), refused);
-        assert_eq!(Vec::from_iter(archive.waiting.keys()), [&1, &2]);
+        assert_eq!(archive.waiting.keys().collect::<Vec<_>>(), [&1, &2]);
     }
 
     #[test]

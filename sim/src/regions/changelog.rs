@@ -130,7 +130,7 @@ impl Changelog {
     /// each response that claims to include that moment.
     pub async fn run_reader(self: Arc<Self>, workload: Arc<ConflictWorkload>) -> Result<()> {
         let mut gateways = RegionGateways::connect(&workload)?;
-        let keys = Vec::from_iter(0..LIVE_KEYS as i64);
+        let keys: Vec<_> = (0..LIVE_KEYS as i64).collect();
         for region in (0..REGIONS.len()).cycle().take_while(|_| !workload.is_load_over()) {
             let sent_at = shared_history::wall_micros();
             if let Ok(response) = gateways.look_up(region, &[feature()], &keys, &[]).await {
@@ -162,9 +162,9 @@ impl Changelog {
         let expected = self.state.lock().expected.map(|row| row.map(|(_, number)| number));
         for (region, name) in REGIONS.iter().enumerate() {
             let rows = gateways
-                .read_with_retries(region, &[feature()], &Vec::from_iter(0..KEYS as i64))
+                .read_with_retries(region, &[feature()], &(0..KEYS as i64).collect::<Vec<_>>())
                 .await?;
-            let found = Vec::from_iter(rows.iter().map(|values| values[0]));
+            let found: Vec<_> = rows.iter().map(|values| values[0]).collect();
             anyhow::ensure!(
                 found == expected,
                 "region {name} has the rows {found:?} of the changelog instead of {expected:?}"
@@ -185,7 +185,7 @@ pub async fn request_replay(
     from_micros: u64,
     random: &mut Random,
 ) -> Result<bool> {
-    let hosts = Vec::from_iter(hosts_in_region(region));
+    let hosts: Vec<_> = hosts_in_region(region).into_iter().collect();
     let host = hosts[random.next_below(hosts.len() as u64) as usize];
     let mut admin =
         AdminServiceClient::new(shared_history::gateway_channel(&gateway_address(host))?);

@@ -399,7 +399,7 @@ impl EventFeed {
             let counted_from = deletion_sent_at.map_or(0, |_| {
                 deleted.map_or(u64::MAX, |(_, at)| at + self.max_future_micros + DELETION_DELAY)
             });
-            let sent = Vec::from_iter(events.iter().filter(|it| it.key == key));
+            let sent: Vec<_> = events.iter().filter(|it| it.key == key).collect();
             let allowed = sent.iter().filter(|it| it.time >= hidden_until);
             let required = sent.iter().filter(|it| {
                 it.time >= counted_from && is_due(it.accepted) && is_covered(it.sender)
@@ -472,8 +472,8 @@ impl EventFeed {
 
     fn list_newest(&self, key: i64) -> Vec<i64> {
         let events = &self.state.lock().events;
-        let mut listed =
-            Vec::from_iter(events.iter().filter(|it| it.key == key && it.sender != CLIENT));
+        let mut listed: Vec<_> =
+            events.iter().filter(|it| it.key == key && it.sender != CLIENT).collect();
         listed.sort_by_key(|it| (it.time, it.amount));
         listed.iter().rev().take(LIST_LENGTH).map(|it| it.amount).collect()
     }

@@ -49,7 +49,7 @@ impl DataLoss {
     }
 
     fn hosts(&self) -> Vec<Host> {
-        let mut hosts = Vec::from_iter(hosts_in_region(self.region));
+        let mut hosts: Vec<_> = hosts_in_region(self.region).into_iter().collect();
         hosts.split_off(hosts.len().saturating_sub(2))
     }
 
@@ -158,7 +158,7 @@ fn host_pairs(first_region: usize, second_region: usize) -> impl Iterator<Item =
 pub fn generate(seed: u64, period: &Range<Duration>, loss: Option<&DataLoss>) -> FaultSchedule {
     let mut random = Random::for_purpose(seed, "faults of regions");
     let mut next_outage_from = [Duration::ZERO; HOST_COUNT];
-    let mut events = Vec::from_iter(loss.into_iter().flat_map(DataLoss::faults));
+    let mut events: Vec<_> = loss.into_iter().flat_map(DataLoss::faults).collect();
     let mut now = period.start;
     loop {
         now += Duration::from_micros(random.next_in(TIME_BETWEEN_FAULTS));
@@ -185,7 +185,7 @@ pub fn generate(seed: u64, period: &Range<Duration>, loss: Option<&DataLoss>) ->
 pub fn with_fast_clocks(schedule: &FaultSchedule, period: &Range<Duration>) -> FaultSchedule {
     let faults = TemporaryFault::ClockError(0, MAX_CLOCK_ERROR_MILLIS.cast_signed()).faults();
     let added = faults.iter().flat_map(|fault| fault.during(period));
-    FaultSchedule::new(Vec::from_iter(added.chain(schedule.events().iter().copied())))
+    FaultSchedule::new(added.chain(schedule.events().iter().copied()).collect::<Vec<_>>())
 }
 
 #[cfg(test)]

@@ -112,7 +112,7 @@ async fn write_night(gateway: &Channel, night: i64) -> anyhow::Result<String> {
     let target =
         timeout(CALL_TIMEOUT, admin.begin_replacement(request)).await??.into_inner().target;
     let now = shared_history::wall_micros().cast_signed();
-    let rows = Vec::from_iter(keys_of(night).map(|key| (key, night, now)));
+    let rows: Vec<_> = keys_of(night).map(|key| (key, night, now)).into_iter().collect();
     let writes = vec![calls::build_view_rows(&target, &["night"], &rows)];
     let request = v1::WriteRequest { project: PROJECT.into(), writes, ..Default::default() };
     let written =
@@ -145,7 +145,8 @@ async fn look_up_night(workload: &ConflictWorkload, gateway: Channel) -> Option<
         .into_inner();
     let values = calls::decode_values(&response)?.concat();
     let night = values.iter().flatten().next().copied().unwrap_or(0);
-    if values != Vec::from_iter((0..KEYS).map(|key| keys_of(night).contains(&key).then_some(night)))
+    if values
+        != (0..KEYS).map(|key| keys_of(night).contains(&key).then_some(night)).collect::<Vec<_>>()
     {
         workload.report_violation(format!(
             "region {} returned rows of no single night: {values:?}",

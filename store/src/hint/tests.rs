@@ -97,7 +97,7 @@ proptest! {
         entries in prop::collection::btree_set((0..4_u16, 1..1_000_000_u64), 0..60),
         truncations in prop::collection::vec((0..4_u16, any::<u64>(), any::<u64>()), 0..5),
     ) {
-        let rows = Vec::from_iter(rows.into_iter().map(|(shard, hash, position, row_set)| row(shard, hash, position, row_set)));
+        let rows: Vec<_> = rows.into_iter().map(|(shard, hash, position, row_set)| row(shard, hash, position, row_set)).collect();
         let mut content = content(entries.into_iter().map(|(shard, position)| entry(shard, position)).collect(), &rows);
         content.truncations = truncations.into_iter().map(|(shard, after, offset)| HintTruncation { shard: ShardId(shard), after: Position(after), offset }).collect();
         let (_disk, file) = write_and_open(&content);

@@ -18,7 +18,7 @@ fn entry(hash: u64, place: u64) -> IndexEntry {
 }
 
 fn entries_of(index: &RowSetIndex) -> Vec<(u64, u64)> {
-    let mut entries = Vec::from_iter(index.iter().map(|it| (it.hash, it.location.0)));
+    let mut entries: Vec<_> = index.iter().map(|it| (it.hash, it.location.0)).collect();
     entries.sort_unstable();
     entries
 }
@@ -49,7 +49,7 @@ proptest! {
         for (place, (step, hash)) in (0..).zip(steps) {
             let new = entry(hash, place);
             let stored = |model: &BTreeSet<(u64, u64)>| {
-                Vec::from_iter(model.range((hash, 0)..=(hash, u64::MAX)).map(|(_, it)| *it))
+                model.range((hash, 0)..=(hash, u64::MAX)).map(|(_, it)| *it).into_iter().collect::<Vec<_>>()
             };
             let old = stored(&model).first().map(|it| IndexEntry { hash, location: RecordLocation(*it) });
             match (step, old) {
@@ -66,13 +66,13 @@ proptest! {
             if step != 2 || old.is_none() {
                 model.insert((hash, new.location.0));
             }
-            let mut found = Vec::from_iter(index.find(hash).map(|it| it.0));
+            let mut found: Vec<_> = index.find(hash).map(|it| it.0).into_iter().collect();
             found.sort_unstable();
             prop_assert_eq!(found, stored(&model));
         }
         prop_assert!(model.iter().all(|(hash, it)| index.find(*hash).any(|found| found.0 == *it)));
         prop_assert_eq!(index.len(), model.len());
-        prop_assert_eq!(entries_of(&index), Vec::from_iter(model));
+        prop_assert_eq!(entries_of(&index), model.into_iter().collect::<Vec<_>>());
     }
 }
 

@@ -306,7 +306,7 @@ impl Store {
             counts.cold += 1;
         }
         single.sort_unstable_by_key(|(index, address)| (address.location.disk_order(), *index));
-        let addresses = Vec::from_iter(single.iter().map(|(_, address)| *address));
+        let addresses: Vec<_> = single.iter().map(|(_, address)| *address).collect();
         read_records(&addresses, |index, stored, source| {
             let mut row = RowReader::new(self, batch, single[index].0);
             buffer.clear();

@@ -48,6 +48,6 @@ impl UncachedRows {
         self.0.sort_unstable_by_key(|(_, location)| location.disk_order());
         let addresses =
             self.0.iter().map(|&(ref tracked, location)| RecordAddress { tracked, location });
-        read_records(&Vec::from_iter(addresses), |_, _, _| {});
+        read_records(&addresses.into_iter().collect::<Vec<_>>(), |_, _, _| {});
     }
 }

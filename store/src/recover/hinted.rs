@@ -14,9 +14,8 @@ impl ReplayedStoreLog {
     /// Updates each shard's state with the entries that were committed after the state was written,
     /// as far as they are in segments with hint files. This also completes the commit points.
     pub(super) fn replay_hint_files(&mut self, store: &Store) -> Result<(), StoreOpenError> {
-        let hints = Vec::from_iter(
-            store.segments.all().iter().filter_map(|it| it.lifecycle.lock().hint.clone()),
-        );
+        let hints: Vec<_> =
+            store.segments.all().iter().filter_map(|it| it.lifecycle.lock().hint.clone()).collect();
         for (id, replayed) in &mut self.shards {
             let position = replayed.state.commit.position;
             let mut committed = Vec::new();

@@ -246,7 +246,10 @@ impl ReplayedStoreLog {
         for (id, replayed) in &mut self.shards {
             for entry in replayed.take_committed() {
                 let hint = &mut entry.segment.lifecycle.lock().unwritten_hint;
-                hint.add_entry(entry.to_hint_entry(), &Vec::from_iter(entry.hint_rows()));
+                hint.add_entry(
+                    entry.to_hint_entry(),
+                    &entry.hint_rows().into_iter().collect::<Vec<_>>(),
+                );
             }
             let mut rows = ShardRows { state: replayed.state.clone(), ..ShardRows::default() };
             // The rows of an unfinished installation are void.

@@ -128,7 +128,7 @@ impl StoreWriter {
         &mut self,
         entries: &[Bytes],
     ) -> Result<(Arc<TrackedSegment>, WriteGroupLocation), segment::GroupAppendError> {
-        self.append_group(&Vec::from_iter(pack_internal(entries).iter().map(Vec::as_slice)))
+        self.append_group(&pack_internal(entries).iter().map(Vec::as_slice).collect::<Vec<_>>())
     }
 
     /// Appends one group of stored entries, together with the commit points that are not logged yet. If the group

@@ -89,7 +89,7 @@ fn no_commit_is_lost_while_another_thread_loads_the_shard() {
     let disk = FaultDisk::new(1);
     let (_, mut writer, _) = open(&disk);
     for first in (0..5_000).step_by(250) {
-        write(&mut writer, SHARD, &Vec::from_iter((first..first + 250).map(|key| put(key, 1))));
+        write(&mut writer, SHARD, &(first..first + 250).map(|key| put(key, 1)).collect::<Vec<_>>());
     }
     flush(&mut writer);
     drop(writer);
@@ -105,8 +105,8 @@ fn no_commit_is_lost_while_another_thread_loads_the_shard() {
             }
         });
         flush(&mut writer);
-        let expected = Vec::from_iter(values.iter().copied().map(found));
-        assert_eq!(read_all(&store, SHARD, ROW_SET, &Vec::from_iter(0..5_000)), expected);
+        let expected: Vec<_> = values.iter().copied().map(found).collect();
+        assert_eq!(read_all(&store, SHARD, ROW_SET, &(0..5_000).collect::<Vec<_>>()), expected);
         let usage = store.row_set_contents(SHARD, ROW_SET).usage;
         assert_eq!((usage.rows, usage.bytes), (5_000, store.used_and_live_bytes().1));
     }

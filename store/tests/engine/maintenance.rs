@@ -249,15 +249,14 @@ fn rows_are_counted_and_kept_while_thousands_of_row_sets_are_dropped() {
     let mut last = ROW_SET;
     for night in 1..=60 {
         store.set_wall_time(night * 86_400_000);
-        let row_sets = Vec::from_iter((0..50).map(|number| RowSetId(50 * night as u32 + number)));
+        let row_sets: Vec<_> = (0..50).map(|number| RowSetId(50 * night as u32 + number)).collect();
         write(
             &mut writer,
             SHARD,
-            &Vec::from_iter(
-                row_sets
-                    .iter()
-                    .map(|row_set| TestRow { row_set: *row_set, ..put(1, night as i64) }),
-            ),
+            &row_sets
+                .iter()
+                .map(|row_set| TestRow { row_set: *row_set, ..put(1, night as i64) })
+                .collect::<Vec<_>>(),
         );
         for row_set in row_sets {
             assert_eq!(store.row_set_contents(SHARD, row_set).usage.rows, 1, "view {row_set}");
@@ -291,7 +290,7 @@ fn rows_are_counted_and_kept_while_thousands_of_row_sets_are_dropped() {
 
 #[test]
 fn group_that_does_not_fit_beside_the_head_gets_a_larger_segment_or_is_refused() {
-    let rows = Vec::from_iter((0..20).map(|key| TestRow { padding: 5_000, ..put(key, 1) }));
+    let rows: Vec<_> = (0..20).map(|key| TestRow { padding: 5_000, ..put(key, 1) }).collect();
     let settings =
         StoreConfig { segment_bytes: 1 << 20, first_segment_bytes: 64 << 10, ..settings() };
     let disk = FaultDisk::new(1);
@@ -309,7 +308,7 @@ fn group_that_does_not_fit_beside_the_head_gets_a_larger_segment_or_is_refused()
     (100..3_000).for_each(|row_set| {
         writer.raise_expiry_watermark(RowSetId(row_set), EventTime::MAX).unwrap()
     });
-    let rows = Vec::from_iter((0..200).map(|key| TestRow { padding: 5_050, ..put(key, 2) }));
+    let rows: Vec<_> = (0..200).map(|key| TestRow { padding: 5_050, ..put(key, 2) }).collect();
     let built = entry(SHARD, 1, Position(2), &rows);
     assert!((1_015_000..1_040_000).contains(&built.len()), "{}", built.len());
     assert!(writer.append(&[built]).is_err());
@@ -485,7 +484,7 @@ fn log_reader_returns_each_committed_entry_once_and_reports_what_was_released() 
     let mut reader = LogReader::open(&store, SHARD, Position(0));
     write_rows(&mut writer, 200, 10);
     run_maintenance(&store, &mut writer);
-    assert_eq!(read_all(&mut reader), Vec::from_iter(1..=200));
+    assert_eq!(read_all(&mut reader), (1..=200).collect::<Vec<_>>());
     reader.record_stored(Position(195));
     run_maintenance(&store, &mut writer);
 
@@ -494,7 +493,7 @@ fn log_reader_returns_each_committed_entry_once_and_reports_what_was_released() 
     let start = store.log_start(SHARD);
     assert!((1..=195).contains(&start.0), "{start}");
     assert_eq!(late.skip_gap(), Position(1)..=start);
-    assert_eq!(read_all(&mut late), Vec::from_iter(start.0 + 1..=200));
+    assert_eq!(read_all(&mut late), (start.0 + 1..=200).collect::<Vec<_>>());
 
     drop((reader, late));
     assert_eq!(store.retained_log_bytes(), 0);

@@ -149,7 +149,7 @@ pub async fn export(
             parts = Some(count);
             shards.extend(shard);
         }
-        if BTreeSet::from_iter(shards.iter().filter_map(|shard| shard.generation)).len() > 1 {
+        if shards.iter().filter_map(|shard| shard.generation).collect::<BTreeSet<_>>().len() > 1 {
             return Err(ExportError::Replaced);
         }
         part += 1;

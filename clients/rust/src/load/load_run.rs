@@ -194,11 +194,12 @@ impl LoadSummary {
             is_resumed: self.is_resumed || next.is_resumed,
             interrupted: next.interrupted,
             reject_counts: self.reject_counts.combine(&next.reject_counts),
-            absent_features: BTreeSet::from_iter(
-                [&self.absent_features[..], &next.absent_features].concat(),
-            )
-            .into_iter()
-            .collect(),
+            absent_features: [&self.absent_features[..], &next.absent_features]
+                .concat()
+                .into_iter()
+                .collect::<BTreeSet<_>>()
+                .into_iter()
+                .collect(),
         }
     }
 }

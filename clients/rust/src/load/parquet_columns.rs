@@ -377,10 +377,10 @@ mod tests {
             let columns: [ArrayRef; 7] = [
                 Arc::new(TimestampNanosecondArray::from(integers.clone())),
                 Arc::new(Int64Array::from(integers)),
-                Arc::new(Float64Array::from_iter(whole)),
+                Arc::new(whole.into_iter().collect::<Float64Array>()),
                 Arc::new(Int32Array::from(small)),
-                Arc::new(Float64Array::from_iter(wide)),
-                Arc::new(Float32Array::from_iter(narrow)),
+                Arc::new(wide.into_iter().collect::<Float64Array>()),
+                Arc::new(narrow.into_iter().collect::<Float32Array>()),
                 Arc::new(StringArray::from(texts)),
             ];
             for column in columns {

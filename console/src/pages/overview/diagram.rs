@@ -66,27 +66,32 @@ impl<'a> RegionDiagram<'a> {
             _ => (WIDTH, WIDTH / 2.0, 186.0, (400.0 / count as f64).min(44.0)),
         };
         let first_angle = if count == 2 { PI } else { -FRAC_PI_2 };
-        let rings = Vec::from_iter(health.regions.iter().enumerate().map(|(index, region)| {
-            let angle = first_angle + TAU * index as f64 / count as f64;
-            let center = Point { x: WIDTH / 2.0, y: middle }.moved(angle, distance);
-            let has_names = count == 1 && region.nodes.len() <= MAX_NAMED_NODES;
-            let mut nodes = Vec::from_iter(&region.nodes);
-            if nodes.len() > MAX_DOTS {
-                nodes.sort_by_key(|node| node.state == "serving");
-                nodes.truncate(MAX_DOTS);
-            }
-            let dots = nodes.iter().enumerate().map(|(index, node)| {
-                let angle = -FRAC_PI_2 + TAU * index as f64 / nodes.len() as f64;
-                let anchor = match angle.cos() {
-                    ..-0.1 => "end",
-                    ..0.1 => "middle",
-                    _ => "start",
-                };
-                let label = has_names.then(|| (center.moved(angle, radius + 20.0), anchor));
-                Dot { node, center: center.moved(angle, radius), label }
-            });
-            Ring { region, center, radius, caption: count_nodes(region), dots: dots.collect() }
-        }));
+        let rings: Vec<_> = health
+            .regions
+            .iter()
+            .enumerate()
+            .map(|(index, region)| {
+                let angle = first_angle + TAU * index as f64 / count as f64;
+                let center = Point { x: WIDTH / 2.0, y: middle }.moved(angle, distance);
+                let has_names = count == 1 && region.nodes.len() <= MAX_NAMED_NODES;
+                let mut nodes: Vec<_> = region.nodes.iter().collect();
+                if nodes.len() > MAX_DOTS {
+                    nodes.sort_by_key(|node| node.state == "serving");
+                    nodes.truncate(MAX_DOTS);
+                }
+                let dots = nodes.iter().enumerate().map(|(index, node)| {
+                    let angle = -FRAC_PI_2 + TAU * index as f64 / nodes.len() as f64;
+                    let anchor = match angle.cos() {
+                        ..-0.1 => "end",
+                        ..0.1 => "middle",
+                        _ => "start",
+                    };
+                    let label = has_names.then(|| (center.moved(angle, radius + 20.0), anchor));
+                    Dot { node, center: center.moved(angle, radius), label }
+                });
+                Ring { region, center, radius, caption: count_nodes(region), dots: dots.collect() }
+            })
+            .collect();
         let mut arrows = Vec::new();
         for receiver in &rings {
             for lag in &receiver.region.behind {

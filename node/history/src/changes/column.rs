@@ -165,7 +165,7 @@ impl ColumnBuilder {
                 Arc::new(primitive::<Float16Type>(values, nulls).unary::<_, Float32Type>(f32::from))
             }
             DataType::Boolean => Arc::new(BooleanArray::new(
-                BooleanBuffer::from_iter(values.iter().map(|byte| *byte != 0)),
+                values.iter().map(|byte| *byte != 0).collect::<BooleanBuffer>(),
                 nulls,
             )),
             DataType::Int8 => Arc::new(primitive::<Int8Type>(values, nulls)),

@@ -14,45 +14,58 @@ use std::sync::Arc;
 
 /// A field that an object lacks is null.
 pub(crate) fn to_batch(schema: &SchemaRef, rows: &[Value]) -> Result<RecordBatch, ArrowError> {
-    RecordBatch::try_new(Arc::clone(schema), to_columns(schema.fields(), &Vec::from_iter(rows))?)
+    RecordBatch::try_new(
+        Arc::clone(schema),
+        to_columns(schema.fields(), &rows.into_iter().collect::<Vec<_>>())?,
+    )
 }
 
 fn to_columns(fields: &Fields, objects: &[&Value]) -> Result<Vec<ArrayRef>, ArrowError> {
-    let values = |name: &str| Vec::from_iter(objects.iter().map(|object| &object[name]));
+    let values = |name: &str| objects.iter().map(|object| &object[name]).collect::<Vec<_>>();
     fields.iter().map(|field| to_array(field.data_type(), &values(field.name()))).collect()
 }
 
 fn to_array(ty: &DataType, values: &[&Value]) -> Result<ArrayRef, ArrowError> {
     let each = || values.iter();
-    let nulls = Some(NullBuffer::from_iter(each().map(|value| !value.is_null())));
+    let nulls = Some(each().map(|value| !value.is_null()).into_iter().collect::<NullBuffer>());
     let integers = || each().map(|value| value.as_i64());
     Ok(match ty {
-        DataType::Boolean => Arc::new(BooleanArray::from_iter(each().map(|value| value.as_bool()))),
+        DataType::Boolean => {
+            Arc::new(each().map(|value| value.as_bool()).into_iter().collect::<BooleanArray>())
+        }
         DataType::Int32 => {
-            Arc::new(Int32Array::from_iter(integers().map(|it| it?.try_into().ok())))
+            Arc::new(integers().map(|it| it?.try_into().ok()).into_iter().collect::<Int32Array>())
         }
-        DataType::Int64 => Arc::new(Int64Array::from_iter(integers())),
-        DataType::Timestamp(..) => {
-            Arc::new(TimestampMicrosecondArray::from_iter(integers()).with_data_type(ty.clone()))
+        DataType::Int64 => Arc::new(integers().into_iter().collect::<Int64Array>()),
+        DataType::Timestamp(..) => Arc::new(
+            integers()
+                .into_iter()
+                .collect::<TimestampMicrosecondArray>()
+                .with_data_type(ty.clone()),
+        ),
+        DataType::Utf8 => {
+            Arc::new(each().map(|value| value.as_str()).into_iter().collect::<StringArray>())
         }
-        DataType::Utf8 => Arc::new(StringArray::from_iter(each().map(|value| value.as_str()))),
         DataType::Struct(fields) => {
             Arc::new(StructArray::try_new(fields.clone(), to_columns(fields, values)?, nulls)?)
         }
         DataType::List(element) => {
             let offsets =
                 OffsetBuffer::from_lengths(each().map(|it| it.as_array().map_or(0, Vec::len)));
-            let items = Vec::from_iter(each().filter_map(|value| value.as_array()).flatten());
+            let items: Vec<_> = each().filter_map(|value| value.as_array()).flatten().collect();
             let items = to_array(element.data_type(), &items)?;
             Arc::new(ListArray::try_new(Arc::clone(element), offsets, items, nulls)?)
         }
         DataType::Map(entry, _) => {
             let lengths = each().map(|value| value.as_object().map_or(0, serde_json::Map::len));
             let entries = each().filter_map(|value| value.as_object()).flatten();
-            let entries =
-                Vec::from_iter(entries.map(|(key, value)| json!({ "key": key, "value": value })));
-            let entries =
-                to_array(entry.data_type(), &Vec::from_iter(&entries))?.as_struct().clone();
+            let entries: Vec<_> = entries
+                .map(|(key, value)| json!({ "key": key, "value": value }))
+                .into_iter()
+                .collect();
+            let entries = to_array(entry.data_type(), &entries.iter().collect::<Vec<_>>())?
+                .as_struct()
+                .clone();
             let offsets = OffsetBuffer::from_lengths(lengths);
             Arc::new(MapArray::try_new(Arc::clone(entry), offsets, entries, nulls, false)?)
         }
@@ -68,7 +81,7 @@ pub(crate) fn to_rows(batch: &RecordBatch) -> Vec<Value> {
 
 fn to_json(array: &dyn Array, row: usize) -> Value {
     let items =
-        |items: &dyn Array| Vec::from_iter((0..items.len()).map(|index| to_json(items, index)));
+        |items: &dyn Array| (0..items.len()).map(|index| to_json(items, index)).collect::<Vec<_>>();
     match array.data_type() {
         _ if array.is_null(row) => Value::Null,
         DataType::Boolean => array.as_boolean().value(row).into(),

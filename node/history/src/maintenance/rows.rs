@@ -85,14 +85,17 @@ impl Erasures {
     /// No logged lookup of an erased key remains: a region may have served it before the erasure arrived.
     pub fn find_remaining_lookups(&self, batch: &RecordBatch) -> BooleanArray {
         let keys = hash_keys(batch, self.key_count);
-        BooleanBuffer::from_iter(keys.map(|key| !self.versions.contains_key(&key))).into()
+        keys.map(|key| !self.versions.contains_key(&key))
+            .into_iter()
+            .collect::<BooleanBuffer>()
+            .into()
     }
 
     /// Only what was written after the erasure of its key remains.
     pub fn find_remaining(&self, batch: &RecordBatch) -> BooleanArray {
         let remains =
             |(key, version)| self.versions.get(&key).is_none_or(|erasure| version > *erasure);
-        BooleanBuffer::from_iter(identify(batch, self.key_count).map(remains)).into()
+        identify(batch, self.key_count).map(remains).into_iter().collect::<BooleanBuffer>().into()
     }
 
     /// Like [`Self::find_remaining`], but the erasures from `settled_before` on remain too. A batch
@@ -288,11 +291,10 @@ impl Fold {
     pub fn take_winners(&mut self) -> Vec<Winner> {
         let rows =
             self.decide_rows().into_iter().filter(|row| row.features.iter().any(|bits| *bits != 0));
-        let mut winners = Vec::from_iter(rows.map(|it| Winner {
-            file: it.file,
-            row: it.row,
-            features: it.features,
-        }));
+        let mut winners: Vec<_> = rows
+            .map(|it| Winner { file: it.file, row: it.row, features: it.features })
+            .into_iter()
+            .collect();
         winners.sort_unstable_by_key(|it| (it.file, it.row));
         winners
     }
@@ -332,9 +334,9 @@ impl Fold {
     }
 
     pub fn find_remaining(&self, file: usize, first_row: usize, count: usize) -> BooleanArray {
-        BooleanBuffer::from_iter(
-            (first_row..first_row + count).map(|row| self.remaining[file].get_bit(row)),
-        )
-        .into()
+        (first_row..first_row + count)
+            .map(|row| self.remaining[file].get_bit(row))
+            .collect::<BooleanBuffer>()
+            .into()
     }
 }

@@ -236,7 +236,7 @@ async fn compaction_merges_the_files_of_each_past_day() {
     maintenance.compact().await.unwrap();
     let row_counts =
         maintenance.own_files().into_iter().filter_map(|file| FileTag::Rows.get(&file));
-    assert_eq!(Vec::from_iter(row_counts), [3, 2, 1, 1]);
+    assert_eq!(row_counts.into_iter().collect::<Vec<_>>(), [3, 2, 1, 1]);
     assert_eq!(fixture.table_rows().await, before);
 }
 

@@ -165,7 +165,7 @@ impl RecordDecoder {
             .collect();
         if !found.is_empty() {
             format.push_str("; recent records: ");
-            format.push_str(&Vec::from_iter(found).join(" and "));
+            format.push_str(&found.into_iter().collect::<Vec<_>>().join(" and "));
         }
         MappingReport { format, fields: self.check_fields(schema.as_ref()), warnings }
     }
@@ -230,7 +230,7 @@ impl RecordDecoder {
         let list = |fields: fn(&RowFacts) -> &[String]| {
             let fields: BTreeSet<&str> =
                 written_rows(sample).flat_map(fields).map(String::as_str).collect();
-            (!fields.is_empty()).then(|| Vec::from_iter(fields).join(", "))
+            (!fields.is_empty()).then(|| fields.into_iter().collect::<Vec<_>>().join(", "))
         };
         Some(match self.time_zone.as_deref() {
             None => format!(

@@ -163,9 +163,10 @@ impl EventCollector {
         let batch = &**first.batch;
         let part = &first.batch.parts[first.index];
         let parts = [&part.rows[..]].into_iter().chain(others.iter().map(WaitingPart::rows));
-        let mut rows = Vec::from_iter(
-            parts.zip(0..).flat_map(|(rows, write)| rows.iter().map(move |row| (row, write))),
-        );
+        let mut rows: Vec<_> = parts
+            .zip(0..)
+            .flat_map(|(rows, write)| rows.iter().map(move |row| (row, write)))
+            .collect();
         // The events of a key become adjacent, and those of each partition keep their order.
         rows.sort_by_key(|(row, _)| (row.hash, row.row_set, &row.key));
         let rows = rows.into_iter().map(|(row, write)| WriteRow { write, ..row.clone() }).collect();
@@ -212,7 +213,8 @@ impl JoinedParts {
 /// Skipped events are only counted for the whole source, so the first part gets all of them.
 fn find_share(total: &RowSummary, write: u32, row_count: usize) -> RowSummary {
     let own = total.rejected.iter().filter(|it| it.write == write);
-    let rejected = Vec::from_iter(own.map(|it| RowRejection { write: 0, ..it.clone() }));
+    let rejected: Vec<_> =
+        own.map(|it| RowRejection { write: 0, ..it.clone() }).into_iter().collect();
     let accepted = (row_count - rejected.len()) as u32;
     if write == 0 {
         RowSummary { accepted, rejected, ..*total }

@@ -156,7 +156,7 @@ fn summarize(registry: &Registry, object: RegistryItem<'_>) -> String {
     match object {
         RegistryItem::Entity(entity) => {
             let keys = entity.keys.iter().map(|key| format!("{} {}", key.name, key.ty.as_str()));
-            format!("keys {}", Vec::from_iter(keys).join(", "))
+            format!("keys {}", keys.into_iter().collect::<Vec<_>>().join(", "))
         }
         RegistryItem::Source(source) => format!("topic {}", source.settings.topic),
         RegistryItem::View(view) => {

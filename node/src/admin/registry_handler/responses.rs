@@ -93,8 +93,8 @@ pub fn history_entry(
             || change.project.as_str() == request.project
                 && (request.object.is_empty() || change.belongs_to(&request.object))
     };
-    let selected =
-        Vec::from_iter(entry.plan.iter().flat_map(|plan| &plan.changes).filter(is_selected));
+    let selected: Vec<_> =
+        entry.plan.iter().flat_map(|plan| &plan.changes).filter(is_selected).collect();
     let offset = request.change_offset as usize;
     let limit = if request.change_limit == 0 { usize::MAX } else { request.change_limit as usize };
     let page = || selected.iter().skip(offset).take(limit);

@@ -26,7 +26,7 @@ impl ExplainedKey<'_> {
     /// For each feature, its value and then that of each writer. A single writer has the value itself.
     pub fn explain_cells(&self) -> anyhow::Result<Vec<v1::ExplainedCell>> {
         let partials = || self.layers.iter().flat_map(Row::partials);
-        let writers = BTreeSet::from_iter(partials().map(|it| it.writer));
+        let writers: BTreeSet<_> = partials().map(|it| it.writer).into_iter().collect();
         let all = (writers.len() > 1).then_some(None);
         let query = AggregateQuery::for_all(Arc::clone(self.schema));
         let mut cells = Vec::new();
@@ -70,16 +70,17 @@ impl ExplainedKey<'_> {
             }
             let window = Window::new(computation.window.duration())?;
             let ends = std::iter::successors(Some(self.now()), |end| Some(end.plus(window.hop())));
-            let ends = Vec::from_iter(ends.take_while(|end| window.start(*end) <= self.now()));
+            let ends: Vec<_> = ends.take_while(|end| window.start(*end) <= self.now()).collect();
             let query = AggregateQuery::new(Arc::clone(self.schema), [id]);
             let totals = self.evaluate(&query, None, &ends)?.concat().into_iter().flatten();
-            let totals = Vec::from_iter(totals.map(|bytes| {
-                match TypedValue::decode(feature.ty(), &bytes) {
+            let totals: Vec<_> = totals
+                .map(|bytes| match TypedValue::decode(feature.ty(), &bytes) {
                     Ok(TypedValue::Int64(total)) => total as f64,
                     Ok(TypedValue::Float64(total)) => total,
                     _ => f64::NAN,
-                }
-            }));
+                })
+                .into_iter()
+                .collect();
             let later = totals.iter().skip(1).chain([&0.0]);
             all.push(v1::ExplainedTiles {
                 feature: feature.name.to_string(),

@@ -39,7 +39,7 @@ fn count_by_value<'a>(values: impl Iterator<Item = &'a Json>) -> Vec<HistogramBi
         let flag = if value.as_bool() == Some(true) { "true" } else { "false" };
         *counts.entry(value.as_str().unwrap_or(flag)).or_default() += 1;
     }
-    let mut counts = Vec::from_iter(counts);
+    let mut counts: Vec<_> = counts.into_iter().collect();
     counts.sort_by_key(|(_, rows)| Reverse(*rows));
     let (named, others) = counts.split_at(counts.len().min(NAMED_VALUES));
     let named = named.iter().map(|(value, rows)| HistogramBin {
@@ -53,7 +53,7 @@ fn count_by_value<'a>(values: impl Iterator<Item = &'a Json>) -> Vec<HistogramBi
 }
 
 fn count_in_ranges(numbers: impl Iterator<Item = f64>) -> Vec<HistogramBin> {
-    let mut numbers = Vec::from_iter(numbers);
+    let mut numbers: Vec<_> = numbers.into_iter().collect();
     numbers.sort_by(f64::total_cmp);
     let (Some(&min), Some(&max)) = (numbers.first(), numbers.last()) else {
         return Vec::new();
@@ -125,8 +125,8 @@ mod tests {
             vec![f64::MIN, 0.0, f64::MAX],
             vec![1e18, 1e18 + 128.0, 1e18 + 256.0],
             vec![5e-324, 1e-323],
-            Vec::from_iter((0..1_000).map(|it| f64::from(it - 500).powi(5) / 7.0)),
-            Vec::from_iter((0..1_000).map(|it| if it < 990 { 0.0 } else { f64::from(it) })),
+            (0..1_000).map(|it| f64::from(it - 500).powi(5) / 7.0).collect::<Vec<_>>(),
+            (0..1_000).map(|it| if it < 990 { 0.0 } else { f64::from(it) }).collect::<Vec<_>>(),
         ];
         for numbers in samples {
             let bins = count_numbers(numbers.clone());
@@ -151,8 +151,8 @@ mod tests {
 
     #[test]
     fn frequent_strings_are_named_and_the_others_share_a_bin() {
-        let values =
-            Vec::from_iter((0..10).map(|it| json!(it.to_string())).chain([json!("9"), Json::Null]));
+        let values: Vec<_> =
+            (0..10).map(|it| json!(it.to_string())).chain([json!("9"), Json::Null]).collect();
         let bins = count_values(FeatureType::Scalar(ScalarType::String), &values);
         assert_eq!((bins[0].value(), bins[0].rows), ("9", 2));
         assert_eq!((bins.len(), &bins[8].value, bins[8].rows), (9, &None, 2));

@@ -15,7 +15,7 @@ fn three_copies(members: u64, shards: &[&[u64]]) -> Placement {
 /// Node 1 wants to stop. Nodes 1 to 3 vote, and all others answer.
 fn healthy(placement: &Placement) -> Situation<'_> {
     let others = || placement.nodes.keys().copied().filter(|node| *node != NodeId(1));
-    let voters = BTreeSet::from_iter(placement.nodes.keys().copied().take(3));
+    let voters: BTreeSet<_> = placement.nodes.keys().copied().take(3).collect();
     Situation {
         me: NodeId(1),
         placement,

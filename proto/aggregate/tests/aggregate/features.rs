@@ -82,8 +82,8 @@ fn brute_force(feature: &WindowAggregate, events: &[TestEvent], now: EventTime) 
             && (feature.filter.is_empty() || is_click(event))
             && value_of(event) != Null
     };
-    let mut events = Vec::from_iter(events.iter().filter(counts));
-    let values = Vec::from_iter(events.iter().map(|event| value_of(event)));
+    let mut events: Vec<_> = events.iter().filter(counts).collect();
+    let values: Vec<_> = events.iter().map(|event| value_of(event)).collect();
     let integers =
         || values.iter().map(|it| if let Int64(number) = it { i128::from(*number) } else { 0 });
     let is_integer = feature.operand == Some(Operand::Field(FeatureId(1)));
@@ -161,16 +161,16 @@ proptest! {
         let mut all_events = Vec::new();
         for (pause, region, events, lookup_delay) in updates {
             now = now.plus(Duration::from_secs(pause) + Duration::from_millis(1));
-            let events = Vec::from_iter(events.into_iter().map(|(span, is_ahead, fields)| {
+            let events: Vec<_> = events.into_iter().map(|(span, is_ahead, fields)| {
                 let span = Duration::from_secs(span);
                 let time = if is_ahead && span <= MAX_FUTURE { now.plus(span) } else { now.minus(span) };
                 // Whole seconds make equal times likely.
                 TestEvent { time: EventTime::saturating(time.micros() / 1_000_000 * 1_000_000), fields, offset: None }
-            }));
+            }).collect();
             view.add(&mut key, &events, &view.context(EventWriter::Region(RegionId(region)), now));
             all_events.extend(events);
             let time = now.minus(CLOCK_MARGIN).plus(Duration::from_secs(lookup_delay));
-            let expected = Vec::from_iter(features.iter().map(|it| expected_value(it, &all_events, time)));
+            let expected: Vec<_> = features.iter().map(|it| expected_value(it, &all_events, time)).collect();
             prop_assert_eq!(view.read(&key, time).unwrap(), expected);
         }
     }
@@ -185,11 +185,10 @@ fn key_with_extreme_events_in_every_hop_stays_below_the_bound() {
     // Each tile has an event, down to those of the shortest hop.
     let seconds = (-31 * 86_400..-4_000).step_by(600).chain((-4_000..=300).step_by(10));
     let fields = vec![TypedValue::String("x".repeat(64)), Int64(i64::MAX), Null];
-    let events = Vec::from_iter(seconds.map(|it| TestEvent {
-        time: at(it),
-        fields: fields.clone(),
-        offset: None,
-    }));
+    let events: Vec<_> = seconds
+        .map(|it| TestEvent { time: at(it), fields: fields.clone(), offset: None })
+        .into_iter()
+        .collect();
     let mut key = TestKey::default();
     view.add(&mut key, &events, &view.context(EventWriter::Region(RegionId(1)), at(0)));
     let bytes = key.0[0].partials()[0].bytes.len();

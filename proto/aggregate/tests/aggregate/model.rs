@@ -168,7 +168,7 @@ impl<'a> Model<'a> {
             homes: [0, 1, 2],
             replays: [0; REGIONS],
             parts: Vec::new(),
-            shards: Vec::from_iter((0..REGIONS * KEYS).map(|_| Shard::default())),
+            shards: (0..REGIONS * KEYS).map(|_| Shard::default()).collect(),
             links: Vec::new(),
             copy: None,
             recovering: None,
@@ -258,9 +258,8 @@ impl<'a> Model<'a> {
         let may_overlap = self.has(Bug::TwoBatchesInFlight);
         let reader = &mut self.readers[index];
         if reader.pending.is_empty() || may_overlap {
-            let batch = Vec::from_iter(
-                self.topics[reader.partition][reader.next..].iter().take(count).copied(),
-            );
+            let batch: Vec<_> =
+                self.topics[reader.partition][reader.next..].iter().take(count).copied().collect();
             reader.next += batch.len();
             for event in batch {
                 reader
@@ -314,8 +313,8 @@ impl<'a> Model<'a> {
             expiry_watermark: self.watermark(region),
             ..self.view.context(writer, self.now)
         };
-        let events =
-            Vec::from_iter(part.events.iter().map(|event| self.events[*event].event.clone()));
+        let events: Vec<_> =
+            part.events.iter().map(|event| self.events[*event].event.clone()).collect();
         let change = self.view.update(&rows, &events, &context).change;
         self.overlay_count += usize::from(matches!(change, Some((Layer::Overlay, _))));
         if change.is_none() && self.has(Bug::EarlyAcknowledgement) {
@@ -538,9 +537,10 @@ impl<'a> Model<'a> {
         let rows = &self.shards[shard].rows;
         let values = self.view.read(rows, time).map_err(|_| Violation::Unavailable)?;
         let List(ids) = &values[0] else { unreachable!("the first feature is a list") };
-        let counted = BTreeSet::from_iter(
-            ids.iter().map(|id| if let Int64(id) = id { *id as usize } else { usize::MAX }),
-        );
+        let counted: BTreeSet<_> = ids
+            .iter()
+            .map(|id| if let Int64(id) = id { *id as usize } else { usize::MAX })
+            .collect();
         if counted.len() < ids.len() {
             return Err(Violation::Twice);
         }
@@ -550,9 +550,8 @@ impl<'a> Model<'a> {
             return Err(Violation::Undeleted);
         }
         let expected = WINDOW_MINUTES.map(|minutes| {
-            let ids = Vec::from_iter(
-                counted.iter().filter(|id| time_of(id) >= window(minutes).start(time)),
-            );
+            let ids: Vec<_> =
+                counted.iter().filter(|id| time_of(id) >= window(minutes).start(time)).collect();
             [ids.len(), ids.into_iter().sum()].map(|number| Int64(number as i64))
         });
         if values[1..] == *expected.as_flattened() {

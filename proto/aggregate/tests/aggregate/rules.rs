@@ -49,8 +49,8 @@ fn count(view: &TestView, key: &TestKey, seconds: i64) -> Result<TypedValue, Rea
 /// A key whose base has 30 events of the last hour, at offsets 0 to 29, and whose overlay has one more.
 fn key_with_overlay(view: &TestView) -> TestKey {
     let mut key = TestKey::default();
-    let past =
-        Vec::from_iter((0..30).map(|index| event(-100 * index, 1, index as u32 % 3, index as u64)));
+    let past: Vec<_> =
+        (0..30).map(|index| event(-100 * index, 1, index as u32 % 3, index as u64)).collect();
     view.add(&mut key, &past, &view.context(SOURCE, at(0)));
     let update = view.add(&mut key, &[event(1, 1, 0, 30)], &view.context(SOURCE, at(1)));
     assert_eq!(update.change.unwrap().0, Layer::Overlay);
@@ -91,12 +91,18 @@ fn most_updates_write_an_overlay_and_a_small_key_has_none() {
     let mut key = key_with_overlay(&view());
     let view = view();
     let mut small_key = TestKey::default();
-    let layers = Vec::from_iter((2..62).map(|second| {
-        let events = [event(second, 1, 0, 100 + second as u64)];
-        let context = view.context(SOURCE, at(second));
-        view.add(&mut small_key, &events, &UpdateContext { small_partial_bytes: 200, ..context });
-        view.add(&mut key, &events, &context).change.unwrap().0
-    }));
+    let layers: Vec<_> = (2..62)
+        .map(|second| {
+            let events = [event(second, 1, 0, 100 + second as u64)];
+            let context = view.context(SOURCE, at(second));
+            view.add(
+                &mut small_key,
+                &events,
+                &UpdateContext { small_partial_bytes: 200, ..context },
+            );
+            view.add(&mut key, &events, &context).change.unwrap().0
+        })
+        .collect();
     let bases = layers.iter().filter(|layer| **layer == Layer::Base).count();
     assert!((3..=15).contains(&bases), "{layers:?}");
     assert!(small_key.0[1].is_empty());

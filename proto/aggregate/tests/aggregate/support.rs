@@ -146,7 +146,7 @@ impl TestView {
         events: &[TestEvent],
         context: &UpdateContext<'_>,
     ) -> Update {
-        let cells = Vec::from_iter(events.iter().map(|event| self.encode_fields(&event.fields)));
+        let cells: Vec<_> = events.iter().map(|event| self.encode_fields(&event.fields)).collect();
         let checked = events
             .iter()
             .zip(&cells)

@@ -116,7 +116,7 @@ fn filled_features_equal_those_of_a_view_that_always_had_them() {
 fn longer_window_does_not_take_the_events_of_expired_rows_again() {
     let short = view_of(1);
     let mut key = TestKey::default();
-    let past = Vec::from_iter((0..30).map(|index| event(-100 * index, 1, index as u64)));
+    let past: Vec<_> = (0..30).map(|index| event(-100 * index, 1, index as u64)).collect();
     short.add(&mut key, &past, &short.context(SOURCE, at(0)));
     let last = [event(299 + 300, 1, 30)];
     assert_eq!(

@@ -100,8 +100,8 @@ impl PlanDraft {
     fn resolve_event_sources(&mut self, view: &mut View, object: &str) {
         let aggregation = view.aggregation.as_mut().expect("the view has events");
         let sources = aggregation.events.sources.iter();
-        let sources =
-            Vec::from_iter(sources.filter_map(|name| self.find_source(view.project, name, object)));
+        let sources: Vec<_> =
+            sources.filter_map(|name| self.find_source(view.project, name, object)).collect();
         aggregation.sources = sources.iter().map(|source| source.id).collect();
         for source in sources {
             let brokers = source.settings.brokers.as_deref().unwrap_or_default();
@@ -123,9 +123,9 @@ impl PlanDraft {
     pub(super) fn check_event_source(&mut self, view: &View, source: &Source) {
         let object = format!("view {}", view.label());
         let name = &source.name;
-        let fed_before =
-            BTreeSet::from_iter(self.original_registry.views_of_source(source.id).map(|it| it.id));
-        let fed = Vec::from_iter(self.registry.views_of_source(source.id));
+        let fed_before: BTreeSet<_> =
+            self.original_registry.views_of_source(source.id).map(|it| it.id).into_iter().collect();
+        let fed: Vec<_> = self.registry.views_of_source(source.id).into_iter().collect();
         let is_joining =
             !fed_before.contains(&view.id) && fed.iter().any(|it| fed_before.contains(&it.id));
         let is_new_with_since = !self.original_registry.views.contains_key(&view.id)
@@ -249,7 +249,7 @@ impl PlanDraft {
         if let Some(obstacle) = obstacle {
             let names =
                 view.features.iter().skip(present.features.len()).map(|it| it.name.as_str());
-            let names = Vec::from_iter(names).join(", ");
+            let names = names.into_iter().collect::<Vec<_>>().join(", ");
             let reason =
                 format!("the new features ({names}) cannot get the earlier events: {obstacle}");
             return self.require_new_version(present, object, reason);

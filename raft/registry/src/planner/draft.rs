@@ -196,7 +196,7 @@ pub(super) fn describe_tags(tags: &[String]) -> String {
     let describe = |tag: &String| {
         if tag.is_empty() || tag.contains([',', '"']) { format!("{tag:?}") } else { tag.clone() }
     };
-    Vec::from_iter(tags.iter().map(describe)).join(", ")
+    tags.iter().map(describe).collect::<Vec<_>>().join(", ")
 }
 
 /// The owner, description and tags in a definition file.

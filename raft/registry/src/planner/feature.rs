@@ -136,8 +136,9 @@ impl PlanDraft {
         object: &str,
     ) {
         let label = feature_label(object, &feature.name);
-        let former_names =
-            |feature: &Feature| Vec::from_iter(feature.former_names().map(Name::as_str)).join(", ");
+        let former_names = |feature: &Feature| {
+            feature.former_names().map(Name::as_str).into_iter().collect::<Vec<_>>().join(", ")
+        };
         let old_name = feature.name.to_string();
         let old_former_names = former_names(feature);
         for name in definition.renamed_from.iter().chain([&definition.name]) {

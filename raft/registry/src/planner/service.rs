@@ -99,7 +99,7 @@ impl PlanDraft {
                 0 => format!("{} {}", it.name, it.ty.as_str()),
                 count => format!("{} with {count} categories", it.name),
             };
-            Vec::from_iter(features.iter().map(describe)).join(", ")
+            features.iter().map(describe).collect::<Vec<_>>().join(", ")
         };
         let can_change = old == new || !self.registry.has_reproducible_training();
         if can_change && old.len() == new.len() && old.iter().zip(new).all(continues) {
@@ -153,7 +153,7 @@ impl PlanDraft {
         });
         let request =
             definition.request.iter().map(|it| format!("{}:{}", RequestFeature::PREFIX, it.name));
-        let names = Vec::from_iter(names.chain(request)).join(", ");
+        let names = names.chain(request).collect::<Vec<_>>().join(", ");
         self.add_change(project, DefinitionAction::Create, object).to = Some(names);
         let references = definition.features.clone();
         let service = Service {

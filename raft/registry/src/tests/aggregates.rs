@@ -38,15 +38,15 @@ fn feed_registry() -> Registry {
 #[test]
 fn features_get_their_types_and_the_overlays_an_id_of_their_own() {
     let catalog = Catalog::from_registry(&feed_registry(), &Catalog::default());
-    let [base, overlay] = &Vec::from_iter(catalog.views())[..] else {
+    let [base, overlay] = &catalog.views().into_iter().collect::<Vec<_>>()[..] else {
         panic!("there are two stored views")
     };
     assert_eq!(
         (base.is_overlay(), overlay.is_overlay(), catalog.current_views().count()),
         (false, true, 1)
     );
-    let types =
-        Vec::from_iter(base.definition.features.iter().map(|feature| feature.ty().to_string()));
+    let types: Vec<_> =
+        base.definition.features.iter().map(|feature| feature.ty().to_string()).collect();
     assert_eq!(types, ["float64", "int64", "int64", "float64", "int32", "list<timestamp>"]);
     assert!(
         overlay.newest_schema().has_aggregates() && overlay.definition.longest_lateness().is_none()

@@ -106,7 +106,7 @@ fn rows_are_kept_for_a_day_and_switches_as_long_as_the_history() {
     assert_eq!(generations(registry), (3, vec![3]));
     assert_eq!(change(registry, 4 * DAY, GenerationChange::Undo), Err(ErrorReason::InvalidRequest));
     let switches = registry.generations[&VIEW].switches().map(|it| (it.generation.0, it.at_millis));
-    assert_eq!(Vec::from_iter(switches), [(2, DAY), (3, 2 * DAY)]);
+    assert_eq!(switches.into_iter().collect::<Vec<_>>(), [(2, DAY), (3, 2 * DAY)]);
 }
 
 #[test]
@@ -120,7 +120,10 @@ fn new_feature_reaches_all_generations_and_they_stay_for_a_day_after_a_removal()
     )
     .unwrap();
     let catalog = Catalog::from_registry(registry, &Catalog::default());
-    assert_eq!(Vec::from_iter(catalog.views().map(|it| it.definition.features.len())), [2, 2]);
+    assert_eq!(
+        catalog.views().map(|it| it.definition.features.len()).into_iter().collect::<Vec<_>>(),
+        [2, 2]
+    );
     apply_with(registry, DEFINITIONS.split_once("views").unwrap().0, true).unwrap();
     assert_eq!(Registry::from_entries(&registry.entries()).unwrap(), *registry);
     let drop_at_millis = registry.removed_views[&VIEW].drop_at_millis;

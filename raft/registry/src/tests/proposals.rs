@@ -185,9 +185,11 @@ fn change_affects_the_services_that_read_its_object() {
     .unwrap();
     let affected = |text: &str| {
         let plan = registry.plan(&parse_yaml("x.yaml", text).unwrap(), OmittedObjects::Keep);
-        Vec::from_iter(
-            registry.affected_services(&plan.changes).iter().map(|it| it.name.to_string()),
-        )
+        registry
+            .affected_services(&plan.changes)
+            .iter()
+            .map(|it| it.name.to_string())
+            .collect::<Vec<_>>()
     };
     assert_eq!(affected(&view_with("ttl: 1d")), ["model_v1", "small"]);
     assert_eq!(
@@ -206,7 +208,12 @@ views:
   - { name: orders_today, tags: [core], features: [{ name: total, type: int64 }] }";
     apply(&mut registry, more).unwrap();
     let search = |query| {
-        Vec::from_iter(registry.search(&split_query(query), |_| true).iter().map(|it| it.label()))
+        registry
+            .search(&split_query(query), |_| true)
+            .iter()
+            .map(|it| it.label())
+            .into_iter()
+            .collect::<Vec<_>>()
     };
     assert_eq!(
         search("Orders"),
@@ -252,7 +259,7 @@ fn plan_lists_a_difference_at_the_end_of_a_long_value_and_says_what_it_deletes()
         apply(&mut registry, &file.replace("VALUE", old)).unwrap();
         let files = parse_yaml("x.yaml", &file.replace("VALUE", new)).unwrap();
         let changes = registry.plan(&files, OmittedObjects::Keep).changes;
-        let changes = Vec::from_iter(changes.iter().map(ToString::to_string));
+        let changes: Vec<_> = changes.iter().map(ToString::to_string).collect();
         assert!(
             matches!(&changes[..], [it] if it.contains(expected) && it.len() < 700),
             "{changes:?}"

@@ -9,8 +9,8 @@ fn file(features: &[&str], services: &[&str]) -> String {
     format!(
         "project: shop\nentities: [{{ name: item, keys: [{{ name: sku, type: int64 }}] }}]\n\
          views: [{{ name: stock, entity: item, features: [{}] }}]\nservices: [{}]",
-        Vec::from_iter(features).join(", "),
-        Vec::from_iter(services).join(", ")
+        features.into_iter().collect::<Vec<_>>().join(", "),
+        services.into_iter().collect::<Vec<_>>().join(", ")
     )
 }
 

@@ -259,7 +259,7 @@ fn secondary_that_cannot_write_leaves_unless_it_is_needed() {
             changes.extend(harness.run(100, &[1]));
         }
         let shrink = ShardChange::Shrink { leaver: replica(2, 102) };
-        assert_eq!(changes, Vec::from_iter(leaves.then_some(shrink)));
+        assert_eq!(changes, leaves.then_some(shrink).into_iter().collect::<Vec<_>>());
     }
 }
 

@@ -97,7 +97,7 @@ impl EventFeed {
             accepted: Some((0, AT_THE_END)),
             ..self.new_event(BACKFILL, workload, random)
         };
-        let mut rows = Vec::from_iter((0..PAST_EVENTS).map(new_event));
+        let mut rows: Vec<_> = (0..PAST_EVENTS).map(new_event).collect();
         let events = &mut self.state.lock().events;
         events.extend(&rows);
         rows.extend(events.iter().filter(|it| it.sender < REGIONS.len()).take(OVERLAPPING_EVENTS));
@@ -194,8 +194,8 @@ async fn send_backfill(
     let incarnations = record(None).await?;
     for (rows, first) in rows.chunks(ROWS_PER_REQUEST).zip((0..).step_by(ROWS_PER_REQUEST)) {
         let column = |name, value: fn(&SentEvent) -> i64| {
-            let rows =
-                Vec::from_iter(rows.iter().map(|it| (it.key, value(it), it.time.cast_signed())));
+            let rows: Vec<_> =
+                rows.iter().map(|it| (it.key, value(it), it.time.cast_signed())).collect();
             build_view_rows("events", &[name], &rows)
         };
         let mut write = column("sender", |it| it.sender as i64);

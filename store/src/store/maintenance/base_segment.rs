@@ -96,7 +96,7 @@ impl Store {
         let BaseSegmentWriter { writer, created_after_group, groups, rows, .. } = output;
         let mut content = HintContent::default();
         let mut encoder = HintEncoder::default();
-        content.add_rows(&Vec::from_iter(rows.iter().map(|relocated| relocated.row)));
+        content.add_rows(&rows.iter().map(|relocated| relocated.row).collect::<Vec<_>>());
         content.shards.iter().for_each(|(shard, hint)| encoder.add_shard(*shard, hint));
         let summary = SegmentSummary {
             segment: writer.id().0,
@@ -129,7 +129,8 @@ impl Store {
         let SealedSegment { segment, lifecycle, rows } = sealed;
         let tracked = self.segments.add(|slot| TrackedSegment::new(slot, segment, true, lifecycle));
         for rows in rows.chunks(ROWS_PER_LOCK) {
-            tracked.note_event_times(&Vec::from_iter(rows.iter().map(|relocated| relocated.row)));
+            tracked
+                .note_event_times(&rows.iter().map(|relocated| relocated.row).collect::<Vec<_>>());
         }
         PublishedSegment { tracked, rows }
     }

@@ -276,7 +276,7 @@ impl Store {
                     location: row.location,
                 }
             };
-            let addresses = Vec::from_iter(rows.iter().map(to_address));
+            let addresses: Vec<_> = rows.iter().map(to_address).collect();
             let mut copy = |index: usize, stored: &[u8]| {
                 let row = rows[index];
                 record.clear();
