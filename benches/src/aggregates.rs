@@ -267,7 +267,7 @@ fn sample_keys(kind: KeyKind) -> Vec<(f64, f64)> {
     }
     let first_rate = EVENTS_PER_SECOND
         / f64::from(REGIONS)
-        / (1..=ARTICLES).map(|it| 1.0 / f64::from(it)).sum::<f64>();
+        / (1..=ARTICLES).map(|rank| 1.0 / f64::from(rank)).sum::<f64>();
     let step = |rank: u32| (rank / 50).max(1);
     let ranks = std::iter::successors(Some(1), |rank| {
         Some(rank + step(*rank)).filter(|next| *next <= ARTICLES)
@@ -289,9 +289,9 @@ fn measure_lookup(
         let mut reader = AggregateReader::new(&query, FEED_KEYS, now);
         for (key, records) in keys.by_ref().take(FEED_KEYS).enumerate() {
             for (layer, record) in [Layer::Base, Layer::Overlay].into_iter().zip(records) {
-                record
-                    .iter()
-                    .try_for_each(|it| reader.add_record(key, layer, &RecordView::parse(it)?))?;
+                record.iter().try_for_each(|record| {
+                    reader.add_record(key, layer, &RecordView::parse(record)?)
+                })?;
             }
             reader.finish_key(key, |_, value| _ = black_box(value))?;
         }
@@ -351,15 +351,20 @@ pub fn measure() -> Result<Vec<ResultRow>> {
                 .rate(new.volume.rows, "rows/s"),
         );
         for (what, unit, [new, old]) in [
-            ("log of one copy", "MB/s", [&new, &old].map(|it| it.volume.log_bytes / 1e6)),
-            ("to each other region", "MB/s", [&new, &old].map(|it| it.volume.link_bytes / 1e6)),
-            ("rows of a key", "B", [&new, &old].map(|it| it.key_bytes)),
+            ("log of one copy", "MB/s", [&new, &old].map(|costs| costs.volume.log_bytes / 1e6)),
+            (
+                "to each other region",
+                "MB/s",
+                [&new, &old].map(|costs| costs.volume.link_bytes / 1e6),
+            ),
+            ("rows of a key", "B", [&new, &old].map(|costs| costs.key_bytes)),
         ] {
             let row = ResultRow::new(format!("{name}: {what}")).rate(new, unit);
             results.push(row.compared_with(format!("without overlays: {old:.1}"), new / old));
         }
-        let per_event =
-            |it: &FormCosts| Duration::from_secs_f64(it.volume.cpu_seconds / EVENTS_PER_SECOND);
+        let per_event = |costs: &FormCosts| {
+            Duration::from_secs_f64(costs.volume.cpu_seconds / EVENTS_PER_SECOND)
+        };
         for (what, [new, old]) in [
             ("an event", [&new, &old].map(per_event)),
             ("20 features of 51 keys", [new.lookup, old.lookup]),

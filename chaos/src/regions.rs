@@ -85,7 +85,7 @@ impl RegionsOptions {
     fn has_event_topics(&self) -> bool {
         let losses = [RegionFault::DeleteTopics, RegionFault::ExpireRecords];
         self.transport == TransportArgument::Kafka
-            && !losses.iter().any(|it| self.faults.contains(it))
+            && !losses.iter().any(|loss| self.faults.contains(loss))
     }
 
     /// How far the time that a gateway uses may be wrong. A single node must ignore its wrong clock.

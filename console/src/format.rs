@@ -116,7 +116,7 @@ impl Time for i64 {
         let time = Timestamp::from_microsecond(*self);
         time.map_or_else(
             |_| self.to_string(),
-            |it| it.strftime("%Y-%m-%d %H:%M:%S%.f UTC").to_string(),
+            |time| time.strftime("%Y-%m-%d %H:%M:%S%.f UTC").to_string(),
         )
     }
 
@@ -205,20 +205,20 @@ mod tests {
     #[test]
     fn numbers_have_few_digits_and_a_unit() {
         assert_eq!(
-            [0.0, 0.256, 99.94, 100.0, 999.7, -1_234_567.8, 3e20].map(|it| it.grouped()),
+            [0.0, 0.256, 99.94, 100.0, 999.7, -1_234_567.8, 3e20].map(|number| number.grouped()),
             ["0", "0.256", "99.9", "100", "1,000", "-1,234,568", "3.00e20"]
         );
         assert_eq!(
-            [0_u64, 1_023, 1_536, 5 << 30].map(|it| with_spaces(it.in_bytes())),
+            [0_u64, 1_023, 1_536, 5 << 30].map(|size| with_spaces(size.in_bytes())),
             ["0 B", "1,023 B", "1.5 KiB", "5 GiB"]
         );
         assert_eq!(
             [0.0, 0.000_25, 0.004_26, 0.412, 1.26, 90.0, 600.0, 1e6]
-                .map(|it| with_spaces(it.as_duration())),
+                .map(|seconds| with_spaces(seconds.as_duration())),
             ["0 s", "250 µs", "4.3 ms", "412 ms", "1.3 s", "90 s", "10 min", "12 days"]
         );
         assert_eq!(
-            [0.0, 1e-6, 0.123_4, 0.999_9, 1.0].map(|it| with_spaces(it.as_percent())),
+            [0.0, 1e-6, 0.123_4, 0.999_9, 1.0].map(|share| with_spaces(share.as_percent())),
             ["0 %", "< 0.1 %", "12.3 %", "> 99.9 %", "100 %"]
         );
     }
@@ -233,7 +233,7 @@ mod tests {
     fn string_keeps_its_quotes_where_it_could_be_mistaken() {
         let values = [r#""gold""#, r#""""#, r#""null""#, r#"" a""#, "null", "9007199254740993"];
         assert_eq!(
-            values.map(|it| format_value(it, 20)),
+            values.map(|value| format_value(value, 20)),
             ["gold", r#""""#, r#""null""#, r#"" a""#, "null", "9007199254740993"]
         );
     }

@@ -58,7 +58,7 @@ pub fn ask_to_log_in(request: &Parts) -> Response {
             LoginPage { assets: assets::folder(), next: None, error: None, providers: Vec::new() };
         return (StatusCode::UNAUTHORIZED, Html(page::render(&page))).into_response();
     }
-    let next = request.uri.path_and_query().map_or("", |it| it.as_str());
+    let next = request.uri.path_and_query().map_or("", |path| path.as_str());
     Redirect::to(&to_url("/console/login", [("next", next)])).into_response()
 }
 
@@ -100,11 +100,11 @@ pub async fn log_in(State(console): State<Arc<Console>>, request: Request) -> Re
     let next = check_target(form.get("next"));
     // A proxy may have ended the browser's TLS.
     let origin = request.headers.get(header::ORIGIN);
-    let is_secure =
-        origin.map_or(console.scheme == Scheme::Https, |it| it.as_bytes().starts_with(b"https:"));
+    let is_secure = origin
+        .map_or(console.scheme == Scheme::Https, |origin| origin.as_bytes().starts_with(b"https:"));
     match create_cookie(&console, token, is_secure) {
         Ok(cookie) => {
-            (AppendHeaders(cookie.map(|it| (header::SET_COOKIE, it))), Redirect::to(next))
+            (AppendHeaders(cookie.map(|cookie| (header::SET_COOKIE, cookie))), Redirect::to(next))
                 .into_response()
         }
         Err(failure) => refuse(&console, next, failure),
@@ -164,8 +164,9 @@ pub fn find_cookie<'a>(headers: &'a HeaderMap, wanted: &str) -> Option<&'a str> 
     let cookies = headers
         .get_all(header::COOKIE)
         .iter()
-        .flat_map(|it| it.as_bytes().split(|byte| *byte == b';'));
-    let mut cookies = cookies.filter_map(|it| str::from_utf8(it).ok()?.trim().split_once('='));
+        .flat_map(|header| header.as_bytes().split(|byte| *byte == b';'));
+    let mut cookies =
+        cookies.filter_map(|cookie| str::from_utf8(cookie).ok()?.trim().split_once('='));
     cookies.find(|(name, _)| *name == wanted).map(|(_, value)| value)
 }
 

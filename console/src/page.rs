@@ -180,7 +180,7 @@ pub fn respond(request: &PageRequest, section: Section, result: PageResult) -> R
         links: NAVIGATION.iter().filter(is_listed).collect(),
         cluster: request.client.identity().ok(),
         user: caller.display_name(),
-        url: request.uri.path_and_query().map_or("", |it| it.as_str()),
+        url: request.uri.path_and_query().map_or("", |path| path.as_str()),
     };
     (content.status, Html(render(&layout))).into_response()
 }

@@ -58,7 +58,7 @@ pub fn list_providers<'a>(console: &'a Console, next: &str) -> Vec<(&'a str, Str
         .oidc()
         .issuers()
         .iter()
-        .filter(|it| it.config.login.is_some())
+        .filter(|issuer| issuer.config.login.is_some())
         .collect();
     let location =
         |issuer: &'a Issuer| issuer.config.url.split_once("://").map_or("", |(_, rest)| rest);
@@ -108,9 +108,10 @@ pub async fn start(State(console): State<Arc<Console>>, request: Request) -> Res
 pub async fn finish(State(console): State<Arc<Console>>, request: Request) -> Response {
     let (request, _) = request.into_parts();
     let parameters = Parameters::from_query(&request.uri);
-    let login =
-        find_cookie(&request.headers, COOKIE).and_then(|it| serde_urlencoded::from_str(it).ok());
-    let Some(login) = login.filter(|it: &PendingLogin| it.state == parameters.get("state")) else {
+    let login = find_cookie(&request.headers, COOKIE)
+        .and_then(|cookie| serde_urlencoded::from_str(cookie).ok());
+    let Some(login) = login.filter(|login: &PendingLogin| login.state == parameters.get("state"))
+    else {
         let message = "this login did not begin in this tab, or it took too long; log in again";
         return login::refuse(
             &console,
@@ -127,7 +128,7 @@ pub async fn finish(State(console): State<Arc<Console>>, request: Request) -> Re
     // After a redirect, the browser would still count the request as one from the provider's site, and
     // hold the token's cookie back.
     let refresh = [(header::REFRESH, format!("0; url={next}"))];
-    (AppendHeaders(cookies.map(|it| (header::SET_COOKIE, it))), refresh, "Logging in")
+    (AppendHeaders(cookies.map(|cookie| (header::SET_COOKIE, cookie))), refresh, "Logging in")
         .into_response()
 }
 
@@ -171,8 +172,11 @@ impl PendingLogin {
 }
 
 fn open_flow<'a>(console: &'a Console, url: &str) -> Result<LoginFlow<'a>, ApiError> {
-    let issuer = console.gateway.guard().oidc().issuers().iter().find(|it| it.config.url == url);
-    let Some((issuer, client)) = issuer.and_then(|it| Some((it, it.config.login.as_ref()?))) else {
+    let issuer =
+        console.gateway.guard().oidc().issuers().iter().find(|issuer| issuer.config.url == url);
+    let Some((issuer, client)) =
+        issuer.and_then(|issuer| Some((issuer, issuer.config.login.as_ref()?)))
+    else {
         return Err(ApiError::new(
             ErrorReason::InvalidRequest,
             "this gateway offers no login with that provider",

@@ -131,7 +131,7 @@ impl LookupExecutor {
             let writes_as_of = *moment;
             for (source, _) in sources.filter(|(_, region)| region.as_str() == origin) {
                 *moment = writes_as_of
-                    .and_then(|it| self.source_watermarks.complete_as_of(*source, it))
+                    .and_then(|as_of| self.source_watermarks.complete_as_of(*source, as_of))
                     .min(*moment);
             }
         }

@@ -175,7 +175,7 @@ impl WriteExecutor {
         let removed = project
             .removed_views
             .iter()
-            .filter(|it| (&it.entity.name, &it.entity.keys) == (&entity.name, &entity.keys));
+            .filter(|view| (&view.entity.name, &view.entity.keys) == (&entity.name, &entity.keys));
         let views: Vec<_> = views
             .into_iter()
             .flat_map(|view| catalog.generations_of(view))
@@ -265,7 +265,7 @@ fn place_events(
     row_counts: &[usize],
     rows: &mut ParsedRows,
 ) -> Result<EventBatch, ApiError> {
-    let are_events = rows.rows.iter().all(|it| it.row.content.is_event());
+    let are_events = rows.rows.iter().all(|routed| routed.row.content.is_event());
     if !are_events
         || row_counts != [past.offsets.len()]
         || !past.offsets.is_sorted_by(|one, next| one < next)

@@ -503,8 +503,12 @@ impl Caller {
         match &self.kind {
             CallerKind::Token(token) if token.name.is_empty() => format!("token {}", token.id),
             CallerKind::Token(token) => format!("{} (token {})", token.name, token.id),
-            CallerKind::Oidc(it) if it.name == it.subject => format!("{} ({})", it.name, it.issuer),
-            CallerKind::Oidc(it) => format!("{} ({} at {})", it.name, it.subject, it.issuer),
+            CallerKind::Oidc(user) if user.name == user.subject => {
+                format!("{} ({})", user.name, user.issuer)
+            }
+            CallerKind::Oidc(user) => {
+                format!("{} ({} at {})", user.name, user.subject, user.issuer)
+            }
             CallerKind::System => "atoll".into(),
             CallerKind::Unrestricted | CallerKind::Unauthenticated => "anonymous".into(),
         }

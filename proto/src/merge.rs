@@ -83,8 +83,9 @@ pub fn changes_from_region(before: &Row, merged: &Row, origin: RegionId) -> Row 
                 !values.is_empty()
             }
             Some(Cell::Aggregates(partials)) => {
-                partials
-                    .retain(|it| it.version.origin == origin && !before.partials().contains(it));
+                partials.retain(|partial| {
+                    partial.version.origin == origin && !before.partials().contains(partial)
+                });
                 !partials.is_empty()
             }
             None => false,

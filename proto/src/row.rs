@@ -278,10 +278,10 @@ impl Row {
             match cell {
                 Cell::Latest { version, .. } => version.write_time = write_time,
                 Cell::Regional(values) => {
-                    values.iter_mut().for_each(|it| it.version.write_time = write_time);
+                    values.iter_mut().for_each(|value| value.version.write_time = write_time);
                 }
                 Cell::Aggregates(partials) => {
-                    partials.iter_mut().for_each(|it| it.version.write_time = write_time);
+                    partials.iter_mut().for_each(|partial| partial.version.write_time = write_time);
                 }
             }
         }

@@ -151,7 +151,9 @@ mod tests {
 
     #[test]
     fn every_pattern_of_zeros_is_packed_byte_by_byte() {
-        for (mask, filler) in (0..=255).flat_map(|mask| [1, 0x79, 0xf8].map(|it| (mask, it))) {
+        for (mask, filler) in
+            (0..=255).flat_map(|mask| [1, 0x79, 0xf8].map(|filler| (mask, filler)))
+        {
             let word = std::array::from_fn(|byte| (mask >> byte & 1) * (filler + byte as u8));
             let mut packed = Vec::new();
             let mut unpacked = Vec::new();

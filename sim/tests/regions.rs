@@ -82,7 +82,7 @@ fn first_data_loss_voids_the_staleness_of_its_sources() {
     let arguments = ["--events", "data-loss", "--output-failed", &failure_dir()];
     let output = wait_for_output(start_sim("regions", 1, 1, &arguments));
     assert!(
-        MultiRegionCoverage::parse(output.trim()).is_some_and(|it| it.lost_shards > 0),
+        MultiRegionCoverage::parse(output.trim()).is_some_and(|coverage| coverage.lost_shards > 0),
         "{output}"
     );
 }

@@ -151,7 +151,7 @@ impl RowCache {
         }
         // One lock for all rows of a stripe lets the CPU load their buckets at the same time.
         let mut order: SmallVec<[_; 8]> =
-            (0..count).map(|it| (row(it).0.hash as usize % STRIPES, it)).collect();
+            (0..count).map(|number| (row(number).0.hash as usize % STRIPES, number)).collect();
         order.sort_unstable();
         let by_stripe = order.chunk_by(|one, other| one.0 == other.0);
         for rows in by_stripe.flat_map(|rows| rows.chunks(ROWS_PER_LOCK)) {

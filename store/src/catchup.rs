@@ -40,7 +40,9 @@ impl Store {
         if from > state.commit.position {
             return Ok(LogReadOutcome::End);
         }
-        for tracked in self.segments.all().iter().filter(|it| is_log_since(it, state.reset_group)) {
+        for tracked in
+            self.segments.all().iter().filter(|tracked| is_log_since(tracked, state.reset_group))
+        {
             let entries = committed_entries(tracked, shard, from)?;
             if let Ok(index) = entries.binary_search_by_key(&from, |entry| entry.header.position) {
                 let read_entries = read_consecutive(tracked, &entries[index..], max_bytes)?;
@@ -65,12 +67,12 @@ impl Store {
                 .filter(|section| section.entry_count > 0 && section.largest_position >= from)
                 .map(|section| section.smallest_position.max(from));
             let entries = lifecycle.unwritten_hint.entries(shard).iter();
-            entries.map(|entry| entry.header.position).find(|it| *it >= from).or(hinted)
+            entries.map(|entry| entry.header.position).find(|position| *position >= from).or(hinted)
         };
         self.segments
             .all()
             .iter()
-            .filter(|it| is_log_since(it, reset_group))
+            .filter(|tracked| is_log_since(tracked, reset_group))
             .filter_map(find_in)
             .min()
     }
@@ -94,7 +96,8 @@ fn committed_entries(
         return Ok(start.map_or(Vec::new(), |start| entries[start..].to_vec()));
     };
     drop(lifecycle);
-    let range = hint.section(shard).map(|it| it.smallest_position..=it.largest_position);
+    let range =
+        hint.section(shard).map(|section| section.smallest_position..=section.largest_position);
     if range.is_some_and(|range| range.contains(&from)) {
         hint.entries(shard)
     } else {
@@ -134,7 +137,8 @@ impl TrackedSegment {
     ) -> io::Result<Option<UncommittedEntry>> {
         let mut bytes = vec![0; entry.length as usize];
         self.segment.file()?.read_at(entry.offset.into(), &mut bytes)?;
-        let stored = StoredEntry::parse(&bytes).ok().filter(|it| *it.head.header() == entry.header);
+        let stored =
+            StoredEntry::parse(&bytes).ok().filter(|stored| *stored.head.header() == entry.header);
         Ok(stored
             .and_then(|stored| UncommittedEntry::unpack(&stored, self, entry.offset.into(), 0)))
     }

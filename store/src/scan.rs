@@ -165,7 +165,7 @@ impl RowSetScan {
                 let rest = stored_bytes.checked_sub(row.location.length());
                 rest.inspect(|rest| stored_bytes = *rest).is_some()
             };
-            let max_rows = self.sample.as_ref().map_or(usize::MAX, |it| it.remaining_rows);
+            let max_rows = self.sample.as_ref().map_or(usize::MAX, |sample| sample.remaining_rows);
             let count = self.rows.iter().rev().take(max_rows).take_while(fits).count().max(1);
             self.read_rows(count, &mut records)?;
         }

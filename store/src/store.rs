@@ -261,7 +261,7 @@ impl Store {
         self.write_activity
             .lock()
             .get(&(row_set, shard))
-            .map(|it| (it.last, it.rows.sum(now_millis)))
+            .map(|activity| (activity.last, activity.rows.sum(now_millis)))
     }
 
     /// Whether the shard's rows can be read. If not, the shard waits for a new copy from another

@@ -93,7 +93,7 @@ pub fn measure(round_duration: Duration) -> Result<Vec<ResultRow>> {
     };
     // The second run without consoles shows how much two equal runs differ.
     let mut runs = [("no console", 0), ("ten consoles", CONSOLES), ("no console again", 0)]
-        .map(|it| (it, Latencies::default()));
+        .map(|phase| (phase, Latencies::default()));
     for round in 0..smoke::shorten(ROUNDS, 1) {
         for index in 0..runs.len() {
             let ((_, consoles), latencies) = &mut runs[(index + round) % 3];
@@ -129,7 +129,7 @@ fn measure_page(gateway: &ServerProcess, page: &str) -> Result<ResultRow> {
     }
     ensure!(!html.contains("values are not shown"), "{path} lacks its statistics");
     let mut assets: Vec<_> =
-        html.split('"').filter(|it| it.starts_with("/console/assets/")).collect();
+        html.split('"').filter(|path| path.starts_with("/console/assets/")).collect();
     assets.sort_unstable();
     assets.dedup();
     let bytes = assets

@@ -66,7 +66,9 @@ impl GrpcConnection {
             .header("grpc-timeout", DEADLINE)
             .body(())
             .map_err(|error| Status::internal(error.to_string()))?;
-        request.headers_mut().extend(self.authorization.clone().map(|it| (AUTHORIZATION, it)));
+        request
+            .headers_mut()
+            .extend(self.authorization.clone().map(|value| (AUTHORIZATION, value)));
         let (response, mut body) = calls.send_request(request, false).map_err(to_status)?;
         body.send_data(framed, true).map_err(to_status)?;
         let (head, mut body) = response.await.map_err(to_status)?.into_parts();

@@ -146,9 +146,9 @@ impl LongRun {
 fn plot(samples: &[Sample]) -> String {
     type Quantity = fn(&Sample) -> Option<f64>;
     let panels: [(&str, Quantity); 3] = [
-        ("memory of the process, GB", |it| Some(it.memory_gb)),
-        ("segments and hint files, GB", |it| Some(it.disk_gb)),
-        ("p99 of lookups, ms", |it| it.p99_millis),
+        ("memory of the process, GB", |sample| Some(sample.memory_gb)),
+        ("segments and hint files, GB", |sample| Some(sample.disk_gb)),
+        ("p99 of lookups, ms", |sample| sample.p99_millis),
     ];
     let seconds = samples.last().map_or(1.0, |last| last.seconds);
     let mut svg = "<svg xmlns='http://www.w3.org/2000/svg' width='760' height='500' font-family='sans-serif' \

@@ -75,8 +75,10 @@ pub fn measure(
     baseline: Option<&Path>,
 ) -> Result<Vec<ResultRow>> {
     let this_build = build_atoll()?;
-    let builds: Vec<_> =
-        [("Atoll", &*this_build)].into_iter().chain(baseline.map(|it| ("baseline", it))).collect();
+    let builds: Vec<_> = [("Atoll", &*this_build)]
+        .into_iter()
+        .chain(baseline.map(|program| ("baseline", program)))
+        .collect();
     let runtime = Runtime::new()?;
     let folder = tempfile::tempdir()?;
     let mut results = measure_feed(&runtime, &builds, folder.path())?;
@@ -94,8 +96,10 @@ pub fn measure(
     let start =
         |(name, program): &(&'static str, &Path)| Ok((*name, LargeNode::start(program, "1y")?));
     let mut nodes = builds.iter().map(start).collect::<Result<Vec<_>>>()?;
-    let figures: Vec<_> =
-        measure_stores(&mut nodes, &files)?.iter().map(|it| it.figures(&files)).collect();
+    let figures: Vec<_> = measure_stores(&mut nodes, &files)?
+        .iter()
+        .map(|measurement| measurement.figures(&files))
+        .collect();
     for (index, (name, value, unit)) in figures[0].into_iter().enumerate() {
         let row = ResultRow::new(name).rate(value, unit);
         results.push(match figures.get(1).map(|baseline| baseline[index].1) {
@@ -183,9 +187,9 @@ impl StoreCosts {
             ("bytes written for each stored byte", each(written, self.directory_bytes), "B"),
             ("index for a row, with the wide rows", each(wide_index, wide.rows), "B"),
             ("index for a row, with all rows", each(all_index, all_rows), "B"),
-            ("restart until ready", restart(|it| it.wall.as_secs_f64()), "s"),
-            ("CPU of the restart", restart(|it| it.cpu.as_secs_f64()), "s"),
-            ("read by the restart", restart(|it| it.io.read as f64 / 1e6), "MB"),
+            ("restart until ready", restart(|cost| cost.wall.as_secs_f64()), "s"),
+            ("CPU of the restart", restart(|cost| cost.cpu.as_secs_f64()), "s"),
+            ("read by the restart", restart(|cost| cost.io.read as f64 / 1e6), "MB"),
             ("memory of the process after it, for a row", each(self.memory_bytes, all_rows), "B"),
             ("CPU to export a narrow row", micros(self.export, narrow.rows), "µs"),
             ("CPU to verify a row", micros(self.check, all_rows), "µs"),

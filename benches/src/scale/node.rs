@@ -96,7 +96,9 @@ impl LargeNode {
     /// The size of the segments and their hint files.
     pub fn store_bytes(&self) -> u64 {
         let is_store = |path: &Path| {
-            path.extension().is_some_and(|it| it == "log" || it == "base" || it == "hint")
+            path.extension().is_some_and(|extension| {
+                extension == "log" || extension == "base" || extension == "hint"
+            })
         };
         let files = list_files(&self.0.data_dir.join("store"));
         files.iter().filter(|(path, _)| is_store(path)).map(|(_, bytes)| bytes).sum()

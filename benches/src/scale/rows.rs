@@ -109,10 +109,12 @@ impl RowShape {
         match self {
             Self::Wide => {
                 columns.extend(
-                    (0..RATIOS).map(|it| (format!("f{it}"), floats(&|row| ratio(row, it)))),
+                    (0..RATIOS)
+                        .map(|index| (format!("f{index}"), floats(&|row| ratio(row, index)))),
                 );
                 columns.extend(
-                    (0..COUNTS).map(|it| (format!("n{it}"), integers(&|row| count(row, it)))),
+                    (0..COUNTS)
+                        .map(|index| (format!("n{index}"), integers(&|row| count(row, index)))),
                 );
             }
             Self::Narrow => columns.extend([

@@ -73,7 +73,7 @@ impl EventTopic {
         let id = match popularity {
             Popularity::HotKey if choice >> 63 == 0 => TOP_ARTICLE,
             Popularity::HotKey | Popularity::Zipf => {
-                self.weights.partition_point(|it| *it < weight) as u64 + 1
+                self.weights.partition_point(|cumulative| *cumulative < weight) as u64 + 1
             }
         };
         let action = if (choice >> 8).is_multiple_of(11) { "click" } else { "view" };

@@ -68,13 +68,13 @@ struct ConsumerCost {
 
 /// A view with 20 aggregates, and its sources, each with a topic of the same name.
 fn define_view(name: &str, sources: &[&str]) -> String {
-    let features = WINDOWS.iter().flat_map(|it| {
-        let count = |name, action| json!({ "name": name, "aggregate": "count", "window": it, "where": { "action": action } });
+    let features = WINDOWS.iter().flat_map(|window| {
+        let count = |name, action| json!({ "name": name, "aggregate": "count", "window": window, "where": { "action": action } });
         [
-            count(format!("views_{it}"), "view"),
-            count(format!("clicks_{it}"), "click"),
-            json!({ "name": format!("dwell_{it}"), "aggregate": "sum", "of": "dwell", "window": it }),
-            json!({ "name": format!("ctr_{it}"), "ratio": [format!("clicks_{it}"), format!("views_{it}")], "default": 0.0 }),
+            count(format!("views_{window}"), "view"),
+            count(format!("clicks_{window}"), "click"),
+            json!({ "name": format!("dwell_{window}"), "aggregate": "sum", "of": "dwell", "window": window }),
+            json!({ "name": format!("ctr_{window}"), "ratio": [format!("clicks_{window}"), format!("views_{window}")], "default": 0.0 }),
         ]
     });
     let events = json!({
@@ -82,7 +82,8 @@ fn define_view(name: &str, sources: &[&str]) -> String {
         "event_time": { "field": "millis", "unit": "ms" },
         "fields": [{ "name": "action", "type": "string" }, { "name": "dwell", "type": "int64" }],
     });
-    let sources = sources.iter().map(|it| json!({ "name": it, "topic": it, "brokers": "lab" }));
+    let sources =
+        sources.iter().map(|source| json!({ "name": source, "topic": source, "brokers": "lab" }));
     json!({
         "project": "lab",
         "entities": [{ "name": "article", "keys": [{ "name": "id", "type": "int64" }] }],
@@ -193,8 +194,8 @@ fn measure_delays(
         let topic = &mut *topic;
         // Sending fails only if a lookup has failed.
         scope.spawn(move || {
-            topic.stream(Popularity::Zipf, duration, |it| {
-                let _ = sender.send((it.send_probe(), Instant::now()));
+            topic.stream(Popularity::Zipf, duration, |producer| {
+                let _ = sender.send((producer.send_probe(), Instant::now()));
             })
         });
         let mut delays = Latencies::default();

@@ -66,7 +66,7 @@ fn receive_all(
     mut forward: impl FnMut(&[u8], SocketAddr),
 ) {
     let mut buffer = vec![0; 1 << 16];
-    while let Some(is_cut) = is_cut.upgrade().map(|it| it.load(Ordering::Relaxed)) {
+    while let Some(is_cut) = is_cut.upgrade().map(|flag| flag.load(Ordering::Relaxed)) {
         if let Some((length, sender)) = socket.recv_from(&mut buffer).ok().filter(|_| !is_cut) {
             forward(&buffer[..length], sender);
         }

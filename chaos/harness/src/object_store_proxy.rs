@@ -114,7 +114,7 @@ fn serve(mut client: &TcpStream, server_port: u16, state: &ProxyState) -> io::Re
 fn read_request(client: &TcpStream) -> io::Result<(String, Vec<u8>)> {
     let mut reader = BufReader::new(client);
     let lines =
-        (&mut reader).lines().take_while(|line| line.as_ref().is_ok_and(|it| !it.is_empty()));
+        (&mut reader).lines().take_while(|line| line.as_ref().is_ok_and(|line| !line.is_empty()));
     let lines: Vec<String> = lines.collect::<io::Result<_>>()?;
     let length = lines.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
     let mut request = format!("{}\r\nconnection: close\r\n\r\n", lines.join("\r\n")).into_bytes();

@@ -156,10 +156,9 @@ pub async fn restore_view(
 ) -> anyhow::Result<()> {
     let (_, registry) = backup.definitions().await?;
     let label = target.split('#').next().unwrap_or_default();
-    let view = registry
-        .views
-        .values()
-        .find(|it| registry.projects[&it.project].as_str() == project && it.label() == label);
+    let view = registry.views.values().find(|candidate| {
+        registry.projects[&candidate.project].as_str() == project && candidate.label() == label
+    });
     let view = view.with_context(|| {
         let labels: Vec<String> = registry
             .views
@@ -178,7 +177,7 @@ pub async fn restore_view(
         .manifest
         .parts
         .iter()
-        .filter(|it| it.residency == u32::from(view.residency.0))
+        .filter(|part| part.residency == u32::from(view.residency.0))
         .collect();
     let mut rows = 0;
     for (done, part) in parts.iter().enumerate() {

@@ -55,7 +55,7 @@ pub async fn run(context: &CommandContext, arguments: EraseArguments) -> anyhow:
     let project = arguments.project;
     let entity = arguments.entity;
     let keys = definition::load_entity_keys(&context.gateways, &project, &entity).await.inspect_err(|error| {
-        if matches!(error, LoadDefinitionError::Call(it) if it.reason() == Some(ErrorReason::UnknownEntity)) {
+        if matches!(error, LoadDefinitionError::Call(call) if call.reason() == Some(ErrorReason::UnknownEntity)) {
             context.output.print_note("if the entity was removed within a day, its views still have rows; drop them with `atoll view purge`");
         }
     })?;

@@ -138,7 +138,11 @@ async fn load_join_keys(
             definition::load_service_views(gateways, &arguments.project, service).await?
         }
         None => (
-            arguments.features.iter().map(|it| ViewRead::new(it, BTreeMap::new())).collect(),
+            arguments
+                .features
+                .iter()
+                .map(|reference| ViewRead::new(reference, BTreeMap::new()))
+                .collect(),
             Vec::new(),
         ),
     };

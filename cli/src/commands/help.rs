@@ -265,7 +265,7 @@ mod tests {
             let help = render_help(words);
             let (_, examples) = help.split_once("Examples:\n").expect(words);
             assert!(examples.trim().starts_with(words), "{words}: {help}");
-            for example in examples.lines().map(str::trim).filter(|it| !it.is_empty()) {
+            for example in examples.lines().map(str::trim).filter(|line| !line.is_empty()) {
                 let arguments = example.split(" > ").next().unwrap().split(' ');
                 let parsed = command().try_get_matches_from(arguments);
                 assert!(parsed.is_ok(), "{example}: {}", parsed.unwrap_err());

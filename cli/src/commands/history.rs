@@ -59,7 +59,7 @@ pub async fn run(context: &CommandContext, arguments: HistoryArguments) -> anyho
         let request = FlushHistoryRequest { project: project.clone(), through_us };
         let status = context.gateways.flush_history(request, CALL_DEADLINE).await?;
         // Waiting does not help a region without a history.
-        if status.regions.iter().filter(is_late).all(|it| it.url.is_empty())
+        if status.regions.iter().filter(is_late).all(|region| region.url.is_empty())
             || started.elapsed() >= deadline
         {
             break status;

@@ -210,7 +210,7 @@ async fn begin_event_load(
     let mut descriptions = Vec::new();
     let mut oldest = i64::MAX;
     // Spark leaves nulls out of JSON lines, so a field may be missing in some files.
-    let mut unseen_fields: Vec<_> = events.fields.iter().map(|it| it.name.clone()).collect();
+    let mut unseen_fields: Vec<_> = events.fields.iter().map(|field| field.name.clone()).collect();
     let mut is_all_at_midnight = true;
     for file in files {
         let local_file = file.fetch().await?;
@@ -231,7 +231,7 @@ async fn begin_event_load(
         }
         is_all_at_midnight &= summary.is_all_at_midnight;
         oldest = oldest.min(summary.oldest_micros.unwrap_or(oldest));
-        unseen_fields.retain(|it| summary.unseen_fields.contains(it));
+        unseen_fields.retain(|field| summary.unseen_fields.contains(field));
         descriptions.push(format!("{} {}", options.identity.fingerprint, options.identity.options));
     }
     if let Some(since) = events.since
@@ -571,7 +571,7 @@ fn print_summary(
         }
         if let Some(replaced) = replaced {
             let count = |rows: Option<u64>| {
-                rows.map_or("an unknown number of".to_owned(), |it| it.to_string())
+                rows.map_or("an unknown number of".to_owned(), |count| count.to_string())
             };
             text.push_str(&format!(
                 "\nthe view now has {} rows instead of {}; `atoll view undo` takes that back for a day",

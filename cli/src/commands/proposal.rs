@@ -114,7 +114,7 @@ pub async fn run(context: &CommandContext, arguments: ProposalArguments) -> anyh
                 let files = proposal
                     .files
                     .iter()
-                    .map(|it| format!("\n\n# {}\n{}", it.name, it.text.trim_end()));
+                    .map(|file| format!("\n\n# {}\n{}", file.name, file.text.trim_end()));
                 format_proposal(proposal) + &files.into_iter().collect::<String>()
             })?);
         }
@@ -137,12 +137,12 @@ pub async fn run(context: &CommandContext, arguments: ProposalArguments) -> anyh
             gateways.reject_proposal(request, CHANGE_DEADLINE).await?
         }
     };
-    Ok(output.print_response(&proposal, |it| match it.state.as_str() {
+    Ok(output.print_response(&proposal, |proposal| match proposal.state.as_str() {
         "open" => format!(
             "proposal {0} is open; a registrar applies it with `atoll proposal approve {0}`",
-            it.id
+            proposal.id
         ),
-        state => format!("{state} proposal {}: revision {}", it.id, it.review_revision),
+        state => format!("{state} proposal {}: revision {}", proposal.id, proposal.review_revision),
     })?)
 }
 
@@ -170,15 +170,15 @@ async fn create(
 }
 
 fn format_list(proposals: &[v1::Proposal]) -> String {
-    let rows = proposals.iter().map(|it| {
-        let reason = if it.reason.is_empty() { &it.summary } else { &it.reason };
+    let rows = proposals.iter().map(|proposal| {
+        let reason = if proposal.reason.is_empty() { &proposal.summary } else { &proposal.reason };
         [
-            it.id.to_string(),
-            it.project.clone(),
-            it.state.clone(),
-            it.author.clone(),
-            format_micros(it.created_at_us),
-            it.change_count.to_string(),
+            proposal.id.to_string(),
+            proposal.project.clone(),
+            proposal.state.clone(),
+            proposal.author.clone(),
+            format_micros(proposal.created_at_us),
+            proposal.change_count.to_string(),
             reason.clone(),
         ]
     });

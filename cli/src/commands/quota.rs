@@ -92,8 +92,9 @@ pub async fn run(context: &CommandContext, arguments: QuotaArguments) -> anyhow:
         QuotaCommand::List => {
             let header =
                 ["project", "lookups/s", "rows/s", "bytes/s", "stored rows", "stored bytes"];
-            let usage_of = |quota: &Quota| stored.iter().find(|it| it.project == quota.project);
-            let rows = quotas.iter().map(|it| format_row(it, usage_of(it)));
+            let usage_of =
+                |quota: &Quota| stored.iter().find(|usage| usage.project == quota.project);
+            let rows = quotas.iter().map(|quota| format_row(quota, usage_of(quota)));
             let records = quotas.iter().map(|quota| {
                 let mut record = to_json(quota);
                 if let Some(usage) = usage_of(quota) {

@@ -89,7 +89,7 @@ pub async fn run(context: &CommandContext, arguments: RecoverArguments) -> anyho
         return Err(PartialFailureError.into());
     }
     let is_recovered = |shard| response.shards.iter().any(|other| other.shard == shard);
-    let skipped = planned.shards.iter().filter(|it| !is_recovered(it.shard));
+    let skipped = planned.shards.iter().filter(|plan| !is_recovered(plan.shard));
     if let skipped @ 1.. = skipped.count() {
         bail!(
             "{skipped} of the shards were not changed, because one of their replicas has answered \

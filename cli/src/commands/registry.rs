@@ -290,8 +290,8 @@ fn format_object(object: &RegistryObject) -> String {
 async fn search(context: &CommandContext, request: SearchRequest) -> anyhow::Result<()> {
     let SearchResponse { hits, total, .. } =
         context.gateways.search(request, COMMAND_DEADLINE).await?;
-    let rows = hits.iter().map(|it| {
-        [&it.object, &it.project, &it.name, &it.summary, &it.owner, &it.description]
+    let rows = hits.iter().map(|hit| {
+        [&hit.object, &hit.project, &hit.name, &hit.summary, &hit.owner, &hit.description]
             .map(String::clone)
     });
     let table =

@@ -117,8 +117,9 @@ fn freshness_row(view: &ViewFreshness) -> [String; 4] {
         ..7_200.0 => format!("{:.0} min", seconds / 60.0),
         _ => format!("{:.1} h", seconds / 3_600.0),
     };
-    let age =
-        view.age_seconds.map_or_else(|| "-".into(), |it| format!("{} ago", format_seconds(it)));
+    let age = view
+        .age_seconds
+        .map_or_else(|| "-".into(), |seconds| format!("{} ago", format_seconds(seconds)));
     [
         format!("{}/{}", view.project, view.view),
         view.state.clone(),

@@ -44,11 +44,11 @@ impl ShopViews {
             cells,
             event_time: Some(line.time_micros),
         };
-        let of_customers = lines
-            .iter()
-            .filter_map(|it| Some(row(TypedValue::Int64(it.customer?), customer::event(it)?, it)));
-        let of_items = lines.iter().filter_map(|it| {
-            Some(row(TypedValue::String(it.item.to_string()), item::event(it)?, it))
+        let of_customers = lines.iter().filter_map(|line| {
+            Some(row(TypedValue::Int64(line.customer?), customer::event(line)?, line))
+        });
+        let of_items = lines.iter().filter_map(|line| {
+            Some(row(TypedValue::String(line.item.to_string()), item::event(line)?, line))
         });
         Ok(vec![
             encode_rows(&self.activity, of_customers.collect())?,

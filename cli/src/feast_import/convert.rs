@@ -325,9 +325,11 @@ impl Conversion {
     /// An alias or a join key map becomes a role. Feast ignores the entries of a map that name no join key.
     fn convert_references(&mut self, part: &Projection) -> Vec<Value> {
         let view = self.names.convert("feature view", &part.view);
-        let entity = self.views.get(&view).and_then(|it| self.entities.get(it["entity"].as_str()?));
-        let own_keys =
-            entity.and_then(|it| it.definition["keys"].as_array().cloned()).unwrap_or_default();
+        let entity =
+            self.views.get(&view).and_then(|view| self.entities.get(view["entity"].as_str()?));
+        let own_keys = entity
+            .and_then(|entity| entity.definition["keys"].as_array().cloned())
+            .unwrap_or_default();
         let mut keys = Map::new();
         for (from, to) in part.join_key_map.iter().filter(|(from, to)| from != to) {
             let from = Name::from_foreign(from);

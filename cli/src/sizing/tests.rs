@@ -54,7 +54,7 @@ fn memory_disk_and_cores_are_computed_from_rows_and_rates() {
 fn events_add_to_what_rows_need() {
     let with_events = SizingInput { event_keys: 50e6, events_per_second: 90e3, ..load() };
     let [rows, both] = [load(), with_events]
-        .map(|it| estimate_requirements(&it, &MachineSpec::default()).unwrap());
+        .map(|workload| estimate_requirements(&workload, &MachineSpec::default()).unwrap());
     let added = |name| amount(&both, name) - amount(&rows, name);
     // 100 million replicas of keys, each with two rows that have 64 bytes besides their values.
     check_about(added("index_memory"), 2e8 * 18.0 / 0.75);

@@ -81,7 +81,7 @@ impl Feed {
             self.sent
                 .iter()
                 .copied()
-                .filter(move |it| key_of(*it) == id && age_in_hours(*it) < hours)
+                .filter(move |number| key_of(*number) == id && age_in_hours(*number) < hours)
         };
         let recent = |id| {
             let mut numbers: Vec<_> = within(id, 720).into_iter().collect();
@@ -89,7 +89,9 @@ impl Feed {
             numbers.into_iter().take(3).collect::<Json>()
         };
         json!([
-            (0..KEYS).map(|id| within(id, 24).filter(|it| is_view(*it)).count()).collect::<Json>(),
+            (0..KEYS)
+                .map(|id| within(id, 24).filter(|number| is_view(*number)).count())
+                .collect::<Json>(),
             (0..KEYS).map(|id| within(id, 720).sum::<i64>()).collect::<Json>(),
             (0..KEYS).map(recent).collect::<Json>(),
         ])
@@ -107,8 +109,11 @@ impl Feed {
                 )?;
                 (status == 200).then_some(response)
             });
-            let values =
-                response["features"].as_array().unwrap().iter().map(|it| it["values"].clone());
+            let values = response["features"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .map(|feature| feature["values"].clone());
             assert_eq!(values.into_iter().collect::<Json>(), self.count(), "region {name}");
         }
     }
@@ -161,7 +166,7 @@ fn events_of_three_topics_count_once_through_kills_freezes_and_replays() {
         let sources = cluster.run_json(1, &["ingest", "status"]);
         sources
             .iter()
-            .any(|it| it["name"] == "feed_b" && it["partitions"] == PARTITIONS)
+            .any(|source| source["name"] == "feed_b" && source["partitions"] == PARTITIONS)
             .then_some(())
     });
     cluster.node_mut(1, 1).resume();
@@ -247,7 +252,9 @@ fn check_corrections(cluster: &MultiRegionCluster, broker: &KafkaBroker) {
     let now = Timestamp::now().as_millisecond();
     let tap = |partition, id: i32| (partition, json!({ "id": id, "t": now }));
     topic.send(
-        (0..150).map(|it| tap(1, it % 2)).chain([(1, json!({ "id": 0, "t": now, "ts": now }))]),
+        (0..150)
+            .map(|number| tap(1, number % 2))
+            .chain([(1, json!({ "id": 0, "t": now, "ts": now }))]),
     );
     apply("ts");
     wait_for("the source to stop", || {
@@ -310,8 +317,11 @@ views:
     let topic = UserTopic::create(&broker, "taps", 3);
     let now = Timestamp::now().as_millisecond();
     let send = |days: i64| {
-        topic.send((0..4 * days).map(|it| {
-            ((it % 3) as i32, json!({ "id": it % 4, "ts": now - it / 4 * 24 * HOUR_MILLIS }))
+        topic.send((0..4 * days).map(|number| {
+            (
+                (number % 3) as i32,
+                json!({ "id": number % 4, "ts": now - number / 4 * 24 * HOUR_MILLIS }),
+            )
         }));
     };
     // The first response that claims to be as fresh as this call must have all events.
@@ -322,7 +332,8 @@ views:
                 "project": "lab", "features": [format!("{view}:all_30d")], "rows": { "id": [0, 1, 2, 3] },
                 "max_staleness": format!("{}ms", sent_at.elapsed().as_millis().max(1)), "on_stale": "fail",
             });
-            http::post(node.http_port(), "/v1/lookup", &body.to_string()).filter(|it| it.0 == 200)
+            http::post(node.http_port(), "/v1/lookup", &body.to_string())
+                .filter(|response| response.0 == 200)
         });
         assert_eq!(response.1["features"][0]["values"], json!(counts), "{view}");
     };

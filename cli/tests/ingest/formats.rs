@@ -187,7 +187,7 @@ fn tombstones_of_flink_with_registered_keys_delete_their_rows() {
     for part in ["key", "value"] {
         let body = json!({ "schema": flink.read_file(&format!("{part}.avsc")) });
         let id = register_schema(port, &format!("flink-avro-confluent-{part}"), &body);
-        for record in flink.records.iter_mut().filter(|it| !it[part].is_null()) {
+        for record in flink.records.iter_mut().filter(|record| !record[part].is_null()) {
             record[part] = STANDARD.encode(with_schema_id(&record[part], id)).into();
         }
     }

@@ -95,7 +95,7 @@ impl ProcessorTopic {
         let columns = response["features"].as_array().unwrap().iter().map(|column| {
             let (_, name) = column["name"].as_str().unwrap().split_once(':').unwrap();
             let [values, statuses] =
-                ["values", "statuses"].map(|it| column[it].as_array().unwrap());
+                ["values", "statuses"].map(|field| column[field].as_array().unwrap());
             let cells = values
                 .iter()
                 .zip(statuses)
@@ -131,7 +131,7 @@ fn recorded_topics_give_the_results_of_their_jobs_also_after_a_replay() {
         topic.check(&node);
     }
 
-    let join = topics.iter().find(|it| it.name == "flink_left_join").unwrap();
+    let join = topics.iter().find(|topic| topic.name == "flink_left_join").unwrap();
     let count_records = || {
         let status = read_status(&node, &join.name);
         assert_eq!(status["refused"], 0, "{status}");
@@ -152,7 +152,7 @@ fn open_transaction_is_lag_and_one_that_has_ended_is_none() {
     let flink = ProcessorTopic::create(&broker, "flink-exactly-once");
     flink.apply(&node);
     let records_of =
-        |end: &'static str| flink.records.iter().filter(move |it| it["transaction"] == end);
+        |end: &'static str| flink.records.iter().filter(move |record| record["transaction"] == end);
     flink.topic.begin_transaction(records_of("commit")).commit();
     let open = flink.topic.begin_transaction(records_of("abort"));
     let wait_for_lag = |records: u64| {

@@ -227,12 +227,14 @@ fn new_windows_get_the_earlier_events_of_all_regions_once() {
     };
     write_present_views(&cluster, 0);
     wait_for("the fills of a and c", || {
-        read_warnings(&cluster).filter(|it| it.contains("of region b until"))
+        read_warnings(&cluster).filter(|warnings| warnings.contains("of region b until"))
     });
     cluster.restart_region(1);
     cluster.wait_until_fully_replicated(1);
     write_present_views(&cluster, 1);
-    wait_for("the fill of b", || read_warnings(&cluster).filter(|it| !it.contains("fills")));
+    wait_for("the fill of b", || {
+        read_warnings(&cluster).filter(|warnings| !warnings.contains("fills"))
+    });
     for (feature, count) in [("views_90d", 68), ("views_6h", 8), ("views_30d", 68)] {
         wait_for_values(&cluster, &format!("engagement:{feature}"), |id| {
             json!(if (1..QUIET).contains(&id) { count } else { 0 })

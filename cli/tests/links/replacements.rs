@@ -20,7 +20,7 @@ use test_harness::{
 
 /// `ATOLL_REPLACEMENT_ROWS` sets it. A million takes eleven minutes on two cores.
 static ROWS: LazyLock<i64> = LazyLock::new(|| {
-    std::env::var("ATOLL_REPLACEMENT_ROWS").map_or(100_000, |it| it.parse().unwrap())
+    std::env::var("ATOLL_REPLACEMENT_ROWS").map_or(100_000, |count| count.parse().unwrap())
 });
 const LOAD_TIMEOUT: Duration = Duration::from_mins(10);
 const DEFINITIONS: &str = "

@@ -148,7 +148,7 @@ fn replacement_without_space_for_both_copies_fails_and_changes_nothing() {
     ]);
     assert!(
         load.status == Some(1)
-            && ["was not replaced", "NEARLY_FULL"].iter().all(|it| load.stderr.contains(it)),
+            && ["was not replaced", "NEARLY_FULL"].iter().all(|text| load.stderr.contains(text)),
         "{}",
         load.stderr
     );

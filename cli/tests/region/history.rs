@@ -77,8 +77,8 @@ fn open_in_bucket(server: &ObjectStoreServer, url: &str) -> ObjectLocation {
     let settings = server.environment_with_endpoint().into_iter();
     let settings =
         settings.filter_map(|(name, value)| Some((name.to_lowercase().parse().ok()?, value)));
-    let builder =
-        settings.fold(AmazonS3Builder::new(), |it, (name, value)| it.with_config(name, value));
+    let builder = settings
+        .fold(AmazonS3Builder::new(), |builder, (name, value)| builder.with_config(name, value));
     let store = builder.with_url(server.url("")).with_allow_http(true).build().unwrap();
     ObjectLocation::in_store(Arc::new(store), &server.url(""))
         .join(url.strip_prefix(&server.url("")).unwrap())
@@ -256,7 +256,7 @@ fn erased_key_leaves_all_files_of_the_bucket() {
     // All files count, also those that a table no longer lists. One may be deleted meanwhile.
     let has_key = |table: &Path, code: &str| {
         let entries = fs::read_dir(table).into_iter().flatten();
-        let files = entries.filter_map(|it| fs::read(it.ok()?.path()).ok());
+        let files = entries.filter_map(|entry| fs::read(entry.ok()?.path()).ok());
         files.flat_map(|bytes| read_rows(bytes.into()).unwrap()).any(|row| row["code"] == code)
     };
     assert!(has_key(&changes, "forget-me"));

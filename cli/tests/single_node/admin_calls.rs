@@ -13,7 +13,7 @@ fn command_and_http_list_the_same_workers_and_none_has_failed() {
     let names = |response: &Json| {
         let workers = response["workers"].as_array().unwrap();
         assert!(
-            workers.iter().all(|it| it["state"] == "running" || it["state"] == "done"),
+            workers.iter().all(|worker| worker["state"] == "running" || worker["state"] == "done"),
             "{response}"
         );
         workers.iter().map(|worker| worker["name"].to_string()).collect::<Vec<_>>()

@@ -83,7 +83,7 @@ fn format_metric(family: &str) -> [String; 4] {
     let mut lines = family.lines();
     let (name, help) = lines.next().unwrap().split_once(' ').unwrap();
     let (_, kind) = lines.next().unwrap().rsplit_once(' ').unwrap();
-    let listed = LABELS_WITHOUT_SERIES.iter().find(|(it, _)| *it == name);
+    let listed = LABELS_WITHOUT_SERIES.iter().find(|(metric, _)| *metric == name);
     let labels = match (lines.find(|line| !line.starts_with('#')), listed) {
         (Some(series), _) => parse_labels(series),
         (None, Some((_, labels))) => labels.to_vec(),
@@ -101,5 +101,9 @@ fn format_metric(family: &str) -> [String; 4] {
 
 /// The first series of a histogram is its sum, which has no label `le`.
 fn parse_labels(series: &str) -> Vec<&str> {
-    series.split(['{', ',']).filter_map(|it| it.split_once('=')).map(|(label, _)| label).collect()
+    series
+        .split(['{', ','])
+        .filter_map(|label| label.split_once('='))
+        .map(|(label, _)| label)
+        .collect()
 }

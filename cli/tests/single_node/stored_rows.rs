@@ -74,7 +74,7 @@ fn quota_limits_the_stored_rows_and_bytes_of_one_project() {
         r#"atoll_store_project_rows{project="lab",replica="primary"} 100"#,
         r#"atoll_store_project_rows{project="other",replica="primary"} 300"#,
     ] {
-        assert!(metrics.lines().any(|it| it == line), "{line}\n{metrics}");
+        assert!(metrics.lines().any(|actual| actual == line), "{line}\n{metrics}");
     }
     let series = r#"atoll_store_project_bytes{project="lab",replica="primary"} "#;
     let bytes = metrics.lines().find_map(|line| line.strip_prefix(series)).unwrap();

@@ -208,12 +208,12 @@ pub async fn describe_expired_rows(
     // The rows are written, so the message must appear even if the registry does not answer.
     let loaded = load_definition::<ViewTtl>(gateways, project, "view", view).await;
     let view = loaded.ok().map(|(view, _)| view);
-    if view.as_ref().is_some_and(|it| it.events.is_some()) {
+    if view.as_ref().is_some_and(|view| view.events.is_some()) {
         return Some(format!(
             "{count} events are older than all windows of the view and are not served. Training sets have them only if they came from `atoll load`"
         ));
     }
-    let ttl = view.and_then(|it| it.ttl);
+    let ttl = view.and_then(|view| view.ttl);
     let ttl = ttl.map_or_else(String::new, |ttl| format!(" of {ttl}"));
     Some(format!("{count} rows are older than the view's ttl{ttl} and are not served"))
 }

@@ -51,7 +51,7 @@ pub async fn open(request: Arc<PageRequest>) -> PageResult {
     } else if request.get("name").is_empty() {
         if project.is_empty() {
             let mut projects = request.list_projects().await?;
-            projects.sort_by_key(|it| !request.can(Permission::Propose, it));
+            projects.sort_by_key(|project| !request.can(Permission::Propose, project));
             project = projects.into_iter().next().unwrap_or_else(|| "my_project".into());
         }
         write_example(&request, &project, kind).await
@@ -98,13 +98,14 @@ pub async fn submit(request: Arc<PageRequest>) -> PageResult {
     }
     match request.client.plan(v1::PlanRequest { files, ..Default::default() }).await {
         Ok(plan) => {
-            let projects: BTreeSet<_> = plan.changes.iter().map(|it| it.project.as_str()).collect();
+            let projects: BTreeSet<_> =
+                plan.changes.iter().map(|change| change.project.as_str()).collect();
             page.files = find_files(&request, projects.iter().copied()).await;
             let is_offered = |permission| {
                 page.files.is_none()
                     && plan.errors.is_empty()
                     && !projects.is_empty()
-                    && projects.iter().all(|it| request.can(permission, it))
+                    && projects.iter().all(|project| request.can(permission, project))
             };
             page.can_apply = is_offered(Permission::Define);
             page.can_propose = is_offered(Permission::Propose);
@@ -131,7 +132,8 @@ pub fn to_yaml(object: &v1::RegistryObject) -> Result<String, ApiError> {
 
 /// The editor has one text, and removes nothing.
 pub fn can_edit(proposal: &v1::Proposal) -> bool {
-    !proposal.prune && !proposal.files.iter().any(|it| registry::source::is_schema_file(&it.name))
+    !proposal.prune
+        && !proposal.files.iter().any(|file| registry::source::is_schema_file(&file.name))
 }
 
 /// The files of a proposal as one text. They keep their comments unless they leave out their project.
@@ -165,10 +167,12 @@ async fn find_unproposed(request: &PageRequest, plan: &v1::PlanResponse) -> Opti
         v1::GetProposalRequest { id: request.number("proposal").ok()??, ..Default::default() };
     let proposed = request.client.call(get).await.ok()?.plan?.changes;
     let proposed: BTreeSet<_> =
-        proposed.iter().map(|it| (&it.object, &it.field, &it.from)).collect();
-    let others =
-        plan.changes.iter().filter(|it| !proposed.contains(&(&it.object, &it.field, &it.from)));
-    Some(others.map(|it| it.summary.clone()).collect())
+        proposed.iter().map(|change| (&change.object, &change.field, &change.from)).collect();
+    let others = plan
+        .changes
+        .iter()
+        .filter(|change| !proposed.contains(&(&change.object, &change.field, &change.from)));
+    Some(others.map(|change| change.summary.clone()).collect())
 }
 
 impl<'a> EditorPage<'a> {

@@ -100,7 +100,7 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
             ErrorReason::MissingKey,
             format!("the address lacks key.{}; start with a lookup", key.name),
         )),
-        _ => key.to_column(&request).map(|it| to_public_column(&it)),
+        _ => key.to_column(&request).map(|column| to_public_column(&column)),
     };
     let explain = v1::ExplainRequest {
         project: project.into(),
@@ -110,18 +110,24 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
     };
     let response = request.client.call(explain).await?;
     let groups = group_replicas(&response.replicas);
-    let pager = match view.features.iter().position(|it| it.name.as_str() == request.get("feature"))
+    let pager = match view
+        .features
+        .iter()
+        .position(|feature| feature.name.as_str() == request.get("feature"))
     {
         Some(index) => Pager::around(&request, index, view.features.len()),
         None => Pager::new(&request, view.features.len())?,
     };
-    let readable: Vec<_> =
-        groups.iter().map(|it| it.replica).filter(|it| it.error.is_empty()).collect();
+    let readable: Vec<_> = groups
+        .iter()
+        .map(|group| group.replica)
+        .filter(|replica| replica.error.is_empty())
+        .collect();
     let rows = pager.select(&view.features).iter().map(|feature| {
         let name = feature.name.as_str();
         FeatureRow {
             name,
-            tiles: response.tiles.iter().find(|it| it.feature == name).map(TilePlot::new),
+            tiles: response.tiles.iter().find(|tiles| tiles.feature == name).map(TilePlot::new),
             cells: groups.iter().map(|group| find_cells(group.replica, name)).collect(),
             is_different: readable
                 .windows(2)
@@ -140,7 +146,7 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
         groups: &groups,
         rows: rows.collect(),
         do_replicas_differ: readable.windows(2).any(|pair| !have_same_row(pair[0], pair[1])),
-        combines_regions: view.features.iter().any(|it| it.combine.is_some()),
+        combines_regions: view.features.iter().any(|feature| feature.combine.is_some()),
         has_events: view.events.is_some(),
         pager,
         now: request.now(),

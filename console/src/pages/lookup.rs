@@ -148,7 +148,7 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
         result,
         now: request.now(),
     };
-    let error = page.result.as_ref().and_then(|it| it.as_ref().err());
+    let error = page.result.as_ref().and_then(|result| result.as_ref().err());
     Ok(Page::form(format!("Look up {name}"), &page, error))
 }
 
@@ -220,7 +220,7 @@ async fn look_up(
     let lookup = packed::LookupRequest {
         project: request.get("project").into(),
         select: Some(select),
-        shared: inputs.iter().map(|it| it.to_column(request)).collect::<Result<_, _>>()?,
+        shared: inputs.iter().map(|input| input.to_column(request)).collect::<Result<_, _>>()?,
         event_times: true,
         ..Default::default()
     };
@@ -249,10 +249,11 @@ async fn look_up(
     let values = features.iter().zip(columns().map(Some).chain(std::iter::repeat(None))).map(
         |(feature, column)| {
             let event_time_micros =
-                feature.event_times[0].as_ref().and_then(|it| parse_micros(it).ok());
+                feature.event_times[0].as_ref().and_then(|time| parse_micros(time).ok());
             let is_default = !feature.defaulted.is_empty();
-            let origin = column
-                .and_then(|it| find_origin(explanations.get(&it.view)?, it, event_time_micros?));
+            let origin = column.and_then(|column| {
+                find_origin(explanations.get(&column.view)?, column, event_time_micros?)
+            });
             ValueRow {
                 name: feature.name.clone(),
                 ty: feature.ty.clone(),
@@ -262,8 +263,9 @@ async fn look_up(
                 is_default,
                 event_time_micros,
                 origin: origin.unwrap_or_default(),
-                explain_url: column
-                    .and_then(|it| explain_url(request, &described.views[it.view as usize], it)),
+                explain_url: column.and_then(|column| {
+                    explain_url(request, &described.views[column.view as usize], column)
+                }),
             }
         },
     );
@@ -287,14 +289,14 @@ fn new_explain_request(
     region: &str,
 ) -> v1::ExplainRequest {
     let keys = view.keys.iter().filter_map(|key| {
-        let column = lookup.shared.iter().find(|it| it.name == key.name)?;
+        let column = lookup.shared.iter().find(|column| column.name == key.name)?;
         Some(v1::KeyColumn { name: key.table_column.clone(), ..to_public_column(column) })
     });
     v1::ExplainRequest {
         project: lookup.project.clone(),
         view: view.name.clone(),
         keys: keys.collect(),
-        region: view.regions.iter().find(|it| *it == region).cloned().unwrap_or_default(),
+        region: view.regions.iter().find(|holder| *holder == region).cloned().unwrap_or_default(),
     }
 }
 
@@ -310,9 +312,9 @@ fn find_origin(
             .filter(|cell| cell.value_region.is_empty() || cell.status == "PRESENT")
             .filter_map(|cell| cell.version.as_ref());
         let origins: BTreeSet<_> =
-            versions.clone().map(|it| it.origin.as_str()).into_iter().collect();
+            versions.clone().map(|version| version.origin.as_str()).into_iter().collect();
         { versions }
-            .any(|it| it.event_time_us == event_time_micros)
+            .any(|version| version.event_time_us == event_time_micros)
             .then(|| origins.into_iter().collect::<Vec<_>>().join(", "))
     })
 }

@@ -104,11 +104,15 @@ pub async fn show_nodes(request: Arc<PageRequest>) -> PageResult {
         zone.reachable += u32::from(node.reachable);
         zone.replicas += count_replicas(node);
     }
-    let with_rows =
-        status.nodes.iter().filter(|it| it.roles.iter().any(|role| role == "node")).count().max(1);
+    let with_rows = status
+        .nodes
+        .iter()
+        .filter(|node| node.roles.iter().any(|role| role == "node"))
+        .count()
+        .max(1);
     let share = status.nodes.iter().map(count_replicas).sum::<u32>() / with_rows as u32;
     let drains =
-        status.nodes.iter().filter(|it| ["draining", "drained"].contains(&it.state.as_str()));
+        status.nodes.iter().filter(|node| ["draining", "drained"].contains(&node.state.as_str()));
     let drains = drains.map(|node| Drain {
         node,
         remaining: count_replicas(node),
@@ -119,7 +123,7 @@ pub async fn show_nodes(request: Arc<PageRequest>) -> PageResult {
     let pager = Pager::new(&request, nodes.len())?;
     let nodes = pager.select(&nodes);
     let is_listed = |impact: &&v1::FailureImpact| {
-        impact.scope != "node" || nodes.iter().any(|it| it.name == impact.name)
+        impact.scope != "node" || nodes.iter().any(|node| node.name == impact.name)
     };
     let page = NodesPage {
         status: &status,
@@ -139,17 +143,18 @@ pub async fn show_shards(request: Arc<PageRequest>) -> PageResult {
     let shared = &request.console.shared_calls;
     let (status, map) = tokio::try_join!(shared.status.get(client), shared.shards.get(client))?;
     let has_problem = |shard: &v1::ShardStatus| {
-        let answering = shard.replicas.iter().filter(|it| it.in_sync && it.position.is_some());
+        let answering =
+            shard.replicas.iter().filter(|replica| replica.in_sync && replica.position.is_some());
         shard.committed.is_none() || answering.count() < map.copies as usize
     };
     let shows_problems = !request.get("problems").is_empty();
     let listed: Vec<_> =
-        map.shards.iter().filter(|it| !shows_problems || has_problem(it)).collect();
+        map.shards.iter().filter(|shard| !shows_problems || has_problem(shard)).collect();
     let pager = Pager::new(&request, listed.len())?;
     let shards = pager.select(&listed);
     let mut maps = map.shards.chunks(MAPPED_SHARDS);
     let mapped = maps
-        .rfind(|it| it[0].shard <= shards.first().map_or(0, |first| first.shard))
+        .rfind(|map| map[0].shard <= shards.first().map_or(0, |first| first.shard))
         .unwrap_or_default();
 
     let mut paths = BTreeMap::<&str, BTreeMap<&str, String>>::new();
@@ -174,7 +179,7 @@ pub async fn show_shards(request: Arc<PageRequest>) -> PageResult {
         mapped,
         strips: strips.collect(),
         problem_path,
-        problem_count: map.shards.iter().filter(|it| has_problem(it)).count(),
+        problem_count: map.shards.iter().filter(|shard| has_problem(shard)).count(),
         shows_problems,
         shards,
         pager,
@@ -185,7 +190,9 @@ pub async fn show_shards(request: Arc<PageRequest>) -> PageResult {
 pub async fn show_workers(request: Arc<PageRequest>) -> PageResult {
     let response = request.console.shared_calls.workers.get(&request.client).await?;
     let mut workers: Vec<_> = response.workers.iter().collect();
-    workers.sort_by_key(|it| (it.state != "failed", it.state != "backoff", it.errors == 0));
+    workers.sort_by_key(|worker| {
+        (worker.state != "failed", worker.state != "backoff", worker.errors == 0)
+    });
     let pager = Pager::new(&request, workers.len())?;
     Ok(Page::live(
         "Workers",
@@ -202,7 +209,7 @@ pub async fn show_quotas(request: Arc<PageRequest>) -> PageResult {
         request.client.call(v1::ListQuotasRequest {}).await?;
     let pager = Pager::new(&request, quotas.len())?;
     let find_stored = |quota: &v1::Quota| {
-        stored.iter().find(|it| it.project == quota.project).cloned().unwrap_or_default()
+        stored.iter().find(|usage| usage.project == quota.project).cloned().unwrap_or_default()
     };
     let quotas = pager.select(&quotas).iter().map(|quota| (quota, find_stored(quota))).collect();
     Ok(Page::live("Quotas", &QuotasPage { quotas, pager }))

@@ -67,7 +67,9 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
     notices.extend(list_warnings(&status, &workers));
     notices.extend(find_late_data(&status, &sources));
     notices.sort_by_key(|notice| notice.tone != "bad");
-    if let open @ 1.. = proposals.proposals.iter().filter(|it| it.state == "open").count() {
+    if let open @ 1.. =
+        proposals.proposals.iter().filter(|proposal| proposal.state == "open").count()
+    {
         let text = format!("{} waiting for a review", open.counted("proposal"));
         notices.push(Notice {
             tone: "info",
@@ -95,11 +97,11 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
 }
 
 fn find_late_regions(health: &v1::RegionHealthResponse) -> impl Iterator<Item = Notice> {
-    health.regions.iter().filter(|it| !["lost", "evacuated"].contains(&it.state.as_str())).filter_map(|region| {
+    health.regions.iter().filter(|region| !["lost", "evacuated"].contains(&region.state.as_str())).filter_map(|region| {
         let name = &region.name;
-        let late = region.behind.iter().filter(|it| lag_tone(it) != "good").map(|it| match it.staleness_us {
-            Some(micros) => format!("{} behind {}", micros.micros_as_duration(), it.origin),
-            None => format!("behind {} by an unknown time", it.origin),
+        let late = region.behind.iter().filter(|lag| lag_tone(lag) != "good").map(|lag| match lag.staleness_us {
+            Some(micros) => format!("{} behind {}", micros.micros_as_duration(), lag.origin),
+            None => format!("behind {} by an unknown time", lag.origin),
         });
         let late: Vec<_> = late.into_iter().collect();
         let (tone, text) = match (region.has_answered, late.is_empty()) {
@@ -121,19 +123,23 @@ fn list_warnings(status: &v1::StatusResponse, workers: &v1::ListWorkersResponse)
         url: "/console/operations".into(),
     });
     let is_reachable =
-        |name: &&String| status.nodes.iter().any(|it| it.name == **name && it.reachable);
+        |name: &&String| status.nodes.iter().any(|node| node.name == **name && node.reachable);
     let silent = workers.unreachable_nodes.iter().filter(is_reachable).map(|node| Notice {
         tone: "warn",
         text: format!("{node} did not answer within a second"),
         link: "Nodes",
         url: "/console/operations".into(),
     });
-    let failed = workers.workers.iter().filter(|it| it.state == "failed").map(|it| Notice {
-        tone: "bad",
-        text: format!("the worker {} of {} has failed; restart the node", it.name, it.node),
-        link: "Workers",
-        url: "/console/operations/workers".into(),
-    });
+    let failed =
+        workers.workers.iter().filter(|worker| worker.state == "failed").map(|worker| Notice {
+            tone: "bad",
+            text: format!(
+                "the worker {} of {} has failed; restart the node",
+                worker.name, worker.node
+            ),
+            link: "Workers",
+            url: "/console/operations/workers".into(),
+        });
     warnings.chain(silent).chain(failed).collect()
 }
 
@@ -149,16 +155,16 @@ fn find_late_data(status: &v1::StatusResponse, sources: &v1::ListSourcesResponse
         };
         Some(Notice { tone, text, link: "Source", url: object_url(project, "source", name) })
     });
-    let views = status.freshness.iter().filter(|it| it.state == "late").map(|it| Notice {
+    let views = status.freshness.iter().filter(|view| view.state == "late").map(|view| Notice {
         tone: "warn",
         text: format!(
             "view {} is late: its newest event is {} old, and should be at most {}; check the job that writes it",
-            it.view,
-            it.age_seconds().as_duration(),
-            it.freshness_seconds.as_duration()
+            view.view,
+            view.age_seconds().as_duration(),
+            view.freshness_seconds.as_duration()
         ),
         link: "View",
-        url: object_url(&it.project, "view", &it.view),
+        url: object_url(&view.project, "view", &view.view),
     });
     sources.chain(views).collect()
 }
@@ -176,7 +182,7 @@ fn format_lag(lag: &v1::NodeStaleness) -> String {
 }
 
 fn count_nodes(region: &v1::RegionReport) -> String {
-    let running = region.nodes.iter().filter(|it| it.state != "unreachable").count();
+    let running = region.nodes.iter().filter(|node| node.state != "unreachable").count();
     match region.nodes.len() {
         all if !region.has_answered => format!("? of {all}"),
         all => format!("{running} of {all}"),
@@ -185,8 +191,8 @@ fn count_nodes(region: &v1::RegionReport) -> String {
 
 /// A gateway of a region that is most likely to answer.
 fn find_gateway(region: &v1::RegionReport) -> Option<&str> {
-    let gateways = region.nodes.iter().filter(|it| !it.http_address.is_empty());
-    gateways.min_by_key(|it| it.state != "serving").map(|it| it.http_address.as_str())
+    let gateways = region.nodes.iter().filter(|node| !node.http_address.is_empty());
+    gateways.min_by_key(|node| node.state != "serving").map(|node| node.http_address.as_str())
 }
 
 /// A JSON list for each step: its time, then lookups, p50 and p99 in microseconds, the same of writes, and rows.

@@ -90,7 +90,7 @@ async fn render(request: &PageRequest, error: Option<ApiError>) -> PageResult {
     let pager = Pager::new(request, plan.changes.len())?;
     // Each file also has its markup.
     let file_bytes: usize =
-        proposal.files.iter().map(|it| it.name.len() + it.text.len() + 300).sum();
+        proposal.files.iter().map(|file| file.name.len() + file.text.len() + 300).sum();
     let page = ProposalPage {
         proposal: &proposal,
         plan: &plan,

@@ -102,8 +102,13 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
         diff: true,
         ..Default::default()
     };
-    let entry =
-        request.client.history(history).await?.entries.pop().filter(|it| it.revision == revision);
+    let entry = request
+        .client
+        .history(history)
+        .await?
+        .entries
+        .pop()
+        .filter(|entry| entry.revision == revision);
     let entry = entry.ok_or_else(|| {
         let message =
             format!("the history has no revision {revision} here; it keeps the last 1,000 changes");

@@ -85,7 +85,7 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
         .map(|view| {
             let name = if view.role.is_empty() { &view.name } else { &view.role };
             let served =
-                stats.views.iter().find(|it| it.name == *name).cloned().unwrap_or_default();
+                stats.views.iter().find(|view| view.name == *name).cloned().unwrap_or_default();
             ViewRow {
                 view,
                 values: served.values,
@@ -108,7 +108,7 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
                 .columns
                 .get(index)
                 .filter(|_| index < described.columns.len())
-                .map(|it| object_url(project, "feature", it)),
+                .map(|feature| object_url(project, "feature", feature)),
             default: column.default_json.as_ref().map(|json| format_value(json, 40)),
         });
     let inputs = list_inputs(&described);
@@ -119,9 +119,9 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
             .first()
             .is_some_and(|view| view.keys.iter().any(|key| key.name == input.name))
     };
-    let has_candidates = inputs.iter().any(|it| it.is_key && !is_of_first_view(it));
+    let has_candidates = inputs.iter().any(|input| input.is_key && !is_of_first_view(input));
     let (shared, rows) =
-        inputs.iter().partition(|it| !it.is_key || has_candidates && is_of_first_view(it));
+        inputs.iter().partition(|input| !input.is_key || has_candidates && is_of_first_view(input));
     let sample = CodeSample {
         project,
         service: name,
@@ -137,8 +137,8 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
         inputs: &inputs,
         lookups: stats.lookups,
         default_share: share(
-            stats.views.iter().map(|it| it.defaults).sum(),
-            stats.views.iter().map(|it| it.values).sum(),
+            stats.views.iter().map(|view| view.defaults).sum(),
+            stats.views.iter().map(|view| view.values).sum(),
         ),
         views,
         view_count: described.views.len(),
@@ -165,7 +165,7 @@ impl CodeSample<'_> {
             _ => json_example(ty),
         };
         let mut code = String::new();
-        if self.shared.iter().chain(&self.rows).any(|it| it.ty == ScalarType::Timestamp) {
+        if self.shared.iter().chain(&self.rows).any(|input| input.ty == ScalarType::Timestamp) {
             code += "from datetime import datetime, timezone\n\n";
         }
         let address =
@@ -253,6 +253,6 @@ fn format_inputs(
     example: impl Fn(ScalarType) -> String,
 ) -> String {
     let pairs: Vec<_> =
-        inputs.iter().map(|it| format!("\"{}\": {}", it.name, example(it.ty))).collect();
+        inputs.iter().map(|input| format!("\"{}\": {}", input.name, example(input.ty))).collect();
     if pairs.is_empty() { String::new() } else { format!("{start}{}{end}", pairs.join(", ")) }
 }

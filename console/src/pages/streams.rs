@@ -47,7 +47,7 @@ struct ArchivePage<'a> {
 pub async fn show_sources(request: Arc<PageRequest>) -> PageResult {
     let v1::ListSourcesResponse { region, mut sources } =
         request.client.call(v1::ListSourcesRequest::default()).await?;
-    sources.sort_by_key(|it| (it.state != "stopped", it.problems.is_empty()));
+    sources.sort_by_key(|source| (source.state != "stopped", source.problems.is_empty()));
     let pager = Pager::new(&request, sources.len())?;
     Ok(Page::live(
         "Sources",
@@ -60,7 +60,7 @@ pub async fn show_source(request: Arc<PageRequest>) -> PageResult {
     let name = request.get("name");
     let sources =
         request.client.call(v1::ListSourcesRequest { project: project.into() }).await?.sources;
-    let source = sources.into_iter().find(|it| it.name == name).ok_or_else(|| {
+    let source = sources.into_iter().find(|source| source.name == name).ok_or_else(|| {
         ApiError::new(ErrorReason::UnknownView, format!("project {project} has no source {name:?}"))
     })?;
     let object = request

@@ -85,12 +85,18 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
         None => Vec::new(),
     };
     let mut sources = Vec::new();
-    for name in
-        view.source.iter().map(|it| &it.source).chain(view.events.iter().flat_map(|it| &it.sources))
+    for name in view
+        .source
+        .iter()
+        .map(|mapping| &mapping.source)
+        .chain(view.events.iter().flat_map(|events| &events.sources))
     {
         sources.push(request.get_object(project, "source", name.as_str()).await?.1);
     }
-    let pager = match view.features.iter().position(|it| it.name.as_str() == request.get("feature"))
+    let pager = match view
+        .features
+        .iter()
+        .position(|feature| feature.name.as_str() == request.get("feature"))
     {
         Some(index) => Pager::around(&request, index, view.features.len()),
         None => Pager::new(&request, view.features.len())?,
@@ -105,16 +111,16 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
     let stats = request.client.call(stats).await;
     let features = pager.select(&view.features);
     let describe = |(index, feature): (usize, _)| {
-        let stats = stats.as_ref().ok().and_then(|it| it.features.get(index));
+        let stats = stats.as_ref().ok().and_then(|stats| stats.features.get(index));
         FeatureRow {
             feature,
-            null_share: stats.and_then(|it| it.null_share),
-            histogram: stats.and_then(|it| Histogram::new(feature, it)),
+            null_share: stats.and_then(|stats| stats.null_share),
+            histogram: stats.and_then(|stats| Histogram::new(feature, stats)),
         }
     };
     let sample = stats
         .iter()
-        .flat_map(|it| &it.sample)
+        .flat_map(|stats| &stats.sample)
         .filter_map(|row| SampleRow::new(row, &object, &keys, features));
     let (drawn_services, other_services) =
         object.read_by.split_at(object.read_by.len().min(DRAWN_SERVICES));
@@ -146,7 +152,7 @@ impl Histogram {
     fn new(feature: &FeatureDefinition, stats: &v1::FeatureStats) -> Option<Self> {
         let bins = &stats.histogram;
         let first = bins.first()?;
-        let ranges = &bins[..bins.partition_point(|it| it.from.is_some())];
+        let ranges = &bins[..bins.partition_point(|bin| bin.from.is_some())];
         let format_bound = choose_format(feature.ty?, ranges);
         let describe = |bin: &v1::HistogramBin| match (bin.from, bin.to, &bin.value) {
             (Some(from), Some(to), _) if from == to => format_bound(from),
@@ -154,8 +160,8 @@ impl Histogram {
             (_, _, Some(value)) => format!("\"{}\"", value.shortened(40)),
             _ => "other values".into(),
         };
-        let most = bins.iter().map(|it| it.rows).max()?.max(1);
-        let total = bins.iter().map(|it| it.rows).sum::<u32>();
+        let most = bins.iter().map(|bin| bin.rows).max()?.max(1);
+        let total = bins.iter().map(|bin| bin.rows).sum::<u32>();
         let width = |bin: &v1::HistogramBin| bin.to() - bin.from();
         let is_rest = |bin: &v1::HistogramBin| match ranges.get(ranges.len() / 2) {
             Some(middle) => bin.from.is_none() || width(bin) > 1.5 * width(middle),
@@ -190,7 +196,7 @@ impl Histogram {
                 },
             ],
         };
-        let non_finite = bins[ranges.len()..].iter().map(|it| it.rows).sum();
+        let non_finite = bins[ranges.len()..].iter().map(|bin| bin.rows).sum();
         let non_finite_share = (!ranges.is_empty() && non_finite > 0).then(|| share(non_finite));
         Some(Self { bars: bars.collect(), captions, non_finite_share })
     }
@@ -208,8 +214,8 @@ fn choose_format(ty: FeatureType, ranges: &[v1::HistogramBin]) -> impl Fn(f64) -
         _ => format!("{bound:.precision$}"),
     };
     let are_distinct = |precision: &usize| {
-        ranges.iter().all(|it| {
-            it.from == it.to || format(it.from(), *precision) != format(it.to(), *precision)
+        ranges.iter().all(|bin| {
+            bin.from == bin.to || format(bin.from(), *precision) != format(bin.to(), *precision)
         })
     };
     let precision = (0..12).find(are_distinct).unwrap_or(0);
@@ -224,7 +230,8 @@ impl SampleRow {
         features: &[FeatureDefinition],
     ) -> Option<Self> {
         let row: BTreeMap<&str, &RawValue> = serde_json::from_str(json).ok()?;
-        let names = keys.iter().map(|it| &it.name).chain(features.iter().map(|it| &it.name));
+        let names =
+            keys.iter().map(|key| &key.name).chain(features.iter().map(|feature| &feature.name));
         let values =
             names.map(|name| Some(format_value(row.get(name.as_str())?.get(), SAMPLE_CHARACTERS)));
         let to_parameter = |key: &KeyDefinition| {

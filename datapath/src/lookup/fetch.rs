@@ -65,7 +65,7 @@ impl FetchRequest {
             let row_bytes = group.views.iter().map(|layout| {
                 let aggregate_bytes = layout
                     .aggregates()
-                    .map_or(0, |it| READ_BYTES_PER_ROW + it.query.bytes_per_key());
+                    .map_or(0, |aggregates| READ_BYTES_PER_ROW + aggregates.query.bytes_per_key());
                 2 * layout.row_bytes() + READ_BYTES_PER_ROW + aggregate_bytes
             });
             group.keys.len() * row_bytes.sum::<usize>()

@@ -44,9 +44,10 @@ pub struct LoggedKeys {
 
 impl LoggedLookup {
     fn estimate_bytes(&self) -> usize {
-        let views = self.node_rows.iter().flat_map(|rows| &rows.groups).flat_map(|it| &it.views);
-        let keys = self.keys.iter().map(|it| it.keys.total_bytes() + 12 * it.keys.len());
-        let rows = views.map(|it| size_of::<StagedRows>() + it.estimate_encoded_bytes());
+        let views =
+            self.node_rows.iter().flat_map(|rows| &rows.groups).flat_map(|group| &group.views);
+        let keys = self.keys.iter().map(|group| group.keys.total_bytes() + 12 * group.keys.len());
+        let rows = views.map(|rows| size_of::<StagedRows>() + rows.estimate_encoded_bytes());
         size_of::<Self>() + self.response.message_bytes() + keys.chain(rows).sum::<usize>()
     }
 }

@@ -182,7 +182,7 @@ struct NullKeys {
 impl LookupPlan {
     /// The row of the response that each key of a group fills; `None` if key *n* fills row *n*.
     pub(super) fn rows_of_keys(&self, group: usize) -> Option<&[u32]> {
-        self.null_keys.get(&group).map(|it| &it.rows_with_key[..])
+        self.null_keys.get(&group).map(|nulls| &nulls.rows_with_key[..])
     }
 
     /// Numbers the fetched rows as the response does, and adds those that were not read, as if a node had returned them.
@@ -198,7 +198,8 @@ impl LookupPlan {
         };
         let mut own = NodeRows { groups: selection.groups.iter().map(no_rows).collect() };
         for (group, NullKeys { rows_with_key, null_rows }) in &self.null_keys {
-            let fetched = rows.node_rows.iter_mut().flat_map(|it| &mut it.groups[*group].keys);
+            let fetched =
+                rows.node_rows.iter_mut().flat_map(|node_rows| &mut node_rows.groups[*group].keys);
             fetched
                 .chain(&mut rows.missing_keys[*group])
                 .for_each(|key| *key = rows_with_key[*key as usize]);
@@ -210,7 +211,7 @@ impl LookupPlan {
                 .for_each(|view| null_rows.iter().for_each(|_| view.push_absent()));
         }
         if let Some((values, group)) = self.request_rows.take().zip(own.groups.last_mut()) {
-            rows.node_rows.iter_mut().for_each(|it| it.groups.push(group.clone()));
+            rows.node_rows.iter_mut().for_each(|node_rows| node_rows.groups.push(group.clone()));
             rows.missing_keys.push(Vec::new());
             *group =
                 EntityRows { keys: (0..).take(values.row_count()).collect(), views: vec![values] };
@@ -265,8 +266,9 @@ pub fn plan(
         let locator = ShardLocator { project: selection.project, entity, sharding };
         let mut entity_read = new_entity_read(selection, group, entity, row_count);
         let nulls = keys.find_nulls(row_count);
-        for key_number in 0..nulls.as_ref().map_or(row_count, |it| it.rows_with_key.len()) {
-            let row = nulls.as_ref().map_or(key_number, |it| it.rows_with_key[key_number] as usize);
+        for key_number in 0..nulls.as_ref().map_or(row_count, |nulls| nulls.rows_with_key.len()) {
+            let row =
+                nulls.as_ref().map_or(key_number, |nulls| nulls.rows_with_key[key_number] as usize);
             let shard = locator.replace_and_locate(&mut key, |key_index, key| {
                 keys.append_to_key(key_index, row, key)
             })?;

@@ -319,7 +319,7 @@ impl FeatureSelection {
         let max_length = self.views[view].max_length_of(column.feature);
         let encoding =
             ColumnEncoding::new(&column.label, column.ty, staged.ty, categories, max_length);
-        let codes = categories.iter().map(|it| it.as_bytes().to_vec()).zip(0..);
+        let codes = categories.iter().map(|category| category.as_bytes().to_vec()).zip(0..);
         if matches!(encoding.values, ValueEncoding::Copied(_)) {
             self.views[view].copied_columns.push(CopiedColumn {
                 index: self.columns.len(),
@@ -532,7 +532,7 @@ impl ColumnEncoding {
                 ValueEncoding::Copied(RAW_FIELD)
             }
         };
-        let categories = categories.iter().map(|it| it.clone().into()).collect();
+        let categories = categories.iter().map(|category| category.clone().into()).collect();
         let categories = packed::Column { categories, ..Default::default() }.encode_to_vec();
         Self { head, name_bytes, categories, values }
     }

@@ -61,7 +61,8 @@ impl SourceWatermarks {
         writes_as_of: MonotonicInstant,
     ) -> Option<MonotonicInstant> {
         let sources = self.0.read();
-        let watermark = sources.get(&source)?.iter().rfind(|it| it.known_at <= writes_as_of)?;
+        let watermark =
+            sources.get(&source)?.iter().rfind(|watermark| watermark.known_at <= writes_as_of)?;
         Some(watermark.complete_as_of)
     }
 }
@@ -78,8 +79,9 @@ mod tests {
             let [complete_as_of, known_at] = [complete_as_of, known_at].map(MonotonicInstant);
             watermarks.record(source, SourceWatermark { complete_as_of, known_at, incarnations });
         };
-        let as_of =
-            |writes| watermarks.complete_as_of(source, MonotonicInstant(writes)).map(|it| it.0);
+        let as_of = |writes| {
+            watermarks.complete_as_of(source, MonotonicInstant(writes)).map(|instant| instant.0)
+        };
         record(10, 12, 4);
         // The source has stalled, and catches up.
         record(600, 601, 4);

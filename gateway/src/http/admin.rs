@@ -76,13 +76,15 @@ async fn handle(
     let request = guard(|| {
         // The protobuf library would let the last of two equal names win.
         let request = method.request_from_json(json);
-        request.and_then(|it| serde_json::from_slice(json).map(|UniqueNames| it)).map_err(|error| {
-            let message = format!(
-                "the body is no request of {}: {error}; /openapi.json lists its fields",
-                method.name
-            );
-            ApiError::new(ErrorReason::InvalidRequest, message)
-        })
+        request.and_then(|request| serde_json::from_slice(json).map(|UniqueNames| request)).map_err(
+            |error| {
+                let message = format!(
+                    "the body is no request of {}: {error}; /openapi.json lists its fields",
+                    method.name
+                );
+                ApiError::new(ErrorReason::InvalidRequest, message)
+            },
+        )
     })?;
     let responses = gateway.admin().call(gateway.guard(), method, context, request).await?;
     let mut responses = responses.map_ok(|response| method.response_to_json(&response));

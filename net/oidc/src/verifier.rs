@@ -204,7 +204,7 @@ fn quote(claim: &Value) -> String {
 }
 
 fn shorten(text: &str) -> String {
-    text.chars().filter(|it| !it.is_control()).take(MAX_CLAIM_CHARACTERS).collect()
+    text.chars().filter(|character| !character.is_control()).take(MAX_CLAIM_CHARACTERS).collect()
 }
 
 fn to_malformed(error: jsonwebtoken::errors::Error) -> TokenError {

@@ -239,8 +239,9 @@ mod tests {
 
     #[test]
     fn refusal_names_the_node_that_is_too_old_or_too_new() {
-        let check =
-            |caller: Hello, own: Hello| caller.check_formats(&own).map_err(|it| it.to_string());
+        let check = |caller: Hello, own: Hello| {
+            caller.check_formats(&own).map_err(|error| error.to_string())
+        };
         assert_eq!(check(hello(1, 3, 4, None), hello(2, 4, 5, Some(4))), Ok(()));
         assert_eq!(check(hello(1, 4, 5, Some(5)), hello(2, 4, 5, Some(4))), Ok(()));
         for (caller, own, node, fault) in [

@@ -171,16 +171,18 @@ impl Archiver {
     fn is_due(&mut self, candidates: &[Candidate]) -> bool {
         let config = &self.history.config;
         let interval = config.batch_interval().as_millis() as u64;
-        let is_overdue = |it: &Candidate| {
-            it.complete_through_millis.abs_diff(it.archived_through_millis()) >= interval
+        let is_overdue = |candidate: &Candidate| {
+            candidate.complete_through_millis.abs_diff(candidate.archived_through_millis())
+                >= interval
         };
         let new_bytes = self.history.shard_statuses.appended_bytes() - self.appended_bytes;
 
         // One batch should satisfy a flush, so it waits a moment for the shards to close its time.
         let flush = self.placement.archive.flush_through_millis;
-        let awaited = candidates.iter().filter(|it| it.archived_through_millis() < flush);
+        let awaited =
+            candidates.iter().filter(|candidate| candidate.archived_through_millis() < flush);
         let (ready, unready): (Vec<_>, Vec<_>) =
-            awaited.partition(|it| it.complete_through_millis >= flush);
+            awaited.partition(|candidate| candidate.complete_through_millis >= flush);
         self.flush_waits_since =
             (!unready.is_empty()).then(|| self.flush_waits_since.unwrap_or_else(Instant::now));
         let is_waiting =
@@ -188,8 +190,10 @@ impl Archiver {
 
         !ready.is_empty() && !is_waiting
             || new_bytes >= config.batch_bytes as u64
-            || candidates.iter().any(|it| {
-                is_overdue(it) || it.has_other_members() || self.urgent.contains(&it.shard)
+            || candidates.iter().any(|candidate| {
+                is_overdue(candidate)
+                    || candidate.has_other_members()
+                    || self.urgent.contains(&candidate.shard)
             })
     }
 
@@ -201,7 +205,7 @@ impl Archiver {
         let mut batch = BatchWriter::begin(&history);
         let views = batch.catalog.views();
         let skipped_views: BTreeSet<_> =
-            views.filter(|it| it.history().is_none()).map(|it| it.row_set).collect();
+            views.filter(|view| view.history().is_none()).map(|view| view.row_set).collect();
         let removed_regions = list_removed_regions(&batch.catalog);
         let mut rows = PendingRows::default();
         let mut ranges = Vec::new();
@@ -272,8 +276,8 @@ impl Archiver {
         let store = Arc::clone(history.shards.store());
         let catalog = Arc::clone(&batch.catalog);
         let collector = Collector { store, catalog, region: history.region, shard };
-        let archived_views = batch.catalog.views().filter(|it| it.history().is_some());
-        let archived_views: BTreeSet<RowSetId> = archived_views.map(|it| it.row_set).collect();
+        let archived_views = batch.catalog.views().filter(|view| view.history().is_some());
+        let archived_views: BTreeSet<RowSetId> = archived_views.map(|view| view.row_set).collect();
         let from = candidate.from.as_ref();
         let new_views =
             from.map_or_else(BTreeSet::new, |from| &from.skipped_views & &archived_views);
@@ -358,8 +362,10 @@ impl Archiver {
         );
         let end_millis = history.now_millis();
         rows.gaps.extend(gaps.into_iter().map(|(generation, origin, start_millis, reason)| {
-            let view =
-                batch.catalog.view(generation).map_or(ViewId(generation.0), |it| it.definition.id);
+            let view = batch
+                .catalog
+                .view(generation)
+                .map_or(ViewId(generation.0), |view| view.definition.id);
             Gap { view, origin, shard: Some(shard), start_millis, end_millis, reason }.to_row()
         }));
         Ok(Some(progress))

@@ -77,7 +77,7 @@ impl History {
                 catalog.view(request.view).context("the view is not known there")?.definition.id;
             let generations: Vec<_> = catalog
                 .views()
-                .filter(|it| it.definition.id == definition)
+                .filter(|view| view.definition.id == definition)
                 .cloned()
                 .into_iter()
                 .collect();
@@ -85,9 +85,14 @@ impl History {
             let find_one = |(shard, key): &(ShardId, Vec<u8>)| {
                 let readable = shards.begin_read(*shard);
                 collector.shard = *shard;
-                let erasure =
-                    generations.iter().filter_map(|it| collector.find_erasure(it, key)).max();
-                ensure!(readable.is_some_and(|it| it.is_unchanged()), "shard {shard} is moving");
+                let erasure = generations
+                    .iter()
+                    .filter_map(|generation| collector.find_erasure(generation, key))
+                    .max();
+                ensure!(
+                    readable.is_some_and(|shard| shard.is_unchanged()),
+                    "shard {shard} is moving"
+                );
                 Ok(erasure.map(|version| version.event_time.micros()))
             };
             request.keys.iter().map(find_one).collect()
@@ -124,8 +129,9 @@ impl History {
             self.shards.store().check_disk().map_err(BackfillError::DiskFull)?;
         }
         let generations = view.generations.clone();
-        let first_switch = generations.as_ref().and_then(|it| it.switches().next());
-        let since_millis = first_switch.map_or(0, |it| it.at_millis);
+        let first_switch =
+            generations.as_ref().and_then(|generations| generations.switches().next());
+        let since_millis = first_switch.map_or(0, |switch| switch.at_millis);
         if backfill.rows.iter().any(|(_, known_time)| known_time.micros() / 1_000 < since_millis) {
             return Err(BackfillError::BeforeHistory(view.definition.label()));
         }
@@ -135,8 +141,9 @@ impl History {
         let manifest = batch.manifest_name();
         batch.propose(Vec::new()).await?.map_err(anyhow::Error::from)?;
         let mut placements = self.regional.watch();
-        let published =
-            placements.wait_for(|it| it.archive.waiting.values().all(|it| it.manifest != manifest));
+        let published = placements.wait_for(|placement| {
+            placement.archive.waiting.values().all(|waiting| waiting.manifest != manifest)
+        });
         published.await.map(drop).map_err(|error| BackfillError::Failed(error.into()))
     }
 }
@@ -176,8 +183,8 @@ fn to_changes(
         let record =
             Bytes::from(encode(&row, RecordKind::Delta, key.as_bytes(), schema_of(write)?)?.bytes);
         // As a write of that time would, it lasts until the next replacement.
-        let generation =
-            generations.map_or(view.row_set, |it| it.served_at(version.write_time.millis()));
+        let generation = generations
+            .map_or(view.row_set, |generations| generations.served_at(version.write_time.millis()));
         pending.changes.entry(generation).or_default().push(Change {
             shard,
             source: ChangeSource::Backfill { known_micros: known_time.micros(), run: backfill.run },

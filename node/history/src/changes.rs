@@ -191,7 +191,7 @@ impl<'a> RowBuilder<'a> {
                 .newest_schema()
                 .columns()
                 .iter()
-                .map(|it| ColumnBuilder::new(it.ty))
+                .map(|column| ColumnBuilder::new(column.ty))
                 .collect(),
         }
     }
@@ -331,8 +331,8 @@ impl<'a> RowBuilder<'a> {
                 Some(stored) => {
                     regional = cells.regional_values(id)?;
                     let mut values = regional.iter();
-                    let own = values.find(|it| {
-                        it.version == head.version && Some(it.region) == head.value_region
+                    let own = values.find(|value| {
+                        value.version == head.version && Some(value.region) == head.value_region
                     });
                     match own.map(|value| &value.content) {
                         None => (CellState::NotSet, stored.ty, &[][..]),

@@ -114,8 +114,9 @@ impl Collector {
                 explained_views.insert(record.row_set());
             } else if matches!(view.kind, ViewKind::Aggregate(_)) && record.deletion().is_none() {
                 // Events precede the partial aggregate that they change. Those of a window build came from the history.
-                let is_window_build =
-                    |it: &PartialAggregate<_>| matches!(it.writer, EventWriter::WindowBuild { .. });
+                let is_window_build = |partial: &PartialAggregate<_>| {
+                    matches!(partial.writer, EventWriter::WindowBuild { .. })
+                };
                 if !record.partials()?.iter().all(is_window_build)
                     && explained_views.insert(record.row_set())
                 {

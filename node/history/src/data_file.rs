@@ -372,7 +372,7 @@ mod tests {
             let columns = metadata.row_group(0).columns().iter();
             assert_eq!(
                 columns
-                    .map(|it| it.dictionary_page_offset().is_some())
+                    .map(|column| column.dictionary_page_offset().is_some())
                     .into_iter()
                     .collect::<Vec<_>>(),
                 expected

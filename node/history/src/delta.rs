@@ -208,7 +208,7 @@ fn decode_commit(bytes: &[u8]) -> anyhow::Result<Vec<Action>> {
     let actions: Vec<Action> =
         serde_json::Deserializer::from_slice(bytes).into_iter().collect::<Result<_, _>>()?;
     let is_ours =
-        |action: &Action| matches!(action, Action::CommitInfo(it) if it.engine_info == ENGINE);
+        |action: &Action| matches!(action, Action::CommitInfo(info) if info.engine_info == ENGINE);
     ensure!(actions.iter().any(is_ours), "the commit is not Atoll's");
     Ok(actions)
 }

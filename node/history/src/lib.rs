@@ -202,7 +202,10 @@ impl History {
                 PlacementOutcome::Refused { revision, refusal, .. } => (revision, Some(refusal)),
             };
         let mut placements = self.regional.watch();
-        let received = timeout(PROPOSE_TIMEOUT, placements.wait_for(|it| it.revision >= revision));
+        let received = timeout(
+            PROPOSE_TIMEOUT,
+            placements.wait_for(|placement| placement.revision >= revision),
+        );
         let placement = Arc::clone(&*received.await.context("the new placement did not arrive")??);
         Ok(refusal.map_or(Ok(placement), Err))
     }

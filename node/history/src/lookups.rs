@@ -38,7 +38,8 @@ pub(crate) async fn run(history: Arc<History>) -> anyhow::Result<()> {
     let interval = config.batch_interval().min(config.grace_period() / 2);
     let mut flushed = placements.borrow().archive.flush_through_millis;
     loop {
-        let is_new_flush = move |it: &Arc<Placement>| it.archive.flush_through_millis != flushed;
+        let is_new_flush =
+            move |placement: &Arc<Placement>| placement.archive.flush_through_millis != flushed;
         let flush = async { placements.wait_for(is_new_flush).await.map(drop) };
         tokio::select! {
             biased;
@@ -89,12 +90,13 @@ pub(crate) fn encode(
             id,
             region: name.region.0.into(),
         };
-        let request = lookup.selection.views.iter().position(|it| it.source.is_request());
+        let request =
+            lookup.selection.views.iter().position(|selected| selected.source.is_request());
         let request =
             request.map(|index| part(index).render_request()).transpose()?.unwrap_or_default();
         for (index, selected) in lookup.selection.views.iter().enumerate() {
-            let is_archived = |it: &&Arc<CatalogView>| {
-                it.history().is_some() && it.regions.contains(&name.region)
+            let is_archived = |view: &&Arc<CatalogView>| {
+                view.history().is_some() && view.regions.contains(&name.region)
             };
             let view =
                 selected.source.view().and_then(|view| catalog.view_or_successor(view.row_set));
@@ -135,8 +137,10 @@ impl ViewLookup<'_> {
     fn columns(&self) -> impl Iterator<Item = (&StagedColumn, Option<&[u8]>)> {
         let columns = self.lookup.selection.columns.iter().zip(&self.response.columns);
         columns.filter(|(column, _)| column.view == self.index).map(|(column, served)| {
-            let statuses =
-                served.statuses.checked_sub(1).map(|it| &*self.response.statuses[it as usize]);
+            let statuses = served
+                .statuses
+                .checked_sub(1)
+                .map(|index| &*self.response.statuses[index as usize]);
             (&self.lookup.selection.views[self.index].layout.columns()[column.column], statuses)
         })
     }
@@ -149,7 +153,7 @@ impl ViewLookup<'_> {
             let mut object = serde_json::Map::new();
             for (staged, statuses) in self.columns() {
                 let bytes = place
-                    .filter(|_| statuses.is_none_or(|it| has_value(it[row])))
+                    .filter(|_| statuses.is_none_or(|statuses| has_value(statuses[row])))
                     .and_then(|(rows, at)| rows.value(at, staged));
                 let value = bytes
                     .map_or(Ok(TypedValue::Null), |bytes| TypedValue::decode(staged.ty, bytes))?;
@@ -166,7 +170,8 @@ impl ViewLookup<'_> {
         let selected = &self.lookup.selection.views[self.index];
         let mut places =
             vec![None; if self.is_shared() { 1 } else { self.response.row_count as usize }];
-        for rows in self.lookup.node_rows.iter().map(|it| &it.groups[selected.group]) {
+        for rows in self.lookup.node_rows.iter().map(|node_rows| &node_rows.groups[selected.group])
+        {
             for (place, key) in rows.keys.iter().enumerate() {
                 places[*key as usize] = Some((&rows.views[selected.index_in_group], place));
             }
@@ -176,7 +181,7 @@ impl ViewLookup<'_> {
 
     /// The largest staleness of any origin. `None` if one is unknown.
     fn staleness_micros(&self) -> Option<u64> {
-        let mut bounds = self.response.staleness.iter().map(|it| it.micros);
+        let mut bounds = self.response.staleness.iter().map(|staleness| staleness.micros);
         let largest = bounds.try_fold(0, |largest, micros| Some(micros?.max(largest)));
         largest.filter(|_| self.response.excluded_regions.is_empty())
     }
@@ -208,7 +213,7 @@ impl TableWriter {
             own: [Timestamp, Int64, Int32, String, String, Int32, Int64, Int64, Int64, String]
                 .map(|ty| ColumnBuilder::new(FeatureType::Scalar(ty))),
             statuses: ColumnBuilder::new(FeatureType::Vector(ElementType::Int8, 1)),
-            features: schema.columns().iter().map(|it| ColumnBuilder::new(it.ty)).collect(),
+            features: schema.columns().iter().map(|column| ColumnBuilder::new(column.ty)).collect(),
             bytes: 0,
             row_bytes: 64 + schema.fixed_bytes(),
         })
@@ -236,7 +241,7 @@ impl TableWriter {
         };
         let staleness = part.staleness_micros();
         let ttl =
-            selected.source.view().and_then(|view| view.ttl()).map(|it| it.as_micros() as u64);
+            selected.source.view().and_then(|view| view.ttl()).map(|ttl| ttl.as_micros() as u64);
         let mut row_statuses = vec![0; sources.len()];
         for (key, row) in logged.rows.iter().map(|row| *row as usize).enumerate() {
             let place = places[row];
@@ -271,7 +276,7 @@ impl TableWriter {
                     column.push_null();
                     continue;
                 };
-                *status = statuses.map_or(ValueStatus::Present as u8, |it| it[row]);
+                *status = statuses.map_or(ValueStatus::Present as u8, |statuses| statuses[row]);
                 match place
                     .filter(|_| has_value(*status))
                     .and_then(|(rows, at)| rows.value(at, staged))
@@ -284,7 +289,7 @@ impl TableWriter {
                 }
             }
             self.statuses.push(&row_statuses)?;
-            self.bytes += self.row_bytes + request.map_or(0, |it| it.len());
+            self.bytes += self.row_bytes + request.map_or(0, |json| json.len());
             if self.bytes >= CHUNK_BYTES {
                 self.flush()?;
             }

@@ -51,7 +51,8 @@ pub(crate) async fn run(history: Arc<History>) -> anyhow::Result<()> {
     loop {
         let placement = Arc::clone(&placements.borrow_and_update());
         let is_leader = history.regional.status().is_leader;
-        publisher.take_if(|it| !is_leader || it.created_at.elapsed() > RELOAD_INTERVAL);
+        publisher
+            .take_if(|publisher| !is_leader || publisher.created_at.elapsed() > RELOAD_INTERVAL);
         if is_leader && !placement.archive.waiting.is_empty() {
             let publisher = match &mut publisher {
                 Some(publisher) => publisher,
@@ -164,8 +165,8 @@ impl<'a> Publisher<'a> {
         lost: &str,
     ) -> anyhow::Result<()> {
         let catalog = self.history.shards.catalog();
-        let generations = catalog.views().filter(|it| views.contains(&it.definition.id));
-        let views = generations.map(|it| it.row_set).collect();
+        let generations = catalog.views().filter(|view| views.contains(&view.definition.id));
+        let views = generations.map(|view| view.row_set).collect();
         self.history.propose(ArchiveCommand::Rebuild { views, batch }).await??;
         tracing::error!(
             lost,

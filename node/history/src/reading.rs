@@ -103,8 +103,9 @@ pub(crate) async fn read_gaps(
         tables.push(DeltaTable::open(root.join(&definition.path)).await?);
     }
     let end_of_tables = |origin: &serde_json::Value| {
-        let millis =
-            tables.iter().find_map(|it| it.snapshot.transactions.get(&complete_through_id(origin)));
+        let millis = tables
+            .iter()
+            .find_map(|table| table.snapshot.transactions.get(&complete_through_id(origin)));
         millis.map_or(0, |millis| millis.cast_signed() * 1_000)
     };
     let to_gap = |row: &serde_json::Value| ListedGap {

@@ -87,7 +87,8 @@ impl PastRows {
         let refuse =
             |reason: String| RestoreError::NotInHistory { view: label.clone(), at_micros, reason };
         let switches = catalog.registry().generations.get(&id);
-        let switch = switches.map(|all| all.switches().rfind(|it| it.at_millis <= at_millis));
+        let switch =
+            switches.map(|all| all.switches().rfind(|switch| switch.at_millis <= at_millis));
         let generation =
             switch.map_or(Some(id.first_generation()), |switch| Some(switch?.generation));
         let generation = generation
@@ -97,7 +98,7 @@ impl PastRows {
         let mut files = list_files(roots, &table).await?;
         // A gap is published before the change of files that it describes.
         if let Some(gap) =
-            read_gaps(roots, id).await?.iter().find(|it| it.micros.contains(&at_micros))
+            read_gaps(roots, id).await?.iter().find(|gap| gap.micros.contains(&at_micros))
         {
             let end = format_micros(*gap.micros.end());
             return Err(refuse(format!("it lacks changes until {end}, because {}", gap.reason)));
@@ -153,7 +154,7 @@ impl PastRows {
                 return Ok(None);
             }
         };
-        let mut cursor = match self.cursor.take().filter(|it| it.file == file) {
+        let mut cursor = match self.cursor.take().filter(|cursor| cursor.file == file) {
             Some(cursor) => cursor,
             None => {
                 let batch = RecordBatch::new_empty(Arc::clone(&self.table.schema));
@@ -175,11 +176,14 @@ impl PastRows {
         let in_batch = self
             .winners
             .iter()
-            .take_while(|it| it.file == file && it.row < first_row + batch.num_rows());
+            .take_while(|winner| winner.file == file && winner.row < first_row + batch.num_rows());
         let count = in_batch.take(max_rows).count();
         let winners: Vec<_> = self.winners.drain(..count).collect();
         let convert = move || {
-            winners.iter().map(|it| to_row(&batch, it.row - first_row, it, &view)).collect()
+            winners
+                .iter()
+                .map(|winner| to_row(&batch, winner.row - first_row, winner, &view))
+                .collect()
         };
         run_in_background(self.blocking, convert).await.map(Some)
     }

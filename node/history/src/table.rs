@@ -99,9 +99,10 @@ impl TableDefinition {
     }
 
     pub fn delays() -> Self {
-        let integers = ["region", "origin", "residency", "shard"].map(|it| (it, DataType::Int32));
+        let integers =
+            ["region", "origin", "residency", "shard"].map(|name| (name, DataType::Int32));
         let times =
-            ["first_known_time", "last_known_time", "arrival_time"].map(|it| (it, time_type()));
+            ["first_known_time", "last_known_time", "arrival_time"].map(|name| (name, time_type()));
         Self::with_columns(TableId::Delays, "delays", integers.into_iter().chain(times))
     }
 
@@ -136,8 +137,9 @@ impl TableDefinition {
     /// The table of an aggregate view has its events. Their fields never change.
     fn for_events(view: &CatalogView, fields: &[EventField], catalog: &Catalog) -> Self {
         let keys = view.entity.keys.iter().map(|key| (key.name.as_str(), key.ty));
-        let columns =
-            keys.chain(EVENT_COLUMNS).chain(fields.iter().map(|it| (it.name.as_str(), it.ty)));
+        let columns = keys
+            .chain(EVENT_COLUMNS)
+            .chain(fields.iter().map(|field| (field.name.as_str(), field.ty)));
         let columns = columns.map(|(name, ty)| (name, scalar_type(ty)));
         Self {
             key_count: view.entity.keys.len(),
@@ -179,7 +181,7 @@ impl TableDefinition {
             .definition
             .features
             .iter()
-            .map(|it| (column_name(it).as_str(), data_type(it.ty())));
+            .map(|feature| (column_name(feature).as_str(), data_type(feature.ty())));
         let columns = keys.chain(own).chain(features);
         Self {
             schema_version: view.definition.schema.0,

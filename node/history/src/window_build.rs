@@ -119,7 +119,8 @@ impl EarlierEvents {
         // Without files, all events may have been skipped.
         let first_known = first_known.or_else(|| find_creation_micros(&selection.view, catalog));
         let last_gap = gaps.last().map(|gap| *gap.micros.end());
-        let lacks_before = last_gap.max(first_known.and_then(|it| selection.skipped_before(it)));
+        let lacks_before =
+            last_gap.max(first_known.and_then(|micros| selection.skipped_before(micros)));
         let progress = BuildProgress {
             before_millis: files.map(|(_, last)| last + 1).max().unwrap_or(0),
             lacks_before_millis: lacks_before.map_or(0, |micros| micros.cast_unsigned() / 1_000),
@@ -143,7 +144,7 @@ impl EarlierEvents {
         let earliest_millis = earliest.minus(self.selection.max_future).micros() / 1_000;
         let mut pass = Pass { hashes: first_hash..=u128::MAX, keys: BTreeMap::new(), bytes: 0 };
         for file in
-            files.iter().filter(|it| self.selection.last_millis(&it.1) >= Some(earliest_millis))
+            files.iter().filter(|file| self.selection.last_millis(&file.1) >= Some(earliest_millis))
         {
             let batches = read_batches(download(file, table).await?, &table.schema)?;
             let selection = Arc::clone(&self.selection);
@@ -159,7 +160,7 @@ impl EarlierEvents {
         let next_hash = pass.hashes.end().checked_add(1);
         let selection = Arc::clone(&self.selection);
         let to_rows =
-            move || Ok(pass.keys.into_values().filter_map(|it| selection.to_row(it)).collect());
+            move || Ok(pass.keys.into_values().filter_map(|key| selection.to_row(key)).collect());
         let rows = run_in_background(self.blocking, to_rows).await?;
         self.next_hash = next_hash;
         Ok(Some(rows))
@@ -172,8 +173,8 @@ fn find_creation_micros(view: &CatalogView, catalog: &Catalog) -> Option<i64> {
         .registry()
         .history
         .iter()
-        .filter(|it| it.revision >= view.definition.revisions.created);
-    revisions.map(|it| it.at_millis.cast_signed() * 1_000).min()
+        .filter(|entry| entry.revision >= view.definition.revisions.created);
+    revisions.map(|entry| entry.at_millis.cast_signed() * 1_000).min()
 }
 
 impl Selection {
@@ -231,9 +232,16 @@ impl Pass {
         let remaining = erasures.find_remaining(batch);
         let build = selection.build();
         let earliest = build.earliest_event_time();
-        let fields = selection.view.definition.aggregation.iter().flat_map(|it| &it.events.fields);
-        let mut fields: Vec<_> =
-            fields.map(|it| (it.ty, &batch[it.name.as_str()], Vec::new())).into_iter().collect();
+        let fields = selection
+            .view
+            .definition
+            .aggregation
+            .iter()
+            .flat_map(|aggregation| &aggregation.events.fields);
+        let mut fields: Vec<_> = fields
+            .map(|field| (field.ty, &batch[field.name.as_str()], Vec::new()))
+            .into_iter()
+            .collect();
         for (row, hash) in hash_keys(batch, selection.table.key_count).enumerate() {
             let time = EventTime::saturating(event_times[row].cast_unsigned());
             let counts = self.hashes.contains(&hash)
@@ -246,7 +254,7 @@ impl Pass {
             if !counts {
                 continue;
             }
-            for (ty, values, bytes) in fields.iter_mut().filter(|it| it.1.is_valid(row)) {
+            for (ty, values, bytes) in fields.iter_mut().filter(|field| field.1.is_valid(row)) {
                 bytes.clear();
                 read_scalar(values, row, *ty).encode_into(FeatureType::Scalar(*ty), bytes)?;
             }
@@ -340,7 +348,7 @@ views: [{ name: seen, entity: thing, events: {}, features: [{ name: n, aggregate
             json!({ "event_time": NOW - 7_200_000_000 }),
         ];
         let mut rows: Vec<_> =
-            kinds.iter().flat_map(|it| (0..50).map(|id| event(id, it))).collect();
+            kinds.iter().flat_map(|kind| (0..50).map(|id| event(id, kind))).collect();
         rows.push(event(7, &json!({ "_schema_version": null, "_deleted_through": 9, "_deleted": true, "_erased": true })));
         let batch = json_arrow::to_batch(&selection.table.schema, &rows).unwrap();
         let mut erasures = Erasures::new(1);
@@ -355,7 +363,7 @@ views: [{ name: seen, entity: thing, events: {}, features: [{ name: n, aggregate
             pass.add(&batch, &selection, &erasures).unwrap();
             next_hash = pass.hashes.end().checked_add(1);
             passes = passes + 1;
-            for (_, row) in pass.keys.into_values().filter_map(|it| selection.to_row(it)) {
+            for (_, row) in pass.keys.into_values().filter_map(|key| selection.to_row(key)) {
                 let record =
                     encode(&row, RecordKind::Image, &[], selection.view.newest_schema()).unwrap();
                 let record = RecordView::parse(&record.bytes).unwrap();

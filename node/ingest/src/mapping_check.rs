@@ -232,7 +232,9 @@ impl DecodedSample {
         let field = &view.mapping.event_time.as_ref()?.field;
         let mut newest_by_key = BTreeMap::new();
         let mut count = 0;
-        for explanation in self.explanations[&view.label].iter().filter(|it| !it.is_window()) {
+        for explanation in
+            self.explanations[&view.label].iter().filter(|explanation| !explanation.is_window())
+        {
             match &explanation.outcome {
                 IngestOutcome::Write(row) => {
                     let newest = newest_by_key.entry(row.key.as_bytes()).or_default();

@@ -178,8 +178,9 @@ impl SourceOperator {
         for (node, report) in of_source.clone() {
             add_report(&mut status, &node, report);
         }
-        let refusals = of_source
-            .flat_map(|(node, report)| report.refusals.iter().map(move |it| (node.clone(), it)));
+        let refusals = of_source.flat_map(|(node, report)| {
+            report.refusals.iter().map(move |refusal| (node.clone(), refusal))
+        });
         let mut refusals: Vec<_> = refusals.into_iter().collect();
         refusals.sort_by_key(|(_, refusal)| refusal.refused_at_millis);
         for (node, refusal) in refusals.into_iter().rev().take(REPORTED_REFUSALS) {

@@ -200,8 +200,8 @@ impl PartitionReader {
             batch.decoded.changes.retain(|change| change.record < stop_before);
             let later = batch.decoded.results[stop_before..].iter_mut();
             later
-                .filter(|it| **it == RecordResult::Written)
-                .for_each(|it| *it = RecordResult::Skipped);
+                .filter(|result| **result == RecordResult::Written)
+                .for_each(|result| *result = RecordResult::Skipped);
         }
     }
 
@@ -416,7 +416,7 @@ impl PartitionReader {
             .assignment
             .events
             .as_ref()
-            .and_then(|_| results.iter().rposition(|it| *it == RecordResult::Written));
+            .and_then(|_| results.iter().rposition(|result| *result == RecordResult::Written));
         let processed_count =
             stop_before.unwrap_or(records.len()).max(last_event.map_or(0, |index| index + 1));
         decoded.refusals.keys().for_each(|index| results[*index] = RecordResult::Refused);

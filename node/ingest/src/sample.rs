@@ -25,7 +25,8 @@ pub async fn read_sample(
         for partition in partitions.clone() {
             let offsets = topic.offsets(partition).await?;
             let checkpoint = state.checkpoints.get(&partition);
-            let checkpoint = checkpoint.filter(|it| it.topic == description.identity);
+            let checkpoint =
+                checkpoint.filter(|checkpoint| checkpoint.topic == description.identity);
             let next = checkpoint.map_or(0, |checkpoint| checkpoint.next_offset);
             unwritten.push((partition, next.max(offsets.start)..offsets.end));
         }

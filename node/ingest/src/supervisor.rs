@@ -200,8 +200,10 @@ impl SourceSupervisor {
             return TopicCheck::Unchanged;
         }
         // In this order, records that arrive in between are not taken for those of a transaction.
-        let high_watermarks: Vec<_> =
-            partitions.iter().map(|it| (*it, self.topic.high_watermark(*it))).collect();
+        let high_watermarks: Vec<_> = partitions
+            .iter()
+            .map(|partition| (*partition, self.topic.high_watermark(*partition)))
+            .collect();
         let mut ends = self.topic.end_offsets(partitions).await.unwrap_or_default();
         for (partition, high_watermark) in high_watermarks {
             self.progress.set_end_offset(
@@ -236,7 +238,7 @@ impl SourceSupervisor {
         self.progress.set_assignments(&assignments, partitions, |partition| {
             let checkpoint = state.checkpoints.get(&partition);
             checkpoint
-                .filter(|it| it.topic == description.identity)
+                .filter(|checkpoint| checkpoint.topic == description.identity)
                 .map_or(partitions, |checkpoint| checkpoint.known_partitions)
         });
         let is_paused = state.pause.is_some();
@@ -272,7 +274,7 @@ impl SourceSupervisor {
         let skips_replay =
             self.service.environment.injected_bug.has(InjectedBug::NoReplayAfterLoss);
         let checkpoint = state.checkpoints.get(&partition).filter(|_| skips_replay);
-        let start = match written.or(checkpoint.map(|it| it.next_offset)) {
+        let start = match written.or(checkpoint.map(|checkpoint| checkpoint.next_offset)) {
             Some(offset) => StartPosition::Offset(offset),
             None => {
                 let environment = &self.service.environment;
@@ -282,7 +284,7 @@ impl SourceSupervisor {
             }
         };
         let checkpoints = state.checkpoints.values();
-        for checkpoint in checkpoints.filter(|it| it.topic == assignment.topic) {
+        for checkpoint in checkpoints.filter(|checkpoint| checkpoint.topic == assignment.topic) {
             self.decoder.record_checkpoint(checkpoint);
         }
         // The reader saves a checkpoint before its first batch.

@@ -87,8 +87,8 @@ impl WatermarkReporter {
             source: self
                 .watermarks
                 .newest(source)
-                .filter(|it| it.incarnations == incarnations)
-                .map(|it| it.complete_as_of.age(now)),
+                .filter(|watermark| watermark.incarnations == incarnations)
+                .map(|watermark| watermark.complete_as_of.age(now)),
         }
     }
 }
@@ -128,7 +128,8 @@ impl WatermarkPoller {
         while placements.changed().await.is_ok() {
             let incarnations = placements.borrow().incarnations();
             let catalog = self.catalogs.borrow();
-            for source in catalog.registry().sources.values().filter(|it| it.region == self.region)
+            for source in
+                catalog.registry().sources.values().filter(|source| source.region == self.region)
             {
                 self.reporter.watermarks.observe_incarnations(source.id, incarnations);
             }
@@ -144,7 +145,7 @@ impl WatermarkPoller {
             let registry = catalog.registry();
             let aggregations = registry.views.values().filter_map(|view| view.aggregation.as_ref());
             let sources: BTreeSet<_> =
-                aggregations.flat_map(|it| it.sources.iter().copied()).collect();
+                aggregations.flat_map(|aggregation| aggregation.sources.iter().copied()).collect();
             self.reporter.watermarks.retain(&sources);
             failures.retain(|source, _| sources.contains(source));
             if sources.is_empty() && catalogs.changed().await.is_err() {
@@ -207,9 +208,11 @@ impl WatermarkPoller {
         let mut readers = readers.collect::<Option<BTreeSet<_>>>()?;
         readers.remove(&self.node);
         let reports = join_all(readers.into_iter().map(|node| self.ask(node, source))).await;
-        let all = own.into_iter().chain(reports.into_iter().flatten().flat_map(|it| it.partitions));
+        let all = own
+            .into_iter()
+            .chain(reports.into_iter().flatten().flat_map(|report| report.partitions));
         let incarnations = placement.incarnations();
-        oldest_age(all.filter(|it| it.incarnations == incarnations))
+        oldest_age(all.filter(|partition| partition.incarnations == incarnations))
     }
 
     async fn ask(&self, node: NodeId, source: SourceId) -> Option<WatermarkReport> {

@@ -83,7 +83,7 @@ impl SentStates {
         base: Option<u64>,
     ) -> MetadataStateResponse {
         let mut sent = self.0.lock();
-        let base = sent.iter().find(|it| Some(it.digest) == base).cloned();
+        let base = sent.iter().find(|state| Some(state.digest) == base).cloned();
         if sent.front().is_none_or(|newest| newest.revision != state.revision()) {
             sent.push_front(Arc::new(EncodedState::new(state.revision(), state.entries())));
             sent.truncate(SENT_STATES);
@@ -92,8 +92,9 @@ impl SentStates {
         drop(sent);
         let old = base.as_ref().map(|base| &base.entries);
         let new = &newest.entries;
-        let changed =
-            new.iter().filter(|(key, json)| old.and_then(|it| it.get(*key)) != Some(json));
+        let changed = new
+            .iter()
+            .filter(|(key, json)| old.and_then(|entries| entries.get(*key)) != Some(json));
         MetadataStateResponse {
             parts: Some(to_parts(changed)),
             removed: old
@@ -209,11 +210,12 @@ mod tests {
         let other_voter = SentStates::default();
         let mut base = None;
         let mut send = |sender: &SentStates, entries: &[(&str, &str)]| {
-            let state = Entries(entries.iter().map(|it| (it.0.into(), it.1.into())).collect());
+            let state =
+                Entries(entries.iter().map(|entry| (entry.0.into(), entry.1.into())).collect());
             let digest = base.as_ref().map(|base: &Arc<EncodedState>| base.digest);
             let json = serde_json::to_vec(&sender.respond(GroupInfo::default(), &state, digest));
             let response: MetadataStateResponse = serde_json::from_slice(&json.unwrap()).unwrap();
-            let sent: Vec<_> = response.parts.iter().flatten().map(|it| it.0.clone()).collect();
+            let sent: Vec<_> = response.parts.iter().flatten().map(|part| part.0.clone()).collect();
             assert_eq!(response.into_parts(&mut base).unwrap().1, Some(state));
             sent.join(" ")
         };

@@ -332,7 +332,11 @@ mod tests {
         sleep(Duration::from_secs(1)).await;
         let table = workers.table();
         let states = || {
-            table.statuses().iter().map(|it| (it.state.name(), it.error_count)).collect::<Vec<_>>()
+            table
+                .statuses()
+                .iter()
+                .map(|status| (status.state.name(), status.error_count))
+                .collect::<Vec<_>>()
         };
         assert_eq!(states(), [("done", 0), ("failed", 1), ("running", 0), ("running", 1)]);
         workers.stop().await;

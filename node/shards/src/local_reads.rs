@@ -314,7 +314,9 @@ fn new_requests<'a>(
     let mut views = Vec::new();
     for (group, keys) in groups() {
         let with_overlay = |layout: &RowLayout| {
-            [layout.row_set()].into_iter().chain(layout.aggregates().map(|it| it.overlay))
+            [layout.row_set()]
+                .into_iter()
+                .chain(layout.aggregates().map(|aggregates| aggregates.overlay))
         };
         for view in group.views.iter().flat_map(|layout| with_overlay(layout)) {
             let row_set_index =

@@ -49,7 +49,7 @@ impl ClusterBackend for AdminHandler {
         })?;
         let placement = self.node.region.placement();
         let member = placement.nodes.get(&self.node.region.node_id());
-        let addresses = member.map(|it| it.addresses.clone()).unwrap_or_default();
+        let addresses = member.map(|member| member.addresses.clone()).unwrap_or_default();
         Ok(v1::ClusterIdentity {
             name: cluster.name.clone(),
             id: cluster.id.to_string(),

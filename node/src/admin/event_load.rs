@@ -19,7 +19,7 @@ impl AdminHandler {
         context.note.write(format!("view {project}/{view}"));
         let view = self.catalog_feed.current().project(project)?.view_to_write(view)?.definition.id;
         let incarnations = self.node.regional.latest().incarnations();
-        if sent_with.is_some_and(|it| it != incarnations) {
+        if sent_with.is_some_and(|earlier| earlier != incarnations) {
             let message =
                 "the region has lost data during the backfill; run the load again with --restart";
             return Err(ApiError::new(ErrorReason::RevisionChanged, message));

@@ -37,8 +37,12 @@ impl ImpactInputs<'_> {
             (*shard, reachable_in_sync_nodes(self.placement, config, self.alive))
         });
         let replicas: BTreeMap<_, _> = replicas.into_iter().collect();
-        let mut members: Vec<_> =
-            self.placement.nodes.values().filter(|it| self.alive.contains(&it.node)).collect();
+        let mut members: Vec<_> = self
+            .placement
+            .nodes
+            .values()
+            .filter(|member| self.alive.contains(&member.node))
+            .collect();
         members.sort_by_key(|member| &member.name);
         let mut zones = BTreeMap::<&str, BTreeSet<NodeId>>::new();
         let mut impacts = Vec::new();
@@ -53,7 +57,9 @@ impl ImpactInputs<'_> {
         for (zone, nodes) in zones.iter().filter(|(_, nodes)| nodes.len() > 1) {
             impacts.push(new_impact("zone", zone, self.lose_nodes(nodes, &replicas)));
         }
-        for region in self.registry.regions.values().filter(|it| !it.state.is_lost_or_removed()) {
+        for region in
+            self.registry.regions.values().filter(|region| !region.state.is_lost_or_removed())
+        {
             impacts.push(new_impact(
                 "region",
                 region.settings.name.as_str(),
@@ -69,7 +75,7 @@ impl ImpactInputs<'_> {
         lost: &BTreeSet<NodeId>,
         replicas: &BTreeMap<ShardId, BTreeSet<NodeId>>,
     ) -> Consequences {
-        let min_in_sync = self.placement.policy.map_or(1, |it| usize::from(it.min_in_sync));
+        let min_in_sync = self.placement.policy.map_or(1, |policy| usize::from(policy.min_in_sync));
         let mut without_replica = Vec::new();
         let mut without_writes = Vec::new();
         let mut failovers = 0;
@@ -102,8 +108,8 @@ impl ImpactInputs<'_> {
             .placement
             .nodes
             .values()
-            .filter(|it| it.is_gateway && self.alive.contains(&it.node));
-        if gateways.all(|it| lost.contains(&it.node)) {
+            .filter(|member| member.is_gateway && self.alive.contains(&member.node));
+        if gateways.all(|member| lost.contains(&member.node)) {
             consequences
                 .push((Severity::Degraded, "the region has no gateway for its clients".into()));
         }
@@ -147,7 +153,7 @@ impl ImpactInputs<'_> {
             consequences.push((Severity::Degraded, GLOBAL_MAJORITY_LOST.into()));
         }
         if let sources @ 1.. =
-            self.registry.sources.values().filter(|it| it.region == region.id).count()
+            self.registry.sources.values().filter(|source| source.region == region.id).count()
         {
             consequences.push((
                 Severity::Degraded,
@@ -218,8 +224,14 @@ views:
             regional_voters: &[1, 2, 3].map(NodeId).into(),
             global_voters: &global_voters.into(),
         };
-        let describe = |it: v1::FailureImpact| {
-            format!("{} {} {}: {}", it.scope, it.name, it.severity, it.consequences.join("; "))
+        let describe = |impact: v1::FailureImpact| {
+            format!(
+                "{} {} {}: {}",
+                impact.scope,
+                impact.name,
+                impact.severity,
+                impact.consequences.join("; ")
+            )
         };
         inputs.describe_all().into_iter().map(describe).collect()
     }

@@ -66,12 +66,18 @@ impl AdminHandler {
     fn find_newest_event_times(&self) -> NewestEventTimes {
         let statuses = self.node.reader.replica_statuses();
         let catalog = self.node.global.catalog();
-        let shards: BTreeSet<_> =
-            statuses.iter().filter(|(_, it)| it.is_readable).map(|(shard, _)| shard).collect();
-        let views =
-            catalog.current_views().filter(|it| it.definition.settings.freshness.span().is_some());
-        let times =
-            self.node.store.newest_event_times(shards.iter().copied(), views.map(|it| it.row_set));
+        let shards: BTreeSet<_> = statuses
+            .iter()
+            .filter(|(_, status)| status.is_readable)
+            .map(|(shard, _)| shard)
+            .collect();
+        let views = catalog
+            .current_views()
+            .filter(|view| view.definition.settings.freshness.span().is_some());
+        let times = self
+            .node
+            .store
+            .newest_event_times(shards.iter().copied(), views.map(|view| view.row_set));
         NewestEventTimes {
             times: times.into_iter().map(|(view, time)| (view, time.micros())).collect(),
             shards,
@@ -87,12 +93,13 @@ impl AdminHandler {
             .latest()
             .shards
             .keys()
-            .all(|shard| nodes.iter().any(|it| it.shards.contains(shard)));
-        let held = catalog.current_views().filter(|it| it.regions.contains(&self.node.region.id()));
+            .all(|shard| nodes.iter().any(|report| report.shards.contains(shard)));
+        let held =
+            catalog.current_views().filter(|view| view.regions.contains(&self.node.region.id()));
         held.filter_map(|held| {
             let view = &held.definition;
             let freshness_seconds = view.settings.freshness.span()?.duration().as_secs_f64();
-            let newest = nodes.iter().filter_map(|it| it.times.get(&held.row_set)).max();
+            let newest = nodes.iter().filter_map(|report| report.times.get(&held.row_set)).max();
             let age_seconds = newest.map(|micros| now_micros.saturating_sub(*micros) as f64 / 1e6);
             let state = match age_seconds {
                 Some(age) if age <= freshness_seconds => "fresh",

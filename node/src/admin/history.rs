@@ -119,7 +119,8 @@ impl Node {
             rows_by_node.entry(config.primary.node).or_default().push(row);
         }
         for (node, rows) in rows_by_node {
-            let keys = rows.iter().map(|(it, _)| (it.shard, it.row.key.as_bytes().to_vec()));
+            let keys =
+                rows.iter().map(|(routed, _)| (routed.shard, routed.row.key.as_bytes().to_vec()));
             let keys = BackfillKeys { view: rows[0].0.row.row_set, keys: keys.collect() };
             let erasures = if node == self.region.node_id() {
                 self.find_erasures(keys).await?
@@ -216,11 +217,11 @@ impl Node {
                 sleep(FLUSH_PAUSE).await;
             };
             let objects = region.settings.objects.as_ref();
-            let store = objects.and_then(|it| {
-                ObjectLocation::open_with_endpoint(&it.url, it.endpoint.as_deref()).ok()
+            let store = objects.and_then(|objects| {
+                ObjectLocation::open_with_endpoint(&objects.url, objects.endpoint.as_deref()).ok()
             });
-            match store.map(|it| it.join(&format!("history/{}", self.cluster))) {
-                _ if roots.iter().any(|it| it.url() == report.url) => {}
+            match store.map(|location| location.join(&format!("history/{}", self.cluster))) {
+                _ if roots.iter().any(|root| root.url() == report.url) => {}
                 // Without the tables of a removed region, the others have a gap.
                 Some(root) if !region.state.holds_data() => {
                     roots.extend(root.join("gaps").list().await.is_ok().then_some(root));
@@ -246,8 +247,9 @@ impl Node {
         }
         // The tables of a region that has stopped for good are still part of the history.
         let objects = region.settings.objects.as_ref();
-        let url =
-            objects.map(|it| format!("{}/history/{}", it.url.trim_end_matches('/'), self.cluster));
+        let url = objects.map(|objects| {
+            format!("{}/history/{}", objects.url.trim_end_matches('/'), self.cluster)
+        });
         let unreachable = |problem| ArchiveReport {
             url: url.unwrap_or_default(),
             ..ArchiveReport::with_problem(problem)
@@ -286,14 +288,16 @@ impl AdminHandler {
         let request = ReportArchive { flush_through_millis };
         let regions = &catalog.registry().regions;
         let reports = join_all(
-            regions.values().map(|it| self.node.fetch_archive_report(it, &request, timeout)),
+            regions
+                .values()
+                .map(|region| self.node.fetch_archive_report(region, &request, timeout)),
         );
         let placement = self.node.regional.latest();
         let find_senders = async {
             let mut senders = Vec::new();
             if regions.len() > 1 {
                 senders = self.collect_lag(nodes_with_store(&placement), &placement).await.origins;
-                senders.retain(|it| it.origin != self.node.region.name());
+                senders.retain(|sender| sender.origin != self.node.region.name());
             }
             senders
         };
@@ -305,8 +309,11 @@ impl AdminHandler {
         let reports: BTreeMap<RegionId, ArchiveReport> =
             regions.keys().copied().zip(reports).collect();
         let arrived_through = |name: &str| {
-            let sender = senders.iter().find(|it| it.origin == name);
-            Some(now.saturating_sub(sender.map_or(Some(0), |it| it.staleness_us)?).cast_signed())
+            let sender = senders.iter().find(|sender| sender.origin == name);
+            Some(
+                now.saturating_sub(sender.map_or(Some(0), |sender| sender.staleness_us)?)
+                    .cast_signed(),
+            )
         };
 
         let mut tables = Vec::new();
@@ -326,10 +333,10 @@ impl AdminHandler {
                 .settings
                 .objects
                 .as_ref()
-                .and_then(|it| it.endpoint.clone())
+                .and_then(|objects| objects.endpoint.clone())
                 .unwrap_or_default(),
             complete_through_us: Some(report.complete_through_millis.cast_signed() * 1_000)
-                .filter(|it| *it > 0),
+                .filter(|micros| *micros > 0),
             problem: report.problem,
             arrived_through_us: arrived_through(regions[&id].settings.name.as_str()),
         };
@@ -355,7 +362,9 @@ impl AdminHandler {
         let late = self.node.history.iter().filter(|history| history.is_behind());
         let minutes = late.map(|history| history.lag().as_secs() / 60);
         minutes
-            .map(|it| format!("the history is {it} minutes behind; see `atoll history status`"))
+            .map(|minutes| {
+                format!("the history is {minutes} minutes behind; see `atoll history status`")
+            })
             .collect()
     }
 
@@ -402,8 +411,9 @@ fn list_tables(
     reports: &BTreeMap<RegionId, ArchiveReport>,
 ) -> impl Iterator<Item = v1::HistoryTable> {
     let mut regions_by_url = BTreeMap::<&str, Vec<String>>::new();
-    for (region, report) in
-        reports.iter().filter(|(region, it)| view.regions.contains(region) && !it.url.is_empty())
+    for (region, report) in reports
+        .iter()
+        .filter(|(region, report)| view.regions.contains(region) && !report.url.is_empty())
     {
         regions_by_url
             .entry(&report.url)

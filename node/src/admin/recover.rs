@@ -86,7 +86,7 @@ fn needs_recovery(
         Some(position.map_or(LogValidity::Unknown, |position| position.validity))
     };
     let members: Vec<_> = config.in_sync.iter().map(validity).collect();
-    let all_answer = config.in_sync.iter().all(|it| positions.contains_key(&it.node));
+    let all_answer = config.in_sync.iter().all(|replica| positions.contains_key(&replica.node));
     !(members.contains(&Some(LogValidity::Validated))
         || members.contains(&Some(LogValidity::Unknown)) && all_answer)
 }

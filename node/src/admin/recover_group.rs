@@ -57,7 +57,7 @@ impl AdminHandler {
             let remaining = config
                 .in_sync
                 .iter()
-                .filter(|it| placement.is_current(**it) && !lost.contains(&it.node));
+                .filter(|replica| placement.is_current(**replica) && !lost.contains(&replica.node));
             match remaining.count() {
                 0 => report.lost_shards.push(shard.0.into()),
                 _ => report.continued_shards.push(shard.0.into()),

@@ -46,7 +46,8 @@ impl Handler<ReportRegion> for AdminPeerHandler {
 impl AdminHandler {
     pub(super) async fn region_health(&self) -> v1::RegionHealthResponse {
         let catalog = self.node.global.catalog();
-        let regions = catalog.registry().regions.values().filter(|it| it.state.holds_data());
+        let regions =
+            catalog.registry().regions.values().filter(|region| region.state.holds_data());
         v1::RegionHealthResponse {
             region: self.node.region.name(),
             regions: join_all(regions.map(|region| self.report_region(region))).await,
@@ -62,9 +63,10 @@ impl AdminHandler {
         let members = self.node.region_directory.members_of(region.id);
         let mut nodes: Vec<_> = members
             .iter()
-            .flat_map(|it| it.members.values())
+            .flat_map(|group| group.members.values())
             .map(|member| {
-                let state = report.as_ref().and_then(|it| it.nodes.get(&member.node.to_string()));
+                let state =
+                    report.as_ref().and_then(|report| report.nodes.get(&member.node.to_string()));
                 v1::RegionNode {
                     name: member.name.clone(),
                     state: state.map_or("unknown", String::as_str).to_owned(),
@@ -86,7 +88,7 @@ impl AdminHandler {
                     .map(|id| (catalog.registry().regions[&id].settings.name.to_string(), None))
                     .collect()
             },
-            |it| it.behind,
+            |report| report.behind,
         );
         let behind = behind
             .into_iter()
@@ -104,10 +106,10 @@ impl AdminHandler {
         let placement = self.node.region.placement();
         let lag =
             self.collect_lag_within(self.live_nodes_with_store(), &placement, LOCAL_TIMEOUT).await;
-        let others = lag.origins.into_iter().filter(|it| it.origin != lag.region);
+        let others = lag.origins.into_iter().filter(|origin_lag| origin_lag.origin != lag.region);
         RegionReport {
             nodes: self.nodes(&placement).into_iter().map(|node| (node.id, node.state)).collect(),
-            behind: others.map(|it| (it.origin, it.staleness_us)).collect(),
+            behind: others.map(|origin_lag| (origin_lag.origin, origin_lag.staleness_us)).collect(),
         }
     }
 }

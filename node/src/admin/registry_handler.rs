@@ -72,8 +72,9 @@ impl RegistryHandler {
         let services = next.services.values().filter(|service| projects.contains(&service.project));
         let now = self.connector.clock.now().wall_millis();
         let views = next.views.values().filter(|view| projects.contains(&view.project));
-        let fills = views.flat_map(|it| next.warn_of_running_builds(it));
-        let warnings = fills.chain(services.flat_map(|it| next.warn_of_partial_windows(it, now)));
+        let fills = views.flat_map(|view| next.warn_of_running_builds(view));
+        let warnings =
+            fills.chain(services.flat_map(|service| next.warn_of_partial_windows(service, now)));
         (plan, checked.mappings, warnings.collect())
     }
 
@@ -147,7 +148,7 @@ impl RegistryBackend for RegistryHandler {
         require_in_projects(caller, Permission::See, &definitions)?;
         let catalog = self.catalog();
         check_expected_revision(&catalog, request.expect_revision)
-            .map_err(|it| caller.redact(it))?;
+            .map_err(|error| caller.redact(error))?;
         let omitted = omitted_objects(request.prune);
         // Warnings quote records. Only a caller who could apply the source and read its rows sees them.
         let reads_records = |project: &str| {
@@ -187,7 +188,7 @@ impl RegistryBackend for RegistryHandler {
         };
         self.change(&caller.author(), key, command, &request.files)
             .await
-            .map_err(|it| caller.redact(it))
+            .map_err(|error| caller.redact(error))
     }
 
     async fn get(
@@ -368,7 +369,8 @@ fn project_id(
 }
 
 fn unknown_project(registry: &registry::Registry, caller: &Caller, name: &str) -> ApiError {
-    let names = registry.projects.values().map(Name::as_str).filter(|it| caller.can_see(it));
+    let names =
+        registry.projects.values().map(Name::as_str).filter(|project| caller.can_see(project));
     let hint = suggestion::suggest_names(name, names, "projects");
     let message = format!("there is no project {name:?}; {hint}");
     ApiError::for_field(ErrorReason::UnknownProject, "project", message)

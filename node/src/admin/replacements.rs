@@ -90,15 +90,16 @@ impl AdminHandler {
                 format!("this region does not hold view {}; call one that does", view.label());
             return Err(ApiError::new(ErrorReason::NotHeldHere, message));
         }
-        let lease =
-            Some(Duration::from_secs(request.lease_seconds.into())).filter(|it| !it.is_zero());
+        let lease = Some(Duration::from_secs(request.lease_seconds.into()))
+            .filter(|lease| !lease.is_zero());
         let change = GenerationChange::Begin {
             lease_millis: lease.unwrap_or(DEFAULT_LEASE).as_millis() as u64,
         };
         let key = idempotency_key(&request.request_id, request)?;
         let revision = self.change_generation(context, &target, key, change).await?;
 
-        let replacement = self.find_replacement(&target).filter(|it| it.revision == revision);
+        let replacement =
+            self.find_replacement(&target).filter(|replacement| replacement.revision == revision);
         let generation =
             replacement.ok_or_else(|| ended_replacement_error(&view.label()))?.generation;
         Ok(v1::BeginReplacementResponse { target: format!("{}#{generation}", view.label()) })
@@ -114,9 +115,9 @@ impl AdminHandler {
         let catalog = self.node.global.catalog();
         // Each of the thousands of tasks of a job may call this.
         let now_millis = self.node.clock().now().wall_millis();
-        let is_fresh = |it: Replacement| {
-            it.generation == generation
-                && it.expires_at_millis > now_millis + it.lease_millis / 10 * 9
+        let is_fresh = |replacement: Replacement| {
+            replacement.generation == generation
+                && replacement.expires_at_millis > now_millis + replacement.lease_millis / 10 * 9
         };
         if self.find_replacement(&target).is_some_and(is_fresh) {
             return Ok(catalog.revision());
@@ -170,7 +171,9 @@ impl AdminHandler {
         let target = self.find_target(context, &request.project, &request.view)?;
         let view = &target.current.definition;
         let in_progress = self.find_replacement(&target);
-        let Some(generation) = target.generation.or(in_progress.map(|it| it.generation)) else {
+        let Some(generation) =
+            target.generation.or(in_progress.map(|replacement| replacement.generation))
+        else {
             let message = format!("view {} is not being replaced", view.label());
             return Err(ApiError::for_field(ErrorReason::InvalidRequest, "view", message));
         };
@@ -200,11 +203,10 @@ impl AdminHandler {
         context.note.write(format!("view {project}/{name}"));
         let catalog = self.catalog_feed.current();
         let project = catalog.project(project)?;
-        let removed = project
-            .removed_views
-            .iter()
-            .filter(|it| it.definition.name.as_str() == name || it.definition.label() == *name);
-        let mut views: BTreeSet<_> = removed.map(|it| it.definition.id).into_iter().collect();
+        let removed = project.removed_views.iter().filter(|view| {
+            view.definition.name.as_str() == name || view.definition.label() == *name
+        });
+        let mut views: BTreeSet<_> = removed.map(|view| view.definition.id).into_iter().collect();
         match project.view(name) {
             Ok(view) => drop(views.insert(view.definition.id)),
             Err(error) if views.is_empty() => return Err(error.into()),
@@ -230,8 +232,9 @@ impl AdminHandler {
         let target = self.find_target(context, project, target)?;
         let generation = target.require_generation()?;
         let catalog = self.node.global.catalog();
-        let is_in_progress =
-            self.find_replacement(&target).is_some_and(|it| it.generation == generation);
+        let is_in_progress = self
+            .find_replacement(&target)
+            .is_some_and(|replacement| replacement.generation == generation);
         let view = catalog.view(generation).filter(|_| is_in_progress).cloned();
         view.ok_or_else(|| ended_replacement_error(&target.current.definition.label()).into())
     }
@@ -252,7 +255,7 @@ impl AdminHandler {
         let id = self.catalog_feed.current().project(project)?.view(name)?.row_set;
         let catalog = self.node.global.catalog();
         let current =
-            catalog.view_or_successor(id).and_then(|it| catalog.current_view(it.definition.id));
+            catalog.view_or_successor(id).and_then(|view| catalog.current_view(view.definition.id));
         let removed =
             || ApiError::new(ErrorReason::UnknownView, format!("view {name} was removed"));
         Ok(Target { current: Arc::clone(current.ok_or_else(removed)?), generation })
@@ -302,7 +305,9 @@ impl AdminHandler {
             sleep(POLL_INTERVAL).await;
             let elapsed = started.elapsed();
             let mut stalenesses =
-                join_all(late.iter().map(|it| self.fetch_staleness(it.id))).await.into_iter();
+                join_all(late.iter().map(|region| self.fetch_staleness(region.id)))
+                    .await
+                    .into_iter();
             late.retain(|_| {
                 stalenesses.next().flatten().is_none_or(|staleness| staleness > elapsed)
             });
@@ -369,8 +374,8 @@ impl AdminHandler {
                 until_us: until_millis.cast_signed() * 1_000,
                 ..Default::default()
             };
-            let previous = generations.retired.iter().filter(|it| it.is_previous);
-            complete.extend(previous.map(|it| new_status("complete", it.drop_at_millis)));
+            let previous = generations.retired.iter().filter(|retired| retired.is_previous);
+            complete.extend(previous.map(|retired| new_status("complete", retired.drop_at_millis)));
             let Some(replacement) = generations.replacement else { continue };
             let mut status = new_status("writing", replacement.expires_at_millis);
             let is_counted = writing.len() < MAX_COUNTED_REPLACEMENTS;

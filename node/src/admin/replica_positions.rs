@@ -91,7 +91,7 @@ impl PositionCollector {
         let validated = |report: PositionReport| {
             let replicas = report.replicas.into_iter();
             replicas
-                .filter(|(_, it)| it.validity == LogValidity::Validated)
+                .filter(|(_, replica)| replica.validity == LogValidity::Validated)
                 .map(|(shard, _)| shard)
                 .collect()
         };

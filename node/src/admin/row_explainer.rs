@@ -79,7 +79,7 @@ impl RowExplainer {
         };
         let request = request_in(row.row_set);
         let catalog = self.0.reader.catalog();
-        let overlay = catalog.view(row.row_set).and_then(|it| Some(request_in(it.overlay()?)));
+        let overlay = catalog.view(row.row_set).and_then(|view| Some(request_in(view.overlay()?)));
         let mut replicas = self.0.list_replicas(shard);
         replicas.retain(|replica| region.is_empty() || replica.region == region);
         let responses = replicas.into_iter().map(|replica| async {

@@ -80,7 +80,7 @@ impl AdminHandler {
             0 => Resolution::Seconds.span_seconds(),
             seconds => seconds.into(),
         };
-        let resolution = Resolution::ALL.into_iter().find(|it| seconds <= it.span_seconds()).ok_or_else(|| {
+        let resolution = Resolution::ALL.into_iter().find(|resolution| seconds <= resolution.span_seconds()).ok_or_else(|| {
             let message = "nodes keep six hours of traffic; ask for at most 21600 seconds, or use Prometheus";
             ApiError::for_field(ErrorReason::InvalidRequest, "seconds", message)
         })?;
@@ -100,8 +100,8 @@ impl AdminHandler {
         let step_seconds = resolution.step_seconds();
         let summarize = |calls: &LatencyHistogram| v1::TrafficSummary {
             per_second: calls.count() as f64 / step_seconds as f64,
-            p50_seconds: calls.quantile(0.5).map(|it| it.as_secs_f64()),
-            p99_seconds: calls.quantile(0.99).map(|it| it.as_secs_f64()),
+            p50_seconds: calls.quantile(0.5).map(|latency| latency.as_secs_f64()),
+            p99_seconds: calls.quantile(0.99).map(|latency| latency.as_secs_f64()),
         };
         let steps =
             (since_seconds.max(oldest_start)..end).step_by(step_seconds as usize).map(|start| {
@@ -139,14 +139,14 @@ impl AdminHandler {
             total.missing += served.missing;
             total.defaults += served.defaults;
         }
-        let describe = |(name, it): (String, ServedValues)| v1::ServedView {
+        let describe = |(name, served): (String, ServedValues)| v1::ServedView {
             name,
-            values: it.values,
-            missing: it.missing,
-            defaults: it.defaults,
+            values: served.values,
+            missing: served.missing,
+            defaults: served.defaults,
         };
         Ok(v1::ServiceStatsResponse {
-            lookups: views.values().map(|it| it.lookups).max().unwrap_or(0),
+            lookups: views.values().map(|served| served.lookups).max().unwrap_or(0),
             views: views.into_iter().map(describe).collect(),
         })
     }
@@ -160,7 +160,7 @@ impl AdminHandler {
         let own = self.node.region.node_id();
         let mut calls = Vec::new();
         for node in
-            self.alive_members(&self.node.regional.latest()).into_iter().filter(|it| *it != own)
+            self.alive_members(&self.node.regional.latest()).into_iter().filter(|node| *node != own)
         {
             calls.push(async move {
                 Some((node, self.node.mesh.call(node, request, REPORT_TIMEOUT).await.ok()?))

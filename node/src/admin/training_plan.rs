@@ -67,7 +67,7 @@ impl AdminHandler {
                 check_readable_by_old_clients(view, &described)?;
             }
             let index =
-                response.views.iter().position(|it| *it == described).unwrap_or_else(|| {
+                response.views.iter().position(|known| *known == described).unwrap_or_else(|| {
                     response.views.push(described);
                     response.views.len() - 1
                 });
@@ -104,14 +104,15 @@ pub(super) fn list_archiving_regions<'a>(
     catalog: &'a Catalog,
 ) -> Vec<&'a Region> {
     let residency = catalog.registry().residencies.get(&view.definition.residency);
-    let regions = catalog.registry().regions.values().map(|it| &**it);
-    regions.filter(|it| residency.is_none_or(|set| set.contains(&it.id))).collect()
+    let regions = catalog.registry().regions.values().map(|region| &**region);
+    regions.filter(|region| residency.is_none_or(|set| set.contains(&region.id))).collect()
 }
 
 fn describe_view(view: &CatalogView, read: &FeatureSource, catalog: &Catalog) -> v1::TrainingView {
     let keys = view.entity.keys.iter().zip(read.keys());
     let regions = list_archiving_regions(view, catalog);
-    let switches = view.generations.as_ref().into_iter().flat_map(|it| it.switches());
+    let switches =
+        view.generations.as_ref().into_iter().flat_map(|generations| generations.switches());
     let describe_switch = |switch: &Switch| v1::TrainingSwitch {
         generation: switch.generation.0,
         at_us: switch.at_millis.cast_signed() * 1_000,
@@ -138,7 +139,7 @@ fn describe_view(view: &CatalogView, read: &FeatureSource, catalog: &Catalog) ->
                 .events
                 .fields
                 .iter()
-                .map(|it| (it.name.to_string(), it.ty.as_str().into()))
+                .map(|field| (field.name.to_string(), field.ty.as_str().into()))
                 .collect(),
             max_future_us: (catalog.max_future() + catalog.max_offset()).as_micros() as u64,
             known_after_us: aggregation
@@ -166,8 +167,8 @@ fn describe_column(column: &CatalogColumn, view: &CatalogView) -> v1::TrainingCo
         combine: format!("{:?}", feature.combine).to_lowercase(),
         default_json: default
             .map(|value| value_json::render(&value))
-            .filter(|it| !it.is_null())
-            .map(|it| it.to_string()),
+            .filter(|json| !json.is_null())
+            .map(|json| json.to_string()),
         default_for_null: feature.default_for_null,
         categories: column.categories().to_vec(),
         feature: feature.name.to_string(),

@@ -193,8 +193,9 @@ impl AdminHandler {
 
         let counts = || shards.values().map(|(_, count)| count);
         let newest = counts().filter_map(|count| count.newest_event_micros).max();
-        let is_fresh =
-            |limit: u64| newest.is_some_and(|it| now.micros().saturating_sub(it) / 1_000 <= limit);
+        let is_fresh = |limit: u64| {
+            newest.is_some_and(|newest| now.micros().saturating_sub(newest) / 1_000 <= limit)
+        };
         let features =
             view.definition.features[described].iter().zip(&columns[view.entity.keys.len()..]);
         Ok(v1::ViewStatsResponse {
@@ -211,7 +212,7 @@ impl AdminHandler {
             last_write_us: activity
                 .last_write_millis
                 .or_else(|| find_last_write_millis(&records))
-                .map(|it| it.cast_signed() * 1_000),
+                .map(|millis| millis.cast_signed() * 1_000),
             writes_last_hour: activity.writes_last_hour.values().sum(),
             lookups_last_hour: activity.lookups_last_hour,
             sampled_rows: columns[0].len() as u32,
@@ -241,7 +242,7 @@ impl AdminHandler {
         for (node, counts) in responses {
             for (shard, count) in counts {
                 let is_primary =
-                    placement.shards.get(&shard).is_some_and(|it| it.primary.node == node);
+                    placement.shards.get(&shard).is_some_and(|config| config.primary.node == node);
                 if is_primary || !shards.contains_key(&shard) {
                     shards.insert(shard, (node, count));
                 }
@@ -282,7 +283,7 @@ impl AdminHandler {
             ..ViewActivity::default()
         };
         let current = catalog.registry().current_generation(view);
-        for stored in catalog.views().filter(|it| it.definition.id == view) {
+        for stored in catalog.views().filter(|stored| stored.definition.id == view) {
             let generation = stored.row_set;
             let is_served = generation == current || stored.is_overlay();
             for (shard, _) in self.node.reader.replica_statuses().iter() {
@@ -302,7 +303,7 @@ impl AdminHandler {
     fn count_local_rows(&self, view: RowSetId) -> Vec<(ShardId, ShardCount)> {
         let statuses = self.node.reader.replica_statuses();
         let catalog = self.node.global.catalog();
-        let overlay = catalog.view(view).and_then(|it| it.overlay());
+        let overlay = catalog.view(view).and_then(|view| view.overlay());
         let count = |(shard, _)| {
             let contents = self.node.store.row_set_contents(shard, view);
             let rows = contents.usage.rows - contents.tombstones;

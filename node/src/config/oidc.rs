@@ -66,8 +66,11 @@ impl OidcSection {
             ensure!(count == 1, "another section has the same issuer; merge their grants");
             section.to_issuer()
         };
-        let in_section = |it: &Self| format!("[[oidc]] of {}", it.issuer);
-        sections.iter().map(|it| convert(it).with_context(|| in_section(it))).collect()
+        let in_section = |section: &Self| format!("[[oidc]] of {}", section.issuer);
+        sections
+            .iter()
+            .map(|section| convert(section).with_context(|| in_section(section)))
+            .collect()
     }
 
     fn to_issuer(&self) -> anyhow::Result<IssuerConfig> {
@@ -87,7 +90,7 @@ impl OidcSection {
             check_url(&self.issuer)?;
         }
         let parse_grants = |(value, grants): (&String, &Vec<String>)| {
-            let grants: anyhow::Result<_> = grants.iter().map(|it| parse_grant(it)).collect();
+            let grants: anyhow::Result<_> = grants.iter().map(|grant| parse_grant(grant)).collect();
             anyhow::Ok((value.clone(), grants.with_context(|| format!("grants of {value:?}"))?))
         };
         Ok(IssuerConfig {
@@ -109,7 +112,8 @@ impl OidcSection {
 }
 
 fn parse_grant(text: &str) -> anyhow::Result<RoleGrant> {
-    let (role, project) = text.split_once(':').map_or((text, None), |(role, it)| (role, Some(it)));
+    let (role, project) =
+        text.split_once(':').map_or((text, None), |(role, project)| (role, Some(project)));
     Ok(RoleGrant { role: role.parse()?, project: project.map(Name::new).transpose()? })
 }
 
@@ -132,7 +136,7 @@ mod tests {
     fn grant_applies_to_its_project_or_else_to_the_cluster() {
         let issuers = OidcSection::to_issuers(&[parse("", "")]).unwrap();
         let projects =
-            issuers[0].grants["ml"].iter().map(|it| it.project.as_ref().map(Name::as_str));
+            issuers[0].grants["ml"].iter().map(|grant| grant.project.as_ref().map(Name::as_str));
         assert_eq!(projects.into_iter().collect::<Vec<_>>(), [Some("shop"), None]);
     }
 

@@ -56,7 +56,9 @@ fn format_section(prefix: &str, section: &Value) -> String {
             continue;
         }
         let default = match &field["default"] {
-            _ if required.is_some_and(|names| names.iter().any(|it| it == name)) => {
+            _ if required
+                .is_some_and(|names| names.iter().any(|required_name| required_name == name)) =>
+            {
                 "required".to_owned()
             }
             Value::Null => String::new(),

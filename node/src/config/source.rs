@@ -104,7 +104,9 @@ impl KafkaSettings for NodeConfig {
 
     fn read_credential_files(&self) -> Vec<Option<Vec<u8>>> {
         let files = self.credentials.values();
-        let files = files.flat_map(|it| [&it.username_file, &it.password_file, &it.ca_file]);
+        let files = files.flat_map(|credentials| {
+            [&credentials.username_file, &credentials.password_file, &credentials.ca_file]
+        });
         files.flatten().map(|file| fs::read(file).ok()).collect()
     }
 }

@@ -75,13 +75,13 @@ fn list_jobs(node: &Node, catalog: &Catalog) -> Vec<BuildJob> {
     for view in catalog.current_views().filter(is_held) {
         let Some(aggregation) = &view.definition.aggregation else { continue };
         let origins = catalog.registry().regions.values();
-        for origin in origins.filter(|it| it.id == own || !it.state.holds_data()) {
+        for origin in origins.filter(|region| region.id == own || !region.state.holds_data()) {
             for (version, window_builds) in &aggregation.window_builds {
                 let done = window_builds.get(&origin.settings.name).copied();
                 let retention = aggregation.retention.as_millis() as u64;
                 // Without earlier events so far, it is unknown how old the version is.
-                if done.is_none_or(|it| {
-                    it.before_millis == 0 || it.before_millis + retention > now_millis
+                if done.is_none_or(|progress| {
+                    progress.before_millis == 0 || progress.before_millis + retention > now_millis
                 }) {
                     jobs.push(BuildJob {
                         view: Arc::clone(view),

@@ -125,13 +125,13 @@ impl CatchUp {
             return 0;
         };
         let predecessors: BTreeSet<_> =
-            find_successors(placement, own).map(|it| it.node).into_iter().collect();
+            find_successors(placement, own).map(|successor| successor.node).into_iter().collect();
         let mut settled = BTreeMap::new();
         for (shard, config) in &placement.shards {
-            let replicas = config.in_sync.iter().filter(|it| placement.is_current(**it));
+            let replicas = config.in_sync.iter().filter(|replica| placement.is_current(**replica));
             let nodes: Vec<_> = replicas
-                .map(|it| it.node)
-                .filter(|it| !predecessors.contains(it))
+                .map(|replica| replica.node)
+                .filter(|node| !predecessors.contains(node))
                 .into_iter()
                 .collect();
             let is_in_sync = nodes.contains(&me);

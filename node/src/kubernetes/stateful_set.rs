@@ -274,10 +274,13 @@ async fn drain(me: NodeId, MetadataGroups { global, regional, .. }: &MetadataGro
 /// A pod that starts is wanted, also if its previous process was drained as surplus.
 async fn end_drain(regional: MetadataGroup<Placement>, me: peer::LocalNode) {
     let mut placements = regional.watch();
-    let is_registered = |it: &Arc<Placement>| {
-        it.nodes.get(&me.node).is_some_and(|own| own.process_run == me.process_run)
+    let is_registered = |placement: &Arc<Placement>| {
+        placement.nodes.get(&me.node).is_some_and(|own| own.process_run == me.process_run)
     };
-    let Ok(true) = placements.wait_for(is_registered).await.map(|it| it.nodes[&me.node].draining)
+    let Ok(true) = placements
+        .wait_for(is_registered)
+        .await
+        .map(|placement| placement.nodes[&me.node].draining)
     else {
         return;
     };

@@ -274,7 +274,9 @@ mod tests {
         let clock = PeerClock { base: WallClockBase(0), error_micros: 0, is_trusted: true };
         let mut round = |answers: fn(u64) -> bool| {
             let due = latest.take_due(&nodes);
-            latest.add(due.iter().filter(|it| answers(it.0)).map(|it| (*it, clock)).collect());
+            latest.add(
+                due.iter().filter(|node| answers(node.0)).map(|node| (*node, clock)).collect(),
+            );
             due.iter().map(|node| node.0).collect::<Vec<_>>()
         };
         assert_eq!(round(|_| true).len(), 32);

@@ -25,7 +25,10 @@ pub async fn follow(
 ) -> anyhow::Result<()> {
     let mut registries = global.watch();
     loop {
-        let format = registries.wait_for(|it| Some(it.format) > me.cluster.format()).await?.format;
+        let format = registries
+            .wait_for(|registry| Some(registry.format) > me.cluster.format())
+            .await?
+            .format;
         let Some(storage) = storage.upgrade() else {
             return Ok(());
         };

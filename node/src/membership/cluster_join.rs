@@ -153,7 +153,13 @@ impl JoinHandler {
         match self.global.propose(&command, SEED_TIMEOUT).await?.outcome {
             RegistryOutcome::Done { .. } => Ok(()),
             RegistryOutcome::Refused { refusals, .. } => {
-                bail!(refusals.into_iter().map(|it| it.message).collect::<Vec<_>>().join("; "))
+                bail!(
+                    refusals
+                        .into_iter()
+                        .map(|refusal| refusal.message)
+                        .collect::<Vec<_>>()
+                        .join("; ")
+                )
             }
         }
     }

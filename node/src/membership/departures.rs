@@ -31,7 +31,7 @@ pub async fn run((node, liveness): (Arc<Node>, Liveness)) {
                 (is_due.then(|| deregistration(member)), "the gateway is silent")
             } else {
                 let is_due = find_successors(&placement, member)
-                    .any(|it| liveness.is_alive(it.node))
+                    .any(|successor| liveness.is_alive(successor.node))
                     && is_dispensable(&node, &liveness, member);
                 let command = PlacementCommand::Remove { node: member.node };
                 (is_due.then_some(command), "a new node has taken its name and its address")
@@ -87,8 +87,8 @@ pub fn is_dispensable(node: &Node, liveness: &Liveness, member: &RegisteredNode)
 
 fn silence(node: &Node, liveness: &Liveness, member: &RegisteredNode) -> Duration {
     let silent =
-        liveness.node(member.node).filter(|it| !it.is_alive && member.node != node.me().node);
-    let since = silent.map(|it| it.alive_at_micros.unwrap_or(it.known_since_micros));
+        liveness.node(member.node).filter(|state| !state.is_alive && member.node != node.me().node);
+    let since = silent.map(|state| state.alive_at_micros.unwrap_or(state.known_since_micros));
     let now = node.components.clock.now().monotonic_micros();
     Duration::from_micros(since.map_or(0, |since| now.saturating_sub(since)))
 }

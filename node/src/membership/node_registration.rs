@@ -83,7 +83,7 @@ pub async fn maintain_registration(
         }
         let registered = placement.nodes.get(&own_node.node);
         // The other process may have acknowledged writes that this one lacks.
-        if let Some(other) = registered.filter(|it| it.process_run != own_node.process_run)
+        if let Some(other) = registered.filter(|member| member.process_run != own_node.process_run)
             && was_registered
             && process_runs.is_enforced()
         {

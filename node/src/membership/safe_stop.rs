@@ -116,7 +116,11 @@ impl SafeStop {
             return None;
         }
         let voters = [self.regional.voters(), self.global.voters()];
-        let members = placement.nodes.values().filter(|it| !it.is_stateless()).map(|it| it.node);
+        let members = placement
+            .nodes
+            .values()
+            .filter(|member| !member.is_stateless())
+            .map(|member| member.node);
         let mut others: BTreeSet<_> = members.into_iter().collect();
         others.remove(&me);
         let validated = self.positions.collect_validated(others.iter().copied().collect());
@@ -172,14 +176,17 @@ impl Situation<'_> {
             return false;
         };
         // No waiting brings more replicas than the region has room for.
-        let stores = self.placement.nodes.values().filter(|it| it.store.is_some());
-        let other_stores = stores.filter(|it| it.node != self.me).count();
+        let stores = self.placement.nodes.values().filter(|member| member.store.is_some());
+        let other_stores = stores.filter(|member| member.node != self.me).count();
         let needed = other_stores.min(policy.min_in_sync.min(policy.copies - 1).into());
         self.placement.shards.iter().any(|(shard, config)| {
             let remaining = config.in_sync.iter().filter(|replica| {
                 self.placement.is_current(**replica)
                     && self.staying(replica.node).is_some()
-                    && self.validated.get(&replica.node).is_some_and(|it| it.contains(shard))
+                    && self
+                        .validated
+                        .get(&replica.node)
+                        .is_some_and(|shards| shards.contains(shard))
             });
             config.in_sync.iter().any(|replica| replica.node == self.me)
                 && remaining.count() < needed
@@ -193,8 +200,9 @@ impl Situation<'_> {
         }
         if voters.len() < 3 {
             // The group tolerates no loss, but it grows within seconds if it can.
-            let candidates = self.placement.nodes.values().filter(|it| self.placement.may_vote(it));
-            return candidates.filter(|it| self.staying(it.node).is_some()).count() >= 2;
+            let candidates =
+                self.placement.nodes.values().filter(|member| self.placement.may_vote(member));
+            return candidates.filter(|member| self.staying(member.node).is_some()).count() >= 2;
         }
         let answering = voters.iter().filter(|voter| self.intentions.contains_key(voter)).count();
         let remaining = voters.iter().filter_map(|voter| self.staying(*voter));

@@ -73,16 +73,18 @@ impl Handler<ReportProgress> for Survey {
 impl Survey {
     /// The nodes that are not known to read `format`.
     pub async fn find_older_releases(&self, format: ClusterFormat) -> Laggards {
-        self.find_laggards(|it| (it.newest_format < format).then_some("runs an earlier release"))
-            .await
+        self.find_laggards(|report| {
+            (report.newest_format < format).then_some("runs an earlier release")
+        })
+        .await
     }
 
     /// The nodes that are not known to have all that this step of the rotation needs.
     pub async fn find_older_credentials(&self, step: u64) -> Laggards {
-        self.find_laggards(|it| {
+        self.find_laggards(|report| {
             let certificate =
-                (it.rotation_step < step).then_some("has not renewed its certificate");
-            certificate.or(it.lacks_key.then_some("has not fetched the authority's key"))
+                (report.rotation_step < step).then_some("has not renewed its certificate");
+            certificate.or(report.lacks_key.then_some("has not fetched the authority's key"))
         })
         .await
     }
@@ -94,7 +96,9 @@ impl Survey {
         let registry = self.global.latest();
         let mut laggards = Laggards::default();
         let regions = registry.regions.values();
-        for region in regions.filter(|it| it.group.is_some() && !it.state.is_lost_or_removed()) {
+        for region in
+            regions.filter(|region| region.group.is_some() && !region.state.is_lost_or_removed())
+        {
             let name = &region.settings.name;
             let Some(region) = self.region_directory.members_of(region.id) else {
                 laggards.unknown.push(format!("the nodes of region {name} are not known here"));

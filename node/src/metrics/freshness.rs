@@ -31,10 +31,10 @@ impl Collector for FreshnessMetrics {
         encode(
             "atoll_view_freshness_seconds",
             "The `freshness` of each view that has one",
-            |it| Some(it.freshness_seconds),
+            |view| Some(view.freshness_seconds),
         )?;
         let help =
             "The age of the newest event time that this node has of a view with a `freshness`";
-        encode("atoll_view_event_age_seconds", help, |it| it.age_seconds)
+        encode("atoll_view_event_age_seconds", help, |view| view.age_seconds)
     }
 }

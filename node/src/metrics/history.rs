@@ -26,12 +26,12 @@ impl Collector for HistoryMetrics {
             (
                 "atoll_history_lag_seconds",
                 "The age of the oldest write of the region that its tables may lack, at most that of this process",
-                history.map(|it| it.lag().as_secs_f64()),
+                history.map(|history| history.lag().as_secs_f64()),
             ),
             (
                 "atoll_history_waiting_batches",
                 "Batches of the region that wait for their commit to the tables",
-                history.map(|it| it.regional.latest().archive.waiting.len() as f64),
+                history.map(|history| history.regional.latest().archive.waiting.len() as f64),
             ),
         ] {
             let metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
@@ -41,17 +41,17 @@ impl Collector for HistoryMetrics {
             (
                 "atoll_history_rows",
                 "Rows that this node has archived",
-                history.map(|it| &it.counters.rows),
+                history.map(|history| &history.counters.rows),
             ),
             (
                 "atoll_history_gaps",
                 "Shards whose log lacked changes to archive, so that this node wrote a baseline",
-                history.map(|it| &it.counters.gaps),
+                history.map(|history| &history.counters.gaps),
             ),
             (
                 "atoll_history_dropped_lookups",
                 "Lookups that a service with `log` sampled, and that this node could not archive",
-                history.map(|it| &it.lookup_log.dropped),
+                history.map(|history| &history.lookup_log.dropped),
             ),
         ] {
             let metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;

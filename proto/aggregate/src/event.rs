@@ -165,6 +165,6 @@ impl<'a> Event<'a> {
     pub(crate) fn matches(&self, filter: &EventFilter) -> bool {
         filter
             .iter()
-            .all(|(field, values)| self.field(*field).is_some_and(|it| values.contains(it)))
+            .all(|(field, values)| self.field(*field).is_some_and(|value| values.contains(value)))
     }
 }

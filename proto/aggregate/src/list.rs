@@ -75,8 +75,8 @@ impl List {
         let value = |(operand, ty): &(Operand, ScalarType)| match (operand, ty.width()) {
             (Operand::Field(field), None) => {
                 // Only an event that precedes the list can have a longer one.
-                let bytes = event.field(*field).filter(|it| it.len() <= LIST_STRING_BYTES);
-                bytes.map(|it| ListValue::Bytes(it.into()))
+                let bytes = event.field(*field).filter(|bytes| bytes.len() <= LIST_STRING_BYTES);
+                bytes.map(|bytes| ListValue::Bytes(bytes.into()))
             }
             _ => event.number(*operand, *ty).map(ListValue::Number),
         };

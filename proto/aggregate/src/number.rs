@@ -85,8 +85,8 @@ mod tests {
 
         #[test]
         fn floats_keep_their_order_and_their_bits(one: f32, other: f32) {
-            let narrow = [one, other].map(|it| to_ordered(ScalarType::Float32, &it.to_le_bytes()));
-            let wide = [one, other].map(|it| to_ordered(ScalarType::Float64, &f64::from(it).to_le_bytes()));
+            let narrow = [one, other].map(|number| to_ordered(ScalarType::Float32, &number.to_le_bytes()));
+            let wide = [one, other].map(|number| to_ordered(ScalarType::Float64, &f64::from(number).to_le_bytes()));
             for (ty, [left, right]) in [(ScalarType::Float32, narrow), (ScalarType::Float64, wide)] {
                 prop_assert_eq!(left.cmp(&right), one.total_cmp(&other));
                 prop_assert_eq!(to_float(ty, left).to_bits(), f64::from(one).to_bits());

@@ -171,7 +171,8 @@ impl<'a> AggregateReader<'a> {
             self.overlays.extend_from_slice(record.bytes());
             return Ok(());
         }
-        self.keys[key].deletion = record.deletion().map(|it| it.event_time).unwrap_or_default();
+        self.keys[key].deletion =
+            record.deletion().map(|deletion| deletion.event_time).unwrap_or_default();
         let mut views = PartialViews::new();
         for partial in record.partials()? {
             let view = PartialView::parse(partial.bytes)?;
@@ -320,7 +321,9 @@ impl KeyTotals<'_> {
                 TotalKind::Count | TotalKind::IntegerSum => Some(integer_to_float(total)),
                 TotalKind::FloatSum => Some(to_float_sum(total)),
                 TotalKind::FloatBin(_) => unreachable!("the bins of a sum are read together"),
-                TotalKind::Min | TotalKind::Max => to_extreme(total).map(|it| to_float(*ty, it)),
+                TotalKind::Min | TotalKind::Max => {
+                    to_extreme(total).map(|extreme| to_float(*ty, extreme))
+                }
             }
         };
         let add_bins = |bins: [usize; 2]| Some(float_sum::to_sum(bins.map(|bin| self.get(bin).0)));

@@ -345,7 +345,9 @@ impl AggregateSchema {
     /// with equal times.
     pub fn list_columns(&self, feature: FeatureId) -> Vec<Operand> {
         match self.features[usize::from(feature.0)].0 {
-            Formula::List { list, .. } => self.lists[list].columns.iter().map(|it| it.0).collect(),
+            Formula::List { list, .. } => {
+                self.lists[list].columns.iter().map(|column| column.0).collect()
+            }
             Formula::Number(_) | Formula::Ratio(_) => Vec::new(),
         }
     }
@@ -362,8 +364,9 @@ impl AggregateSchema {
         }
         let is_covered = |new: &EventFilter| {
             self.filters().any(|old| {
-                old.iter()
-                    .all(|(field, values)| new.get(field).is_some_and(|it| it.is_subset(values)))
+                old.iter().all(|(field, values)| {
+                    new.get(field).is_some_and(|new_values| new_values.is_subset(values))
+                })
             })
         };
         let is_covered_by_values = |new: &EventFilter| {
@@ -375,7 +378,8 @@ impl AggregateSchema {
                 })
             })
         };
-        let has_events = later.filters().all(|it| is_covered(it) || is_covered_by_values(it));
+        let has_events =
+            later.filters().all(|filter| is_covered(filter) || is_covered_by_values(filter));
         has_events.then_some(()).ok_or(WindowBuildError::OtherEvents)
     }
 

@@ -101,12 +101,14 @@ impl Total {
             (TotalKind::Count, Operand::EventTime) => Some(1),
             (TotalKind::Count, Operand::Field(field)) => event.field(field).map(|_| 1),
             (TotalKind::IntegerSum, _) => number().map(i128::from),
-            (TotalKind::FloatSum, _) => number().map(|it| from_float_sum(to_float(self.ty, it))),
+            (TotalKind::FloatSum, _) => {
+                number().map(|value| from_float_sum(to_float(self.ty, value)))
+            }
             (TotalKind::FloatBin(parity), _) => {
                 number().map(|number| float_sum::to_total(to_float(self.ty, number), parity))
             }
             (TotalKind::Min | TotalKind::Max, _) => {
-                number().map(|it| i128::from(it) + i128::from(it >= 0))
+                number().map(|value| i128::from(value) + i128::from(value >= 0))
             }
         };
         total.unwrap_or(0)
@@ -124,7 +126,8 @@ pub(crate) struct TileGrid<'a> {
 impl<'a> TileGrid<'a> {
     /// The grid that serves lookups at `time` and later.
     pub(crate) fn new(schema: &'a AggregateSchema, time: EventTime) -> Self {
-        let windows = schema.windows.keys().map(|it| (to_ticks(it.start(time)), it.hop_ticks()));
+        let windows =
+            schema.windows.keys().map(|window| (to_ticks(window.start(time)), window.hop_ticks()));
         Self { schema, windows: windows.collect() }
     }
 
@@ -211,7 +214,7 @@ impl Tiles {
         if self.starts.last() == Some(&start) {
             self.totals[last..].copy_from_slice(totals);
         } else if self.totals[last..] != *totals
-            && !(self.is_empty() && totals.iter().all(|it| *it == 0))
+            && !(self.is_empty() && totals.iter().all(|total| *total == 0))
         {
             self.starts.push(start);
             self.totals.extend_from_slice(totals);
@@ -335,8 +338,10 @@ impl<'a> TilesView<'a> {
     pub(crate) fn locate(&self, places: &mut [TotalPlace]) {
         let mut offset = 0;
         for (index, place) in places.iter_mut().enumerate() {
-            *place =
-                TotalPlace { offset, width: self.widths.get(index).map_or(0, |it| (*it).into()) };
+            *place = TotalPlace {
+                offset,
+                width: self.widths.get(index).map_or(0, |width| (*width).into()),
+            };
             offset += place.width;
         }
     }
@@ -344,7 +349,8 @@ impl<'a> TilesView<'a> {
     /// The tile with the totals of all events from `start` on, and whatever follows it. Empty if there are none.
     #[inline]
     pub(crate) fn find(&self, start: u32) -> &'a [u8] {
-        let Some(max_age) = self.newest.checked_sub(start).and_then(|it| it.checked_div(self.unit))
+        let Some(max_age) =
+            self.newest.checked_sub(start).and_then(|age| age.checked_div(self.unit))
         else {
             return &[];
         };
@@ -374,7 +380,9 @@ impl<'a> TilesView<'a> {
         self.locate(&mut places);
         let mut totals = Vec::with_capacity(starts.len() * places.len());
         for tile in 0..starts.len() {
-            totals.extend(places.iter().map(|it| it.read(&self.bytes[tile * self.tile_bytes..])));
+            totals.extend(
+                places.iter().map(|place| place.read(&self.bytes[tile * self.tile_bytes..])),
+            );
         }
         Ok(Tiles { starts, totals })
     }
@@ -385,7 +393,7 @@ impl<'a> TilesView<'a> {
 fn count_up_to<A: Copy>(ages: &[A], max_age: u32, decode: impl Fn(A) -> u32) -> usize {
     match ages.last() {
         Some(oldest) if decode(*oldest) > max_age => {
-            ages.partition_point(|it| decode(*it) <= max_age)
+            ages.partition_point(|age| decode(*age) <= max_age)
         }
         Some(_) | None => ages.len(),
     }

@@ -84,7 +84,7 @@ pub fn add_events(
     context: &UpdateContext<'_>,
 ) -> Result<Update, DecodeError> {
     let deletion = rows.base.deletion.max(rows.overlay.deletion);
-    let deletion = deletion.map(|it| it.event_time).unwrap_or_default();
+    let deletion = deletion.map(|deletion| deletion.event_time).unwrap_or_default();
     if context.now <= deletion {
         // A deletion is dated ahead, and would hide what is written before that time.
         let skipped = EventCounts { deleted: events.len() as u32, ..EventCounts::default() };
@@ -92,7 +92,7 @@ pub fn add_events(
     }
     let base = find_partial(rows.base, context)?;
     let overlay = find_partial(rows.overlay, context)?;
-    let newest_id = base.iter().chain(&overlay).map(|it| it.view.header.base).max();
+    let newest_id = base.iter().chain(&overlay).map(|partial| partial.view.header.base).max();
     let base = base.filter(|base| base.deleted_through >= deletion);
     let base_id = base.as_ref().map(|base| base.view.header.base);
     let overlay = overlay.filter(|overlay| Some(overlay.view.header.base) == base_id);
@@ -142,7 +142,8 @@ fn find_partial<'a>(
     row: &'a Row,
     context: &UpdateContext<'_>,
 ) -> Result<Option<StoredPartial<'a>>, DecodeError> {
-    let Some(partial) = row.partials().iter().find(|it| it.writer == context.writer) else {
+    let Some(partial) = row.partials().iter().find(|partial| partial.writer == context.writer)
+    else {
         return Ok(None);
     };
     let view = PartialView::parse(&partial.bytes)?;
@@ -169,8 +170,10 @@ fn collect_events(
     let is_load = context.writer == EventWriter::Load;
     for (index, event) in events.iter().enumerate() {
         let is_repeated = |TopicOffset { topic, partition, offset }| {
-            let last =
-                [&offsets].into_iter().chain(stored_offsets).find_map(|it| it.last_of(partition));
+            let last = [&offsets]
+                .into_iter()
+                .chain(stored_offsets)
+                .find_map(|offsets| offsets.last_of(partition));
             last.is_some_and(|last| last.topic == topic && last.offset >= offset)
         };
         if event.offset.is_some_and(is_repeated) {
@@ -212,7 +215,8 @@ fn encode_overlay(
     if base.bytes <= context.small_partial_bytes || !is_young {
         return None;
     }
-    let rewritten_bytes = overlay.map_or(0, |it| it.view.header.rewritten_bytes + it.bytes);
+    let rewritten_bytes =
+        overlay.map_or(0, |overlay| overlay.view.header.rewritten_bytes + overlay.bytes);
     let bytes = partial.encode(PartialHeader { base: id, rewritten_bytes }, context.schema);
     (rewritten_bytes + bytes.len() < base.bytes).then_some(bytes)
 }

@@ -63,7 +63,9 @@ mod tests {
 
     #[test]
     fn hop_is_the_largest_that_is_at_most_a_tenth_of_the_window() {
-        let hop = |minutes| Window::new(Duration::from_mins(minutes)).map(|it| it.hop().as_secs());
+        let hop = |minutes| {
+            Window::new(Duration::from_mins(minutes)).map(|window| window.hop().as_secs())
+        };
         let minutes = [2, 9, 10, 60, 24 * 60, 7 * 24 * 60, 30 * 24 * 60, 366 * 24 * 60];
         assert_eq!(minutes.map(hop), [10, 10, 60, 300, 3_600, 21_600, 86_400, 86_400].map(Ok));
         assert_eq!([0, 1, 366 * 24 * 60 + 1].map(hop), [Err(InvalidWindowError); 3]);

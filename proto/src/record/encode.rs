@@ -349,8 +349,12 @@ fn encode_cell(
             .iter()
             .for_each(|value| encode_regional_value(value, variable, unknown_time_offsets)),
         Some(Cell::Aggregates(partials)) => {
-            variable.reserve(partials.iter().map(|it| PARTIAL_HEADER_BYTES + it.bytes.len()).sum());
-            partials.iter().for_each(|it| encode_partial(it, variable, unknown_time_offsets));
+            variable.reserve(
+                partials.iter().map(|partial| PARTIAL_HEADER_BYTES + partial.bytes.len()).sum(),
+            );
+            partials
+                .iter()
+                .for_each(|partial| encode_partial(partial, variable, unknown_time_offsets));
         }
         Some(Cell::Latest { content: CellValue::Null, .. }) | None => {}
     }

@@ -31,7 +31,7 @@ fn key_columns() -> impl Strategy<Value = Vec<v1::KeyColumn>> {
         (".{0,5}", vec(any::<i64>(), 0..4), vec(".{0,4}", 0..4), blobs(), vec(any::<u32>(), 0..4));
     vec(
         column.prop_map(|(name, ints, strings, blobs, ends)| v1::KeyColumn {
-            floats: ints.iter().map(|it| *it as f64).collect(),
+            floats: ints.iter().map(|number| *number as f64).collect(),
             nulls: name.clone().into(),
             name,
             ints,

@@ -274,8 +274,10 @@ impl ViewDefinition {
     }
 
     pub(super) fn find_computation(&self, name: &Name) -> Option<Computation> {
-        let feature =
-            self.features.iter().find(|it| it.name == *name || it.renamed_from.contains(name));
+        let feature = self
+            .features
+            .iter()
+            .find(|feature| feature.name == *name || feature.renamed_from.contains(name));
         feature?.computation().ok()?
     }
 
@@ -313,7 +315,7 @@ impl View {
 
     /// Says why an event of this view is refused.
     pub fn describe_event_error(&self, error: EventError) -> RequestError {
-        let mut fields = self.aggregation.iter().flat_map(|it| &it.events.fields);
+        let mut fields = self.aggregation.iter().flat_map(|aggregation| &aggregation.events.fields);
         match error.field().and_then(|id| fields.nth(id.0.into())) {
             Some(field) => {
                 let message = format!("field {} {error}", field.name);
@@ -338,7 +340,8 @@ impl View {
 impl EventsDefinition {
     /// How a record of one of the sources becomes an event. The fields take the place of features.
     pub fn mapping(&self, source: &Name) -> ViewSourceDefinition {
-        let paths = self.fields.iter().filter_map(|it| Some((it.name.clone(), it.field.clone()?)));
+        let paths =
+            self.fields.iter().filter_map(|field| Some((field.name.clone(), field.field.clone()?)));
         ViewSourceDefinition {
             source: source.clone(),
             event_time: self.event_time.clone(),
@@ -354,7 +357,7 @@ impl EventsDefinition {
     /// Whether both mean the same events. They may come from other sources and fields of records.
     pub(super) fn has_same_events(&self, other: &Self) -> bool {
         let fields = |events: &Self| {
-            events.fields.iter().map(|it| (it.name.clone(), it.ty)).collect::<Vec<_>>()
+            events.fields.iter().map(|field| (field.name.clone(), field.ty)).collect::<Vec<_>>()
         };
         self.since == other.since && fields(self) == fields(other)
     }

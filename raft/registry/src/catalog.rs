@@ -164,7 +164,7 @@ impl Catalog {
     /// Finds the current generation of a view by the id of its definition.
     pub fn current_view(&self, definition: ViewId) -> Option<&Arc<CatalogView>> {
         let generation = self.registry.current_generation(definition);
-        self.views.get(&generation).filter(|it| it.definition.id == definition)
+        self.views.get(&generation).filter(|view| view.definition.id == definition)
     }
 
     /// Like [`Self::view`]. For a generation whose rows are dropped, it returns the current one of its view.
@@ -200,7 +200,7 @@ impl Catalog {
         revision: Revision,
     ) -> Result<(), RequestError> {
         let is_newer = |view: &&Arc<CatalogView>| {
-            view.generations.as_ref().is_some_and(|it| it.revision() > revision)
+            view.generations.as_ref().is_some_and(|generations| generations.revision() > revision)
         };
         let Some(view) = self.view_or_successor(id).filter(is_newer) else {
             return Ok(());

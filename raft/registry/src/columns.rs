@@ -38,7 +38,7 @@ impl Registry {
             let current =
                 view.features.iter().enumerate().filter(|(_, feature)| !feature.deprecated);
             return Ok(current
-                .map(|(index, it)| column(feature_id(index), it, &it.name))
+                .map(|(index, feature)| column(feature_id(index), feature, &feature.name))
                 .collect());
         };
         if let Some((id, feature)) = view.feature(name) {
@@ -174,9 +174,11 @@ impl Registry {
 
     /// The services that a plan changes, and those that read a view or a feature that it changes.
     pub fn affected_services(&self, changes: &[RegistryChange]) -> Vec<&Arc<Service>> {
-        let changed = changes.iter().filter(|it| it.action != DefinitionAction::Create);
+        let changed = changes.iter().filter(|change| change.action != DefinitionAction::Create);
         let changed: BTreeSet<_> = changed
-            .filter_map(|it| Some((self.project(it.project.as_str())?, it.object.as_str())))
+            .filter_map(|change| {
+                Some((self.project(change.project.as_str())?, change.object.as_str()))
+            })
             .collect();
         let projects: BTreeSet<_> = changed.iter().map(|(project, _)| *project).collect();
         let is_affected = |service: &&Arc<Service>| {
@@ -184,12 +186,12 @@ impl Registry {
             is_changed(format!("service {}", service.name))
                 || service.columns.chunk_by(|one, next| one.view == next.view).any(|columns| {
                     let view = self.views[&columns[0].view].label();
-                    let mut names = columns.iter().map(|it| &self.feature_of(it).name);
+                    let mut names = columns.iter().map(|column| &self.feature_of(column).name);
                     is_changed(format!("view {view}"))
                         || names.any(|name| is_changed(format!("feature {view}:{name}")))
                 })
         };
-        let services = self.services.values().filter(|it| projects.contains(&it.project));
+        let services = self.services.values().filter(|service| projects.contains(&service.project));
         services.filter(is_affected).collect()
     }
 

@@ -57,12 +57,13 @@ impl Registry {
             return refuse("has rows, and no events");
         };
         let region = self.regions[&region].settings.name.clone();
-        let is_writing =
-            |name: &Name| self.region(name.as_str()).is_some_and(|it| !it.state.has_handed_over());
+        let is_writing = |name: &Name| {
+            self.region(name.as_str()).is_some_and(|region| !region.state.has_handed_over())
+        };
         let first = aggregation.load.as_ref();
         let offsets_kept_until_millis = first
-            .map_or(now_millis + aggregation.retention.as_millis() as u64, |it| {
-                it.offsets_kept_until_millis
+            .map_or(now_millis + aggregation.retention.as_millis() as u64, |load| {
+                load.offsets_kept_until_millis
             });
         let is_late = !is_complete && now_millis > offsets_kept_until_millis;
         match (aggregation.events.since, first) {
@@ -98,8 +99,8 @@ impl Registry {
             }
             _ => {}
         }
-        let is_complete = is_complete || first.is_some_and(|it| it.is_complete);
-        let was_repeated_late = is_late || first.is_some_and(|it| it.was_repeated_late);
+        let is_complete = is_complete || first.is_some_and(|load| load.is_complete);
+        let was_repeated_late = is_late || first.is_some_and(|load| load.was_repeated_late);
         let load = EventLoad {
             region,
             fingerprint,
@@ -136,7 +137,7 @@ impl Registry {
                     computation.window,
                     of_builds == Some(first),
                 );
-                latest.entry(view.id).and_modify(|it| *it = own.max(*it)).or_insert(own);
+                latest.entry(view.id).and_modify(|known| *known = own.max(*known)).or_insert(own);
             }
         }
         let warn = |(id, (full_at, window, is_of_build)): (ViewId, (u64, HumanDuration, bool))| {
@@ -160,14 +161,13 @@ impl Registry {
 
     /// From when on a view has all events. `None` if nothing says that it lacks any.
     fn first_event_millis(&self, view: &View, now_millis: u64) -> Option<u64> {
-        let aggregation = view
-            .aggregation
-            .as_ref()
-            .filter(|it| !it.load.as_ref().is_some_and(|it| it.is_complete))?;
+        let aggregation = view.aggregation.as_ref().filter(|aggregation| {
+            !aggregation.load.as_ref().is_some_and(|load| load.is_complete)
+        })?;
         let sources = view.sources().filter_map(|id| self.sources.get(&id));
         let starts = sources
-            .filter(|it| it.settings.start != SourceStart::Earliest)
-            .map(|it| it.start_millis().unwrap_or(now_millis));
+            .filter(|source| source.settings.start != SourceStart::Earliest)
+            .map(|source| source.start_millis().unwrap_or(now_millis));
         starts
             .chain(aggregation.events.since.map(|since| since.event_time().micros() / 1_000))
             .max()
@@ -176,10 +176,13 @@ impl Registry {
 
 /// The time before which the history may have lacked events when it filled a feature.
 fn lacks_before_millis(view: &View, feature: FeatureId) -> Option<u64> {
-    let window_builds =
-        &view.aggregation.as_ref().filter(|it| !it.window_builds.is_empty())?.window_builds;
+    let window_builds = &view
+        .aggregation
+        .as_ref()
+        .filter(|aggregation| !aggregation.window_builds.is_empty())?
+        .window_builds;
     let versions = view.aggregate_schema().ok()??.versions_of(feature);
     let progress =
-        versions.iter().filter_map(|it| window_builds.get(it)).flat_map(BTreeMap::values);
-    progress.map(|it| it.lacks_before_millis).max()
+        versions.iter().filter_map(|version| window_builds.get(version)).flat_map(BTreeMap::values);
+    progress.map(|progress| progress.lacks_before_millis).max()
 }

@@ -113,26 +113,28 @@ impl Generations {
 
     /// The generations whose rows are stored, beginning with the current one.
     pub fn stored(&self) -> impl Iterator<Item = RowSetId> {
-        let retired = self.retired.iter().map(|it| it.switch.generation);
-        let replacement = self.replacement.map(|it| it.generation);
+        let retired = self.retired.iter().map(|retired| retired.switch.generation);
+        let replacement = self.replacement.map(|replacement| replacement.generation);
         [self.current.generation].into_iter().chain(replacement).chain(retired)
     }
 
     /// The revision of the last switch, or of the beginning of a replacement.
     pub fn revision(&self) -> Revision {
-        self.replacement.map_or(self.current.revision, |it| it.revision.max(self.current.revision))
+        self.replacement.map_or(self.current.revision, |replacement| {
+            replacement.revision.max(self.current.revision)
+        })
     }
 
     /// The generation that was served at a time. For a time before the first known switch, it is that of this switch.
     pub fn served_at(&self, millis: u64) -> RowSetId {
         let first = self.earlier.first().unwrap_or(&self.current);
-        self.switches().rfind(|it| it.at_millis <= millis).unwrap_or(first).generation
+        self.switches().rfind(|switch| switch.at_millis <= millis).unwrap_or(first).generation
     }
 
     fn switch_to(&mut self, next: Switch, can_undo: bool) {
         let at_millis = next.at_millis.max(self.current.at_millis + 1);
-        self.retired.retain(|it| it.switch.generation != next.generation);
-        for retired in self.retired.iter_mut().filter(|it| it.is_previous) {
+        self.retired.retain(|retired| retired.switch.generation != next.generation);
+        for retired in self.retired.iter_mut().filter(|retired| retired.is_previous) {
             retired.is_previous = false;
             retired.drop_at_millis = retired.drop_at_millis.min(at_millis + GRACE_MILLIS);
         }
@@ -149,11 +151,13 @@ impl Generations {
     }
 
     fn expire(&mut self, view: &View, now_millis: u64) {
-        self.replacement.take_if(|it| it.expires_at_millis <= now_millis);
-        self.retired.retain(|it| it.drop_at_millis > now_millis);
-        let kept_millis = view.history().map_or(0, |it| it.as_millis() as u64).max(UNDO_MILLIS);
+        self.replacement.take_if(|replacement| replacement.expires_at_millis <= now_millis);
+        self.retired.retain(|retired| retired.drop_at_millis > now_millis);
+        let kept_millis =
+            view.history().map_or(0, |history| history.as_millis() as u64).max(UNDO_MILLIS);
         let successors = self.switches().skip(1);
-        let ended = successors.take_while(|it| it.at_millis + kept_millis <= now_millis).count();
+        let ended =
+            successors.take_while(|switch| switch.at_millis + kept_millis <= now_millis).count();
         self.earlier.drain(..ended);
     }
 }
@@ -161,7 +165,9 @@ impl Generations {
 impl Registry {
     /// The generation of a view that lookups read.
     pub fn current_generation(&self, view: ViewId) -> RowSetId {
-        self.generations.get(&view).map_or(view.first_generation(), |it| it.current.generation)
+        self.generations
+            .get(&view)
+            .map_or(view.first_generation(), |generations| generations.current.generation)
     }
 
     /// All row sets that are stored for a view: its generations, beginning with the current one, and
@@ -182,7 +188,8 @@ impl Registry {
             self.views.get(view).inspect(|view| remaining.expire(view, now_millis));
             remaining != ***generations
         });
-        let removed = self.removed_views.iter().filter(|(_, it)| it.drop_at_millis <= now_millis);
+        let removed =
+            self.removed_views.iter().filter(|(_, removed)| removed.drop_at_millis <= now_millis);
         expired.map(|(view, _)| *view).chain(removed.map(|(view, _)| *view)).collect()
     }
 
@@ -193,7 +200,7 @@ impl Registry {
         registry.generations.retain(|view, _| self.views.contains_key(view));
         for (view, generations) in &mut registry.generations {
             let served = generations.served_at(millis);
-            let is_known = generations.switches().any(|it| it.at_millis <= millis);
+            let is_known = generations.switches().any(|switch| switch.at_millis <= millis);
             if !is_known || generations.stored().all(|stored| stored != served) {
                 let message = format!(
                     "view {} was replaced since this backup began, and its rows of that time are gone; begin a \
@@ -225,14 +232,19 @@ impl Registry {
         let before = self
             .generations
             .get(&id)
-            .map_or(Generations::new(id.first_generation()), |it| Generations::clone(it));
+            .map_or(Generations::new(id.first_generation()), |generations| {
+                Generations::clone(generations)
+            });
         let mut generations = before.clone();
         let revision = Revision(self.revision.0 + 1);
         let label = view.label();
         let action = match change {
             GenerationChange::Begin { lease_millis } => {
                 self.check_can_replace(&view)?;
-                if generations.replacement.is_some_and(|it| it.expires_at_millis > now_millis) {
+                if generations
+                    .replacement
+                    .is_some_and(|replacement| replacement.expires_at_millis > now_millis)
+                {
                     return Err(being_replaced_error(&label, "a second replacement has to wait"));
                 }
                 let generation = self.next_ids.take_row_set();
@@ -243,8 +255,10 @@ impl Registry {
                 "begin to replace"
             }
             GenerationChange::Renew { generation } => {
-                let replacement =
-                    generations.replacement.as_mut().filter(|it| it.generation == generation);
+                let replacement = generations
+                    .replacement
+                    .as_mut()
+                    .filter(|replacement| replacement.generation == generation);
                 let replacement = replacement.ok_or_else(|| ended_replacement_error(&label))?;
                 replacement.expires_at_millis = now_millis + replacement.lease_millis;
                 "continue to replace"
@@ -256,7 +270,9 @@ impl Registry {
             }
             GenerationChange::Complete { generation, complete_at_millis } => {
                 self.check_can_replace(&view)?;
-                let replacement = generations.replacement.take_if(|it| it.generation == generation);
+                let replacement = generations
+                    .replacement
+                    .take_if(|replacement| replacement.generation == generation);
                 replacement.ok_or_else(|| ended_replacement_error(&label))?;
                 let complete_at_millis = Some(complete_at_millis);
                 generations.switch_to(
@@ -266,12 +282,13 @@ impl Registry {
                 "replace"
             }
             GenerationChange::Cancel { generation } => {
-                generations.replacement.take_if(|it| it.generation == generation);
+                generations.replacement.take_if(|replacement| replacement.generation == generation);
                 "stop replacing"
             }
             GenerationChange::Undo => {
                 self.check_can_replace(&view)?;
-                let Some(previous) = generations.retired.iter().find(|it| it.is_previous) else {
+                let Some(previous) = generations.retired.iter().find(|retired| retired.is_previous)
+                else {
                     let message = format!(
                         "view {label} has nothing to undo: only the last replacement can be undone, once and for a day"
                     );

@@ -38,7 +38,8 @@ impl FromStr for Percentage {
         let parse = || {
             let number = text.strip_suffix('%')?.trim_end();
             let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
-            let is_digits = |it: &str| !it.is_empty() && it.bytes().all(|it| it.is_ascii_digit());
+            let is_digits =
+                |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
             let is_valid = is_digits(whole) && is_digits(fraction) && fraction.len() <= DECIMALS;
             let millionths = format!("{whole}{fraction:0<DECIMALS$}").parse().ok()?;
             (is_valid && millionths <= 100 * ONE_PERCENT).then_some(Self(millionths))

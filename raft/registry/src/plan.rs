@@ -77,7 +77,8 @@ pub enum DefinitionAction {
 impl RegistryChange {
     /// Whether it changes this object, or a feature of it.
     pub fn belongs_to(&self, object: &str) -> bool {
-        let view = self.object.strip_prefix("feature ").and_then(|it| it.split(':').next());
+        let view =
+            self.object.strip_prefix("feature ").and_then(|reference| reference.split(':').next());
         self.object == object || view.is_some() && view == object.strip_prefix("view ")
     }
 

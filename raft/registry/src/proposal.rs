@@ -120,7 +120,9 @@ impl Registry {
     /// The open proposal of the same author with the same files and changes.
     pub fn find_equal_proposal(&self, change: &ProposedChange) -> Option<Revision> {
         let mut proposals = self.proposals.iter();
-        proposals.find(|(_, it)| it.review.is_none() && it.change == *change).map(|(id, _)| *id)
+        proposals
+            .find(|(_, proposal)| proposal.review.is_none() && proposal.change == *change)
+            .map(|(id, _)| *id)
     }
 
     /// Returns the plan of an approval and the registry after it, or why it is impossible.
@@ -135,7 +137,7 @@ impl Registry {
         self.check_not_managed_by_files(change.project.as_str())?;
         let (plan, next) = self.draft(definitions, change.omitted_objects);
         if !plan.is_possible() || plan.changes != change.changes {
-            let new_change = plan.changes.iter().find(|it| !change.changes.contains(it));
+            let new_change = plan.changes.iter().find(|planned| !change.changes.contains(planned));
             let difference = match (plan.refusals.first(), new_change) {
                 (Some(refusal), _) => format!("its files are refused now ({refusal})"),
                 (None, Some(new_change)) => format!("its files would now {new_change}"),
@@ -235,14 +237,15 @@ impl Registry {
     }
 
     fn check_space_for_proposal(&self, project: &Name, bytes: u64) -> Result<(), RequestError> {
-        let open = || self.proposals.values().filter(|it| it.review.is_none());
-        let of_project = || open().filter(|it| it.change.project == *project);
+        let open = || self.proposals.values().filter(|proposal| proposal.review.is_none());
+        let of_project = || open().filter(|proposal| proposal.change.project == *project);
         let problem = if of_project().count() >= MAX_OPEN_PER_PROJECT {
             format!("project {project} has {MAX_OPEN_PER_PROJECT} open proposals")
-        } else if of_project().map(|it| it.bytes).sum::<u64>() + bytes > MAX_OPEN_BYTES_PER_PROJECT
+        } else if of_project().map(|proposal| proposal.bytes).sum::<u64>() + bytes
+            > MAX_OPEN_BYTES_PER_PROJECT
         {
             format!("the open proposals of a project may take {MAX_OPEN_BYTES_PER_PROJECT} bytes")
-        } else if open().map(|it| it.bytes).sum::<u64>() + bytes > MAX_OPEN_BYTES {
+        } else if open().map(|proposal| proposal.bytes).sum::<u64>() + bytes > MAX_OPEN_BYTES {
             format!("the open proposals of the cluster may take {MAX_OPEN_BYTES} bytes")
         } else {
             return Ok(());
@@ -254,8 +257,8 @@ impl Registry {
 
     /// Keeps the proposals that were closed last. The newest always fits, since it was open.
     fn drop_old_proposals(&mut self) {
-        let closed = self.proposals.iter().filter_map(|(id, it)| {
-            Some((std::cmp::Reverse(it.review.as_ref()?.revision), *id, it.bytes))
+        let closed = self.proposals.iter().filter_map(|(id, proposal)| {
+            Some((std::cmp::Reverse(proposal.review.as_ref()?.revision), *id, proposal.bytes))
         });
         let mut closed: Vec<_> = closed.into_iter().collect();
         closed.sort_unstable();

@@ -46,7 +46,7 @@ impl Registry {
             }
         }
         let mut by_age: Vec<_> =
-            self.removed_views.iter().map(|(id, it)| (it.drop_at_millis, *id)).collect();
+            self.removed_views.iter().map(|(id, removed)| (removed.drop_at_millis, *id)).collect();
         by_age.sort_unstable();
         for (_, id) in by_age.into_iter().rev().skip(MAX_REMOVED_VIEWS) {
             self.removed_views.remove(&id);
@@ -58,11 +58,12 @@ impl Registry {
         let mut changes = Vec::new();
         for id in past.views.keys() {
             let Some(RemovedView { view, entity, .. }) =
-                self.removed_views.get(id).map(|it| RemovedView::clone(it))
+                self.removed_views.get(id).map(|removed| RemovedView::clone(removed))
             else {
                 continue;
             };
-            let present_entity = self.entity(view.project, entity.name.as_str()).map(|it| it.id);
+            let present_entity =
+                self.entity(view.project, entity.name.as_str()).map(|entity| entity.id);
             if present_entity.is_some_and(|id| id != entity.id)
                 || self.view(view.project, view.name.as_str(), Some(view.version)).is_some()
                 || self.residency_regions(view.residency).is_empty()

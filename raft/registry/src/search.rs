@@ -100,7 +100,9 @@ impl<'a> RegistryItem<'a> {
             texts.any(|text| contains(text, word))
         };
         match self {
-            Self::View(View { settings: it, .. }) => in_info(&it.description, &it.owner, &it.tags),
+            Self::View(View { settings, .. }) => {
+                in_info(&settings.description, &settings.owner, &settings.tags)
+            }
             Self::Service(Service { info, .. }) => {
                 in_info(&info.description, &info.owner, &info.tags)
             }
@@ -123,7 +125,8 @@ impl<'a> RegistryItem<'a> {
         for word in words {
             let rank = if name.eq_ignore_ascii_case(word) {
                 Rank::ExactName
-            } else if name.get(..word.len()).is_some_and(|it| it.eq_ignore_ascii_case(word)) {
+            } else if name.get(..word.len()).is_some_and(|prefix| prefix.eq_ignore_ascii_case(word))
+            {
                 Rank::StartOfName
             } else if contains(name, word) {
                 Rank::InName
@@ -145,7 +148,7 @@ impl<'a> RegistryItem<'a> {
 
 /// Splits a query into words in lower case. `view@2:feature`, as services name a column, is two words.
 pub fn split_query(query: &str) -> Vec<String> {
-    let words = query.split(|it: char| it.is_whitespace() || it == ':');
+    let words = query.split(|character: char| character.is_whitespace() || character == ':');
     let without_version = |word: &str| {
         let versioned = word.rsplit_once('@').filter(|(_, version)| version.parse::<u16>().is_ok());
         versioned.map_or(word, |(name, _)| name).to_lowercase()
@@ -169,22 +172,23 @@ impl Registry {
         words: &[String],
         includes: impl Fn(ProjectId) -> bool,
     ) -> Vec<RegistryItem<'_>> {
-        let entities = self.entities.values().filter(|it| it.declared_name().is_some());
-        let mut objects: Vec<_> = (self.views.values().map(|it| RegistryItem::View(it)))
-            .chain(self.services.values().map(|it| RegistryItem::Service(it)))
-            .chain(entities.map(|it| RegistryItem::Entity(it)))
-            .chain(self.sources.values().map(|it| RegistryItem::Source(it)))
-            .filter(|it| includes(it.project()))
+        let entities = self.entities.values().filter(|entity| entity.declared_name().is_some());
+        let mut objects: Vec<_> = (self.views.values().map(|view| RegistryItem::View(view)))
+            .chain(self.services.values().map(|service| RegistryItem::Service(service)))
+            .chain(entities.map(|entity| RegistryItem::Entity(entity)))
+            .chain(self.sources.values().map(|source| RegistryItem::Source(source)))
+            .filter(|item| includes(item.project()))
             .collect();
-        objects.sort_by_key(|it| (it.kind_index(), it.name()));
-        let views = objects.iter().filter_map(|it| match it {
+        objects.sort_by_key(|item| (item.kind_index(), item.name()));
+        let views = objects.iter().filter_map(|item| match item {
             RegistryItem::View(view) => Some(*view),
             _ => None,
         });
-        let features = views
-            .flat_map(|view| view.features.iter().map(move |it| RegistryItem::Feature(view, it)));
+        let features = views.flat_map(|view| {
+            view.features.iter().map(move |feature| RegistryItem::Feature(view, feature))
+        });
         let all = objects.iter().copied().chain(features);
-        let mut hits: Vec<_> = all.filter_map(|it| Some((it.rank(words)?, it))).collect();
+        let mut hits: Vec<_> = all.filter_map(|item| Some((item.rank(words)?, item))).collect();
         hits.sort_by_key(|(rank, _)| *rank);
         hits.into_iter().map(|(_, hit)| hit).collect()
     }

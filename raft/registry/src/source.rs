@@ -248,7 +248,7 @@ impl View {
         self.sources().find(|id| *id == source.id)?;
         match &self.aggregation {
             Some(aggregation) => Some(aggregation.events.mapping(&source.name)),
-            None => self.settings.source.as_ref().map(|it| it.definition.clone()),
+            None => self.settings.source.as_ref().map(|mapping| mapping.definition.clone()),
         }
     }
 }

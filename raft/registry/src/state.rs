@@ -260,7 +260,8 @@ impl View {
 
     /// The sources that feed the view.
     pub fn sources(&self) -> impl Iterator<Item = SourceId> {
-        let of_events = self.aggregation.iter().flat_map(|it| it.sources.iter().copied());
+        let of_events =
+            self.aggregation.iter().flat_map(|aggregation| aggregation.sources.iter().copied());
         self.settings.source.iter().map(|source| source.id).chain(of_events)
     }
 

@@ -295,7 +295,8 @@ impl DefinitionValidator {
 
     fn validate_aggregate_view(&mut self, view: &ViewDefinition, events: &EventsDefinition) {
         const BY_WINDOWS: &str = "its windows decide which events count";
-        let has_span = |limit: Option<DurationLimit>| limit.is_some_and(|it| it.span().is_some());
+        let has_span =
+            |limit: Option<DurationLimit>| limit.is_some_and(|limit| limit.span().is_some());
         let refused = [
             ("ttl", has_span(view.ttl), BY_WINDOWS),
             ("purge_after", view.purge_after.is_some(), BY_WINDOWS),
@@ -310,7 +311,7 @@ impl DefinitionValidator {
             ),
             (
                 "combine",
-                view.features.iter().any(|it| it.combine.is_some()),
+                view.features.iter().any(|feature| feature.combine.is_some()),
                 "it always adds up all regions",
             ),
         ];
@@ -325,7 +326,11 @@ impl DefinitionValidator {
         self.validate_list("sources", &events.sources, SOURCES, |_, _| {});
         self.check_unique("sources", "source", events.sources.iter().map(Name::to_string));
         self.validate_list("fields", &events.fields, FIELDS, |_, _| {});
-        self.check_unique("fields", "field", events.fields.iter().map(|it| it.name.to_string()));
+        self.check_unique(
+            "fields",
+            "field",
+            events.fields.iter().map(|field| field.name.to_string()),
+        );
         self.path.pop();
     }
 
@@ -407,7 +412,7 @@ impl DefinitionValidator {
             );
         }
         if !(1..=MAX_CATEGORIES).contains(&categories.len())
-            || categories.iter().any(|it| it.len() > MAX_LABEL_BYTES)
+            || categories.iter().any(|category| category.len() > MAX_LABEL_BYTES)
         {
             let message = format!(
                 "there are 1 to {MAX_CATEGORIES} categories of at most {MAX_LABEL_BYTES} bytes; store a number for more"
@@ -427,7 +432,7 @@ impl DefinitionValidator {
         self.check_unique(
             "request",
             "request feature",
-            service.request.iter().map(|it| it.name.to_string()),
+            service.request.iter().map(|feature| feature.name.to_string()),
         );
         if service.features.is_empty() {
             self.add_error_at("features", "a service reads at least one feature");

@@ -34,7 +34,7 @@ impl Registry {
             let region = &self.regions.get(&origin)?.settings.name;
             let window_builds = view.aggregation.as_mut()?.window_builds.get_mut(&version)?;
             let present = window_builds.insert(region.clone(), progress);
-            if present.is_some_and(|it| it.before_millis >= progress.before_millis) {
+            if present.is_some_and(|earlier| earlier.before_millis >= progress.before_millis) {
                 return None;
             }
             let project = &self.projects[&view.project];
@@ -59,10 +59,10 @@ impl Registry {
             let origins = self
                 .regions
                 .values()
-                .filter(|it| holders.contains(&it.id) || !it.state.holds_data());
-            let names = origins.map(|it| &it.settings.name);
+                .filter(|region| holders.contains(&region.id) || !region.state.holds_data());
+            let names = origins.map(|region| &region.settings.name);
             let missing: Vec<_> = names
-                .filter(|it| !window_builds.contains_key(*it))
+                .filter(|name| !window_builds.contains_key(*name))
                 .map(Name::as_str)
                 .into_iter()
                 .collect();
@@ -73,7 +73,7 @@ impl Registry {
                     "view {} fills {} from its history, and lacks the earlier events of region {} until then; \
                      let models read them once this warning is gone",
                     view.label(),
-                    features.map(|(_, it)| it.name.as_str()).into_iter().collect::<Vec<_>>().join(", "),
+                    features.map(|(_, feature)| feature.name.as_str()).into_iter().collect::<Vec<_>>().join(", "),
                     missing.join(", ")
                 )
             })

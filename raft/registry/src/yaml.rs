@@ -226,8 +226,9 @@ fn describe_foreign_file(text: &str) -> Option<String> {
         }
         YamlNode::Map(fields) => {
             let names = fields.keys().map(String::as_str);
-            let has_list =
-                |name| matches!(fields.get(name).map(|it| &it.value), Some(YamlNode::List(_)));
+            let has_list = |name| {
+                matches!(fields.get(name).map(|field| &field.value), Some(YamlNode::List(_)))
+            };
             suggestion::find_similar_name("project", names).is_none()
                 && !["entities", "sources", "views", "services"].into_iter().any(has_list)
         }

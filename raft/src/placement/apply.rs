@@ -404,7 +404,7 @@ impl Placement {
         let stores = lost.iter().filter_map(|node| self.nodes.get(node)?.store);
         self.retired_stores.extend(stores.collect::<Vec<_>>());
         for (shard, present) in self.shards.clone() {
-            let is_affected = present.in_sync.iter().any(|it| lost.contains(&it.node));
+            let is_affected = present.in_sync.iter().any(|replica| lost.contains(&replica.node));
             let mut config = ShardConfig::clone(&present);
             config.in_sync.retain(|member| self.is_current(*member));
             let primary = config.in_sync.get(&config.primary);

@@ -120,8 +120,9 @@ impl Archive {
                     return Err(PlacementError::TooManyWaitingBatches);
                 }
                 self.positions.extend(ranges.into_iter().map(|range| (range.shard, range.to)));
-                let complete_through =
-                    |shard| self.positions.get(shard).map_or(0, |it| it.complete_through_millis);
+                let complete_through = |shard| {
+                    self.positions.get(shard).map_or(0, |position| position.complete_through_millis)
+                };
                 let complete_through_millis =
                     shards.keys().map(complete_through).min().unwrap_or(0);
                 self.add_batch(WaitingBatch { manifest, complete_through_millis });

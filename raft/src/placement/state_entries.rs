@@ -92,7 +92,7 @@ impl StateMachine for Placement {
             removed_nodes: head.removed_nodes,
             archive: entries
                 .get(ARCHIVE)
-                .map_or(Ok(Arc::default()), |it| decode_entry(ARCHIVE, it))?,
+                .map_or(Ok(Arc::default()), |json| decode_entry(ARCHIVE, json))?,
             nodes: decode_family::<_, Arc<RegisteredNode>>(entries, "node", |id| Some(NodeId(id)))?,
             shards: decode_family::<_, Arc<ShardConfig>>(entries, "shard", |id| {
                 u16::try_from(id).ok().map(ShardId)

@@ -23,7 +23,7 @@ impl Primary {
     pub(crate) fn is_copying_to(&self, member: ReplicaId) -> bool {
         self.peers
             .get(&member)
-            .is_some_and(|it| it.role == MemberRole::Joining && !it.is_required())
+            .is_some_and(|peer| peer.role == MemberRole::Joining && !peer.is_required())
     }
 
     /// The members of the in-sync set that do not respond or make no progress.

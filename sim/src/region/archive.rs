@@ -104,7 +104,7 @@ fn number(row: &Value, column: &str) -> u64 {
 fn to_change(view: WorkloadView, row: &Value) -> Change {
     let cells = (0..).map(FeatureId).zip(view.features()).filter_map(|(id, (name, ty))| {
         let is_null =
-            row["_nulls"].as_array().is_some_and(|names| names.iter().any(|it| it == name));
+            row["_nulls"].as_array().is_some_and(|names| names.iter().any(|null| null == name));
         let value = match ty {
             _ if is_null => return Some((id, None)),
             ScalarType::Int64 => row[name].as_i64()?.to_le_bytes().to_vec(),
@@ -266,9 +266,9 @@ fn list_expectations(history: &History) -> BTreeMap<Change, Expectation> {
                 .entry(Change { view, key, event_micros: write.event_time.micros(), cells })
                 .or_default();
             expected.sent.insert((call.request, index));
-            let is_written = |it: &&WriteAcknowledgement| {
-                !it.unknown.contains(&(index as u32))
-                    && it.rejected.iter().all(|row| row.row as usize != index)
+            let is_written = |acknowledgement: &&WriteAcknowledgement| {
+                !acknowledgement.unknown.contains(&(index as u32))
+                    && acknowledgement.rejected.iter().all(|row| row.row as usize != index)
             };
             if acknowledgement.filter(is_written).is_some() {
                 expected.acknowledged.entry((call.request, index)).or_insert(first_attempt..=now);

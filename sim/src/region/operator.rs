@@ -118,7 +118,8 @@ async fn recover_shards() -> Result<bool, Box<dyn Error>> {
     let mut admin = AdminServiceClient::new(shared_history::gateway_channel(&gateway_address(0))?);
     let request = RecoverRequest { region: fetch_status(0).await?.region, ..Default::default() };
     let plan = admin.recover(request.clone()).await?.into_inner();
-    if plan.shards.is_empty() || plan.shards.iter().any(|it| it.unreachable_nodes.is_empty()) {
+    if plan.shards.is_empty() || plan.shards.iter().any(|shard| shard.unreachable_nodes.is_empty())
+    {
         return Ok(false);
     }
     admin.recover(RecoverRequest { accept_loss_of: plan.cluster_name, ..request }).await?;

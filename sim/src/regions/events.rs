@@ -209,7 +209,7 @@ impl EventFeed {
             operation: config.operation,
             unsafe_region: Self::find_unsafe_region(config.operation, config.seed),
             max_future_micros: config.max_future.as_micros() as u64,
-            clock_error_micros: config.clock_errors.map(|it| it.as_micros() as u64),
+            clock_error_micros: config.clock_errors.map(|error| error.as_micros() as u64),
             machine_clock: config.machine_clock,
             state: Mutex::default(),
         })
@@ -297,7 +297,7 @@ impl EventFeed {
             for _ in 0..WRITE_ATTEMPTS {
                 if let Ok(response) = gateways.write(region, &request).await
                     && let Some(origin) = find_region(&response.region)
-                        .filter(|it| response.accepted == 1 && is_safe(*it))
+                        .filter(|origin| response.accepted == 1 && is_safe(*origin))
                 {
                     self.state.lock().events[index]
                         .accepted
@@ -316,11 +316,14 @@ impl EventFeed {
                     .lock()
                     .first_deletion_sent_at
                     .get_or_insert_with(|| workload.wall_micros());
-                let response =
-                    gateways.delete(region, &request).await.ok().filter(|it| it.accepted == 1);
-                self.state.lock().deleted = response.and_then(|it| {
+                let response = gateways
+                    .delete(region, &request)
+                    .await
+                    .ok()
+                    .filter(|response| response.accepted == 1);
+                self.state.lock().deleted = response.and_then(|response| {
                     Some((
-                        find_region(&it.region).filter(|it| is_safe(*it))?,
+                        find_region(&response.region).filter(|origin| is_safe(*origin))?,
                         workload.wall_micros(),
                     ))
                 });
@@ -399,16 +402,20 @@ impl EventFeed {
             let counted_from = deletion_sent_at.map_or(0, |_| {
                 deleted.map_or(u64::MAX, |(_, at)| at + self.max_future_micros + DELETION_DELAY)
             });
-            let sent: Vec<_> = events.iter().filter(|it| it.key == key).collect();
-            let allowed = sent.iter().filter(|it| it.time >= hidden_until);
-            let required = sent.iter().filter(|it| {
-                it.time >= counted_from && is_due(it.accepted) && is_covered(it.sender)
+            let sent: Vec<_> = events.iter().filter(|event| event.key == key).collect();
+            let allowed = sent.iter().filter(|event| event.time >= hidden_until);
+            let required = sent.iter().filter(|event| {
+                event.time >= counted_from && is_due(event.accepted) && is_covered(event.sender)
             });
             let (counts, sums) = values.split_at(COUNTS.len());
             for (sender, count) in counts.iter().enumerate() {
-                let mut min = required.clone().filter(|it| it.sender == sender).count() as i64;
-                let max =
-                    allowed.clone().filter(|it| it.sender == sender).map(|it| it.max_count).sum();
+                let mut min =
+                    required.clone().filter(|event| event.sender == sender).count() as i64;
+                let max = allowed
+                    .clone()
+                    .filter(|event| event.sender == sender)
+                    .map(|event| event.max_count)
+                    .sum();
                 let seen = seen_counts.entry((key, sender)).or_default();
                 if is_last && deletion_sent_at.is_none() {
                     min = min.max(*seen);
@@ -417,7 +424,7 @@ impl EventFeed {
                     *seen = count.unwrap_or(0).max(*seen);
                 }
                 coverage.deleted_counts += usize::from(
-                    sent.iter().any(|it| it.sender == sender && it.time < hidden_until),
+                    sent.iter().any(|event| event.sender == sender && event.time < hidden_until),
                 );
                 coverage.claimed_counts += usize::from(min > 0);
                 ensure!(
@@ -428,12 +435,15 @@ impl EventFeed {
             for (sum, (name, length, hop)) in sums.iter().zip(SUMS) {
                 let [earliest_start, latest_start] = [lookup.time.start, lookup.time.end]
                     .map(|now| (now / SECOND - length) / hop * hop * SECOND);
-                let min: i64 =
-                    required.clone().filter(|it| it.time >= latest_start).map(|it| it.amount).sum();
+                let min: i64 = required
+                    .clone()
+                    .filter(|event| event.time >= latest_start)
+                    .map(|event| event.amount)
+                    .sum();
                 let max = allowed
                     .clone()
-                    .filter(|it| it.time >= earliest_start)
-                    .map(|it| it.amount)
+                    .filter(|event| event.time >= earliest_start)
+                    .map(|event| event.amount)
                     .sum();
                 ensure!(
                     sum.is_some_and(|sum| (min..=max).contains(&sum)),
@@ -473,9 +483,9 @@ impl EventFeed {
     fn list_newest(&self, key: i64) -> Vec<i64> {
         let events = &self.state.lock().events;
         let mut listed: Vec<_> =
-            events.iter().filter(|it| it.key == key && it.sender != CLIENT).collect();
-        listed.sort_by_key(|it| (it.time, it.amount));
-        listed.iter().rev().take(LIST_LENGTH).map(|it| it.amount).collect()
+            events.iter().filter(|event| event.key == key && event.sender != CLIENT).collect();
+        listed.sort_by_key(|event| (event.time, event.amount));
+        listed.iter().rev().take(LIST_LENGTH).map(|event| event.amount).collect()
     }
 }
 
@@ -492,13 +502,13 @@ pub fn source(region: usize) -> String {
 }
 
 fn find_region(name: &str) -> Option<usize> {
-    REGIONS.iter().position(|it| *it == name)
+    REGIONS.iter().position(|region| *region == name)
 }
 
 fn features(sums: &[(&str, u64, u64)]) -> Vec<String> {
     COUNTS
         .into_iter()
-        .chain(sums.iter().map(|it| it.0))
+        .chain(sums.iter().map(|sum| sum.0))
         .map(|name| format!("events:{name}"))
         .collect()
 }

@@ -65,7 +65,7 @@ impl DataLoss {
     fn excludes(&self, hosts: &[Host], span: &Range<Duration>) -> bool {
         span.start <= self.outage.end
             && span.end >= self.outage.start
-            && self.hosts().iter().any(|it| hosts.contains(it))
+            && self.hosts().iter().any(|host| hosts.contains(host))
     }
 }
 

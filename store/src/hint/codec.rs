@@ -73,7 +73,8 @@ impl HintEncoder {
         else {
             return;
         };
-        self.largest_hlc = entries.iter().map(|it| it.header.hlc).fold(self.largest_hlc, Hlc::max);
+        self.largest_hlc =
+            entries.iter().map(|entry| entry.header.hlc).fold(self.largest_hlc, Hlc::max);
         self.row_bytes += rows.iter().map(|row| row.location.length() as u64).sum::<u64>();
         self.sections.push(HintShardSection {
             shard,

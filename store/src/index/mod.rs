@@ -209,8 +209,9 @@ impl RowSetIndex {
     fn split(&mut self) {
         let added = self.tables.len();
         let source = added - (1 << added.ilog2());
-        let (moved, staying): (Vec<_>, Vec<_>) =
-            self.tables[source].iter().partition(|it| select_table(it.hash, added + 1) == added);
+        let (moved, staying): (Vec<_>, Vec<_>) = self.tables[source]
+            .iter()
+            .partition(|entry| select_table(entry.hash, added + 1) == added);
         self.page_count -= self.tables[source].page_count();
         self.tables[source] = Table::from_sorted(&staying);
         self.tables.push(Table::from_sorted(&moved));

@@ -153,7 +153,9 @@ impl Table {
     fn find_from(&self, start: usize, hash: u64) -> impl Iterator<Item = (usize, RecordLocation)> {
         (start..)
             .map(|position| (position, decode(self.slot(position))))
-            .take_while(move |(_, it)| order_of(it.hash) == order_of(hash) && it.location.0 != 0)
+            .take_while(move |(_, entry)| {
+                order_of(entry.hash) == order_of(hash) && entry.location.0 != 0
+            })
             .filter(move |(_, entry)| entry.hash == hash)
             .map(|(position, entry)| (position, entry.location))
     }

@@ -18,7 +18,7 @@ fn entry(hash: u64, place: u64) -> IndexEntry {
 }
 
 fn entries_of(index: &RowSetIndex) -> Vec<(u64, u64)> {
-    let mut entries: Vec<_> = index.iter().map(|it| (it.hash, it.location.0)).collect();
+    let mut entries: Vec<_> = index.iter().map(|entry| (entry.hash, entry.location.0)).collect();
     entries.sort_unstable();
     entries
 }
@@ -49,13 +49,13 @@ proptest! {
         for (place, (step, hash)) in (0..).zip(steps) {
             let new = entry(hash, place);
             let stored = |model: &BTreeSet<(u64, u64)>| {
-                model.range((hash, 0)..=(hash, u64::MAX)).map(|(_, it)| *it).into_iter().collect::<Vec<_>>()
+                model.range((hash, 0)..=(hash, u64::MAX)).map(|(_, location)| *location).into_iter().collect::<Vec<_>>()
             };
-            let old = stored(&model).first().map(|it| IndexEntry { hash, location: RecordLocation(*it) });
+            let old = stored(&model).first().map(|location| IndexEntry { hash, location: RecordLocation(*location) });
             match (step, old) {
                 (0, Some(old)) => prop_assert!(index.relocate(old, new.location)),
                 (1, Some(old)) => {
-                    prop_assert_eq!(index.upsert(new, |it| it == old.location), Some(old.location));
+                    prop_assert_eq!(index.upsert(new, |location| location == old.location), Some(old.location));
                 }
                 (2, Some(old)) => prop_assert!(index.remove(old) && !index.remove(old)),
                 _ => prop_assert_eq!(index.upsert(new, |_| false), None),
@@ -66,11 +66,11 @@ proptest! {
             if step != 2 || old.is_none() {
                 model.insert((hash, new.location.0));
             }
-            let mut found: Vec<_> = index.find(hash).map(|it| it.0).into_iter().collect();
+            let mut found: Vec<_> = index.find(hash).map(|location| location.0).into_iter().collect();
             found.sort_unstable();
             prop_assert_eq!(found, stored(&model));
         }
-        prop_assert!(model.iter().all(|(hash, it)| index.find(*hash).any(|found| found.0 == *it)));
+        prop_assert!(model.iter().all(|(hash, location)| index.find(*hash).any(|found| found.0 == *location)));
         prop_assert_eq!(index.len(), model.len());
         prop_assert_eq!(entries_of(&index), model.into_iter().collect::<Vec<_>>());
     }
@@ -84,7 +84,7 @@ fn row_takes_at_most_18_bytes_at_any_size_and_removed_rows_free_theirs() {
         assert!(index.bytes() <= ROW_BYTES_MAX * (number + 1), "{} at {number}", index.bytes());
     }
     assert_eq!(index.tables.len(), 18);
-    assert!((0..70_000).all(|it| index.find(hash(it)).eq([entry(0, it).location])));
+    assert!((0..70_000).all(|number| index.find(hash(number)).eq([entry(0, number).location])));
     assert!((35_000..70_000).all(|number| index.remove(entry(hash(number), number))));
     assert!(index.bytes() <= 19 * 35_000);
     assert!((0..35_000).all(|number| index.remove(entry(hash(number), number))));
@@ -107,7 +107,7 @@ fn clone_keeps_its_rows_while_the_index_changes() {
 #[test]
 fn index_that_is_built_at_once_equals_one_that_grew() {
     let rows = (0..20_000).chain(0..9_000).map(|number| entry(hash(number), number)).collect();
-    let built = RowSetIndex::from_rows(rows, |it| it.hash, |same, entries| entries.push(same[0]));
+    let built = RowSetIndex::from_rows(rows, |row| row.hash, |same, entries| entries.push(same[0]));
     let grown = index_of(0..20_000);
     assert_eq!((entries_of(&built), built.contents()), (entries_of(&grown), grown.contents()));
     assert!((0..20_000).all(|number| built.find(hash(number)).count() == 1));

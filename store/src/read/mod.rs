@@ -363,7 +363,8 @@ impl Store {
                 let bytes =
                     cache.read(RecordId::new(request.hash, tracked.segment.id, row.location));
                 let record = bytes.and_then(|bytes| RecordView::parse(bytes).ok());
-                if let Some(record) = record.filter(|it| batch.is_requested(row.request_index, it))
+                if let Some(record) =
+                    record.filter(|record| batch.is_requested(row.request_index, record))
                 {
                     batch.pass_on(row.request_index, &record, sink);
                     cached += 1;

@@ -14,20 +14,25 @@ impl ReplayedStoreLog {
     /// Updates each shard's state with the entries that were committed after the state was written,
     /// as far as they are in segments with hint files. This also completes the commit points.
     pub(super) fn replay_hint_files(&mut self, store: &Store) -> Result<(), StoreOpenError> {
-        let hints: Vec<_> =
-            store.segments.all().iter().filter_map(|it| it.lifecycle.lock().hint.clone()).collect();
+        let hints: Vec<_> = store
+            .segments
+            .all()
+            .iter()
+            .filter_map(|tracked| tracked.lifecycle.lock().hint.clone())
+            .collect();
         for (id, replayed) in &mut self.shards {
             let position = replayed.state.commit.position;
             let mut committed = Vec::new();
             for hint in
-                hints.iter().filter(|it| it.summary.last_group >= replayed.state.reset_group)
+                hints.iter().filter(|hint| hint.summary.last_group >= replayed.state.reset_group)
             {
                 if hint.section(*id).is_some_and(|section| section.largest_position > position) {
                     let entries = hint.entries(*id);
                     let entries =
                         entries.map_err(StoreOpenError::with_context("reading a hint file"))?;
-                    committed
-                        .extend(entries.into_iter().filter(|it| it.header.position > position));
+                    committed.extend(
+                        entries.into_iter().filter(|entry| entry.header.position > position),
+                    );
                 }
             }
             replayed.apply_committed(committed);

@@ -224,7 +224,7 @@ fn has_valid_entries(group: &WriteGroup) -> bool {
     let mut remaining = group.payload();
     let mut entries = 0;
     while !remaining.is_empty() {
-        let Some(entry) = StoredEntry::parse(remaining).ok().filter(|it| it.unpack().is_ok())
+        let Some(entry) = StoredEntry::parse(remaining).ok().filter(|entry| entry.unpack().is_ok())
         else {
             return false;
         };

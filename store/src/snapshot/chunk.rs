@@ -76,7 +76,8 @@ impl<'a> SnapshotChunk<'a> {
 impl<'a> SnapshotRows<'a> {
     /// The verified records. The iterator ends after the first invalid one.
     pub fn iter(&self) -> impl Iterator<Item = Result<RecordView<'a>, DecodeError>> + use<'a> {
-        split_records(self.records).map(|record| record.and_then(|it| it.verify().map(|()| it)))
+        split_records(self.records)
+            .map(|record| record.and_then(|record| record.verify().map(|()| record)))
     }
 }
 

@@ -267,7 +267,10 @@ impl SnapshotInstaller {
                 );
             }
             self.store.update_index_bytes(bytes_before, index.bytes());
-            self.store.segments.lock_slots().add_rows(chunk.iter().map(|it| locate(&it.row)));
+            self.store
+                .segments
+                .lock_slots()
+                .add_rows(chunk.iter().map(|received| locate(&received.row)));
         }
         Ok(())
     }

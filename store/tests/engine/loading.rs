@@ -32,7 +32,7 @@ fn corrupt_hinted_rows(disk: &FaultDisk) {
     for (path, _) in disk.files().iter().filter(|(name, _)| name.ends_with(".hint")) {
         let mut offsets = Vec::new();
         inspect(path, &disk.open(path).unwrap(), None, &mut |element| {
-            if matches!(element.element_kind, FileElementKind::HintShard(it) if it.shard == SHARD && it.row_count > 0) {
+            if matches!(element.element_kind, FileElementKind::HintShard(hint) if hint.shard == SHARD && hint.row_count > 0) {
                 offsets.push(element.offset);
             }
         })

@@ -594,7 +594,7 @@ fn sweep_reads_only_the_hints_of_segments_with_expired_rows() {
     let disk = FaultDisk::new(1);
     // About 24 rows in each segment, with the event times 0 to 59.
     let (store, mut writer) = store_with_hint_files(&disk);
-    let sweep = || store.sweep_step(u64::MAX).map(|it| (it.checked, it.removed)).unwrap();
+    let sweep = || store.sweep_step(u64::MAX).map(|step| (step.checked, step.removed)).unwrap();
     assert_eq!(sweep(), (0, 0));
     writer.raise_expiry_watermark(ROW_SET, EventTime::saturating(5)).unwrap();
     assert_eq!(

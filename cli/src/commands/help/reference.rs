@@ -13,8 +13,8 @@ fn reference_page_is_current() {
     text += &format_arguments(root.get_arguments());
     // `access_token` is `--token` after the command.
     let mut shared_ids = vec!["version", "access_token"];
-    let globals = root.get_arguments().filter(|it| it.is_global_set());
-    shared_ids.extend(globals.map(|it| it.get_id().as_str()));
+    let globals = root.get_arguments().filter(|argument| argument.is_global_set());
+    shared_ids.extend(globals.map(|argument| argument.get_id().as_str()));
     for group in &GROUPS {
         let mut overview = Vec::new();
         let mut sections = String::new();
@@ -39,12 +39,15 @@ fn format_command(command: &Command, examples: &[&str], shared_ids: &[&str]) -> 
         let usage = command.clone().render_usage().to_string();
         text += &format!("```text\n{usage}\n```\n\n");
         let arguments = command.get_arguments();
-        text +=
-            &format_arguments(arguments.filter(|it| !shared_ids.contains(&it.get_id().as_str())));
-        let matches = |example: &str, it: &Command| example.starts_with(it.get_bin_name().unwrap());
+        text += &format_arguments(
+            arguments.filter(|argument| !shared_ids.contains(&argument.get_id().as_str())),
+        );
+        let matches =
+            |example: &str, command: &Command| example.starts_with(command.get_bin_name().unwrap());
         let mut examples = examples.to_vec();
         examples.retain(|example| {
-            matches(example, command) && !command.get_subcommands().any(|it| matches(example, it))
+            matches(example, command)
+                && !command.get_subcommands().any(|subcommand| matches(example, subcommand))
         });
         text += &format!("```sh\n{}\n```\n\n", examples.join("\n"));
     }

@@ -61,7 +61,8 @@ impl SavedLogin {
     }
 
     pub fn set_tokens(&mut self, tokens: Tokens) {
-        let lifetime = tokens.expires_in.map_or(DEFAULT_LIFETIME_SECONDS, |it| it.as_secs());
+        let lifetime =
+            tokens.expires_in.map_or(DEFAULT_LIFETIME_SECONDS, |lifetime| lifetime.as_secs());
         let now = Timestamp::now().as_second();
         self.refresh_at = now.saturating_add_unsigned(lifetime / 4 * 3);
         self.expires_at = now.saturating_add_unsigned(lifetime);

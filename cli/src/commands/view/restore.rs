@@ -73,9 +73,9 @@ pub async fn run(context: &CommandContext, arguments: &RestoreViewArguments) -> 
     if result.is_err() {
         replacement.cancel().await;
     }
-    let describe = |it: &v1::CompleteReplacementResponse| {
-        let [rows, previous] = [it.rows, it.previous_rows]
-            .map(|count| count.map_or_else(|| "?".into(), |it| it.to_string()));
+    let describe = |response: &v1::CompleteReplacementResponse| {
+        let [rows, previous] = [response.rows, response.previous_rows]
+            .map(|count| count.map_or_else(|| "?".into(), |count| count.to_string()));
         format!(
             "view {view} is restored: it has {rows} rows, and had {previous}; `atoll view undo` returns to those"
         )

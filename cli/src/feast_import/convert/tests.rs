@@ -248,8 +248,8 @@ fn registry_with_unusual_objects_is_converted() {
 #[test]
 fn alias_and_join_key_map_become_a_role() {
     let mut registry = FeastRegistry::decode(SHAPES).unwrap();
-    let services = registry.feature_services.iter_mut().filter_map(|it| it.spec.as_mut());
-    let service = services.into_iter().find(|it| it.name == "model").unwrap();
+    let services = registry.feature_services.iter_mut().filter_map(|service| service.spec.as_mut());
+    let service = services.into_iter().find(|service| service.name == "model").unwrap();
     service.features.retain(|part| part.view == "pairs");
     service.features[0].alias = "Other".into();
     let json = serde_json::to_value(&convert(registry, "OddShapes").definitions).unwrap();

@@ -251,8 +251,10 @@ impl ColumnBinding {
             });
         }
         let absent = absent.into_iter().map(|index| &self.features[index]);
-        self.absent_features =
-            absent.filter(|it| !it.deprecated).map(|it| it.name.clone()).collect();
+        self.absent_features = absent
+            .filter(|feature| !feature.deprecated)
+            .map(|feature| feature.name.clone())
+            .collect();
         self.features = present.into_iter().map(|index| self.features[index].clone()).collect();
         let mut targets = self.resolve_targets(all)?;
         self.bind_constants(&targets.split_off(columns.len()))?;
@@ -388,7 +390,8 @@ impl ColumnBinding {
     fn field_named(&self, name: &str) -> Option<RowField> {
         let key = self.keys.iter().position(|key| key.name == name);
         let feature = self.features.iter().position(|feature| {
-            feature.name == name || feature.renamed_from.iter().any(|it| it.as_str() == name)
+            feature.name == name
+                || feature.renamed_from.iter().any(|former| former.as_str() == name)
         });
         key.map(RowField::Key).or(feature.map(RowField::Feature))
     }

@@ -101,7 +101,7 @@ impl LoadOptions {
                 .map(|rows| concat_pieces(&rows.event_times_us).to_vec())
                 .unwrap_or_default();
             for (index, time) in
-                times.as_chunks().0.iter().map(|it| i64::from_le_bytes(*it)).enumerate()
+                times.as_chunks().0.iter().map(|bytes| i64::from_le_bytes(*bytes)).enumerate()
             {
                 if time == NO_EVENT_TIME {
                     let row = batch.sent.get(index).map_or(batch.last_row, |(row, _)| row);

@@ -133,7 +133,12 @@ pub fn encode_request(
             out.extend_from_slice(bytes);
         }
     }
-    if fetch.groups.iter().flat_map(|group| &group.views).any(|it| it.aggregates().is_some()) {
+    if fetch
+        .groups
+        .iter()
+        .flat_map(|group| &group.views)
+        .any(|layout| layout.aggregates().is_some())
+    {
         out.extend(fetch.time.micros().to_le_bytes());
     }
     finish_message(out)
@@ -174,8 +179,9 @@ pub fn decode_request(
         known_views.push(known_views_of_group);
     }
     // A view that is unknown here may be an aggregate view.
-    let has_time = groups.iter().flat_map(|it| &it.views).any(|it| it.aggregates().is_some())
-        || !reader.rest().is_empty() && known_views.iter().flatten().any(|is_known| !is_known);
+    let has_time =
+        groups.iter().flat_map(|group| &group.views).any(|layout| layout.aggregates().is_some())
+            || !reader.rest().is_empty() && known_views.iter().flatten().any(|is_known| !is_known);
     let time = EventTime::saturating(if has_time { reader.u64()? } else { 0 });
     reader.finish()?;
     let fetch = Arc::new(FetchRequest {
@@ -517,8 +523,10 @@ impl<S: LayoutSchemas> LayoutCache<S> {
             return Ok(None);
         };
         let aggregates = self.schemas.aggregates(*view);
-        let schema = aggregates
-            .map_or_else(|| schema.clone(), |it| it.schema.feature_schema(*view, *version));
+        let schema = aggregates.map_or_else(
+            || schema.clone(),
+            |aggregates| aggregates.schema.feature_schema(*view, *version),
+        );
         if features.iter().any(|feature| schema.column(*feature).is_none()) {
             return Err(UnknownFeatureError);
         }

@@ -92,7 +92,7 @@ pub fn own_region_has_all_rows(
 /// A replacement does not wait for a region that is out of service.
 fn may_lack_replacement(fetch: &FetchRequest, registry: &Registry, region: RegionId) -> bool {
     fetch.replacement_age.is_some()
-        && registry.regions.get(&region).is_some_and(|it| !it.state.serves_lookups())
+        && registry.regions.get(&region).is_some_and(|region| !region.state.serves_lookups())
 }
 
 /// Splits a lookup by the residency of its views. Fails if a view must not be read from this

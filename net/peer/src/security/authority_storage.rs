@@ -78,7 +78,7 @@ impl AuthorityKeys {
         at_millis: u64,
     ) -> Result<NodeCredentials, CredentialsError> {
         let trusted: Option<Vec<_>> =
-            access.trusted_authorities().map(|it| self.find(it)).collect();
+            access.trusted_authorities().map(|authority| self.find(authority)).collect();
         let Some([signer, others @ ..]) = trusted.as_deref() else {
             let reason = "the authority's key is not in secrets/";
             return Err(credentials_error("sign the node's certificate")(reason));

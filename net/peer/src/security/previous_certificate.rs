@@ -27,7 +27,8 @@ impl PreviousCertificate<'_> {
     ) -> bool {
         let checked = || {
             let authorities = net::tls::certificates(authority).ok()?;
-            let anchors = authorities.iter().map(|it| anchor_from_trusted_cert(it).ok());
+            let anchors =
+                authorities.iter().map(|authority| anchor_from_trusted_cert(authority).ok());
             let anchors: Vec<_> = anchors.collect::<Option<_>>()?;
             let certificate_der = parse_certificate(self.certificate).ok()?;
             let end_entity = EndEntityCert::try_from(&certificate_der).ok()?;

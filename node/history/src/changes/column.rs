@@ -132,7 +132,8 @@ impl ColumnBuilder {
         columns: impl Iterator<Item = &'a mut Self>,
         schema: &SchemaRef,
     ) -> Result<RecordBatch, ArrowError> {
-        let arrays = columns.zip(schema.fields()).map(|(it, field)| it.take(field.data_type()));
+        let arrays =
+            columns.zip(schema.fields()).map(|(builder, field)| builder.take(field.data_type()));
         RecordBatch::try_new(Arc::clone(schema), arrays.collect::<Result<_, _>>()?)
     }
 

@@ -143,11 +143,11 @@ impl EventRows {
         write.push(&write_time.0.to_le_bytes())?;
         origins.push(&i32::from(origin.0).to_le_bytes())?;
         shards.push(&i32::from(change.shard.0).to_le_bytes())?;
-        schemas.push_optional(head.schema.map(|it| i32::from(it.0).to_le_bytes()))?;
-        sources.push_optional(source.map(|it| i64::from(it.0).to_le_bytes()))?;
-        topics.push_optional(head.offset.map(|it| i64::from(it.topic).to_le_bytes()))?;
-        partitions.push_optional(head.offset.map(|it| it.partition.0.to_le_bytes()))?;
-        offsets.push_optional(head.offset.map(|it| it.offset.to_le_bytes()))?;
+        schemas.push_optional(head.schema.map(|version| i32::from(version.0).to_le_bytes()))?;
+        sources.push_optional(source.map(|source| i64::from(source.0).to_le_bytes()))?;
+        topics.push_optional(head.offset.map(|place| i64::from(place.topic).to_le_bytes()))?;
+        partitions.push_optional(head.offset.map(|place| place.partition.0.to_le_bytes()))?;
+        offsets.push_optional(head.offset.map(|place| place.offset.to_le_bytes()))?;
         deleted_through.push(&head.deleted_through.micros().to_le_bytes())?;
         deleted.push(&is_erasure)?;
         erased.push(&is_erasure)?;

@@ -33,9 +33,9 @@ fn to_array(ty: &DataType, values: &[&Value]) -> Result<ArrayRef, ArrowError> {
         DataType::Boolean => {
             Arc::new(each().map(|value| value.as_bool()).into_iter().collect::<BooleanArray>())
         }
-        DataType::Int32 => {
-            Arc::new(integers().map(|it| it?.try_into().ok()).into_iter().collect::<Int32Array>())
-        }
+        DataType::Int32 => Arc::new(
+            integers().map(|integer| integer?.try_into().ok()).into_iter().collect::<Int32Array>(),
+        ),
         DataType::Int64 => Arc::new(integers().into_iter().collect::<Int64Array>()),
         DataType::Timestamp(..) => Arc::new(
             integers()
@@ -50,8 +50,9 @@ fn to_array(ty: &DataType, values: &[&Value]) -> Result<ArrayRef, ArrowError> {
             Arc::new(StructArray::try_new(fields.clone(), to_columns(fields, values)?, nulls)?)
         }
         DataType::List(element) => {
-            let offsets =
-                OffsetBuffer::from_lengths(each().map(|it| it.as_array().map_or(0, Vec::len)));
+            let offsets = OffsetBuffer::from_lengths(
+                each().map(|value| value.as_array().map_or(0, Vec::len)),
+            );
             let items: Vec<_> = each().filter_map(|value| value.as_array()).flatten().collect();
             let items = to_array(element.data_type(), &items)?;
             Arc::new(ListArray::try_new(Arc::clone(element), offsets, items, nulls)?)

@@ -292,10 +292,10 @@ impl Fold {
         let rows =
             self.decide_rows().into_iter().filter(|row| row.features.iter().any(|bits| *bits != 0));
         let mut winners: Vec<_> = rows
-            .map(|it| Winner { file: it.file, row: it.row, features: it.features })
+            .map(|winner| Winner { file: winner.file, row: winner.row, features: winner.features })
             .into_iter()
             .collect();
-        winners.sort_unstable_by_key(|it| (it.file, it.row));
+        winners.sort_unstable_by_key(|winner| (winner.file, winner.row));
         winners
     }
 

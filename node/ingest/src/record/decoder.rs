@@ -468,11 +468,13 @@ impl RecordDecoder {
         if kafka_key.is_some_and(|key| self.mapping.is_key_filtered(key)) {
             return Err(SkipReason::Filtered.into());
         }
-        let is_in_kafka_key =
-            kafka_key.is_some_and(|it| self.mapping.find_join_keys(it).is_ok_and(|it| it == key));
+        let is_in_kafka_key = kafka_key.is_some_and(|kafka_key| {
+            self.mapping.find_join_keys(kafka_key).is_ok_and(|found| found == key)
+        });
         let is_only_row = self.key_check() != KeyCheck::Different
-            && kafka_key
-                .is_some_and(|it| self.mapping.read_key_of_tombstone(it).is_ok_and(|it| it == key));
+            && kafka_key.is_some_and(|kafka_key| {
+                self.mapping.read_key_of_tombstone(kafka_key).is_ok_and(|found| found == key)
+            });
         if let Some(record_key) = record.key
             && may_be_filled
             && !is_in_kafka_key

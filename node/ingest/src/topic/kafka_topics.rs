@@ -112,7 +112,10 @@ impl TopicClients {
             list.add_partition_offset(&self.name, partition_number(*partition), Offset::End)?;
         }
         let ends = self.consumer().offsets_for_times(list, REQUEST_TIMEOUT)?;
-        Ok(partitions.iter().filter_map(|it| Some((*it, self.find_offset(&ends, *it)?))).collect())
+        Ok(partitions
+            .iter()
+            .filter_map(|partition| Some((*partition, self.find_offset(&ends, *partition)?)))
+            .collect())
     }
 
     fn find_offset(&self, list: &TopicPartitionList, partition: SourcePartition) -> Option<u64> {

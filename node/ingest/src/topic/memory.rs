@@ -167,7 +167,8 @@ impl SourceTopic for OpenMemoryTopic {
         partitions: Vec<SourcePartition>,
     ) -> Result<BTreeMap<SourcePartition, u64>, SourceTopicError> {
         let end = |number| {
-            self.topics.with_partition(&self.name, number, |it| (number, it.offsets().end))
+            self.topics
+                .with_partition(&self.name, number, |partition| (number, partition.offsets().end))
         };
         partitions.into_iter().map(end).collect()
     }

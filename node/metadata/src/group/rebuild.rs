@@ -71,8 +71,9 @@ impl<S: StateMachine> MetadataGroup<S> {
         let (survivor, description) = members.max_by_key(|(_, member)| member.last_log)?;
         let mut lost_nodes: BTreeSet<NodeId> = description.voters.keys().copied().collect();
         lost_nodes.extend(nodes.keys());
-        lost_nodes
-            .retain(|node| !answers.iter().any(|(it, answer)| it == node && answer.is_some()));
+        lost_nodes.retain(|node| {
+            !answers.iter().any(|(asked, answer)| asked == node && answer.is_some())
+        });
         Some(RebuildPlan {
             survivor,
             address: nodes[&survivor].clone(),

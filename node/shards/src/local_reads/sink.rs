@@ -143,9 +143,9 @@ impl<'a> LookupSink<'a> {
         let mut first_request = 0;
         for (group, keys) in fetch.groups.iter().zip(selection.key_indexes()) {
             for layout in &group.views {
-                let aggregates = layout.aggregates().map(|it| AggregateSink {
-                    reader: AggregateReader::new(&it.query, keys.len(), fetch.time),
-                    layout: it,
+                let aggregates = layout.aggregates().map(|aggregates| AggregateSink {
+                    reader: AggregateReader::new(&aggregates.query, keys.len(), fetch.time),
+                    layout: aggregates,
                     bases: &requests[first_request..][..keys.len()],
                     cache: layout.has_only_runs().then_some(cache),
                     keys: keys.iter().map(|_| KeyState::Read(None)).collect(),
@@ -182,7 +182,7 @@ impl<'a> LookupSink<'a> {
     fn count_memory(&mut self) {
         let count = |view: &ViewSink<'_>| {
             view.rows.unplanned_bytes()
-                + view.aggregates.as_ref().map_or(0, |it| it.reader.buffered_bytes())
+                + view.aggregates.as_ref().map_or(0, |sink| sink.reader.buffered_bytes())
         };
         // The buffers of aggregate views are freed at the end, but stay counted.
         let bytes = self.views.iter().map(count).sum::<usize>().max(self.counted_bytes);

@@ -47,14 +47,14 @@ impl FeatureScan {
         catalog: &Catalog,
         now: EventTime,
     ) -> Self {
-        let computed = catalog.view(view).and_then(|it| {
-            let aggregates = &it.as_aggregate()?.stored;
+        let computed = catalog.view(view).and_then(|catalog_view| {
+            let aggregates = &catalog_view.as_aggregate()?.stored;
             Some(ComputedRows {
                 store: Arc::clone(store),
                 shard,
                 views: [view, aggregates.overlay],
                 query: AggregateQuery::for_all(Arc::clone(&aggregates.schema)),
-                schema: aggregates.schema.feature_schema(view, it.definition.schema),
+                schema: aggregates.schema.feature_schema(view, catalog_view.definition.schema),
                 now,
             })
         });
@@ -64,7 +64,9 @@ impl FeatureScan {
     /// Like [`RowSetScan::next_records`]. It may wait for the disk.
     pub fn next_records(&mut self, bytes: usize) -> anyhow::Result<Option<Bytes>> {
         match (self.rows.next_records(bytes)?, &self.computed) {
-            (Some(bases), Some(computed)) => computed.compute_all(&bases).map(|it| Some(it.into())),
+            (Some(bases), Some(computed)) => {
+                computed.compute_all(&bases).map(|records| Some(records.into()))
+            }
             (records, _) => Ok(records),
         }
     }
@@ -94,7 +96,8 @@ impl ComputedRows {
             };
             let overlay = stored.record(1);
             let values = self.query.evaluate(Some(&base), overlay.as_ref(), self.now)?;
-            let newest = overlay.map_or(base.version(), |it| it.version().max(base.version()));
+            let newest =
+                overlay.map_or(base.version(), |overlay| overlay.version().max(base.version()));
             let version = CellVersion { event_time: self.now, ..newest };
             let mut row = Row::default();
             for (feature, value) in (0..).map(FeatureId).zip(values) {

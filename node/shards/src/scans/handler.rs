@@ -82,7 +82,7 @@ impl ScanHandler {
             }
             ShardScanRequest::OpenCopy { view, shard } => {
                 let catalog = self.reader.catalog();
-                let overlay = catalog.view(view).and_then(|it| it.overlay());
+                let overlay = catalog.view(view).and_then(|view| view.overlay());
                 let views = [view].into_iter().chain(overlay).collect();
                 self.open_scan(from, shard, views, |scan| {
                     FeatureScan::stored(scan.with_tombstones().row_set_by_row_set())

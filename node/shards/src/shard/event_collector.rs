@@ -179,7 +179,7 @@ impl EventCollector {
         };
         JoinedParts {
             batch: Arc::new(joined),
-            readers: others.iter().filter_map(|it| it.batch.kind.reader()).collect(),
+            readers: others.iter().filter_map(|other| other.batch.kind.reader()).collect(),
             first_row_count: part.rows.len(),
             others,
         }
@@ -212,9 +212,9 @@ impl JoinedParts {
 
 /// Skipped events are only counted for the whole source, so the first part gets all of them.
 fn find_share(total: &RowSummary, write: u32, row_count: usize) -> RowSummary {
-    let own = total.rejected.iter().filter(|it| it.write == write);
+    let own = total.rejected.iter().filter(|rejection| rejection.write == write);
     let rejected: Vec<_> =
-        own.map(|it| RowRejection { write: 0, ..it.clone() }).into_iter().collect();
+        own.map(|rejection| RowRejection { write: 0, ..rejection.clone() }).into_iter().collect();
     let accepted = (row_count - rejected.len()) as u32;
     if write == 0 {
         RowSummary { accepted, rejected, ..*total }

@@ -336,7 +336,7 @@ fn admit_change(
             match order_by_offset(write, order, version, sent, current.as_ref()) {
                 Some(sent) if !is_purged => {
                     // A row that follows a deletion may have got a later event time.
-                    served_time = served_time.and(sent.version()).map(|it| it.event_time);
+                    served_time = served_time.and(sent.version()).map(|version| version.event_time);
                     encode_records(row, write, view, sent, current, current_rows)?
                 }
                 Some(_) | None => {
@@ -366,7 +366,7 @@ fn remove_erased_cells(
     current_rows: &impl CurrentRows,
 ) -> Result<Row, RequestError> {
     let generations = view.generations.as_ref();
-    for generation in generations.into_iter().flat_map(|it| it.stored()) {
+    for generation in generations.into_iter().flat_map(|generations| generations.stored()) {
         if let Some(erasure) = find_erasure(row, generation, catalog, current_rows)? {
             sent.drop_expired(erasure.event_time);
         }
@@ -387,8 +387,10 @@ fn find_erasure(
     }
     let bytes = current_rows.read(key)?;
     let record = bytes.as_deref().and_then(|bytes| RecordView::parse(bytes).ok());
-    Ok(record.and_then(|it| {
-        it.deletion().filter(|deletion| it.is_erasure() || catalog.is_dated_as_erasure(*deletion))
+    Ok(record.and_then(|record| {
+        record
+            .deletion()
+            .filter(|deletion| record.is_erasure() || catalog.is_dated_as_erasure(*deletion))
     }))
 }
 

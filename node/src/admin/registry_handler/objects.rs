@@ -32,8 +32,8 @@ pub fn projects(registry: &Registry) -> Vec<v1::RegistryObject> {
             object: "project".into(),
             project: name.to_string(),
             name: name.to_string(),
-            revision: revisions.clone().map(|it| it.created.0).min().unwrap_or(0),
-            changed_revision: revisions.map(|it| it.changed.0).max().unwrap_or(0),
+            revision: revisions.clone().map(|revisions| revisions.created.0).min().unwrap_or(0),
+            changed_revision: revisions.map(|revisions| revisions.changed.0).max().unwrap_or(0),
             definition: definition.to_string(),
             summary,
             ..Default::default()
@@ -45,12 +45,12 @@ pub fn projects(registry: &Registry) -> Vec<v1::RegistryObject> {
 /// Lists a project's entities, sources, views and services; of every kind if `kind` is empty. Older view
 /// versions come first.
 pub fn list<'a>(registry: &'a Registry, project: ProjectId, kind: &str) -> Vec<RegistryItem<'a>> {
-    let entities = registry.entities.values().filter(|it| it.declared_name().is_some());
-    (entities.map(|it| RegistryItem::Entity(it)))
-        .chain(registry.sources.values().map(|it| RegistryItem::Source(it)))
-        .chain(registry.views.values().map(|it| RegistryItem::View(it)))
-        .chain(registry.services.values().map(|it| RegistryItem::Service(it)))
-        .filter(|it| it.project() == project && (kind.is_empty() || kind == it.kind()))
+    let entities = registry.entities.values().filter(|entity| entity.declared_name().is_some());
+    (entities.map(|entity| RegistryItem::Entity(entity)))
+        .chain(registry.sources.values().map(|source| RegistryItem::Source(source)))
+        .chain(registry.views.values().map(|view| RegistryItem::View(view)))
+        .chain(registry.services.values().map(|service| RegistryItem::Service(service)))
+        .filter(|item| item.project() == project && (kind.is_empty() || kind == item.kind()))
         .collect()
 }
 
@@ -81,8 +81,10 @@ pub fn describe(registry: &Registry, object: RegistryItem<'_>) -> v1::RegistryOb
         }
         RegistryItem::Service(service) => {
             let columns = registry.column_references(&service.columns);
-            let request =
-                service.request.iter().map(|it| format!("{}:{}", RequestFeature::PREFIX, it.name));
+            let request = service
+                .request
+                .iter()
+                .map(|feature| format!("{}:{}", RequestFeature::PREFIX, feature.name));
             described.columns =
                 columns.iter().map(FeatureReference::without_role).chain(request).collect();
             (to_json(&registry.service_definition(service)), service.revisions)
@@ -166,7 +168,7 @@ fn summarize(registry: &Registry, object: RegistryItem<'_>) -> String {
                 1 => format!("1 feature of {entity}"),
                 count => format!("{count} features of {entity}"),
             };
-            match view.features.iter().filter(|it| it.deprecated).count() {
+            match view.features.iter().filter(|feature| feature.deprecated).count() {
                 0 => summary,
                 count => format!("{summary}, {count} deprecated"),
             }

@@ -50,7 +50,7 @@ impl RegistryHandler {
             return Err(invalid("the files match the registry, so there is nothing to propose"));
         }
         let files =
-            request.files.into_iter().map(|it| ProposedFile { name: it.name, text: it.text });
+            request.files.into_iter().map(|file| ProposedFile { name: file.name, text: file.text });
         let change = ProposedChange {
             project,
             reason: request.reason,
@@ -78,7 +78,7 @@ impl RegistryHandler {
         let proposals = catalog.registry().proposals.iter().rev();
         let listed = proposals.filter(|(_, proposal)| is_visible(proposal, caller, project));
         Ok(v1::ListProposalsResponse {
-            proposals: listed.map(|(id, it)| summarize(*id, it)).collect(),
+            proposals: listed.map(|(id, proposal)| summarize(*id, proposal)).collect(),
         })
     }
 
@@ -110,7 +110,7 @@ impl RegistryHandler {
             obstacle: is_open
                 .then(check_approval)
                 .and_then(Result::err)
-                .map(|it| it.message)
+                .map(|error| error.message)
                 .unwrap_or_default(),
             can_reject: is_open && check_rejection(caller, change).is_ok(),
             ..summarize(id, &proposal)
@@ -174,7 +174,7 @@ impl RegistryHandler {
         let key = idempotency_key(&request.request_id, &request)?;
         let command = RegistryRequest::ManageProject {
             project,
-            files: Some(request.files).filter(|it| !it.is_empty()),
+            files: Some(request.files).filter(|files| !files.is_empty()),
         };
         Ok(v1::ManageProjectResponse {
             revision: self.global.change(&caller.author(), key, command).await?.0,
@@ -200,7 +200,8 @@ fn find(
     if !project.is_empty() {
         caller.require_in_project(Permission::See, project)?;
     }
-    let proposal = registry.proposals.get(&id).filter(|it| is_visible(it, caller, project));
+    let proposal =
+        registry.proposals.get(&id).filter(|proposal| is_visible(proposal, caller, project));
     Ok(proposal.cloned().ok_or_else(|| unknown_proposal_error(id))?)
 }
 
@@ -226,7 +227,7 @@ fn files_of(change: &ProposedChange) -> Vec<v1::DefinitionFile> {
     change
         .files
         .iter()
-        .map(|it| v1::DefinitionFile { name: it.name.clone(), text: it.text.clone() })
+        .map(|file| v1::DefinitionFile { name: file.name.clone(), text: file.text.clone() })
         .collect()
 }
 

@@ -26,13 +26,17 @@ impl ExplainedKey<'_> {
     /// For each feature, its value and then that of each writer. A single writer has the value itself.
     pub fn explain_cells(&self) -> anyhow::Result<Vec<v1::ExplainedCell>> {
         let partials = || self.layers.iter().flat_map(Row::partials);
-        let writers: BTreeSet<_> = partials().map(|it| it.writer).into_iter().collect();
+        let writers: BTreeSet<_> = partials().map(|partial| partial.writer).into_iter().collect();
         let all = (writers.len() > 1).then_some(None);
         let query = AggregateQuery::for_all(Arc::clone(self.schema));
         let mut cells = Vec::new();
         for writer in all.into_iter().chain(writers.into_iter().map(Some)) {
-            let own = partials().filter(|it| writer.is_none_or(|writer| it.writer == writer));
-            let version = own.map(|it| it.version).max().map(|it| encode_version(it, self.context));
+            let own =
+                partials().filter(|partial| writer.is_none_or(|writer| partial.writer == writer));
+            let version = own
+                .map(|partial| partial.version)
+                .max()
+                .map(|version| encode_version(version, self.context));
             let values = self.evaluate(&query, writer, &[self.now()])?.concat();
             for (index, (feature, value)) in
                 self.view.definition.features.iter().zip(values).enumerate()
@@ -100,7 +104,7 @@ impl ExplainedKey<'_> {
         ends: &[EventTime],
     ) -> anyhow::Result<Vec<Vec<Option<Vec<u8>>>>> {
         let to_record = |row: &Row| {
-            let own = row.partials().iter().find(|it| Some(it.writer) == writer).cloned();
+            let own = row.partials().iter().find(|partial| Some(partial.writer) == writer).cloned();
             let own =
                 Row { deletion: row.deletion, ..own.map(Row::from_partial).unwrap_or_default() };
             let row = if writer.is_some() { &own } else { row };
@@ -111,7 +115,7 @@ impl ExplainedKey<'_> {
         let records = [to_record(&self.layers[0])?, to_record(&self.layers[1])?];
         let [base, overlay] = records
             .each_ref()
-            .map(|it| it.as_ref().map(|it| RecordView::parse(&it.bytes)).transpose());
+            .map(|layer| layer.as_ref().map(|record| RecordView::parse(&record.bytes)).transpose());
         let base = base?;
         let overlay = overlay?;
         ends.iter().map(|end| Ok(query.evaluate(base.as_ref(), overlay.as_ref(), *end)?)).collect()

@@ -47,7 +47,8 @@ impl ExplainReport {
         response.retained_from_us =
             i64::try_from(view.definition.expiry_watermark.micros()).unwrap_or(i64::MAX);
         // Leaves out nodes of other regions that have no replica of the shard.
-        for rows in self.responses.into_iter().filter(|it| it.row != ReplicaRowResponse::NoReplica)
+        for rows in
+            self.responses.into_iter().filter(|rows| rows.row != ReplicaRowResponse::NoReplica)
         {
             let mut replica = v1::ExplainedReplica {
                 region: rows.replica.region,

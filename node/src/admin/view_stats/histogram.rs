@@ -19,16 +19,16 @@ pub fn count_values(ty: FeatureType, values: &[Json]) -> Vec<HistogramBin> {
         FeatureType::Scalar(ScalarType::Bool | ScalarType::String) => count_by_value(values),
         FeatureType::Scalar(ScalarType::Bytes) | FeatureType::Vector(..) => Vec::new(),
         FeatureType::Scalar(ScalarType::Timestamp) => count_in_ranges(
-            values.filter_map(|it| Some(parse_micros(it.as_str()?).ok()? as f64 / 1e6)),
+            values.filter_map(|value| Some(parse_micros(value.as_str()?).ok()? as f64 / 1e6)),
         ),
         FeatureType::Scalar(_) => {
             let mut bins = count_in_ranges(values.clone().filter_map(Json::as_f64));
             // JSON has strings for NaN and the infinities.
-            bins.extend(count_by_value(values.filter(|it| it.is_string())));
+            bins.extend(count_by_value(values.filter(|value| value.is_string())));
             bins
         }
         FeatureType::List(_) => {
-            count_in_ranges(values.filter_map(|it| Some(it.as_array()?.len() as f64)))
+            count_in_ranges(values.filter_map(|value| Some(value.as_array()?.len() as f64)))
         }
     }
 }
@@ -62,7 +62,7 @@ fn count_in_ranges(numbers: impl Iterator<Item = f64>) -> Vec<HistogramBin> {
     let new_bin = |from: f64, to: f64| {
         let is_closed = to >= max || from == to;
         let end = if is_closed {
-            numbers.partition_point(|it| *it <= to) as u32
+            numbers.partition_point(|number| *number <= to) as u32
         } else {
             count_below(to)
         };
@@ -75,7 +75,7 @@ fn count_in_ranges(numbers: impl Iterator<Item = f64>) -> Vec<HistogramBin> {
     if are_whole && max - min <= RANGES as f64 && min.abs() < 1e15 {
         return (0..=(max - min) as u8)
             .map(|step| min + f64::from(step))
-            .map(|it| new_bin(it, it))
+            .map(|number| new_bin(number, number))
             .collect();
     }
     // A few very large values, as amounts of money have, would leave all others in one range.
@@ -103,7 +103,7 @@ mod tests {
     fn count_numbers(numbers: impl IntoIterator<Item = f64>) -> Vec<(f64, f64, u32)> {
         count_in_ranges(numbers.into_iter())
             .iter()
-            .map(|it| (it.from(), it.to(), it.rows))
+            .map(|bin| (bin.from(), bin.to(), bin.rows))
             .collect()
     }
 
@@ -125,13 +125,15 @@ mod tests {
             vec![f64::MIN, 0.0, f64::MAX],
             vec![1e18, 1e18 + 128.0, 1e18 + 256.0],
             vec![5e-324, 1e-323],
-            (0..1_000).map(|it| f64::from(it - 500).powi(5) / 7.0).collect::<Vec<_>>(),
-            (0..1_000).map(|it| if it < 990 { 0.0 } else { f64::from(it) }).collect::<Vec<_>>(),
+            (0..1_000).map(|number| f64::from(number - 500).powi(5) / 7.0).collect::<Vec<_>>(),
+            (0..1_000)
+                .map(|number| if number < 990 { 0.0 } else { f64::from(number) })
+                .collect::<Vec<_>>(),
         ];
         for numbers in samples {
             let bins = count_numbers(numbers.clone());
             assert_eq!(
-                bins.iter().map(|it| it.2 as usize).sum::<usize>(),
+                bins.iter().map(|bin| bin.2 as usize).sum::<usize>(),
                 numbers.len(),
                 "{bins:?}"
             );
@@ -151,8 +153,10 @@ mod tests {
 
     #[test]
     fn frequent_strings_are_named_and_the_others_share_a_bin() {
-        let values: Vec<_> =
-            (0..10).map(|it| json!(it.to_string())).chain([json!("9"), Json::Null]).collect();
+        let values: Vec<_> = (0..10)
+            .map(|number| json!(number.to_string()))
+            .chain([json!("9"), Json::Null])
+            .collect();
         let bins = count_values(FeatureType::Scalar(ScalarType::String), &values);
         assert_eq!((bins[0].value(), bins[0].rows), ("9", 2));
         assert_eq!((bins.len(), &bins[8].value, bins[8].rows), (9, &None, 2));

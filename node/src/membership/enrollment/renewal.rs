@@ -30,8 +30,11 @@ impl CertificateIssuer {
         loop {
             let rotation = self.global.latest().access.rotation.clone();
             let interval = if self.is_rotated() { CHECK_INTERVAL } else { ROTATION_CHECK_INTERVAL };
-            let _ =
-                timeout(interval, registries.wait_for(|it| it.access.rotation != rotation)).await;
+            let _ = timeout(
+                interval,
+                registries.wait_for(|registry| registry.access.rotation != rotation),
+            )
+            .await;
             let Some(storage) = storage.upgrade() else {
                 return;
             };

@@ -36,9 +36,9 @@ fn node_of_a_healthy_region_may_stop() {
 fn replica_that_is_down_leaving_unchecked_or_out_of_sync_does_not_count() {
     let placement = three_copies(5, &[&[1, 4, 5]]);
     let faults: [fn(&mut Situation<'_>); 3] = [
-        |it| it.intentions.retain(|node, _| *node != NodeId(4)),
-        |it| it.intentions.get_mut(&NodeId(4)).unwrap().is_leaving = true,
-        |it| it.validated.get_mut(&NodeId(4)).unwrap().clear(),
+        |state| state.intentions.retain(|node, _| *node != NodeId(4)),
+        |state| state.intentions.get_mut(&NodeId(4)).unwrap().is_leaving = true,
+        |state| state.validated.get_mut(&NodeId(4)).unwrap().clear(),
     ];
     for fault in faults {
         let mut situation = healthy(&placement);

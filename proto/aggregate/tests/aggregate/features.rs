@@ -32,7 +32,7 @@ fn features() -> Vec<Aggregate> {
     for minutes in MINUTES {
         let count = aggregate(Count, None, minutes);
         let numbers = [Count, Sum, Avg, Min, Max]
-            .map(|function| [1, 2].map(|it| aggregate(function, Some(it), minutes)));
+            .map(|function| [1, 2].map(|field| aggregate(function, Some(field), minutes)));
         let others = [count.clone(), clicks(count.clone()), of_time(aggregate(Max, None, minutes))];
         features.extend(numbers.into_iter().flatten().chain(others).map(Aggregate::Window));
         features.push(Aggregate::Ratio([clicks(count.clone()), count]));
@@ -75,7 +75,9 @@ fn brute_force(feature: &WindowAggregate, events: &[TestEvent], now: EventTime) 
         Some(Operand::EventTime) | None => Timestamp(event.time.micros().cast_signed()),
     };
     let is_click = |event: &TestEvent| {
-        ["click", "share"].map(|it| TypedValue::String(it.into())).contains(&event.fields[0])
+        ["click", "share"]
+            .map(|action| TypedValue::String(action.into()))
+            .contains(&event.fields[0])
     };
     let counts = |event: &&TestEvent| {
         event.time >= feature.window.start(now)
@@ -84,13 +86,14 @@ fn brute_force(feature: &WindowAggregate, events: &[TestEvent], now: EventTime) 
     };
     let mut events: Vec<_> = events.iter().filter(counts).collect();
     let values: Vec<_> = events.iter().map(|event| value_of(event)).collect();
-    let integers =
-        || values.iter().map(|it| if let Int64(number) = it { i128::from(*number) } else { 0 });
+    let integers = || {
+        values.iter().map(|value| if let Int64(number) = value { i128::from(*number) } else { 0 })
+    };
     let is_integer = feature.operand == Some(Operand::Field(FeatureId(1)));
     let sum = if is_integer {
         integers().sum::<i128>() as f64
     } else {
-        values.iter().filter_map(to_float).fold(0.0, |sum, it| sum + it)
+        values.iter().filter_map(to_float).fold(0.0, |sum, value| sum + value)
     };
     match feature.function {
         Count => Int64(values.len() as i64),
@@ -121,7 +124,7 @@ fn expected_value(feature: &Aggregate, events: &[TestEvent], now: EventTime) -> 
     match feature {
         Aggregate::Window(feature) => brute_force(feature, events, now),
         Aggregate::Ratio(operands) => {
-            match operands.each_ref().map(|it| to_float(&brute_force(it, events, now))) {
+            match operands.each_ref().map(|operand| to_float(&brute_force(operand, events, now))) {
                 [Some(dividend), Some(divisor)] if divisor != 0.0 => Float64(dividend / divisor),
                 _ => Null,
             }
@@ -137,7 +140,7 @@ fn spans() -> impl Strategy<Value = u64> {
 /// The fields of an event. Floats are quarters, so that their sums are exact in any order.
 fn fields() -> impl Strategy<Value = Vec<TypedValue>> {
     let action = prop::sample::select(&["view", "click", "share", ""][..])
-        .prop_map(|it| TypedValue::String(it.into()));
+        .prop_map(|action| TypedValue::String(action.into()));
     let integer =
         prop_oneof![8 => -3..300_i64, 1 => Just(i64::MAX), 1 => Just(i64::MIN), 1 => any::<i64>()]
             .prop_map(Int64);
@@ -170,7 +173,7 @@ proptest! {
             view.add(&mut key, &events, &view.context(EventWriter::Region(RegionId(region)), now));
             all_events.extend(events);
             let time = now.minus(CLOCK_MARGIN).plus(Duration::from_secs(lookup_delay));
-            let expected: Vec<_> = features.iter().map(|it| expected_value(it, &all_events, time)).collect();
+            let expected: Vec<_> = features.iter().map(|feature| expected_value(feature, &all_events, time)).collect();
             prop_assert_eq!(view.read(&key, time).unwrap(), expected);
         }
     }
@@ -179,14 +182,15 @@ proptest! {
 #[test]
 fn key_with_extreme_events_in_every_hop_stays_below_the_bound() {
     let functions = [Sum, Min, Max, Count];
-    let features =
-        MINUTES.into_iter().flat_map(|minutes| functions.map(|it| aggregate(it, Some(1), minutes)));
+    let features = MINUTES
+        .into_iter()
+        .flat_map(|minutes| functions.map(|function| aggregate(function, Some(1), minutes)));
     let view = TestView::new(&FIELDS, features.chain([last_n(0, 50, 60)]).map(Aggregate::Window));
     // Each tile has an event, down to those of the shortest hop.
     let seconds = (-31 * 86_400..-4_000).step_by(600).chain((-4_000..=300).step_by(10));
     let fields = vec![TypedValue::String("x".repeat(64)), Int64(i64::MAX), Null];
     let events: Vec<_> = seconds
-        .map(|it| TestEvent { time: at(it), fields: fields.clone(), offset: None })
+        .map(|second| TestEvent { time: at(second), fields: fields.clone(), offset: None })
         .into_iter()
         .collect();
     let mut key = TestKey::default();

@@ -360,8 +360,9 @@ impl<'a> Model<'a> {
         if let Some((deletion, since @ None)) = &mut self.deletions[shard % KEYS] {
             let mut shards =
                 (0..REGIONS).map(|region| &self.shards[shard_of(region, shard % KEYS)]);
-            *since =
-                shards.all(|it| it.rows.0[0].deletion == deletion.deletion).then_some(self.now);
+            *since = shards
+                .all(|shard| shard.rows.0[0].deletion == deletion.deletion)
+                .then_some(self.now);
         }
     }
 
@@ -370,7 +371,11 @@ impl<'a> Model<'a> {
         let mut index = self.below(self.links.len());
         if !self.has(Bug::UnorderedLink) {
             let stream = (self.links[index].origin, self.links[index].target);
-            index = self.links.iter().position(|it| (it.origin, it.target) == stream).unwrap();
+            index = self
+                .links
+                .iter()
+                .position(|message| (message.origin, message.target) == stream)
+                .unwrap();
         }
         // A shard that has lost data has a gap in its streams, until it has copied the rows.
         if self.recovering == Some(self.links[index].target) {
@@ -420,8 +425,13 @@ impl<'a> Model<'a> {
 
     /// The shard returns to an earlier state, and loses what it has not shipped. The operator repeats a deletion.
     fn lose_data(&mut self, shard: usize) {
-        let since = self.links.iter().filter(|it| it.origin == shard).map(|it| it.time).min();
-        self.links.retain(|it| it.origin != shard);
+        let since = self
+            .links
+            .iter()
+            .filter(|message| message.origin == shard)
+            .map(|message| message.time)
+            .min();
+        self.links.retain(|message| message.origin != shard);
         self.copy = None;
         let index = self.below(self.shards[shard].past.len() + 1);
         let rows = self.shards[shard].past.get(index).cloned().unwrap_or_default();
@@ -545,7 +555,9 @@ impl<'a> Model<'a> {
             return Err(Violation::Twice);
         }
         let time_of = |id: &usize| self.events[*id].event.time;
-        if counted.iter().any(|id| Some(time_of(id)) <= rows.0[0].deletion.map(|it| it.event_time))
+        if counted
+            .iter()
+            .any(|id| Some(time_of(id)) <= rows.0[0].deletion.map(|deletion| deletion.event_time))
         {
             return Err(Violation::Undeleted);
         }
@@ -585,10 +597,10 @@ impl<'a> Model<'a> {
             let dropped_until = self.deletions[key]
                 .as_ref()
                 .map(|(row, since)| row.deletion.unwrap().event_time.max(since.unwrap()));
-            let is_due = |it: &ModelEvent| {
-                it.key == key
-                    && it.event.time >= window(10).start(self.now)
-                    && Some(it.event.time.min(it.produced)) > dropped_until
+            let is_due = |candidate: &ModelEvent| {
+                candidate.key == key
+                    && candidate.event.time >= window(10).start(self.now)
+                    && Some(candidate.event.time.min(candidate.produced)) > dropped_until
             };
             if self
                 .events

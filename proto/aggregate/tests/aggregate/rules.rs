@@ -207,7 +207,7 @@ fn records_match_the_golden_files() {
     for (layer, golden) in GOLDEN {
         assert_eq!(key.record(layer).unwrap(), golden);
     }
-    let items = ["item 30", "item 0", "item 1"].map(|it| TypedValue::String(it.into()));
+    let items = ["item 30", "item 0", "item 1"].map(|item| TypedValue::String(item.into()));
     assert_eq!(
         view.read(&key, at(1)),
         Ok(vec![Int64(31), Float64(-12.0), Float64(-1.5), TypedValue::List(items.into())])

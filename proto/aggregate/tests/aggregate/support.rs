@@ -84,7 +84,7 @@ impl TestKey {
     pub fn record(&self, layer: Layer) -> Option<Vec<u8>> {
         encode(&self.0[layer as usize], RecordKind::Image, b"key", &row_schema())
             .ok()
-            .map(|it| it.bytes)
+            .map(|record| record.bytes)
     }
 }
 
@@ -112,7 +112,7 @@ impl TestView {
         let mut types = Vec::new();
         for (version, features) in (1..).zip(versions) {
             schema.begin_version(SchemaVersion(version));
-            types.extend(features.iter().map(|it| schema.add_feature(it).unwrap()));
+            types.extend(features.iter().map(|feature| schema.add_feature(feature).unwrap()));
         }
         let schema = Arc::new(schema);
         let query =
@@ -150,7 +150,7 @@ impl TestView {
         let checked = events
             .iter()
             .zip(&cells)
-            .map(|(it, cells)| Event::new(&self.schema, it.time, cells, it.offset));
+            .map(|(event, cells)| Event::new(&self.schema, event.time, cells, event.offset));
         let [base, overlay] = &key.0;
         add_events(
             &checked.collect::<Result<Vec<_>, _>>().unwrap(),
@@ -182,11 +182,9 @@ impl TestView {
         }
         let mut values = Vec::new();
         reader.finish_key(1, |index, bytes| {
-            values.push(
-                bytes.map_or(TypedValue::Null, |it| {
-                    TypedValue::decode(self.types[index], it).unwrap()
-                }),
-            );
+            values.push(bytes.map_or(TypedValue::Null, |bytes| {
+                TypedValue::decode(self.types[index], bytes).unwrap()
+            }));
         })?;
         Ok(values)
     }

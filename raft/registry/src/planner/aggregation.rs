@@ -56,13 +56,15 @@ impl PlanDraft {
 
     fn max_future(&self) -> Duration {
         let settings = self.registry.cluster_settings.as_ref();
-        settings.map_or(MAX_FUTURE, |it| Duration::from_millis(it.max_future_millis))
+        settings.map_or(MAX_FUTURE, |settings| Duration::from_millis(settings.max_future_millis))
     }
 
     /// Keeps the rows of a view as long as its windows need them, and refuses rows that could grow too large.
     fn fit_rows(&mut self, view: &mut View, schema: &AggregateSchema, object: &str) {
         let max_future = self.max_future();
-        view.aggregation.iter_mut().for_each(|it| it.retention = schema.retention(max_future));
+        view.aggregation
+            .iter_mut()
+            .for_each(|aggregation| aggregation.retention = schema.retention(max_future));
         // Reproducible sums need more space, but every view that release 0.2.0 accepted must still fit.
         let mut plain_view = view.clone();
         if let Some(aggregation) = &mut plain_view.aggregation {
@@ -123,14 +125,21 @@ impl PlanDraft {
     pub(super) fn check_event_source(&mut self, view: &View, source: &Source) {
         let object = format!("view {}", view.label());
         let name = &source.name;
-        let fed_before: BTreeSet<_> =
-            self.original_registry.views_of_source(source.id).map(|it| it.id).into_iter().collect();
+        let fed_before: BTreeSet<_> = self
+            .original_registry
+            .views_of_source(source.id)
+            .map(|view| view.id)
+            .into_iter()
+            .collect();
         let fed: Vec<_> = self.registry.views_of_source(source.id).into_iter().collect();
-        let is_joining =
-            !fed_before.contains(&view.id) && fed.iter().any(|it| fed_before.contains(&it.id));
+        let is_joining = !fed_before.contains(&view.id)
+            && fed.iter().any(|other| fed_before.contains(&other.id));
         let is_new_with_since = !self.original_registry.views.contains_key(&view.id)
-            && view.aggregation.as_ref().is_some_and(|it| it.events.since.is_some());
-        let message = if let Some(other) = fed.iter().find(|it| it.aggregation.is_none()) {
+            && view
+                .aggregation
+                .as_ref()
+                .is_some_and(|aggregation| aggregation.events.since.is_some());
+        let message = if let Some(other) = fed.iter().find(|other| other.aggregation.is_none()) {
             format!(
                 "{object}: source {name} also writes rows to view {}, and a source feeds either rows or events; \
                  define a second source with the same topic",
@@ -156,9 +165,13 @@ impl PlanDraft {
     ) {
         // A view that has left the source still has its offsets, and may return.
         let was_fed = |view: &&Arc<View>| {
-            view.aggregation.iter().flat_map(|it| it.topics.values()).any(|id| *id == present.id)
+            view.aggregation
+                .iter()
+                .flat_map(|aggregation| aggregation.topics.values())
+                .any(|id| *id == present.id)
         };
-        let Some(view) = self.original_registry.views.values().find(was_fed).map(|it| it.label())
+        let Some(view) =
+            self.original_registry.views.values().find(was_fed).map(|view| view.label())
         else {
             return;
         };
@@ -238,7 +251,7 @@ impl PlanDraft {
         let aggregation = view.aggregation.as_mut().expect("it has a schema for aggregates");
         let obstacle = if !has_history {
             Some("the view has `history: none`".to_owned())
-        } else if aggregation.load.as_ref().is_some_and(|it| it.was_repeated_late) {
+        } else if aggregation.load.as_ref().is_some_and(|load| load.was_repeated_late) {
             Some(
                 "its backfill was repeated so late that the history may have those events twice"
                     .to_owned(),
@@ -247,8 +260,11 @@ impl PlanDraft {
             before.check_window_build(&after).err().map(|error| error.to_string())
         };
         if let Some(obstacle) = obstacle {
-            let names =
-                view.features.iter().skip(present.features.len()).map(|it| it.name.as_str());
+            let names = view
+                .features
+                .iter()
+                .skip(present.features.len())
+                .map(|feature| feature.name.as_str());
             let names = names.into_iter().collect::<Vec<_>>().join(", ");
             let reason =
                 format!("the new features ({names}) cannot get the earlier events: {obstacle}");

@@ -187,8 +187,10 @@ impl PlanDraft {
             .default
             .as_ref()
             .map_or(String::new(), |default| format!(", default {default}"));
-        let computation =
-            added_feature.computation.as_ref().map_or(String::new(), |it| format!(", {it}"));
+        let computation = added_feature
+            .computation
+            .as_ref()
+            .map_or(String::new(), |computation| format!(", {computation}"));
         let summary = format!("{}{computation}{default}", added_feature.ty());
         let label = feature_label(object, &added_feature.name);
         self.add_change(view.project, DefinitionAction::Create, label).to = Some(summary);
@@ -303,8 +305,8 @@ impl PlanDraft {
         definition: &FeatureDefinition,
         object: &str,
     ) {
-        let Some(categories) = definition.categories.as_ref().filter(|it| {
-            **it != feature.categories && self.omitted_objects != OmittedObjects::Deprecate
+        let Some(categories) = definition.categories.as_ref().filter(|categories| {
+            **categories != feature.categories && self.omitted_objects != OmittedObjects::Deprecate
         }) else {
             return;
         };

@@ -78,7 +78,7 @@ impl PlanDraft {
     fn deprecate_view(&mut self, view: Arc<View>, object: String) {
         let mut deprecated_view = View::clone(&view);
         let mut count = 0;
-        for feature in deprecated_view.features.iter_mut().filter(|it| !it.deprecated) {
+        for feature in deprecated_view.features.iter_mut().filter(|feature| !feature.deprecated) {
             feature.deprecated = true;
             feature.is_omitted = true;
             count += 1;

@@ -95,9 +95,9 @@ impl PlanDraft {
                 && new.categories().starts_with(old.categories())
         };
         let describe = |features: &[RequestFeature]| {
-            let describe = |it: &RequestFeature| match it.categories().len() {
-                0 => format!("{} {}", it.name, it.ty.as_str()),
-                count => format!("{} with {count} categories", it.name),
+            let describe = |feature: &RequestFeature| match feature.categories().len() {
+                0 => format!("{} {}", feature.name, feature.ty.as_str()),
+                count => format!("{} with {count} categories", feature.name),
             };
             features.iter().map(describe).collect::<Vec<_>>().join(", ")
         };
@@ -151,8 +151,10 @@ impl PlanDraft {
                 column.view.version.filter(|_| version_counts[&column.view.name] > 1);
             column.to_string()
         });
-        let request =
-            definition.request.iter().map(|it| format!("{}:{}", RequestFeature::PREFIX, it.name));
+        let request = definition
+            .request
+            .iter()
+            .map(|feature| format!("{}:{}", RequestFeature::PREFIX, feature.name));
         let names = names.chain(request).collect::<Vec<_>>().join(", ");
         self.add_change(project, DefinitionAction::Create, object).to = Some(names);
         let references = definition.features.clone();
@@ -285,12 +287,13 @@ impl PlanDraft {
                 let text = format!("{name} from {old_type} to {new_type}");
                 difference.retyped.push(text);
             }
-            let [old_rows, new_rows] = [column, new].map(|it| self.registry.describe_rows_of(it));
+            let [old_rows, new_rows] =
+                [column, new].map(|column| self.registry.describe_rows_of(column));
             if old_rows != new_rows {
                 difference.retyped.push(format!("{name} from {old_rows} to {new_rows}"));
             }
             let [old_categories, new_categories] =
-                [column, new].map(|it| &self.registry.feature_of(it).categories);
+                [column, new].map(|column| &self.registry.feature_of(column).categories);
             let is_rollback = self.omitted_objects == OmittedObjects::Deprecate
                 && old_categories.starts_with(new_categories);
             if !new_categories.starts_with(old_categories) && !is_rollback {
@@ -388,7 +391,7 @@ impl PlanDraft {
             for key in &self.registry.entities[&self.registry.views[&column.view].entity].keys {
                 let key_name =
                     column.role.as_ref().map_or(&key.name, |role| role.key_name(&key.name));
-                if request.iter().any(|it| it.name == *key_name && it.ty != key.ty) {
+                if request.iter().any(|feature| feature.name == *key_name && feature.ty != key.ty) {
                     return refuse(format!(
                         "{key_name} is a join key of type {}; give the request feature that type, or another name",
                         key.ty.as_str()

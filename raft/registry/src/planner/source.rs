@@ -252,9 +252,10 @@ impl PlanDraft {
         let entity = Arc::clone(&self.registry.entities[&view.entity]);
         let keys: Vec<&str> = entity.keys.iter().map(|key| key.name.as_str()).collect();
         let (section, features): (_, Vec<&str>) = match &view.aggregation {
-            Some(it) => {
-                ("events", it.events.fields.iter().map(|field| field.name.as_str()).collect())
-            }
+            Some(aggregation) => (
+                "events",
+                aggregation.events.fields.iter().map(|field| field.name.as_str()).collect(),
+            ),
             None => ("from", view.features.iter().map(|feature| feature.name.as_str()).collect()),
         };
         let named_keys = definition.keys.keys().map(|name| (name, &keys, "join keys"));

@@ -43,7 +43,13 @@ impl PlanDraft {
                 .features
                 .iter()
                 .flat_map(|feature| feature.renamed_from.iter().chain([&feature.name]))
-                .chain(definition.events.iter().flat_map(|it| &it.fields).map(|field| &field.name));
+                .chain(
+                    definition
+                        .events
+                        .iter()
+                        .flat_map(|events| &events.fields)
+                        .map(|field| &field.name),
+                );
             if let Some(name) = names.find(|name| entity.keys.iter().any(|key| key.name == **name))
             {
                 let message = format!(
@@ -165,8 +171,9 @@ impl PlanDraft {
         self.add_aggregation(&mut view, definition, &object);
         // A rollback has brought back the views that still had their rows.
         let mut removed = self.registry.removed_views.values();
-        let has_kept_rows =
-            removed.any(|it| (it.view.project, it.view.label()) == (view.project, view.label()));
+        let has_kept_rows = removed.any(|removed| {
+            (removed.view.project, removed.view.label()) == (view.project, view.label())
+        });
         let rows_note = match self.omitted_objects {
             OmittedObjects::Deprecate => "; without the rows that it had",
             _ if has_kept_rows => {

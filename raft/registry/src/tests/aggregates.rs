@@ -184,9 +184,9 @@ fn wrong_definitions_say_what_to_change() {
             format!("{:?}", parse_yaml("feed.yaml", &file).unwrap_err()).replace("\\\"", "\"");
         assert!(errors.contains(words), "{words:?} is not in {errors}");
     }
-    let lists = ["1h", "2h"].map(|it| {
+    let lists = ["1h", "2h"].map(|window| {
         format!(
-            "      - {{ name: last_{it}, aggregate: last_n, of: action, n: 256, window: {it} }}\n"
+            "      - {{ name: last_{window}, aggregate: last_n, of: action, n: 256, window: {window} }}\n"
         )
     });
     check_refused(

@@ -56,7 +56,7 @@ fn generations(registry: &Registry) -> (u32, Vec<u32>) {
     let service = catalog.project("shop").unwrap().service("ranking").unwrap();
     (
         service.columns[0].source.view().unwrap().row_set.0,
-        catalog.views().map(|it| it.row_set.0).collect(),
+        catalog.views().map(|view| view.row_set.0).collect(),
     )
 }
 
@@ -105,7 +105,9 @@ fn rows_are_kept_for_a_day_and_switches_as_long_as_the_history() {
     change(registry, 4 * DAY, GenerationChange::Expire).unwrap();
     assert_eq!(generations(registry), (3, vec![3]));
     assert_eq!(change(registry, 4 * DAY, GenerationChange::Undo), Err(ErrorReason::InvalidRequest));
-    let switches = registry.generations[&VIEW].switches().map(|it| (it.generation.0, it.at_millis));
+    let switches = registry.generations[&VIEW]
+        .switches()
+        .map(|switch| (switch.generation.0, switch.at_millis));
     assert_eq!(switches.into_iter().collect::<Vec<_>>(), [(2, DAY), (3, 2 * DAY)]);
 }
 
@@ -121,7 +123,7 @@ fn new_feature_reaches_all_generations_and_they_stay_for_a_day_after_a_removal()
     .unwrap();
     let catalog = Catalog::from_registry(registry, &Catalog::default());
     assert_eq!(
-        catalog.views().map(|it| it.definition.features.len()).into_iter().collect::<Vec<_>>(),
+        catalog.views().map(|view| view.definition.features.len()).into_iter().collect::<Vec<_>>(),
         [2, 2]
     );
     apply_with(registry, DEFINITIONS.split_once("views").unwrap().0, true).unwrap();

@@ -188,7 +188,7 @@ fn change_affects_the_services_that_read_its_object() {
         registry
             .affected_services(&plan.changes)
             .iter()
-            .map(|it| it.name.to_string())
+            .map(|service| service.name.to_string())
             .collect::<Vec<_>>()
     };
     assert_eq!(affected(&view_with("ttl: 1d")), ["model_v1", "small"]);
@@ -211,7 +211,7 @@ views:
         registry
             .search(&split_query(query), |_| true)
             .iter()
-            .map(|it| it.label())
+            .map(|hit| hit.label())
             .into_iter()
             .collect::<Vec<_>>()
     };
@@ -261,7 +261,7 @@ fn plan_lists_a_difference_at_the_end_of_a_long_value_and_says_what_it_deletes()
         let changes = registry.plan(&files, OmittedObjects::Keep).changes;
         let changes: Vec<_> = changes.iter().map(ToString::to_string).collect();
         assert!(
-            matches!(&changes[..], [it] if it.contains(expected) && it.len() < 700),
+            matches!(&changes[..], [change] if change.contains(expected) && change.len() < 700),
             "{changes:?}"
         );
     }

@@ -21,7 +21,7 @@ fn columns(registry: &Registry, service: &str) -> Vec<String> {
         .unwrap()
         .columns
         .iter()
-        .map(|it| format!("{} {}", registry.column_name(it), it.feature.0))
+        .map(|column| format!("{} {}", registry.column_name(column), column.feature.0))
         .collect()
 }
 

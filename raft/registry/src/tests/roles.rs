@@ -24,7 +24,7 @@ fn role_names_its_columns_and_never_changes_their_rows() {
     let catalog = Catalog::from_registry(registry, &Catalog::default());
     let columns = &catalog.project("shop").unwrap().service("ranking").unwrap().columns;
     assert_eq!(
-        columns.iter().map(|it| &*it.label).collect::<Vec<_>>(),
+        columns.iter().map(|column| &*column.label).collect::<Vec<_>>(),
         ["activity:orders", "seller:orders"]
     );
     assert_eq!(Registry::from_entries(&registry.entries()).unwrap(), *registry);

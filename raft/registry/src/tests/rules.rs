@@ -261,7 +261,7 @@ fn omitted_objects_stay_without_prune() {
     assert!(changes.concat().contains("use `atoll registry rollback` instead"), "{changes:?}");
     let catalog = Catalog::from_registry(&registry, &Catalog::default());
     assert_eq!(
-        catalog.current_views().map(|it| it.row_set).into_iter().collect::<Vec<_>>(),
+        catalog.current_views().map(|view| view.row_set).into_iter().collect::<Vec<_>>(),
         [RowSetId(2)]
     );
     assert_eq!(registry.views.keys().next(), Some(&ViewId(2)), "ids are never reused");

@@ -83,7 +83,7 @@ impl ControllerHarness {
             [(ShardId(0), end)].into()
         };
         for (shard, config) in &self.placement.shards {
-            if config.in_sync.iter().any(|it| it.node == NodeId(node)) {
+            if config.in_sync.iter().any(|replica| replica.node == NodeId(node)) {
                 logs.insert(*shard, end);
             }
         }

@@ -100,7 +100,9 @@ impl EventFeed {
         let mut rows: Vec<_> = (0..PAST_EVENTS).map(new_event).collect();
         let events = &mut self.state.lock().events;
         events.extend(&rows);
-        rows.extend(events.iter().filter(|it| it.sender < REGIONS.len()).take(OVERLAPPING_EVENTS));
+        rows.extend(
+            events.iter().filter(|event| event.sender < REGIONS.len()).take(OVERLAPPING_EVENTS),
+        );
         rows
     }
 
@@ -137,7 +139,8 @@ async fn change_region(operation: &str, goal: &str) -> Result<()> {
         let list =
             timeout(CALL_TIMEOUT, admin.list_regions(v1::ListRegionsRequest::default())).await;
         if let Ok(Ok(list)) = list
-            && let Some(region) = list.into_inner().regions.into_iter().find(|it| it.name == name)
+            && let Some(region) =
+                list.into_inner().regions.into_iter().find(|region| region.name == name)
         {
             if region.state == goal {
                 return Ok(());
@@ -166,7 +169,7 @@ async fn accept_loss(region: usize, workload: &ConflictWorkload) -> Result<()> {
     loop {
         let is_last = workload.is_load_over();
         let response = timeout(CALL_TIMEOUT, admin.recover(request.clone())).await;
-        if is_last && matches!(response, Ok(Ok(it)) if it.get_ref().shards.is_empty()) {
+        if is_last && matches!(response, Ok(Ok(plan)) if plan.get_ref().shards.is_empty()) {
             return Ok(());
         }
         sleep(3 * PAUSE).await;
@@ -194,12 +197,14 @@ async fn send_backfill(
     let incarnations = record(None).await?;
     for (rows, first) in rows.chunks(ROWS_PER_REQUEST).zip((0..).step_by(ROWS_PER_REQUEST)) {
         let column = |name, value: fn(&SentEvent) -> i64| {
-            let rows: Vec<_> =
-                rows.iter().map(|it| (it.key, value(it), it.time.cast_signed())).collect();
+            let rows: Vec<_> = rows
+                .iter()
+                .map(|event| (event.key, value(event), event.time.cast_signed()))
+                .collect();
             build_view_rows("events", &[name], &rows)
         };
-        let mut write = column("sender", |it| it.sender as i64);
-        write.features.extend(column("amount", |it| it.amount).features);
+        let mut write = column("sender", |event| event.sender as i64);
+        write.features.extend(column("amount", |event| event.amount).features);
         let offsets = (first..).take(rows.len()).collect();
         let request = v1::WriteRequest {
             project: PROJECT.into(),
@@ -209,7 +214,8 @@ async fn send_backfill(
             ..v1::WriteRequest::default()
         };
         let response = gateways.write(0, &request).await?;
-        let are_own_faults = response.rejected.iter().all(|it| it.field == "event_time");
+        let are_own_faults =
+            response.rejected.iter().all(|rejection| rejection.field == "event_time");
         ensure!(response.unknown.is_empty() && are_own_faults, "{response:?}");
     }
     record(Some(incarnations)).await.map(drop)

@@ -103,7 +103,9 @@ impl Store {
         for (tracked, location) in self.find_records(shard, hash) {
             let stored = RecordAddress { tracked: &tracked, location }.read()?;
             let mut copy = Vec::new();
-            if unpack_record(&stored, &mut copy).is_ok_and(|(it, _)| it.position() == position) {
+            if unpack_record(&stored, &mut copy)
+                .is_ok_and(|(record, _)| record.position() == position)
+            {
                 copies.push(copy);
             }
         }

@@ -58,7 +58,9 @@ impl Store {
         let watermarks = shards.iter().map(|shard| shard.rows.read().state.tombstone_watermark);
         let largest_watermark = watermarks.max().unwrap_or_default();
         let start = std::mem::take(&mut maintenance.sweep);
-        for tracked in self.segments.all().iter().filter(|it| it.segment.id >= start.segment) {
+        for tracked in
+            self.segments.all().iter().filter(|tracked| tracked.segment.id >= start.segment)
+        {
             let segment = tracked.segment.id;
             let first_shard = start.shard.filter(|_| segment == start.segment);
             if first_shard.is_none() {

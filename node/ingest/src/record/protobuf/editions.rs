@@ -12,17 +12,16 @@ pub(super) fn to_proto2(text: &str) -> anyhow::Result<Option<String>> {
     if !tokens.starts_with(&["edition", "="]) {
         return Ok(None);
     }
-    if tokens
-        .windows(3)
-        .any(|it| it[0].ends_with("message_encoding") && ["DELIMITED", "2"].contains(&it[2]))
-    {
+    if tokens.windows(3).any(|setting| {
+        setting[0].ends_with("message_encoding") && ["DELIMITED", "2"].contains(&setting[2])
+    }) {
         bail!("messages with message_encoding = DELIMITED cannot be read; use LENGTH_PREFIXED");
     }
     let statements = split_statements(&tokens);
     let has_presence = statements
         .iter()
-        .filter(|it| it[0] == "option")
-        .find_map(|it| find_presence(it))
+        .filter(|statement| statement[0] == "option")
+        .find_map(|statement| find_presence(statement))
         .unwrap_or(true);
     let mut out = Vec::<&str>::new();
     let mut scopes = Vec::new();
@@ -65,9 +64,9 @@ pub(super) fn to_proto2(text: &str) -> anyhow::Result<Option<String>> {
 /// Whether the options in a statement give presence; `None` if they do not say.
 fn find_presence(statement: &[&str]) -> Option<bool> {
     let mut settings = statement.windows(3);
-    let setting = settings.find(|it| {
-        ["features.field_presence", "field_presence"].contains(&it[0])
-            && ["=", ":"].contains(&it[1])
+    let setting = settings.find(|setting| {
+        ["features.field_presence", "field_presence"].contains(&setting[0])
+            && ["=", ":"].contains(&setting[1])
     })?;
     Some(!["IMPLICIT", "2"].contains(&setting[2]))
 }

@@ -51,7 +51,7 @@ impl BackedUpView {
             let record = RecordView::parse(records).map_err(malformed)?;
             record.verify().map_err(malformed)?;
             records = &records[record.bytes().len()..];
-            let stored = schemas.iter().find(|it| it.version() == record.schema_version());
+            let stored = schemas.iter().find(|schema| schema.version() == record.schema_version());
             let stored =
                 stored.ok_or_else(|| refuse(target, "a row has a schema that the backup lacks"))?;
             let cells = record.to_row(stored).map_err(malformed)?.widened(stored, &widened).cells;
@@ -86,7 +86,7 @@ impl BackedUpView {
             let present = (0..)
                 .map(FeatureId)
                 .zip(&target.definition.features)
-                .find(|(_, it)| it.has_name(&feature.name));
+                .find(|(_, candidate)| candidate.has_name(&feature.name));
             let problem = || {
                 format!(
                     "it has the feature {} of type {}, and the view has none like it",
@@ -95,7 +95,7 @@ impl BackedUpView {
                 )
             };
             present
-                .filter(|(_, it)| fits(it))
+                .filter(|(_, candidate)| fits(candidate))
                 .map(|(id, _)| id)
                 .ok_or_else(|| refuse(target, &problem()))
         };
@@ -121,7 +121,8 @@ impl RestoreWriter {
     ) -> Result<u64, ApiError> {
         let catalog = self.global.catalog();
         let generations = catalog.registry().generations.get(&view.definition.id);
-        let in_progress = generations.and_then(|it| Some(it.replacement?.generation));
+        let in_progress =
+            generations.and_then(|generations| Some(generations.replacement?.generation));
         if in_progress != Some(view.row_set) {
             return Err(ended_replacement_error(&view.definition.label()).into());
         }

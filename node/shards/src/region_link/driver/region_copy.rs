@@ -213,7 +213,8 @@ impl RegionLinks {
         watermark: &AppliedWatermark,
         start: Bytes,
     ) {
-        let applied = shards.store().applied_watermark(shard, stream).map(|it| it.hlc);
+        let applied =
+            shards.store().applied_watermark(shard, stream).map(|watermark| watermark.hlc);
         let arrival = self.arrival(shards, applied.unwrap_or_default());
         let remote =
             RemoteEntry::from_region_copy(stream.origin, stream.residency, watermark, start);

@@ -453,7 +453,7 @@ pub fn check_no_loss_since(
     fences: &BTreeMap<ShardId, FencingToken>,
     incarnations_at_start: u64,
 ) -> Result<(), WriteOutcome> {
-    let incarnations: u64 = fences.values().map(|it| u64::from(it.incarnation.0)).sum();
+    let incarnations: u64 = fences.values().map(|fence| u64::from(fence.incarnation.0)).sum();
     let (reason, message, retry_after) = match incarnations_at_start.cmp(&incarnations) {
         Ordering::Equal => return Ok(()),
         Ordering::Less => (

@@ -55,7 +55,8 @@ impl ShardDriver {
                 Ok(())
             }
             ReplicaEffect::Propose(proposal) => {
-                let committed = self.replicas.get(&shard).map(|it| it.committed().position);
+                let committed =
+                    self.replicas.get(&shard).map(|replica| replica.committed().position);
                 // The task that receives proposals ends with the node.
                 let _ = self.proposals.send(ShardProposal {
                     shard,

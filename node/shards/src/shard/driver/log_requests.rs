@@ -72,7 +72,8 @@ impl ShardDriver {
             }
             LogRequester::Replica { turn: None, .. } | LogRequester::OtherRegions { .. } => true,
         };
-        let read = queue.waiting.iter().position(is_due).and_then(|it| queue.waiting.remove(it));
+        let read =
+            queue.waiting.iter().position(is_due).and_then(|index| queue.waiting.remove(index));
         queue.is_reading = read.is_some();
         if read.is_none() && !queue.waiting.is_empty() {
             self.request_tick();

@@ -86,7 +86,7 @@ pub(super) fn prepare_key(
 fn reserve(change: &KeyChange, capacity: &mut EntryCapacity) -> bool {
     let mut rest = *capacity;
     let fits = rest.reserve_row(&change.row)
-        && change.outcome.rejected.iter().all(|it| rest.reserve_rejection(it));
+        && change.outcome.rejected.iter().all(|rejection| rest.reserve_rejection(rejection));
     if fits {
         *capacity = rest;
     }
@@ -155,7 +155,8 @@ fn change_key(
         .map_err(|error| RequestError::new(ErrorReason::Damaged, error.to_string()))?;
     let records = &mut change.row.records;
     // The earlier version may be gone when these events are read again.
-    let inherited = inherited.filter(|it| it.event_time >= view.definition.expiry_watermark);
+    let inherited =
+        inherited.filter(|erasure| erasure.event_time >= view.definition.expiry_watermark);
     if let Some((layer, mut sent)) = update.change {
         sent.deletion = inherited;
         if view.history().is_some() {

@@ -27,12 +27,12 @@ pub(super) fn add_events(
     let (seen_deletion, claimed_time) = if bug.has(InjectedBug::DeletionHidesByVersion) {
         (deletion, context.now)
     } else if bug.has(InjectedBug::DeletedEventsAccepted) {
-        (None, deletion.filter(|it| it.event_time < context.now)?.event_time)
+        (None, deletion.filter(|deletion| deletion.event_time < context.now)?.event_time)
     } else {
         return None;
     };
     let [base, overlay] = [rows.base, rows.overlay].map(|row| {
-        let seen_time = seen_deletion.map(|it| it.event_time).unwrap_or_default();
+        let seen_time = seen_deletion.map(|deletion| deletion.event_time).unwrap_or_default();
         with_deleted_through(Row { deletion: seen_deletion, ..row.clone() }, seen_time)
     });
     let update = aggregate::add_events(events, KeyRows { base: &base, overlay: &overlay }, context);
