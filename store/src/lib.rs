@@ -3,8 +3,8 @@
 //! The crate is synchronous over a [`disk::Disk`]: it starts no thread, reads no clock and draws no
 //! random number. Append, write, sync, commit, truncate, hint, compact and sweep are steps that
 //! `shards` or `sim` calls, so a test can stop the store after any of them. The store knows
-//! shards, entries and records. It knows nothing of projects, definitions, primaries or time to
-//! live.
+//! shards, entries and records, and the *row set* to which each record belongs, such as one
+//! generation of a view. It knows nothing of projects, definitions, primaries or time to live.
 //!
 //! Three parties use a store at the same time:
 //! - Readers, on any thread, have an `Arc<`[`Store`]`>` and call [`Store::read_batch`],

@@ -1,5 +1,5 @@
 //! The data of row sets that the store needs: their expiry watermarks, and the longest lateness of their events. The
-//! definitions of row sets are in the registry.
+//! definitions of views are in the registry.
 
 use proto::{hlc::Hlc, id::RowSetId, time::EventTime};
 use std::{collections::BTreeMap, time::Duration};
