@@ -188,7 +188,7 @@ fn main() -> anyhow::Result<()> {
         page.save(&machine, &result_rows, &results::plot_cpu(&result_rows))?;
     }
     if arguments.benchmark == BenchmarkName::LongRun {
-        let shape = arguments.shape.row_set();
+        let shape = arguments.shape.view();
         let (results, plot) = scale::long_run::measure(arguments.shape, rows)?;
         result_rows.extend(results);
         let name = format!("long-run-{shape}");

@@ -239,7 +239,7 @@ fn unreadable_row(fault: impl std::fmt::Display) -> ApiError {
 }
 
 fn encode_integers(values: impl Iterator<Item = i64>) -> Bytes {
-    values.map(i64::to_le_bytes).into_iter().collect::<Vec<_>>().into_flattened().into()
+    values.map(i64::to_le_bytes).collect::<Vec<_>>().into_flattened().into()
 }
 
 fn new_key_column(name: &str, values: Vec<TypedValue>) -> packed::KeyColumn {

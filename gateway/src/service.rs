@@ -1,11 +1,44 @@
 //! One gateway: the methods that the gRPC and HTTP handlers call. They check permissions and
 //! quotas, measure time and count calls.
 
-use crate::{access::{AccessGuard, Caller, Permission}, admin::AdminCalls, cluster::ClusterBackend, erasure_receipt, registry::RegistryBackend, scan::ShardScan};
-use datapath::{admission::{AdmissionController, AdmissionMetrics, CallMemory, LookupMemory, PendingRequest, quota::{ProjectQuota, QuotaLimiter, QuotaUnit}}, api_method::ApiMethod, call_log::SlowLog, deadline::Deadline, error::ApiError, lookup::{CompletedLookup, EncodedResponse, FeatureSelection, LookupCounts, LookupExecutor, fetch::ReplicaReader, log::LookupLog, source_watermarks::SourceWatermarks}, metrics::GatewayMetrics, scan::ViewScanner, trace::TraceContext, traffic::TrafficLog, write::{CompletedWrite, WriteExecutor, writer::ShardWriter}};
-use futures::{StreamExt as _, stream::{self, BoxStream}};
+use crate::{
+    access::{AccessGuard, Caller, Permission},
+    admin::AdminCalls,
+    cluster::ClusterBackend,
+    erasure_receipt,
+    registry::RegistryBackend,
+    scan::ShardScan,
+};
+use datapath::{
+    admission::{
+        AdmissionController, AdmissionMetrics, CallMemory, LookupMemory, PendingRequest,
+        quota::{ProjectQuota, QuotaLimiter, QuotaUnit},
+    },
+    api_method::ApiMethod,
+    call_log::SlowLog,
+    deadline::Deadline,
+    error::ApiError,
+    lookup::{
+        CompletedLookup, EncodedResponse, FeatureSelection, LookupCounts, LookupExecutor,
+        fetch::ReplicaReader, log::LookupLog, source_watermarks::SourceWatermarks,
+    },
+    metrics::GatewayMetrics,
+    scan::ViewScanner,
+    trace::TraceContext,
+    traffic::TrafficLog,
+    write::{CompletedWrite, WriteExecutor, writer::ShardWriter},
+};
+use futures::{
+    StreamExt as _,
+    stream::{self, BoxStream},
+};
 use prost::Message;
-use proto::{environment::{Clock, Entropy}, reason::ErrorReason, request::RowRejection, time::EventTime};
+use proto::{
+    environment::{Clock, Entropy},
+    reason::ErrorReason,
+    request::RowRejection,
+    time::EventTime,
+};
 use registry::Catalog;
 use std::{sync::Arc, time::Duration};
 use tokio::sync::watch;

@@ -279,7 +279,7 @@ impl Store {
 
     /// The row sets that have rows in a loaded shard, or a watermark or a lateness.
     pub fn row_sets(&self) -> BTreeSet<RowSetId> {
-        let mut row_sets: BTreeSet<_> = self.row_sets.read().ids().into_iter().collect();
+        let mut row_sets: BTreeSet<_> = self.row_sets.read().ids().collect();
         let shards = self.all_shards().into_iter().map(|shard| shard.id);
         self.visit_contents(shards, |row_set, _| row_sets.extend([row_set]));
         row_sets

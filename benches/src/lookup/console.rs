@@ -159,7 +159,7 @@ fn load_large_project(gateway: &ServerProcess) -> Result<()> {
         let features = (0..features).map(|index| {
             json!({ "name": format!("clicks_{index}"), "type": "float64", "description": format!("Clicks in the last {index} hours") })
         });
-        json!({ "name": name, "entity": "user", "owner": "growth", "freshness": "1d", "features": Vec::from_iter(features) })
+        json!({ "name": name, "entity": "user", "owner": "growth", "freshness": "1d", "features": features.collect::<Vec<_>>() })
     };
     let narrow =
         (0..smoke::shorten(NARROW_VIEWS, 4)).map(|index| new_view(format!("view_{index}"), 50));
@@ -167,13 +167,13 @@ fn load_large_project(gateway: &ServerProcess) -> Result<()> {
         let views = (0..4)
             .map(|view| format!("view_{}:*", 4 * index + view))
             .chain((index == 0).then(|| "wide:*".into()));
-        json!({ "name": format!("model_{index}"), "features": Vec::from_iter(views.rev()) })
+        json!({ "name": format!("model_{index}"), "features": views.rev().collect::<Vec<_>>() })
     });
     let definitions = json!({
         "project": "large",
         "entities": [{ "name": "user", "keys": [{ "name": "user_id", "type": "int64" }] }],
-        "views": Vec::from_iter(narrow.chain([new_view("wide".into(), wide_features)])),
-        "services": Vec::from_iter(services),
+        "views": narrow.chain([new_view("wide".into(), wide_features)]).collect::<Vec<_>>(),
+        "services": services.collect::<Vec<_>>(),
     });
     post(
         gateway,

@@ -90,7 +90,7 @@ pub fn measure(
     let files = shapes.map(|(shape, rows)| RowFile {
         shape,
         rows,
-        path: folder.path().join(shape.row_set()).with_extension("parquet"),
+        path: folder.path().join(shape.view()).with_extension("parquet"),
     });
     files.iter().try_for_each(|file| file.shape.write_file(&file.path, file.rows))?;
     let start =

@@ -65,7 +65,7 @@ impl LargeNode {
         let file = file.to_str().context("the path is not UTF-8")?;
         // Several nodes load the same file at once.
         let state = self.0.file("load-state").display().to_string();
-        let load = ["-q", "load", "--project", PROJECT, "--view", shape.row_set(), "--file", file];
+        let load = ["-q", "load", "--project", PROJECT, "--view", shape.view(), "--file", file];
         self.measure(&[&load[..], &["--state", &state]].concat(), || wait_until_idle(self.id()))
     }
 
@@ -73,7 +73,7 @@ impl LargeNode {
         let folder = tempfile::tempdir()?;
         let target = folder.path().join("export").display().to_string();
         let export =
-            ["-q", "export", "--project", PROJECT, "--view", shape.row_set(), "--to", &target];
+            ["-q", "export", "--project", PROJECT, "--view", shape.view(), "--to", &target];
         self.measure(&export, || Ok(()))
     }
 

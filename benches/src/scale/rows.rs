@@ -152,7 +152,7 @@ impl RowShape {
         };
         let request = v1::LookupRequest {
             project: PROJECT.into(),
-            select: Some(Select::Service(format!("all_{}", self.row_set()))),
+            select: Some(Select::Service(format!("all_{}", self.view()))),
             rows: keys.map(to_column).collect(),
             omit_names: true,
             matrix: v1::MatrixType::Float32.into(),
@@ -175,7 +175,7 @@ impl RowShape {
         ensure!(
             matrix == expected,
             "a lookup of {} rows returned other values than were loaded",
-            self.row_set()
+            self.view()
         );
         Ok(())
     }

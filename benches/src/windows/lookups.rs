@@ -127,7 +127,7 @@ fn store_values(node: &SingleNode) -> Result<()> {
     let cells = |row: &Json| row.as_object().cloned().unwrap_or_default().into_iter();
     let features = cells(&rows[0]).map(|(name, _)| json!({ "type": if name.starts_with("ctr") { "float64" } else { "int64" }, "name": name }));
     let view =
-        json!({ "name": "stored", "entity": "article", "features": Json::from_iter(features) });
+        json!({ "name": "stored", "entity": "article", "features": features.collect::<Vec<_>>() });
     node.apply_definitions(&json!({ "project": "lab", "views": [view] }).to_string())?;
     let to_row = |(id, row): (&u64, &Json)| {
         let values = cells(row).map(|(name, cell)| {

@@ -87,8 +87,8 @@ fn define_view(name: &str, sources: &[&str]) -> String {
     json!({
         "project": "lab",
         "entities": [{ "name": "article", "keys": [{ "name": "id", "type": "int64" }] }],
-        "sources": Json::from_iter(sources),
-        "views": [{ "name": name, "entity": "article", "events": events, "features": Json::from_iter(features) }],
+        "sources": sources.collect::<Vec<_>>(),
+        "views": [{ "name": name, "entity": "article", "events": events, "features": features.collect::<Vec<_>>() }],
     })
     .to_string()
 }

@@ -256,7 +256,6 @@ impl RegionCluster {
                 page.lines().filter_map(parse_record_count).filter(|(_, count)| *count > 0);
             counts
                 .map(|(labels, count)| (format!("{} {labels}", node.name()), count))
-                .into_iter()
                 .collect::<Vec<_>>()
         });
         counts.collect()

@@ -84,7 +84,7 @@ impl Feed {
                 .filter(move |number| key_of(*number) == id && age_in_hours(*number) < hours)
         };
         let recent = |id| {
-            let mut numbers: Vec<_> = within(id, 720).into_iter().collect();
+            let mut numbers: Vec<_> = within(id, 720).collect();
             numbers.sort_by_key(|number| (age_in_hours(*number), -number));
             numbers.into_iter().take(3).collect::<Json>()
         };
@@ -126,7 +126,7 @@ fn look_up(
 ) -> Option<(u16, Json)> {
     let body = json!({
         "project": "lab", "features": ["engagement:views_1d", "engagement:sum_30d", "engagement:recent"],
-        "rows": { "id": Vec::from_iter(0..KEYS) },
+        "rows": { "id": (0..KEYS).collect::<Vec<_>>() },
         "max_staleness": max_staleness, "on_stale": "fail",
     });
     cluster.try_post(region, "/v1/lookup", &body)

@@ -145,8 +145,7 @@ fn check_inspection(cluster: &MultiRegionCluster) {
     let explained = &run(&["explain", "--view=engagement", "id=7"])[0];
     let cells = explained["replicas"][0]["cells"].as_array().unwrap().iter();
     let clicks = cells.filter(|cell| cell["feature"] == "clicks_1h");
-    let clicks: Json =
-        clicks.map(|cell| json!([cell["writer"], cell["value"]])).into_iter().collect();
+    let clicks: Json = clicks.map(|cell| json!([cell["writer"], cell["value"]])).collect();
     assert_eq!(
         clicks,
         json!([[null, 6], ["region a", 0], ["region b", 6], ["region c", 0]]),

@@ -51,7 +51,7 @@ fn look_up_night_of(port: u16, ids: Vec<i64>) -> i64 {
 
 fn start_replacement(cluster: &MultiRegionCluster, night: i64) -> ChildProcess {
     let gateway = cluster.gateway(0);
-    let lines: String = ids_of(night).map(|id| format!("{id},{night}\n")).into_iter().collect();
+    let lines: String = ids_of(night).map(|id| format!("{id},{night}\n")).collect();
     let file = gateway.write_file("night.csv", &format!("id,a\n{lines}"));
     let load = ["load", "--project", "lab", "--view", "state", "--replace"];
     let mut command = gateway.command(&[&load[..], &["--file", file.to_str().unwrap()]].concat());

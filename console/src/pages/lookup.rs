@@ -234,7 +234,7 @@ async fn look_up(
     // A lookup does not say which region wrote a value. The replicas that it has read do.
     let with_values =
         features.iter().zip(columns()).filter(|(feature, _)| feature.event_times[0].is_some());
-    let views: BTreeSet<_> = with_values.map(|(_, column)| column.view).into_iter().collect();
+    let views: BTreeSet<_> = with_values.map(|(_, column)| column.view).collect();
     let mut calls = Vec::new();
     for index in views {
         let call = request.client.call(new_explain_request(
@@ -312,7 +312,7 @@ fn find_origin(
             .filter(|cell| cell.value_region.is_empty() || cell.status == "PRESENT")
             .filter_map(|cell| cell.version.as_ref());
         let origins: BTreeSet<_> =
-            versions.clone().map(|version| version.origin.as_str()).into_iter().collect();
+            versions.clone().map(|version| version.origin.as_str()).collect();
         { versions }
             .any(|version| version.event_time_us == event_time_micros)
             .then(|| origins.into_iter().collect::<Vec<_>>().join(", "))

@@ -63,7 +63,7 @@ pub async fn show(request: Arc<PageRequest>) -> PageResult {
         shared.sources.get(client),
         client.call(v1::ListProposalsRequest::default()),
     )?;
-    let mut notices: Vec<_> = find_late_regions(&regions).into_iter().collect();
+    let mut notices: Vec<_> = find_late_regions(&regions).collect();
     notices.extend(list_warnings(&status, &workers));
     notices.extend(find_late_data(&status, &sources));
     notices.sort_by_key(|notice| notice.tone != "bad");

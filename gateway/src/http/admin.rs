@@ -125,7 +125,7 @@ fn field_schema(field: &FieldDescriptor) -> Value {
     let item = match field.kind() {
         Kind::Message(message) => reference(&message),
         Kind::Enum(values) => {
-            json!({ "type": "string", "enum": Vec::from_iter(values.values().map(|value| value.name().to_owned())) })
+            json!({ "type": "string", "enum": values.values().map(|value| value.name().to_owned()).collect::<Vec<_>>() })
         }
         Kind::Bool => json!({ "type": "boolean" }),
         Kind::String => json!({ "type": "string" }),

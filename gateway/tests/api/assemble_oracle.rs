@@ -1,7 +1,7 @@
 //! Compares the assemble step with an oracle that computes each cell separately.
 
 use crate::support::{
-    self, GatewayHarness, START_MICROS,
+    GatewayHarness, START_MICROS,
     catalog::{after_applying, definitions, entity, feature, view, with_expiry_watermark},
 };
 use bytes::Bytes;

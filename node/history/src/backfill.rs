@@ -75,12 +75,8 @@ impl History {
             let catalog = shards.catalog();
             let definition =
                 catalog.view(request.view).context("the view is not known there")?.definition.id;
-            let generations: Vec<_> = catalog
-                .views()
-                .filter(|view| view.definition.id == definition)
-                .cloned()
-                .into_iter()
-                .collect();
+            let generations: Vec<_> =
+                catalog.views().filter(|view| view.definition.id == definition).cloned().collect();
             let mut collector = Collector { store, catalog, region, shard: ShardId(0) };
             let find_one = |(shard, key): &(ShardId, Vec<u8>)| {
                 let readable = shards.begin_read(*shard);

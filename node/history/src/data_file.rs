@@ -371,10 +371,7 @@ mod tests {
             let metadata = writer.close().unwrap();
             let columns = metadata.row_group(0).columns().iter();
             assert_eq!(
-                columns
-                    .map(|column| column.dictionary_page_offset().is_some())
-                    .into_iter()
-                    .collect::<Vec<_>>(),
+                columns.map(|column| column.dictionary_page_offset().is_some()).collect::<Vec<_>>(),
                 expected
             );
         }

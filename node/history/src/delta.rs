@@ -169,8 +169,7 @@ impl DeltaTable {
         self.snapshot
             .removed
             .retain(|_, file| file.deletion_timestamp + TOMBSTONE_MILLIS > now_millis);
-        let rows: Vec<_> =
-            self.snapshot.to_actions().map(|action| json!(action)).into_iter().collect();
+        let rows: Vec<_> = self.snapshot.to_actions().map(|action| json!(action)).collect();
         let batch = json_arrow::to_batch(&actions::checkpoint_schema(), &rows)?;
         let mut writer = ArrowWriter::try_new(Vec::new(), batch.schema(), None)?;
         writer.write(&batch)?;

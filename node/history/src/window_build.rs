@@ -238,10 +238,8 @@ impl Pass {
             .aggregation
             .iter()
             .flat_map(|aggregation| &aggregation.events.fields);
-        let mut fields: Vec<_> = fields
-            .map(|field| (field.ty, &batch[field.name.as_str()], Vec::new()))
-            .into_iter()
-            .collect();
+        let mut fields: Vec<_> =
+            fields.map(|field| (field.ty, &batch[field.name.as_str()], Vec::new())).collect();
         for (row, hash) in hash_keys(batch, selection.table.key_count).enumerate() {
             let time = EventTime::saturating(event_times[row].cast_unsigned());
             let counts = self.hashes.contains(&hash)
@@ -362,7 +360,7 @@ views: [{ name: seen, entity: thing, events: {}, features: [{ name: n, aggregate
             let mut pass = Pass { hashes: first..=u128::MAX, keys: BTreeMap::new(), bytes: 0 };
             pass.add(&batch, &selection, &erasures).unwrap();
             next_hash = pass.hashes.end().checked_add(1);
-            passes = passes + 1;
+            passes += 1;
             for (_, row) in pass.keys.into_values().filter_map(|key| selection.to_row(key)) {
                 let record =
                     encode(&row, RecordKind::Image, &[], selection.view.newest_schema()).unwrap();

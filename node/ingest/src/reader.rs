@@ -436,7 +436,7 @@ impl PartitionReader {
         position.offset = StartPosition::Offset(next_offset);
         self.progress.observe(&self.decoder, batch.unserved, batch.newest_event);
         let results = results.into_iter().enumerate().filter(|(index, _)| is_processed(*index));
-        self.advance(position, &results.map(|(_, result)| result).into_iter().collect::<Vec<_>>());
+        self.advance(position, &results.map(|(_, result)| result).collect::<Vec<_>>());
         if stop_before.is_none() {
             return Ok(());
         }

@@ -206,7 +206,7 @@ impl AdminHandler {
         let removed = project.removed_views.iter().filter(|view| {
             view.definition.name.as_str() == name || view.definition.label() == *name
         });
-        let mut views: BTreeSet<_> = removed.map(|view| view.definition.id).into_iter().collect();
+        let mut views: BTreeSet<_> = removed.map(|view| view.definition.id).collect();
         match project.view(name) {
             Ok(view) => drop(views.insert(view.definition.id)),
             Err(error) if views.is_empty() => return Err(error.into()),
@@ -299,8 +299,7 @@ impl AdminHandler {
         let started = Instant::now();
         let catalog = self.node.global.catalog();
         let regions = view.regions.iter().map(|id| &catalog.registry().regions[id]);
-        let mut late: Vec<_> =
-            regions.filter(|region| region.state.serves_lookups()).into_iter().collect();
+        let mut late: Vec<_> = regions.filter(|region| region.state.serves_lookups()).collect();
         loop {
             sleep(POLL_INTERVAL).await;
             let elapsed = started.elapsed();

@@ -312,7 +312,7 @@ impl AdminHandler {
             if let Some(overlays) =
                 overlay.map(|overlay| self.node.store.row_set_contents(shard, overlay))
             {
-                bytes = bytes + overlays.usage.bytes;
+                bytes += overlays.usage.bytes;
                 newest = newest.max(overlays.newest_event_time);
             }
             (shard, ShardCount { rows, bytes, newest_event_micros: newest.map(EventTime::micros) })

@@ -125,14 +125,13 @@ impl CatchUp {
             return 0;
         };
         let predecessors: BTreeSet<_> =
-            find_successors(placement, own).map(|successor| successor.node).into_iter().collect();
+            find_successors(placement, own).map(|successor| successor.node).collect();
         let mut settled = BTreeMap::new();
         for (shard, config) in &placement.shards {
             let replicas = config.in_sync.iter().filter(|replica| placement.is_current(**replica));
             let nodes: Vec<_> = replicas
                 .map(|replica| replica.node)
                 .filter(|node| !predecessors.contains(node))
-                .into_iter()
                 .collect();
             let is_in_sync = nodes.contains(&me);
             let is_complete = if is_in_sync {
@@ -294,7 +293,7 @@ mod tests {
             complete_as_of: Some(replication::MonotonicMicros(1)),
             origins: Vec::new(),
         };
-        let statuses: ReplicaStatusMap<_, _> = [(ShardId(0), status)].into_iter().collect();
+        let statuses: ReplicaStatusMap = [(ShardId(0), status)].into_iter().collect();
         let mut catch_up = CatchUp::default();
         let mut count =
             |in_sync: &[u64]| catch_up.count_awaited(&region(3, &[in_sync]), NodeId(1), &statuses);

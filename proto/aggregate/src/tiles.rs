@@ -372,10 +372,8 @@ impl<'a> TilesView<'a> {
         }
         let short_ages = self.short_ages.iter().map(|age| u16::from_le_bytes(*age).into());
         let ages = short_ages.chain(self.long_ages.iter().map(|age| u32::from_le_bytes(*age)));
-        let starts: Vec<_> = ages
-            .map(|age| self.newest.saturating_sub(age.saturating_mul(self.unit)))
-            .into_iter()
-            .collect();
+        let starts: Vec<_> =
+            ages.map(|age| self.newest.saturating_sub(age.saturating_mul(self.unit))).collect();
         let mut places: SmallVec<[_; 16]> = smallvec![TotalPlace::default(); schema.totals.len()];
         self.locate(&mut places);
         let mut totals = Vec::with_capacity(starts.len() * places.len());

@@ -244,8 +244,7 @@ impl Registry {
         let view = &self.views[&column.view];
         let renamed =
             column.role.iter().flat_map(|role| &role.keys).filter(|(key, name)| key != name);
-        let keys: String =
-            renamed.map(|(key, name)| format!(" with {name} as {key}")).into_iter().collect();
+        let keys: String = renamed.map(|(key, name)| format!(" with {name} as {key}")).collect();
         format!("view {}{keys}", view.name)
     }
 

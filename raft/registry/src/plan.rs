@@ -155,7 +155,7 @@ pub fn shorten_around_difference(from: &str, to: &str, characters: usize) -> [St
     let start = if is_long { equal.saturating_sub(characters / 4) } else { 0 };
     texts.map(|text| {
         let mut rest = text.chars().skip(start);
-        let shown: String = rest.by_ref().take(characters).into_iter().collect();
+        let shown: String = rest.by_ref().take(characters).collect();
         let mark = |is_cut: bool| if is_cut { "…" } else { "" };
         format!("{}{shown}{}", mark(start > 0), mark(rest.next().is_some()))
     })

@@ -38,7 +38,7 @@ pub(super) fn key_type(_: &mut SchemaGenerator) -> Schema {
 }
 
 pub(super) fn scalar_type(_: &mut SchemaGenerator) -> Schema {
-    json_schema!({ "enum": Vec::from_iter(SCALARS.split('|')) })
+    json_schema!({ "enum": SCALARS.split('|').collect::<Vec<_>>() })
 }
 
 pub(super) fn categories(_: &mut SchemaGenerator) -> Schema {

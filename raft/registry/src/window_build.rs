@@ -61,11 +61,8 @@ impl Registry {
                 .values()
                 .filter(|region| holders.contains(&region.id) || !region.state.holds_data());
             let names = origins.map(|region| &region.settings.name);
-            let missing: Vec<_> = names
-                .filter(|name| !window_builds.contains_key(*name))
-                .map(Name::as_str)
-                .into_iter()
-                .collect();
+            let missing: Vec<_> =
+                names.filter(|name| !window_builds.contains_key(*name)).map(Name::as_str).collect();
             let features = (0..).map(FeatureId).zip(&view.features);
             let features = features.filter(|(id, _)| schema.versions_of(*id).contains(version));
             (!missing.is_empty()).then(|| {
@@ -73,7 +70,7 @@ impl Registry {
                     "view {} fills {} from its history, and lacks the earlier events of region {} until then; \
                      let models read them once this warning is gone",
                     view.label(),
-                    features.map(|(_, feature)| feature.name.as_str()).into_iter().collect::<Vec<_>>().join(", "),
+                    features.map(|(_, feature)| feature.name.as_str()).collect::<Vec<_>>().join(", "),
                     missing.join(", ")
                 )
             })

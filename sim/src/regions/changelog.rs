@@ -185,7 +185,7 @@ pub async fn request_replay(
     from_micros: u64,
     random: &mut Random,
 ) -> Result<bool> {
-    let hosts: Vec<_> = hosts_in_region(region).into_iter().collect();
+    let hosts: Vec<_> = hosts_in_region(region).collect();
     let host = hosts[random.next_below(hosts.len() as u64) as usize];
     let mut admin =
         AdminServiceClient::new(shared_history::gateway_channel(&gateway_address(host))?);

@@ -49,7 +49,7 @@ impl DataLoss {
     }
 
     fn hosts(&self) -> Vec<Host> {
-        let mut hosts: Vec<_> = hosts_in_region(self.region).into_iter().collect();
+        let mut hosts: Vec<_> = hosts_in_region(self.region).collect();
         hosts.split_off(hosts.len().saturating_sub(2))
     }
 

@@ -112,7 +112,7 @@ async fn write_night(gateway: &Channel, night: i64) -> anyhow::Result<String> {
     let target =
         timeout(CALL_TIMEOUT, admin.begin_replacement(request)).await??.into_inner().target;
     let now = shared_history::wall_micros().cast_signed();
-    let rows: Vec<_> = keys_of(night).map(|key| (key, night, now)).into_iter().collect();
+    let rows: Vec<_> = keys_of(night).map(|key| (key, night, now)).collect();
     let writes = vec![calls::build_view_rows(&target, &["night"], &rows)];
     let request = v1::WriteRequest { project: PROJECT.into(), writes, ..Default::default() };
     let written =

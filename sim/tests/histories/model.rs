@@ -41,7 +41,9 @@ const REGION: RegionId = RegionId(1);
 const STREAM: StreamId = StreamId { origin: REGION, shard: ShardId(0), residency: ResidencyId(0) };
 const CLUSTER: ClusterId = ClusterId(5);
 static SCHEMAS: LazyLock<Vec<RowSchema>> = LazyLock::new(|| {
-    let schema = |rule: ViewRule| RowSchema::new(rule.view, SchemaVersion(1), rule.columns);
+    let schema = |rule: ViewRule| {
+        RowSchema::new(rule.view.first_generation(), SchemaVersion(1), rule.columns)
+    };
     SCHEMA.view_rules().into_iter().map(schema).collect()
 });
 const STEPS: usize = 1_500;
@@ -386,7 +388,7 @@ pub fn apply_entry(entry: &ModelLogEntry, state: &mut BTreeMap<RowKey, Row>) {
     for (row, version) in &entry.rows {
         let schema = SCHEMAS
             .iter()
-            .find(|schema| schema.view() == row.row.view)
+            .find(|schema| schema.row_set() == row.row.view.first_generation())
             .expect("the workload writes only its two views");
         let previous = state.remove(&row.row).unwrap_or_default();
         state.insert(row.row.clone(), merge(previous, build_row(row, *version), schema));

@@ -77,8 +77,7 @@ impl Table {
         let home_count = (page_count * PAGE_SLOTS).saturating_sub(OVERFLOW_SLOTS) as u32;
         let mut table = Self { home_count, ..Self::default() };
         let new_page = || Box::new([EMPTY; PAGE_SLOTS]);
-        let mut pages: Vec<_> =
-            std::iter::repeat_with(new_page).take(page_count).into_iter().collect();
+        let mut pages: Vec<_> = std::iter::repeat_with(new_page).take(page_count).collect();
         let mut next_free = 0;
         slots.for_each(|slot| {
             let position = table.home(slot_order(&slot)).max(next_free);

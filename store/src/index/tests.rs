@@ -49,7 +49,7 @@ proptest! {
         for (place, (step, hash)) in (0..).zip(steps) {
             let new = entry(hash, place);
             let stored = |model: &BTreeSet<(u64, u64)>| {
-                model.range((hash, 0)..=(hash, u64::MAX)).map(|(_, location)| *location).into_iter().collect::<Vec<_>>()
+                model.range((hash, 0)..=(hash, u64::MAX)).map(|(_, location)| *location).collect::<Vec<_>>()
             };
             let old = stored(&model).first().map(|location| IndexEntry { hash, location: RecordLocation(*location) });
             match (step, old) {
@@ -66,7 +66,7 @@ proptest! {
             if step != 2 || old.is_none() {
                 model.insert((hash, new.location.0));
             }
-            let mut found: Vec<_> = index.find(hash).map(|location| location.0).into_iter().collect();
+            let mut found: Vec<_> = index.find(hash).map(|location| location.0).collect();
             found.sort_unstable();
             prop_assert_eq!(found, stored(&model));
         }

@@ -246,10 +246,7 @@ impl ReplayedStoreLog {
         for (id, replayed) in &mut self.shards {
             for entry in replayed.take_committed() {
                 let hint = &mut entry.segment.lifecycle.lock().unwritten_hint;
-                hint.add_entry(
-                    entry.to_hint_entry(),
-                    &entry.hint_rows().into_iter().collect::<Vec<_>>(),
-                );
+                hint.add_entry(entry.to_hint_entry(), &entry.hint_rows().collect::<Vec<_>>());
             }
             let mut rows = ShardRows { state: replayed.state.clone(), ..ShardRows::default() };
             // The rows of an unfinished installation are void.

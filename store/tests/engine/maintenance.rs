@@ -306,7 +306,7 @@ fn group_that_does_not_fit_beside_the_head_gets_a_larger_segment_or_is_refused()
     assert_eq!(store.expiry_watermark(OTHER_ROW_SET), EventTime::MAX);
 
     (100..3_000).for_each(|row_set| {
-        writer.raise_expiry_watermark(RowSetId(row_set), EventTime::MAX).unwrap()
+        writer.raise_expiry_watermark(RowSetId(row_set), EventTime::MAX).unwrap();
     });
     let rows: Vec<_> = (0..200).map(|key| TestRow { padding: 5_050, ..put(key, 2) }).collect();
     let built = entry(SHARD, 1, Position(2), &rows);

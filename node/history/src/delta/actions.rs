@@ -104,7 +104,7 @@ impl Metadata {
             json!({ "name": field.name(), "type": delta_type(field.data_type()), "nullable": true, "metadata": {} })
         });
         self.schema_string =
-            json!({ "type": "struct", "fields": Vec::from_iter(fields) }).to_string();
+            json!({ "type": "struct", "fields": fields.collect::<Vec<_>>() }).to_string();
         self.configuration.insert(SCHEMA_VERSION.into(), table.schema_version.to_string());
         self
     }

@@ -16,7 +16,7 @@ use std::sync::Arc;
 pub(crate) fn to_batch(schema: &SchemaRef, rows: &[Value]) -> Result<RecordBatch, ArrowError> {
     RecordBatch::try_new(
         Arc::clone(schema),
-        to_columns(schema.fields(), &rows.into_iter().collect::<Vec<_>>())?,
+        to_columns(schema.fields(), &rows.iter().collect::<Vec<_>>())?,
     )
 }
 
@@ -27,25 +27,20 @@ fn to_columns(fields: &Fields, objects: &[&Value]) -> Result<Vec<ArrayRef>, Arro
 
 fn to_array(ty: &DataType, values: &[&Value]) -> Result<ArrayRef, ArrowError> {
     let each = || values.iter();
-    let nulls = Some(each().map(|value| !value.is_null()).into_iter().collect::<NullBuffer>());
+    let nulls = Some(each().map(|value| !value.is_null()).collect::<NullBuffer>());
     let integers = || each().map(|value| value.as_i64());
     Ok(match ty {
         DataType::Boolean => {
-            Arc::new(each().map(|value| value.as_bool()).into_iter().collect::<BooleanArray>())
+            Arc::new(each().map(|value| value.as_bool()).collect::<BooleanArray>())
         }
-        DataType::Int32 => Arc::new(
-            integers().map(|integer| integer?.try_into().ok()).into_iter().collect::<Int32Array>(),
-        ),
-        DataType::Int64 => Arc::new(integers().into_iter().collect::<Int64Array>()),
-        DataType::Timestamp(..) => Arc::new(
-            integers()
-                .into_iter()
-                .collect::<TimestampMicrosecondArray>()
-                .with_data_type(ty.clone()),
-        ),
-        DataType::Utf8 => {
-            Arc::new(each().map(|value| value.as_str()).into_iter().collect::<StringArray>())
+        DataType::Int32 => {
+            Arc::new(integers().map(|integer| integer?.try_into().ok()).collect::<Int32Array>())
         }
+        DataType::Int64 => Arc::new(integers().collect::<Int64Array>()),
+        DataType::Timestamp(..) => {
+            Arc::new(integers().collect::<TimestampMicrosecondArray>().with_data_type(ty.clone()))
+        }
+        DataType::Utf8 => Arc::new(each().map(|value| value.as_str()).collect::<StringArray>()),
         DataType::Struct(fields) => {
             Arc::new(StructArray::try_new(fields.clone(), to_columns(fields, values)?, nulls)?)
         }
@@ -60,10 +55,8 @@ fn to_array(ty: &DataType, values: &[&Value]) -> Result<ArrayRef, ArrowError> {
         DataType::Map(entry, _) => {
             let lengths = each().map(|value| value.as_object().map_or(0, serde_json::Map::len));
             let entries = each().filter_map(|value| value.as_object()).flatten();
-            let entries: Vec<_> = entries
-                .map(|(key, value)| json!({ "key": key, "value": value }))
-                .into_iter()
-                .collect();
+            let entries: Vec<_> =
+                entries.map(|(key, value)| json!({ "key": key, "value": value })).collect();
             let entries = to_array(entry.data_type(), &entries.iter().collect::<Vec<_>>())?
                 .as_struct()
                 .clone();

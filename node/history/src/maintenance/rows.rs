@@ -85,17 +85,14 @@ impl Erasures {
     /// No logged lookup of an erased key remains: a region may have served it before the erasure arrived.
     pub fn find_remaining_lookups(&self, batch: &RecordBatch) -> BooleanArray {
         let keys = hash_keys(batch, self.key_count);
-        keys.map(|key| !self.versions.contains_key(&key))
-            .into_iter()
-            .collect::<BooleanBuffer>()
-            .into()
+        keys.map(|key| !self.versions.contains_key(&key)).collect::<BooleanBuffer>().into()
     }
 
     /// Only what was written after the erasure of its key remains.
     pub fn find_remaining(&self, batch: &RecordBatch) -> BooleanArray {
         let remains =
             |(key, version)| self.versions.get(&key).is_none_or(|erasure| version > *erasure);
-        identify(batch, self.key_count).map(remains).into_iter().collect::<BooleanBuffer>().into()
+        identify(batch, self.key_count).map(remains).collect::<BooleanBuffer>().into()
     }
 
     /// Like [`Self::find_remaining`], but the erasures from `settled_before` on remain too. A batch
@@ -293,7 +290,6 @@ impl Fold {
             self.decide_rows().into_iter().filter(|row| row.features.iter().any(|bits| *bits != 0));
         let mut winners: Vec<_> = rows
             .map(|winner| Winner { file: winner.file, row: winner.row, features: winner.features })
-            .into_iter()
             .collect();
         winners.sort_unstable_by_key(|winner| (winner.file, winner.row));
         winners

@@ -214,7 +214,7 @@ impl JoinedParts {
 fn find_share(total: &RowSummary, write: u32, row_count: usize) -> RowSummary {
     let own = total.rejected.iter().filter(|rejection| rejection.write == write);
     let rejected: Vec<_> =
-        own.map(|rejection| RowRejection { write: 0, ..rejection.clone() }).into_iter().collect();
+        own.map(|rejection| RowRejection { write: 0, ..rejection.clone() }).collect();
     let accepted = (row_count - rejected.len()) as u32;
     if write == 0 {
         RowSummary { accepted, rejected, ..*total }

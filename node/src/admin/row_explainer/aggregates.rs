@@ -26,7 +26,7 @@ impl ExplainedKey<'_> {
     /// For each feature, its value and then that of each writer. A single writer has the value itself.
     pub fn explain_cells(&self) -> anyhow::Result<Vec<v1::ExplainedCell>> {
         let partials = || self.layers.iter().flat_map(Row::partials);
-        let writers: BTreeSet<_> = partials().map(|partial| partial.writer).into_iter().collect();
+        let writers: BTreeSet<_> = partials().map(|partial| partial.writer).collect();
         let all = (writers.len() > 1).then_some(None);
         let query = AggregateQuery::for_all(Arc::clone(self.schema));
         let mut cells = Vec::new();
@@ -83,7 +83,6 @@ impl ExplainedKey<'_> {
                     Ok(TypedValue::Float64(total)) => total,
                     _ => f64::NAN,
                 })
-                .into_iter()
                 .collect();
             let later = totals.iter().skip(1).chain([&0.0]);
             all.push(v1::ExplainedTiles {

@@ -191,7 +191,6 @@ fn key_with_extreme_events_in_every_hop_stays_below_the_bound() {
     let fields = vec![TypedValue::String("x".repeat(64)), Int64(i64::MAX), Null];
     let events: Vec<_> = seconds
         .map(|second| TestEvent { time: at(second), fields: fields.clone(), offset: None })
-        .into_iter()
         .collect();
     let mut key = TestKey::default();
     view.add(&mut key, &events, &view.context(EventWriter::Region(RegionId(1)), at(0)));

@@ -111,7 +111,7 @@ impl AccessControl {
             _ => return Ok(Vec::new()),
         };
         rotation.phase = phase;
-        rotation.step = rotation.step + 1;
+        rotation.step += 1;
         Ok(vec![description.into()])
     }
 }

@@ -125,13 +125,9 @@ impl PlanDraft {
     pub(super) fn check_event_source(&mut self, view: &View, source: &Source) {
         let object = format!("view {}", view.label());
         let name = &source.name;
-        let fed_before: BTreeSet<_> = self
-            .original_registry
-            .views_of_source(source.id)
-            .map(|view| view.id)
-            .into_iter()
-            .collect();
-        let fed: Vec<_> = self.registry.views_of_source(source.id).into_iter().collect();
+        let fed_before: BTreeSet<_> =
+            self.original_registry.views_of_source(source.id).map(|view| view.id).collect();
+        let fed: Vec<_> = self.registry.views_of_source(source.id).collect();
         let is_joining = !fed_before.contains(&view.id)
             && fed.iter().any(|other| fed_before.contains(&other.id));
         let is_new_with_since = !self.original_registry.views.contains_key(&view.id)

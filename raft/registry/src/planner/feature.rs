@@ -137,7 +137,7 @@ impl PlanDraft {
     ) {
         let label = feature_label(object, &feature.name);
         let former_names = |feature: &Feature| {
-            feature.former_names().map(Name::as_str).into_iter().collect::<Vec<_>>().join(", ")
+            feature.former_names().map(Name::as_str).collect::<Vec<_>>().join(", ")
         };
         let old_name = feature.name.to_string();
         let old_former_names = former_names(feature);

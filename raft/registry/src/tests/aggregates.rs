@@ -38,7 +38,7 @@ fn feed_registry() -> Registry {
 #[test]
 fn features_get_their_types_and_the_overlays_an_id_of_their_own() {
     let catalog = Catalog::from_registry(&feed_registry(), &Catalog::default());
-    let [base, overlay] = &catalog.views().into_iter().collect::<Vec<_>>()[..] else {
+    let [base, overlay] = &catalog.views().collect::<Vec<_>>()[..] else {
         panic!("there are two stored views")
     };
     assert_eq!(

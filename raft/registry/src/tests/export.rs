@@ -66,7 +66,7 @@ fn file() -> impl Strategy<Value = Json> {
         view["features"] = features.into_iter().flatten().collect();
         json!({
             "project": "shop", "entities": [{ "name": "item", "keys": [{ "name": "sku", "type": "int64" }] }],
-            "sources": [source], "views": [view], "services": Vec::from_iter(services.into_iter().flatten()),
+            "sources": [source], "views": [view], "services": services.into_iter().flatten().collect::<Vec<_>>(),
         })
     })
 }

@@ -123,7 +123,7 @@ fn new_feature_reaches_all_generations_and_they_stay_for_a_day_after_a_removal()
     .unwrap();
     let catalog = Catalog::from_registry(registry, &Catalog::default());
     assert_eq!(
-        catalog.views().map(|view| view.definition.features.len()).into_iter().collect::<Vec<_>>(),
+        catalog.views().map(|view| view.definition.features.len()).collect::<Vec<_>>(),
         [2, 2]
     );
     apply_with(registry, DEFINITIONS.split_once("views").unwrap().0, true).unwrap();

@@ -212,7 +212,6 @@ views:
             .search(&split_query(query), |_| true)
             .iter()
             .map(|hit| hit.label())
-            .into_iter()
             .collect::<Vec<_>>()
     };
     assert_eq!(

@@ -260,10 +260,7 @@ fn omitted_objects_stay_without_prune() {
     let changes = apply(&mut registry, SHOP).unwrap();
     assert!(changes.concat().contains("use `atoll registry rollback` instead"), "{changes:?}");
     let catalog = Catalog::from_registry(&registry, &Catalog::default());
-    assert_eq!(
-        catalog.current_views().map(|view| view.row_set).into_iter().collect::<Vec<_>>(),
-        [RowSetId(2)]
-    );
+    assert_eq!(catalog.current_views().map(|view| view.row_set).collect::<Vec<_>>(), [RowSetId(2)]);
     assert_eq!(registry.views.keys().next(), Some(&ViewId(2)), "ids are never reused");
 }
 

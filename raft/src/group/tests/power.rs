@@ -59,7 +59,7 @@ async fn run_until_failure(
         log.truncate(log_id(term, truncated_from)).await?;
         acknowledged.entries.split_off(&truncated_from);
         index = truncated_from;
-        term = term + 1;
+        term += 1;
 
         acknowledged.unacknowledged_request = Some(LastRequest::Other);
         let committed = acknowledged.entries[&(index - 1)];

@@ -100,14 +100,8 @@ impl Store {
     fn discard_dropped_row_sets(&self) {
         let is_dropped = |row_set| self.expiry_watermark(row_set) == EventTime::MAX;
         for shard in self.all_shards() {
-            let row_sets: Vec<_> = shard
-                .rows
-                .read()
-                .index
-                .row_sets()
-                .map(|(row_set, _)| row_set)
-                .into_iter()
-                .collect();
+            let row_sets: Vec<_> =
+                shard.rows.read().index.row_sets().map(|(row_set, _)| row_set).collect();
             for row_set in row_sets.into_iter().filter(|row_set| is_dropped(*row_set)) {
                 let index = shard.rows.write().index.take_row_set(row_set);
                 self.discard_indexes(index);
@@ -169,7 +163,7 @@ impl Store {
             let bytes_before = index.bytes();
             rows.iter().for_each(|row| index.prefetch(row.hash));
             let live = rows.iter().filter(|row| index.remove(row.entry()));
-            let locations: Vec<_> = live.map(|row| row.location).into_iter().collect();
+            let locations: Vec<_> = live.map(|row| row.location).collect();
             self.update_index_bytes(bytes_before, index.bytes());
             removed += locations.len() as u64;
             self.segments.lock_slots().remove_rows(locations);

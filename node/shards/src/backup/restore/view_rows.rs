@@ -40,7 +40,7 @@ impl BackedUpView {
             return Err(refuse(target, "in the backup, its features are computed from events"));
         }
         let features = self.match_features(target)?;
-        let schemas: Vec<_> = self.view.row_schemas(RowSetId::NONE).into_iter().collect();
+        let schemas: Vec<_> = self.view.row_schemas(RowSetId::NONE).collect();
         let schema = target.newest_schema();
         // The features of the backup in their order, with the types of the target.
         let columns = features.iter().map(|id| schema.columns()[usize::from(id.0)]);

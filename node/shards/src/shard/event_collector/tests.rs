@@ -143,11 +143,11 @@ async fn events_of_a_key_are_written_together_and_each_reader_gets_its_own_rejec
         };
         let keys = parts.batch.parts[0].rows.chunk_by(WriteRow::is_event_of_same_key);
         let mut places: Vec<_> =
-            keys.map(|rows| rows.iter().map(place).collect::<Vec<_>>()).into_iter().collect();
+            keys.map(|rows| rows.iter().map(place).collect::<Vec<_>>()).collect();
         places.sort();
         assert_eq!(places, [vec![(0, 0), (0, 1), (1, 1), (2, 0)], vec![(0, 2), (1, 0)]]);
         let readers = parts.batch.kind.reader().into_iter().chain(parts.readers.clone());
-        assert_eq!(readers.map(|reader| reader.shard.0).into_iter().collect::<Vec<_>>(), [0, 1, 2]);
+        assert_eq!(readers.map(|reader| reader.shard.0).collect::<Vec<_>>(), [0, 1, 2]);
         assert!(batches.iter().all(|batch| batch.id != parts.batch.id));
         parts.answer(&written(RowSummary {
             accepted: 5,
