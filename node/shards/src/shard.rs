@@ -24,7 +24,7 @@ pub(crate) mod write_preparer;
 pub use disk_schedule::SyncPolicy;
 pub(crate) use driver::{Origins, PrimaryEvent, step_time};
 pub use driver::{
-    ReplicaHost, ShardDriver, ShardDriverDependencies, ShardProposal, check_no_loss_since,
+    Refusal, ReplicaHost, ShardDriver, ShardDriverDependencies, ShardProposal, check_no_loss_since,
     check_reader,
 };
 pub use event::{

@@ -269,10 +269,9 @@ impl SimulatedRegion {
         };
         let fences = placement.shards.iter().map(|(shard, config)| (*shard, fence(config)));
         if self.error != Some(InjectedError::UncheckedWrites)
-            && let Err(WriteOutcome::Refused { error, retry_after }) =
-                check_reader(&fences.collect(), batch.kind.reader().unwrap())
+            && let Err(refusal) = check_reader(&fences.collect(), batch.kind.reader().unwrap())
         {
-            return refused(error, retry_after);
+            return refused(refusal.error, refusal.retry_after);
         }
         // Replicas that know a newer epoch acknowledge nothing of this one.
         let epoch = |node: &SimulatedNode| node.placement.borrow().shards[&part.shard].epoch;

@@ -16,7 +16,7 @@ mod primaries;
 mod reports;
 mod snapshots;
 
-pub use admit::{check_no_loss_since, check_reader};
+pub use admit::{Refusal, check_no_loss_since, check_reader};
 pub use primaries::{Origins, PrimaryEvent};
 
 use super::{

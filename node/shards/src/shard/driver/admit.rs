@@ -37,12 +37,25 @@ const LAST_ATTEMPT: Duration = Duration::from_millis(500);
 /// first.
 const RETRY_AFTER_WHEN_FULL: Duration = Duration::from_secs(1);
 
+/// The error of a check that a part must pass before it is prepared.
+#[derive(Debug)]
+pub struct Refusal {
+    pub error: RequestError,
+    pub retry_after: Option<Duration>,
+}
+
+impl From<Refusal> for WriteOutcome {
+    fn from(Refusal { error, retry_after }: Refusal) -> Self {
+        Self::Refused { error, retry_after }
+    }
+}
+
 impl ShardDriver {
     pub(in crate::shard) fn admit_write(&mut self, write: PartWriteRequest) {
         let is_repeat = self.logged_row_count(&write, 0).is_some();
-        if !is_repeat && let Err(response) = self.check_admission(&write) {
+        if !is_repeat && let Err(refusal) = self.check_admission(&write) {
             // It is no error if the caller no longer exists.
-            let _ = write.reply.send(response);
+            let _ = write.reply.send(refusal.into());
             return;
         }
         self.clock.observe(write.after_hlc, self.now.wall_millis());
@@ -69,7 +82,7 @@ impl ShardDriver {
 
     /// Refuses a part early: if the region does not accept writes or does not hold the view, if a
     /// disk is full or a quota is reached, or if this node does not know the schemas yet.
-    fn check_admission(&self, write: &PartWriteRequest) -> Result<(), WriteOutcome> {
+    fn check_admission(&self, write: &PartWriteRequest) -> Result<(), Refusal> {
         self.check_not_drained()?;
         for reader in write.batch.kind.reader().iter().chain(&write.other_readers) {
             check_reader(&self.fences, *reader)?;
@@ -86,7 +99,7 @@ impl ShardDriver {
         if !self.is_resident(part) {
             let message =
                 "the region does not hold these rows' view; write them through another region";
-            return Err(WriteOutcome::Refused {
+            return Err(Refusal {
                 error: RequestError::new(ErrorReason::NotHeldHere, message),
                 retry_after: None,
             });
@@ -95,7 +108,7 @@ impl ShardDriver {
             self.writer.store().load_next(part.shard);
             let message =
                 "the shard's primary has just started, and is loading its index; try again";
-            return Err(WriteOutcome::Refused {
+            return Err(Refusal {
                 error: RequestError::new(ErrorReason::NotReady, message),
                 retry_after: Some(RETRY_AFTER),
             });
@@ -105,7 +118,7 @@ impl ShardDriver {
         {
             let message = "the shard has lost data, and takes events once it has the rows of all other regions; \
                            try again, or send them to another region";
-            return Err(WriteOutcome::Refused {
+            return Err(Refusal {
                 error: RequestError::new(ErrorReason::NotReady, message),
                 retry_after: Some(RETRY_AFTER),
             });
@@ -120,20 +133,20 @@ impl ShardDriver {
         if let Err(error) =
             own_disk_check.map_err(RequestError::from).and(other_disks_check).and(quota_check)
         {
-            return Err(WriteOutcome::Refused { error, retry_after: Some(RETRY_AFTER_WHEN_FULL) });
+            return Err(Refusal { error, retry_after: Some(RETRY_AFTER_WHEN_FULL) });
         }
         // Waiting does not help: the gateway must parse the rows again.
         let check_generations = |row: &WriteRow| {
             self.catalog.check_generations_known(row.row_set, write.batch.revision)
         };
         if let Err(error) = part.rows.iter().try_for_each(check_generations) {
-            return Err(WriteOutcome::Refused { error, retry_after: None });
+            return Err(Refusal { error, retry_after: None });
         }
         let is_known = |row: &WriteRow| self.catalog.schema(row.row_set, row.schema).is_some();
         if part.rows.iter().all(is_known) {
             return Ok(());
         }
-        Err(WriteOutcome::Refused {
+        Err(Refusal {
             error: RequestError::new(
                 ErrorReason::NotReady,
                 "the definitions of these rows have not reached this node yet; try again",
@@ -143,7 +156,7 @@ impl ShardDriver {
     }
 
     /// Only the event load that a view has, in its region, may write the partial aggregates of event loads.
-    fn check_event_load(&self, fingerprint: u32, part: &WritePart) -> Result<(), WriteOutcome> {
+    fn check_event_load(&self, fingerprint: u32, part: &WritePart) -> Result<(), Refusal> {
         let is_own = |row: &WriteRow| {
             let load = self.catalog.view(row.row_set)?.as_aggregate()?.definition.load.as_ref()?;
             let region = self.catalog.registry().region(load.region.as_str())?;
@@ -154,7 +167,7 @@ impl ShardDriver {
             return Ok(());
         }
         let message = "this node does not know of this backfill in its region; try again, through the region in which it began";
-        Err(WriteOutcome::Refused {
+        Err(Refusal {
             error: RequestError::new(ErrorReason::NotReady, message),
             retry_after: Some(RETRY_AFTER),
         })
@@ -429,7 +442,7 @@ impl ShardDriver {
 pub fn check_reader(
     fences: &BTreeMap<ShardId, FencingToken>,
     reader: ReaderToken,
-) -> Result<(), WriteOutcome> {
+) -> Result<(), Refusal> {
     let fence = FencingToken { incarnation: reader.incarnation, epoch: reader.epoch };
     let current = fences.get(&reader.shard).copied().unwrap_or_default();
     let (reason, message, retry_after) = match fence.cmp(&current) {
@@ -445,14 +458,14 @@ pub fn check_reader(
             Some(RETRY_AFTER),
         ),
     };
-    Err(WriteOutcome::Refused { error: RequestError::new(reason, message), retry_after })
+    Err(Refusal { error: RequestError::new(reason, message), retry_after })
 }
 
 /// Checks that a sender of events began after the region's last data loss.
 pub fn check_no_loss_since(
     fences: &BTreeMap<ShardId, FencingToken>,
     incarnations_at_start: u64,
-) -> Result<(), WriteOutcome> {
+) -> Result<(), Refusal> {
     let incarnations: u64 = fences.values().map(|fence| u64::from(fence.incarnation.0)).sum();
     let (reason, message, retry_after) = match incarnations_at_start.cmp(&incarnations) {
         Ordering::Equal => return Ok(()),
@@ -467,7 +480,7 @@ pub fn check_no_loss_since(
             Some(RETRY_AFTER),
         ),
     };
-    Err(WriteOutcome::Refused { error: RequestError::new(reason, message), retry_after })
+    Err(Refusal { error: RequestError::new(reason, message), retry_after })
 }
 
 /// Returns the time by which event times are admitted.

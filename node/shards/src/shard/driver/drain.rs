@@ -1,7 +1,7 @@
 //! Stops and resumes writes when the registry drains this region or lets it rejoin. The primaries
 //! log the state, so that later primaries know it too.
 
-use super::ShardDriver;
+use super::{ShardDriver, admit::Refusal};
 use proto::{
     id::ShardId,
     reason::{ErrorReason, RequestError},
@@ -10,11 +10,7 @@ use registry::{
     region::{Region, RegionState},
     state::ALL_REGIONS,
 };
-use replication::{
-    ReplicaEvent, ReplicaProtocol,
-    streams::DrainState,
-    write::{ShardWriteError, WriteOutcome},
-};
+use replication::{ReplicaEvent, ReplicaProtocol, streams::DrainState, write::ShardWriteError};
 use std::time::Duration;
 
 /// How long a caller should wait while a newly founded region becomes active.
@@ -64,7 +60,7 @@ impl ShardDriver {
     }
 
     /// Refuses a write early if the region does not accept writes.
-    pub(super) fn check_not_drained(&self) -> Result<(), WriteOutcome> {
+    pub(super) fn check_not_drained(&self) -> Result<(), Refusal> {
         let Some(region) = self.own_region() else {
             return Ok(());
         };
@@ -84,7 +80,7 @@ impl ShardDriver {
             region.state.name()
         );
         let error = RequestError::new(reason, message);
-        Err(WriteOutcome::Refused { error, retry_after })
+        Err(Refusal { error, retry_after })
     }
 
     /// Converts the error for the caller. If the region has rejoined, its streams resume within
