@@ -10,6 +10,7 @@ pub mod replicas;
 mod select;
 pub mod source_watermarks;
 pub mod staging;
+mod staleness;
 
 pub use select::{
     EntityGroup, FeatureSelection, LookupCounts, SelectedColumn, SelectedView, SelectionCache,
@@ -19,7 +20,7 @@ pub use select::{check_feature_count, type_number};
 
 use crate::{
     admission::{LookupMemory, PendingResponses},
-    deadline::{Deadline, MonotonicInstant},
+    deadline::Deadline,
     error::{ApiError, guard},
     trace::TraceContext,
 };
@@ -29,14 +30,7 @@ use fetch::{FetchAttemptProfile, FetchRequest, FetchResponse, ReplicaReader};
 use log::{LoggedKeys, LoggedLookup, LookupLog};
 use plan::{LookupPlan, MatrixLayout, response_too_large_error};
 use prost::Message as _;
-use proto::{
-    duration::format_seconds,
-    environment::Clock,
-    id::{Revision, ShardId},
-    limits::MESSAGE_BYTES,
-    reason::{ErrorReason, RequestError},
-    time::EventTime,
-};
+use proto::{environment::Clock, id::Revision, limits::MESSAGE_BYTES, time::EventTime};
 use registry::Catalog;
 use source_watermarks::SourceWatermarks;
 use std::{
@@ -124,19 +118,6 @@ impl LookupExecutor {
         Self { source_watermarks, ..self }
     }
 
-    /// Makes each origin as stale as the sources that it reads for the views of a lookup.
-    fn add_lag_of_sources(&self, selection: &FeatureSelection, response: &mut FetchResponse) {
-        for (origin, moment) in &mut response.complete_as_of {
-            let sources = selection.event_sources.iter();
-            let writes_as_of = *moment;
-            for (source, _) in sources.filter(|(_, region)| region.as_str() == origin) {
-                *moment = writes_as_of
-                    .and_then(|as_of| self.source_watermarks.complete_as_of(*source, as_of))
-                    .min(*moment);
-            }
-        }
-    }
-
     /// Lets services with `log` add their lookups to this log.
     pub fn with_log(self, log: Option<Arc<LookupLog>>) -> Self {
         Self { log, ..self }
@@ -194,7 +175,7 @@ impl LookupExecutor {
         let fetch_response = self.replicas.request(Arc::clone(&fetch_request)).await;
         fetch_request.memory.check()?;
         let mut fetch_response = fetch_response?;
-        self.add_lag_of_sources(&selection, &mut fetch_response);
+        staleness::add_lag_of_sources(&self.source_watermarks, &selection, &mut fetch_response);
         let after_fetch = self.clock.now();
         let fetch_ended = after_fetch.monotonic_micros();
         profile.attempts = std::mem::take(&mut fetch_response.attempts);
@@ -338,32 +319,7 @@ fn respond(
     fetch_response: FetchResponse,
     context: ResponseContext<'_>,
 ) -> Result<EncodedResponse, ApiError> {
-    // This staleness includes the gateway's own waiting time, which the replicas could not know.
-    let staleness_of =
-        |moment: Option<MonotonicInstant>| moment.map(|moment| moment.age(context.now_micros));
-    let exceeds_limit = |moment: Option<MonotonicInstant>| {
-        let limit = context.max_staleness;
-        limit.is_some_and(|limit| staleness_of(moment).is_none_or(|age| age > limit))
-    };
-    let stale_origins: Vec<String> = fetch_response
-        .complete_as_of
-        .iter()
-        .filter(|(_, moment)| exceeds_limit(*moment))
-        .map(|(origin, moment)| format!("{origin} {}", format_staleness(staleness_of(*moment))))
-        .collect();
-    let is_stale = fetch_response.is_stale || !stale_origins.is_empty();
-    if is_stale && on_stale == packed::OnStale::Fail {
-        let mut error = stale_error(&stale_origins, &fetch_response.failed_shards);
-        if context.has_event_sources && fetch_response.failed_shards.is_empty() {
-            error.message.push_str("; if a source of events lags, `atoll ingest status` says why");
-        }
-        return Err(error);
-    }
-    let staleness = fetch_response.complete_as_of.into_iter().map(|(origin, moment)| {
-        let micros =
-            staleness_of(moment).map(|age| u64::try_from(age.as_micros()).unwrap_or(u64::MAX));
-        packed::OriginStaleness { origin, micros }
-    });
+    let is_stale = staleness::check_limit(on_stale, &fetch_response, &context)?;
     let region = fetch_response.regions.first();
     let region = region.map_or(context.region, String::as_str).to_owned();
     let mut fetched_from = fetch_response.regions;
@@ -378,38 +334,10 @@ fn respond(
         region,
         revision: context.revision.0,
         stale: is_stale,
-        staleness: staleness.collect(),
+        staleness: staleness::by_origin(fetch_response.complete_as_of, context.now_micros),
         token: fetch_response.token,
         fetched_from,
         excluded_regions: fetch_response.excluded_regions,
     };
     EncodedResponse::new(columns.bytes, &rest)
-}
-
-fn format_staleness(staleness: Option<Duration>) -> String {
-    staleness.map_or_else(|| "unknown".to_owned(), format_seconds)
-}
-
-/// The error for a stale response. It names the shards that could not be read, or the origins whose
-/// data is too stale.
-fn stale_error(stale_origins: &[String], failed_shards: &[(ShardId, RequestError)]) -> ApiError {
-    if let Some((shard, error)) = failed_shards.first() {
-        let count = failed_shards.len();
-        let message = format!(
-            "{count} of the shards that the lookup needs could not be read by the deadline, for example shard {shard} \
-             ({}), so the response may be staler than the token or max_staleness allows; try again, or use \
-             on_stale: serve",
-            error.message
-        );
-        return ApiError::new(ErrorReason::Stale, message);
-    }
-    let details = match stale_origins {
-        [] => String::new(),
-        origins => format!(" (staleness: {})", origins.join(", ")),
-    };
-    let message = format!(
-        "no replica was as fresh as the token or max_staleness requires by the deadline{details}; \
-         use a longer deadline, or on_stale: serve"
-    );
-    ApiError::new(ErrorReason::Stale, message)
 }

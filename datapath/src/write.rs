@@ -159,7 +159,7 @@ impl WriteExecutor {
 
     /// Deletes the rows of one entity key in all views, and waits for all regions that hold the
     /// views. Unlike [`Self::delete`], it ignores event times, and also hides writes to the key
-    /// that have not arrived yet.
+    /// that have not arrived yet, except in views that are ordered by write time.
     pub async fn erase(
         &self,
         catalog: &Catalog,

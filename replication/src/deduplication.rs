@@ -1,5 +1,5 @@
 //! The deduplication table: the requests that a shard carried out recently, so that a repeated
-//! request has no effect.
+//! request has no effect. The primary consults it in `reply_to_duplicate` (`primary/admit.rs`).
 //!
 //! Every replica fills its table from committed entries, and every snapshot contains one. How long
 //! a request stays is measured by the replica's monotonic clock, so a wall clock that is wrong

@@ -149,7 +149,6 @@ fn measure_stores(
             directory_bytes: node.directory_bytes(),
             ..StoreCosts::default()
         })
-        .into_iter()
         .collect();
     println!("measuring restarts, exports and checks");
     for _ in 0..smoke::shorten(RESTART_ROUNDS, 1) {

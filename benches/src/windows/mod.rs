@@ -16,7 +16,7 @@ use crate::{
 use anyhow::{Context as _, Result, ensure};
 use events::{EVENTS_PER_SECOND, EventTopic, MARKER, Popularity, TOP_ARTICLE};
 use flink::FlinkJob;
-use serde_json::{Value as Json, json};
+use serde_json::json;
 use std::{
     path::Path,
     sync::mpsc,

@@ -5,7 +5,7 @@ pub mod recording;
 
 use ingest::record::{ViewFields, ViewMapping};
 use proto::{
-    id::{FeatureId, SchemaVersion, RowSetId},
+    id::{FeatureId, RowSetId, SchemaVersion},
     record::RecordView,
     schema::{Column, Combine, RowSchema},
 };

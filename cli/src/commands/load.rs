@@ -163,7 +163,7 @@ pub async fn run(context: &CommandContext, mut arguments: LoadArguments) -> anyh
     if arguments.replace {
         return replace(context, arguments, &files).await;
     }
-    let backfill = begin_event_load(context, &mut arguments, &files).await?;
+    let event_load = begin_event_load(context, &mut arguments, &files).await?;
     let load = load_all(context, arguments.clone(), &files).await?;
     print_summary(context, &load, None)?;
     if load.summary.interrupted {
@@ -172,7 +172,7 @@ pub async fn run(context: &CommandContext, mut arguments: LoadArguments) -> anyh
             load.summary.completed_rows
         );
     }
-    if let Some(completion) = backfill {
+    if let Some(completion) = event_load {
         context.gateways.backfill_events(completion, CHANGE_DEADLINE).await?;
     }
     load.remove_progress()?;
@@ -182,7 +182,7 @@ pub async fn run(context: &CommandContext, mut arguments: LoadArguments) -> anyh
     Ok(())
 }
 
-/// Records the files as the backfill of an aggregate view, and returns the request that completes it.
+/// Records the files as the event load of an aggregate view, and returns the request that completes it.
 /// `None` for any other view.
 async fn begin_event_load(
     context: &CommandContext,
@@ -214,7 +214,7 @@ async fn begin_event_load(
     let mut is_all_at_midnight = true;
     for file in files {
         let local_file = file.fetch().await?;
-        // A view has only one backfill, so a mistake in the options must not begin it.
+        // A view has only one event load, so a mistake in the options must not begin it.
         let options = build_load_options(
             context,
             LoadArguments { file: local_file.path.clone(), ..arguments.clone() },
@@ -470,7 +470,7 @@ fn rows_per_batch(rows: usize, per_second: Option<u32>) -> usize {
 fn format_value_options(arguments: &LoadArguments, partition: &[PartitionColumn]) -> String {
     let LoadArguments { map, event_time, known_time, known_after, .. } = arguments;
     let backfill = arguments.backfill.then(|| format!(" {known_time:?} {known_after:?}"));
-    // After a data loss, the progress of a backfill of events is void.
+    // After a data loss, the progress of an event load is void.
     let past_events = arguments.past_events.map(|file| format!(" {}", file.incarnations));
     format!("{map:?} {event_time:?} {partition:?}{}", backfill.or(past_events).unwrap_or_default())
 }

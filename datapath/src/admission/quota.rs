@@ -64,7 +64,7 @@ pub struct ProjectQuota<'a> {
 impl<'a> ProjectQuota<'a> {
     /// The quota of a project, if the project exists and limits its requests.
     pub fn find(catalog: &'a Catalog, project: &str) -> Option<Self> {
-        let project = catalog.project(project).ok()?;
+        let project = catalog.find_project(project)?;
         project.quota.limits_requests().then_some(Self {
             id: project.id,
             name: &project.name,

@@ -7,9 +7,13 @@
 //! is read once for the whole request. Rows with a null key are not read, and request features are not read at all:
 //! the plan has these rows itself.
 
+mod request_features;
+
+pub use request_features::as_request_feature_error;
+
 use super::{
     fetch::{EntityRead, EntityRows, KeyBatch, NodeRows, ValidatedRows},
-    select::{CategoryCodes, EntityGroup, FeatureSelection, SelectedColumn, SelectedView},
+    select::{CategoryCodes, EntityGroup, FeatureSelection, SelectedColumn},
     staging::{StagedColumn, StagedRows},
 };
 use crate::{
@@ -20,7 +24,7 @@ use proto::{
     id::ShardId,
     key::EntityKey,
     limits::{MESSAGE_BYTES, ROWS_PER_LOOKUP, TOKEN_BYTES, VALUES_PER_LOOKUP},
-    reason::{ErrorReason, RequestError},
+    reason::ErrorReason,
     shard::Sharding,
     types::{ElementType, FeatureType, ScalarType},
 };
@@ -247,9 +251,9 @@ pub fn plan(
     for (index, group) in selection.groups.iter().enumerate() {
         let first_view = &selection.views[group.views[0]];
         let keys = match &first_view.source {
-            FeatureSource::View { entity, .. } => EntityKeys::find(entity, request_keys)?,
+            FeatureSource::View { entity, .. } => RequestColumns::find(entity, request_keys)?,
             FeatureSource::Request(_) => {
-                EntityKeys::find_request_features(first_view, request_keys)?
+                RequestColumns::find_request_features(first_view, request_keys)?
             }
         };
         let row_count = if keys.is_shared { 1 } else { request_keys.row_count };
@@ -306,46 +310,32 @@ pub fn response_too_large_error() -> ApiError {
 }
 
 /// The values of an entity's join keys, or of the request features, in their order.
-struct EntityKeys<'a> {
-    join_keys: Vec<(KeyValues<'a>, KeySource)>,
+struct RequestColumns<'a> {
+    columns: Vec<(KeyValues<'a>, KeySource)>,
     is_shared: bool,
 }
 
-impl<'a> EntityKeys<'a> {
+impl<'a> RequestColumns<'a> {
     fn find(entity: &Entity, keys: &RequestKeys<'a>) -> Result<Self, ApiError> {
-        let mut join_keys = Vec::with_capacity(entity.keys.len());
+        let mut columns = Vec::with_capacity(entity.keys.len());
         for join_key in &entity.keys {
             let Some((column, source)) = keys.get(join_key.name.as_str()) else {
                 return Err(missing_key_error(entity, join_key.name.as_str(), keys));
             };
-            join_keys.push((keys::parse_nullable_values(column, join_key.ty)?, source));
+            columns.push((keys::parse_nullable_values(column, join_key.ty)?, source));
         }
-        Ok(Self::new(join_keys))
+        Ok(Self::new(columns))
     }
 
-    fn find_request_features(
-        selected: &SelectedView,
-        keys: &RequestKeys<'a>,
-    ) -> Result<Self, ApiError> {
-        let find = |(name, ty): (&str, ScalarType)| {
-            let (column, source) = keys.get(name).ok_or_else(|| {
-                let message = format!("the service needs the request feature {name} in shared or rows; give null if it is not known");
-                ApiError::for_field(ErrorReason::MissingKey, name, message)
-            })?;
-            Ok((keys::parse_nullable_values(column, ty).map_err(as_request_feature_error)?, source))
-        };
-        selected.request_features().map(find).collect::<Result<_, _>>().map(Self::new)
-    }
-
-    fn new(join_keys: Vec<(KeyValues<'a>, KeySource)>) -> Self {
-        let is_shared = join_keys.iter().all(|(_, source)| *source == KeySource::Shared);
-        Self { join_keys, is_shared }
+    fn new(columns: Vec<(KeyValues<'a>, KeySource)>) -> Self {
+        let is_shared = columns.iter().all(|(_, source)| *source == KeySource::Shared);
+        Self { columns, is_shared }
     }
 
     fn find_nulls(&self, row_count: usize) -> Option<NullKeys> {
-        self.join_keys.iter().any(|(values, _)| values.has_nulls()).then(|| {
+        self.columns.iter().any(|(values, _)| values.has_nulls()).then(|| {
             let is_null = |row: &u32| {
-                self.join_keys
+                self.columns
                     .iter()
                     .any(|(values, source)| values.is_null(source.index_of(*row as usize)))
             };
@@ -354,33 +344,13 @@ impl<'a> EntityKeys<'a> {
         })
     }
 
-    fn stage_values(
-        &self,
-        selected: &SelectedView,
-        row_count: usize,
-    ) -> Result<StagedRows, ApiError> {
-        let mut staged = StagedRows::with_capacity(Arc::clone(&selected.layout), row_count);
-        let mut row_values = Vec::with_capacity(self.join_keys.len());
-        for row in 0..row_count {
-            row_values.clear();
-            for (values, source) in &self.join_keys {
-                row_values
-                    .push(values.value(source.index_of(row)).map_err(as_request_feature_error)?);
-            }
-            staged
-                .push_values(&row_values)
-                .map_err(|error| ApiError::internal(error.to_string()))?;
-        }
-        Ok(staged)
-    }
-
     fn append_to_key(
         &self,
         key_index: usize,
         row: usize,
         key: &mut EntityKey,
     ) -> Result<(), ApiError> {
-        let (values, source) = &self.join_keys[key_index];
+        let (values, source) = &self.columns[key_index];
         let row = source.index_of(row);
         values.append_to_key(row, key).map_err(|mut error| {
             if *source == KeySource::Rows {
@@ -389,15 +359,6 @@ impl<'a> EntityKeys<'a> {
             error.into()
         })
     }
-}
-
-/// Request features are read as join keys are.
-pub fn as_request_feature_error(error: RequestError) -> ApiError {
-    let message = match error.message.strip_prefix("join key ") {
-        Some(rest) => format!("request feature {rest}"),
-        None => format!("request feature {}: {}", error.field, error.message),
-    };
-    RequestError { message, ..error }.into()
 }
 
 /// Each row would get the values of the shared keys, as if they were its own.

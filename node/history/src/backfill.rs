@@ -86,7 +86,7 @@ impl History {
                     .filter_map(|generation| collector.find_erasure(generation, key))
                     .max();
                 ensure!(
-                    readable.is_some_and(|shard| shard.is_unchanged()),
+                    readable.is_some_and(|readable| readable.is_unchanged()),
                     "shard {shard} is moving"
                 );
                 Ok(erasure.map(|version| version.event_time.micros()))

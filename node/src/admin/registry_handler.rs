@@ -72,9 +72,9 @@ impl RegistryHandler {
         let services = next.services.values().filter(|service| projects.contains(&service.project));
         let now = self.connector.clock.now().wall_millis();
         let views = next.views.values().filter(|view| projects.contains(&view.project));
-        let fills = views.flat_map(|view| next.warn_of_running_builds(view));
-        let warnings =
-            fills.chain(services.flat_map(|service| next.warn_of_partial_windows(service, now)));
+        let of_builds = views.flat_map(|view| next.warn_of_running_builds(view));
+        let warnings = of_builds
+            .chain(services.flat_map(|service| next.warn_of_partial_windows(service, now)));
         (plan, checked.mappings, warnings.collect())
     }
 

@@ -40,7 +40,7 @@ use datapath::{
     },
     write::primaries::{
         confirmations::ConfirmationWaiter,
-        forwarding::ForwardedWriteHandler,
+        forwarded_handler::ForwardedWriteHandler,
         router::{CrossRegionWrites, WriteRouter},
         rpc::{WriteClient, WriteForwarder},
     },

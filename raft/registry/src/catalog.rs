@@ -119,9 +119,13 @@ impl Catalog {
         self.projects.values()
     }
 
+    pub fn find_project(&self, name: &str) -> Option<&Arc<CatalogProject>> {
+        self.projects.get(name)
+    }
+
     /// Finds a project by name. The error suggests other names, unless tokens may hide projects from callers.
     pub fn project(&self, name: &str) -> Result<&Arc<CatalogProject>, RequestError> {
-        self.projects.get(name).ok_or_else(|| {
+        self.find_project(name).ok_or_else(|| {
             let hint = if self.registry.access.authority.is_some() {
                 "`atoll registry list` shows those of this token".into()
             } else {

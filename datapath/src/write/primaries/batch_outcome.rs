@@ -2,7 +2,7 @@
 //! response. Pure.
 
 use crate::write::{
-    primaries::attempts::MAX_BACKOFF,
+    primaries::retry_policy::MAX_BACKOFF,
     writer::{WriteBatch, WriteBatchOutcome, WritePart},
 };
 use proto::{

@@ -1,7 +1,7 @@
 //! Passes parts of writes to the shards of this process, and builds the responses of failed
 //! attempts.
 
-use crate::write::{primaries::attempts::MAX_BACKOFF, writer::WriteBatch};
+use crate::write::{primaries::retry_policy::MAX_BACKOFF, writer::WriteBatch};
 use async_trait::async_trait;
 use proto::{
     hlc::Hlc,

@@ -5,10 +5,10 @@
 //! goes to another region.
 
 use super::{
-    attempts::{RemainingTime, RetryDecision, WriteAttempts},
     batch_outcome,
     confirmations::ConfirmationWaiter,
     part_attempt::{self, LocalPrimaries, PartAttempt, deadline_response, no_primary_response},
+    retry_policy::{RemainingTime, RetryDecision, WriteAttempts},
     rpc::{WriteClient, WriteForwarder},
 };
 use crate::{
@@ -314,7 +314,7 @@ impl WriteRouter {
     ) -> WriteOutcome {
         let own_region_id = self.region.id();
         if region_ids.is_empty() {
-            return no_batch_outcome();
+            return no_region_response();
         }
         let shard = batch.parts[index].shard;
         // Only the region of the first attempt knows a repeated request, and events would count in each.
@@ -427,7 +427,7 @@ impl WriteRouter {
     }
 }
 
-fn no_batch_outcome() -> WriteOutcome {
+fn no_region_response() -> WriteOutcome {
     let message = "no region that holds the view accepts writes now; see `atoll region list`";
     WriteOutcome::refused(RequestError::new(ErrorReason::NoPrimary, message))
 }

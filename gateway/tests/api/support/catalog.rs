@@ -1,6 +1,7 @@
 //! Small catalogs for tests, which are made by applying definitions to a real registry.
 
 use proto::{
+    format::FormatRange,
     id::{ClusterId, ViewId},
     shard::{ShardHashAlgorithm, Sharding},
     time::EventTime,
@@ -133,7 +134,7 @@ pub fn new_registry() -> Registry {
         settings,
         regions: vec![region("eu"), region("us")],
         security: None,
-        format: Default::default(),
+        format: FormatRange::SUPPORTED.newest,
     };
     apply(&mut registry, request);
     registry

@@ -42,8 +42,8 @@ async fn run_until_failure(
 ) -> Result<(), Box<dyn std::error::Error>> {
     let (mut log, mut machine) = open(disk, Box::new(MemoryState));
     let mut index = 0;
-    let mut term = 1;
     for round in 0..6 {
+        let term = round + 1;
         let vote = Vote::new(term, 1);
         acknowledged.unacknowledged_request = Some(LastRequest::Vote(vote));
         log.save_vote(&vote).await?;
@@ -59,7 +59,6 @@ async fn run_until_failure(
         log.truncate(log_id(term, truncated_from)).await?;
         acknowledged.entries.split_off(&truncated_from);
         index = truncated_from;
-        term += 1;
 
         acknowledged.unacknowledged_request = Some(LastRequest::Other);
         let committed = acknowledged.entries[&(index - 1)];

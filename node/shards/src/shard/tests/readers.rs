@@ -52,9 +52,8 @@ fn sender_of_events_is_refused_after_a_data_loss_of_any_shard() {
     let fence =
         |incarnation| FencingToken { incarnation: Incarnation(incarnation), epoch: Epoch(1) };
     let fences = [(ShardId(0), fence(1)), (ShardId(1), fence(2))].into();
-    let check = |incarnations| match check_no_loss_since(&fences, incarnations).err()? {
-        WriteOutcome::Refused { error, .. } => Some(error.reason),
-        other => panic!("{other:?}"),
+    let check = |incarnations| {
+        check_no_loss_since(&fences, incarnations).err().map(|refusal| refusal.error.reason)
     };
     assert_eq!(
         [2, 3, 4].map(check),

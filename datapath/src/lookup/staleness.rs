@@ -1,0 +1,108 @@
+//! The staleness that a response reports for each origin region.
+//!
+//! Each replica knows an instant before which it has all writes of an origin (`replicas/replica_status.rs`),
+//! and `replicas/responses.rs` takes the earliest of the replicas that answered. This file moves that
+//! instant back by the lag of Kafka sources (`source_watermarks.rs`), and turns it into an age.
+
+use super::{
+    FeatureSelection, ResponseContext, fetch::FetchResponse, source_watermarks::SourceWatermarks,
+};
+use crate::{deadline::MonotonicInstant, error::ApiError};
+use proto::{
+    duration::format_seconds,
+    id::ShardId,
+    reason::{ErrorReason, RequestError},
+};
+use std::time::Duration;
+use wire::packed;
+
+/// Makes each origin as stale as the sources that it reads for the views of a lookup.
+pub(super) fn add_lag_of_sources(
+    watermarks: &SourceWatermarks,
+    selection: &FeatureSelection,
+    response: &mut FetchResponse,
+) {
+    for (origin, moment) in &mut response.complete_as_of {
+        let sources = selection.event_sources.iter();
+        let writes_as_of = *moment;
+        for (source, _) in sources.filter(|(_, region)| region.as_str() == origin) {
+            *moment = writes_as_of
+                .and_then(|as_of| watermarks.complete_as_of(*source, as_of))
+                .min(*moment);
+        }
+    }
+}
+
+/// Returns whether the response is staler than the request allows, or the error `STALE` if the caller
+/// does not accept that.
+pub(super) fn check_limit(
+    on_stale: packed::OnStale,
+    fetch_response: &FetchResponse,
+    context: &ResponseContext<'_>,
+) -> Result<bool, ApiError> {
+    // This staleness includes the gateway's own waiting time, which the replicas could not know.
+    let staleness_of =
+        |moment: Option<MonotonicInstant>| moment.map(|moment| moment.age(context.now_micros));
+    let exceeds_limit = |moment: Option<MonotonicInstant>| {
+        let limit = context.max_staleness;
+        limit.is_some_and(|limit| staleness_of(moment).is_none_or(|age| age > limit))
+    };
+    let stale_origins: Vec<String> = fetch_response
+        .complete_as_of
+        .iter()
+        .filter(|(_, moment)| exceeds_limit(*moment))
+        .map(|(origin, moment)| format!("{origin} {}", format_staleness(staleness_of(*moment))))
+        .collect();
+    let is_stale = fetch_response.is_stale || !stale_origins.is_empty();
+    if is_stale && on_stale == packed::OnStale::Fail {
+        let mut error = stale_error(&stale_origins, &fetch_response.failed_shards);
+        if context.has_event_sources && fetch_response.failed_shards.is_empty() {
+            error.message.push_str("; if a source of events lags, `atoll ingest status` says why");
+        }
+        return Err(error);
+    }
+    Ok(is_stale)
+}
+
+/// The age of each origin's instant, as the response states it.
+pub(super) fn by_origin(
+    complete_as_of: Vec<(String, Option<MonotonicInstant>)>,
+    now_micros: u64,
+) -> Vec<packed::OriginStaleness> {
+    complete_as_of
+        .into_iter()
+        .map(|(origin, moment)| {
+            let age = moment.map(|moment| moment.age(now_micros));
+            let micros = age.map(|age| u64::try_from(age.as_micros()).unwrap_or(u64::MAX));
+            packed::OriginStaleness { origin, micros }
+        })
+        .collect()
+}
+
+fn format_staleness(staleness: Option<Duration>) -> String {
+    staleness.map_or_else(|| "unknown".to_owned(), format_seconds)
+}
+
+/// The error for a stale response. It names the shards that could not be read, or the origins whose
+/// data is too stale.
+fn stale_error(stale_origins: &[String], failed_shards: &[(ShardId, RequestError)]) -> ApiError {
+    if let Some((shard, error)) = failed_shards.first() {
+        let count = failed_shards.len();
+        let message = format!(
+            "{count} of the shards that the lookup needs could not be read by the deadline, for example shard {shard} \
+             ({}), so the response may be staler than the token or max_staleness allows; try again, or use \
+             on_stale: serve",
+            error.message
+        );
+        return ApiError::new(ErrorReason::Stale, message);
+    }
+    let details = match stale_origins {
+        [] => String::new(),
+        origins => format!(" (staleness: {})", origins.join(", ")),
+    };
+    let message = format!(
+        "no replica was as fresh as the token or max_staleness requires by the deadline{details}; \
+         use a longer deadline, or on_stale: serve"
+    );
+    ApiError::new(ErrorReason::Stale, message)
+}
