@@ -1,4 +1,4 @@
-"""The gap of a fold covers each example whose value the fold changes, also in another region."""
+"""A gap covers each example whose value is missing from the history, also in another region."""
 
 from __future__ import annotations
 
@@ -16,6 +16,8 @@ from atoll._sources import ViewHistory, new_changes_schema, new_delays_schema
 from atoll._training_sql import Known
 
 WINNER_KNOWN = START + 10 * SECOND
+FOLD = "its changes are older than the `history` of the view"
+BASELINE = "the log was gone before it was archived"
 
 
 def new_remote_write(time: int, text: str) -> dict[str, Any]:
@@ -24,12 +26,13 @@ def new_remote_write(time: int, text: str) -> dict[str, Any]:
     return {"user_id": 7, "text": text, "_origin": 2, "_shard": 0} | flags | times
 
 
+@pytest.mark.parametrize("reason", [FOLD, BASELINE], ids=["fold", "baseline"])
 @pytest.mark.parametrize(
     ("known", "recorded_seconds", "extra_seconds"),
     [("available", [], 1), ("available", [30], 30), ("served", [30], 30), ("event", [30], 0)],
 )
-def test_gap_of_a_fold_lasts_until_the_winner_has_arrived(
-    tmp_path: Path, known: Known, recorded_seconds: list[int], extra_seconds: int
+def test_gap_lasts_until_the_winner_has_arrived(
+    tmp_path: Path, known: Known, recorded_seconds: list[int], extra_seconds: int, reason: str
 ) -> None:
     read = new_read(known, None)
 
@@ -53,13 +56,13 @@ def test_gap_of_a_fold_lasts_until_the_winner_has_arrived(
         write_table("folded", [new_remote_write(WINNER_KNOWN, "new")], new_changes_schema(read)), delays
     )
     row = {"view_id": read.view.id, "origin": 2, "start_time": 0, "end_time": WINNER_KNOWN}
-    gaps = write_table("gaps", [row | {"reason": "its changes are older than the `history` of the view"}])
+    gaps = write_table("gaps", [row | {"reason": reason}])
 
     (gap,) = read_gaps(
         gaps, read.view, [], list(read.columns.values()), partial(history.find_last_arrival, read)
     )
 
-    # The fold has dropped the older value, so an example that does not see the winner gets the default.
+    # The history lacks the older value, so an example that does not see the winner gets the default.
     examples = pa.table({"user_id": [7], "at": [gap.end + 1]})
     assert run_on_duckdb(examples, read, history)["text"].to_pylist() == ["new"]
     assert gap.end == WINNER_KNOWN + extra_seconds * SECOND

@@ -217,9 +217,11 @@ def test_remaining_regions_archive_the_writes_of_a_lost_one(regions: list[Region
 
     with pytest.raises(atoll.IncompleteHistory, match="may not have archived its last writes"):
         train(late)
-    assert (train(early), train(now() + timedelta(seconds=1))) == ([1, 0], [1, 2])
+    # In another region, a gap lasts one second longer, for the replication lag.
+    after_gap = now() + timedelta(seconds=1)
+    assert (train(early), train(after_gap)) == ([1, 0], [1, 2])
 
     shutil.rmtree(tmp_path / "own")
-    assert train(now()) == [1, 2]
+    assert train(after_gap) == [1, 2]
     with pytest.raises(atoll.IncompleteHistory, match="its tables cannot be read"):
         train(early)

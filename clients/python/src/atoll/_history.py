@@ -216,13 +216,16 @@ def read_gaps(
                 found.append(Gap(0, end + aftermath, "a region was removed, and its tables cannot be read"))
             else:
                 found.append(Gap(ends_of_tables[origin] if start is None else start, end + aftermath, reason))
-    # A region serves a folded value until the winner arrives, and only that region records the arrival.
-    folds = [gap for gap in found if gap.is_from_retention and not view.HasField("events")]
-    if folds and find_last_arrival:
-        last_fold = max(folds, key=lambda gap: gap.end)
-        found.append(replace(last_fold, end=find_last_arrival(last_fold.end)))
+    # A region serves a value that the history lacks until its successor arrives, and only that region
+    # records the arrival.
+    if find_last_arrival and not view.HasField("events"):
+        found = [replace(gap, end=find_last_arrival(gap.end)) for gap in _merge_gaps(found)]
+    return _merge_gaps(replaced + found)
+
+
+def _merge_gaps(unsorted: list[Gap]) -> list[Gap]:
     gaps: list[Gap] = []
-    for gap in sorted(replaced + found, key=lambda gap: gap.start):
+    for gap in sorted(unsorted, key=lambda gap: gap.start):
         if gaps and gap.start <= gaps[-1].end:
             gaps[-1] = Gap(gaps[-1].start, max(gaps[-1].end, gap.end), gaps[-1].reason)
         else:
