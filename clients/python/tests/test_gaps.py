@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -9,14 +11,17 @@ from typing import Any
 import pyarrow as pa
 import pytest
 from deltalake import DeltaTable, write_deltalake
-from test_training_sql import REGION, SECOND, START, new_read, run_on_duckdb
+from test_training_sql import REGION, SECOND, START, new_read, run_on_duckdb, to_plan
 
-from atoll._history import read_gaps
+from atoll._coverage import Reason
+from atoll._duckdb_engine import DuckDbEngine, open_database
+from atoll._examples import Examples
+from atoll._history import FOLD_REASON, read_gaps
 from atoll._sources import ViewHistory, new_changes_schema, new_delays_schema
+from atoll._training import Engine, note_folds, prepare_queries
 from atoll._training_sql import Known
 
 WINNER_KNOWN = START + 10 * SECOND
-FOLD = "its changes are older than the `history` of the view"
 BASELINE = "the log was gone before it was archived"
 
 
@@ -26,7 +31,7 @@ def new_remote_write(time: int, text: str) -> dict[str, Any]:
     return {"user_id": 7, "text": text, "_origin": 2, "_shard": 0} | flags | times
 
 
-@pytest.mark.parametrize("reason", [FOLD, BASELINE], ids=["fold", "baseline"])
+@pytest.mark.parametrize("reason", [FOLD_REASON, BASELINE], ids=["fold", "baseline"])
 @pytest.mark.parametrize(
     ("known", "recorded_seconds", "extra_seconds"),
     [("available", [], 1), ("available", [30], 30), ("served", [30], 30), ("event", [30], 0)],
@@ -66,3 +71,65 @@ def test_gap_lasts_until_the_winner_has_arrived(
     examples = pa.table({"user_id": [7], "at": [gap.end + 1]})
     assert run_on_duckdb(examples, read, history)["text"].to_pylist() == ["new"]
     assert gap.end == WINNER_KNOWN + extra_seconds * SECOND
+
+
+def new_correction(user_id: int, event_time: int, known_time: int, **values: object) -> dict[str, Any]:
+    """A row of a backfill with `replace=True`."""
+    row = new_remote_write(known_time, "") | {"user_id": user_id, "event_time": event_time, "text": None}
+    return row | {"_backfill": True, "_replaces": True, "_backfill_time": START + 99 * SECOND} | values
+
+
+def check_corrections_of_folded_rows(folder: Path, new_engine: Callable[[pa.Table, Any], Engine]) -> None:
+    kept = [
+        new_remote_write(WINNER_KNOWN, "kept") | {"user_id": user_id, "_backfill": True}
+        for user_id in range(5)
+    ]
+    corrections = [
+        new_correction(1, WINNER_KNOWN, WINNER_KNOWN, text="corrected"),
+        new_correction(2, WINNER_KNOWN, WINNER_KNOWN, taste=[1.0, 2.0]),
+        new_correction(3, WINNER_KNOWN, START + 30 * SECOND, text="known later"),
+        new_correction(4, START + 15 * SECOND, START + 15 * SECOND, taste=[1.0, 2.0]),
+    ]
+    cases = [
+        (0, 20, "kept", Reason.COMPLETE),
+        (1, 20, "corrected", Reason.COMPLETE),
+        (2, 20, "none", Reason.CORRECTED_AFTER_RETENTION),
+        (3, 20, "none", Reason.CORRECTED_AFTER_RETENTION),
+        (3, 40, "known later", Reason.COMPLETE),
+        (4, 20, "kept", Reason.COMPLETE),
+    ]
+    read = new_read("available", None)
+    write_deltalake(folder / "changes", pa.Table.from_pylist(kept + corrections, new_changes_schema(read)))
+    # The gap of the fold disappears in a longer one.
+    gap = {"view_id": read.view.id, "origin": 2, "start_time": 0}
+    gap_rows = [
+        gap | {"end_time": START + 16 * SECOND, "reason": BASELINE},
+        gap | {"end_time": WINNER_KNOWN, "reason": FOLD_REASON},
+    ]
+    write_deltalake(folder / "gaps", pa.Table.from_pylist(gap_rows))
+    examples = [{"user_id": user_id, "at": START + seconds * SECOND} for user_id, seconds, *_ in cases]
+    read = replace(read, columns={0: read.columns[0]})
+    engine = new_engine(pa.Table.from_pylist(examples), to_plan(read))
+
+    gaps = read_gaps([DeltaTable(folder / "gaps")], read.view, [], [read.columns[0]])
+    read = note_folds(replace(read, dialect=engine.dialect), gaps)
+    result: Any = engine.compute(prepare_queries(engine, read, ViewHistory([DeltaTable(folder / "changes")])))
+
+    rows = (result if isinstance(result, pa.Table) else result.toArrow()).to_pylist()
+    assert [(row["_value0"], Reason(row["_reason0"])) for row in rows] == [case[2:] for case in cases]
+
+
+@pytest.mark.parametrize("is_local", [True, False], ids=["files", "streams"])
+def test_coverage_reports_corrections_that_need_folded_rows(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_local: bool
+) -> None:
+    monkeypatch.setattr("atoll._duckdb_engine.is_local", lambda uri: is_local)
+    with open_database() as database:
+        check_corrections_of_folded_rows(
+            tmp_path, lambda examples, plan: DuckDbEngine(database, Examples(examples, plan, "at:us"))
+        )
+
+
+def test_server_gives_folds_the_reason_that_the_client_looks_for() -> None:
+    source = Path(__file__).parents[3] / "node/history/src/maintenance.rs"
+    assert f'reason: "{FOLD_REASON}"' in source.read_text()

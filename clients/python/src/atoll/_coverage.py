@@ -26,11 +26,12 @@ class Reason(Enum):
     WRITTEN_LATER = 4
     KNOWN_AFTER_TTL = 5
     INCOMPLETE_WINDOW = 6
+    CORRECTED_AFTER_RETENTION = 7
     # A lookup gives the same result in these cases, so they cause no warning.
-    NOT_FOUND = 7
-    NOT_FOUND_OR_EXPIRED = 8
-    NULL_VALUE = 9
-    EMPTY_WINDOW = 10
+    NOT_FOUND = 8
+    NOT_FOUND_OR_EXPIRED = 9
+    NULL_VALUE = 10
+    EMPTY_WINDOW = 11
 
 
 @dataclass(frozen=True)
@@ -71,6 +72,11 @@ class Shortfall:
             Reason.INCOMPLETE_WINDOW: (
                 f"have a window that begins before the first event of view {view} with the fields that they"
                 f" read, so it may undercount. {add_past}, or drop these examples"
+            ),
+            Reason.CORRECTED_AFTER_RETENTION: (
+                f"may lack an older value, because a backfill with replace=True corrected rows of view {view}"
+                " that are older than its `history`, and the rows before those are gone. Repeat the"
+                " correction with all features and with the earlier rows of each key, or drop these examples"
             ),
         }
         return explanations.get(self.reason)

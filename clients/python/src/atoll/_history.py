@@ -28,14 +28,22 @@ StorageOptions = Mapping[str, str] | None
 # The transaction in the table of gaps whose version is the millisecond through which a region is archived.
 COMPLETE_THROUGH = "atoll/region-{}/complete-through"
 
+# The reason of the gap that the server records when it folds old changes.
+FOLD_REASON = "its changes are older than the `history` of the view"
+
 
 @dataclass(frozen=True)
 class Gap:
-    """A period in which the history of a view lacks changes. Times are microseconds since 1970."""
+    """A period in which the history of a view lacks changes. Times are microseconds since 1970.
+
+    Attributes:
+        folded_through: The end of the part of this gap that a fold has caused, or 0.
+    """
 
     start: int
     end: int
     reason: str
+    folded_through: int = 0
 
     @property
     def is_from_retention(self) -> bool:
@@ -214,6 +222,8 @@ def read_gaps(
         ):
             if start is None and origin not in ends_of_tables:
                 found.append(Gap(0, end + aftermath, "a region was removed, and its tables cannot be read"))
+            elif reason == FOLD_REASON:
+                found.append(Gap(0, end + aftermath, reason, folded_through=end))
             else:
                 found.append(Gap(ends_of_tables[origin] if start is None else start, end + aftermath, reason))
     # A region serves a value that the history lacks until its successor arrives, and only that region
@@ -227,7 +237,9 @@ def _merge_gaps(unsorted: list[Gap]) -> list[Gap]:
     gaps: list[Gap] = []
     for gap in sorted(unsorted, key=lambda gap: gap.start):
         if gaps and gap.start <= gaps[-1].end:
-            gaps[-1] = Gap(gaps[-1].start, max(gaps[-1].end, gap.end), gaps[-1].reason)
+            last = gaps[-1]
+            folded_through = max(last.folded_through, gap.folded_through)
+            gaps[-1] = replace(last, end=max(last.end, gap.end), folded_through=folded_through)
         else:
             gaps.append(gap)
     return gaps

@@ -102,6 +102,10 @@ class ViewHistory:
                 [*keys, "_backfill_time", "_replaces", "event_time", "_known_time"]
             )
             sources["replacements"] = replace(replacements, flag="_replaces", period=period)
+            # This is a source of its own, because a query can read each stream only once.
+            if read.sees_folded_backfills:
+                is_folded = f"{period} AND event_time <= '{format_micros(read.folded_through)}'"
+                sources["corrections"] = replace(sources["replacements"], period=is_folded)
         if read.visibility.needs_delays:
             sources["delays"] = Source(self.delays, new_delays_schema())
         return sources

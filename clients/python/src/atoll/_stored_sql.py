@@ -131,6 +131,8 @@ class _QueryWriter:
         self._find_late_data()
         self._find_winners()
         sources = ["FROM winners", *map(self._join_values, self._cells)]
+        if self._read.sees_folded_backfills:
+            sources.append(self._join_corrections_of_folded_rows())
         features = {position: self._feature(position) for position in self._read.columns}
         row_bytes = sum(self._survey.value_bytes[position] for position in features)
         return finish_query(self._read, self._steps, sources, features, row_bytes)
@@ -252,6 +254,18 @@ class _QueryWriter:
         )
         return f"LEFT JOIN {name} ON {is_winner}"
 
+    def _join_corrections_of_folded_rows(self) -> str:
+        """A correction can take back a row that a fold has kept, and the rows before that one are gone."""
+        read = self._read
+        has_key = " AND ".join(read.list_key_conditions()) or "TRUE"
+        self._steps.add(
+            "last_corrections",
+            "For the coverage: the newest event time in the folded history whose backfills were taken back.",
+            f"SELECT _key, max({read.event_time}) AS _corrected",
+            f"FROM {read.table('corrections')} AS c JOIN example_keys ON {has_key} GROUP BY _key",
+        )
+        return "LEFT JOIN last_corrections ON last_corrections._key = winners._key"
+
     def _feature(self, position: int) -> FeatureSql:
         column = self._read.columns[position]
         cells = [f"cell{cell.number}" for cell in self._cells if position in cell.positions]
@@ -273,11 +287,14 @@ class _QueryWriter:
         survey = self._survey
         cells = [cell for cell in self._cells if position in cell.positions]
         # Once writes arrive at all, a late one is no mistake, because lookups have missed it too.
-        misses_write = (
-            f"_time < {survey.first_writes[position]} AND ({' OR '.join(map(self._has_newer_write, cells))})"
-        )
+        has_newer_write = " OR ".join(self._would_win(f"_written{cell.number}", cell) for cell in cells)
+        misses_write = f"_time < {survey.first_writes[position]} AND ({has_newer_write})"
+        reasons = [("winners._key IS NULL", Reason.NO_KEY)]
+        if self._read.sees_folded_backfills:
+            needs_older_row = " OR ".join(self._would_win("_corrected", cell) for cell in cells)
+            reasons.append((f"_corrected < _time AND ({needs_older_row})", Reason.CORRECTED_AFTER_RETENTION))
         return [
-            ("winners._key IS NULL", Reason.NO_KEY),
+            *reasons,
             (f"_time < {survey.history_start}", Reason.BEFORE_HISTORY),
             (misses_write, Reason.WRITTEN_LATER),
             (is_served, Reason.COMPLETE),
@@ -289,12 +306,10 @@ class _QueryWriter:
             ("TRUE", Reason.NOT_FOUND if self._ttl is None else Reason.NOT_FOUND_OR_EXPIRED),
         ]
 
-    def _has_newer_write(self, cell: _Cell) -> str:
-        """Whether the example would have got a written row, had that arrived at its event time."""
-        is_newer = f"_written{cell.number} > coalesce(cell{cell.number}._at, 0)"
-        return (
-            is_newer if self._ttl is None else f"{is_newer} AND _written{cell.number} >= _time - {self._ttl}"
-        )
+    def _would_win(self, event_time: str, cell: _Cell) -> str:
+        """Whether the example would get the value of a row with this event time, if it could see that row."""
+        is_newer = f"{event_time} > coalesce(cell{cell.number}._at, 0)"
+        return is_newer if self._ttl is None else f"{is_newer} AND {event_time} >= _time - {self._ttl}"
 
 
 def _is_counted(read: ViewRead) -> str:
@@ -302,6 +317,7 @@ def _is_counted(read: ViewRead) -> str:
 
 
 def _unless_replaced(read: ViewRead) -> str:
+    # This reaches across generations, because a corrected known time can move a row into another one.
     is_replaced = (
         "replacements.event_time = c.event_time AND c._backfill"
         " AND coalesce(c._backfill_time < replacements._backfill_time, TRUE)"

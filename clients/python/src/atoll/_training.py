@@ -13,7 +13,7 @@ from ._coverage import Coverage, Reason, Shortfall
 from ._duckdb_engine import DuckDbEngine, open_database
 from ._examples import Examples
 from ._features import format_micros
-from ._history import StorageOptions, open_tables, read_gaps, read_statistics, select_regions, warn
+from ._history import Gap, StorageOptions, open_tables, read_gaps, read_statistics, select_regions, warn
 from ._manifest import Manifest
 from ._plan import Primitive, check_plan
 from ._sources import Source, ViewHistory, find_oldest_needed_time
@@ -32,6 +32,11 @@ COLUMNS_PER_QUERY = 128
 Flush = Callable[[list[messages.HistoryRegion], int | None], None]
 
 Engine = DuckDbEngine | SparkEngine
+
+
+def note_folds(read: ViewRead, gaps: list[Gap]) -> ViewRead:
+    """Tells the queries of a view how much of its history has been folded."""
+    return replace(read, folded_through=max((gap.folded_through for gap in gaps), default=0))
 
 
 def prepare_queries(
@@ -151,7 +156,9 @@ class TrainingJob:
         ]
         histories = self._open_histories(own, holders, visibility, latest)
         # A gap is published before its baseline, so it is read after the changes.
-        self._check_gaps(engine, reads, holders, histories)
+        gaps = self._read_gaps(reads, holders, histories)
+        self._check_gaps(engine, gaps)
+        reads = [note_folds(read, of_view) for read, of_view in zip(reads, gaps)]
         manifest = self._write_manifest(engine, reads, histories)
 
         queries = [query for pair in zip(reads, histories) for query in prepare_queries(engine, *pair)]
@@ -210,25 +217,24 @@ class TrainingJob:
             self.flush(regions, None)
             return open_all()
 
-    def _check_gaps(
-        self,
-        engine: Engine,
-        reads: list[ViewRead],
-        holders: list[list[messages.HistoryRegion]],
-        histories: list[ViewHistory],
-    ) -> None:
+    def _read_gaps(
+        self, reads: list[ViewRead], holders: list[list[messages.HistoryRegion]], histories: list[ViewHistory]
+    ) -> list[list[Gap]]:
+        """Returns the gaps of each view of the plan."""
         tables = open_tables(_list_distinct(holders), "gaps", self.storage_options)
-        gaps = [
-            (read.view, gap)
-            for read, regions, history in zip(reads, holders, histories)
-            for gap in read_gaps(
+        return [
+            read_gaps(
                 tables,
                 read.view,
                 regions,
                 list(read.columns.values()),
                 partial(history.find_last_arrival, read),
             )
+            for read, regions, history in zip(reads, holders, histories)
         ]
+
+    def _check_gaps(self, engine: Engine, gaps_by_view: list[list[Gap]]) -> None:
+        gaps = [(view, gap) for view, of_view in zip(self.plan.views, gaps_by_view) for gap in of_view]
         # The events of the missing changes can be older than the gap.
         periods = [(0 if self.known == "event" else gap.start, gap.end) for _, gap in gaps]
         for (view, gap), count in zip(gaps, engine.count_examples(periods)):

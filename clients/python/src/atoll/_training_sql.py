@@ -7,6 +7,7 @@ A training set runs one query for each view, or several for a very wide one. `_s
     changes       the view's history, which for an aggregate view consists of events
     erasures      the rows of that history that erase a key
     replacements  the rows of that history that take back earlier backfills
+    corrections   those replacements whose event times are in the folded part of the history
     delays        when the late writes of other regions arrived
     defaults      one row, with the default of the Nth column of the training set as `_defaultN`
 
@@ -56,16 +57,25 @@ class Visibility:
 
 @dataclass(frozen=True)
 class ViewRead:
-    """Some columns of one view, by their positions in the training set, and the SQL that reads its rows."""
+    """Some columns of one view, by their positions in the training set, and the SQL that reads its rows.
+
+    Attributes:
+        folded_through: Up to this time, retention has kept only the changes that still decided a value.
+    """
 
     view: messages.TrainingView
     columns: dict[int, messages.TrainingColumn]
     visibility: Visibility
     dialect: Dialect
+    folded_through: int = 0
 
     @property
     def has_events(self) -> bool:
         return self.view.HasField("events")
+
+    @property
+    def sees_folded_backfills(self) -> bool:
+        return self.folded_through > 0 and self.visibility.known != "served"
 
     @property
     def event_time(self) -> str:
@@ -137,11 +147,13 @@ class ViewRead:
         )
         return f"CASE{cases} ELSE {first.generation} END" if later else str(first.generation)
 
+    def list_key_conditions(self) -> list[str]:
+        """The conditions under which the change `c` has the join keys of a row of `example_keys`."""
+        return [f"{self.column(key.table_column)} = _k{index}" for index, key in enumerate(self.view.keys)]
+
     def from_changes_of_examples(self) -> str:
         """The FROM clause for the changes `c` of the examples' keys."""
-        conditions = [
-            f"{self.column(key.table_column)} = _k{index}" for index, key in enumerate(self.view.keys)
-        ]
+        conditions = self.list_key_conditions()
         if not self.has_events:
             conditions.append(f"coalesce(c._generation, {self.view.id}) = _served_generation")
         clause = (

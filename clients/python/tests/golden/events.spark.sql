@@ -185,12 +185,12 @@ SELECT _row,
     WHEN _key IS NULL THEN 1
     WHEN _time > _oldest_write AND _time < 3000 THEN 4
     WHEN _time < 600001000 THEN 6
-    WHEN _result5 IS NULL THEN 10 END AS TINYINT) AS _reason5,
+    WHEN _result5 IS NULL THEN 11 END AS TINYINT) AS _reason5,
   CAST(CASE
     WHEN _key IS NULL THEN 1
     WHEN _time > _oldest_write AND _time < 3000 THEN 4
     WHEN _time < 600001000 THEN 6
-    WHEN _result7 IS NULL THEN 10 END AS TINYINT) AS _reason7
+    WHEN _result7 IS NULL THEN 11 END AS TINYINT) AS _reason7
 FROM results
 LEFT JOIN oldest_writes USING (_key)
 CROSS JOIN {defaults}

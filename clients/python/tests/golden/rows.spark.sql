@@ -103,7 +103,7 @@ SELECT _row,
     WHEN NOT cell0._deleted AND cell0._at >= _time - 60000000 THEN 0
     WHEN _time >= 1000 AND _time < 1000 THEN 3
     WHEN _time <= _expired_until THEN 5
-    WHEN TRUE THEN 8 END AS TINYINT) AS _reason0,
+    WHEN TRUE THEN 9 END AS TINYINT) AS _reason0,
   CAST(CASE
     WHEN winners._key IS NULL THEN 1
     WHEN _time < 1000 THEN 2
@@ -111,7 +111,7 @@ SELECT _row,
     WHEN NOT cell1._deleted AND cell1._at >= _time - 60000000 OR NOT cell2._deleted AND cell2._at >= _time - 60000000 OR NOT cell3._deleted AND cell3._at >= _time - 60000000 THEN 0
     WHEN _time >= 1000 AND _time < 1000 THEN 3
     WHEN _time <= _expired_until THEN 5
-    WHEN TRUE THEN 8 END AS TINYINT) AS _reason2
+    WHEN TRUE THEN 9 END AS TINYINT) AS _reason2
 FROM winners
 LEFT JOIN ranked_changes AS cell0 ON cell0._key = winners._key AND cell0._rank = _winner0
 LEFT JOIN ranked_changes AS cell1 ON cell1._key = winners._key AND cell1._rank = _winner1
