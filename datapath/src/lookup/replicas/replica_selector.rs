@@ -12,6 +12,8 @@
 //!
 //! - If a response was behind, the shard is retried until the deadline, because the missing entries
 //!   are already being replicated.
+//! - If a replica has not caught up with a recent replacement, the shard is retried until the
+//!   deadline too, but that response is no fallback.
 //! - If no node could read the shard, it is retried once, because the shard map may just have
 //!   changed. If the token names the shard, it is retried until the deadline, because the lookup
 //!   cannot be answered without it.
@@ -54,7 +56,9 @@ pub enum ResponseQuality {
     Behind,
     /// Some rows could not be read.
     Damaged,
-    /// The response has no rows of the shard.
+    /// A view was replaced a moment ago, and the replica may not have all new rows yet.
+    BeforeReplacement,
+    /// The response has no usable rows of the shard.
     Refused,
 }
 
@@ -315,6 +319,8 @@ struct ShardFetch {
     fallback: Option<(usize, ResponseQuality)>,
     /// Whether a response in the current round was behind.
     is_behind: bool,
+    /// Whether a replica has answered that had not caught up with a recent replacement.
+    awaits_replacement: bool,
     rounds: u32,
     /// When the next round starts.
     retry_at_micros: Option<u64>,
@@ -347,6 +353,7 @@ impl ShardFetch {
             good_attempt: None,
             fallback: None,
             is_behind: false,
+            awaits_replacement: false,
             rounds: 0,
             retry_at_micros: None,
             is_given_up: false,
@@ -388,6 +395,7 @@ impl ShardFetch {
         match quality {
             ResponseQuality::Good => self.good_attempt = Some(attempt),
             ResponseQuality::Refused => {}
+            ResponseQuality::BeforeReplacement => self.awaits_replacement = true,
             ResponseQuality::Behind => {
                 self.is_behind = true;
                 // Of two responses that are behind, the later one is fresher.
@@ -408,7 +416,7 @@ impl ShardFetch {
         };
         let doublings = self.rounds.saturating_sub(1).min(16);
         let pause = first.saturating_mul(1 << doublings).min(max);
-        let is_needed = self.is_in_token && self.fallback.is_none();
+        let is_needed = (self.is_in_token || self.awaits_replacement) && self.fallback.is_none();
         let can_improve = self.is_behind || is_needed || self.rounds < MAX_REFUSED_ROUNDS;
         if can_improve && now_micros + pause < deadline_micros {
             self.retry_at_micros = Some(now_micros + pause);

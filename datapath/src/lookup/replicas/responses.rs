@@ -64,6 +64,11 @@ fn complete_times<'a>(
 /// view was once replaced.
 const UNKNOWN_STALENESS: Duration = Duration::from_hours(1);
 
+/// Right after a switch, a short stall or a change of the primary is enough to make all replicas of a
+/// shard too stale, so a lookup waits for them. A replica that is still too stale after this time is
+/// probably cut off, and waiting would only delay the rest of the response.
+const RECENT_REPLACEMENT: Duration = Duration::from_secs(30);
+
 /// The status of a shard that no node read.
 const UNREAD: ShardReadStatus = ShardReadStatus {
     is_read: false,
@@ -165,8 +170,13 @@ impl AttemptResponse {
                 })
             };
             let is_too_stale = limit.is_some_and(exceeds_limit);
-            if !shard.is_read || self.may_lack_replacement(shard) {
+            if !shard.is_read {
                 ResponseQuality::Refused
+            } else if self.may_lack_replacement(shard) {
+                match self.request.fetch.replacement_age {
+                    Some(age) if age < RECENT_REPLACEMENT => ResponseQuality::BeforeReplacement,
+                    _ => ResponseQuality::Refused,
+                }
             } else if shard.coverage == TokenCoverage::NotYet || is_too_stale {
                 ResponseQuality::Behind
             } else if self.damaged_shards.binary_search(index).is_ok() {

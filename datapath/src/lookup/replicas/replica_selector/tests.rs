@@ -109,6 +109,30 @@ fn shard_named_by_a_token_is_retried_until_the_deadline() {
 }
 
 #[test]
+fn lookup_waits_for_a_recent_replacement_and_never_uses_the_rows_from_before_it() {
+    let too_early = ResponseQuality::BeforeReplacement;
+    let mut region = region(&[&[1], &[1]]);
+    let (mut selector, _) = start_lookup(&mut region);
+    let mut now = MS;
+    for attempt in 0..4 {
+        selector.handle_response(attempt, &[too_early; 2], now);
+        now = selector.next_timeout();
+        let retries = selector.handle_timeout(now, &mut region);
+        assert_eq!(summarize(&retries), [(attempt + 1, 1, vec![0, 1])]);
+    }
+
+    // Only the first shard catches up.
+    selector.handle_response(4, &[GOOD, too_early], now);
+    while !selector.is_settled() {
+        now = selector.next_timeout();
+        assert!(now < DEADLINE);
+        let retries = selector.handle_timeout(now, &mut region);
+        selector.handle_response(retries[0].attempt, &[too_early], now);
+    }
+    assert_eq!(selector.best_attempts(), [Some(4), None]);
+}
+
+#[test]
 fn retry_uses_the_current_shard_map() {
     let mut region = region(&[&[1]]);
     let (mut selector, _) = start_lookup(&mut region);

@@ -313,12 +313,13 @@ fn merged_response_has_the_largest_staleness_relative_to_each_origin() {
 
 #[test]
 fn replica_that_may_lack_rows_of_a_replacement_is_not_used() {
-    use ResponseQuality::{Good, Refused};
+    use ResponseQuality::{BeforeReplacement, Good, Refused};
     let shards = [Some(Duration::from_secs(1)), Some(Duration::from_hours(3)), None]
         .map(|staleness| ShardReadStatus { staleness, ..READ });
     for (replacement_age, expected) in [
         (None, [Good, Good, Good]),
-        (Some(Duration::from_secs(2)), [Good, Refused, Refused]),
+        (Some(Duration::from_secs(2)), [Good, BeforeReplacement, BeforeReplacement]),
+        (Some(Duration::from_mins(1)), [Good, Refused, Refused]),
         (Some(Duration::from_hours(2)), [Good, Refused, Good]),
     ] {
         let fetch = Arc::new(FetchRequest { replacement_age, ..FetchRequest::clone(&fetch(None)) });
