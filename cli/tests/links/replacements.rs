@@ -152,6 +152,11 @@ fn replica_that_was_away_gets_past_the_rows_of_a_cancelled_replacement() {
     let mut cluster = MultiRegionCluster::start();
     wait_for("the definitions", || (cluster.apply(0, DEFINITIONS).0 == 200).then_some(()));
     cluster.kill(0, 0);
+    // That node may have led the global group, and `BeginReplacement` cannot safely be repeated.
+    let other_project = DEFINITIONS.replace("project: lab", "project: other");
+    wait_for("the global group to commit a change again", || {
+        (cluster.apply(0, &other_project).0 == 200).then_some(())
+    });
     let view = json!({ "project": "lab", "view": "state" });
     let (status, begun) = cluster.post(0, "/v1/admin/BeginReplacement", &view);
     assert_eq!(status, 200, "{begun}");
