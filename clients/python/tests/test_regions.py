@@ -22,6 +22,8 @@ from test_training_set import DAY, PROFILE, define
 
 import atoll
 from atoll._history import COMPLETE_THROUGH
+from atoll._skew import MARGIN_MICROS
+from atoll._training_sql import ViewRead
 
 # Two regions share their tables.
 STORES = {"eu": "shared", "us": "shared", "ap": "own"}
@@ -156,9 +158,9 @@ def test_no_difference_is_unexplained_and_late_arrivals_are_known(regions: list[
     assert seen == [7, 0]
 
     report = eu.client.skew_report("ranking")
-    assert report.unexplained == 0, report.differences.to_pandas().query("cause == 'unexplained'").to_string()
+    unexpected = report.differences.to_pandas().query("cause not in ('in_flight', 'unavailable')")
+    assert unexpected.empty, unexpected.to_string()
     assert set(report.differences["region"].to_pylist()) == set(STORES)
-    assert set(report.differences["cause"].to_pylist()) <= {"in_flight", "unavailable"}
 
     # Once all writes have arrived, each region serves exactly what a training set has.
     settled = datetime.now(timezone.utc) + timedelta(seconds=3)
@@ -225,3 +227,47 @@ def test_remaining_regions_archive_the_writes_of_a_lost_one(regions: list[Region
     assert train(after_gap) == [1, 2]
     with pytest.raises(atoll.IncompleteHistory, match="its tables cannot be read"):
         train(early)
+
+
+def test_write_that_arrived_before_its_recorded_time_is_in_flight(
+    regions: list[Region], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The history only knows by when a write had arrived, so a lookup can return it earlier than that."""
+    eu, us, _ = regions
+    stored = [
+        {"name": "cleared", "type": "int64", "default": -1},
+        {"name": "total", "type": "int64", "combine": "sum", "default": 0},
+    ]
+    events = {"fields": [{"name": "amount", "type": "int64"}]}
+    windows = [{"name": "revenue", "aggregate": "sum", "of": "amount", "window": "30d"}]
+    views = [
+        {"name": "profile", "entity": "user", "features": stored},
+        {"name": "sales", "entity": "user", "events": events, "features": windows},
+    ]
+    user = {"name": "user", "keys": [{"name": "user_id", "type": "int64"}]}
+    service = {"name": "model", "features": ["profile:*", "sales:*"], "log": "100%"}
+    eu.client.apply({"entities": [user], "views": views, "services": [service]})
+    now = datetime.now(timezone.utc)
+    eu.client.write("profile", [{"user_id": 1, "cleared": None, "total": 3}], event_time=now, timeout=30)
+    eu.client.write("sales", [{"user_id": 1, "amount": 5}], event_time=now, timeout=30)
+
+    staleness = timedelta(seconds=2)
+    settled = datetime.now(timezone.utc) + staleness + timedelta(microseconds=MARGIN_MICROS)
+    wait_for("the writes to be older than the staleness", lambda: datetime.now(timezone.utc) > settled)
+
+    def look_up() -> None:
+        us.client.lookup("model", rows={"user_id": [1]}, max_staleness=staleness, timeout=30)
+
+    wait_for("a fresh lookup", lambda: succeeds(look_up))
+
+    def arrive_after_an_hour(read: ViewRead) -> str:
+        return f"({read.known_time} + 3600000000)" if read.visibility.needs_delays else read.known_time
+
+    # The recorded time is seldom late enough by itself, so the report is told that all writes took an hour.
+    monkeypatch.setattr(ViewRead, "_arrival_time", arrive_after_an_hour)
+    differences = eu.client.skew_report("model").differences.to_pylist()
+    assert {(row["feature"], row["served"], row["cause"]) for row in differences} == {
+        ("profile:cleared", None, "in_flight"),
+        ("profile:total", "3", "in_flight"),
+        ("sales:revenue", "5", "in_flight"),
+    }

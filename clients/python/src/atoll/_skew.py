@@ -167,6 +167,14 @@ class _ViewCheck:
             f"SELECT *, row_number() OVER (ORDER BY _t) AS _id FROM compared WHERE {any_differs}"
         )
 
+        # The history records one arrival time for a whole period of another region's writes, such as those in
+        # a snapshot, so a lookup may have had one of them earlier. These are the values without any delay.
+        # They include the defaults, which tell a null from a missing value. Windows move as time passes, so
+        # they are computed for the time of the lookup.
+        undelayed = replace(visibility, has_delays=False)
+        time = "_t" if self._read.has_events else "_settled"
+        rows = self._add_features(rows, "_undelayed", self._columns, undelayed, time)
+
         without_defaults = [_copy(column, default_json=None) for column in self._columns]
         served = replace(visibility, known="served")
         rows = self._add_features(rows, "_stored", without_defaults, served)
@@ -371,6 +379,7 @@ class _ViewCheck:
         self._database.register("explained", pa.table(explained))
         is_later_erasure = "_erased AND epoch_us(greatest(c._known_time, c.event_time)) >= _settled"
         is_in_gap = " OR ".join(f"_t BETWEEN {gap.start} AND {gap.end}" for gap in gaps) or "FALSE"
+        is_undelayed = f"_served{number} IS NOT DISTINCT FROM _undelayed{number}"
         has_other_default = f"{status} IN (3, 4) OR {status} > 1 AND _revision < {self._check.revision}"
         switches = (
             it for it in self._view.switches if it.at_us >= self._check.start - GRACE_MICROS and it.at_us
@@ -390,6 +399,7 @@ class _ViewCheck:
                 WHEN {served} IS NOT DISTINCT FROM {stored} AND EXISTS ({changes_of_key} AND _backfill)
                   THEN 'backfill'
                 WHEN _cause IS NOT NULL THEN _cause
+                WHEN {is_undelayed} THEN 'in_flight'
                 WHEN {stored} IS NULL AND ({has_other_default}) THEN 'definitions'
                 WHEN _ttl_us IS DISTINCT FROM {ttl} AND ({may_have_expired}) THEN 'definitions'
                 ELSE 'unexplained'
