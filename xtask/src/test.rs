@@ -52,9 +52,7 @@ pub fn run(root: &Path, level: TestLevel, names: &[&str]) -> Result<()> {
     if level == TestLevel::Full {
         // The fault scenarios observe how a cluster reacts to a slow node, so nothing else may slow it down.
         test_rust();
-        for suite in suites {
-            steps.run_beside(vec![suite], || ());
-        }
+        steps.run_beside(suites, || ());
     } else {
         steps.run_beside(suites, test_rust);
     }
