@@ -17,6 +17,8 @@ import pytest
 from server import find_port, wait_for
 from test_regions import STORES, Region, run_regions, succeeds
 
+import atoll
+
 ROOT = Path(__file__).parents[3]
 KAFKA = ROOT / "deploy/dev/kafka.sh"
 ROUNDS = 3
@@ -108,7 +110,7 @@ def check(
         expected = database.sql(f"""
             SELECT {", ".join(f"{sql} AS {name}" for name, (_, sql) in FEATURES.items())}
             FROM examples AS e LEFT JOIN lines AS l
-              ON l.customer_id = e.customer_id AND invoice_time <= e."at"
+              ON l.customer_id = e.customer_id AND invoice_time < e."at"
               AND invoice_time >= time_bucket(INTERVAL {hop} HOUR, e."at" - INTERVAL {hours} HOUR)
             GROUP BY number ORDER BY number""").to_arrow_table()
         assert any(expected["lines"].to_pylist())
@@ -166,8 +168,9 @@ def test_lookups_and_training_sets_equal_a_query_of_the_lines(broker: Broker, tm
             SELECT customer_id, invoice_time AS "at" FROM lines
             WHERE customer_id NOT NULL AND invoice_time > now() - INTERVAL 300 DAY
             ORDER BY hash(invoice_no, stock_code) LIMIT 5000""").to_arrow_table()
-        past = client.training_set(examples, features=["buying:*"], time="at", known="event")
         # Lines from more than 366 days ago were too old when they arrived.
+        with pytest.warns(atoll.HistoryWarning, match="lines_366d.* begins before the first event"):
+            past = client.training_set(examples, features=["buying:*"], time="at", known="event")
         check(database, examples, past.to_arrow(), ["24h", "7d", "30d"])
         examples = examples.set_column(1, "at", pa.repeat(datetime.now(timezone.utc), len(examples)))
         check(
