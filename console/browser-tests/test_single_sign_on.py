@@ -84,8 +84,10 @@ def test_stream_outlives_its_token_which_is_then_refused(region: Region, keycloa
         assert len(list(acks)) == 2
 
     with atoll.Client(address, project="shop", token=lambda: keycloak.get_token("brief")) as client:
-        client.write("state", {"id": [2], "a": [7]})
-        assert client.lookup(features=["state:a"], rows={"id": [2]}).to_dict()["state:a"] == [7]
+        written = client.write("state", {"id": [2], "a": [7]}, timeout=30)
+        # Without the token of the write, a secondary may answer before it has heard of the commit.
+        found = client.lookup(features=["state:a"], rows={"id": [2]}, token=written.token, timeout=30)
+        assert found.to_dict()["state:a"] == [7]
 
 
 def test_new_key_is_fetched_and_known_keys_work_while_the_issuer_is_down(
