@@ -500,3 +500,23 @@ views:
 		t.Fatal(matrix, err)
 	}
 }
+
+func TestErasedKeyCannotBeWrittenAgain(t *testing.T) {
+	client, ctx := newClient(t)
+	receipt, err := client.Erase(ctx, "user", atoll.Columns{"user_id": []int{9001, 9002, 9001}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	region := receipt.Regions[0]
+	if receipt.Keys != 2 || !receipt.Archived || !region.ErasedFromDisksBy.After(region.UnreadableSince) {
+		t.Errorf("the receipt is %+v", receipt)
+	}
+	written := write(t, client, ctx, atoll.WriteRequest{
+		View:     "profile",
+		Keys:     atoll.Columns{"user_id": []int{9001, 9002, 9003}},
+		Features: atoll.Columns{"orders": []int64{1, 2, 3}},
+	})
+	if written.Superseded != 2 {
+		t.Errorf("the write has the result %+v, and two of its keys are erased", written)
+	}
+}

@@ -86,9 +86,9 @@ class Cluster:
     def run_json(self, *arguments: str) -> list[Any]:
         return [json.loads(line) for line in self.run(*arguments, "--output", "json").splitlines()]
 
-    def apply(self, definitions: str) -> None:
+    def apply(self, definitions: str, *options: str) -> None:
         (self.folder / "definitions.yaml").write_text(definitions)
-        self.run("apply", "definitions.yaml", "--yes")
+        self.run("apply", "definitions.yaml", "--yes", *options)
 
     def write(self, project: str, view: str, *rows: dict[str, Any]) -> None:
         text = "\n".join(map(json.dumps, rows))

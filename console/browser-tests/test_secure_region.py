@@ -213,7 +213,9 @@ def test_lookup_shows_why_a_value_is_missing(region: Region, open_console: OpenC
     look_up("a", r"9007199254740993\s+PRESENT.*days\sago\s+eu", "NULL_VALUE")
     look_up("b", r"7\s+NOT_FOUND\s+default", "NOT_FOUND")
     look_up("", r"7\s+NOT_FOUND\s+default\s*$", "NOT_FOUND")
-    region.apply(define("status", ttl="1d").replace("    ttl:", "    purge_after: 36500d\n    ttl:"))
+    region.apply(
+        define("status", ttl="1d").replace("    ttl:", "    purge_after: 36500d\n    ttl:"), "--break-readers"
+    )
     look_up("a", r"7\s+OUTSIDE_MAX_AGE\s+default", "OUTSIDE_MAX_AGE")
     page.goto("projects/status/services/status_model")
     expect(page.locator(".figures")).to_contain_text(re.compile(r"Lookups\s*4 .*Defaults\s*37.5\s%", re.S))
@@ -248,6 +250,7 @@ def test_second_user_approves_a_proposal_and_a_rollback_undoes_it(region: Region
         re.compile(r"By bob .* on proposal \d+ of ann.*30d\s+45d", re.S)
     )
     bob.get_by_role("link", name="Roll back").click()
+    bob.get_by_label("Apply it although").check()
     click(bob, "Roll back")
     expect(bob.locator("main")).to_contain_text(re.compile(r"The changes are applied.*45d\s+30d", re.S))
     assert read_ttl(region, "review") == "30d"
@@ -304,7 +307,7 @@ def test_reviewer_sees_all_files_and_what_a_stale_proposal_would_undo(
     expect(page.locator("#files")).to_contain_text("stale_model")
     expect(page.get_by_role("button", name="Approve")).to_be_visible()
 
-    region.apply(define("stale", ttl="4h"))
+    region.apply(define("stale", ttl="4h"), "--break-readers")
     page.reload()
     page.get_by_role("link", name="Open in the editor").click()
     click(page, "Show the plan")
@@ -325,6 +328,7 @@ def test_editor_survives_an_ended_login_and_a_double_click(region: Region, open_
     expect(popup.value.get_by_role("button", name="Log out")).to_be_visible()
     page.reload()
     expect(page.locator("#plan")).to_contain_text("leaves out feature typed_activity@1:note")
+    page.get_by_label("Apply it although").check()
     page.get_by_role("button", name="Apply").dblclick()
     expect(page.locator("main")).to_contain_text("The changes are applied")
     assert read_ttl(region, "typed") == "1h"

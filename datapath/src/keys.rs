@@ -409,6 +409,7 @@ mod tests {
         let join_key = |name: &str, ty| JoinKey { name: Name::new(name).unwrap(), ty };
         let customer = join_key("customer_id", ScalarType::Int64);
         let entity = |keys: Vec<JoinKey>, shard_by: &[u8]| Entity {
+            part_of: None,
             project: ProjectId(1),
             info: Default::default(),
             revisions: Default::default(),

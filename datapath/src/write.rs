@@ -4,6 +4,7 @@
 
 pub mod backfill;
 mod column;
+pub mod erase;
 pub mod event_time_limits;
 pub mod group;
 pub mod merge;
@@ -15,7 +16,7 @@ use crate::{deadline::Deadline, error::ApiError, trace::TraceContext};
 use bytes::Bytes;
 use proto::{
     environment::{Clock, Entropy},
-    id::{RegionId, ResidencyId, Revision, SourcePartition},
+    id::{RegionId, SourcePartition},
     limits::{ROWS_PER_WRITE, TOKEN_BYTES},
     panic_guard::catch_async_decoder_panic,
     reason::ErrorReason,
@@ -25,8 +26,8 @@ use registry::{
     Catalog,
     catalog::{CatalogProject, CatalogView},
 };
-use rows::{ParsedRows, RowParser, count_deleted_rows, count_rows, count_written_rows};
-use std::{collections::BTreeSet, sync::Arc};
+use rows::{ParsedRows, RowParser, count_deleted_rows, count_written_rows};
+use std::sync::Arc;
 use wire::packed::{self, delete_request::What as DeleteTarget};
 use writer::{
     AckLevel, BatchKind, EventBatch, EventOffset, EventOrigin, ShardWriter, SlowestShard,
@@ -59,18 +60,6 @@ pub struct CompletedWrite {
     pub response: packed::WriteResponse,
     /// The shard that took longest.
     pub slowest: Option<SlowestShard>,
-}
-
-/// The result of an erasure.
-pub struct CompletedErasure {
-    /// The revision of the definitions that it used.
-    pub revision: Revision,
-    /// The number of views in which the key was erased.
-    pub view_count: usize,
-    /// The residencies of these views.
-    pub residencies: BTreeSet<ResidencyId>,
-    /// The result of the deletions.
-    pub response: packed::WriteResponse,
 }
 
 impl WriteExecutor {
@@ -155,58 +144,6 @@ impl WriteExecutor {
             catch_async_decoder_panic(parse).await??;
         }
         self.execute(catalog, project, rows, context).await
-    }
-
-    /// Deletes the rows of one entity key in all views, and waits for all regions that hold the
-    /// views. Unlike [`Self::delete`], it ignores event times, and also hides writes to the key
-    /// that have not arrived yet, except in views that are ordered by write time.
-    pub async fn erase(
-        &self,
-        catalog: &Catalog,
-        request: &packed::EraseRequest,
-        deadline: Deadline,
-    ) -> Result<CompletedErasure, ApiError> {
-        let project = catalog.project(&request.project)?;
-        let views =
-            find_views_to_delete(project, Some(&DeleteTarget::Entity(request.entity.clone())))?;
-        let view_count = views.len();
-        // A rollback can bring a removed view back, also after its entity was removed and defined again.
-        let entity = project.entity(&request.entity)?;
-        let removed = project
-            .removed_views
-            .iter()
-            .filter(|view| (&view.entity.name, &view.entity.keys) == (&entity.name, &entity.keys));
-        let views: Vec<_> = views
-            .into_iter()
-            .flat_map(|view| catalog.generations_of(view))
-            .chain(removed)
-            .collect();
-        if count_rows(&request.keys)? != 1 {
-            let message =
-                "an erasure needs exactly one entity key: give one value for each join key";
-            return Err(ApiError::for_field(ErrorReason::InvalidRequest, "keys", message));
-        }
-        let context = WriteContext {
-            id: parse_request_id(&request.request_id, &*self.clock, &*self.entropy)?,
-            ack: AckLevel::All,
-            token: Bytes::new(),
-            value_region: self.value_region(catalog, "")?,
-            deadline,
-            trace: None,
-            kind: BatchKind::Request,
-            row_counts: vec![1; views.len()],
-        };
-        let parser = RowParser { catalog, project };
-        let mut rows = ParsedRows::default();
-        for (write_index, view) in (0..).zip(&views) {
-            parser.parse_erasures(write_index, view, &request.keys, &mut rows).await?;
-        }
-        Ok(CompletedErasure {
-            revision: catalog.definitions_revision(),
-            view_count,
-            residencies: views.iter().map(|view| view.definition.residency).collect(),
-            response: self.execute(catalog, project, rows, context).await?.response,
-        })
     }
 
     fn value_region(

@@ -600,6 +600,20 @@ tests:
         eval_time: 25m
         exp_samples:
           - { labels: '{alertname="AtollHistoryGap"}', value: 1 }
+  - name: erased data outlives its promised date
+    interval: 15s
+    input_series:
+      - { series: 'up{cluster="c",instance="a",job="atoll"}', values: '1x480' }
+      - { series: 'up{cluster="c",instance="b",job="atoll"}', values: '1x480' }
+      - { series: 'atoll_erasure_overdue_seconds{cluster="c",instance="a",job="atoll",place="history"}', values: '0x40 15+15x400' }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 65m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 75m
+        exp_samples:
+          - { labels: '{alertname="AtollErasureOverdue"}', value: 1 }
   - name: one view gets no more events, one has none, and one gets them on only one node
     interval: 15s
     input_series:

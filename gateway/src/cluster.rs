@@ -5,7 +5,11 @@ pub mod json;
 pub mod lag_json;
 
 use async_trait::async_trait;
-use datapath::{error::ApiError, write::backfill::BackfillBatch};
+use datapath::{
+    deadline::Deadline,
+    error::ApiError,
+    write::{backfill::BackfillBatch, erase::ListEntries},
+};
 use proto::id::ResidencyId;
 use std::{collections::BTreeSet, time::Duration};
 use wire::v1;
@@ -29,6 +33,14 @@ pub trait ClusterBackend: Send + Sync {
     /// Lists the regions that hold or cache views with these residencies, and how long bytes of
     /// erased rows can remain in their files.
     fn erasure_retention(&self, residencies: &BTreeSet<ResidencyId>) -> Vec<ErasureRetention>;
+    /// Waits until these regions, which have the entries of an erasure list, have removed the rows of their keys, and
+    /// until the history has the entries. It returns by the deadline.
+    async fn settle_erasure(
+        &self,
+        entries: ListEntries,
+        regions: &[String],
+        deadline: Deadline,
+    ) -> SettledErasure;
 
     /// Adds past changes to the region's history, and returns when its tables have them. Returns the number of
     /// rows that it left out because their keys were erased.
@@ -48,4 +60,12 @@ pub struct ErasureRetention {
     /// Set if the region holds no rows of these views itself: how long its cache can still return
     /// rows of other regions.
     pub cache_retention: Option<Duration>,
+}
+
+/// What was known about an erasure when its receipt was issued.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SettledErasure {
+    /// The regions in which lookups no longer return the rows.
+    pub confirmed: Vec<String>,
+    pub is_archived: bool,
 }

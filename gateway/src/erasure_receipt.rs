@@ -1,30 +1,29 @@
 //! The receipt of an erasure: when the data is removed from each region.
 
-use crate::cluster::ErasureRetention;
-use datapath::{error::ApiError, write::CompletedErasure};
-use proto::reason::{ErrorReason, RequestError};
+use crate::cluster::{ErasureRetention, SettledErasure};
+use bytes::Bytes;
+use datapath::write::erase::CompletedErasure;
 use std::time::Duration;
 use wire::packed;
 
-/// Builds the receipt from the result of the deletions and the time for which each region retains
+/// The note does not contain the keys, because the audit log would retain data that must be erased.
+pub fn describe_for_audit_log(project: &str, entity: &str, key_count: usize) -> String {
+    let keys = match key_count {
+        1 => "one key".to_owned(),
+        count => format!("{count} keys"),
+    };
+    format!("{keys} of entity {entity} in project {project}")
+}
+
+/// Builds the receipt from the result of the erasure and the time for which each region retains
 /// erased bytes.
 pub fn build_receipt(
-    completed_erasure: CompletedErasure,
+    erasure: &CompletedErasure,
+    settled: &SettledErasure,
     retentions: &[ErasureRetention],
     now_micros: u64,
-) -> Result<packed::EraseResponse, ApiError> {
-    let response = completed_erasure.response;
-    if let Some(rejected) = response.rejected.first() {
-        let message =
-            format!("rows of a view were not erased: {}; repeat the request", rejected.message);
-        let reason = ErrorReason::from_name(&rejected.reason);
-        let error = RequestError::new(reason.unwrap_or(ErrorReason::Internal), message);
-        return Err(error.into());
-    }
-    // If a result is unknown, the deletion may not even be durable in this region.
-    let are_results_known = response.unknown.is_empty();
-    let confirmed =
-        |region: &str| are_results_known && response.confirmed.iter().any(|other| other == region);
+) -> packed::EraseResponse {
+    let confirmed = |region: &str| settled.confirmed.iter().any(|other| other == region);
     let is_confirmed_by_all = retentions
         .iter()
         .filter(|remains| remains.cache_retention.is_none())
@@ -50,27 +49,41 @@ pub fn build_receipt(
             erased_from_history_at_us: retention.history_retention.and_then(removed_after),
         }
     };
-    Ok(packed::EraseResponse {
-        request_id: response.request_id.clone(),
-        revision: completed_erasure.revision.0,
-        views: u32::try_from(completed_erasure.view_count).unwrap_or(u32::MAX),
+    packed::EraseResponse {
+        request_id: Bytes::copy_from_slice(erasure.id.as_bytes()),
+        revision: erasure.revision.0,
+        keys: erasure.key_count as u64,
+        views: u32::try_from(erasure.view_count).unwrap_or(u32::MAX),
+        is_archived: settled.is_archived,
+        entities_not_erased: erasure.entities_not_erased.clone(),
         regions: retentions.iter().map(new_erased_region).collect(),
-    })
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::id::Revision;
+    use proto::{id::Revision, request::RequestId};
     use std::collections::BTreeSet;
 
-    fn completed_erasure(response: packed::WriteResponse) -> CompletedErasure {
-        CompletedErasure {
+    fn receipt(confirmed: &[&str], retentions: &[ErasureRetention]) -> packed::EraseResponse {
+        let confirmed: Vec<_> = confirmed.iter().map(|name| (*name).to_owned()).collect();
+        let erasure = CompletedErasure {
+            id: RequestId::from_parts(1, 1),
             revision: Revision(3),
+            key_count: 1,
             view_count: 2,
             residencies: BTreeSet::new(),
-            response,
-        }
+            confirmed: confirmed.clone(),
+            entries: None,
+            entities_not_erased: Vec::new(),
+        };
+        build_receipt(
+            &erasure,
+            &SettledErasure { confirmed, is_archived: true },
+            retentions,
+            1_000_000,
+        )
     }
 
     fn retentions() -> [ErasureRetention; 2] {
@@ -83,9 +96,8 @@ mod tests {
         })
     }
 
-    fn receipt_of(response: packed::WriteResponse) -> Vec<[Option<i64>; 3]> {
-        let receipt = build_receipt(completed_erasure(response), &retentions(), 1_000_000).unwrap();
-        let regions = receipt.regions.into_iter();
+    fn receipt_of(confirmed: &[&str]) -> Vec<[Option<i64>; 3]> {
+        let regions = receipt(confirmed, &retentions()).regions.into_iter();
         let to_times = |region: packed::ErasedRegion| {
             [
                 region.unreadable_at_us,
@@ -98,15 +110,11 @@ mod tests {
 
     #[test]
     fn only_regions_that_confirmed_have_dates() {
-        let mut response =
-            packed::WriteResponse { confirmed: vec!["eu".into()], ..Default::default() };
         let eu = [Some(1_000_000), Some(11_000_000), None];
-        assert_eq!(receipt_of(response.clone()), [eu, [None; 3]]);
-        response.confirmed.push("us".into());
+        assert_eq!(receipt_of(&["eu"]), [eu, [None; 3]]);
         let us = [Some(1_000_000), Some(11_000_000), Some(21_000_000)];
-        assert_eq!(receipt_of(response.clone()), [eu, us]);
-        response.unknown.push(0);
-        assert_eq!(receipt_of(response), [[None; 3]; 2]);
+        assert_eq!(receipt_of(&["eu", "us"]), [eu, us]);
+        assert_eq!(receipt_of(&[]), [[None; 3]; 2]);
     }
 
     #[test]
@@ -119,29 +127,12 @@ mod tests {
         };
         let retentions = [&retentions()[..], &[ap]].concat();
         let unreadable = |confirmed: &[&str]| {
-            let response = packed::WriteResponse {
-                confirmed: confirmed.iter().map(|name| (*name).to_owned()).collect(),
-                ..Default::default()
-            };
-            let receipt =
-                build_receipt(completed_erasure(response), &retentions, 1_000_000).unwrap();
+            let receipt = receipt(confirmed, &retentions);
             let ap = &receipt.regions[2];
             (ap.unreadable_at_us, ap.erased_from_disks_at_us)
         };
         assert_eq!(unreadable(&["eu"]), (None, None));
         let all = (Some(61_000_000), Some(71_000_000));
         assert_eq!(unreadable(&["eu", "us"]), all);
-    }
-
-    #[test]
-    fn rejected_erasure_has_no_receipt() {
-        let rejected = packed::RejectedRow {
-            reason: ErrorReason::Damaged.as_str().into(),
-            message: "the row cannot be read".into(),
-            ..Default::default()
-        };
-        let response = packed::WriteResponse { rejected: vec![rejected], ..Default::default() };
-        let failure = build_receipt(completed_erasure(response), &retentions(), 1).unwrap_err();
-        assert_eq!(failure.reason, ErrorReason::Damaged);
     }
 }

@@ -33,7 +33,7 @@ pub use server::serve;
 
 use crate::{
     Gateway, Readiness,
-    access::{Caller, Endpoint},
+    access::{AuditNote, Caller, Endpoint},
 };
 pub use axum::{Router, serve::Listener};
 use axum::{
@@ -110,6 +110,15 @@ async fn handle_write(
 ) -> Result<Response, HttpError> {
     let response = write::write(&gateway, &caller, body).await?;
     Ok(response.into_response())
+}
+
+async fn handle_erase(
+    State(gateway): GatewayState,
+    caller: Caller,
+    note: AuditNote,
+    body: TextBody,
+) -> Result<Response, HttpError> {
+    Ok(axum::Json(write::erase::erase(&gateway, &caller, &note, body).await?).into_response())
 }
 
 async fn handle_delete(

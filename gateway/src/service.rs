@@ -4,7 +4,7 @@
 use crate::{
     access::{AccessGuard, Caller, Permission},
     admin::AdminCalls,
-    cluster::ClusterBackend,
+    cluster::{ClusterBackend, SettledErasure},
     erasure_receipt,
     registry::RegistryBackend,
     scan::ShardScan,
@@ -458,7 +458,7 @@ impl Gateway {
         self.record_write(&request.project, caller.trace(), started_micros, write)
     }
 
-    /// Erases one entity key in all views. The response says for each region when the data is
+    /// Erases keys of an entity in all views. The response says for each region when the data is
     /// removed.
     pub async fn erase(
         &self,
@@ -476,9 +476,24 @@ impl Gateway {
                 "this gateway has not received the newest definitions yet; repeat the request";
             return Err(ApiError::new(ErrorReason::NotReady, message));
         }
-        let erased = self.writes.erase(&catalog, request, deadline).await?;
+        let mut erased = self.writes.erase(&catalog, request, deadline).await?;
+        let settled = match erased.entries.take() {
+            Some(entries) => {
+                self.cluster.settle_erasure(entries, &erased.confirmed, deadline).await
+            }
+            None if self.catalog()?.registry().has_erasure_lists() => {
+                let message = "the upgrade was finalized during this erasure; repeat the request";
+                return Err(ApiError::new(ErrorReason::NotReady, message));
+            }
+            None => SettledErasure { confirmed: erased.confirmed.clone(), is_archived: false },
+        };
         let retentions = self.cluster.erasure_retention(&erased.residencies);
-        erasure_receipt::build_receipt(erased, &retentions, self.clock.now().wall_micros)
+        Ok(erasure_receipt::build_receipt(
+            &erased,
+            &settled,
+            &retentions,
+            self.clock.now().wall_micros,
+        ))
     }
 
     /// Scans one part (shard) of a view's rows.

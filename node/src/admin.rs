@@ -5,6 +5,7 @@ mod backups;
 mod calls;
 mod cluster_backend;
 pub mod debug_bundle;
+pub mod erasures;
 mod event_load;
 mod failure_impact;
 mod failure_tolerance;
@@ -62,8 +63,8 @@ use registry_handler::RegistryHandler;
 use replica_positions::{PositionCollector, PositionReport};
 use shard_counts::ShardCounts;
 use shards::{
-    backup::restore::RestoreWriter, maintenance::consistency_check::ConsistencyChecker,
-    scans::BackupReader,
+    backup::restore::RestoreWriter, erasure::Eraser,
+    maintenance::consistency_check::ConsistencyChecker, scans::BackupReader,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -79,6 +80,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Handles the administrative calls and the gateway's queries about the cluster.
 pub struct AdminHandler {
+    pub eraser: Arc<Eraser>,
     pub node: Arc<Node>,
     /// Which nodes are alive, by gossip.
     pub liveness: Liveness,

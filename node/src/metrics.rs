@@ -1,5 +1,6 @@
 //! The node's metrics. The gateway adds its own to the same registry.
 
+mod erasure;
 mod freshness;
 mod history;
 mod region;
@@ -37,6 +38,7 @@ pub fn new_registry(
 pub fn register_region_metrics(registry: &mut Registry, admin: Arc<AdminHandler>) {
     let replication = replication::ReplicationMetrics(Arc::clone(&admin));
     registry.register_collector(Box::new(history::HistoryMetrics(admin.node.history.clone())));
+    registry.register_collector(Box::new(erasure::ErasureMetrics(Arc::clone(&admin.node))));
     registry.register_collector(Box::new(freshness::FreshnessMetrics(Arc::clone(&admin))));
     registry.register_collector(Box::new(region::RegionMetrics(admin)));
     registry.register_collector(Box::new(replication));

@@ -23,6 +23,8 @@ impl ClusterFormat {
     /// Adds what keeps training sets and lookups equal: reproducible sums of floats, services that keep
     /// their categories, the delay of loaded events, and backfills that replace earlier ones.
     pub const REPRODUCIBLE_TRAINING: Self = Self(5);
+    /// Adds erasure lists, entities with `part_of`, and changes of a TTL that can be undone.
+    pub const ERASURE_LISTS: Self = Self(6);
 
     /// For `skip_serializing_if`: such metadata is stored without the field.
     pub fn is_unnamed(&self) -> bool {
@@ -72,7 +74,7 @@ pub enum FormatError {
 impl FormatRange {
     /// The formats of this release. `oldest` is at most the `newest` of the previous release.
     pub const SUPPORTED: Self =
-        Self { oldest: ClusterFormat::PACKED_ROWS, newest: ClusterFormat::REPRODUCIBLE_TRAINING };
+        Self { oldest: ClusterFormat::PACKED_ROWS, newest: ClusterFormat::ERASURE_LISTS };
 
     /// Fails unless a release with this range can work in a cluster that uses the format `used`.
     pub fn check(self, used: ClusterFormat) -> Result<(), FormatError> {

@@ -111,6 +111,18 @@ impl ViewId {
 impl RowSetId {
     /// For the schema of values that are never stored. The registry assigns ids from 1.
     pub const NONE: Self = Self(0);
+    const FIRST_ERASURE_LIST: u32 = 1 << 31;
+
+    pub const fn is_erasure_list(self) -> bool {
+        self.0 >= Self::FIRST_ERASURE_LIST
+    }
+}
+
+impl EntityId {
+    /// The row set of the erasure list that was created for this entity. These ids have a range of their own.
+    pub const fn erasure_list(self) -> RowSetId {
+        RowSetId(RowSetId::FIRST_ERASURE_LIST | self.0)
+    }
 }
 
 impl Position {

@@ -105,6 +105,10 @@ pub enum InjectedBug {
     DeletedEventsAccepted,
     /// Tiles are joined by the primary's clock, although that of a gateway may be behind.
     NoClockMargin,
+    /// A primary admits writes without asking the erasure list.
+    WritesIgnoreErasures,
+    /// A primary merges the rows of other regions without asking the erasure list.
+    LinksIgnoreErasures,
 }
 
 /// The injected bugs, if any.

@@ -6,6 +6,7 @@
 
 use crate::{
     codec::{ByteReader, DecodeError},
+    erasure::KeyDigest,
     id::RowSetId,
     limits::KEY_BYTES,
     types::ScalarType,
@@ -17,6 +18,8 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_64_with_seed};
 const TAG_NUMBER: u8 = 1;
 const TAG_STRING: u8 = 2;
 const TAG_BYTES: u8 = 3;
+/// Begins a [`KeyDigest`], so that no key can be taken for one.
+pub(crate) const TAG_DIGEST: u8 = 4;
 
 /// The canonical bytes of an entity key. Keys of up to 40 bytes stay on the stack.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -50,6 +53,12 @@ impl EntityKey {
     /// Creates a key from stored canonical bytes.
     pub fn from_canonical(bytes: &[u8]) -> Self {
         Self(SmallVec::from_slice(bytes))
+    }
+
+    /// Creates a key from the values that a canonical key has at these indexes.
+    pub fn from_values_at(key: &[u8], indexes: &[u8]) -> Self {
+        let values = indexes.iter().filter_map(|index| split_values(key).nth(usize::from(*index)));
+        Self(values.flatten().copied().collect())
     }
 
     /// The canonical bytes.
@@ -142,6 +151,26 @@ impl EntityKey {
     }
 }
 
+/// The bytes of each value in a canonical key, with its tag. It ends at the first malformed value.
+pub fn split_values(mut key: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let length = match *key {
+            [TAG_NUMBER, ..] => 9,
+            [TAG_STRING | TAG_BYTES, low, high, ..] => {
+                3 + usize::from(u16::from_le_bytes([low, high]))
+            }
+            _ => return None,
+        };
+        key.split_off(..length)
+    })
+}
+
+/// A second, independent hash of a key, which stores keep in their hint files. With it a restart
+/// distinguishes two keys that share a [`KeyHash`] without reading their records.
+pub fn key_check(key: &[u8]) -> u16 {
+    KeyDigest::from_bytes(key).map_or_else(|| crc32c::crc32c(key) as u16, KeyDigest::key_check)
+}
+
 /// The largest key that is hashed in one call.
 const SHORT_KEY_BYTES: usize = 120;
 
@@ -212,9 +241,9 @@ fn read_value(reader: &mut ByteReader<'_>, scalar: ScalarType) -> Result<TypedVa
 pub struct KeyHash(pub u64);
 
 impl KeyHash {
-    /// Hashes the canonical bytes of a key.
+    /// Hashes the canonical bytes of a key. A digest has the hash of the key that it stands for.
     pub fn from_canonical(key: &[u8]) -> Self {
-        Self(xxh3_64(key))
+        KeyDigest::from_bytes(key).map_or_else(|| Self(xxh3_64(key)), KeyDigest::key_hash)
     }
 
     /// The hash under which the index stores this key's row in `view`. It is a bijection for each

@@ -32,6 +32,7 @@ pub mod key;
 pub mod shard;
 
 pub mod cell_list;
+pub mod erasure;
 pub mod merge;
 pub mod row;
 pub mod schema;

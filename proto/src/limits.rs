@@ -16,6 +16,8 @@ pub const VALUES_PER_LOOKUP: usize = 4_000_000;
 pub const MESSAGE_BYTES: usize = 64 << 20;
 /// Rows of one write request.
 pub const ROWS_PER_WRITE: usize = 10_000;
+/// The keys of one erasure.
+pub const KEYS_PER_ERASURE: usize = 100_000;
 /// The canonical bytes of one entity key.
 pub const KEY_BYTES: usize = 1 << 10;
 /// One cell's value.

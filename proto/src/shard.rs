@@ -49,7 +49,15 @@ impl Sharding {
         shard_by: &EntityKey,
         distribution: EntityDistribution,
     ) -> ShardId {
-        let hash = hash_with_prefix(self.seed, project.0.to_le_bytes(), shard_by.as_bytes());
+        self.shard_of_hash(self.hash(project, shard_by), distribution)
+    }
+
+    /// The hash that chooses a key's shard. It does not depend on the number of shards.
+    pub fn hash(&self, project: ProjectId, shard_by: &EntityKey) -> u64 {
+        hash_with_prefix(self.seed, project.0.to_le_bytes(), shard_by.as_bytes())
+    }
+
+    pub fn shard_of_hash(&self, hash: u64, distribution: EntityDistribution) -> ShardId {
         let scale_hash = |shards: u16| ((u128::from(hash) * u128::from(shards)) >> 64) as u16;
         match distribution {
             EntityDistribution::Sharded => ShardId(scale_hash(self.shards)),

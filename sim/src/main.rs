@@ -198,6 +198,10 @@ enum LinkBugArgument {
     DeletionNotDelayed,
     /// A replacement is served although other regions may lack its rows
     SwitchBeforeArrival,
+    /// A primary admits writes without asking the erasure list
+    WritesIgnoreErasures,
+    /// A primary merges the rows of other regions without asking the erasure list
+    LinksIgnoreErasures,
     EventsWithoutOffsets,
     SourcesShareOnePartial,
     SourceLagIgnored,
@@ -224,6 +228,8 @@ impl LinkBugArgument {
             Self::StalenessFromWallClock => InjectedBug::StalenessFromWallClock,
             Self::EchoOfAnotherProcessRun => InjectedBug::EchoOfAnotherProcessRun,
             Self::SwitchBeforeArrival => InjectedBug::SwitchBeforeArrival,
+            Self::WritesIgnoreErasures => InjectedBug::WritesIgnoreErasures,
+            Self::LinksIgnoreErasures => InjectedBug::LinksIgnoreErasures,
             Self::DeletionNotDelayed => InjectedBug::DeletionNotDelayed,
             Self::EventsWithoutOffsets => InjectedBug::EventsWithoutOffsets,
             Self::SourcesShareOnePartial => InjectedBug::SourcesShareOnePartial,

@@ -4,6 +4,7 @@
 
 mod changelog;
 mod coverage;
+mod erasure;
 pub mod events;
 mod faults;
 mod operator;
@@ -321,6 +322,7 @@ fn add_clients(
     };
     let workload = ConflictWorkload::new(scenario.workload_config(), environment);
     let running_clients = Rc::<Cell<usize>>::default();
+    let erasures = Arc::<erasure::Erasures>::default();
     let mut clients: Vec<ConflictClient> = vec![
         Box::pin(
             Arc::clone(events)
@@ -334,12 +336,14 @@ fn add_clients(
             Arc::clone(events).run_operations(Arc::clone(&workload), scenario.seed),
         ));
     } else {
-        let other_clients: [ConflictClient; 5] = [
+        let other_clients: [ConflictClient; 7] = [
             Box::pin(residency::run_client(Arc::clone(&workload))),
             Box::pin(Arc::clone(changelog).run_producer(Arc::clone(&workload))),
             Box::pin(Arc::clone(changelog).run_reader(Arc::clone(&workload))),
             Box::pin(replacement::run_job(Arc::clone(&workload), Arc::clone(switches))),
             Box::pin(replacement::run_reader(Arc::clone(&workload))),
+            Box::pin(Arc::clone(&erasures).run_replays(Arc::clone(&workload))),
+            Box::pin(Arc::clone(&erasures).run_erasures(Arc::clone(&workload))),
         ];
         clients.splice(..0, workload.clients().into_iter().chain(other_clients));
     }
@@ -356,6 +360,7 @@ fn add_clients(
         changelog: Arc::clone(changelog),
         has_only_events: scenario.event_operation.is_some(),
         events: Arc::clone(events),
+        erasures,
         start_load: start,
         stop_load: stop,
         running_clients,

@@ -21,8 +21,10 @@ const SEEDS: u64 = 8;
 const PROCESSES: u64 = 2;
 /// Each injected bug is detected within so many seeds.
 const SEEDS_PER_BUG: u64 = 16;
-/// Bugs in the links between regions, in sources and in replacements.
-const INJECTED_BUGS: [&str; 4] = [
+/// Bugs in the links between regions, in sources, in replacements and in erasures.
+const INJECTED_BUGS: [&str; 6] = [
+    "writes_ignore_erasures",
+    "links_ignore_erasures",
     "switch_before_arrival",
     "deletion_not_delayed",
     "close_before_commit",

@@ -120,12 +120,6 @@ impl RecordLocation {
     }
 }
 
-/// A second, independent hash of the key, stored in hint files. With it a restart distinguishes two
-/// keys that share a 64-bit hash without reading their records.
-pub(crate) fn key_check(key: &[u8]) -> u16 {
-    (crc32c::crc32c(key) & 0xffff) as u16
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

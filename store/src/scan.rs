@@ -17,6 +17,7 @@ use crate::{
 use bytes::Bytes;
 use proto::{
     id::{Position, RowSetId, ShardId},
+    key::KeyHash,
     time::EventTime,
 };
 use std::{collections::BTreeSet, io, sync::Arc};
@@ -49,6 +50,9 @@ pub struct RowSetScan {
     state: ShardState,
     /// Empty once their rows are listed.
     indexes: Vec<RowSetIndex>,
+    /// The row set of each index.
+    row_sets: Vec<RowSetId>,
+    keys: Option<BTreeSet<KeyHash>>,
     /// By slot. Their files stay readable even if compaction deletes them.
     segments: Vec<Option<Arc<TrackedSegment>>>,
     /// The rows to read, the next one last.
@@ -108,11 +112,14 @@ impl Store {
             return Err(ScanError::Incomplete(shard));
         }
         let selected = rows.index.row_sets().filter(|(row_set, _)| is_selected(*row_set));
+        let (row_sets, indexes) = selected.map(|(row_set, index)| (row_set, index.clone())).unzip();
         Ok(RowSetScan {
             store: Arc::clone(self),
             shard,
             state: rows.state.clone(),
-            indexes: selected.map(|(_, index)| index.clone()).collect(),
+            indexes,
+            row_sets,
+            keys: None,
             segments: self.segments.by_slot(),
             rows: Vec::new(),
             ranges: HashRangeSet::ALL,
@@ -145,6 +152,12 @@ impl RowSetScan {
     #[must_use]
     pub fn row_set_by_row_set(self) -> Self {
         Self { is_row_set_by_row_set: true, ..self }
+    }
+
+    /// Limits the scan to the keys with these hashes. Its cost then depends only on their number.
+    #[must_use]
+    pub fn with_keys(self, keys: BTreeSet<KeyHash>) -> Self {
+        Self { keys: Some(keys), ..self }
     }
 
     /// Limits the scan to some of the shard's hash ranges.
@@ -190,6 +203,14 @@ impl RowSetScan {
             let recent =
                 selected.filter(|row| self.segment(row).newest_event_time(row_set) >= since);
             rows.extend(recent.take(remaining_rows.saturating_mul(SAMPLE_CANDIDATES)));
+        } else if let Some(keys) = &self.keys {
+            for (row_set, index) in self.row_sets.iter().zip(&indexes) {
+                for hash in keys.iter().map(|key| key.with_row_set(*row_set)) {
+                    let found = index.find(hash).map(|location| IndexEntry { hash, location });
+                    rows.extend(found.filter(is_selected));
+                }
+            }
+            rows.sort_unstable_by_key(|row| row.location.disk_order());
         } else {
             rows.reserve(indexes.iter().map(RowSetIndex::len).sum());
             for indexes in indexes.chunks(if self.is_row_set_by_row_set { 1 } else { usize::MAX }) {

@@ -36,6 +36,8 @@ pub(crate) struct ShardRows {
     /// records.
     pub(crate) shared_hashes: BTreeSet<u64>,
     pub(crate) range_writes: HashRangeWrites,
+    /// See [`Store::last_committed_erasure`].
+    pub(crate) last_erasure: Position,
 }
 
 /// Whether the index has the shard's rows. Entries are appended and committed in all states.
@@ -68,6 +70,10 @@ impl ShardRows {
         self.state.health == ShardHealth::Complete && self.is_loaded()
     }
 
+    pub(crate) fn has_erasure_list(&self) -> bool {
+        self.index.row_sets().any(|(row_set, _)| row_set.is_erasure_list())
+    }
+
     /// Points the index at committed rows, in their order.
     pub(crate) fn apply(&mut self, store: &Store, rows: &[HintRow]) {
         match &mut self.index_state {
@@ -87,6 +93,12 @@ impl ShardRows {
                 let is_same_key =
                     |old| !self.shared_hashes.contains(&row.hash) || store.has_key_at(row, old);
                 replaced.extend(index.upsert(row.entry(), is_same_key));
+                if row.is_removal() {
+                    index.remove(row.entry());
+                    replaced.push(row.location);
+                } else if row.row_set.is_erasure_list() {
+                    self.last_erasure = self.last_erasure.max(row.position);
+                }
             }
             let with_values = rows.iter().filter(|row| !row.location.is_tombstone());
             index.raise_newest_event_time(with_values.map(|row| row.event_time).max());

@@ -3,6 +3,7 @@
 
 pub(crate) mod corruption;
 pub(crate) mod counters;
+mod erasure;
 pub(crate) mod log_consumers;
 pub(crate) mod maintenance;
 

@@ -89,6 +89,7 @@ fn to_row(
 ) -> Option<UncommittedRow> {
     record.kind().is_indexed().then(|| UncommittedRow {
         hash: record.index_hash(),
+        is_erasure: record.row_set().is_erasure_list(),
         offset: offset as u32,
         location: RecordLocation::new(
             SegmentSlot(0),

@@ -35,6 +35,8 @@ pub(crate) struct UncommittedRow {
     pub(crate) hash: u64,
     /// The offset of the record in the entry.
     pub(crate) offset: u32,
+    /// Whether it is an entry of an erasure list.
+    pub(crate) is_erasure: bool,
     /// The location of its stored form, from the start of the stored entry.
     pub(crate) location: RecordLocation,
 }
@@ -44,6 +46,8 @@ pub(crate) struct UncommittedRow {
 pub(crate) struct UncommittedQueue {
     entries: VecDeque<UncommittedEntry>,
     images: HashTable<RowImages>,
+    /// No later entry changes an erasure list. This one may have been committed since.
+    pub(crate) last_erasure: Position,
 }
 
 /// The positions and offsets of the images with one hash, oldest first.
@@ -77,7 +81,7 @@ impl UncommittedEntry {
     }
 
     pub(crate) fn hint_rows(&self) -> impl Iterator<Item = HintRow> {
-        self.rows.iter().map(|&UncommittedRow { hash, offset, location }| {
+        self.rows.iter().map(|&UncommittedRow { hash, offset, location, .. }| {
             let location = location.moved_to(self.segment.slot, self.offset + location.offset());
             HintRow::new(self.header.shard, &self.record(offset), IndexEntry { hash, location })
         })
@@ -99,6 +103,9 @@ impl UncommittedQueue {
                 self.images.entry(hash, |images| images.hash == hash, |images| images.hash);
             let images = images.or_insert(RowImages { hash, locations: SmallVec::new() });
             images.into_mut().locations.push((entry.header.position, row.offset));
+        }
+        if entry.rows.iter().any(|row| row.is_erasure) {
+            self.last_erasure = entry.header.position;
         }
         self.entries.push_back(entry);
     }
@@ -128,6 +135,7 @@ impl UncommittedQueue {
 
     /// Removes and returns the newest entry if its position is greater than `after`.
     pub(crate) fn pop_after(&mut self, after: Position) -> Option<UncommittedEntry> {
+        self.last_erasure = self.last_erasure.min(after);
         if self.entries.back()?.header.position <= after {
             return None;
         }

@@ -278,6 +278,7 @@ impl BackupRun<'_> {
             began_at_us: first_start.unwrap_or(now),
             ended_at_us: now,
             latest_hlc: registry.latest_hlc,
+            history_url: registry.history_url,
             revision: registry.revision,
             registry: objects::write_object(&self.folder, name, registry.registry).await?,
             parts,

@@ -1,6 +1,7 @@
 //! Creates, verifies and restores backups. [`shards::backup`] describes their files.
 
 pub mod create;
+pub mod later_erasures;
 pub mod open;
 pub mod restore;
 

@@ -1,7 +1,10 @@
 //! Restores a backup into an empty cluster: first the definitions, then the parts in the order of
 //! the manifest. The cluster itself stores the progress, so another run can continue.
 
-use super::open::{Backup, OpenBackupError};
+use super::{
+    later_erasures::LaterErasures,
+    open::{Backup, OpenBackupError},
+};
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use client::{
@@ -53,6 +56,10 @@ pub enum RestoreError {
         "rows of shard {shard} could not be restored: {cause}; run the same command again to continue"
     )]
     Rows { shard: u32, cause: ClientError },
+    #[error(
+        "the erasures since the backup could not be restored: {0:#}; run the same command again to continue"
+    )]
+    Erasures(anyhow::Error),
 }
 
 /// The result of [`restore`].
@@ -68,14 +75,17 @@ pub struct RestoreSummary {
 /// called with the number of parts done, the number of all parts, and the rows so far.
 pub async fn restore(
     backup: &Backup,
+    erasures: &LaterErasures,
     gateways: &GatewayClient,
     shards: Option<u32>,
     timeout: Duration,
     mut progress: impl FnMut(usize, usize, u64),
 ) -> Result<RestoreSummary, RestoreError> {
-    let mut state = begin_restore(backup, gateways, shards, timeout).await?;
+    let mut state = begin_restore(backup, erasures, gateways, shards, timeout).await?;
     let parts = &backup.manifest.parts;
     let resumed_parts = state.loaded_parts as usize;
+    // They come first, so the erased rows of the backup are never stored.
+    load_erasures(backup, gateways, erasures).await.map_err(RestoreError::Erasures)?;
     let remaining = stream::iter(parts.iter().skip(resumed_parts));
     let loading = remaining.map(|part| load_part(backup, gateways, part));
     let mut loading = std::pin::pin!(loading.buffered(CONCURRENT_PARTS));
@@ -102,11 +112,15 @@ pub async fn restore(
 /// Sends the definitions to the cluster. Retries, because a new cluster may not respond yet.
 async fn begin_restore(
     backup: &Backup,
+    erasures: &LaterErasures,
     gateways: &GatewayClient,
     shards: Option<u32>,
     timeout: Duration,
 ) -> Result<v1::RestoreState, RestoreError> {
-    let (registry, _) = backup.definitions().await?;
+    let (mut registry, mut definitions) = backup.definitions().await?;
+    if erasures.add_owners(&mut definitions) {
+        registry = definitions.to_backup().into();
+    }
     let request = v1::BeginRestoreRequest {
         backup: backup.id.clone(),
         parts: backup.manifest.parts.len() as u32,
@@ -135,15 +149,35 @@ async fn load_part(
                 error: error.to_string(),
             })
         })?;
-        let requests = stream::iter(batches).map(|records| {
-            let request = v1::RestoreRowsRequest { backup: backup.id.clone(), records };
-            retry(RETRY_TIMEOUT, move || gateways.restore_rows(request.clone(), BATCH_TIMEOUT))
-        });
-        let requests = requests.buffer_unordered(CONCURRENT_BATCHES);
-        let responses: Result<Vec<_>, ClientError> = requests.try_collect().await;
+        let responses = send_batches(backup, gateways, batches).await;
         responses.map_err(|cause| RestoreError::Rows { shard: part.shard, cause })?;
     }
     Ok(part.rows)
+}
+
+async fn load_erasures(
+    backup: &Backup,
+    gateways: &GatewayClient,
+    erasures: &LaterErasures,
+) -> anyhow::Result<()> {
+    for file in &erasures.files {
+        send_batches(backup, gateways, split_into_batches(&file.read_records().await?)?).await?;
+    }
+    Ok(())
+}
+
+async fn send_batches(
+    backup: &Backup,
+    gateways: &GatewayClient,
+    batches: Vec<Bytes>,
+) -> Result<(), ClientError> {
+    let requests = stream::iter(batches).map(|records| {
+        let request = v1::RestoreRowsRequest { backup: backup.id.clone(), records };
+        retry(RETRY_TIMEOUT, move || gateways.restore_rows(request.clone(), BATCH_TIMEOUT))
+    });
+    let requests = requests.buffer_unordered(CONCURRENT_BATCHES);
+    let responses: Result<Vec<_>, ClientError> = requests.try_collect().await;
+    responses.map(drop)
 }
 
 /// Writes the rows of one view to its replacement `target`. It calls `progress` as [`restore`] does.

@@ -67,6 +67,7 @@ async fn write_backup(path: &Path) -> ObjectLocation {
     let registry = Registry::default().to_backup().into();
     let registry = objects::write_object(&folder, "registry".into(), registry).await;
     let manifest = BackupManifest {
+        history_url: String::new(),
         format: FORMAT,
         cluster: BackupCluster { id: "c1".into(), name: "shop".into() },
         began_at_us: 1,

@@ -88,7 +88,7 @@ pub enum Command {
     Write(WriteArguments),
     /// Delete one row
     Delete(DeleteArguments),
-    /// Erase an entity key from all views and regions, and print a receipt
+    /// Erase entity keys from all views and regions, and print a receipt
     Erase(EraseArguments),
     /// Load a Parquet, CSV or JSON lines file; run it again to resume
     Load(LoadArguments),

@@ -1,4 +1,6 @@
-//! `atoll erase`: erases an entity key from all views and regions, and prints a receipt.
+//! `atoll erase`: erases entity keys from all views and regions, and prints a receipt.
+
+mod status;
 
 use super::{
     arguments::AccessArguments,
@@ -9,19 +11,21 @@ use super::{
 use crate::output::format_table;
 use anyhow::bail;
 use clap::Args;
-use client::definition::LoadDefinitionError;
+use client::{definition::LoadDefinitionError, key_column::KeyColumnBuilder, key_file};
 use client::{
-    calls::COMMAND_DEADLINE,
-    definition::{self, ClientEntity, ClientJoinKey},
+    definition::{self, ClientJoinKey},
     duration, request_id,
     value_text::format_micros,
 };
-use proto::reason::ErrorReason;
 use proto::request::RequestId;
+use proto::{limits::KEYS_PER_ERASURE, reason::ErrorReason};
 use serde::Serialize;
-use std::time::Duration;
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 use uuid::Uuid;
-use wire::v1::{EraseRequest, EraseResponse, ErasedRegion, ListRequest};
+use wire::v1::{EraseRequest, EraseResponse, ErasedRegion, ErasureStatusRequest, KeyColumn};
 
 /// The arguments of `atoll erase`.
 #[derive(Debug, Args)]
@@ -35,15 +39,24 @@ pub struct EraseArguments {
     pub entity: String,
 
     /// How long to wait until all regions confirm
-    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration::parse)]
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration::parse)]
     pub deadline: Duration,
 
     /// Id of an earlier erasure, as printed, to get the confirmation of the remaining regions
     #[arg(long, value_name = "ID")]
     pub id: Option<Uuid>,
 
+    /// Erase nothing, and show what has been removed of these keys so far
+    #[arg(long, conflicts_with = "id")]
+    pub status: bool,
+
+    /// File with up to 100,000 keys: .csv, .jsonl or .parquet with a column for each join key, or
+    /// .txt with one value on each line
+    #[arg(long, value_name = "FILE", conflicts_with = "keys")]
+    pub keys_file: Option<PathBuf>,
+
     /// All join keys of the entity
-    #[arg(value_name = "KEY=VALUE", required = true)]
+    #[arg(value_name = "KEY=VALUE", required_unless_present = "keys_file")]
     pub keys: Vec<KeyArgument>,
 
     #[command(flatten)]
@@ -59,30 +72,34 @@ pub async fn run(context: &CommandContext, arguments: EraseArguments) -> anyhow:
             context.output.print_note("if the entity was removed within a day, its views still have rows; drop them with `atoll view purge`");
         }
     })?;
-    let has_key = |name: &str| arguments.keys.iter().any(|key| key.name == name);
-    if let Some(missing) = keys.iter().find(|key| !has_key(&key.name)) {
-        let name = &missing.name;
-        let message = format!("join key {name} is missing; add {name}=VALUE");
-        return Err(UsageError(message).into());
+    let columns = match &arguments.keys_file {
+        Some(path) => read_key_file(path, &keys)?,
+        None => parse_key(&arguments.keys, &keys)?,
+    };
+    if arguments.status {
+        let request = ErasureStatusRequest { project, entity, keys: columns };
+        return status::run(context, request, arguments.deadline).await;
     }
-    let columns = arguments.keys.iter().map(|key| key_values::single_value_column(key, &keys));
-    let related = find_related_entities(context, &project, &entity, &keys).await?;
+    for key in arguments.keys.iter().filter(|key| key.text.contains(',')) {
+        context.output.print_note(&format!(
+            "{} is ONE value that contains a comma; for several keys, use --keys-file",
+            key.name
+        ));
+    }
     let id = arguments.id.map(|id| RequestId::from_stored(*id.as_bytes()));
     let request = EraseRequest {
         project,
         entity,
-        keys: columns.collect::<Result<_, _>>()?,
+        keys: columns,
         request_id: request_id::to_bytes(id.unwrap_or_else(request_id::new_request_id)),
     };
     let receipt = context.gateways.erase(request, arguments.deadline).await?;
-    context
-        .output
-        .print_result(|| format_receipt(&receipt, &related), || to_json(&receipt, &related))?;
+    context.output.print_result(|| format_receipt(&receipt), || to_json(&receipt))?;
     let unconfirmed_regions: Vec<&str> = unconfirmed(&receipt).collect();
     if !unconfirmed_regions.is_empty() {
         bail!(
             "not confirmed by {} yet: the key is erased there once the region is reachable; for the confirmation, run \
-             the same command with --id {} within ten minutes, or without --id later",
+             the same command with --id {} within five minutes, or without --id later",
             unconfirmed_regions.join(", "),
             format_request_id(&receipt)
         );
@@ -90,23 +107,38 @@ pub async fn run(context: &CommandContext, arguments: EraseArguments) -> anyhow:
     Ok(())
 }
 
-/// Finds the other entities that have all these join keys. An erasure does not reach their rows.
-async fn find_related_entities(
-    context: &CommandContext,
-    project: &str,
-    entity: &str,
-    keys: &[ClientJoinKey],
-) -> anyhow::Result<Vec<String>> {
-    let request =
-        ListRequest { project: project.to_owned(), object: "entity".to_owned(), at_revision: None };
-    let mut related = Vec::new();
-    for object in context.gateways.list(request, COMMAND_DEADLINE).await?.objects {
-        let other: ClientEntity = serde_json::from_str(&object.definition)?;
-        if other.name != entity && keys.iter().all(|key| other.keys.contains(key)) {
-            related.push(other.name);
-        }
+fn parse_key(given: &[KeyArgument], keys: &[ClientJoinKey]) -> Result<Vec<KeyColumn>, UsageError> {
+    let has_key = |name: &str| given.iter().any(|key| key.name == name);
+    if let Some(missing) = keys.iter().find(|key| !has_key(&key.name)) {
+        let name = &missing.name;
+        return Err(UsageError(format!("join key {name} is missing; add {name}=VALUE")));
     }
-    Ok(related)
+    given.iter().map(|key| key_values::single_value_column(key, keys)).collect()
+}
+
+fn read_key_file(path: &Path, keys: &[ClientJoinKey]) -> anyhow::Result<Vec<KeyColumn>> {
+    let unusable =
+        |problem: String| UsageError(format!("{}: {problem}; nothing was erased", path.display()));
+    let mut columns = Vec::new();
+    let table = key_file::read(path, keys).map_err(|error| unusable(error.to_string()))?;
+    for (key, values) in keys.iter().zip(table) {
+        if values.len() > KEYS_PER_ERASURE {
+            bail!(unusable(format!("it has more than {KEYS_PER_ERASURE} keys, so split it")));
+        }
+        let mut column = KeyColumnBuilder::new(&key.name, key.ty);
+        values.iter().try_for_each(|value| column.push(value))?;
+        columns.push(column.finish());
+    }
+    Ok(columns)
+}
+
+fn describe_not_erased(entities: &[String]) -> String {
+    let describe = |entity| {
+        format!(
+            "not erased: the rows of entity {entity} with this key; give that entity a `part_of`, or find them with `atoll export`, and erase each\n"
+        )
+    };
+    entities.iter().map(describe).collect()
 }
 
 /// Returns the regions that have not confirmed.
@@ -122,7 +154,7 @@ fn format_request_id(receipt: &EraseResponse) -> String {
     Uuid::from_slice(&receipt.request_id).map_or_else(|_| String::new(), |id| id.to_string())
 }
 
-fn format_receipt(receipt: &EraseResponse, related: &[String]) -> String {
+fn format_receipt(receipt: &EraseResponse) -> String {
     let EraseResponse { revision, views, .. } = receipt;
     let row = |region: &ErasedRegion| {
         let time = |micros: Option<i64>| micros.map_or_else(|| "-".to_owned(), format_micros);
@@ -141,13 +173,15 @@ fn format_receipt(receipt: &EraseResponse, related: &[String]) -> String {
         "removed from topics by",
         "removed from history by",
     ];
-    let notes = related.iter().map(|entity| {
-        format!("not erased: the rows of entity {entity} with this key; find them with `atoll export`, and erase each\n")
-    });
+    let mut notes = describe_not_erased(&receipt.entities_not_erased);
+    if !receipt.is_archived {
+        notes.push_str("not archived: until the history has this erasure, the restore of an older backup would undo it\n");
+    }
+    let keys = if receipt.keys > 1 { format!(" of {} keys", receipt.keys) } else { String::new() };
     format!(
-        "erasure {} in {views} views, as defined at revision {revision}\n{}\n{}",
+        "erasure {}{keys} in {views} views, as defined at revision {revision}\n{}\n{}",
         format_request_id(receipt),
-        notes.into_iter().collect::<String>(),
+        notes,
         format_table(header, receipt.regions.iter().map(row))
     )
 }
@@ -159,7 +193,9 @@ struct ReceiptJson {
     revision: u64,
     views: u32,
     entities_not_erased: Vec<String>,
+    keys: u64,
     complete: bool,
+    archived: bool,
     regions: Vec<ErasedRegionJson>,
 }
 
@@ -172,7 +208,7 @@ struct ErasedRegionJson {
     erased_from_history_by: Option<String>,
 }
 
-fn to_json(receipt: &EraseResponse, related: &[String]) -> ReceiptJson {
+fn to_json(receipt: &EraseResponse) -> ReceiptJson {
     let region = |region: &ErasedRegion| ErasedRegionJson {
         region: region.region.clone(),
         unreadable_since: region.unreadable_at_us.map(format_micros),
@@ -184,7 +220,9 @@ fn to_json(receipt: &EraseResponse, related: &[String]) -> ReceiptJson {
         id: format_request_id(receipt),
         revision: receipt.revision,
         views: receipt.views,
-        entities_not_erased: related.to_vec(),
+        keys: receipt.keys,
+        archived: receipt.is_archived,
+        entities_not_erased: receipt.entities_not_erased.clone(),
         complete: unconfirmed(receipt).next().is_none(),
         regions: receipt.regions.iter().map(region).collect(),
     }
@@ -207,15 +245,18 @@ mod tests {
             request_id: request_id::to_bytes(request_id::new_request_id()),
             revision: 7,
             views: 2,
+            keys: 1,
+            is_archived: true,
+            entities_not_erased: Vec::new(),
             regions: vec![eu, us],
         };
         assert_eq!(unconfirmed(&receipt).collect::<Vec<_>>(), ["us"]);
-        let text = format_receipt(&receipt, &[]);
+        let text = format_receipt(&receipt);
         assert!(
             text.contains(&format_request_id(&receipt)) && text.contains("1970-01-02"),
             "{text}"
         );
-        let json = serde_json::json!(to_json(&receipt, &[]));
+        let json = serde_json::json!(to_json(&receipt));
         assert_eq!(json["complete"], false);
         assert_eq!(json["regions"][1]["unreadable_since"], serde_json::Value::Null);
     }

@@ -58,7 +58,13 @@ const GROUPS: [CommandGroup; 4] = [
             ("history", &["atoll history status", "atoll history flush"]),
             ("export", &["atoll export --project shop --view customer_activity --to activity"]),
             ("delete", &["atoll delete --project shop --view customer_activity customer_id=17850"]),
-            ("erase", &["atoll erase --project shop --entity customer customer_id=17850"]),
+            (
+                "erase",
+                &[
+                    "atoll erase --project shop --entity customer customer_id=17850",
+                    "atoll erase --project shop --entity customer --keys-file customers.csv --status",
+                ],
+            ),
         ],
     },
     CommandGroup {

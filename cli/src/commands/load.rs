@@ -27,6 +27,7 @@ use client::{
 use proto::{
     limits::{FEATURES_PER_VIEW, ROWS_PER_WRITE},
     name::KNOWN_TIME,
+    schema::Combine,
     types::{FeatureType, ScalarType},
 };
 use serde::Serialize;
@@ -37,7 +38,9 @@ use std::{
 };
 use wire::{
     packed::Backfill,
-    v1::{BackfillEventsRequest, CompleteReplacementResponse, GetClusterRequest},
+    v1::{
+        BackfillEventsRequest, CompleteReplacementResponse, GetClusterRequest, ListRegionsRequest,
+    },
 };
 
 /// Approximate limit of a request in bytes. It is far below the limit of a message, so that several
@@ -410,6 +413,7 @@ async fn build_load_options(
         // It is read and sent like a feature.
         let ty = FeatureType::Scalar(ScalarType::Timestamp);
         schema.view.features.push(ClientFeature {
+            combine: Default::default(),
             name: KNOWN_TIME.into(),
             renamed_from: Vec::new(),
             deprecated: false,
@@ -420,8 +424,12 @@ async fn build_load_options(
     let known_after_us = arguments.known_after.map(|delay| delay.as_micros() as u64);
     let gateways = &context.gateways;
     let cluster = gateways.get_cluster(GetClusterRequest {}, COMMAND_DEADLINE).await?;
-    let binding =
+    let mut binding =
         ColumnBinding::new(&schema, arguments.map, arguments.event_time)?.with_partition(partition);
+    if binding.features.iter().any(|feature| feature.combine == Combine::Sum) {
+        let listed = gateways.list_regions(ListRegionsRequest::default(), COMMAND_DEADLINE).await?;
+        binding.has_other_regions = listed.regions.len() > 1;
+    }
     let sidecar = |ending: &str| append_extension(&local_file.sidecar_path, ending);
     let view = arguments.target.unwrap_or(arguments.view);
     Ok(LoadOptions {

@@ -11,9 +11,10 @@ use client::calls::{CHANGE_DEADLINE, COMMAND_DEADLINE};
 use serde_json::{Value as Json, json};
 use wire::v1::{RecoverRequest, RecoverResponse, RecoveredGroup, RecoveredShard};
 
-const WHAT_TO_REPEAT: &str = "Deletions and erasures can be lost like other writes, and aggregate views then count the erased \
-    events again, because their sources start over.\nTo prevent that, run `atoll ingest pause` for those sources first, \
-    and repeat the erasures before you resume them. Afterwards, repeat the `atoll load` of each aggregate view.";
+const WHAT_TO_REPEAT: &str = "Deletions can be lost like other writes, and aggregate views then count the deleted events \
+    again, because their sources start over. Erasures return from the history within seconds, if the region has one.\nRun \
+    `atoll ingest pause` for those sources first, and repeat the deletions before you resume them. Afterwards, repeat the \
+    `atoll load` of each aggregate view.";
 
 /// The arguments of `atoll recover`.
 #[derive(Debug, Args)]

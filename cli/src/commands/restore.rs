@@ -6,7 +6,7 @@ use super::{
     context::{CommandContext, tls_options},
 };
 use crate::{
-    backup::{open::Backup, restore},
+    backup::{later_erasures::LaterErasures, open::Backup, restore},
     output::PartProgress,
 };
 use anyhow::anyhow;
@@ -58,6 +58,11 @@ pub struct RestoreArguments {
     #[arg(long, value_name = "FILE", requires = "at")]
     pub config: Option<PathBuf>,
 
+    /// Restore without reading the old cluster's history. People who were erased after the backup
+    /// come back, and later restores do not learn of erasures in the new cluster
+    #[arg(long)]
+    pub skip_later_erasures: bool,
+
     #[command(flatten)]
     pub access: AccessArguments,
 }
@@ -73,6 +78,7 @@ struct RestoreJson<'a> {
     parts: usize,
     resumed_parts: usize,
     first_token_file: Option<PathBuf>,
+    warnings: &'a [String],
     seconds: f64,
 }
 
@@ -84,6 +90,11 @@ pub async fn run(
 ) -> anyhow::Result<()> {
     let started = Instant::now();
     let backup = Backup::open(ObjectLocation::parse(&arguments.from)?).await?;
+    let erasures = if arguments.skip_later_erasures {
+        LaterErasures::default()
+    } else {
+        LaterErasures::find(&backup).await?
+    };
     let peer_address = match &arguments.at {
         Some(address) => Some(address.clone()),
         None => uninitialized_peer_address(&context.gateways).await,
@@ -103,6 +114,7 @@ pub async fn run(
     let mut progress = PartProgress::new(context.output, "parts");
     let restored = restore::restore(
         &backup,
+        &erasures,
         &gateways,
         arguments.shards.map(u32::from),
         timeout,
@@ -117,6 +129,10 @@ pub async fn run(
         }
         None => error.into(),
     })?;
+    let mut warnings = erasures.warnings.clone();
+    if let Err(error) = erasures.record_successor(&gateways).await {
+        warnings.push(format!("if this backup is restored again, it will lack the erasures of the new cluster: {error:#}"));
+    }
     let first_token = secure_cluster.map(|secure_cluster| secure_cluster.secrets.join(FIRST_TOKEN));
     let state = &restored.state;
     let manifest = &backup.manifest;
@@ -132,6 +148,12 @@ pub async fn run(
         if restored.resumed_parts > 0 {
             let resumed = restored.resumed_parts;
             text.push_str(&format!("\n{resumed} parts were loaded by an earlier run"));
+        }
+        for source in erasures.sources() {
+            text.push_str(&format!("\nthe erasures since the backup were taken from {source}"));
+        }
+        for warning in &warnings {
+            text.push_str(&format!("\nwarning: {warning}"));
         }
         if let Some(file) = &first_token {
             text.push_str(&format!(
@@ -153,6 +175,7 @@ pub async fn run(
         parts: manifest.parts.len(),
         resumed_parts: restored.resumed_parts,
         first_token_file: first_token.clone(),
+        warnings: &warnings,
         seconds,
     })?;
     Ok(())

@@ -94,7 +94,7 @@ fn grpc_body(path: &str, project: &str) -> (ProjectScope, Vec<u8>) {
         | "DescribeTrainingSet" => {
             v1::LookupRequest { project: project_name(), ..Default::default() }.encode_to_vec()
         }
-        "Erase" => erase_request(project).encode_to_vec(),
+        "Erase" | "ErasureStatus" => erase_request(project).encode_to_vec(),
         "Plan" | "Apply" => {
             v1::ApplyRequest { files: definitions(project), ..Default::default() }.encode_to_vec()
         }
@@ -182,6 +182,12 @@ fn http_body(endpoint: &Endpoint, project: &str) -> (ProjectScope, String, Strin
             let mut body = body_with_project();
             body["view"] = "state".into();
             body["rows"] = serde_json::json!([]);
+            body.to_string()
+        }
+        "/v1/erase" => {
+            let mut body = body_with_project();
+            body["entity"] = "nobody".into();
+            body["keys"] = serde_json::json!([]);
             body.to_string()
         }
         "/v1/delete" => {

@@ -7,7 +7,11 @@ use test_harness::{process::wait_for, single_region::SingleRegionCluster};
 fn only_voter_hands_over_its_votes_before_it_counts_as_drained() {
     let mut cluster = SingleRegionCluster::start_two_nodes();
     let token = cluster.write_rows(0, "state", &json!([{ "id": 1, "a": 7 }]));
-    cluster.run_command(1, &["node", "drain", "eu-0", "--fewer-copies"]);
+    // A node that has just started refuses this until it has heard that the other one is alive.
+    wait_for("the drain to begin", || {
+        let result = cluster[1].run_json(&["node", "drain", "eu-0", "--fewer-copies"]);
+        result.inspect_err(|refusal| eprintln!("{refusal:?}")).ok()
+    });
     wait_for("the node to be drained", || {
         let status = cluster.run_command(0, &["status"]);
         (status["nodes"][0]["state"] == "drained").then_some(())

@@ -14,7 +14,7 @@ const SECTIONS: [(&str, &[&str]); 8] = [
         &["_requests", "_lookup_", "_served_", "_write_", "_calls", "_admission_", "_pending_"],
     ),
     ("Store", &["_store_", "_cache_", "atoll_view_"]),
-    ("History", &["_history_"]),
+    ("History", &["_history_", "_erasure_"]),
     ("Kafka topics that feed views", &["_ingest_"]),
     ("Replication within the region", &["_shard", "_in_sync_", "_catch_up_", "_divergent_"]),
     ("Replication between regions", &["_replication_", "_merge_", "_region_"]),

@@ -73,7 +73,13 @@ fn rollback_requires_confirmation_and_restores_the_definitions() {
     let revision =
         run_for_json(&node, &["registry", "show", "state"])["revision"].as_u64().unwrap();
     let first_revision = revision.to_string();
-    node.apply(&definitions_with_new_feature().replace("ttl: 30d", "ttl: 7d"));
+    let folder = tempfile::tempdir().unwrap();
+    let shorter = folder.path().join("shorter.yaml");
+    std::fs::write(&shorter, definitions_with_new_feature().replace("ttl: 30d", "ttl: 7d"))
+        .unwrap();
+    let shorter = shorter.to_str().unwrap();
+    node.atoll(&["apply", "--yes", shorter]).expect_failure(1, &["--break-readers"]);
+    node.run_json(&["apply", "--yes", "--break-readers", shorter]).unwrap();
     let old_file = node.write_file("stale.yaml", DEFINITIONS);
     node.atoll(&[
         "apply",

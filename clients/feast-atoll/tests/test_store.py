@@ -170,6 +170,12 @@ def test_materialize_loads_the_latest_values(store: FeatureStore, tmp_path: Path
     assert read(store, ["trips:trips"], driver_id=[1, 2]) == {"trips": [11, 21]}
 
 
+def test_shorter_ttl_is_applied_with_a_warning(store: FeatureStore) -> None:
+    store.apply([DRIVER, new_view("trips", [DRIVER], {"trips": Int64}, ttl=HOUR * 24)])
+    with pytest.warns(UserWarning, match="a ttl of 1h would hide 0 of 0 rows"):
+        store.apply([DRIVER, new_view("trips", [DRIVER], {"trips": Int64}, ttl=HOUR)])
+
+
 def test_push_and_read(store: FeatureStore) -> None:
     batch = FileSource(name="batch", path="none.parquet", timestamp_field="ts")
     view = new_view(

@@ -71,12 +71,17 @@ class Region:
 
 
 @contextmanager
-def run_regions(tmp_path: Path, settings: str = "") -> Iterator[list[Region]]:
-    first = find_port(len(STORES) * len(LISTENERS))
-    ports = [first + number * len(LISTENERS) for number in range(len(STORES))]
+def run_regions(
+    tmp_path: Path,
+    settings: str = "",
+    stores: dict[str, str] = STORES,
+    cluster_settings: str = "shards = 4\n",
+) -> Iterator[list[Region]]:
+    first = find_port(len(stores) * len(LISTENERS))
+    ports = [first + number * len(LISTENERS) for number in range(len(stores))]
     seeds = [f"127.0.0.1:{port + LISTENERS.index('peer')}" for port in ports]
-    cluster = '[cluster]\nname = "lab"\nshards = 4\n'
-    for name, store in STORES.items():
+    cluster = '[cluster]\nname = "lab"\n' + cluster_settings
+    for name, store in stores.items():
         (tmp_path / store).mkdir(exist_ok=True)
         cluster += (
             f'[[region]]\nname = "{name}"\ncopies = 1\nobject_store.url = "{(tmp_path / store).as_uri()}"\n'
@@ -84,7 +89,7 @@ def run_regions(tmp_path: Path, settings: str = "") -> Iterator[list[Region]]:
     (tmp_path / "cluster.toml").write_text(cluster)
     with ExitStack() as cleanup:
         regions = []
-        for name, port in zip(STORES, ports):
+        for name, port in zip(stores, ports):
             regions.append(Region(name, tmp_path, port, seeds, settings))
             cleanup.callback(regions[-1].kill)
             cleanup.enter_context(regions[-1].client)
@@ -271,3 +276,53 @@ def test_write_that_arrived_before_its_recorded_time_is_in_flight(
         ("profile:total", "3", "in_flight"),
         ("sales:revenue", "5", "in_flight"),
     }
+
+
+def test_loading_an_export_never_changes_a_sum_of_regions(tmp_path: Path) -> None:
+    features = [{"name": "total", "type": "int64", "combine": "sum"}, {"name": "level", "type": "int64"}]
+    definitions = {
+        "entities": [{"name": "user", "keys": [{"name": "user_id", "type": "int64"}]}],
+        "views": [{"name": "orders", "entity": "user", "features": features}],
+    }
+    with run_regions(tmp_path, stores={"eu": "shared", "us": "shared"}) as [eu, us]:
+
+        def run(*arguments: object) -> subprocess.CompletedProcess[str]:
+            place = ["--gateway", f"127.0.0.1:{eu.port}", "--project", "shop", "--view", "orders"]
+            return subprocess.run(
+                [find_binary(), *map(str, arguments), *place], capture_output=True, text=True
+            )
+
+        revision = eu.client.apply(definitions).revision
+        wait_for("the definitions", lambda: us.client.status().revision >= revision)
+        for region, total in [(eu, 10), (us, 5)]:
+            region.client.write("orders", {"user_id": 1, "total": total, "level": 1}, ack="all", timeout=60)
+        for options in ([], ["--omit-feature-times"]):
+            folder = tmp_path / f"export-{len(options)}"
+            run("export", "--to", folder, *options).check_returncode()
+            assert "total is the sum of all regions" in run("load", "--file", folder).stderr
+            loaded = run("load", "--file", folder, "--map", "total=-")
+            assert loaded.returncode == 0, loaded.stderr
+        found = eu.client.lookup(features=["orders:total"], rows={"user_id": [1]}, timeout=30)
+        assert found.to_dict() == {"orders:total": [15]}
+
+
+def test_region_that_does_not_hold_a_view_cannot_block_its_replacement(tmp_path: Path) -> None:
+    features = [{"name": "total", "type": "int64"}]
+    definitions = {
+        "entities": [{"name": "user", "keys": [{"name": "user_id", "type": "int64"}]}],
+        "views": [{"name": "orders", "entity": "user", "regions": ["eu", "us"], "features": features}],
+    }
+
+    def can_apply() -> bool:
+        with suppress(atoll.Unavailable, atoll.DeadlineExceeded):
+            return eu.client.apply(definitions).revision > 0
+        return False
+
+    with run_regions(tmp_path) as [eu, us, ap]:
+        ap.kill()
+        wait_for("a leader of the global group", can_apply)
+        eu.client.replace("orders", [{"user_id": 1, "total": 7}], wait="1m")
+        revision = eu.client.status().revision
+        wait_for("the switch", lambda: us.client.status().revision >= revision)
+        found = us.client.lookup(features=["orders:total"], rows={"user_id": [1]}, timeout=30)
+        assert found.to_dict() == {"orders:total": [7]}

@@ -28,7 +28,7 @@ def define(client: atoll.Client, **settings: Any) -> None:
     features = [{"name": "units", "type": "int64"}, {"name": "old", "type": "bool", "deprecated": True}]
     view = {"name": "item_sales", "entity": "item", "features": features} | settings
     service = {"name": "ranking", "features": ["item_sales:units"], "log": "100%"}
-    client.apply({"entities": [item], "views": [view], "services": [service]})
+    client.apply({"entities": [item], "views": [view], "services": [service]}, break_readers=True)
 
 
 @pytest.fixture

@@ -90,7 +90,7 @@ calls! {
     write: features(WriteRequest) -> WriteResponse;
     /// Deletes rows. Safe to repeat with the same request id.
     delete: features(DeleteRequest) -> WriteResponse;
-    /// Erases one entity key from all views. Safe to repeat with the same request id.
+    /// Erases entity keys from all views. Safe to repeat with the same request id.
     erase: features(EraseRequest) -> EraseResponse;
     /// Returns the changes that definition files would make to the registry.
     plan: registry(PlanRequest) -> PlanResponse;

@@ -9,6 +9,7 @@ use super::{
 };
 use proto::{
     name::{Name, one_or_many},
+    schema::Combine,
     types::{FeatureType, ScalarType},
     version::OrderBy,
 };
@@ -76,6 +77,8 @@ pub struct ClientFeature {
     pub ty: FeatureType,
     #[serde(default)]
     pub deprecated: bool,
+    #[serde(default)]
+    pub combine: Combine,
 }
 
 /// A view with the join keys of its entity. Together they define the columns of a row.

@@ -12,6 +12,7 @@ pub mod gateway_address;
 pub mod gateway_client;
 pub mod gateway_error;
 pub mod key_column;
+pub mod key_file;
 pub mod replacement;
 pub mod request_id;
 pub mod rows;

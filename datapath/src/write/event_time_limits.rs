@@ -12,8 +12,7 @@ use std::time::Duration;
 pub fn is_too_old(event_time: EventTime, view: &CatalogView, now: Hlc) -> bool {
     let ttl = view.definition.settings.ttl.span().map(HumanDuration::duration);
     let cutoff = ttl.map(|ttl| now.event_time().minus(ttl));
-    event_time < view.definition.expiry_watermark
-        || cutoff.is_some_and(|cutoff| event_time < cutoff)
+    event_time < view.expiry_watermark || cutoff.is_some_and(|cutoff| event_time < cutoff)
 }
 
 /// Checks an event time at `now`. Returns the largest write time for which the row is admitted.

@@ -13,7 +13,7 @@ use proto::{
     cell_list::CellListBuilder,
     id::{ResidencyId, ShardId},
     limits::ROW_BYTES,
-    name::KNOWN_TIME,
+    name::{KNOWN_TIME, Name},
     reason::{ErrorReason, RequestError},
     request::RowRejection,
     schema::RowSchema,
@@ -23,12 +23,13 @@ use proto::{
 use registry::{
     Catalog,
     catalog::{CatalogProject, CatalogView, ViewKind},
+    state::Entity,
 };
 use std::collections::BTreeSet;
 use wire::{codec::concat_pieces, packed};
 
 /// The number of rows that are parsed before lookups on the same thread get their turn.
-const ROWS_PER_TURN: usize = 1_024;
+pub(super) const ROWS_PER_TURN: usize = 1_024;
 
 /// A row and its destination.
 #[derive(Debug, Clone)]
@@ -81,8 +82,6 @@ enum RowChanges {
     Add(Vec<FeatureValues>, usize),
     /// Deletes the rows.
     Delete,
-    /// Deletes the rows regardless of their event times.
-    Erase,
 }
 
 /// The event times of one view's rows.
@@ -143,18 +142,6 @@ impl RowParser<'_> {
         self.parse_rows(write, view, keys, &times, &RowChanges::Delete, out).await
     }
 
-    /// Parses the keys of rows to erase from one view.
-    pub async fn parse_erasures(
-        &self,
-        write: u32,
-        view: &CatalogView,
-        keys: &[packed::KeyColumn],
-        out: &mut ParsedRows,
-    ) -> Result<(), ApiError> {
-        let times = RowEventTimes::None;
-        self.parse_rows(write, view, keys, &times, &RowChanges::Erase, out).await
-    }
-
     fn parse_event_times(
         &self,
         bytes: &bytes::Bytes,
@@ -188,7 +175,7 @@ impl RowParser<'_> {
     ) -> Result<(), ApiError> {
         let count = match changes {
             RowChanges::Set(_, count) | RowChanges::Add(_, count) => *count,
-            RowChanges::Delete | RowChanges::Erase => count_deleted_rows(view, columns)?,
+            RowChanges::Delete => count_deleted_rows(view, columns)?,
         };
         let keys = parse_join_keys(view, columns)?;
         let locator = ShardLocator {
@@ -293,12 +280,25 @@ fn parse_join_keys<'a>(
     view: &CatalogView,
     columns: &'a [packed::KeyColumn],
 ) -> Result<Vec<KeyValues<'a>>, ApiError> {
-    let names = || view.entity.keys.iter().map(|key| key.name.as_str());
+    parse_keys_of(&view.entity, "view", &view.definition.name, columns)
+}
+
+/// Like [`parse_join_keys`]. Errors speak of the object of this kind and name.
+pub(super) fn parse_keys_of<'a>(
+    entity: &Entity,
+    kind: &str,
+    name: &Name,
+    columns: &'a [packed::KeyColumn],
+) -> Result<Vec<KeyValues<'a>>, ApiError> {
+    let names = || entity.keys.iter().map(|key| key.name.as_str());
     for (index, column) in columns.iter().enumerate() {
         if !names().any(|name| name == column.name) {
-            let hint = suggestion::suggest_names(&column.name, names(), "join keys of the view");
-            let message =
-                format!("view {} has no join key {:?}; {hint}", view.definition.name, column.name);
+            let hint = suggestion::suggest_names(
+                &column.name,
+                names(),
+                &format!("join keys of the {kind}"),
+            );
+            let message = format!("{kind} {name} has no join key {:?}; {hint}", column.name);
             return Err(ApiError::for_field(
                 ErrorReason::InvalidRequest,
                 column.name.clone(),
@@ -314,7 +314,7 @@ fn parse_join_keys<'a>(
             ));
         }
     }
-    view.entity
+    entity
         .keys
         .iter()
         .map(|key| {
@@ -322,8 +322,7 @@ fn parse_join_keys<'a>(
                 .iter()
                 .find(|column| column.name == key.name.as_str())
                 .ok_or_else(|| {
-                    let message =
-                        format!("view {} needs the join key {}", view.definition.name, key.name);
+                    let message = format!("{kind} {name} needs the join key {}", key.name);
                     ApiError::for_field(ErrorReason::MissingKey, key.name.as_str(), message)
                 })?;
             Ok(keys::parse_values(column, key.ty)?)
@@ -383,7 +382,7 @@ impl RowChanges {
     fn column_count(&self) -> usize {
         match self {
             Self::Set(columns, _) | Self::Add(columns, _) => columns.len(),
-            Self::Delete | Self::Erase => 0,
+            Self::Delete => 0,
         }
     }
 
@@ -396,7 +395,6 @@ impl RowChanges {
         let columns = match self {
             Self::Set(columns, _) | Self::Add(columns, _) => columns,
             Self::Delete => return Ok(RowChange::Delete.into()),
-            Self::Erase => return Ok(RowChange::Erase.into()),
         };
         let pushed = columns.iter().try_for_each(|column| column.push_cell(row, cells));
         if let Err(error) = pushed {

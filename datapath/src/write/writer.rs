@@ -303,7 +303,7 @@ pub enum RowChange {
     /// Restores the row from a backup: a record that keeps its versions.
     Restore(Bytes),
     /// Deletes the row regardless of event times, and also discards writes to it that have not
-    /// arrived yet.
+    /// arrived yet. In an erasure list, it adds the entry.
     Erase,
 }
 

@@ -118,7 +118,8 @@ const ENDPOINTS: &[Endpoint] = &[
         .with_load(EndpointLoad::WriteStream),
     grpc_endpoint("/atoll.v1.FeatureService/Delete", InProject(Write))
         .with_load(EndpointLoad::Write),
-    audited_grpc_endpoint("/atoll.v1.FeatureService/Erase", InProject(Administer)),
+    audited_grpc_endpoint("/atoll.v1.FeatureService/Erase", InProject(Administer))
+        .with_load(EndpointLoad::Write),
     grpc_endpoint("/atoll.v1.FeatureService/Scan", InProject(Read)).with_load(EndpointLoad::Scan),
     grpc_endpoint("/atoll.v1.RegistryService/Plan", InProject(See)),
     audited_grpc_endpoint("/atoll.v1.RegistryService/Apply", InProject(Define)),
@@ -169,6 +170,7 @@ const ENDPOINTS: &[Endpoint] = &[
     grpc_endpoint("/atoll.v1.AdminService/HistoryStatus", InProject(See)),
     // Each training set may need it, and it changes no data.
     grpc_endpoint("/atoll.v1.AdminService/FlushHistory", InProject(Read)),
+    grpc_endpoint("/atoll.v1.AdminService/ErasureStatus", InProject(Administer)),
     grpc_endpoint("/atoll.v1.AdminService/DescribeTrainingSet", InProject(See)),
     audited_grpc_endpoint("/atoll.v1.AdminService/BeginReplacement", InProject(Write)),
     grpc_endpoint("/atoll.v1.AdminService/RenewReplacement", InProject(Write)),

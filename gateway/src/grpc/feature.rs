@@ -4,11 +4,13 @@ use super::status::{parse_request_timeout, parse_timeout, to_grpc_code, to_statu
 use crate::{
     Gateway,
     access::{AuditNote, Caller},
+    erasure_receipt::describe_for_audit_log,
 };
 use datapath::{
     admission::{AdmissionPermit, PendingRequest, RequestClass},
     api_method::ApiMethod,
     error::ApiError,
+    write::rows::count_rows,
 };
 use futures::{StreamExt, stream::BoxStream};
 use std::sync::Arc;
@@ -94,11 +96,8 @@ impl FeatureService for GrpcFeatureHandler {
         let timeout = parse_timeout(request.metadata().as_ref());
         let caller = Caller::from_request(&request);
         let erase_request = request.get_ref();
-        // The note does not contain the key: the audit log would retain data that must be erased.
-        let note = format!(
-            "one key of entity {} in project {}",
-            erase_request.entity, erase_request.project
-        );
+        let EraseRequest { project, entity, keys, .. } = erase_request;
+        let note = describe_for_audit_log(project, entity, count_rows(keys).unwrap_or(0));
         AuditNote::from_request(&request).write(note);
         let receipt = self.gateway.erase(&caller, erase_request, timeout).await;
         receipt.map(Response::new).map_err(to_status)

@@ -19,7 +19,7 @@ use crate::{
     access::{
         AccessRequirement::{InCluster, InProject, Open},
         Endpoint,
-        Permission::{Define, Read, See, Write},
+        Permission::{Administer, Define, Read, See, Write},
     },
     cluster::{json, lag_json::LagJson},
     registry::json::{ApplyResultJson, PlanJson, RegistryObjectJson},
@@ -97,6 +97,19 @@ fn feature_operations() -> Vec<HttpOperation> {
                 request: Some(json_body::<write::DeleteBody>(DELETES)),
                 response: json_body::<write::WriteResponseBody<'static>>(DELETE_RESPONSES),
                 errors: ErrorFormat::Write(WRITE_ERRORS),
+            },
+        },
+        HttpOperation {
+            endpoint: with_audit_log(post("/v1/erase", InProject(Administer)))
+                .with_load(EndpointLoad::Write),
+            handler: axum::routing::post(super::handle_erase),
+            description: OperationDescription {
+                id: "erase",
+                tag: "features",
+                summary: "Erases keys of an entity for good, in all views and regions, and returns a receipt",
+                request: Some(json_body::<write::erase::EraseBody>(ERASURES)),
+                response: json_body::<write::erase::ReceiptBody>(RECEIPTS),
+                errors: ErrorFormat::Atoll(WRITE_ERRORS),
             },
         },
     ]
@@ -365,6 +378,14 @@ pub const DELETE_RESPONSES: &[&str] = &[r#"{
     "superseded_by": null, "expired": 0, "rejected": [],
     "unknown": [], "region": "eu", "forwarded_to": [], "copies": 2,
     "confirmed": ["eu"], "token": "AQ==" }"#];
+
+pub const ERASURES: &[&str] =
+    &[r#"{ "project": "shop", "entity": "customer", "keys": [{ "customer_id": 12583 }] }"#];
+pub const RECEIPTS: &[&str] = &[r#"{
+    "request_id": "01936f2e-6f00-7000-8000-000000000000", "revision": 7, "keys": 1, "views": 2,
+    "complete": true, "archived": true, "entities_not_erased": [], "regions": [{
+        "region": "eu", "unreadable_since": "2026-11-02T10:00:00Z", "erased_from_disks_by": "2026-11-09T10:00:00Z",
+        "erased_from_topics_by": null, "erased_from_history_by": "2026-11-09T10:00:00Z" }] }"#];
 
 pub const PLANS: &[&str] =
     &[r#"{ "files": [{ "name": "shop.yaml", "text": "project: shop\n" }], "prune": false }"#];

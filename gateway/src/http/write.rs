@@ -5,6 +5,7 @@
 
 pub(super) mod column_buffer;
 pub(super) mod columns;
+pub(super) mod erase;
 mod response;
 
 pub use response::{WriteJsonResponse, WriteResponseBody};

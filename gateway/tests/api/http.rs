@@ -498,3 +498,17 @@ async fn server_listens_on_the_given_socket_until_it_is_stopped() {
     stop_sender.send(()).unwrap();
     server.await.unwrap().unwrap();
 }
+
+#[tokio::test]
+async fn erasure_that_is_refused_or_unanswered_confirms_nothing() {
+    let harness = GatewayHarness::new();
+    let body = json!({ "project": "shop", "entity": "customer", "keys": [{ "customer_id": 1 }] });
+    let receipt = post_ok(&harness, "/v1/erase", body.clone()).await;
+    assert!(receipt["regions"][0]["unreadable_since"].is_string(), "{receipt}");
+    harness.rows.set_write_behavior(WriteBehavior::NoResponse);
+    let receipt = post_ok(&harness, "/v1/erase", body.clone()).await;
+    assert!(receipt["regions"][0]["unreadable_since"].is_null(), "{receipt}");
+    harness.rows.set_write_behavior(WriteBehavior::Reject(ErrorReason::Damaged));
+    let (status, response) = harness.post("/v1/erase", &body.to_string()).await;
+    assert!(status != 200 && response.to_string().contains("DAMAGED"), "{response}");
+}

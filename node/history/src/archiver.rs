@@ -275,7 +275,8 @@ impl Archiver {
         };
         let store = Arc::clone(history.shards.store());
         let catalog = Arc::clone(&batch.catalog);
-        let collector = Collector { store, catalog, region: history.region, shard };
+        let tables = self.placement.archive.tables.clone();
+        let collector = Collector { store, catalog, region: history.region, shard, tables };
         let archived_views = batch.catalog.views().filter(|view| view.history().is_some());
         let archived_views: BTreeSet<RowSetId> = archived_views.map(|view| view.row_set).collect();
         let from = candidate.from.as_ref();
@@ -349,6 +350,7 @@ impl Archiver {
         write_baseline(&history, &collector, history.region, views.clone(), batch, rows).await?;
         for origin in removed_regions {
             let mut views = views.clone();
+            views.retain(|view| !view.is_erasure_list());
             if from.is_some_and(|from| !from.removed_regions.contains(&origin)) {
                 let held = list_held_views(&batch.catalog, origin);
                 gaps.extend(held.iter().map(|view| (*view, origin, None, REMOVED_REGION)));
@@ -360,6 +362,8 @@ impl Archiver {
             gaps.is_empty() || readable.is_unchanged(),
             "shard {shard} was replaced during its baseline"
         );
+        // A baseline has all that an erasure list ever had.
+        gaps.retain(|(view, ..)| !view.is_erasure_list());
         let end_millis = history.now_millis();
         rows.gaps.extend(gaps.into_iter().map(|(generation, origin, start_millis, reason)| {
             let view = batch
@@ -376,7 +380,9 @@ impl Archiver {
 fn list_held_views(catalog: &Catalog, region: RegionId) -> BTreeSet<RowSetId> {
     let views = catalog.views().filter(|view| {
         let residency = catalog.registry().residencies.get(&view.definition.residency);
-        view.history().is_some() && residency.is_none_or(|regions| regions.contains(&region))
+        view.history().is_some()
+            && !view.is_erasure_list()
+            && residency.is_none_or(|regions| regions.contains(&region))
     });
     views.map(|view| view.row_set).collect()
 }

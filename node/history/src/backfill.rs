@@ -4,9 +4,8 @@ use crate::{
     History,
     batch::{BatchWriter, PendingRows},
     changes::{Change, ChangeSource},
-    collect::Collector,
 };
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use bytes::Bytes;
 use datapath::write::{
     backfill::BackfillBatch,
@@ -26,7 +25,7 @@ use registry::{
     generation::Generations,
 };
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 use store::StoreFullError;
 
 #[derive(Debug, thiserror::Error)]
@@ -69,35 +68,23 @@ impl History {
     /// microseconds since 1970.
     pub async fn find_erasures(&self, request: BackfillKeys) -> anyhow::Result<Vec<Option<u64>>> {
         let shards = self.shards.clone();
-        let region = self.region;
         let find = move || {
-            let store = Arc::clone(shards.store());
-            let catalog = shards.catalog();
-            let definition =
-                catalog.view(request.view).context("the view is not known there")?.definition.id;
-            let generations: Vec<_> =
-                catalog.views().filter(|view| view.definition.id == definition).cloned().collect();
-            let mut collector = Collector { store, catalog, region, shard: ShardId(0) };
             let find_one = |(shard, key): &(ShardId, Vec<u8>)| {
-                let readable = shards.begin_read(*shard);
-                collector.shard = *shard;
-                let erasure = generations
-                    .iter()
-                    .filter_map(|generation| collector.find_erasure(generation, key))
-                    .max();
-                ensure!(
-                    readable.is_some_and(|readable| readable.is_unchanged()),
-                    "shard {shard} is moving"
-                );
-                Ok(erasure.map(|version| version.event_time.micros()))
+                let erasure = shards.find_erasure(*shard, request.view, key)?;
+                Ok(erasure.map(|erasure| erasure.through.micros()))
             };
             request.keys.iter().map(find_one).collect()
         };
         self.blocking.run(find).await
     }
 
-    /// Adds the rows, and waits until their table has them.
-    pub async fn backfill(&self, backfill: BackfillBatch) -> Result<(), BackfillError> {
+    /// Adds the rows that `remove_erased` leaves, and waits until their table has them. That function runs after the
+    /// batch has begun, so maintenance applies each erasure that it misses to the batch's files.
+    pub async fn backfill<Filter: Future<Output = anyhow::Result<BackfillBatch>>>(
+        &self,
+        backfill: BackfillBatch,
+        remove_erased: impl FnOnce(BackfillBatch) -> Filter,
+    ) -> Result<(), BackfillError> {
         let Some((first, _)) = backfill.rows.first() else {
             return Ok(());
         };
@@ -130,6 +117,10 @@ impl History {
         let since_millis = first_switch.map_or(0, |switch| switch.at_millis);
         if backfill.rows.iter().any(|(_, known_time)| known_time.micros() / 1_000 < since_millis) {
             return Err(BackfillError::BeforeHistory(view.definition.label()));
+        }
+        let backfill = remove_erased(backfill).await?;
+        if backfill.rows.is_empty() {
+            return Ok(());
         }
         let region = self.region;
         let convert = move || to_changes(&backfill, &view, generations.as_deref(), region);

@@ -5,6 +5,7 @@ mod events;
 
 use crate::{
     data_file::{CHUNK_BYTES, DataFile, DataFileWriter, FileName, FileTag},
+    erasure_list,
     table::{TableDefinition, column_name},
 };
 use anyhow::Context as _;
@@ -27,8 +28,10 @@ use proto::{
 use registry::{
     Catalog,
     catalog::{CatalogView, ViewKind},
+    state::Entity,
 };
 use smallvec::SmallVec;
+use std::sync::Arc;
 
 /// So many rows stay in the processor's cache while their columns are copied.
 const ROWS_PER_COPY: usize = 64;
@@ -81,6 +84,9 @@ pub(crate) fn encode(
     name: FileName,
 ) -> anyhow::Result<Option<DataFile>> {
     match &view.kind {
+        ViewKind::Rows if view.is_erasure_list() => {
+            erasure_list::encode(changes, view, catalog, name)
+        }
         ViewKind::Rows => encode_rows(changes, generation, view, catalog, name),
         ViewKind::Aggregate(aggregate) => events::encode(changes, view, aggregate, catalog, name),
     }
@@ -133,6 +139,7 @@ enum RowKind {
 
 /// Builds a column for each join key.
 pub(crate) struct KeyColumns {
+    entity: Arc<Entity>,
     types: Vec<ScalarType>,
     pub columns: Vec<ColumnBuilder>,
     scratch: Vec<u8>,
@@ -142,17 +149,37 @@ impl KeyColumns {
     pub fn new(view: &CatalogView) -> Self {
         let types: Vec<_> = view.entity.keys.iter().map(|key| key.ty).collect();
         let columns = types.iter().map(|ty| ColumnBuilder::new(FeatureType::Scalar(*ty))).collect();
-        Self { types, columns, scratch: Vec::new() }
+        Self { entity: Arc::clone(&view.entity), types, columns, scratch: Vec::new() }
     }
 
     pub fn push(&mut self, canonical_key: &[u8]) -> anyhow::Result<()> {
-        let values = EntityKey::from_canonical(canonical_key).values(&self.types)?;
+        let key = EntityKey::from_canonical(canonical_key);
+        let values = if self.entity.is_owner_key(canonical_key) {
+            self.spread_owner_key(&key)?
+        } else {
+            key.values(&self.types)?
+        };
         for (column, value) in self.columns.iter_mut().zip(&values) {
+            if matches!(value, TypedValue::Null) {
+                column.push_null();
+                continue;
+            }
             self.scratch.clear();
             TypedValue::encode_into(value, column.ty, &mut self.scratch)?;
             column.push(&self.scratch)?;
         }
         Ok(())
+    }
+
+    /// The erasure of an owner has nulls in the other join keys.
+    fn spread_owner_key(&self, key: &EntityKey) -> Result<Vec<TypedValue>, DecodeError> {
+        let indexes = || self.entity.shard_by.iter().map(|index| usize::from(*index));
+        let types: Vec<_> = indexes().map(|index| self.types[index]).collect();
+        let mut values = vec![TypedValue::Null; self.types.len()];
+        for (index, value) in indexes().zip(key.values(&types)?) {
+            values[index] = value;
+        }
+        Ok(values)
     }
 }
 
@@ -206,7 +233,8 @@ impl<'a> RowBuilder<'a> {
         if let Some(version) = record.deletion() {
             // Each region erases its own files, whichever region accepted the erasure.
             let is_erasure = change.backfill().is_none()
-                && (record.is_erasure() || self.catalog.is_dated_as_erasure(version));
+                && (record.is_erasure()
+                    || self.catalog.unlisted_erasure(self.view, &record).is_some());
             if is_erasure || is_wanted(&version) {
                 let kind = if is_erasure { RowKind::Erasure } else { RowKind::Deletion };
                 self.push_head(

@@ -10,10 +10,8 @@ use bytes::Bytes;
 use proto::{
     entry::{EntryHeader, EntryKind, EntryView},
     id::{LogPosition, RegionId, ShardId, ViewId},
-    key::KeyHash,
     record::{RecordKind, RecordView},
     row::{EventWriter, PartialAggregate},
-    version::CellVersion,
 };
 use registry::{
     Catalog,
@@ -21,7 +19,7 @@ use registry::{
 };
 use serde_json::json;
 use std::{collections::BTreeSet, sync::Arc};
-use store::{LogReadError, LogReader, ReadRequest, RowPresence, RowSetScan, StagingBuffer, Store};
+use store::{LogReadError, LogReader, RowSetScan, Store};
 
 const READ_BYTES: usize = 1 << 20;
 /// Training sets assume that a write of another region arrives within this time, unless it is listed.
@@ -34,6 +32,8 @@ pub(crate) struct Collector {
     pub catalog: Arc<Catalog>,
     pub region: RegionId,
     pub shard: ShardId,
+    /// The views that have a table, whether or not they still have a history.
+    pub tables: BTreeSet<ViewId>,
 }
 
 pub(crate) enum LogRead {
@@ -94,19 +94,20 @@ impl Collector {
         // Entries can share a buffer, so those without changes count too.
         rows.bytes += bytes.len();
         self.add_delay(header, rows);
-        let mut records = entry.records().map(|(_, record)| record).peekable();
+
         // The aggregate views whose events are in the entry, or that have their gap.
         let mut explained_views = BTreeSet::new();
-        while let Some(record) = records.next() {
+        for (_, record) in entry.records() {
             let has_events = record.kind() == RecordKind::Events;
-            let source =
-                if is_own && (record.kind().is_shipped() || has_events) || record.is_erasure() {
-                    ChangeSource::Log { known_micros: header.hlc.micros() }
-                } else if header.kind == EntryKind::Merged && self.erasure_of(&record).is_some() {
-                    ChangeSource::Copy
-                } else {
-                    continue;
-                };
+            // Each region erases its own files, whichever region accepted the erasure.
+            let is_erasure = record.is_erasure() || record.row_set().is_erasure_list();
+            let source = if is_own && (record.kind().is_shipped() || has_events) || is_erasure {
+                ChangeSource::Log { known_micros: header.hlc.micros() }
+            } else if header.kind == EntryKind::Merged && self.has_unlisted_erasure(&record) {
+                ChangeSource::Copy
+            } else {
+                continue;
+            };
             let Some(view) = self.find_archived_view(&record)? else {
                 continue;
             };
@@ -124,13 +125,7 @@ impl Collector {
                 }
                 continue;
             }
-            let has_changed_row = has_events
-                || record.kind().is_indexed()
-                || records.peek().is_some_and(|next| next.kind() == RecordKind::Image);
-            if !has_changed_row
-                && !record.is_erasure()
-                && self.find_erasure(view, record.key()) >= Some(record.version())
-            {
+            if view.is_erasure_list() && !record.kind().is_indexed() {
                 continue;
             }
             let change =
@@ -163,28 +158,19 @@ impl Collector {
             view.schema(schema).is_some(),
             "this node does not know schema {schema} of view {id} yet"
         );
-        Ok(view.history().map(|_| &**view))
+        // The files of a history that was turned off stay for a while, and count again if it is turned on.
+        let erases_old_files =
+            record.is_erasure() && self.tables.contains(&view.definition.id) && !view.is_overlay();
+        Ok((view.history().is_some() || erases_old_files).then_some(&**view))
     }
 
-    /// The version of the stored erasure of a key. The history may have forgotten that erasure already, and
-    /// must not get its key back from a late event, a replay or a backfill.
-    pub fn find_erasure(&self, view: &CatalogView, key: &[u8]) -> Option<CellVersion> {
-        let id = view.row_set;
-        let hash = KeyHash::from_canonical(key).with_row_set(id);
-        if self.store.check_presence(self.shard, id, hash) != RowPresence::Unknown {
-            return None;
-        }
-        let mut stored = StagingBuffer::new();
-        self.store.read_batch(
-            &[ReadRequest { shard: self.shard, row_set_index: 0, hash, key }],
-            &[id],
-            &mut stored,
-        );
-        self.erasure_of(&stored.record(0)?)
-    }
-
-    fn erasure_of(&self, record: &RecordView<'_>) -> Option<CellVersion> {
-        record.deletion().filter(|deletion| self.catalog.is_dated_as_erasure(*deletion))
+    /// Whether a row has a deletion that makes the history forget its key, and that no erasure list knows. In an
+    /// aggregate view, every deletion does that.
+    fn has_unlisted_erasure(&self, record: &RecordView<'_>) -> bool {
+        self.catalog.view(record.row_set()).is_some_and(|view| match view.kind {
+            ViewKind::Rows => self.catalog.unlisted_erasure(view, record).is_some(),
+            ViewKind::Aggregate(_) => record.deletion().is_some() && !record.is_removal(),
+        })
     }
 
     fn add_delay(&self, header: &EntryHeader, rows: &mut PendingRows) {

@@ -35,6 +35,7 @@ mod changes;
 mod collect;
 mod data_file;
 pub mod delta;
+mod erasure_list;
 mod log_hold;
 mod lookups;
 mod maintenance;
@@ -44,11 +45,15 @@ mod restore;
 pub mod table;
 #[cfg(test)]
 mod testing;
+mod view_record;
 mod window_build;
 
 pub use backfill::{BackfillError, BackfillKeys};
 pub use data_file::read_rows;
+pub use erasure_list::ErasureFile;
+pub use maintenance::erasure::ErasureProgress;
 pub use restore::{PastRows, RestoreError};
+pub use view_record::read_entities;
 pub use window_build::EarlierEvents;
 
 use anyhow::{Context as _, anyhow};
@@ -74,7 +79,10 @@ use std::{
     sync::{Arc, atomic::AtomicU64},
     time::Duration,
 };
-use tokio::{sync::oneshot, time::timeout};
+use tokio::{
+    sync::{oneshot, watch},
+    time::timeout,
+};
 
 /// The names of the workers begin with this.
 pub const WORKER_PREFIX: &str = "history-";
@@ -133,6 +141,8 @@ pub struct History {
     pub lookup_log: Arc<LookupLog>,
     /// Held while lookups are on their way from that buffer to the regional group.
     pub lookup_archiving: tokio::sync::Mutex<()>,
+    /// The result of the last maintenance on this node that reached all tables.
+    pub erasure_progress: watch::Sender<Option<ErasureProgress>>,
     pub counters: HistoryCounters,
     pub injected_bug: BugInjection,
 }
@@ -177,6 +187,17 @@ impl History {
         self.lag() > (3 * self.config.interval).max(Duration::from_mins(1))
     }
 
+    pub fn erasure_progress(&self) -> Option<ErasureProgress> {
+        self.erasure_progress.borrow().clone()
+    }
+
+    /// No file has keys that were erased before this time. Until a maintenance has shown that, it is the start of
+    /// this process.
+    pub fn erased_through_millis(&self) -> u64 {
+        let progress = self.erasure_progress.borrow();
+        progress.as_ref().map_or(self.started_at_millis, |progress| progress.erased_through_millis)
+    }
+
     fn root(&self) -> anyhow::Result<&ObjectLocation> {
         self.root.as_ref().map_err(|reason| anyhow!("{reason}"))
     }
@@ -209,6 +230,11 @@ impl History {
         let placement = Arc::clone(&*received.await.context("the new placement did not arrive")??);
         Ok(refusal.map_or(Ok(placement), Err))
     }
+}
+
+/// Whether a region has ever published to the history in this folder.
+pub async fn exists(root: &ObjectLocation) -> anyhow::Result<bool> {
+    Ok(!root.join(batch::MANIFESTS).list().await?.is_empty())
 }
 
 /// Each remaining region archives the cells of these, and maintains their files in its own store.

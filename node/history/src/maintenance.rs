@@ -4,13 +4,14 @@
 //! A region touches only the files that it or a removed region wrote. Each step replaces files in one commit, so it can stop at
 //! any moment, and two leaders can run it at once.
 //!
-//! This file is the driver, and [`maintain_table`] shows the order of the steps. The submodules make
+//! This file carries out the steps, and [`round`] shows their order. The other submodules make
 //! the decisions, without IO.
 
 mod compaction;
-mod erasure;
+pub(crate) mod erasure;
 pub(crate) mod files;
 mod retention;
+mod round;
 pub(crate) mod rows;
 #[cfg(test)]
 mod tests;
@@ -24,7 +25,7 @@ use crate::{
     list_removed_regions,
     publisher::MAX_COMMIT_ATTEMPTS,
     run_in_background,
-    table::{TableDefinition, TableId},
+    table::TableDefinition,
 };
 use anyhow::{Context as _, bail};
 use arrow_array::{BooleanArray, RecordBatch};
@@ -33,11 +34,10 @@ use bytes::Bytes;
 use compaction::Compaction;
 use files::{FileOwner, FileSwap, Operation, SkipReason};
 use proto::{environment::Clock, id::ViewId};
-use raft::placement::archive::{Archive, ArchiveCommand};
-use registry::{Catalog, Registry};
-use retention::RetentionPolicy;
+use raft::placement::archive::ArchiveCommand;
+use registry::Registry;
 use rows::{Erasures, Fold};
-use runtime::{BlockingExecutor, workers::record_error};
+use runtime::BlockingExecutor;
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
 use vacuum::Vacuum;
@@ -71,19 +71,7 @@ async fn maintain_tables(history: &History) -> anyhow::Result<()> {
         history.propose(ArchiveCommand::RefuseBefore { millis: settled_before }).await??;
     wait_until_published(history, placement.archive.last_batch).await?;
 
-    let catalog = history.shards.catalog();
-    let views = placement.archive.tables.iter().copied().map(TableId::View);
-    let tables = [TableId::Gaps, TableId::Delays].into_iter().chain(views);
-    for definition in tables.filter_map(|id| TableDefinition::find(id, &catalog)) {
-        let path = definition.path.clone();
-        let maintain =
-            maintain_table(history, definition, &catalog, &placement.archive, settled_before);
-        // One table must not delay the erasures in the others.
-        if let Err(error) = maintain.await {
-            tracing::warn!(path, "the maintenance of a table of the history failed: {error:#}");
-            record_error(error.context(format!("maintain {path}")));
-        }
-    }
+    round::maintain_all(history, &placement.archive, settled_before).await;
     let manifests = root.join(MANIFESTS);
     for name in manifests.list().await? {
         if vacuum::can_delete_manifest(&name, history.region, settled_before) {
@@ -91,40 +79,6 @@ async fn maintain_tables(history: &History) -> anyhow::Result<()> {
         }
     }
     Ok(())
-}
-
-/// Runs all steps on a table, and for a view also on the table of its logged lookups.
-async fn maintain_table(
-    history: &History,
-    definition: TableDefinition,
-    catalog: &Catalog,
-    archive: &Archive,
-    settled_before: u64,
-) -> anyhow::Result<()> {
-    let mut table = TableMaintenance::open(history, definition).await?;
-    if let TableId::View(id) = table.definition.id {
-        let view = catalog.current_view(id).expect("its table was found in this catalog");
-        let mut lookups =
-            TableMaintenance::open(history, TableDefinition::for_lookups(view, catalog)).await?;
-        table.erase(&mut lookups, settled_before).await?;
-        table.drop_generations(id, catalog.registry()).await?;
-
-        let expired_before =
-            retention::lookups_expire_before(view.history(), settled_before, history.now_millis());
-        lookups.clear(expired_before).await?;
-        lookups.compact().await?;
-        lookups.vacuum(settled_before).await?;
-
-        let record_gap = async |end_millis| record_gap(history, id, end_millis).await;
-        match RetentionPolicy::choose(view, archive) {
-            RetentionPolicy::FoldChanges(age) => table.fold(age, record_gap).await?,
-            RetentionPolicy::DropEvents(age) => table.drop_events(age, record_gap).await?,
-            RetentionPolicy::DropSettledFiles => table.clear(settled_before).await?,
-            RetentionPolicy::WaitForShards => {}
-        }
-    }
-    table.compact().await?;
-    table.vacuum(settled_before).await
 }
 
 async fn wait_until_published(history: &History, batch: u64) -> anyhow::Result<()> {
@@ -186,14 +140,15 @@ impl TableMaintenance {
         })
     }
 
-    /// Removes erased keys from all files of a view's changes and logged lookups, once the first erasure
+    /// Carries out the erasures that the table itself has, such as the deletions of an aggregate view. It removes
+    /// their keys from all files of a view's changes and logged lookups, once the first erasure
     /// has waited long enough for others.
     async fn erase(&mut self, lookups: &mut Self, settled_before: u64) -> anyhow::Result<()> {
         let plan = erasure::plan(self.own_files(), self.config.erase_within, self.now_millis());
         let Some(plan) = self.log_if_skipped("erase", plan) else {
             return Ok(());
         };
-        let mut erasures = Erasures::new(self.definition.key_count);
+        let mut erasures = Erasures::for_table(&self.definition);
         for file in &plan.with_erasures {
             erasures = self.scan(file, erasures, Erasures::add).await?;
         }
@@ -295,8 +250,8 @@ impl TableMaintenance {
     }
 
     /// Deletes the files that the table dropped before a time, and those that it never got. The caller knows
-    /// that no batch can still add a file that began before that time.
-    async fn vacuum(&mut self, settled_before: u64) -> anyhow::Result<()> {
+    /// that no batch can still add a file that began before that time. Returns false if another commit came first.
+    async fn vacuum(&mut self, settled_before: u64) -> anyhow::Result<bool> {
         let names = self.table.folder.list().await?;
         let now_millis = self.now_millis();
         let vacuum =
@@ -304,7 +259,7 @@ impl TableMaintenance {
         if let Some(fence) = vacuum.plan_fence(&self.table.snapshot, &names)
             && !self.table.commit("VACUUM START", vec![fence], now_millis).await?
         {
-            return Ok(());
+            return Ok(false);
         }
         for name in names {
             match vacuum.check_deletion(&self.table.snapshot, &name) {
@@ -312,7 +267,7 @@ impl TableMaintenance {
                 Err(reason) => tracing::trace!(name, ?reason, "a file of the history is kept"),
             }
         }
-        Ok(())
+        Ok(true)
     }
 
     async fn replace(

@@ -9,12 +9,16 @@ use crate::{
     batch::{MANIFESTS, Manifest},
     delta::{Action, AddFile, DeltaTable, Metadata, Transaction},
     table::TableId,
+    view_record,
 };
 use anyhow::{bail, ensure};
 use net::object_location::ObjectLocation;
 use plan::{Commit, TableState};
-use proto::id::ViewId;
-use raft::placement::{Placement, archive::ArchiveCommand};
+use proto::id::{Revision, ViewId};
+use raft::placement::{
+    Placement,
+    archive::{Archive, ArchiveCommand},
+};
 use registry::Catalog;
 use runtime::wait_for_next_period;
 use std::{
@@ -38,6 +42,8 @@ struct Publisher<'a> {
     root: &'a ObjectLocation,
     tables: BTreeMap<TableId, DeltaTable>,
     created_at: Instant,
+    /// The last change of each view or its entity that its record in the store has.
+    recorded_revisions: BTreeMap<ViewId, Revision>,
 }
 
 /// The transaction in the table of gaps whose version is the millisecond through which a region is archived.
@@ -72,14 +78,23 @@ impl<'a> Publisher<'a> {
     async fn new(history: &'a History) -> anyhow::Result<Self> {
         let root = history.root()?;
         check_put_if_absent(root).await?;
-        Ok(Self { history, root, tables: BTreeMap::new(), created_at: Instant::now() })
+        Ok(Self {
+            history,
+            root,
+            tables: BTreeMap::new(),
+            created_at: Instant::now(),
+            recorded_revisions: BTreeMap::new(),
+        })
     }
 
     /// Publishes the first waiting batches.
     async fn publish(&mut self, placement: &Placement) -> anyhow::Result<()> {
         let archive = &placement.archive;
         let catalog = self.history.shards.catalog();
-        let views = plan::list_archived_views(&catalog, self.history.region);
+        let mut views = plan::list_archived_views(&catalog, self.history.region);
+        // An erasure list gets its table with its first entry.
+        views.extend(archive.tables.iter().filter(|id| id.first_generation().is_erasure_list()));
+        self.record_views(&catalog, archive).await?;
         let mut files: NewFiles =
             plan::list_required_tables(&views).map(|table| (table, Vec::new())).collect();
         let mut through_batch = 0;
@@ -129,6 +144,25 @@ impl<'a> Publisher<'a> {
         Ok(())
     }
 
+    /// Stores the definitions of the views before their tables get files that need them.
+    async fn record_views(&mut self, catalog: &Catalog, archive: &Archive) -> anyhow::Result<()> {
+        let region = self.history.region;
+        for view in catalog.views() {
+            let id = view.definition.id;
+            let revision = view.definition.revisions.changed.max(view.entity.revisions.changed);
+            let has_table = archive.tables.contains(&id)
+                || view.history().is_some() && view.regions.contains(&region);
+            if has_table
+                && !view.is_erasure_list()
+                && self.recorded_revisions.get(&id) != Some(&revision)
+            {
+                view_record::write(self.root, view, region).await?;
+                self.recorded_revisions.insert(id, revision);
+            }
+        }
+        Ok(())
+    }
+
     /// Says in the table of gaps how complete the region's tables are. If the region is lost, its gap
     /// begins there.
     async fn record_completeness(
@@ -165,7 +199,10 @@ impl<'a> Publisher<'a> {
         lost: &str,
     ) -> anyhow::Result<()> {
         let catalog = self.history.shards.catalog();
-        let generations = catalog.views().filter(|view| views.contains(&view.definition.id));
+        // What was lost may have had the first entries of any erasure list.
+        let generations = catalog
+            .views()
+            .filter(|view| views.contains(&view.definition.id) || view.is_erasure_list());
         let views = generations.map(|view| view.row_set).collect();
         self.history.propose(ArchiveCommand::Rebuild { views, batch }).await??;
         tracing::error!(

@@ -51,7 +51,7 @@ pub(crate) async fn read_erasures(
     table: &TableDefinition,
     blocking: BlockingExecutor,
 ) -> anyhow::Result<Erasures> {
-    let mut erasures = Erasures::new(table.key_count);
+    let mut erasures = Erasures::for_table(table);
     for file in files.iter().filter(|(_, file)| FileTag::ErasedAt.get(file).is_some()) {
         let batches = read_batches(download(file, table).await?, &table.schema)?;
         erasures = scan(blocking, Box::new(batches), erasures, Erasures::add).await?;
@@ -89,8 +89,13 @@ pub(crate) async fn download(
 }
 
 pub(crate) fn first_known_micros(file: &AddFile) -> Option<i64> {
+    earliest_micros(file, KNOWN_TIME)
+}
+
+/// The smallest value of a column of times, rounded down to milliseconds.
+pub(crate) fn earliest_micros(file: &AddFile, column: &str) -> Option<i64> {
     let stats: serde_json::Value = serde_json::from_str(&file.stats).ok()?;
-    Some(stats["minValues"][KNOWN_TIME].as_str()?.parse::<jiff::Timestamp>().ok()?.as_microsecond())
+    Some(stats["minValues"][column].as_str()?.parse::<jiff::Timestamp>().ok()?.as_microsecond())
 }
 
 pub(crate) async fn read_gaps(

@@ -124,8 +124,10 @@ impl PastRows {
             winners: VecDeque::new(),
             cursor: None,
         };
-        // A replacement may have had no rows.
-        if generation == id.first_generation() && !rows.has_change().await? {
+        // A replacement may have had no rows. The generation with which a view or a restored cluster began has no
+        // switch that says when it began.
+        let is_initial = switch.flatten().is_none_or(|switch| switch.at_millis == 0);
+        if is_initial && !rows.has_change().await? {
             return Err(refuse(match first_known.filter(|first| *first > at_micros) {
                 Some(first) => format!("it begins at {}", format_micros(first)),
                 None => "it has no write until then, and backfills do not count".into(),

@@ -16,6 +16,9 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 pub(crate) const LOOKUP_TIME: &str = "_lookup_time";
+pub(crate) const LOOKUP_ID: &str = "_lookup_id";
+pub(crate) const LOOKUP_ROW: &str = "_row";
+pub(crate) const REQUEST: &str = "_request";
 pub(crate) const WRITE_TIME: &str = "_write_time";
 pub(crate) const ORIGIN: &str = "_origin";
 pub(crate) const SHARD: &str = "_shard";
@@ -29,6 +32,8 @@ pub(crate) const OFFSET: &str = "_offset";
 pub(crate) const BACKFILL: &str = "_backfill";
 pub(crate) const BACKFILL_TIME: &str = "_backfill_time";
 pub(crate) const REPLACES: &str = "_replaces";
+pub(crate) const DIGEST: &str = "digest";
+pub(crate) const IS_INHERITED: &str = "is_inherited";
 
 /// What a table of events has between its join keys and its fields.
 pub(crate) const EVENT_COLUMNS: [(&str, ScalarType); 14] = [
@@ -56,6 +61,7 @@ pub enum TableId {
     Gaps,
     /// The writes of other regions that took more than a second to arrive.
     Delays,
+    /// The changes of a view, or the entries of an erasure list.
     View(ViewId),
     /// What logged lookups returned from a view.
     Lookups(ViewId),
@@ -71,6 +77,8 @@ pub struct TableDefinition {
     pub schema_version: u16,
     /// The number of join keys, which are the first columns.
     pub key_count: usize,
+    /// For an entity with `part_of`: the columns with the join keys of its owner.
+    pub owner_columns: Vec<usize>,
 }
 
 impl TableDefinition {
@@ -108,11 +116,30 @@ impl TableDefinition {
 
     pub fn for_view(view: &CatalogView, catalog: &Catalog) -> Self {
         match &view.kind {
+            ViewKind::Rows if view.is_erasure_list() => Self::for_erasures(view, catalog),
             ViewKind::Rows => Self::for_rows(view, catalog),
             ViewKind::Aggregate(aggregate) => {
                 Self::for_events(view, &aggregate.definition.events.fields, catalog)
             }
         }
+    }
+
+    fn for_erasures(list: &CatalogView, catalog: &Catalog) -> Self {
+        let id = TableId::View(list.definition.id);
+        Self {
+            schema: Self::erasure_schema(),
+            ..Self::with_columns(id, &view_path(list, catalog), [])
+        }
+    }
+
+    pub(crate) fn erasure_schema() -> SchemaRef {
+        let columns = [
+            (DIGEST, DataType::Binary),
+            (EVENT_TIME, time_type()),
+            (KNOWN_TIME, time_type()),
+            (IS_INHERITED, DataType::Boolean),
+        ];
+        Arc::new(Schema::new(columns.map(|(name, ty)| Field::new(name, ty, true)).to_vec()))
     }
 
     fn for_rows(view: &CatalogView, catalog: &Catalog) -> Self {
@@ -143,6 +170,7 @@ impl TableDefinition {
         let columns = columns.map(|(name, ty)| (name, scalar_type(ty)));
         Self {
             key_count: view.entity.keys.len(),
+            owner_columns: owner_columns(view),
             ..Self::with_columns(
                 TableId::View(view.definition.id),
                 &view_path(view, catalog),
@@ -154,15 +182,15 @@ impl TableDefinition {
     pub fn for_lookups(view: &CatalogView, catalog: &Catalog) -> Self {
         let own = [
             (LOOKUP_TIME, time_type()),
-            ("_lookup_id", DataType::Int64),
-            ("_row", DataType::Int32),
+            (LOOKUP_ID, DataType::Int64),
+            (LOOKUP_ROW, DataType::Int32),
             ("_service", DataType::Utf8),
             ("_role", DataType::Utf8),
             ("_region", DataType::Int32),
             ("_revision", DataType::Int64),
             ("_staleness_us", DataType::Int64),
             ("_ttl_us", DataType::Int64),
-            ("_request", DataType::Utf8),
+            (REQUEST, DataType::Utf8),
             ("_statuses", list_type(DataType::Int8)),
         ];
         let path = view_path(view, catalog).replacen("views/", "lookups/", 1);
@@ -186,6 +214,7 @@ impl TableDefinition {
         Self {
             schema_version: view.definition.schema.0,
             key_count: view.entity.keys.len(),
+            owner_columns: owner_columns(view),
             ..Self::with_columns(id, path, columns)
         }
     }
@@ -198,15 +227,31 @@ impl TableDefinition {
         let fields: Vec<_> =
             columns.into_iter().map(|(name, ty)| Field::new(name, ty, true)).collect();
         let schema = Arc::new(Schema::new(fields));
-        Self { id, path: path.to_owned(), schema, schema_version: 1, key_count: 0 }
+        Self {
+            id,
+            path: path.to_owned(),
+            schema,
+            schema_version: 1,
+            key_count: 0,
+            owner_columns: Vec::new(),
+        }
     }
 }
 
 /// The folder of a view's table. It has the id, because a view that is created again has other rows.
 pub fn view_path(view: &CatalogView, catalog: &Catalog) -> String {
+    let project = &catalog.registry().projects[&view.definition.project];
+    if view.is_erasure_list() {
+        return format!("erasures/{project}/{}-{}", view.entity.name, view.entity.id);
+    }
     let view = &view.definition;
-    let project = &catalog.registry().projects[&view.project];
     format!("views/{project}/{}-v{}-{}", view.name, view.version, view.id)
+}
+
+/// The indexes of the join keys that identify the owner of a row. Empty unless the entity has `part_of`.
+pub fn owner_columns(view: &CatalogView) -> Vec<usize> {
+    let has_owner = view.erasure_list.as_ref().is_some_and(|list| list.owner.is_some());
+    view.entity.shard_by.iter().filter(|_| has_owner).map(|index| usize::from(*index)).collect()
 }
 
 /// The column of a feature keeps its first name: not all readers of Delta tables support renaming.

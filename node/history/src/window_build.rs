@@ -211,7 +211,7 @@ impl Selection {
                 write_time: Hlc::ZERO,
                 origin: self.origin,
             },
-            deleted_through: deleted_through.max(self.view.definition.expiry_watermark),
+            deleted_through: deleted_through.max(self.view.expiry_watermark),
             bytes: self.build().finish(events)?.into(),
         };
         Some((key, Row::from_partial(partial)))

@@ -5,6 +5,7 @@
 //! belongs in one of those state machines.
 
 pub mod backup;
+pub mod erasure;
 pub mod hlc_bound;
 pub mod local_reads;
 pub mod region_log;

@@ -18,8 +18,8 @@ pub use driver::RegionLinkDependencies;
 pub(crate) use driver::RegionLinks;
 pub use event::{
     CompletePosition, CopiedStreamPosition, NodeHeartbeat, RegionCopyCommand, RegionCopyError,
-    RegionCopyEvent, RegionLinkEvent, RemoteLogBatch, RemoteLogEvent, RowMergeError,
-    RowRepairCommand,
+    RegionCopyEvent, RegionLinkEvent, RemoteLogBatch, RemoteLogEvent, RowErasureCommand,
+    RowMergeError, RowRepairCommand,
 };
 pub use own_stream_table::OwnStreamTable;
 pub use stream_map::StreamMap;

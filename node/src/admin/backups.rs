@@ -13,7 +13,9 @@ use proto::{
     reason::ErrorReason,
     state_machine::IdempotencyKey,
 };
-use registry::{Registry, RegistryRequest, region::ClusterSettings, restore::RestoreSource};
+use registry::{
+    Registry, RegistryRequest, region::ClusterSettings, restore::RestoreSource, state::ALL_REGIONS,
+};
 use shards::scans::BackupPartReader;
 use std::{collections::BTreeSet, time::Duration};
 use wire::v1;
@@ -29,8 +31,10 @@ impl AdminHandler {
         if let Some(progress) = &registry.restore_progress {
             return Err(ApiError::new(ErrorReason::NotReady, progress.describe()));
         }
+        let of_lists = registry.erasure_lists.values().map(|_| ALL_REGIONS);
         let residencies: BTreeSet<ResidencyId> =
-            registry.views.values().map(|view| view.residency).collect();
+            registry.views.values().map(|view| view.residency).chain(of_lists).collect();
+        let history = self.node.history.as_ref().and_then(|history| history.root.as_ref().ok());
         // A clock is at most this far ahead, so no row of the backup has a later write time.
         let now_millis = self.node.components.clock.now().wall_millis();
         let latest_millis = now_millis + record.max_offset_millis;
@@ -44,6 +48,7 @@ impl AdminHandler {
             residencies: residencies.iter().map(|id| u32::from(id.0)).collect(),
             registry: registry.to_backup().into(),
             latest_hlc: Hlc::from_millis(latest_millis).0,
+            history_url: history.map(|root| root.url().to_owned()).unwrap_or_default(),
         })
     }
 

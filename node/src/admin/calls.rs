@@ -397,6 +397,17 @@ impl AdminCallHandler<v1::PeekSourceRequest> for AdminHandler {
     }
 }
 
+impl AdminCallHandler<v1::ErasureStatusRequest> for AdminHandler {
+    async fn handle(
+        &self,
+        context: &AdminContext,
+        request: v1::ErasureStatusRequest,
+    ) -> Result<v1::ErasureStatusResponse> {
+        context.caller.require_in_project(Permission::Administer, &request.project)?;
+        self.report_erasures(request).await
+    }
+}
+
 impl AdminCallHandler<v1::HistoryStatusRequest> for AdminHandler {
     async fn handle(
         &self,

@@ -4,8 +4,13 @@ use super::{
     AdminHandler, failure_tolerance, nodes_with_store, replica_positions::LogValidity,
     shard_counts::ShardCounts, shard_status,
 };
-use datapath::{error::ApiError, lookup::replicas::RemoteRowCache, write::backfill::BackfillBatch};
-use gateway::cluster::{ClusterBackend, ErasureRetention};
+use datapath::{
+    deadline::Deadline,
+    error::ApiError,
+    lookup::replicas::RemoteRowCache,
+    write::{backfill::BackfillBatch, erase::ListEntries},
+};
+use gateway::cluster::{ClusterBackend, ErasureRetention, SettledErasure};
 use proto::{
     id::{NodeId, RegionId, ResidencyId, ShardId},
     reason::ErrorReason,
@@ -141,6 +146,15 @@ impl ClusterBackend for AdminHandler {
 
     async fn backfill(&self, batch: BackfillBatch) -> Result<u64, ApiError> {
         self.add_to_history(batch).await
+    }
+
+    async fn settle_erasure(
+        &self,
+        entries: ListEntries,
+        regions: &[String],
+        deadline: Deadline,
+    ) -> SettledErasure {
+        self.wait_for_erasure(entries, regions, deadline).await
     }
 
     fn erasure_retention(&self, residencies: &BTreeSet<ResidencyId>) -> Vec<ErasureRetention> {

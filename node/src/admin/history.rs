@@ -369,16 +369,21 @@ impl AdminHandler {
     }
 
     /// Returns the number of rows whose keys were erased.
-    pub(super) async fn add_to_history(&self, mut batch: BackfillBatch) -> Result<u64, ApiError> {
+    pub(super) async fn add_to_history(&self, batch: BackfillBatch) -> Result<u64, ApiError> {
         let Some(history) = &self.node.history else {
             let message = format!("there is no history to add the rows to: {NO_OBJECT_STORE}");
             return Err(ApiError::new(ErrorReason::InvalidRequest, message));
         };
         let backfill = async {
-            let erased_count = self.node.remove_erased_rows(&mut batch).await?;
+            let mut erased_count = 0;
+            let counter = &mut erased_count;
+            let remove_erased = |mut batch| async move {
+                *counter = self.node.remove_erased_rows(&mut batch).await?;
+                Ok(batch)
+            };
             let view = batch.rows.first().map(|(routed, _)| routed.row.row_set);
             let replaced_view = view.filter(|_| batch.run.replaces);
-            history.backfill(batch).await?;
+            history.backfill(batch, remove_erased).await?;
             if let Some(view) = replaced_view {
                 self.node.record_replaced_backfill(view).await?;
             }

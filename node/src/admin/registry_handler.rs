@@ -5,6 +5,7 @@ mod objects;
 mod proposals;
 mod responses;
 
+use super::AdminHandler;
 use crate::endpoints::catalog_feed::CatalogFeed;
 use async_trait::async_trait;
 use datapath::error::ApiError;
@@ -27,7 +28,10 @@ use registry::{
     quota::Quota,
 };
 use shards::shard::storage_quota::ProjectUsageMap;
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, OnceLock, Weak},
+};
 use wire::v1;
 
 /// The limit on history entries in one response.
@@ -39,6 +43,8 @@ pub struct RegistryHandler {
     catalog_feed: Arc<CatalogFeed>,
     /// Finds the schemas of Kafka topics.
     connector: SourceConnector,
+    /// Counts rows for plans. It owns this handler.
+    admin: OnceLock<Weak<AdminHandler>>,
 }
 
 impl RegistryHandler {
@@ -49,7 +55,34 @@ impl RegistryHandler {
         catalog_feed: Arc<CatalogFeed>,
         connector: SourceConnector,
     ) -> Self {
-        Self { global, catalog_feed, connector }
+        Self { global, catalog_feed, connector, admin: OnceLock::new() }
+    }
+
+    pub fn set_admin(&self, admin: &Arc<AdminHandler>) {
+        self.admin.get_or_init(|| Arc::downgrade(admin));
+    }
+
+    /// Says for each view whose TTL the definitions would shorten how many rows that hides.
+    async fn warn_of_shorter_ttls(
+        &self,
+        definitions: &[registry::DefinitionFile],
+        omitted: OmittedObjects,
+    ) -> Vec<String> {
+        let catalog = self.catalog();
+        let (plan, next) = catalog.registry().draft(definitions, omitted);
+        let Some(admin) = self.admin.get().and_then(Weak::upgrade).filter(|_| plan.is_possible())
+        else {
+            return Vec::new();
+        };
+        let mut warnings = Vec::new();
+        for after in next.views.values() {
+            if let Some(view) = catalog.current_view(after.id)
+                && after.settings.ttl < view.definition.settings.ttl
+            {
+                warnings.push(admin.describe_shorter_ttl(view, after));
+            }
+        }
+        futures::future::join_all(warnings).await
     }
 
     /// Plans the application of definition files. Adds how records of Kafka topics become rows, and
@@ -160,6 +193,7 @@ impl RegistryBackend for RegistryHandler {
         let mut response = responses::plan_response(plan, &request.files, catalog.registry());
         response.mappings = mappings;
         response.warnings = warnings;
+        response.warnings.extend(self.warn_of_shorter_ttls(&definitions, omitted).await);
         Ok(response)
     }
 

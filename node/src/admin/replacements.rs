@@ -12,6 +12,7 @@ use gateway::{
 use metadata::registry_client::idempotency_key;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use proto::{
+    format::ClusterFormat,
     id::{NodeId, RegionId, Revision, RowSetId},
     injected_bug::InjectedBug,
     reason::ErrorReason,
@@ -57,7 +58,29 @@ impl Handler<ReportStaleness> for AdminPeerHandler {
         _: NodeId,
         _: ReportStaleness,
     ) -> Result<Option<Duration>, PeerHandlerError> {
-        Ok(self.admin()?.measure_staleness().await)
+        Ok(self.admin()?.measure_staleness(&[]).await)
+    }
+}
+
+/// Like [`ReportStaleness`], but leaves out some regions. Release 0.2.0 does not know this call.
+#[derive(Serialize, Deserialize)]
+pub struct ReportStalenessWithout(Vec<String>);
+
+impl Call for ReportStalenessWithout {
+    const NUMBER: u8 = 67;
+    const CLASS: TrafficClass = TrafficClass::Metadata;
+    type Response = Option<Duration>;
+    type Encoding = Postcard;
+}
+
+#[async_trait]
+impl Handler<ReportStalenessWithout> for AdminPeerHandler {
+    async fn call(
+        &self,
+        _: NodeId,
+        ReportStalenessWithout(ignored): ReportStalenessWithout,
+    ) -> Result<Option<Duration>, PeerHandlerError> {
+        Ok(self.admin()?.measure_staleness(&ignored).await)
     }
 }
 
@@ -300,11 +323,15 @@ impl AdminHandler {
         let catalog = self.node.global.catalog();
         let regions = view.regions.iter().map(|id| &catalog.registry().regions[id]);
         let mut late: Vec<_> = regions.filter(|region| region.state.serves_lookups()).collect();
+        // A region that does not hold the view has accepted none of its rows, so nobody has to wait for its writes.
+        let others =
+            catalog.registry().regions.values().filter(|region| !view.regions.contains(&region.id));
+        let ignored: Vec<_> = others.map(|region| region.settings.name.to_string()).collect();
         loop {
             sleep(POLL_INTERVAL).await;
             let elapsed = started.elapsed();
             let mut stalenesses =
-                join_all(late.iter().map(|region| self.fetch_staleness(region.id)))
+                join_all(late.iter().map(|region| self.fetch_staleness(region.id, &ignored)))
                     .await
                     .into_iter();
             late.retain(|_| {
@@ -326,25 +353,35 @@ impl AdminHandler {
         }
     }
 
-    async fn fetch_staleness(&self, region: RegionId) -> Option<Duration> {
+    async fn fetch_staleness(&self, region: RegionId, ignored: &[String]) -> Option<Duration> {
         if region == self.node.region.id() {
-            return self.measure_staleness().await;
+            return self.measure_staleness(ignored).await;
         }
         let members = self.node.region_directory.members_of(region)?;
         for node in members.members.keys().take(MAX_CONTACTS) {
-            if let Ok(staleness) =
-                self.node.mesh.call(*node, &ReportStaleness, RESPONSE_TIMEOUT).await
+            let mesh = &self.node.mesh;
+            let response = if self.node.global.catalog().registry().format
+                >= ClusterFormat::ERASURE_LISTS
             {
+                mesh.call(*node, &ReportStalenessWithout(ignored.to_vec()), RESPONSE_TIMEOUT).await
+            } else {
+                mesh.call(*node, &ReportStaleness, RESPONSE_TIMEOUT).await
+            };
+            if let Ok(staleness) = response {
                 return staleness;
             }
         }
         None
     }
 
-    async fn measure_staleness(&self) -> Option<Duration> {
+    async fn measure_staleness(&self, ignored: &[String]) -> Option<Duration> {
         let placement = self.node.regional.latest();
         let origins = self.collect_lag(self.live_nodes_with_store(), &placement).await.origins;
-        let micros: Option<Vec<u64>> = origins.iter().map(|origin| origin.staleness_us).collect();
+        let micros: Option<Vec<u64>> = origins
+            .iter()
+            .filter(|origin| !ignored.contains(&origin.origin))
+            .map(|origin| origin.staleness_us)
+            .collect();
         micros?.into_iter().max().map(Duration::from_micros)
     }
 

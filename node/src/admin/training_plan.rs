@@ -4,7 +4,7 @@
 use super::AdminHandler;
 use aggregate::{AggregateFunction, Operand, Window};
 use datapath::error::ApiError;
-use history::table::{column_name, view_path};
+use history::table::{column_name, owner_columns, view_path};
 use proto::{
     conversion::value_json,
     id::FeatureId,
@@ -18,9 +18,11 @@ use registry::{
     Catalog,
     aggregation::WindowComputation,
     catalog::{AggregateView, CatalogColumn, CatalogView, FeatureSource},
-    generation::Switch,
+    expiry::EarlierSettings,
+    generation::{Generations, Switch},
     region::Region,
 };
+use std::collections::BTreeSet;
 use wire::{
     TRAINING_PLAN_VERSION,
     v1::{self, PlanOperation},
@@ -108,6 +110,41 @@ pub(super) fn list_archiving_regions<'a>(
     regions.filter(|region| residency.is_none_or(|set| set.contains(&region.id))).collect()
 }
 
+fn list_periods(
+    view: &CatalogView,
+    differs: impl Fn(&EarlierSettings) -> bool,
+) -> Vec<v1::TrainingPeriod> {
+    let to_period = |earlier: &EarlierSettings| v1::TrainingPeriod {
+        since_us: earlier.since_millis.cast_signed() * 1_000,
+        until_us: earlier.until_millis.cast_signed() * 1_000,
+    };
+    view.definition
+        .earlier_settings
+        .iter()
+        .filter(|earlier| differs(earlier))
+        .map(to_period)
+        .collect()
+}
+
+/// What the served generation lacks changes when a TTL grows, and when another generation is served.
+fn describe_purges(view: &CatalogView) -> Vec<v1::TrainingPurge> {
+    let generations = view.generations.as_deref();
+    let switches = generations.into_iter().flat_map(Generations::switches);
+    let purges = view.definition.purges.iter().map(|purge| purge.at_millis);
+    let times: BTreeSet<u64> = switches.map(|switch| switch.at_millis).chain(purges).collect();
+    let mut steps = Vec::<v1::TrainingPurge>::new();
+    for millis in times {
+        let generation =
+            generations.map_or(view.row_set, |generations| generations.served_at(millis));
+        let purged_before_us =
+            view.definition.purged_before(generation, millis).micros().cast_signed();
+        if purged_before_us != steps.last().map_or(0, |last| last.purged_before_us) {
+            steps.push(v1::TrainingPurge { at_us: millis.cast_signed() * 1_000, purged_before_us });
+        }
+    }
+    steps
+}
+
 fn describe_view(view: &CatalogView, read: &FeatureSource, catalog: &Catalog) -> v1::TrainingView {
     let keys = view.entity.keys.iter().zip(read.keys());
     let regions = list_archiving_regions(view, catalog);
@@ -134,6 +171,12 @@ fn describe_view(view: &CatalogView, read: &FeatureSource, catalog: &Catalog) ->
         residency: view.definition.residency.0.into(),
         role: read.role().map(ToString::to_string).unwrap_or_default(),
         switches: switches.map(describe_switch).collect(),
+        owner_columns: owner_columns(view)
+            .into_iter()
+            .map(|index| view.entity.keys[index].name.to_string())
+            .collect(),
+        purges: describe_purges(view),
+        other_ttls: list_periods(view, |earlier| earlier.ttl != view.definition.settings.ttl),
         events: view.definition.aggregation.as_ref().map(|aggregation| v1::TrainingEvents {
             fields: aggregation
                 .events
@@ -159,6 +202,9 @@ fn describe_column(column: &CatalogColumn, view: &CatalogView) -> v1::TrainingCo
     let describe =
         |window| describe_for_old_clients(window, select_events(view, column.feature, window));
     v1::TrainingColumn {
+        other_defaults: list_periods(view, |earlier| {
+            view.definition.had_other_default_at(column.feature, earlier.since_millis)
+        }),
         name: column.label.to_string(),
         view: 0,
         table_column: column_name(feature).to_string(),

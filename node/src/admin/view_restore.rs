@@ -6,8 +6,14 @@ use datapath::error::ApiError;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use gateway::admin::{AdminContext, Responses};
 use history::{PastRows, RestoreError};
-use proto::{conversion::value_text::format_micros, reason::ErrorReason};
-use registry::catalog::{CatalogView, ViewKind};
+use proto::{
+    conversion::value_text::format_micros, key::EntityKey, reason::ErrorReason, row::Row,
+    time::EventTime,
+};
+use registry::{
+    catalog::{CatalogView, ViewKind},
+    duration::DurationLimit,
+};
 use shards::backup::restore::{RestoreWriter, view_rows::BackedUpView};
 use std::{
     sync::{
@@ -36,12 +42,14 @@ impl AdminHandler {
                 ApiError::for_field(ErrorReason::InvalidRequest, "definition", error.to_string())
             })?;
         let target = Arc::clone(&view);
+        let old_ttl = backed_up.view.settings.ttl;
         let rows = self
             .node
             .components
             .blocking
             .run(move || backed_up.convert(&request.records, &target))
             .await?;
+        check_not_purged(&self.node, &view, &rows, old_ttl)?;
         self.restore_writer.write_to_replacement(&view, &rows).await
     }
 
@@ -115,6 +123,12 @@ async fn copy_past_rows(
         .await
         .map_err(to_api_error)?;
     while let Some(rows) = past.next().await.map_err(|error| to_api_error(error.into()))? {
+        check_not_purged(
+            &node,
+            &view,
+            &rows,
+            view.definition.ttl_at(at_micros.cast_unsigned() / 1_000),
+        )?;
         let started = Instant::now();
         let count = loop {
             match writer.write_to_replacement(&view, &rows).await {
@@ -127,6 +141,29 @@ async fn copy_past_rows(
         written.fetch_add(count, Ordering::Relaxed);
     }
     Ok(())
+}
+
+/// Refuses values that only a TTL which was shortened since would keep from being restored.
+fn check_not_purged(
+    node: &Node,
+    view: &CatalogView,
+    rows: &[(EntityKey, Row)],
+    old_ttl: DurationLimit,
+) -> Result<(), ApiError> {
+    let now = EventTime::saturating(node.clock().now().wall_micros);
+    let served_since = old_ttl.span().map(|ttl| now.minus(ttl.duration())).unwrap_or_default();
+    let lost_times = served_since..node.global.catalog().expiry_watermark(view.row_set);
+    let mut cells = rows.iter().flat_map(|(_, row)| row.cells.iter().flatten());
+    if !cells.any(|cell| lost_times.contains(&cell.version().event_time)) {
+        return Ok(());
+    }
+    let message = format!(
+        "view {} had a ttl of {old_ttl} then, and its ttl of {} would drop rows of this restore; apply the old ttl, and \
+         restore again",
+        view.definition.label(),
+        view.definition.settings.ttl
+    );
+    Err(ApiError::new(ErrorReason::IncompatibleChange, message))
 }
 
 fn to_api_error(error: RestoreError) -> ApiError {

@@ -15,7 +15,10 @@ use proto::{
     record::RecordView,
     time::EventTime,
 };
-use registry::state::Feature;
+use registry::{
+    catalog::CatalogView,
+    state::{Feature, View},
+};
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 use shards::scans::FeatureScan;
@@ -386,6 +389,61 @@ impl AdminHandler {
             Ok(records)
         };
         self.node.components.blocking.run(read).await
+    }
+}
+
+impl AdminHandler {
+    /// The warning of a plan in which a view gets the shorter TTL of `after`.
+    pub(super) async fn describe_shorter_ttl(&self, view: &CatalogView, after: &View) -> String {
+        let hidden = self.count_hidden_rows(view, after).await.unwrap_or_else(|error| {
+            format!("rows that cannot be counted here ({})", error.message)
+        });
+        let way_back = if self.node.global.catalog().registry().has_erasure_lists() {
+            format!(
+                "they stay stored for {} (purge_after), and a longer ttl brings them back until then",
+                after.settings.purge_after
+            )
+        } else {
+            "until `atoll upgrade finalize`, older rows are DELETED at once".to_owned()
+        };
+        format!(
+            "a ttl of {} would hide {hidden} in view {}; {way_back}",
+            after.settings.ttl,
+            after.label()
+        )
+    }
+
+    /// Estimates from a sample how many rows are served now, and would have no value left with the TTL of `after`.
+    async fn count_hidden_rows(
+        &self,
+        view: &CatalogView,
+        after: &View,
+    ) -> Result<String, ApiError> {
+        if !view.regions.contains(&self.node.region.id()) {
+            return Err(ApiError::new(ErrorReason::NotHeldHere, "this region does not hold them"));
+        }
+        let shards = self.count_shards(view.row_set, REPORT_TIMEOUT).await?;
+        let total: u64 = shards.values().map(|(_, count)| count.rows).sum();
+        let records = self.sample_rows(view.row_set, 0, &shards).await?;
+        let now = EventTime::saturating(self.node.clock().now().wall_micros);
+        let cutoff = |view: &View| {
+            view.settings.ttl.span().map(|ttl| now.minus(ttl.duration())).unwrap_or_default()
+        };
+        let hidden_times = cutoff(&view.definition)..cutoff(after);
+        let times: Vec<_> = RecordView::parse_all(&records)
+            .flatten()
+            .map(|record| record.version().event_time)
+            .collect();
+        let sampled = times.len() as u64;
+        let hidden = times.iter().filter(|time| hidden_times.contains(time)).count() as u64;
+        Ok(if sampled >= total {
+            format!("{hidden} of {total} rows")
+        } else {
+            format!(
+                "about {} of {total} rows ({hidden} in a sample of {sampled})",
+                hidden * total / sampled.max(1)
+            )
+        })
     }
 }
 

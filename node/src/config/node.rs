@@ -433,7 +433,8 @@ pub struct StoreSection {
     /// writes wait for the disk.
     pub sync_bytes: ByteSize,
     /// How long the bytes of overwritten, deleted or erased rows may stay in files. Must be the
-    /// same on all nodes, because the receipts of `atoll erase` state it for all of them.
+    /// same on all nodes, because the receipts of `atoll erase` state it for all of them. Keep it above
+    /// 20 minutes outside tests: with less, a restarted node forgets request ids before their ten minutes end.
     pub erase_within: ConfigDuration,
     /// The most that this node sends to others when replicas are moved or copied, as rows take it in memory. At least
     /// 1 MiB. It must exceed the rate of writes to the shards that move, or they never catch up.

@@ -5,12 +5,13 @@ use crate::{
     admin::{
         AdminHandler, AdminPeerHandler,
         debug_bundle::DebugBundle,
+        erasures::{CheckErasedFiles, FindListEntries, ReportErasures},
         freshness::FindNewestEventTimes,
         history::{ArchiveReporter, ErasureFinder},
         lag_collector::LagCollector,
         region_health::ReportRegion,
         registry_handler::RegistryHandler,
-        replacements::ReportStaleness,
+        replacements::{ReportStaleness, ReportStalenessWithout},
         replica_positions::PositionCollector,
         row_explainer::RowExplainer,
         tokens::TokenHandler,
@@ -18,7 +19,7 @@ use crate::{
         view_stats::{CountActivity, CountRows, SampleRows},
     },
     config::{FeastCompat, NodeConfig, NodeRole},
-    controllers::{region_operations::RegionOperationDriver, window_build},
+    controllers::{erasure_recovery, region_operations::RegionOperationDriver, window_build},
     endpoints::{
         access_guard,
         catalog_feed::CatalogFeed,
@@ -57,6 +58,7 @@ use replication::PrimaryId;
 use runtime::{BlockingExecutor, workers::Workers};
 use shards::{
     backup::restore::{RestoreHandler, RestoreWriter},
+    erasure::Eraser,
     maintenance::consistency_check::ConsistencyChecker,
     scans::{BackupReader, ShardScanner},
 };
@@ -168,6 +170,12 @@ fn start_admin(
         clock: node.clock(),
     };
     let admin = AdminHandler {
+        eraser: Arc::new(Eraser::new(
+            node.reader.clone(),
+            region.clone(),
+            shard_events.clone(),
+            components.blocking,
+        )),
         node: Arc::clone(node),
         liveness,
         survey,
@@ -243,6 +251,7 @@ fn start_admin(
     peers.register(Arc::clone(&admin.source_operator));
     let admin = Arc::new(admin);
     peers.register::<ReportStaleness>(AdminPeerHandler(Arc::downgrade(&admin)));
+    peers.register::<ReportStalenessWithout>(AdminPeerHandler(Arc::downgrade(&admin)));
     peers.register::<CountActivity>(AdminPeerHandler(Arc::downgrade(&admin)));
     peers.register::<FindNewestEventTimes>(AdminPeerHandler(Arc::downgrade(&admin)));
     peers.register::<CountRows>(AdminPeerHandler(Arc::downgrade(&admin)));
@@ -250,7 +259,26 @@ fn start_admin(
     peers.register::<ReportRegion>(AdminPeerHandler(Arc::downgrade(&admin)));
     peers.register::<ReportTraffic>(AdminPeerHandler(Arc::downgrade(&admin)));
     peers.register::<CountServedValues>(AdminPeerHandler(Arc::downgrade(&admin)));
+    admin.registry.set_admin(&admin);
+    start_erasure(&admin, workers);
     Ok((guard, admin))
+}
+
+/// Starts the workers that carry out erasures and keep their lists complete, and answers questions about them.
+fn start_erasure(admin: &Arc<AdminHandler>, workers: &Workers) {
+    let node = &admin.node;
+    workers.spawn("eraser", Arc::clone(&admin.eraser), Eraser::run);
+    let state = (Arc::clone(node), admin.backup_reader.clone(), admin.restore_writer.clone());
+    workers.spawn("erasure-upgrade", state, |(node, reader, writer)| {
+        erasure_recovery::inherit(node, reader, writer)
+    });
+    let state = (Arc::clone(node), admin.restore_writer.clone());
+    workers.spawn("erasure-recovery", state, |(node, writer)| {
+        erasure_recovery::restore_lost(node, writer)
+    });
+    node.peers.register::<ReportErasures>(AdminPeerHandler(Arc::downgrade(admin)));
+    node.peers.register::<FindListEntries>(AdminPeerHandler(Arc::downgrade(admin)));
+    node.peers.register::<CheckErasedFiles>(AdminPeerHandler(Arc::downgrade(admin)));
 }
 
 fn new_metrics(

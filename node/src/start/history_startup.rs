@@ -38,6 +38,7 @@ pub(super) fn create(node: &Node) -> Option<History> {
         blocking: components.blocking,
         started_at_millis: components.clock.now().wall_millis(),
         lookup_log: Arc::new(LookupLog::new(node.memory.history_batch_bytes())),
+        erasure_progress: Default::default(),
         counters: Default::default(),
         injected_bug: components.injected_bug,
     })

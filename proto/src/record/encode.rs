@@ -11,8 +11,9 @@ use super::{
 use crate::{
     cell_list::CellList,
     codec::{align16, array_at},
+    erasure::KeyDigest,
     hlc::Hlc,
-    id::{FeatureId, Position},
+    id::{FeatureId, Position, RegionId},
     limits::ROW_BYTES,
     row::{Cell, CellValue, PartialAggregate, RegionalValue, Row},
     schema::{Column, RowSchema},
@@ -41,6 +42,15 @@ impl UnsealedRecord {
     /// Flags a tombstone as that of an erasure.
     pub fn flag_as_erasure(&mut self) {
         self.bytes[15] |= FLAG_ERASURE;
+    }
+
+    /// A *removal* takes the row of an erased key out of the index, and leaves nothing in its place. It is a
+    /// tombstone with the event time 0, and has only the key's digest, because it may stay on disk for long.
+    pub fn removal(digest: KeyDigest, schema: &RowSchema) -> Self {
+        let event_time = EventTime::default();
+        let version = CellVersion { event_time, write_time: Hlc::ZERO, origin: RegionId(0) };
+        encode(&Row::deleted(version), RecordKind::Tombstone, digest.as_bytes(), schema)
+            .expect("a tombstone is small and not empty")
     }
 
     /// A copy of a tombstone that changes no row, and only tells the readers of the log about it.

@@ -165,6 +165,20 @@ impl<'a> RecordView<'a> {
         self.has_flag(FLAG_FULL)
     }
 
+    /// Parses concatenated records, such as a page of a scan. It ends after the first error.
+    pub fn parse_all(mut bytes: &'a [u8]) -> impl Iterator<Item = Result<Self, DecodeError>> {
+        std::iter::from_fn(move || {
+            let record = (!bytes.is_empty()).then(|| Self::parse(bytes))?;
+            bytes = record.as_ref().map_or(&[], |record| &bytes[record.bytes().len()..]);
+            Some(record)
+        })
+    }
+
+    /// Whether the record is a [removal](super::UnsealedRecord::removal).
+    pub fn is_removal(&self) -> bool {
+        self.kind().is_tombstone() && self.version().event_time == EventTime::default()
+    }
+
     /// Whether the record is the tombstone of an erasure, as it was written. Merging drops this flag.
     pub fn is_erasure(&self) -> bool {
         self.has_flag(FLAG_ERASURE)

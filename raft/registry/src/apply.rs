@@ -55,6 +55,8 @@ impl Registry {
                 next.revision = Revision(next.revision.0 + 1);
                 if changes_definitions {
                     next.definitions_revision = next.revision;
+                    next.add_erasure_lists(self.next_ids.entity);
+                    next.record_changed_settings(self, command.at_millis);
                     let sources = next.sources.values_mut();
                     for source in sources.filter(|source| source.topic_since_millis.is_none()) {
                         Arc::make_mut(source).topic_since_millis = Some(command.at_millis);
@@ -162,6 +164,7 @@ impl Registry {
             RegistryRequest::RaiseFormat { format } => {
                 let is_newer = format > self.format;
                 self.format = self.format.max(format);
+                self.add_erasure_lists(self.next_ids.entity);
                 Ok(is_newer
                     .then(|| format!("use cluster format {format}"))
                     .into_iter()
@@ -199,6 +202,7 @@ impl Registry {
             RegistryRequest::RecordReplacedBackfill { view } => {
                 Ok(self.record_replaced_backfill(view))
             }
+            RegistryRequest::RecordInheritedErasures => Ok(self.record_inherited_erasures()),
             RegistryRequest::RecordNodeRemoval { node } => Ok(self.access.record_removal(node)),
             RegistryRequest::UseJoinToken { id, node } => {
                 self.access.use_join_token(id, node, at_millis)
@@ -387,7 +391,7 @@ impl Registry {
             let Some(view) = self.views.get_mut(id) else {
                 continue;
             };
-            let Some(retention) = view.retention() else {
+            let Some(retention) = view.retention_at(now) else {
                 continue;
             };
             if *watermark > view.expiry_watermark
@@ -395,7 +399,9 @@ impl Registry {
             {
                 let view: &mut View = Arc::make_mut(view);
                 view.expiry_watermark = *watermark;
-                view.retention_cut = std::time::Duration::ZERO;
+                if view.retention() == Some(retention) {
+                    view.retention_cut = std::time::Duration::ZERO;
+                }
                 descriptions.push(format!(
                     "drop the expired rows of view {}/{} with event times before {}",
                     self.projects[&view.project],

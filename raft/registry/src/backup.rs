@@ -161,8 +161,12 @@ impl Registry {
             self.views.contains_key(view)
                 && generations.stored().all(|id| id < self.next_ids.row_set())
         });
+        let erasure_lists = self.erasure_lists.iter().all(|(id, list)| {
+            *id == list.entity.id && self.projects.contains_key(&list.entity.project)
+        });
         let last = self.projects.keys().last();
         entities
+            && erasure_lists
             && sources
             && views
             && generations
@@ -232,6 +236,16 @@ impl Registry {
         // Objects name the revisions that created them, so the numbering continues.
         self.revision = self.revision.max(backup_registry.revision);
         self.history.clear();
+        // An erasure list knows the shard of a key only by a hash with the seed of its cluster.
+        if self.has_erasure_lists() {
+            if let Some((own, old)) =
+                self.cluster_settings.as_mut().zip(backup_registry.cluster_settings)
+            {
+                Arc::make_mut(own).sharding.seed = old.sharding.seed;
+            }
+            self.erasure_lists = backup_registry.erasure_lists;
+            self.add_erasure_lists(self.next_ids.entity);
+        }
         Ok(())
     }
 

@@ -12,16 +12,20 @@ pub use features::{CatalogColumn, CatalogFeature, FeatureSource, FeatureTable};
 pub use project::{CatalogProject, CatalogService};
 pub use view::{AggregateView, CatalogView, ViewKind};
 
-use super::{region::ClusterSettings, state::Registry};
+use super::{
+    region::ClusterSettings,
+    state::{Entity, Registry, View},
+};
 use proto::{
+    erasure::Erasure,
     id::{RegionId, Revision, RowSetId, SchemaVersion, ViewId},
     name::Name,
     reason::{ErrorReason, RequestError},
+    record::RecordView,
     schema::{RowSchema, SchemaProvider},
     shard::Sharding,
     suggestion::suggest_names,
     time::EventTime,
-    version::CellVersion,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,7 +38,7 @@ use std::{
 pub struct Catalog {
     registry: Registry,
     projects: BTreeMap<Name, Arc<CatalogProject>>,
-    /// Each stored generation of each view, and the overlays of aggregate views.
+    /// Each stored generation of each view, the overlays of aggregate views, and the erasure lists.
     views: BTreeMap<RowSetId, Arc<CatalogView>>,
     /// The view of each generation that was served earlier.
     owners: BTreeMap<RowSetId, ViewId>,
@@ -72,6 +76,12 @@ impl Catalog {
             .iter()
             .map(|(id, name)| (name.clone(), Arc::new(CatalogProject::new(registry, *id, &views))))
             .collect();
+        // No name leads to an erasure list, so the projects do not know of them.
+        for list in registry.erasure_lists.values() {
+            let definition = Arc::new(list.to_view());
+            let view = CatalogView::new(registry, &definition, &list.entity, list.row_set());
+            views.insert(view.row_set, Arc::new(view));
+        }
         Self { projects, views, owners, registry: registry.clone() }
     }
 
@@ -109,10 +119,24 @@ impl Catalog {
         })
     }
 
-    /// Whether a stored deletion is an erasure. Only those are dated further ahead than any write may be.
-    pub fn is_dated_as_erasure(&self, deletion: CellVersion) -> bool {
-        deletion.event_time
-            == deletion.write_time.event_time().plus(self.max_future() + self.max_offset())
+    /// How far an erasure is dated ahead. It includes the clock offset, because another region may have admitted an
+    /// event that is dated `max_future` ahead of its own clock.
+    pub fn erasure_lead(&self) -> Duration {
+        self.max_future() + self.max_offset()
+    }
+
+    /// Recognizes the tombstone of an erasure from release 0.2.0, until the upgrade has copied it into a list.
+    /// Merging has dropped the flag of most, but only an erasure is dated further ahead than any write may be.
+    pub fn unlisted_erasure(&self, view: &CatalogView, record: &RecordView<'_>) -> Option<Erasure> {
+        let deletion = record.deletion().filter(|_| view.may_have_unlisted_erasures())?;
+        let latest = deletion.write_time.event_time().plus(self.erasure_lead());
+        (record.is_erasure() || deletion.event_time == latest)
+            .then_some(Erasure { through: deletion.event_time, is_inherited: true })
+    }
+
+    /// Describes a view that the registry has dropped, for those who still have its files.
+    pub fn dropped_view(&self, definition: &Arc<View>, entity: &Arc<Entity>) -> CatalogView {
+        CatalogView::new(&self.registry, definition, entity, definition.id.first_generation())
     }
 
     pub fn projects(&self) -> impl Iterator<Item = &Arc<CatalogProject>> {
@@ -162,7 +186,7 @@ impl Catalog {
     /// The event time below which the data of a row set no longer exists. It rises without a change of
     /// definitions, so whoever keeps a [`CatalogView`] for longer must ask the newest catalog for it.
     pub fn expiry_watermark(&self, row_set: RowSetId) -> EventTime {
-        self.view(row_set).map(|view| view.definition.expiry_watermark).unwrap_or_default()
+        self.view(row_set).map(|view| view.expiry_watermark).unwrap_or_default()
     }
 
     /// Finds the current generation of a view by the id of its definition.
@@ -222,6 +246,7 @@ impl Catalog {
     }
 
     /// All stored generations of all views, also of those that were [removed](super::removed_view) within a day.
+    /// The erasure lists come last.
     pub fn views(&self) -> impl Iterator<Item = &Arc<CatalogView>> {
         self.views.values()
     }

@@ -12,7 +12,7 @@ use super::{
     quota::Quota,
     region::{ClusterSettings, RegionConfig, RegionState},
     restore::RestoreSource,
-    state::Registry,
+    state::{Registry, View},
     window_build::BuildProgress,
 };
 use proto::{
@@ -24,6 +24,7 @@ use proto::{
     time::EventTime,
 };
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
 /// A request for a change, with its author and time: the state machine has no clock.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -201,6 +202,8 @@ pub enum RegistryRequest {
     },
     /// Records that a backfill of a view has taken back rows of earlier ones. Since version 12.
     RecordReplacedBackfill { view: ViewId },
+    /// Records that the erasure lists have all erasures that older tombstones knew. Since version 13.
+    RecordInheritedErasures,
 }
 
 impl RegistryRequest {
@@ -215,10 +218,12 @@ impl RegistryRequest {
             Self::ChangeGeneration { change, .. } => {
                 !matches!(change, GenerationChange::Renew { .. })
             }
+            // Erasure lists begin with this format, and writes depend on them as on definitions.
+            Self::RaiseFormat { format } => *format >= ClusterFormat::ERASURE_LISTS,
             Self::ReviewProposal { decision, .. } => *decision != ReviewDecision::Reject,
             Self::CreateProposal { .. }
             | Self::ManageProject { .. }
-            | Self::RaiseFormat { .. }
+            | Self::RecordInheritedErasures
             | Self::RecordEventLoad { .. }
             | Self::RecordWindowBuild { .. }
             | Self::RecordReplacedBackfill { .. }
@@ -278,7 +283,7 @@ pub enum RegistryOutcome {
 }
 
 impl state_machine::VersionedCommand for RegistryCommand {
-    const VERSION: u8 = 12;
+    const VERSION: u8 = 13;
 
     fn required_format(&self) -> ClusterFormat {
         match &self.request {
@@ -292,6 +297,7 @@ impl state_machine::VersionedCommand for RegistryCommand {
                 .max()
                 .unwrap_or(ClusterFormat::PACKED_ROWS),
             RegistryRequest::Restore { registry, .. } => format_of_backup(registry),
+            RegistryRequest::RecordInheritedErasures => ClusterFormat::ERASURE_LISTS,
             RegistryRequest::RecordEventLoad { known_after_micros: Some(_), .. }
             | RegistryRequest::RecordReplacedBackfill { .. } => {
                 ClusterFormat::REPRODUCIBLE_TRAINING
@@ -309,12 +315,20 @@ impl state_machine::VersionedCommand for RegistryCommand {
             | RegistryRequest::RaiseFormat { format } => format,
             _ => self.required_format(),
         };
-        if format >= ClusterFormat::REPRODUCIBLE_TRAINING { Self::VERSION } else { 11 }
+        if format >= ClusterFormat::ERASURE_LISTS {
+            Self::VERSION
+        } else if format >= ClusterFormat::REPRODUCIBLE_TRAINING {
+            12
+        } else {
+            11
+        }
     }
 }
 
 fn format_of_definitions(file: &DefinitionFile) -> ClusterFormat {
-    if file.services.iter().any(|service| !service.category_counts.is_empty()) {
+    if file.entities.iter().any(|entity| entity.part_of.is_some()) {
+        ClusterFormat::ERASURE_LISTS
+    } else if file.services.iter().any(|service| !service.category_counts.is_empty()) {
         ClusterFormat::REPRODUCIBLE_TRAINING
     } else if file.views.iter().any(|view| view.events.is_some()) {
         ClusterFormat::AGGREGATES
@@ -327,7 +341,11 @@ fn format_of_definitions(file: &DefinitionFile) -> ClusterFormat {
 pub fn format_of_backup(registry: &Registry) -> ClusterFormat {
     let aggregations = || registry.views.values().filter_map(|view| view.aggregation.as_ref());
     let mut loads = aggregations().filter_map(|aggregation| aggregation.load.as_ref());
-    if aggregations().any(|aggregation| !aggregation.float_sums.is_plain())
+    let has_changed =
+        |view: &Arc<View>| !view.earlier_settings.is_empty() || !view.purges.is_empty();
+    if !registry.erasure_lists.is_empty() || registry.views.values().any(has_changed) {
+        ClusterFormat::ERASURE_LISTS
+    } else if aggregations().any(|aggregation| !aggregation.float_sums.is_plain())
         || loads.any(|load| load.known_after_micros.is_some())
         || registry.views.values().any(|view| view.has_replaced_backfills)
         || registry.services.values().any(|service| !service.category_counts.is_empty())

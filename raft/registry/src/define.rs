@@ -7,7 +7,10 @@ use super::{
     apply::ChangeSummary,
     command::BreakingChanges,
     object::ObjectRevisions,
-    plan::{DEFAULT_VERSION_FIELD, DefinitionAction, OmittedObjects, RegistryChange, RegistryPlan},
+    plan::{
+        DEFAULT_VERSION_FIELD, DefinitionAction, OmittedObjects, RegistryChange, RegistryPlan,
+        TTL_FIELD,
+    },
     state::Registry,
 };
 use proto::{
@@ -175,6 +178,19 @@ fn breaking_change_errors(plan: &RegistryPlan) -> Vec<RequestError> {
             let message = format!(
                 "a new version of {} breaks writers that name no version; let them write to {old} first, \
                  and then apply with --break-readers (break_readers)",
+                change.object
+            );
+            return RequestError::for_field(
+                ErrorReason::IncompatibleChange,
+                &change.object,
+                message,
+            );
+        }
+        if let (TTL_FIELD, Some(old), Some(new)) = (change.field.as_str(), &change.from, &change.to)
+        {
+            let message = format!(
+                "shortening the ttl of {} from {old} to {new} hides all older values from lookups and training sets; \
+                 `atoll plan` counts them; if that is intended, add --break-readers (break_readers)",
                 change.object
             );
             return RequestError::for_field(

@@ -64,6 +64,10 @@ pub struct EntityDefinition {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::shard_by")]
     pub shard_by: Option<Vec<Name>>,
+    /// The entity that owns these rows, such as the user of a user × category pair. Erasing the owner erases them too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "schema::optional_name")]
+    pub part_of: Option<Name>,
     /// `sharded` (default), or `every_node` to store all rows on every node.
     #[serde(default, skip_serializing_if = "is_sharded")]
     #[schemars(schema_with = "schema::copies")]

@@ -155,7 +155,9 @@ impl Entity {
                 .iter()
                 .map(|key| KeyDefinition { name: key.name.clone(), ty: key.ty })
                 .collect(),
-            shard_by: (!is_key_order).then(|| self.shard_by.iter().map(key_name).collect()),
+            part_of: self.part_of.clone(),
+            shard_by: (!is_key_order && self.part_of.is_none())
+                .then(|| self.shard_by.iter().map(key_name).collect()),
             copies: self.distribution,
             owner,
             description,

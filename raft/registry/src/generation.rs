@@ -67,6 +67,9 @@ pub struct Replacement {
     /// It is abandoned if its job does not renew it for this long.
     pub lease_millis: u64,
     pub expires_at_millis: u64,
+    /// An erasure after this time also covers the job's rows that have no event time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub began_at_millis: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -250,8 +253,13 @@ impl Registry {
                 let generation = self.next_ids.take_row_set();
                 let lease_millis = lease_millis.min(MAX_LEASE_MILLIS);
                 let expires_at_millis = now_millis + lease_millis;
-                generations.replacement =
-                    Some(Replacement { generation, revision, lease_millis, expires_at_millis });
+                generations.replacement = Some(Replacement {
+                    generation,
+                    revision,
+                    lease_millis,
+                    expires_at_millis,
+                    began_at_millis: self.has_erasure_lists().then_some(now_millis),
+                });
                 "begin to replace"
             }
             GenerationChange::Renew { generation } => {
@@ -341,18 +349,15 @@ impl Registry {
     fn check_can_replace(&self, view: &View) -> Result<(), RequestError> {
         let is_combined = view.features.iter().any(|feature| feature.combine != Combine::Latest);
         let reason = if view.settings.source.is_some() {
-            "a source writes to it, and would not repeat its records"
+            "a source writes to it, and would not repeat its records; remove its `from` first, or write to another view"
         } else if view.aggregation.is_some() {
-            "its features are computed from events"
+            "its features are computed from events; define its next version, and load the correct events into that"
         } else if is_combined && self.residency_regions(view.residency).len() > 1 {
-            "it has features with `combine`, and would lose the values of the other regions"
+            "it has features with `combine`, and would lose the values of the other regions; write the values of each region instead"
         } else {
             return Ok(());
         };
-        let message = format!(
-            "the rows of view {} cannot be replaced: {reason}; keep the features of the job in a view of their own",
-            view.label()
-        );
+        let message = format!("the rows of view {} cannot be replaced: {reason}", view.label());
         Err(RequestError::for_field(ErrorReason::IncompatibleChange, "view", message))
     }
 }

@@ -18,6 +18,8 @@ pub mod validate;
 pub mod yaml;
 
 pub mod access;
+pub mod erasure_list;
+pub mod expiry;
 pub mod generation;
 pub mod history;
 pub mod object;

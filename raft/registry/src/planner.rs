@@ -38,6 +38,7 @@ impl Registry {
         }
         if draft.plan.is_possible() {
             files.iter().for_each(|file| draft.plan_entities(file));
+            files.iter().for_each(|file| draft.plan_parts(file));
             files.iter().for_each(|file| draft.plan_sources(file));
             files.iter().for_each(|file| draft.plan_views(file));
             files.iter().for_each(|file| draft.plan_services(file));

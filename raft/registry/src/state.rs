@@ -10,6 +10,8 @@ use super::{
     aggregation::{Aggregation, Computation},
     definition::{RemoteReads, RequestFeature},
     duration::{DurationLimit, HumanDuration},
+    erasure_list::ErasureList,
+    expiry::{EarlierSettings, Purge},
     generation::Generations,
     literal::Literal,
     object::{ObjectInfo, ObjectRevisions},
@@ -50,18 +52,6 @@ pub const ALL_REGIONS: ResidencyId = ResidencyId(0);
 /// The entity without join keys, which a project gets with its first view that names none. Files never show it.
 pub const NO_ENTITY: &str = "no_entity";
 
-/// An expiry watermark is raised only when it is behind by this fraction (1/16) of the retention
-/// time, since each change of the registry costs work on every node.
-const STEPS_PER_RETENTION: u32 = 16;
-/// The smallest step by which a watermark rises.
-const MIN_STEP: Duration = Duration::from_secs(1);
-/// A watermark rises at once by at most this fraction (1/8) of the retention time. If a majority of
-/// clocks is wrong for a moment, most rows remain.
-const MAX_STEPS_PER_RETENTION: u32 = 8;
-/// The largest step is at least this long. The leader raises watermarks every 10 s, so those of
-/// views with a short retention time would otherwise fall behind.
-const MIN_LARGEST_STEP: Duration = Duration::from_secs(60);
-
 /// The state of the global group.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Registry {
@@ -84,6 +74,9 @@ pub struct Registry {
     pub residencies: BTreeMap<ResidencyId, BTreeSet<RegionId>>,
     pub projects: BTreeMap<ProjectId, Name>,
     pub entities: BTreeMap<EntityId, Arc<Entity>>,
+    /// By the id of the entity for which each was created.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub erasure_lists: BTreeMap<EntityId, Arc<ErasureList>>,
     /// The Kafka topics that feed views.
     pub sources: BTreeMap<SourceId, Arc<Source>>,
     /// Every version of every view.
@@ -166,6 +159,9 @@ pub struct Entity {
     pub shard_by: Vec<u8>,
     /// Whether the rows are sharded or stored on every node.
     pub distribution: EntityDistribution,
+    /// The entity that owns the rows of this one. Its join keys are `shard_by`, and its erasures apply here too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub part_of: Option<Name>,
     #[serde(default)]
     pub info: ObjectInfo,
     #[serde(default)]
@@ -204,12 +200,19 @@ pub struct View {
     /// The longest `max_late` that the view ever had. Tombstones are kept for that long, because a
     /// primary with an older registry revision may still accept writes by the longer limit.
     pub longest_max_late: DurationLimit,
-    /// The event time below which the view's data no longer exists. It only rises.
+    /// The event time below which the view's data no longer exists in any generation. Most callers need
+    /// [`Self::watermark_of`].
     pub expiry_watermark: EventTime,
     /// By how much definitions have shortened the retention since the watermark last rose. Its next
     /// step may be larger by that much, because no clock is the cause.
     #[serde(default, skip_serializing_if = "Duration::is_zero")]
     pub retention_cut: Duration,
+    /// The TTLs and defaults that the view had before, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub earlier_settings: Vec<EarlierSettings>,
+    /// What earlier generations have lost under a shorter TTL, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub purges: Vec<Purge>,
     /// Whether a backfill has taken back rows of earlier ones. Those rows stay in the history, and the
     /// client of release 0.2.0 does not know that it must skip them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -480,27 +483,6 @@ impl View {
     pub fn row_schemas(&self, row_set: RowSetId) -> impl Iterator<Item = RowSchema> + '_ {
         (1..=self.schema.0).map(move |version| self.row_schema(row_set, SchemaVersion(version)))
     }
-
-    /// How long the view keeps rows after their event time: its TTL plus `purge_after`. None if it
-    /// keeps them for ever.
-    pub(super) fn retention(&self) -> Option<Duration> {
-        if let Some(aggregation) = &self.aggregation {
-            return Some(aggregation.retention);
-        }
-        let ttl = self.settings.ttl.span()?.duration();
-        Some(ttl.saturating_add(self.settings.purge_after.duration()))
-    }
-
-    /// The largest watermark to which the present one may rise now.
-    pub(super) fn largest_next_watermark(&self, retention: Duration, now: EventTime) -> EventTime {
-        let expired = now.minus(retention);
-        if self.expiry_watermark == EventTime::default() {
-            // The first watermark has nothing to rise from.
-            return expired;
-        }
-        let step = (retention / MAX_STEPS_PER_RETENTION).max(MIN_LARGEST_STEP);
-        expired.min(self.expiry_watermark.plus(step).plus(self.retention_cut))
-    }
 }
 
 /// The id of the feature at an index.
@@ -596,17 +578,4 @@ impl Registry {
         }
         region_ids
     }
-
-    /// The views whose expiry watermarks must be raised, with the new watermarks.
-    pub fn due_expiry_watermarks(&self, at_millis: u64) -> Vec<(ViewId, EventTime)> {
-        let now = EventTime::saturating(at_millis.saturating_mul(1_000));
-        self.views.values().filter_map(|view| Some((view.id, due_watermark(view, now)?))).collect()
-    }
-}
-
-fn due_watermark(view: &View, now: EventTime) -> Option<EventTime> {
-    let retention = view.retention()?;
-    let step = (retention / STEPS_PER_RETENTION).max(MIN_STEP);
-    let is_due = now.minus(retention) >= view.expiry_watermark.plus(step);
-    is_due.then(|| view.largest_next_watermark(retention, now))
 }

@@ -109,6 +109,13 @@ impl StateMachine for Registry {
             &next.sources,
             &mut changes,
         );
+        collect_changes(
+            "erasure_list",
+            |id: &EntityId| id.0.into(),
+            &self.erasure_lists,
+            &next.erasure_lists,
+            &mut changes,
+        );
         collect_changes("view", |id: &ViewId| id.0.into(), &self.views, &next.views, &mut changes);
         collect_changes(
             "removed_view",
@@ -165,6 +172,9 @@ impl StateMachine for Registry {
             residencies: decode_family(entries, "residency", |id| convert_id(id).map(ResidencyId))?,
             projects: decode_family(entries, "project", |id| convert_id(id).map(ProjectId))?,
             entities: decode_family(entries, "entity", |id| convert_id(id).map(EntityId))?,
+            erasure_lists: decode_family(entries, "erasure_list", |id| {
+                convert_id(id).map(EntityId)
+            })?,
             sources: decode_family(entries, "source", |id| convert_id(id).map(SourceId))?,
             views: decode_family(entries, "view", |id| convert_id(id).map(ViewId))?,
             removed_views: decode_family(entries, "removed_view", |id| convert_id(id).map(ViewId))?,

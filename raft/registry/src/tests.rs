@@ -4,6 +4,7 @@
 mod access;
 mod aggregates;
 mod definitions;
+mod erasure_lists;
 mod export;
 mod generations;
 mod history;

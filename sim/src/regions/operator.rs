@@ -5,6 +5,7 @@
 use super::{
     FORMATION_TIME, HOST_COUNT, REGION_SIZES,
     changelog::{self, Changelog},
+    erasure::{self, Erasures},
     events::{self, EventFeed},
     gateway_address, hosts_in_region, replacement, residency,
 };
@@ -29,6 +30,7 @@ use wire::v1::{
 const CLIENTS_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long after that the regions may take to receive all writes.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
+const ERASER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long it may take until a consistency check can compare all replicas.
 const CONSISTENCY_CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time limit for all checks after the load.
@@ -46,6 +48,7 @@ pub struct MultiRegionOperator {
     pub workload: Arc<ConflictWorkload>,
     pub changelog: Arc<Changelog>,
     pub events: Arc<EventFeed>,
+    pub erasures: Arc<Erasures>,
     pub has_only_events: bool,
     /// Starts the load.
     pub start_load: watch::Sender<bool>,
@@ -66,6 +69,7 @@ impl MultiRegionOperator {
                 replacement::DEFINITIONS,
                 residency::DEFINITIONS,
                 changelog::DEFINITIONS,
+                erasure::DEFINITIONS,
                 events::DEFINITIONS,
             ] {
                 shared_history::apply_definitions(&gateway_address(Host(0)), definitions.into())
@@ -96,6 +100,14 @@ impl MultiRegionOperator {
         let load_ended_at = Instant::now();
         wait_until_current_since(load_ended_at).await?;
         self.check_final_state().await?;
+        if !self.has_only_events {
+            // A region removes erased rows a moment after the erasure has arrived.
+            let _ =
+                timeout(ERASER_TIMEOUT, retry(async || Ok(self.erasures.verify().await?))).await;
+            if let Err(error) = self.erasures.verify().await {
+                self.workload.report_violation(format!("{error:#}"));
+            }
+        }
         if let Err(error) = self.verify_topics().await {
             self.workload.report_violation(format!("{error:#}"));
         }

@@ -21,12 +21,13 @@ mod rows;
 pub(crate) use codec::{HintEncoder, MAGIC};
 pub(crate) use file::{HintFile, hint_path};
 
-use crate::index_entry::{IndexEntry, RecordLocation, key_check};
+use crate::index_entry::{IndexEntry, RecordLocation};
 use bytes::Bytes;
 use proto::{
     entry::{EntryHead, EntryHeader, EntryKind},
     hlc::Hlc,
     id::{Position, RowSetId, ShardId},
+    key::key_check,
     record::RecordView,
     time::EventTime,
 };
@@ -129,6 +130,11 @@ impl HintEntry {
 }
 
 impl HintRow {
+    /// See [`RecordView::is_removal`].
+    pub(crate) fn is_removal(&self) -> bool {
+        self.location.is_tombstone() && self.event_time == EventTime::default()
+    }
+
     pub(crate) fn new(
         shard: ShardId,
         record: &RecordView<'_>,

@@ -54,7 +54,8 @@ impl LoadQueue {
 #[derive(Clone, Copy)]
 struct Candidate {
     entry: IndexEntry,
-    /// The key check in the highest 16 bits, the position in the next 47, and in the last whether the row has expired.
+    /// The key check in the highest 16 bits, the position in the next 47, and in the last whether the row has expired
+    /// or was removed.
     rank: u64,
 }
 
@@ -171,7 +172,7 @@ impl Store {
                     entry: row.entry(),
                     rank: u64::from(row.key_check) << 48
                         | row.position.0 << 1
-                        | u64::from(row.event_time < watermark),
+                        | u64::from(row.event_time < watermark || row.is_removal()),
                 }));
             }
         }

@@ -2,17 +2,14 @@
 
 use super::StoreWriter;
 use crate::{
-    cache::RecordId,
-    config::ROWS_PER_LOCK,
-    error::CommitError,
-    hint::HintRow,
-    index_entry::{RecordLocation, key_check},
-    read::records::RecordAddress,
-    shard::Shard,
-    store::Store,
+    cache::RecordId, config::ROWS_PER_LOCK, error::CommitError, hint::HintRow,
+    index_entry::RecordLocation, read::records::RecordAddress, shard::Shard, store::Store,
     uncommitted::UncommittedEntry,
 };
-use proto::id::{Position, ShardId};
+use proto::{
+    id::{Position, ShardId},
+    key::key_check,
+};
 use smallvec::SmallVec;
 use std::sync::atomic::Ordering;
 

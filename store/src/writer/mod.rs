@@ -154,6 +154,11 @@ impl StoreWriter {
         Ok(())
     }
 
+    /// Whether an entry after this position may change an erasure list, whether it is committed or not.
+    pub fn has_erasure_after(&self, shard: ShardId, position: Position) -> bool {
+        self.shards.get(&shard).is_some_and(|shard| shard.uncommitted.last_erasure > position)
+    }
+
     /// Starts a new segment if the current one is so old that its dead rows must be erased soon: a
     /// segment cannot be compacted while it is written to. Call it regularly. A segment without new
     /// groups stays.
@@ -168,7 +173,11 @@ impl StoreWriter {
         }
         let (_, started, first_seen_group) = *current_since;
         let age = Duration::from_millis(now.saturating_sub(started));
-        if last > first_seen_group && age > self.store.settings.erase_within / 4 {
+        if age <= self.store.settings.erase_within / 4 {
+            return Ok(());
+        }
+        // Entries may have been appended before the segment was first seen here.
+        if last > first_seen_group || !self.current_segment().shards().is_empty() {
             self.start_segment()?;
         }
         Ok(())

@@ -380,6 +380,28 @@ fn deleted_rows_are_erased_from_disk_in_time() {
 }
 
 #[test]
+fn removed_row_leaves_no_tombstone_and_returns_after_no_restart() {
+    let disk = FaultDisk::new(1);
+    let (_, mut writer, _) = open(&disk);
+    for n in 1..80 {
+        write(&mut writer, SHARD, &[TestRow { padding: 2_500, ..put(n, n as i64) }]);
+    }
+    // A tombstone with the event time 0 is a removal. Its segment is compacted, and that of its row is not.
+    write(&mut writer, SHARD, &[tombstone(1, 0)]);
+    for round in 0..3 {
+        let store = Arc::clone(writer.store());
+        assert_eq!(read(&store, SHARD, 1), MISSING, "round {round}");
+        assert_eq!(read(&store, SHARD, 2), found(2));
+        for _ in 0..80 {
+            write(&mut writer, SHARD, &[TestRow { padding: 2_500, ..put(100, round) }]);
+        }
+        run_maintenance(&store, &mut writer);
+        drop((store, writer));
+        (_, writer, _) = open(&disk);
+    }
+}
+
+#[test]
 fn tombstone_is_collected_once_no_older_write_can_arrive_and_its_row_stays_deleted() {
     let disk = FaultDisk::new(1);
     let (store, mut writer) = store_with_deleted_row(&disk);

@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 import logging
 import re
+import warnings
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime
 from typing import Any, Literal
@@ -281,13 +282,28 @@ class AtollOnlineStore(OnlineStore):
                     raise
 
 
+def _apply(client: atoll.Client, definitions: Any, revision: int) -> None:
+    """`feast apply` cannot confirm a shorter ttl, so that gets a warning instead. It can still be undone."""
+    try:
+        client.apply(definitions, expect_revision=revision)
+    except atoll.Error as error:
+        if error.reason != "INCOMPATIBLE_CHANGE":
+            raise
+        plan = client.plan(definitions)
+        breaking = [change for change in plan.changes if change.breaks_readers]
+        if not breaking or not all(f"{change.object}: ttl " in change.summary for change in breaking):
+            raise
+        client.apply(definitions, break_readers=True, expect_revision=revision)
+        warnings.warn("; ".join(plan.warnings), stacklevel=2)
+
+
 def _add_views(
     client: atoll.Client, config: RepoConfig, views: Sequence[FeatureView], known: atoll.Definitions
 ) -> None:
     project, has_ttl = _project(config), _settings(config).enforce_ttl
     definitions = add_views(project, views, known.content, has_ttl)
     try:
-        client.apply(definitions, expect_revision=known.revision)
+        _apply(client, definitions, known.revision)
     except atoll.Error as error:
         if error.reason not in ("INVALID_DEFINITION", "INCOMPATIBLE_CHANGE"):
             raise

@@ -1869,7 +1869,7 @@ type EraseRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Project string                 `protobuf:"bytes,1,opt,name=project,proto3" json:"project,omitempty"`
 	Entity  string                 `protobuf:"bytes,2,opt,name=entity,proto3" json:"entity,omitempty"`
-	// All join keys, with one value each.
+	// All join keys, with one value for each of up to 100,000 entity keys. If one is invalid, nothing is erased.
 	Keys          []*KeyColumn `protobuf:"bytes,3,rep,name=keys,proto3" json:"keys,omitempty"`
 	RequestId     []byte       `protobuf:"bytes,4,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1940,10 +1940,16 @@ type EraseResponse struct {
 	// The registry revision. Rows of all views that existed at this revision are erased.
 	Revision uint64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The number of views.
-	Views         uint32          `protobuf:"varint,3,opt,name=views,proto3" json:"views,omitempty"`
-	Regions       []*ErasedRegion `protobuf:"bytes,4,rep,name=regions,proto3" json:"regions,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Views   uint32          `protobuf:"varint,3,opt,name=views,proto3" json:"views,omitempty"`
+	Regions []*ErasedRegion `protobuf:"bytes,4,rep,name=regions,proto3" json:"regions,omitempty"`
+	// The number of different keys.
+	Keys uint64 `protobuf:"varint,5,opt,name=keys,proto3" json:"keys,omitempty"`
+	// Whether the history has a copy of the erasure. Only then does it survive the restore of an older backup.
+	IsArchived bool `protobuf:"varint,6,opt,name=is_archived,json=isArchived,proto3" json:"is_archived,omitempty"`
+	// Other entities that contain these join keys, and whose rows stay because they lack `part_of`.
+	EntitiesNotErased []string `protobuf:"bytes,7,rep,name=entities_not_erased,json=entitiesNotErased,proto3" json:"entities_not_erased,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *EraseResponse) Reset() {
@@ -2000,6 +2006,27 @@ func (x *EraseResponse) GetViews() uint32 {
 func (x *EraseResponse) GetRegions() []*ErasedRegion {
 	if x != nil {
 		return x.Regions
+	}
+	return nil
+}
+
+func (x *EraseResponse) GetKeys() uint64 {
+	if x != nil {
+		return x.Keys
+	}
+	return 0
+}
+
+func (x *EraseResponse) GetIsArchived() bool {
+	if x != nil {
+		return x.IsArchived
+	}
+	return false
+}
+
+func (x *EraseResponse) GetEntitiesNotErased() []string {
+	if x != nil {
+		return x.EntitiesNotErased
 	}
 	return nil
 }
@@ -2586,13 +2613,17 @@ const file_atoll_client_proto_rawDesc = "" +
 	"\x06entity\x18\x02 \x01(\tR\x06entity\x12.\n" +
 	"\x04keys\x18\x03 \x03(\v2\x1a.atoll.client.v1.KeyColumnR\x04keys\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x04 \x01(\fR\trequestId\"\x99\x01\n" +
+	"request_id\x18\x04 \x01(\fR\trequestId\"\xfe\x01\n" +
 	"\rEraseResponse\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x14\n" +
 	"\x05views\x18\x03 \x01(\rR\x05views\x127\n" +
-	"\aregions\x18\x04 \x03(\v2\x1d.atoll.client.v1.ErasedRegionR\aregions\"\xf8\x02\n" +
+	"\aregions\x18\x04 \x03(\v2\x1d.atoll.client.v1.ErasedRegionR\aregions\x12\x12\n" +
+	"\x04keys\x18\x05 \x01(\x04R\x04keys\x12\x1f\n" +
+	"\vis_archived\x18\x06 \x01(\bR\n" +
+	"isArchived\x12.\n" +
+	"\x13entities_not_erased\x18\a \x03(\tR\x11entitiesNotErased\"\xf8\x02\n" +
 	"\fErasedRegion\x12\x16\n" +
 	"\x06region\x18\x01 \x01(\tR\x06region\x12-\n" +
 	"\x10unreadable_at_us\x18\x02 \x01(\x10H\x00R\x0eunreadableAtUs\x88\x01\x01\x129\n" +

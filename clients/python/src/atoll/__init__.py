@@ -13,6 +13,7 @@ from . import definitions
 from ._async_client import AsyncClient
 from ._client import Client
 from ._display import Description
+from ._erasure import ErasedRegion, ErasureReceipt, ErasureStatus, RegionErasureStatus
 from ._feature_table import Features
 from ._load import LoadResult
 from ._local import LocalClient, local
@@ -47,6 +48,9 @@ __all__ = [
     "DeadlineExceeded",
     "Definitions",
     "Description",
+    "ErasedRegion",
+    "ErasureReceipt",
+    "ErasureStatus",
     "Error",
     "FeatureStats",
     "Features",
@@ -60,6 +64,7 @@ __all__ = [
     "Overloaded",
     "PermissionDenied",
     "Plan",
+    "RegionErasureStatus",
     "RejectedRow",
     "RowsRejected",
     "SkewReport",

@@ -464,7 +464,7 @@ class _QueryWriter:
                 fields,
             ),
             read.from_changes_of_examples(),
-            read.unless_hidden_by("erasures", "c._deleted_through < erasures._deleted_through"),
+            read.unless_erased("c._deleted_through < {erasures}._deleted_through"),
             f"WHERE NOT c._erased AND {read.event_time} >= _earliest - {reach_micros(read.columns.values())}",
             is_shared=True,
         )

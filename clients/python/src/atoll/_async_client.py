@@ -15,6 +15,7 @@ import grpc.aio
 from ._calls import Call, Caller, Operation, Result
 from ._connection import Channels, ConnectionConfig, read_failure
 from ._core import Ack, Core, Nulls, WriteOptions
+from ._erasure import ErasureReceipt, ErasureStatus
 from ._lookup_request import Matrix, OnStale, new_lookup_request
 from ._lookup_result import LookupResult
 from ._registry import ApplyResult, ClusterStatus, Definitions, Paths, Plan
@@ -138,6 +139,14 @@ class AsyncClient:
     ) -> WriteResult:
         """Deletes rows of a view; see `Client.delete`."""
         return await self._run(self._core.delete(view, keys, event_time, ack, timeout))
+
+    async def erase(self, entity: str, keys: Any, *, timeout: float = 60.0) -> ErasureReceipt:
+        """Erases keys for good; see `Client.erase`."""
+        return await self._run(self._core.erase(entity, keys, timeout))
+
+    async def erasure_status(self, entity: str, keys: Any, *, timeout: float = 60.0) -> ErasureStatus:
+        """Checks in each region what has really been removed of keys that `erase` was given."""
+        return await self._run(self._core.erasure_status(entity, keys, timeout))
 
     async def stats(self, view: str, *, timeout: float = 30.0) -> ViewStats:
         """Returns how many rows a view has, how new they are, and the nulls and quantiles of its features."""

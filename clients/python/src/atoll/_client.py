@@ -14,8 +14,10 @@ import grpc
 
 from . import _messages as messages
 from ._calls import Call, Caller, Operation, Result
+from ._command import format_key, format_time, run_command
 from ._connection import FORK_BARRIER, Channels, ConnectionConfig, read_failure
 from ._core import Ack, BackfillRun, Core, Nulls, WriteOptions
+from ._erasure import ErasureReceipt, ErasureStatus
 from ._features import ViewSchema, datetime_to_micros
 from ._history import StorageOptions, open_tables, select_regions, select_store
 from ._load import ChangeLoader, Loader, LoadResult, is_stream
@@ -328,8 +330,8 @@ class Client:
 
         Raises:
             RowsRejected: Atoll rejected a row.
-            InvalidArgument: There are too few rows, or all have expired; a column is missing; or the view has
-                a source, or another replacement.
+            InvalidArgument: There are too few rows, or all have expired, or a column is missing.
+            Error: The view cannot be replaced, for example because it has a source or another replacement.
             DeadlineExceeded: A region did not get the rows in time.
         """
         wait_seconds = parse_seconds(wait, "wait")
@@ -352,6 +354,98 @@ class Client:
             InvalidArgument: The view was not replaced within the last day, or that was undone already.
         """
         self._run(self._core.undo(view, timeout))
+
+    def restore(
+        self,
+        view: str,
+        *,
+        as_of: datetime | None = None,
+        backup: str | os.PathLike[str] | None = None,
+        allow_smaller: bool = False,
+        timeout: float | None = None,
+    ) -> dict[str, Any]:
+        """Replaces all rows of a view by those of an earlier time or of a backup. Erased keys stay erased.
+
+        This runs `atoll view restore`, and returns its JSON. It finds the program as `atoll.local` does.
+
+        Args:
+            as_of: A time with its zone. The rows come from the view's history.
+            backup: The folder or URL of a backup, instead of `as_of`.
+            allow_smaller: Accept no rows, or less than half as many as the view has.
+            timeout: In seconds. By default, there is no limit.
+
+        Raises:
+            Error: The rows cannot be restored, and the view is unchanged. The message says why.
+        """
+        if (as_of is None) == (backup is None):
+            raise InvalidArgument("give either as_of or backup", argument="as_of")
+        options = [f"--from={backup}" if as_of is None else f"--as-of={format_time('as_of', as_of)}"]
+        if allow_smaller:
+            options.append("--allow-smaller")
+        return self._run_command(["view", "restore"], [*options, "--", view], timeout)
+
+    def export(
+        self,
+        view: str,
+        to: str | os.PathLike[str],
+        *,
+        since: datetime | None = None,
+        timeout: float | None = None,
+    ) -> dict[str, Any]:
+        """Writes the rows that a view serves now to Parquet files.
+
+        This runs `atoll export`, and returns its JSON. It finds the program as `atoll.local` does.
+
+        Args:
+            to: A local folder, or a URL such as `s3://bucket/folder`.
+            since: Export only the rows with this event time or a later one.
+            timeout: In seconds. By default, there is no limit.
+
+        Raises:
+            Error: The export has failed. The message says why.
+        """
+        options = [f"--view={view}", f"--to={to}"]
+        if since is not None:
+            options.append(f"--since={format_time('since', since)}")
+        return self._run_command(["export"], options, timeout)
+
+    def explain(self, view: str, key: Mapping[str, Any], *, timeout: float = 60.0) -> dict[str, Any]:
+        """Shows what each replica stores for one key: each value, when it was written, and in which region.
+
+        This runs `atoll explain`, and returns its JSON. It finds the program as `atoll.local` does.
+
+        Args:
+            key: One value for each join key, such as `{"customer_id": 17850}`.
+
+        Raises:
+            Error: The view or the key is unknown or invalid.
+        """
+        return self._run_command(["explain"], [f"--view={view}", "--", *format_key(key)], timeout)
+
+    def _run_command(self, name: list[str], options: list[str], timeout: float | None) -> dict[str, Any]:
+        return run_command(self._config, [*name, f"--project={self._core.project}", *options], timeout)
+
+    def erase(self, entity: str, keys: Any, *, timeout: float = 60.0) -> ErasureReceipt:
+        """Erases keys for good: in all views and regions, in the history, and in entities with `part_of`.
+
+        No replay, load or restore brings their data back, and the erasure cannot be undone. It needs the
+        role admin.
+
+            receipt = client.erase("user", {"user_id": [1, 2, 3]})
+
+        Args:
+            keys: A table with up to 100,000 rows and exactly the entity's join keys, or a dict with one key.
+            timeout: How long to wait for all regions, in seconds.
+
+        Raises:
+            InvalidArgument: A key is invalid, so none was erased.
+            DeadlineExceeded: A region has not confirmed. It is safe to call this again.
+        """
+        return self._run(self._core.erase(entity, keys, timeout))
+
+    def erasure_status(self, entity: str, keys: Any, *, timeout: float = 60.0) -> ErasureStatus:
+        """Checks in each region what has really been removed of keys that `erase` was given."""
+        return self._run(self._core.erasure_status(entity, keys, timeout))
 
     def backfill(
         self,
@@ -633,6 +727,18 @@ class Client:
             Error: A change would break readers or stored rows.
         """
         return self._run(self._core.apply(paths, prune, break_readers, expect_revision, timeout))
+
+    def rollback(self, revision: int, *, break_readers: bool = False, timeout: float = 30.0) -> ApplyResult:
+        """Returns the definitions of all projects to an earlier revision. It removes no rows.
+
+        Args:
+            revision: The `revision` of an earlier `apply` or of `definitions`.
+            break_readers: Allow changes after which lookups that work now fail or lose values.
+
+        Raises:
+            Error: The revision is too old, or a change since then cannot be undone.
+        """
+        return self._run(self._core.rollback(revision, break_readers, timeout))
 
     def status(self, *, timeout: float = 5.0) -> ClusterStatus:
         """Returns the state of the cluster."""

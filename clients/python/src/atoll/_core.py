@@ -19,6 +19,7 @@ import numpy as np
 
 from . import _messages as messages
 from ._calls import Caller, Delivery, Method, Operation, Pause, Result
+from ._erasure import ErasureReceipt, ErasureStatus, new_erasure_status, new_receipt
 from ._features import (
     TIME_TYPES,
     TYPE_NAMES,
@@ -71,6 +72,9 @@ LIST = Method("/atoll.v1.RegistryService/List", messages.ListResponse)
 PLAN = Method("/atoll.v1.RegistryService/Plan", messages.PlanResponse)
 APPLY = Method("/atoll.v1.RegistryService/Apply", messages.ApplyResponse)
 STATUS = Method("/atoll.v1.AdminService/Status", messages.StatusResponse)
+ERASE = Method("/atoll.v1.FeatureService/Erase", messages.EraseResponse)
+ERASURE_STATUS = Method("/atoll.v1.AdminService/ErasureStatus", messages.ErasureStatusResponse)
+ROLLBACK = Method("/atoll.v1.RegistryService/Rollback", messages.ApplyResponse)
 HISTORY_STATUS = Method("/atoll.v1.AdminService/HistoryStatus", messages.HistoryStatusResponse)
 FLUSH_HISTORY = Method("/atoll.v1.AdminService/FlushHistory", messages.HistoryStatusResponse)
 DESCRIBE_TRAINING_SET = Method(
@@ -344,6 +348,42 @@ class Core:
             _add_response(result, response, start)
         return result
 
+    def erase(self, entity: str, keys: object, timeout: float) -> Operation[ErasureReceipt]:
+        columns = yield from self._encode_entity_keys(entity, keys, timeout)
+        request = messages.EraseRequest(
+            project=self.project, entity=entity, keys=columns, request_id=new_request_id()
+        )
+        receipt = new_receipt((yield from self._caller.call(ERASE, request, timeout)))
+        if missing := [region.region for region in receipt.regions if region.unreadable_since is None]:
+            message = (
+                f"the erasure is not confirmed by {', '.join(missing)} yet; call erase again for a receipt"
+            )
+            raise DeadlineExceeded(message, reason="DEADLINE")
+        return receipt
+
+    def erasure_status(self, entity: str, keys: object, timeout: float) -> Operation[ErasureStatus]:
+        columns = yield from self._encode_entity_keys(entity, keys, timeout)
+        request = messages.ErasureStatusRequest(project=self.project, entity=entity, keys=columns)
+        return new_erasure_status((yield from self._caller.call(ERASURE_STATUS, request, timeout)))
+
+    def _encode_entity_keys(
+        self, entity: str, keys: object, timeout: float
+    ) -> Operation[list[messages.KeyColumn]]:
+        require_type("entity", entity, str, "give the name of an entity")
+        request = messages.GetRequest(project=self.project, object="entity", name=entity)
+        definition = json.loads((yield from self._caller.call(GET, request, timeout)).definition)
+        types = {key["name"]: FeatureType.parse(key["type"]) for key in definition["keys"]}
+        is_one_key = isinstance(keys, Mapping) and all(map(is_scalar, keys.values()))
+        table = read_table([keys] if is_one_key else keys, "keys")
+        # With a further column, the caller may mean a pair, and would erase the whole person instead.
+        if set(table.columns) != set(types):
+            raise InvalidArgument(
+                f"keys has the columns {', '.join(table.columns) or 'none'}; give exactly the join keys of"
+                f" entity {entity}: {', '.join(types)}",
+                argument="keys",
+            )
+        return [encode_key(name, table.columns[name], name, kind) for name, kind in types.items()]
+
     def begin_replacement(self, view: str, lease_seconds: int) -> Operation[str]:
         """Returns the target, which stands for the view in the writes of the new rows."""
         _check_view(view)
@@ -438,6 +478,19 @@ class Core:
         )
         # The whole cluster remembers the request id, so any gateway can repeat the call.
         response = yield from _name_places(paths, self._caller.call(APPLY, request, timeout))
+        self._schemas.clear()
+        return ApplyResult(response.revision, new_changes(response.changes))
+
+    def rollback(self, revision: int, break_readers: bool, timeout: float) -> Operation[ApplyResult]:
+        require_type("revision", revision, int, "give the `revision` of an earlier apply")
+        if revision < 0:
+            raise InvalidArgument(
+                f"revision is {revision}; give that of an earlier apply", argument="revision"
+            )
+        request = messages.RollbackRequest(
+            revision=revision, break_readers=break_readers, request_id=new_request_id()
+        )
+        response = yield from self._caller.call(ROLLBACK, request, timeout)
         self._schemas.clear()
         return ApplyResult(response.revision, new_changes(response.changes))
 

@@ -402,16 +402,22 @@ class EraseRequest(_message.Message):
     def __init__(self, project: _Optional[str] = ..., entity: _Optional[str] = ..., keys: _Optional[_Iterable[_Union[KeyColumn, _Mapping]]] = ..., request_id: _Optional[bytes] = ...) -> None: ...
 
 class EraseResponse(_message.Message):
-    __slots__ = ("request_id", "revision", "views", "regions")
+    __slots__ = ("request_id", "revision", "views", "regions", "keys", "is_archived", "entities_not_erased")
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
     VIEWS_FIELD_NUMBER: _ClassVar[int]
     REGIONS_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    IS_ARCHIVED_FIELD_NUMBER: _ClassVar[int]
+    ENTITIES_NOT_ERASED_FIELD_NUMBER: _ClassVar[int]
     request_id: bytes
     revision: int
     views: int
     regions: _containers.RepeatedCompositeFieldContainer[ErasedRegion]
-    def __init__(self, request_id: _Optional[bytes] = ..., revision: _Optional[int] = ..., views: _Optional[int] = ..., regions: _Optional[_Iterable[_Union[ErasedRegion, _Mapping]]] = ...) -> None: ...
+    keys: int
+    is_archived: bool
+    entities_not_erased: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, request_id: _Optional[bytes] = ..., revision: _Optional[int] = ..., views: _Optional[int] = ..., regions: _Optional[_Iterable[_Union[ErasedRegion, _Mapping]]] = ..., keys: _Optional[int] = ..., is_archived: _Optional[bool] = ..., entities_not_erased: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ErasedRegion(_message.Message):
     __slots__ = ("region", "unreadable_at_us", "erased_from_disks_at_us", "erased_from_topics_at_us", "erased_from_history_at_us")
@@ -1181,6 +1187,50 @@ class HistogramBin(_message.Message):
     value: str
     def __init__(self, rows: _Optional[int] = ..., to: _Optional[float] = ..., value: _Optional[str] = ..., **kwargs) -> None: ...
 
+class ErasureStatusRequest(_message.Message):
+    __slots__ = ("project", "entity", "keys")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    ENTITY_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    entity: str
+    keys: _containers.RepeatedCompositeFieldContainer[KeyColumn]
+    def __init__(self, project: _Optional[str] = ..., entity: _Optional[str] = ..., keys: _Optional[_Iterable[_Union[KeyColumn, _Mapping]]] = ...) -> None: ...
+
+class ErasureStatusResponse(_message.Message):
+    __slots__ = ("keys", "regions", "entities_not_erased")
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    REGIONS_FIELD_NUMBER: _ClassVar[int]
+    ENTITIES_NOT_ERASED_FIELD_NUMBER: _ClassVar[int]
+    keys: int
+    regions: _containers.RepeatedCompositeFieldContainer[RegionErasureStatus]
+    entities_not_erased: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, keys: _Optional[int] = ..., regions: _Optional[_Iterable[_Union[RegionErasureStatus, _Mapping]]] = ..., entities_not_erased: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class RegionErasureStatus(_message.Message):
+    __slots__ = ("region", "listed", "unreadable", "removed_from_disks", "removed_from_history", "erased_at_us", "due_at_us", "is_overdue", "erased_from_topics_at_us", "problem")
+    REGION_FIELD_NUMBER: _ClassVar[int]
+    LISTED_FIELD_NUMBER: _ClassVar[int]
+    UNREADABLE_FIELD_NUMBER: _ClassVar[int]
+    REMOVED_FROM_DISKS_FIELD_NUMBER: _ClassVar[int]
+    REMOVED_FROM_HISTORY_FIELD_NUMBER: _ClassVar[int]
+    ERASED_AT_US_FIELD_NUMBER: _ClassVar[int]
+    DUE_AT_US_FIELD_NUMBER: _ClassVar[int]
+    IS_OVERDUE_FIELD_NUMBER: _ClassVar[int]
+    ERASED_FROM_TOPICS_AT_US_FIELD_NUMBER: _ClassVar[int]
+    PROBLEM_FIELD_NUMBER: _ClassVar[int]
+    region: str
+    listed: int
+    unreadable: int
+    removed_from_disks: int
+    removed_from_history: int
+    erased_at_us: int
+    due_at_us: int
+    is_overdue: bool
+    erased_from_topics_at_us: int
+    problem: str
+    def __init__(self, region: _Optional[str] = ..., listed: _Optional[int] = ..., unreadable: _Optional[int] = ..., removed_from_disks: _Optional[int] = ..., removed_from_history: _Optional[int] = ..., erased_at_us: _Optional[int] = ..., due_at_us: _Optional[int] = ..., is_overdue: _Optional[bool] = ..., erased_from_topics_at_us: _Optional[int] = ..., problem: _Optional[str] = ...) -> None: ...
+
 class HistoryStatusRequest(_message.Message):
     __slots__ = ("project",)
     PROJECT_FIELD_NUMBER: _ClassVar[int]
@@ -1268,7 +1318,7 @@ class DescribeTrainingSetResponse(_message.Message):
     def __init__(self, views: _Optional[_Iterable[_Union[TrainingView, _Mapping]]] = ..., columns: _Optional[_Iterable[_Union[TrainingColumn, _Mapping]]] = ..., request: _Optional[_Iterable[_Union[TrainingColumn, _Mapping]]] = ..., plan_version: _Optional[int] = ...) -> None: ...
 
 class TrainingView(_message.Message):
-    __slots__ = ("name", "id", "path", "keys", "ttl_us", "regions", "residency", "switches", "role", "events")
+    __slots__ = ("name", "id", "path", "keys", "ttl_us", "regions", "residency", "switches", "role", "events", "owner_columns", "purges", "other_ttls")
     NAME_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     PATH_FIELD_NUMBER: _ClassVar[int]
@@ -1279,6 +1329,9 @@ class TrainingView(_message.Message):
     SWITCHES_FIELD_NUMBER: _ClassVar[int]
     ROLE_FIELD_NUMBER: _ClassVar[int]
     EVENTS_FIELD_NUMBER: _ClassVar[int]
+    OWNER_COLUMNS_FIELD_NUMBER: _ClassVar[int]
+    PURGES_FIELD_NUMBER: _ClassVar[int]
+    OTHER_TTLS_FIELD_NUMBER: _ClassVar[int]
     name: str
     id: int
     path: str
@@ -1289,7 +1342,26 @@ class TrainingView(_message.Message):
     switches: _containers.RepeatedCompositeFieldContainer[TrainingSwitch]
     role: str
     events: TrainingEvents
-    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., path: _Optional[str] = ..., keys: _Optional[_Iterable[_Union[TrainingKey, _Mapping]]] = ..., ttl_us: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ..., residency: _Optional[int] = ..., switches: _Optional[_Iterable[_Union[TrainingSwitch, _Mapping]]] = ..., role: _Optional[str] = ..., events: _Optional[_Union[TrainingEvents, _Mapping]] = ...) -> None: ...
+    owner_columns: _containers.RepeatedScalarFieldContainer[str]
+    purges: _containers.RepeatedCompositeFieldContainer[TrainingPurge]
+    other_ttls: _containers.RepeatedCompositeFieldContainer[TrainingPeriod]
+    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., path: _Optional[str] = ..., keys: _Optional[_Iterable[_Union[TrainingKey, _Mapping]]] = ..., ttl_us: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ..., residency: _Optional[int] = ..., switches: _Optional[_Iterable[_Union[TrainingSwitch, _Mapping]]] = ..., role: _Optional[str] = ..., events: _Optional[_Union[TrainingEvents, _Mapping]] = ..., owner_columns: _Optional[_Iterable[str]] = ..., purges: _Optional[_Iterable[_Union[TrainingPurge, _Mapping]]] = ..., other_ttls: _Optional[_Iterable[_Union[TrainingPeriod, _Mapping]]] = ...) -> None: ...
+
+class TrainingPurge(_message.Message):
+    __slots__ = ("at_us", "purged_before_us")
+    AT_US_FIELD_NUMBER: _ClassVar[int]
+    PURGED_BEFORE_US_FIELD_NUMBER: _ClassVar[int]
+    at_us: int
+    purged_before_us: int
+    def __init__(self, at_us: _Optional[int] = ..., purged_before_us: _Optional[int] = ...) -> None: ...
+
+class TrainingPeriod(_message.Message):
+    __slots__ = ("since_us", "until_us")
+    SINCE_US_FIELD_NUMBER: _ClassVar[int]
+    UNTIL_US_FIELD_NUMBER: _ClassVar[int]
+    since_us: int
+    until_us: int
+    def __init__(self, since_us: _Optional[int] = ..., until_us: _Optional[int] = ...) -> None: ...
 
 class TrainingEvents(_message.Message):
     __slots__ = ("fields", "max_future_us", "known_after_us", "has_plain_float_sums")
@@ -1482,7 +1554,7 @@ class TrainingKey(_message.Message):
     def __init__(self, name: _Optional[str] = ..., type: _Optional[str] = ..., table_column: _Optional[str] = ...) -> None: ...
 
 class TrainingColumn(_message.Message):
-    __slots__ = ("name", "view", "table_column", "type", "stored_type", "combine", "default_json", "default_for_null", "categories", "feature", "aggregates", "steps")
+    __slots__ = ("name", "view", "table_column", "type", "stored_type", "combine", "default_json", "default_for_null", "categories", "feature", "aggregates", "steps", "other_defaults")
     NAME_FIELD_NUMBER: _ClassVar[int]
     VIEW_FIELD_NUMBER: _ClassVar[int]
     TABLE_COLUMN_FIELD_NUMBER: _ClassVar[int]
@@ -1495,6 +1567,7 @@ class TrainingColumn(_message.Message):
     FEATURE_FIELD_NUMBER: _ClassVar[int]
     AGGREGATES_FIELD_NUMBER: _ClassVar[int]
     STEPS_FIELD_NUMBER: _ClassVar[int]
+    OTHER_DEFAULTS_FIELD_NUMBER: _ClassVar[int]
     name: str
     view: int
     table_column: str
@@ -1507,7 +1580,8 @@ class TrainingColumn(_message.Message):
     feature: str
     aggregates: _containers.RepeatedCompositeFieldContainer[TrainingAggregate]
     steps: _containers.RepeatedCompositeFieldContainer[PlanStep]
-    def __init__(self, name: _Optional[str] = ..., view: _Optional[int] = ..., table_column: _Optional[str] = ..., type: _Optional[str] = ..., stored_type: _Optional[str] = ..., combine: _Optional[str] = ..., default_json: _Optional[str] = ..., default_for_null: _Optional[bool] = ..., categories: _Optional[_Iterable[str]] = ..., feature: _Optional[str] = ..., aggregates: _Optional[_Iterable[_Union[TrainingAggregate, _Mapping]]] = ..., steps: _Optional[_Iterable[_Union[PlanStep, _Mapping]]] = ...) -> None: ...
+    other_defaults: _containers.RepeatedCompositeFieldContainer[TrainingPeriod]
+    def __init__(self, name: _Optional[str] = ..., view: _Optional[int] = ..., table_column: _Optional[str] = ..., type: _Optional[str] = ..., stored_type: _Optional[str] = ..., combine: _Optional[str] = ..., default_json: _Optional[str] = ..., default_for_null: _Optional[bool] = ..., categories: _Optional[_Iterable[str]] = ..., feature: _Optional[str] = ..., aggregates: _Optional[_Iterable[_Union[TrainingAggregate, _Mapping]]] = ..., steps: _Optional[_Iterable[_Union[PlanStep, _Mapping]]] = ..., other_defaults: _Optional[_Iterable[_Union[TrainingPeriod, _Mapping]]] = ...) -> None: ...
 
 class ListWorkersRequest(_message.Message):
     __slots__ = ()
@@ -1676,7 +1750,7 @@ class BackUpRegistryRequest(_message.Message):
     def __init__(self, age_us: _Optional[int] = ...) -> None: ...
 
 class BackUpRegistryResponse(_message.Message):
-    __slots__ = ("cluster_id", "cluster_name", "revision", "shards", "residencies", "registry", "latest_hlc")
+    __slots__ = ("cluster_id", "cluster_name", "revision", "shards", "residencies", "registry", "latest_hlc", "history_url")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_NAME_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
@@ -1684,6 +1758,7 @@ class BackUpRegistryResponse(_message.Message):
     RESIDENCIES_FIELD_NUMBER: _ClassVar[int]
     REGISTRY_FIELD_NUMBER: _ClassVar[int]
     LATEST_HLC_FIELD_NUMBER: _ClassVar[int]
+    HISTORY_URL_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     cluster_name: str
     revision: int
@@ -1691,7 +1766,8 @@ class BackUpRegistryResponse(_message.Message):
     residencies: _containers.RepeatedScalarFieldContainer[int]
     registry: bytes
     latest_hlc: int
-    def __init__(self, cluster_id: _Optional[str] = ..., cluster_name: _Optional[str] = ..., revision: _Optional[int] = ..., shards: _Optional[int] = ..., residencies: _Optional[_Iterable[int]] = ..., registry: _Optional[bytes] = ..., latest_hlc: _Optional[int] = ...) -> None: ...
+    history_url: str
+    def __init__(self, cluster_id: _Optional[str] = ..., cluster_name: _Optional[str] = ..., revision: _Optional[int] = ..., shards: _Optional[int] = ..., residencies: _Optional[_Iterable[int]] = ..., registry: _Optional[bytes] = ..., latest_hlc: _Optional[int] = ..., history_url: _Optional[str] = ...) -> None: ...
 
 class BackUpPartRequest(_message.Message):
     __slots__ = ("shard", "residency")

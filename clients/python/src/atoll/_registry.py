@@ -66,7 +66,7 @@ class Plan:
         errors: Why the files cannot be applied; empty if they can.
         unlisted: Objects that are in the registry but not in the files.
         breaks_readers: Whether `apply` needs `break_readers=True`.
-        warnings: The windows that are not full yet.
+        warnings: The windows that are not full yet, and the rows that a shorter TTL would hide.
     """
 
     project: str

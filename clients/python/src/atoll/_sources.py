@@ -106,6 +106,8 @@ class ViewHistory:
             if read.sees_folded_backfills:
                 is_folded = f"{period} AND event_time <= '{format_micros(read.folded_through)}'"
                 sources["corrections"] = replace(sources["replacements"], period=is_folded)
+        if read.view.owner_columns:
+            sources["owner_erasures"] = sources["erasures"]
         if read.visibility.needs_delays:
             sources["delays"] = Source(self.delays, new_delays_schema())
         return sources

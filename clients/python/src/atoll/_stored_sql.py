@@ -140,8 +140,8 @@ class _QueryWriter:
     def _select_changes(self) -> None:
         read = self._read
         is_erased = (
-            "(c.event_time < erasures.event_time"
-            " OR c.event_time = erasures.event_time AND c._write_time <= erasures._write_time)"
+            "(c.event_time < {erasures}.event_time"
+            " OR c.event_time = {erasures}.event_time AND c._write_time <= {erasures}._write_time)"
         )
         self._steps.add(
             "changes_of_examples",
@@ -157,7 +157,7 @@ class _QueryWriter:
                 ),
             ),
             read.from_changes_of_examples(),
-            read.unless_hidden_by("erasures", is_erased),
+            read.unless_erased(is_erased),
             _unless_replaced(read),
             f"WHERE {_is_counted(read)}",
         )
@@ -271,8 +271,8 @@ class _QueryWriter:
         cells = [f"cell{cell.number}" for cell in self._cells if position in cell.positions]
         values = [f"{cell}._f{position}" for cell in cells]
         are_served = [f"NOT {cell}._deleted" for cell in cells]
-        if self._ttl is not None:
-            are_served = [f"NOT {cell}._deleted AND {cell}._at >= _time - {self._ttl}" for cell in cells]
+        if oldest := self._oldest_served_time():
+            are_served = [f"NOT {cell}._deleted AND {cell}._at >= {oldest}" for cell in cells]
             values = [
                 f"CASE WHEN {is_served} THEN {value} END" for is_served, value in zip(are_served, values)
             ]
@@ -282,6 +282,17 @@ class _QueryWriter:
         if column.default_for_null:
             return FeatureSql(value, [(f"({is_served}) AND {value} IS NULL", Reason.NULL_VALUE), *reasons])
         return FeatureSql(value, reasons, takes_default=f"NOT coalesce({is_served}, FALSE)")
+
+    def _oldest_served_time(self) -> str | None:
+        """Older values had expired at the example's time, or had been purged under a shorter TTL."""
+        by_ttl = None if self._ttl is None else f"_time - {self._ttl}"
+        if not self._read.view.purges:
+            return by_ttl
+        cases = "".join(
+            f" WHEN _time >= {purge.at_us} THEN {purge.purged_before_us}"
+            for purge in reversed(self._read.view.purges)
+        )
+        return f"greatest({by_ttl or 0}, CASE{cases} ELSE 0 END)"
 
     def _list_reasons(self, position: int, is_served: str) -> list[tuple[str, Reason]]:
         survey = self._survey
@@ -303,7 +314,7 @@ class _QueryWriter:
                 Reason.BEFORE_FEATURE,
             ),
             ("_time <= _expired_until", Reason.KNOWN_AFTER_TTL),
-            ("TRUE", Reason.NOT_FOUND if self._ttl is None else Reason.NOT_FOUND_OR_EXPIRED),
+            ("TRUE", Reason.NOT_FOUND if self._oldest_served_time() is None else Reason.NOT_FOUND_OR_EXPIRED),
         ]
 
     def _would_win(self, event_time: str, cell: _Cell) -> str:

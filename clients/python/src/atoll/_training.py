@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
@@ -87,6 +88,24 @@ def _confirm_new_fields(
     return {name: fields[name] for number, name in enumerate(fields) if not row[f"values{number}"]}
 
 
+def _warn_of_changed_settings(engine: Engine, plan: messages.DescribeTrainingSetResponse) -> None:
+    """A model will be served with today's TTLs and defaults, so it is trained with them too."""
+    settings = {f"the ttl of view {view.name}": view.other_ttls for view in plan.views}
+    settings |= {f"the default of {column.name}": column.other_defaults for column in plan.columns}
+    changes = [(setting, period) for setting, periods in settings.items() for period in periods]
+    if not changes:
+        return
+    counts = engine.count_examples([(period.since_us, period.until_us - 1) for _, period in changes])
+    examples: Counter[str] = Counter()
+    for (setting, _), count in zip(changes, counts):
+        examples[setting] += count
+    if affected := [f"{setting} ({count} examples)" for setting, count in examples.items() if count]:
+        warn(
+            f"lookups at the time of some examples used other settings than today: {', '.join(affected)}."
+            " The training set uses today's settings, so it may differ from what was served"
+        )
+
+
 def _warn_of_canceling_divisors(read: ViewRead, signed_fields: set[str]) -> None:
     for column in read.columns.values():
         if column.steps[-1].operation != Primitive.DIVIDE:
@@ -158,6 +177,7 @@ class TrainingJob:
         # A gap is published before its baseline, so it is read after the changes.
         gaps = self._read_gaps(reads, holders, histories)
         self._check_gaps(engine, gaps)
+        _warn_of_changed_settings(engine, self.plan)
         reads = [note_folds(read, of_view) for read, of_view in zip(reads, gaps)]
         manifest = self._write_manifest(engine, reads, histories)
 

@@ -171,9 +171,19 @@ class ViewRead:
             f"\n  AND {self.known_time} - {self.known_time} % 1000 BETWEEN {period}"
         )
 
-    def unless_hidden_by(self, table: str, condition: str) -> str:
+    def unless_erased(self, condition: str) -> str:
+        """Drops the change `c` if a row of `{erasures}` for its key or owner meets the condition."""
+        joins = [self.unless_hidden_by("erasures", condition.format(erasures="erasures"))]
+        if owner := list(self.view.owner_columns):
+            other = next(key.table_column for key in self.view.keys if key.table_column not in owner)
+            table = "owner_erasures"
+            is_erased = f"{self.column(other, table)} IS NULL AND {condition.format(erasures=table)}"
+            joins.append(self.unless_hidden_by(table, is_erased, owner))
+        return "\n".join(joins)
+
+    def unless_hidden_by(self, table: str, condition: str, key_columns: list[str] | None = None) -> str:
         """A join that drops the change `c` if a row of `table` has its key and meets the condition."""
-        names = [key.table_column for key in self.view.keys]
+        names = key_columns or [key.table_column for key in self.view.keys]
         same_key = [f"{self.column(name, table)} = {self.column(name)}" for name in names]
         return f"ANTI JOIN {self.table(table)} AS {table} ON " + "\n  AND ".join([*same_key, condition])
 

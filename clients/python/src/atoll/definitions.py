@@ -54,6 +54,7 @@ class Entity(_Described):
     keys: Sequence[Key]
     copies: Literal["sharded", "every_node"] | None = None
     shard_by: Sequence[str] | None = None
+    part_of: str | None = None
 
 
 @dataclass(frozen=True)

@@ -18,6 +18,8 @@ use wire::v1;
 
 /// The name of the column with the row's event time.
 pub const EVENT_TIME: &str = "event_time";
+/// The key in the metadata of a file by which a load recognizes an export.
+pub const EXPORT_MARK: &str = "atoll.export";
 const PRESENT: i32 = v1::ValueStatus::Present as i32;
 const NULL_VALUE: i32 = v1::ValueStatus::NullValue as i32;
 

@@ -1,11 +1,14 @@
 //! Writes rows into Parquet files of limited size.
 
+use super::columns::EXPORT_MARK;
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
 use bytes::Bytes;
 use parquet::{
-    arrow::ArrowWriter, basic::Compression, errors::ParquetError,
-    file::properties::WriterProperties,
+    arrow::ArrowWriter,
+    basic::Compression,
+    errors::ParquetError,
+    file::{metadata::KeyValue, properties::WriterProperties},
 };
 
 /// The approximate size of a file. One file is in memory while it is written.
@@ -57,6 +60,7 @@ impl ParquetFileBuilder {
 
     fn begin(&self) -> Result<ArrowWriter<Vec<u8>>, ParquetError> {
         let properties = WriterProperties::builder()
+            .set_key_value_metadata(Some(vec![KeyValue::new(EXPORT_MARK.into(), "1".to_owned())]))
             .set_compression(Compression::SNAPPY)
             .set_max_row_group_row_count(Some(ROWS_PER_GROUP))
             .build();

@@ -12,7 +12,7 @@ use crate::{
     definition::{ClientFeature, ClientJoinKey, ViewSchema},
     table_text,
 };
-use proto::{name::EVENT_TIME, types::FeatureType, value::TypedValue};
+use proto::{name::EVENT_TIME, schema::Combine, types::FeatureType, value::TypedValue};
 use std::str::FromStr;
 
 /// The columns that are the event time without `--event-time`, in any case: Atoll's name, and that
@@ -65,6 +65,8 @@ pub struct ColumnBinding {
     pub constants: Vec<(RowField, TypedValue)>,
     /// The event time of all rows, if it is part of the file's path.
     pub constant_event_time: Option<i64>,
+    /// Whether other regions may add their values to features with `combine: sum`.
+    pub has_other_regions: bool,
     has_events: bool,
     mappings: Vec<ColumnMapping>,
     partition: Vec<PartitionColumn>,
@@ -87,6 +89,16 @@ pub enum ColumnBindingError {
     /// Two columns are assigned to the same field.
     #[error("columns {first} and {second} are both {target}; leave one out with --map {second}=-")]
     DuplicateTarget { first: String, second: String, target: String },
+    #[error(
+        "the file is an export, in which {0} is the sum of all regions, and a load would count that as the value of this \
+         region alone; leave the column out with --map {0}=-, and let each region write its own value"
+    )]
+    ExportedSum(String),
+    #[error(
+        "the file is an export of features, but view {0} computes its features from events, which an export does not \
+         contain; load the events themselves"
+    )]
+    ExportForEvents(String),
     /// Two columns have the same name.
     #[error("the file has two columns named {0}; rename or remove one of them in the source")]
     DuplicateColumn(String),
@@ -141,6 +153,7 @@ impl ColumnBinding {
             absent_features: Vec::new(),
             constants: Vec::new(),
             constant_event_time: None,
+            has_other_regions: false,
             has_events: view_schema.view.events.is_some(),
             mappings,
             partition: Vec::new(),
@@ -473,6 +486,31 @@ impl FromStr for ColumnMapping {
             }),
             _ => Err(InvalidMappingError(text.to_owned())),
         }
+    }
+}
+
+impl ColumnBinding {
+    /// Like [`Self::bind_columns`], for a file of `atoll export`. Not all that an export contains can be written back.
+    pub fn bind_exported_columns(
+        &mut self,
+        columns: &[String],
+        is_time: impl Fn(usize) -> bool,
+    ) -> Result<Vec<ColumnTarget>, ColumnBindingError> {
+        let targets = match self.bind_columns(columns, is_time) {
+            Err(_) if self.has_events && self.mappings.is_empty() => {
+                return Err(ColumnBindingError::ExportForEvents(self.view.clone()));
+            }
+            targets => targets?,
+        };
+        for (column, target) in columns.iter().zip(&targets) {
+            if let Some(RowField::Feature(feature)) = target.value
+                && self.features[feature].combine == Combine::Sum
+                && self.has_other_regions
+            {
+                return Err(ColumnBindingError::ExportedSum(column.clone()));
+            }
+        }
+        Ok(targets)
     }
 }
 

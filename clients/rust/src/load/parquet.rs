@@ -6,7 +6,7 @@ use super::{
     parquet_columns,
     source_row::{BatchLimits, FormatError, OriginalRow, RowBuilder, RowError, SourceRow},
 };
-use crate::{InvalidValueError, rows::TypedRow};
+use crate::{InvalidValueError, export::columns::EXPORT_MARK, rows::TypedRow};
 use arrow_array::{ArrayRef, Int64Array, RecordBatch, StringArray, cast::AsArray};
 use arrow_schema::{DataType, Field, Schema, SchemaRef, TimeUnit};
 use parquet::{
@@ -68,8 +68,12 @@ impl ParquetSource {
             columns.push(index.name.clone());
             types.push(DataType::Int64);
         }
-        let targets =
-            binding.bind_columns(&columns, |index| arrow_value::is_time(&types[index]))?;
+        let is_time = |index: usize| arrow_value::is_time(&types[index]);
+        let targets = if is_export(builder.metadata(), &columns) {
+            binding.bind_exported_columns(&columns, is_time)?
+        } else {
+            binding.bind_columns(&columns, is_time)?
+        };
         let is_text = |target: &ColumnTarget| {
             target.value.map(|field| binding.type_of(field))
                 == Some(FeatureType::Scalar(ScalarType::String))
@@ -394,4 +398,11 @@ fn check_types(
         "cast the columns in the source, or leave out a feature with --map COLUMN=-".to_owned(),
     );
     Err(FormatError::ColumnTypes(messages.join("; ")))
+}
+
+/// The exports of release 0.2.0 have no mark, but usually a column with the event times of each feature.
+fn is_export(metadata: &ParquetMetaData, columns: &[String]) -> bool {
+    let mut entries = metadata.file_metadata().key_value_metadata().into_iter().flatten();
+    entries.any(|entry| entry.key == EXPORT_MARK)
+        || columns.iter().any(|name| name.starts_with("event_time:"))
 }

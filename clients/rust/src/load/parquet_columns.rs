@@ -312,6 +312,7 @@ mod tests {
         let is_converted = |name: &&str| {
             let ty = name.parse().unwrap();
             let feature = ClientFeature {
+                combine: Default::default(),
                 renamed_from: Vec::new(),
                 name: "f".to_owned(),
                 ty,

@@ -280,6 +280,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The history of {{ $labels.cluster }} is {{ $value | humanizeDuration }} behind"
+      - alert: AtollErasureOverdue
+        expr: max by (cluster, place) (atoll_erasure_overdue_seconds) > 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "Erased data in {{ $labels.cluster }} ({{ $labels.place }}) is {{ $value | humanizeDuration }} past its promised date"
       - alert: AtollHistoryGap
         expr: increase(atoll_history_gaps_total[1h]) > 0
         labels: { severity: warning }

@@ -7,11 +7,11 @@ pub mod clients;
 pub mod openapi;
 pub mod rows;
 
-use datapath::error::ApiError;
+use datapath::{deadline::Deadline, error::ApiError, write::erase::ListEntries};
 use gateway::{
     FeastConfig, Gateway, GatewayConfig, GatewayDependencies, Readiness,
     access::{AccessGuard, Caller},
-    cluster::{ClusterBackend, ErasureRetention},
+    cluster::{ClusterBackend, ErasureRetention, SettledErasure},
     registry::RegistryBackend,
 };
 use proto::{
@@ -241,6 +241,15 @@ impl ClusterBackend for SingleNodeCluster {
 
     async fn backfill(&self, _: datapath::write::backfill::BackfillBatch) -> Result<u64, ApiError> {
         Err(ApiError::internal("this cluster has no history"))
+    }
+
+    async fn settle_erasure(
+        &self,
+        _: ListEntries,
+        regions: &[String],
+        _: Deadline,
+    ) -> SettledErasure {
+        SettledErasure { confirmed: regions.to_vec(), is_archived: true }
     }
 
     fn erasure_retention(&self, _: &BTreeSet<ResidencyId>) -> Vec<ErasureRetention> {

@@ -2,11 +2,23 @@
 //! [`Erasures`](super::rows::Erasures) then decides which rows stay.
 
 use super::{
-    files::{SkipReason, check_due, has_erasure},
+    files::{FileOwner, SkipReason, archived_at, check_due, has_erasure},
     to_millis,
 };
-use crate::{data_file::FileTag, delta::AddFile};
-use std::time::Duration;
+use crate::{
+    ErasureFile,
+    data_file::FileTag,
+    delta::{Action, AddFile, Snapshot, Transaction},
+    reading::{earliest_micros, first_known_micros},
+    table::TableDefinition,
+};
+use proto::{
+    id::{Position, ShardId},
+    name::EVENT_TIME,
+};
+use raft::placement::archive::Archive;
+use shards::erasure::ListedErasure;
+use std::{collections::BTreeMap, time::Duration};
 
 /// All of a region's files in the table of a view. The log has no statistics about keys, so any
 /// file may contain an erased key.
@@ -29,6 +41,121 @@ pub(super) fn plan(
     check_due(oldest, to_millis(erase_within / 4), now_millis)?;
     let (with_erasures, without_erasures) = files.into_iter().partition(has_erasure);
     Ok(ErasurePlan { without_erasures, with_erasures })
+}
+
+/// How far a region has applied the erasure lists to its files in the tables of one view. The view's table records
+/// this as transactions. Times are milliseconds since 1970.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) struct AppliedErasures {
+    /// The table lists no file with a key whose erasure was archived before this time.
+    pub through: u64,
+    /// When the last of those files were dropped. They stay in the store for a grace period.
+    pub dropped_at: u64,
+    /// The last value of `through` before this one whose dropped files are deleted.
+    pub deleted_through: u64,
+}
+
+impl AppliedErasures {
+    /// Begins the names of the transactions. They change, and so all entries are applied again, when the region takes
+    /// over the files of a removed region, and when the view's entity becomes part of another one.
+    pub fn scope(owner: &FileOwner, table: &TableDefinition) -> String {
+        format!(
+            "atoll/region-{}/erasures-{}-{}",
+            owner.region,
+            owner.removed_regions.len(),
+            table.owner_columns.len()
+        )
+    }
+
+    fn transaction_ids(scope: &str) -> [String; 3] {
+        ["through", "dropped-at", "deleted-through"].map(|name| format!("{scope}/{name}"))
+    }
+
+    pub fn read(scope: &str, table: &Snapshot) -> Self {
+        let [through, dropped_at, deleted_through] = Self::transaction_ids(scope)
+            .map(|id| table.transactions.get(&id).copied().unwrap_or(0));
+        Self { through, dropped_at, deleted_through }
+    }
+
+    pub fn to_actions(self, scope: &str) -> Vec<Action> {
+        let versions = [self.through, self.dropped_at, self.deleted_through];
+        let transactions = Self::transaction_ids(scope).into_iter().zip(versions);
+        transactions.map(|(app_id, version)| Action::Txn(Transaction { app_id, version })).collect()
+    }
+
+    /// The state after all entries were applied. Those from `settled_before` on must be applied again, because a
+    /// batch that began before them can still add their keys. `dropped_at` is `None` if the tables never dropped a file.
+    pub fn advance(self, settled_before: u64, dropped_at: Option<u64>) -> Self {
+        Self {
+            through: settled_before,
+            dropped_at: dropped_at.unwrap_or(self.dropped_at),
+            deleted_through: self.removed_through(settled_before),
+        }
+    }
+
+    /// After a vacuum, the store has no file with a key whose erasure was archived before this time.
+    pub const fn removed_through(self, settled_before: u64) -> u64 {
+        if self.dropped_at < settled_before { self.through } else { self.deleted_through }
+    }
+}
+
+/// The files of erasure lists with entries that were archived from a time on.
+pub(super) fn select_since(files: &[ErasureFile], millis: u64) -> Vec<&ErasureFile> {
+    files.iter().filter(|entries| archived_at(&entries.file) >= millis).collect()
+}
+
+/// Like [`plan`], the oldest entry waits for others.
+pub(super) fn check_entries_due(
+    pending: &[&ErasureFile],
+    erase_within: Duration,
+    now_millis: u64,
+) -> Result<(), SkipReason> {
+    check_due(
+        pending.iter().copied().map(first_archived_at).min(),
+        to_millis(erase_within / 4),
+        now_millis,
+    )
+}
+
+fn first_archived_at(entries: &ErasureFile) -> u64 {
+    first_known_micros(&entries.file).unwrap_or(0).cast_unsigned() / 1_000
+}
+
+/// Which erased keys are in no file of a region's history any more.
+#[derive(Debug, Clone)]
+pub struct ErasureProgress {
+    /// The entries up to these positions were archived when the maintenance began.
+    positions: BTreeMap<ShardId, Position>,
+    /// The earliest date of an entry among them that some table is not done with.
+    first_pending_micros: i64,
+    /// All tables are done with the entries that the region had by this time.
+    pub(crate) erased_through_millis: u64,
+}
+
+impl ErasureProgress {
+    /// Begins with a state of the archive whose batches are all published.
+    pub(super) fn new(archive: &Archive, started_at_millis: u64) -> Self {
+        Self {
+            positions: archive
+                .positions
+                .iter()
+                .map(|(shard, archived)| (*shard, archived.position))
+                .collect(),
+            first_pending_micros: i64::MAX,
+            erased_through_millis: archive.published_through_millis.max(started_at_millis),
+        }
+    }
+
+    pub(super) fn add_pending(&mut self, entries: &ErasureFile) {
+        let date = earliest_micros(&entries.file, EVENT_TIME).unwrap_or(0);
+        self.first_pending_micros = self.first_pending_micros.min(date);
+        self.erased_through_millis = self.erased_through_millis.min(first_archived_at(entries));
+    }
+
+    pub fn has_removed(&self, shard: ShardId, entry: ListedErasure) -> bool {
+        self.positions.get(&shard).is_some_and(|archived| entry.position <= *archived)
+            && entry.erasure.through.micros().cast_signed() < self.first_pending_micros
+    }
 }
 
 #[cfg(test)]

@@ -6,8 +6,8 @@ mod tests;
 use crate::{
     data_file::times,
     table::{
-        BACKFILL, BACKFILL_TIME, DELETED, DELETED_THROUGH, ERASED, NULLS, ORIGIN, REPLACES,
-        TableDefinition, VALUE_REGION, WRITE_TIME,
+        BACKFILL, BACKFILL_TIME, DELETED, DELETED_THROUGH, ERASED, LOOKUP_ID, LOOKUP_ROW, NULLS,
+        ORIGIN, REPLACES, REQUEST, TableDefinition, VALUE_REGION, WRITE_TIME,
     },
 };
 use arrow_array::{
@@ -17,9 +17,18 @@ use arrow_array::{
 };
 use arrow_buffer::{BooleanBuffer, BooleanBufferBuilder};
 use arrow_schema::DataType;
-use proto::name::{EVENT_TIME, KNOWN_TIME};
+use proto::{
+    erasure::{Erasure, KeyDigest},
+    key::{EntityKey, KeyHash},
+    name::{EVENT_TIME, KNOWN_TIME},
+    time::EventTime,
+};
 use smallvec::{SmallVec, smallvec};
-use std::{cmp::Reverse, collections::BTreeMap, mem};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    mem,
+};
 use xxhash_rust::xxh3::xxh3_128;
 
 /// Event time, write time, origin, and whether it is a deletion, which wins a tie.
@@ -39,60 +48,122 @@ fn identify(batch: &RecordBatch, key_count: usize) -> impl Iterator<Item = (u128
 }
 
 pub(crate) fn hash_keys(batch: &RecordBatch, key_count: usize) -> impl Iterator<Item = u128> {
-    let mut key = Vec::new();
-    (0..batch.num_rows()).map(move |row| {
-        key.clear();
-        batch.columns()[..key_count].iter().for_each(|column| append_key(column, row, &mut key));
-        xxh3_128(&key)
-    })
+    (0..batch.num_rows()).map(move |row| xxh3_128(read_key(batch, 0..key_count, row).as_bytes()))
 }
 
-fn append_key(column: &dyn Array, row: usize, key: &mut Vec<u8>) {
-    let (number, bytes) = match column.data_type() {
-        DataType::Boolean => (column.as_boolean().value(row).into(), &[][..]),
-        DataType::Int32 => (column.as_primitive::<Int32Type>().value(row).into(), &[][..]),
-        DataType::Int64 => (column.as_primitive::<Int64Type>().value(row), &[][..]),
-        DataType::Timestamp(..) => {
-            (column.as_primitive::<TimestampMicrosecondType>().value(row), &[][..])
-        }
-        DataType::Utf8 => (0, column.as_string::<i32>().value(row).as_bytes()),
-        DataType::Binary => (0, column.as_binary::<i32>().value(row)),
-        other => unreachable!("no join key has the type {other}"),
-    };
-    key.extend(i64::to_le_bytes(number + bytes.len() as i64));
-    key.extend_from_slice(bytes);
+/// Builds the canonical key of some columns. It leaves out nulls, which only the erasure of an owner has.
+fn read_key(batch: &RecordBatch, columns: impl Iterator<Item = usize>, row: usize) -> EntityKey {
+    let mut key = EntityKey::new();
+    for column in columns.map(|index| batch.column(index)).filter(|column| column.is_valid(row)) {
+        let pushed = match column.data_type() {
+            DataType::Boolean => key.push_number(column.as_boolean().value(row).into()),
+            DataType::Int32 => {
+                key.push_number(column.as_primitive::<Int32Type>().value(row).into())
+            }
+            DataType::Int64 => key.push_number(column.as_primitive::<Int64Type>().value(row)),
+            DataType::Timestamp(..) => {
+                key.push_number(column.as_primitive::<TimestampMicrosecondType>().value(row))
+            }
+            DataType::Utf8 => key.push_string(column.as_string::<i32>().value(row)),
+            DataType::Binary => key.push_bytes(column.as_binary::<i32>().value(row)),
+            other => unreachable!("no join key has the type {other}"),
+        };
+        pushed.expect("the key was stored, so it is not too long");
+    }
+    key
 }
 
 /// The newest erasure of each erased key.
+#[derive(Default)]
 pub(crate) struct Erasures {
     key_count: usize,
+    owner_columns: Vec<usize>,
+    /// From the rows of the table itself.
     versions: BTreeMap<u128, Version>,
+    /// From erasure lists, and from the table's erasures of owners.
+    listed: BTreeMap<KeyHash, SmallVec<[(KeyDigest, Erasure); 1]>>,
 }
 
 impl Erasures {
-    pub const fn new(key_count: usize) -> Self {
-        Self { key_count, versions: BTreeMap::new() }
+    pub fn new(key_count: usize) -> Self {
+        Self { key_count, ..Self::default() }
     }
 
+    pub fn for_table(table: &TableDefinition) -> Self {
+        Self { owner_columns: table.owner_columns.clone(), ..Self::new(table.key_count) }
+    }
+
+    /// Adds the erasures among some rows of the table.
     pub fn add(&mut self, batch: &RecordBatch) {
-        let rows = identify(batch, self.key_count).zip(batch[ERASED].as_boolean().values());
-        for ((key, version), _) in rows.filter(|(_, is_erasure)| *is_erasure) {
-            let newest = self.versions.entry(key).or_insert(version);
-            *newest = version.max(*newest);
+        let erased = batch[ERASED].as_boolean();
+        let rows = identify(batch, self.key_count).enumerate();
+        for (row, (key, version)) in rows.filter(|(row, _)| erased.value(*row)) {
+            if batch.columns()[..self.key_count].iter().any(|column| column.is_null(row)) {
+                let owner = read_key(batch, self.owner_columns.iter().copied(), row);
+                let erasure = Erasure { through: to_event_time(version.0), is_inherited: false };
+                self.add_listed(KeyDigest::new(owner.as_bytes(), 0), erasure);
+            } else {
+                let newest = self.versions.entry(key).or_insert(version);
+                *newest = version.max(*newest);
+            }
         }
+    }
+
+    pub fn add_listed(&mut self, digest: KeyDigest, erasure: Erasure) {
+        self.listed.entry(digest.key_hash()).or_default().push((digest, erasure));
+    }
+
+    /// The latest listed erasure of a row's key or of its owner.
+    fn find_listed(&self, batch: &RecordBatch, row: usize) -> Option<Erasure> {
+        if self.listed.is_empty() {
+            return None;
+        }
+        let find = |key: EntityKey| {
+            let candidates = self.listed.get(&key.hash())?.iter();
+            candidates
+                .filter(|(digest, _)| digest.is_digest_of(key.as_bytes()))
+                .map(|(_, erasure)| *erasure)
+                .max()
+        };
+        let owner = read_key(batch, self.owner_columns.iter().copied(), row);
+        find(read_key(batch, 0..self.key_count, row)).max(find(owner))
     }
 
     /// No logged lookup of an erased key remains: a region may have served it before the erasure arrived.
     pub fn find_remaining_lookups(&self, batch: &RecordBatch) -> BooleanArray {
-        let keys = hash_keys(batch, self.key_count);
-        keys.map(|key| !self.versions.contains_key(&key)).collect::<BooleanBuffer>().into()
+        let remains = |(row, key)| {
+            !self.versions.contains_key(&key) && self.find_listed(batch, row).is_none()
+        };
+        hash_keys(batch, self.key_count).enumerate().map(remains).collect::<BooleanBuffer>().into()
+    }
+
+    /// Adds the ids of the logged lookups whose rows in other tables tell of an erased person too. That is so if
+    /// the whole lookup was made for that person, or if it has request features.
+    pub fn find_personal_lookups(&self, batch: &RecordBatch, ids: &mut BTreeSet<i64>) {
+        for row in 0..batch.num_rows() {
+            let is_personal = batch[LOOKUP_ROW].is_null(row)
+                || batch[REQUEST].is_valid(row)
+                || !self.owner_columns.is_empty();
+            if is_personal && self.find_listed(batch, row).is_some() {
+                ids.insert(batch[LOOKUP_ID].as_primitive::<Int64Type>().value(row));
+            }
+        }
     }
 
     /// Only what was written after the erasure of its key remains.
     pub fn find_remaining(&self, batch: &RecordBatch) -> BooleanArray {
-        let remains =
-            |(key, version)| self.versions.get(&key).is_none_or(|erasure| version > *erasure);
-        identify(batch, self.key_count).map(remains).collect::<BooleanBuffer>().into()
+        let event_times = times(batch, EVENT_TIME).expect("the table of a view has it");
+        let deleted_through = times(batch, DELETED_THROUGH);
+        let remains = |(row, (key, version)): (usize, (u128, Version))| {
+            let covers = |erasure: Erasure| {
+                erasure.covers(to_event_time(event_times[row]))
+                    || deleted_through
+                        .is_some_and(|times| erasure.covers_totals(to_event_time(times[row])))
+            };
+            self.versions.get(&key).is_none_or(|erasure| version > *erasure)
+                && !self.find_listed(batch, row).is_some_and(covers)
+        };
+        identify(batch, self.key_count).enumerate().map(remains).collect::<BooleanBuffer>().into()
     }
 
     /// Like [`Self::find_remaining`], but the erasures from `settled_before` on remain too. A batch
@@ -111,6 +182,16 @@ impl Erasures {
         let is_unsettled = &is_recent & batch[ERASED].as_boolean().values();
         (&is_unsettled | self.find_remaining(batch).values()).into()
     }
+}
+
+/// Which rows of a table of logged lookups belong to none of these lookups.
+pub(super) fn find_other_lookups(batch: &RecordBatch, ids: &BTreeSet<i64>) -> BooleanArray {
+    let of_rows = batch[LOOKUP_ID].as_primitive::<Int64Type>().values();
+    of_rows.iter().map(|id| !ids.contains(id)).collect::<BooleanBuffer>().into()
+}
+
+const fn to_event_time(micros: i64) -> EventTime {
+    EventTime::saturating(micros.cast_unsigned())
 }
 
 /// One bit for each feature.

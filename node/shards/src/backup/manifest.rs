@@ -11,7 +11,7 @@ pub const FINISHED_PARTS: &str = "_progress";
 /// The format version of snapshots, and of the backups that release 0.2.0 can restore.
 pub const FORMAT: u32 = 1;
 /// The format version of a backup with definitions that release 0.2.0 would misread, such as
-/// reproducible sums. It is the newest one that this program reads.
+/// reproducible sums and erasure lists. It is the newest one that this program reads.
 pub const NEWEST_FORMAT: u32 = 2;
 
 /// The content of a manifest. Only complete backups have one.
@@ -29,6 +29,9 @@ pub struct BackupManifest {
     /// The revision of the definitions.
     pub revision: u64,
     pub registry: BackupObject,
+    /// The folder of the cluster's history, which has the erasures that follow the backup.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub history_url: String,
     /// The rows, sorted by shard and residency.
     pub parts: Vec<BackupPart>,
 }

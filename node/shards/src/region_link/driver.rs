@@ -179,6 +179,7 @@ impl RegionLinks {
                 let _ = reply.send(self.complete_position(shards, shard));
             }
             RegionLinkEvent::RepairRows(command) => self.repair_rows(shards, command),
+            RegionLinkEvent::EraseRows(command) => self.erase_rows(shards, command),
         }
     }
 

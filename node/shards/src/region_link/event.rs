@@ -59,6 +59,8 @@ pub enum RegionLinkEvent {
     GetCompletePosition { shard: ShardId, reply: oneshot::Sender<Option<CompletePosition>> },
     /// Repairs rows that differ between replicas.
     RepairRows(RowRepairCommand),
+    /// Removes stored rows that an erasure list covers.
+    EraseRows(RowErasureCommand),
 }
 
 impl RegionLinkEvent {
@@ -79,6 +81,9 @@ impl RegionLinkEvent {
                 add_page(command.shard, page);
             }
             Self::RepairRows(command) => add_page(command.shard, &command.records),
+            Self::EraseRows(command) => {
+                command.records.iter().for_each(|record| add_page(command.shard, record));
+            }
             Self::Received(batch) => {
                 for event in &batch.events {
                     if let RemoteLogEvent::Record { record: Ok(LinkRecord::Entry(entry)), .. } =
@@ -287,6 +292,15 @@ pub struct CopiedStreamPosition {
     pub watermark: AppliedWatermark,
     /// The extras of the stream's last *start* entry, which list the ended incarnations.
     pub start: Bytes,
+}
+
+/// A command to apply the erasure lists to some stored rows.
+pub struct RowErasureCommand {
+    pub shard: ShardId,
+    /// The rows as a scan has found them. They may have changed since.
+    pub records: Arc<[Bytes]>,
+    /// Receives the result once the removals are appended.
+    pub reply: oneshot::Sender<Result<(), RowMergeError>>,
 }
 
 /// A command to merge the versions that several replicas have of some rows.

@@ -457,9 +457,9 @@ impl ShardDriver {
             let row_set = catalog_view.row_set;
             let view = &catalog_view.definition;
             self.writer.store().set_longest_lateness(row_set, view.longest_lateness());
-            if view.expiry_watermark > self.writer.store().expiry_watermark(row_set)
+            if catalog_view.expiry_watermark > self.writer.store().expiry_watermark(row_set)
                 && let Err(error) =
-                    self.writer.raise_expiry_watermark(row_set, view.expiry_watermark)
+                    self.writer.raise_expiry_watermark(row_set, catalog_view.expiry_watermark)
             {
                 self.fatal_error = Some(error.to_string());
             }

@@ -7,6 +7,7 @@
 
 mod events;
 
+use crate::erasure::{find_erasure, find_unlisted_erasure};
 use datapath::write::{
     event_time_limits::{check_event_time, check_lateness, is_too_old},
     writer::{EventOrigin, RowChange, RowWrite, WriteContent, WriteRow},
@@ -14,9 +15,11 @@ use datapath::write::{
 use prefetch_index::prefetch_index;
 use proto::{
     changelog::date_change,
+    codec::DecodeError,
+    erasure::Erasure,
     hlc::Hlc,
     id::{RegionId, RowSetId},
-    injected_bug::BugInjection,
+    injected_bug::{BugInjection, InjectedBug},
     limits::ENTRY_BYTES,
     merge::merge,
     reason::{ErrorReason, RequestError},
@@ -70,7 +73,7 @@ pub struct IndexedRowKey<'a> {
 
 impl<'a> IndexedRowKey<'a> {
     /// Returns the key of a record that the index stores under `hash`.
-    pub(super) fn from_record(record: &RecordView<'a>, hash: u64) -> Self {
+    pub(crate) fn from_record(record: &RecordView<'a>, hash: u64) -> Self {
         Self { row_set: record.row_set(), hash, key: record.key() }
     }
 
@@ -110,6 +113,16 @@ pub trait CurrentRows {
     /// The shard's tombstone watermark: tombstones up to this HLC timestamp may have been
     /// collected.
     fn tombstone_watermark(&self) -> Hlc;
+
+    /// False if the erasure lists are known to have nothing about the rows at hand.
+    fn may_have_erasures(&self) -> bool {
+        true
+    }
+
+    /// False if an erasure list is known to have no entry with this hash.
+    fn may_have_hash(&self, _list: RowSetId, _hash: u64) -> bool {
+        true
+    }
 }
 
 /// The rules for admitting rows.
@@ -126,6 +139,20 @@ pub struct ValidationContext<'a> {
     /// The event time of rows without one.
     pub default_event_time: EventTime,
     pub injected_bug: BugInjection,
+}
+
+impl ValidationContext<'_> {
+    fn find_erasure(
+        &self,
+        view: &CatalogView,
+        key: &[u8],
+        rows: &impl CurrentRows,
+    ) -> Result<Option<Erasure>, RequestError> {
+        if self.injected_bug.has(InjectedBug::WritesIgnoreErasures) {
+            return Ok(None);
+        }
+        find_erasure(view, key, self.catalog, rows)
+    }
 }
 
 /// The rows of a part that fit one entry.
@@ -259,6 +286,14 @@ fn admit_row(
     current_rows: &impl CurrentRows,
 ) -> Result<AdmittedRow, RequestError> {
     let view = find_view(row.row_set, context.catalog)?;
+    if write.change == RowChange::Erase {
+        if view.is_erasure_list() {
+            return admit_list_entry(row, write, view, context, current_rows);
+        }
+        if view.entity.is_owner_key(row.key.as_bytes()) {
+            return admit_erasure_of_owner(row, view, context);
+        }
+    }
     match (&view.kind, &write.change) {
         (ViewKind::Rows, _) | (ViewKind::Aggregate(_), RowChange::Restore(_)) => {
             admit_change(row, write, view, context, current_rows)
@@ -286,10 +321,8 @@ fn admit_change(
     current_rows: &impl CurrentRows,
 ) -> Result<AdmittedRow, RequestError> {
     let order = match (view.definition.order_by, &write.change) {
-        // The margin includes the clock offset, because another region may have admitted an event
-        // that is dated this far ahead of this region's clock.
         (OrderBy::EventTime, RowChange::Erase) => {
-            WriteOrder::AfterWriteTime(context.catalog.max_future() + context.catalog.max_offset())
+            WriteOrder::AfterWriteTime(context.catalog.erasure_lead())
         }
         (OrderBy::EventTime, RowChange::Set(_) | RowChange::Replace(_) | RowChange::Delete)
         | (_, RowChange::Restore(_)) => WriteOrder::EventTime,
@@ -313,6 +346,17 @@ fn admit_change(
         max_write_time =
             check_event_time(event_time, view, context.catalog, context.min_write_time)?;
     }
+    let key = row.key.as_bytes();
+    let listed = context.find_erasure(view, key, current_rows)?;
+    let erasure = listed.max(find_unlisted_erasure(view, key, context.catalog, current_rows)?);
+    let lost_values = write.change.cells().map_or(0, |cells| cells.count().into());
+    if let Some(erasure) = erasure
+        && date_of_change(row, write, view, context).is_some_and(|date| erasure.covers(date))
+    {
+        let effect = RowEffect::Superseded { by: Some(erasure.through), lost_values };
+        let row = PreparedRow { records: SmallVec::new(), order };
+        return Ok(AdmittedRow { row, effect, max_write_time });
+    }
     let mut served_time =
         row.event_time.filter(|_| order == WriteOrder::EventTime && write.change.cells().is_some());
     let (mut records, mut effect) = match encode_new_row(row, write, view, version, current_rows)? {
@@ -322,25 +366,24 @@ fn admit_change(
             if matches!(write.change, RowChange::Restore(_))
                 && sent.newest_write_time() == UNKNOWN_WRITE_TIME
             {
-                sent = remove_erased_cells(
-                    row,
-                    view,
-                    sent.map_regions(|_| context.region),
-                    context.catalog,
-                    current_rows,
-                )?;
+                sent = sent.map_regions(|_| context.region);
             }
-            let current = read_merged_row(row, view, &sent, current_rows)?;
-            let is_purged =
-                is_dated_by_offset && version.event_time < view.definition.expiry_watermark;
-            match order_by_offset(write, order, version, sent, current.as_ref()) {
+            let schema = view.newest_schema();
+            // A restored row whose cells are erased must not count as replacing the stored one.
+            if let (RowChange::Restore(_), Some(erasure)) = (&write.change, erasure) {
+                sent.drop_erased(erasure, schema);
+            }
+            let current = read_merged_row(row, view, &sent, current_rows)?
+                .and_then(|current| without_erased(current, listed, schema));
+            let is_purged = is_dated_by_offset && version.event_time < view.expiry_watermark;
+            let sent = order_by_offset(write, order, version, sent, current.as_ref());
+            match sent.and_then(|sent| without_erased(sent, erasure, schema)) {
                 Some(sent) if !is_purged => {
                     // A row that follows a deletion may have got a later event time.
                     served_time = served_time.and(sent.version()).map(|version| version.event_time);
                     encode_records(row, write, view, sent, current, current_rows)?
                 }
                 Some(_) | None => {
-                    let lost_values = write.change.cells().map_or(0, |cells| cells.count().into());
                     (SmallVec::new(), RowEffect::Superseded { by: None, lost_values })
                 }
             }
@@ -357,41 +400,82 @@ fn admit_change(
     Ok(AdmittedRow { row: PreparedRow { records, order }, effect, max_write_time })
 }
 
-/// The restore of a view must not bring back a key that was erased in another generation.
-fn remove_erased_cells(
+/// The time by which an erasure judges a whole change. Returns `None` if the versions in its row decide.
+fn date_of_change(
     row: &WriteRow,
+    write: &RowWrite,
     view: &CatalogView,
-    mut sent: Row,
-    catalog: &Catalog,
-    current_rows: &impl CurrentRows,
-) -> Result<Row, RequestError> {
-    let generations = view.generations.as_ref();
-    for generation in generations.into_iter().flat_map(|generations| generations.stored()) {
-        if let Some(erasure) = find_erasure(row, generation, catalog, current_rows)? {
-            sent.drop_expired(erasure.event_time);
+    context: &ValidationContext<'_>,
+) -> Option<EventTime> {
+    let now = context.default_event_time;
+    // A job may have read its input before the erasure, however long it then takes to write.
+    let job_start = || {
+        let millis = view.generations.as_ref()?.replacement?.began_at_millis?;
+        (view.replacement() == Some(view.row_set)).then(|| Hlc::from_millis(millis).event_time())
+    };
+    let stated = row.event_time.or_else(job_start).unwrap_or(now);
+    match (&write.change, view.definition.order_by) {
+        (RowChange::Set(_) | RowChange::Replace(_), OrderBy::EventTime) => Some(stated),
+        (RowChange::Set(_) | RowChange::Replace(_), OrderBy::WriteTime) => Some(stated.min(now)),
+        (RowChange::Delete, OrderBy::WriteTime) => Some(now),
+        (RowChange::Delete, OrderBy::EventTime) | (RowChange::Restore(_) | RowChange::Erase, _) => {
+            None
         }
     }
-    Ok(sent)
 }
 
-/// The erasure that another view has for the key of a row.
-fn find_erasure(
+/// Returns `None` if an erasure leaves nothing of the row.
+pub(super) fn without_erased(
+    mut row: Row,
+    erasure: Option<Erasure>,
+    schema: &RowSchema,
+) -> Option<Row> {
+    let Some(erasure) = erasure else {
+        return Some(row);
+    };
+    row.drop_erased(erasure, schema);
+    (!row.is_empty()).then_some(row)
+}
+
+/// Adds a digest to an erasure list. The gateway has sent the token of the key's tombstones, so the entry is
+/// dated no earlier than they are, and can take their place.
+fn admit_list_entry(
     row: &WriteRow,
-    view: RowSetId,
-    catalog: &Catalog,
+    write: &RowWrite,
+    list: &CatalogView,
+    context: &ValidationContext<'_>,
     current_rows: &impl CurrentRows,
-) -> Result<Option<CellVersion>, RequestError> {
-    let key = IndexedRowKey::in_row_set(row, view);
-    if !matches!(current_rows.known_state(key), KnownRowState::Other) {
-        return Ok(None);
-    }
-    let bytes = current_rows.read(key)?;
-    let record = bytes.as_deref().and_then(|bytes| RecordView::parse(bytes).ok());
-    Ok(record.and_then(|record| {
-        record
-            .deletion()
-            .filter(|deletion| record.is_erasure() || catalog.is_dated_as_erasure(*deletion))
-    }))
+) -> Result<AdmittedRow, RequestError> {
+    let through = context.default_event_time.plus(context.catalog.erasure_lead());
+    let entry = Erasure { through, is_inherited: false }.to_row(context.region);
+    let current = read_merged_row(row, list, &entry, current_rows)?;
+    let (records, effect) = encode_records(row, write, list, entry, current, current_rows)?;
+    let row = PreparedRow { records, order: WriteOrder::EventTime };
+    Ok(AdmittedRow { row, effect, max_write_time: None })
+}
+
+/// Tells the history of a view with `part_of` that an owner was erased. No stored row has that key.
+fn admit_erasure_of_owner(
+    row: &WriteRow,
+    view: &CatalogView,
+    context: &ValidationContext<'_>,
+) -> Result<AdmittedRow, RequestError> {
+    let order = WriteOrder::AfterWriteTime(context.catalog.erasure_lead());
+    let notice = encode_erasure_notice(new_version(row, order, context), row.key.as_bytes(), view)?;
+    let row = PreparedRow { records: smallvec![notice], order };
+    Ok(AdmittedRow { row, effect: SERVED, max_write_time: None })
+}
+
+/// Encodes a record that changes no row, and makes training sets hide a key.
+pub(super) fn encode_erasure_notice(
+    version: CellVersion,
+    key: &[u8],
+    view: &CatalogView,
+) -> Result<UnsealedRecord, RequestError> {
+    let mut notice =
+        encode_row(&Row::deleted(version), RecordKind::Delta, key, view.newest_schema())?;
+    notice.flag_as_erasure();
+    Ok(notice)
 }
 
 /// Reads the row that `sent` is merged with, if there is one and it matters.
@@ -522,13 +606,10 @@ fn decode_restored_row(
     schema: &RowSchema,
     view: &CatalogView,
 ) -> Result<Row, RequestError> {
-    let damaged = |error: proto::codec::DecodeError| {
-        RequestError::new(ErrorReason::Damaged, error.to_string())
-    };
     let record = RecordView::parse(record).map_err(damaged)?;
     let row = record.to_row(schema).map_err(damaged)?;
     let mut row = row.widened(schema, view.newest_schema());
-    row.drop_expired(view.definition.expiry_watermark);
+    row.drop_expired(view.expiry_watermark);
     Ok(row)
 }
 
@@ -552,7 +633,7 @@ fn encode_records(
         return Ok((smallvec![to_record(&sent, RecordKind::ImageAndDelta)?], SERVED));
     };
     let mut merged = merge(current.clone(), sent.clone(), schema);
-    merged.drop_expired(view.definition.expiry_watermark);
+    merged.drop_expired(view.expiry_watermark);
     let lost_values = count_lost_values(&sent, &merged);
     let superseded =
         || RowEffect::Superseded { by: latest_event_time(&merged, &sent), lost_values };
@@ -616,6 +697,10 @@ pub(super) fn encode_row(
     encode(row, kind, key, schema).map_err(encode_error)
 }
 
+pub(crate) fn damaged(error: DecodeError) -> RequestError {
+    RequestError::new(ErrorReason::Damaged, error.to_string())
+}
+
 fn encode_error(error: EncodeError) -> RequestError {
     RequestError::new(ErrorReason::TooLarge, error.to_string())
 }
@@ -639,9 +724,7 @@ pub(super) fn current_row(
     let Some(bytes) = current_rows.read(key)? else {
         return Ok(None);
     };
-    let damaged = |error: proto::codec::DecodeError| {
-        RequestError::new(ErrorReason::Damaged, error.to_string())
-    };
+
     let record = RecordView::parse(&bytes).map_err(damaged)?;
     if record.is_full()
         && replaces_full_row(new_row, view.newest_schema(), record.version().event_time)
@@ -657,7 +740,7 @@ pub(super) fn current_row(
         RequestError::new(ErrorReason::RevisionChanged, message)
     })?;
     let mut current = record.to_row(schema).map_err(damaged)?.widened(schema, view.newest_schema());
-    current.drop_expired(view.definition.expiry_watermark);
+    current.drop_expired(view.expiry_watermark);
     Ok((!current.is_empty()).then_some(current))
 }
 

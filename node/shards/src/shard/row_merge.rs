@@ -1,16 +1,20 @@
 //! Merges rows of another region with the rows that are stored here. The result does not depend on
 //! where and when rows are merged.
 
-use super::prepare::{CurrentRows, IndexedRowKey, current_row, encode_row};
+use super::prepare::{
+    CurrentRows, IndexedRowKey, current_row, damaged, encode_erasure_notice, encode_row,
+    without_erased,
+};
 use proto::{
+    erasure::{Erasure, KeyDigest},
     id::RegionId,
     merge::{changes_from_region, count_conflicts, merge},
     reason::{ErrorReason, RequestError},
     record::{RecordKind, RecordView, UnsealedRecord},
     row::Row,
-    version::CellVersion,
+    version::{CellVersion, OrderBy},
 };
-use registry::catalog::CatalogView;
+use registry::catalog::{CatalogView, ViewKind};
 use replication::link::RegionCopy;
 use smallvec::{SmallVec, smallvec};
 
@@ -49,6 +53,8 @@ pub struct MergeOptions<'a> {
     pub complete_copy: Option<&'a RegionCopy>,
     /// Whether to return the row even if it does not change.
     pub always_write: bool,
+    /// The erasure of the row's key.
+    pub erasure: Option<Erasure>,
 }
 
 /// Handles a stored row that a copy lacks: deletes the cells that the copy's source once had.
@@ -59,10 +65,14 @@ pub fn remove_cells_deleted_at_source(
     hash: u64,
     rows: &impl CurrentRows,
     copy: &RegionCopy,
+    erasure: Option<Erasure>,
 ) -> Result<Option<UnsealedRecord>, RequestError> {
     let key = IndexedRowKey::from_record(record, hash);
     let empty_row = Row::default();
-    let Some(current) = current_row(key, view, &empty_row, rows)? else {
+    // Nothing is ever deleted from an erasure list, so the source has lost an entry that it lacks.
+    let current = current_row(key, view, &empty_row, rows)?.filter(|_| !view.is_erasure_list());
+    let Some(current) = current.and_then(|row| without_erased(row, erasure, view.newest_schema()))
+    else {
         return Ok(None);
     };
     let Some(deletion) = current.infer_deletion(&empty_row, |version| copy.covers(version)) else {
@@ -81,9 +91,6 @@ pub fn merge_row(
     rows: &impl CurrentRows,
     options: MergeOptions<'_>,
 ) -> Result<MergeOutcome, RequestError> {
-    let damaged = |error: proto::codec::DecodeError| {
-        RequestError::new(ErrorReason::Damaged, error.to_string())
-    };
     let schema_version = record.schema_version();
     let schema = view.schema(schema_version).ok_or_else(|| {
         let message = format!(
@@ -94,12 +101,15 @@ pub fn merge_row(
     })?;
     let newest_schema = view.newest_schema();
     let mut received = record.to_row(schema).map_err(damaged)?.widened(schema, newest_schema);
-    received.drop_expired(view.definition.expiry_watermark);
+    received.drop_expired(view.expiry_watermark);
+    let mut received = without_erased(received, options.erasure, newest_schema).unwrap_or_default();
     if received.is_empty() {
         return Ok(MergeOutcome::default());
     }
     let key = IndexedRowKey::from_record(record, hash);
-    let current = current_row(key, view, &received, rows)?.unwrap_or_default();
+    let current = current_row(key, view, &received, rows)?
+        .and_then(|current| without_erased(current, options.erasure, newest_schema))
+        .unwrap_or_default();
     let conflict = find_conflict(&current, &received);
     if let Some(copy) = options.complete_copy {
         let deletion = current.infer_deletion(&received, |version| copy.covers(version));
@@ -109,7 +119,7 @@ pub fn merge_row(
         }
     }
     let mut merged = merge(current.clone(), received, newest_schema);
-    merged.drop_expired(view.definition.expiry_watermark);
+    merged.drop_expired(view.expiry_watermark);
     let is_unchanged = merged == current;
     if is_unchanged && !options.always_write {
         return Ok(MergeOutcome { row: None, conflict });
@@ -133,6 +143,38 @@ pub fn merge_row(
         ]),
     };
     Ok(MergeOutcome { row: Some(row), conflict })
+}
+
+/// Returns the records that take what an erasure covers out of the stored row with the key of `record`.
+pub fn erase_stored_row(
+    record: &RecordView<'_>,
+    view: &CatalogView,
+    erasure: Erasure,
+    rows: &impl CurrentRows,
+) -> Result<SmallVec<[UnsealedRecord; 2]>, RequestError> {
+    let key = IndexedRowKey::from_record(record, record.index_hash());
+    let schema = view.newest_schema();
+    let stored = current_row(key, view, &Row::default(), rows)?.unwrap_or_default();
+    let mut remaining = stored.clone();
+    remaining.drop_erased(erasure, schema);
+    let mut records: SmallVec<_> = smallvec![if remaining.is_empty() {
+        UnsealedRecord::removal(KeyDigest::new(key.key, 0), schema)
+    } else {
+        encode_row(&remaining, RecordKind::Image, key.key, schema)?
+    }];
+    // Training sets know of the erasure from its tombstone. But that has not reached these cells, and in a view
+    // that is ordered by write time it is dated too early for the writes that were still on their way.
+    let is_news = match view.kind {
+        ViewKind::Rows => {
+            remaining.cells != stored.cells || view.definition.order_by == OrderBy::WriteTime
+        }
+        ViewKind::Aggregate(_) => remaining.cells != stored.cells && !erasure.is_inherited,
+    };
+    if is_news {
+        let version = CellVersion { event_time: erasure.through, ..record.version() };
+        records.push(encode_erasure_notice(version, key.key, view)?);
+    }
+    Ok(records)
 }
 
 fn find_conflict(existing: &Row, incoming: &Row) -> Option<MergeConflict> {

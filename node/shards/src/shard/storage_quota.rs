@@ -24,7 +24,7 @@ pub fn measure_projects(
 ) -> ProjectUsageMap {
     let mut usages = ProjectUsageMap::new();
     for (view, usage) in store.usage_by_row_set(shards) {
-        if let Some(view) = catalog.view(view) {
+        if let Some(view) = catalog.view(view).filter(|view| !view.is_erasure_list()) {
             *usages.entry(view.definition.project).or_default() += usage;
         }
     }

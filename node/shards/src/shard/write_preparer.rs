@@ -19,7 +19,7 @@ use datapath::write::writer::{RowChange, WriteBatch, WritePart, WriteRow};
 use proto::{
     environment::Clock,
     hlc::Hlc,
-    id::{RegionId, Revision, ShardId},
+    id::{Position, RegionId, Revision, RowSetId, ShardId},
     injected_bug::BugInjection,
     reason::{ErrorReason, RequestError},
     time::EventTime,
@@ -61,6 +61,8 @@ pub struct PreparedWrite {
     pub(super) default_event_time: Option<EventTime>,
     /// The location of each row's stored version.
     pub(super) stored_rows: Vec<RowLocation>,
+    /// The rows were checked against the erasures up to this position.
+    pub(super) applied: Position,
 }
 
 /// Why a part was not prepared.
@@ -150,6 +152,7 @@ impl PrepareTask {
     fn run(&self, access: DiskAccess) -> Result<PreparedWrite, PrepareError> {
         let part = &self.batch.parts[self.part_index];
         part.rows.iter().take(PREFETCH_DISTANCE).for_each(prefetch_cells);
+        let applied = self.store.applied_position(part.shard);
         // A row that changes after this has another location when the log thread looks.
         let stored_rows = locate_rows(&self.store, part, &self.catalog);
         let stored_rows = stored_rows.ok_or(PrepareError::NeedsLogThread)?;
@@ -163,7 +166,8 @@ impl PrepareTask {
             default_event_time: min_write_time.event_time(),
             injected_bug: self.injected_bug,
         };
-        let rows = CommittedRows::new(&self.store, part.shard, access);
+        let mut rows = CommittedRows::new(&self.store, part.shard, access);
+        rows.may_have_erasures = rows.may_have_erasures && self.may_have_erased_key(part);
         let mut prepared = prepare(&part.rows, &context, &rows);
         if rows.has_cold_row() && access == DiskAccess::Forbidden {
             return Err(PrepareError::ColdRow);
@@ -179,7 +183,26 @@ impl PrepareTask {
             revision: self.catalog.revision(),
             default_event_time: has_default_event_time.then_some(context.default_event_time),
             stored_rows,
+            applied,
         })
+    }
+
+    /// Probes the erasure lists for all rows at once. The index then prefetches its entries, which makes a probe
+    /// several times cheaper than it is row by row.
+    fn may_have_erased_key(&self, part: &WritePart) -> bool {
+        let mut probes = Vec::with_capacity(part.rows.len());
+        for rows in part.rows.chunk_by(|row, next| row.row_set == next.row_set) {
+            let Some(view) = self.catalog.view(rows[0].row_set) else { continue };
+            let Some(list) = &view.erasure_list else { continue };
+            let own = list.row_set();
+            probes.extend(rows.iter().map(|row| (own, row.hash.with_row_set(own))));
+            if let Some(owner) = list.owner {
+                let keys = rows.iter().map(|row| view.entity.shard_key(row.key.as_bytes()));
+                probes.extend(keys.map(|key| (owner, key.hash().with_row_set(owner))));
+            }
+        }
+        let locations = self.store.locate_rows(part.shard, &probes);
+        locations.is_none_or(|found| found.iter().any(|location| *location != RowLocation::ABSENT))
     }
 
     fn has_default_event_time(&self, row: &WriteRow) -> bool {
@@ -208,6 +231,7 @@ pub struct CommittedRows<'a> {
     access: DiskAccess,
     /// Whether a row was requested that is only on disk, without access to it.
     has_cold_row: Cell<bool>,
+    may_have_erasures: bool,
 }
 
 /// Whether a reader may wait for the disk.
@@ -222,11 +246,18 @@ pub struct PrimaryRows<'a> {
     /// Has the uncommitted rows.
     writer: &'a StoreWriter,
     committed: CommittedRows<'a>,
+    has_uncommitted_erasure: bool,
 }
 
 impl<'a> CommittedRows<'a> {
-    pub const fn new(store: &'a Store, shard: ShardId, access: DiskAccess) -> Self {
-        Self { store, shard, access, has_cold_row: Cell::new(false) }
+    pub fn new(store: &'a Store, shard: ShardId, access: DiskAccess) -> Self {
+        Self {
+            store,
+            shard,
+            access,
+            has_cold_row: Cell::new(false),
+            may_have_erasures: store.may_have_erasures(shard),
+        }
     }
 
     pub const fn has_cold_row(&self) -> bool {
@@ -236,11 +267,24 @@ impl<'a> CommittedRows<'a> {
 
 impl<'a> PrimaryRows<'a> {
     pub fn new(writer: &'a StoreWriter, shard: ShardId) -> Self {
-        Self { writer, committed: CommittedRows::new(writer.store(), shard, DiskAccess::Allowed) }
+        Self {
+            writer,
+            committed: CommittedRows::new(writer.store(), shard, DiskAccess::Allowed),
+            has_uncommitted_erasure: writer
+                .has_erasure_after(shard, writer.store().applied_position(shard)),
+        }
     }
 }
 
 impl CurrentRows for CommittedRows<'_> {
+    fn may_have_erasures(&self) -> bool {
+        self.may_have_erasures
+    }
+
+    fn may_have_hash(&self, list: RowSetId, hash: u64) -> bool {
+        self.store.check_presence(self.shard, list, hash) != store::RowPresence::Absent
+    }
+
     fn known_state(&self, row: IndexedRowKey<'_>) -> KnownRowState {
         match self.store.check_presence(self.shard, row.row_set, row.hash) {
             store::RowPresence::Absent => KnownRowState::Absent,
@@ -278,6 +322,14 @@ impl CurrentRows for CommittedRows<'_> {
 }
 
 impl CurrentRows for PrimaryRows<'_> {
+    fn may_have_erasures(&self) -> bool {
+        self.has_uncommitted_erasure || self.committed.may_have_erasures
+    }
+
+    fn may_have_hash(&self, list: RowSetId, hash: u64) -> bool {
+        self.has_uncommitted_erasure || self.committed.may_have_hash(list, hash)
+    }
+
     fn known_state(&self, row: IndexedRowKey<'_>) -> KnownRowState {
         match self.newest_uncommitted(row) {
             Some(record) => KnownRowState::from_record(&record),

@@ -45,7 +45,7 @@ impl ExplainReport {
         response.view = view.definition.label();
         response.served_from_us = oldest_served_event_time(view, context.now_micros);
         response.retained_from_us =
-            i64::try_from(view.definition.expiry_watermark.micros()).unwrap_or(i64::MAX);
+            i64::try_from(view.expiry_watermark.micros()).unwrap_or(i64::MAX);
         // Leaves out nodes of other regions that have no replica of the shard.
         for rows in
             self.responses.into_iter().filter(|rows| rows.row != ReplicaRowResponse::NoReplica)
@@ -150,7 +150,7 @@ fn find_status(
     context: &ExplainContext<'_>,
 ) -> v1::ValueStatus {
     let served_from = oldest_served_event_time(view, context.now_micros);
-    if version.event_time < view.definition.expiry_watermark {
+    if version.event_time < view.expiry_watermark {
         v1::ValueStatus::NotFound
     } else if served_from.is_some_and(|from| version.event_time.micros().cast_signed() < from) {
         v1::ValueStatus::OutsideMaxAge

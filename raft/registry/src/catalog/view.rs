@@ -4,6 +4,7 @@ use super::FeatureTable;
 use crate::{
     aggregation::{Aggregation, ViewAggregates},
     duration::HumanDuration,
+    erasure_list::ErasureList,
     generation::{Generations, being_replaced_error},
     state::{Entity, Registry, View},
 };
@@ -11,6 +12,7 @@ use proto::{
     id::{RegionId, RowSetId, SchemaVersion, ViewId},
     reason::RequestError,
     schema::RowSchema,
+    time::EventTime,
 };
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -28,6 +30,10 @@ pub struct CatalogView {
     pub features: FeatureTable,
     /// Set if the view was replaced, or is being replaced.
     pub generations: Option<Arc<Generations>>,
+    /// The event time below which the data of this row set no longer exists.
+    pub expiry_watermark: EventTime,
+    /// The list of the entity's erased keys, unless this row set is that list itself.
+    pub erasure_list: Option<Arc<ErasureList>>,
     /// The stored schemas of all versions; version 1 has index 0.
     schemas: Vec<RowSchema>,
 }
@@ -76,6 +82,11 @@ impl CatalogView {
             regions: registry.residency_regions(definition.residency),
             features: FeatureTable::for_view(definition, feature_schema),
             generations: registry.generations.get(&definition.id).cloned(),
+            expiry_watermark: definition.watermark_of(row_set),
+            erasure_list: registry
+                .erasure_list(entity)
+                .filter(|_| !row_set.is_erasure_list())
+                .cloned(),
             schemas: definition.row_schemas(row_set).collect(),
         }
     }
@@ -89,6 +100,7 @@ impl CatalogView {
     ) -> bool {
         Arc::ptr_eq(&self.definition, definition)
             && self.entity == *entity
+            && self.erasure_list.as_ref() == registry.erasure_list(entity)
             && self.generations.as_ref() == registry.generations.get(&definition.id)
             && self.regions == registry.residency_regions(definition.residency)
     }
@@ -124,6 +136,19 @@ impl CatalogView {
     /// The second row set that a reader of a key needs, if the view has one.
     pub fn overlay(&self) -> Option<RowSetId> {
         self.as_aggregate().map(|aggregate| aggregate.stored.overlay)
+    }
+
+    pub const fn is_erasure_list(&self) -> bool {
+        self.row_set.is_erasure_list()
+    }
+
+    /// Whether tombstones of this view may know erasures that no list has, which is so during an upgrade from
+    /// release 0.2.0. Those of aggregate views never count, because there a deletion looks like an erasure.
+    pub fn may_have_unlisted_erasures(&self) -> bool {
+        self.erasure_list.as_ref().is_none_or(|list| list.is_inheriting)
+            && matches!(self.kind, ViewKind::Rows)
+            && !self.is_erasure_list()
+            && !self.entity.keys.is_empty()
     }
 
     /// Whether this row set contains the overlays of an aggregate view.

@@ -19,15 +19,74 @@ use std::sync::Arc;
 impl PlanDraft {
     pub(super) fn plan_entities(&mut self, file: &DefinitionFile) {
         let project = self.find_or_create_project(&file.project);
+        for definition in file.entities.iter().filter(|entity| entity.part_of.is_none()) {
+            self.plan_entity(project, definition);
+        }
+    }
+
+    /// Plans the entities with `part_of`. Their owners may be in any file, so this follows [`Self::plan_entities`].
+    pub(super) fn plan_parts(&mut self, file: &DefinitionFile) {
+        let project = self.find_or_create_project(&file.project);
         for definition in &file.entities {
-            let object = format!("entity {}", definition.name);
-            if !self.register_object(project, &object) {
-                continue;
+            let Some(owner) = &definition.part_of else { continue };
+            match self.find_owner_keys(project, definition, owner) {
+                Ok(keys) => {
+                    let shard_by = Some(keys);
+                    self.plan_entity(project, &EntityDefinition { shard_by, ..definition.clone() });
+                }
+                Err(problem) => {
+                    let object = format!("entity {}", definition.name);
+                    let message = format!("{object} cannot be part of {owner}: {problem}");
+                    self.refuse(ErrorReason::InvalidDefinition, &object, message);
+                }
             }
-            match self.registry.entity(project, definition.name.as_str()).cloned() {
-                None => self.create_entity(project, definition, object),
-                Some(present) => self.compare_entity(&present, definition, &object),
-            }
+        }
+    }
+
+    /// A part is sharded by the join keys of its owner, so that one shard has everything that an erasure removes.
+    fn find_owner_keys(
+        &self,
+        project: ProjectId,
+        part: &EntityDefinition,
+        owner: &Name,
+    ) -> Result<Vec<Name>, String> {
+        let Some(owner) = self.registry.entity(project, owner.as_str()) else {
+            return Err("there is no such entity without a `part_of` of its own; define it".into());
+        };
+        let name = &owner.name;
+        if [owner.distribution, part.copies].contains(&EntityDistribution::EveryNode) {
+            return Err("neither of them may have `copies: every_node`".into());
+        }
+        if !owner.is_sharded_by_whole_key() {
+            return Err(format!(
+                "{name} has a `part_of` or `shard_by` itself; name the entity of these keys instead"
+            ));
+        }
+        let has_key =
+            |key: &JoinKey| part.keys.iter().any(|own| own.name == key.name && own.ty == key.ty);
+        if let Some(key) = owner.keys.iter().find(|key| !has_key(key)) {
+            return Err(format!("it needs the join key {} of type {}", key.name, key.ty.as_str()));
+        }
+        if part.keys.len() == owner.keys.len() {
+            return Err(format!("it has no further join key; use {name} itself in its views"));
+        }
+        let keys: Vec<_> = owner.keys.iter().map(|key| key.name.clone()).collect();
+        if part.shard_by.as_ref().is_some_and(|given| *given != keys) {
+            return Err(format!(
+                "it must be sharded by the join keys of {name}; remove `shard_by`"
+            ));
+        }
+        Ok(keys)
+    }
+
+    fn plan_entity(&mut self, project: ProjectId, definition: &EntityDefinition) {
+        let object = format!("entity {}", definition.name);
+        if !self.register_object(project, &object) {
+            return;
+        }
+        match self.registry.entity(project, definition.name.as_str()).cloned() {
+            None => self.create_entity(project, definition, object),
+            Some(present) => self.compare_entity(&present, definition, &object),
         }
     }
 
@@ -45,6 +104,7 @@ impl PlanDraft {
             keys: Vec::new(),
             shard_by: Vec::new(),
             distribution: EntityDistribution::EveryNode,
+            part_of: None,
             info: Default::default(),
             revisions: Default::default(),
         });
@@ -57,9 +117,25 @@ impl PlanDraft {
         self.registry.next_ids.entity = EntityId(id.0 + 1);
         let mut entity = new_entity(id, project, definition);
         entity.info = new_object_info(object_info_input(definition));
+        if let Some(owner) = self.find_earlier_owner(&entity)
+            && entity.part_of.as_ref() != Some(&owner)
+        {
+            let message = format!(
+                "{object} was part of {owner} before it was removed, and would still be erased with it; add \
+                 `part_of: {owner}`, or choose another name"
+            );
+            return self.refuse(ErrorReason::IncompatibleChange, &object, message);
+        }
         self.add_change(project, DefinitionAction::Create, object).to =
             Some(describe_keys(&entity));
         self.registry.entities.insert(id, Arc::new(entity));
+    }
+
+    /// An entity that is defined again gets its old erasure list back, together with the owner of that list.
+    fn find_earlier_owner(&self, entity: &Entity) -> Option<Name> {
+        let owner = self.registry.erasure_list(entity)?.owner?;
+        let list = self.registry.erasure_lists.values().find(|list| list.row_set() == owner)?;
+        Some(list.entity.name.clone())
     }
 
     fn compare_entity(
@@ -71,6 +147,7 @@ impl PlanDraft {
         let requested = Entity {
             revisions: present.revisions,
             info: present.info.clone(),
+            part_of: present.part_of.clone(),
             ..new_entity(present.id, present.project, definition)
         };
         if requested != **present {
@@ -82,16 +159,42 @@ impl PlanDraft {
             );
             return self.refuse(ErrorReason::IncompatibleChange, object, message);
         }
+        let part_of = self.resolve_owner(present, definition, object);
         let info = self.merge_object_info(
             present.project,
             object,
             &present.info,
             object_info_input(definition),
         );
-        if info != present.info {
-            let entity = Entity { info, ..requested };
+        if info != present.info || part_of != present.part_of {
+            let entity = Entity { info, part_of, ..requested };
             self.registry.entities.insert(entity.id, Arc::new(entity));
         }
+    }
+
+    /// An entity can get an owner, but never loses it: regions would not agree on which rows were erased before.
+    fn resolve_owner(
+        &mut self,
+        present: &Entity,
+        definition: &EntityDefinition,
+        object: &str,
+    ) -> Option<Name> {
+        match (&present.part_of, &definition.part_of) {
+            (None, Some(owner)) => {
+                let to = format!(
+                    "{owner}; this DELETES the rows and totals of each {owner} that was erased before"
+                );
+                self.add_setting_change(present.project, object, "part_of", String::new(), to);
+            }
+            (Some(old), Some(new)) if old != new => {
+                let message = format!(
+                    "{object} is part of {old}, which cannot change; define an entity with another name"
+                );
+                self.refuse(ErrorReason::IncompatibleChange, object, message);
+            }
+            (Some(_), _) | (None, None) => {}
+        }
+        present.part_of.clone().or_else(|| definition.part_of.clone())
     }
 }
 
@@ -121,6 +224,7 @@ fn new_entity(id: EntityId, project: ProjectId, definition: &EntityDefinition) -
         keys,
         shard_by,
         distribution: definition.copies,
+        part_of: definition.part_of.clone(),
         info: Default::default(),
         revisions: Default::default(),
     }
@@ -138,5 +242,6 @@ fn describe_keys(entity: &Entity) -> String {
         EntityDistribution::Sharded => format!("sharded by {}", shard_by.join(", ")),
         EntityDistribution::EveryNode => "on every node".to_owned(),
     };
-    format!("{}; {copies}", keys.join(", "))
+    let owner = entity.part_of.as_ref().map(|owner| format!("; part of {owner}"));
+    format!("{}; {copies}{}", keys.join(", "), owner.unwrap_or_default())
 }

@@ -12,6 +12,7 @@ use super::{
     },
     draft::PlanDraft,
 };
+use crate::state::Entity;
 use proto::id::ProjectId;
 use std::sync::Arc;
 
@@ -123,11 +124,19 @@ impl PlanDraft {
             .filter(|entity| entity.project == project && entity.declared_name().is_some())
             .cloned()
             .collect();
+        let is_needed = |entity: &&Arc<Entity>| {
+            self.is_defined(project, &format!("entity {}", entity.name))
+                || needed_views.iter().any(|view| view.entity == entity.id)
+        };
+        let owners: Vec<_> =
+            entities.iter().filter(is_needed).filter_map(|part| part.part_of.clone()).collect();
         for entity in entities {
             let object = format!("entity {}", entity.name);
             let view = needed_views.iter().find(|view| view.entity == entity.id);
             if let Some(view) = view.filter(|_| !self.is_defined(project, &object)) {
                 self.note_needed(&object, &format!("the entity of view {}", view.label()));
+            } else if owners.contains(&entity.name) && !self.is_defined(project, &object) {
+                self.note_needed(&object, "another entity is part of it");
             } else if self.must_remove(project, &object) {
                 self.registry.entities.remove(&entity.id);
                 self.add_change(project, DefinitionAction::Remove, object);

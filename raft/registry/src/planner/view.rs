@@ -15,6 +15,7 @@ use super::{
     feature::new_feature,
     source::describe_view_source,
 };
+use crate::plan::TTL_FIELD;
 use proto::{
     id::{ProjectId, RegionId, ResidencyId, SchemaVersion, ViewId},
     name::Name,
@@ -164,6 +165,8 @@ impl PlanDraft {
             longest_max_late: max_late,
             expiry_watermark: EventTime::default(),
             retention_cut: std::time::Duration::ZERO,
+            earlier_settings: Vec::new(),
+            purges: Vec::new(),
             has_replaced_backfills: false,
             settings,
             revisions: Default::default(),
@@ -213,6 +216,7 @@ impl PlanDraft {
             self.resolve_view_source(present.project, definition, present_source, object);
         self.alter_settings(present.project, object, &present.settings, &settings);
         view.settings = settings;
+        self.mark_shorter_ttl(present, &view, object);
         if let (Some(before), Some(after)) = (present.retention(), view.retention()) {
             view.retention_cut = before.saturating_add(present.retention_cut).saturating_sub(after);
         }
@@ -234,6 +238,21 @@ impl PlanDraft {
         self.plan_window_build(present, &mut view, object);
         if view != **present {
             self.registry.views.insert(view.id, Arc::new(view));
+        }
+    }
+
+    /// A shorter TTL turns served values into defaults, so it needs the same confirmation as a removal.
+    fn mark_shorter_ttl(&mut self, before: &View, after: &View, object: &str) {
+        if after.settings.ttl >= before.settings.ttl || !self.registry.has_erasure_lists() {
+            return;
+        }
+        for change in &mut self.plan.changes {
+            let is_of_view = change.object == object
+                && change.project == self.registry.projects[&before.project];
+            if is_of_view && change.field == TTL_FIELD {
+                change.breaks_readers = true;
+                change.read_by = self.original_registry.readers(before.id);
+            }
         }
     }
 
@@ -366,7 +385,7 @@ impl PlanDraft {
             _ => "",
         };
         let fields = [
-            ("ttl", from.ttl.to_string(), to.ttl.to_string()),
+            (TTL_FIELD, from.ttl.to_string(), to.ttl.to_string()),
             ("purge_after", from.purge_after.to_string(), to.purge_after.to_string()),
             ("history", from.history.to_string(), format!("{}{history_note}", to.history)),
             ("remote_reads", remote_reads(from), remote_reads(to)),

@@ -8,11 +8,19 @@ use super::{BaseSegmentWriter, MaintenanceError, MaintenanceState};
 use crate::{
     cache::{BUCKET_PREFETCH_DISTANCE, to_prefetch},
     hint::HintRow,
+    index_entry::RecordLocation,
     read::records::{RecordAddress, read_records},
     segment_table::{RetainedTombstones, TrackedSegment},
     store::Store,
+    stored_form::pack_record,
 };
-use proto::id::{Position, ShardId};
+use proto::{
+    erasure::KeyDigest,
+    id::{Position, ShardId},
+    record::{RecordView, UnsealedRecord, seal},
+    schema::RowSchema,
+    time::EventTime,
+};
 use std::{
     collections::BTreeMap,
     io,
@@ -133,7 +141,7 @@ impl Store {
     /// of a log segment counts from its last entry, that of a base segment from its creation. The
     /// limit is half of `erase_within`: writing the log segment took up to a quarter of it, and the
     /// rest remains for copying.
-    fn is_overdue(&self, tracked: &TrackedSegment) -> bool {
+    pub(super) fn is_overdue(&self, tracked: &TrackedSegment) -> bool {
         let lifecycle = tracked.lifecycle.lock();
         let Some(hint) = lifecycle.hint.as_ref().filter(|_| !tracked.is_damaged()) else {
             return false;
@@ -244,7 +252,11 @@ impl Store {
                         retained.rows += 1;
                         retained.bytes += row.location.length() as u64;
                     }
-                    if guard.index.contains(row.row_set, row.entry()) || hides_older_record {
+                    if hides_older_record && guard.has_erasure_list() {
+                        // In a busy store it may be retained for ever, so its copy must not have the key. Only
+                        // stores with an erasure list are sure never to be opened by a release without removals.
+                        rows_to_copy.push(HintRow { event_time: EventTime::default(), ..*row });
+                    } else if guard.index.contains(row.row_set, row.entry()) || hides_older_record {
                         rows_to_copy.push(*row);
                     }
                 }
@@ -281,17 +293,20 @@ impl Store {
                 let row = rows[index];
                 record.clear();
                 // A corrupt record stays where it is until it is repaired, and so does its segment.
-                if self
-                    .verify_record(row.shard, row.hash, addresses[index], stored, &mut record)
-                    .is_none()
-                {
+                let Some(verified) =
+                    self.verify_record(row.shard, row.hash, addresses[index], stored, &mut record)
+                else {
                     return Ok(());
-                }
+                };
                 copied_bytes += stored.len() as u64;
                 let output = match &mut job.output {
                     Some(output) => output,
                     none => none.insert(BaseSegmentWriter::create(self, job.created_after_group)?),
                 };
+                if row.is_removal() && !verified.is_removal() {
+                    let (row, removal) = to_removal(row, &verified);
+                    return output.push(row, &removal);
+                }
                 output.push(row, stored)
             };
             let mut result = Ok(());
@@ -304,6 +319,19 @@ impl Store {
         }
         Ok(copied_bytes)
     }
+}
+
+/// Returns the stored form of a removal that hides the same older records as a tombstone.
+fn to_removal(row: HintRow, tombstone: &RecordView<'_>) -> (HintRow, Vec<u8>) {
+    let schema = RowSchema::new(row.row_set, tombstone.schema_version(), Vec::new());
+    let mut removal = UnsealedRecord::removal(KeyDigest::new(tombstone.key(), 0), &schema);
+    seal(&mut removal.bytes, row.position);
+    let removal = RecordView::parse(&removal.bytes).expect("it was just encoded");
+    let mut stored = Vec::new();
+    let length = pack_record(&removal, &mut stored);
+    let old = row.location;
+    let location = RecordLocation::new(old.slot(), old.offset(), length, old.flags());
+    (HintRow { location, ..row }, stored)
 }
 
 /// How much it is worth to compact a segment: the score grows with the fraction of its dead bytes

@@ -128,7 +128,9 @@ impl Store {
         }
         let oldest_request =
             window_start(self.deduplication_time(), self.settings.deduplication_window);
-        let has_recent_requests = hint.summary.largest_hlc >= oldest_request;
+        // If `erase_within` is only minutes, its promise counts more than the requests that a restart would find.
+        let has_recent_requests =
+            hint.summary.largest_hlc >= oldest_request && !self.is_overdue(tracked);
         let has_entries = hint.sections.iter().any(|section| section.entry_count > 0);
         let is_needed =
             (has_recent_requests && has_entries) || self.log_consumers.lock().has_consumer(&hint);

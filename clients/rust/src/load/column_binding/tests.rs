@@ -6,6 +6,7 @@ use proto::{types::ScalarType, version::OrderBy};
 
 fn view_schema() -> ViewSchema {
     let feature = |name: &str, ty: &str| ClientFeature {
+        combine: Default::default(),
         renamed_from: Vec::new(),
         deprecated: false,
         name: name.to_owned(),

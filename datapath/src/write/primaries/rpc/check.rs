@@ -8,6 +8,7 @@ use crate::write::{
     writer::{RowChange, WriteContent, WriteRow},
 };
 use proto::{
+    erasure::KeyDigest,
     id::ShardId,
     key::EntityKey,
     reason::{ErrorReason, RequestError},
@@ -39,13 +40,15 @@ pub fn check_part(message: &PartWriteMessage, catalog: &Catalog) -> Result<(), R
 /// The shard of an entity key; `None` if the key does not match the view's entity.
 pub fn shard_of(view: &CatalogView, key: &EntityKey, sharding: &Sharding) -> Option<ShardId> {
     let entity = &view.entity;
-    let types: Vec<ScalarType> = entity.keys.iter().map(|key| key.ty).collect();
-    let values = key.values(&types).ok()?;
-    let mut shard_key = EntityKey::new();
-    for key_index in &entity.shard_by {
-        let index = usize::from(*key_index);
-        shard_key.push(types[index], &values[index]).ok()?;
+    if view.is_erasure_list() {
+        let digest = KeyDigest::from_bytes(key.as_bytes())?;
+        return Some(sharding.shard_of_hash(digest.shard_hash(), entity.distribution));
     }
+    if !entity.is_owner_key(key.as_bytes()) {
+        let types: Vec<ScalarType> = entity.keys.iter().map(|key| key.ty).collect();
+        key.values(&types).ok()?;
+    }
+    let shard_key = entity.shard_key(key.as_bytes());
     Some(sharding.shard_of(view.definition.project, &shard_key, entity.distribution))
 }
 

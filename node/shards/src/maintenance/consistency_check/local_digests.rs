@@ -2,9 +2,14 @@
 //! cached until one of its rows is written, so checking a shard without writes reads no rows.
 
 use super::messages::{RowListing, RowSetDigest, ShardDigest};
+use crate::{
+    erasure::find_erasure,
+    shard::write_preparer::{CommittedRows, DiskAccess},
+};
 use anyhow::Context as _;
 use bytes::{Bytes, BytesMut};
 use proto::{
+    erasure::Erasure,
     id::{Position, ResidencyId, Revision, RowSetId, ShardId},
     record::{RecordKind, RecordView, encode},
 };
@@ -179,6 +184,7 @@ impl LocalRows {
         mut scan: RowSetScan,
         mut visit: impl FnMut(ResidencyId, u64, RowDigest, &RecordView<'_>) -> bool,
     ) -> anyhow::Result<()> {
+        let rows = CommittedRows::new(&self.store, self.shard, DiskAccess::Allowed);
         while let Some(page) = scan.next_records(PAGE_BYTES)? {
             let mut rest = &page[..];
             while !rest.is_empty() {
@@ -187,10 +193,11 @@ impl LocalRows {
                 let Some(view) = self.catalog.view(record.row_set()) else {
                     continue;
                 };
+                let erasure = find_erasure(view, record.key(), &self.catalog, &rows)?;
                 if !visit(
                     view.definition.residency,
                     record.index_hash(),
-                    digest_row(&record, view)?,
+                    digest_row(&record, view, erasure)?,
                     &record,
                 ) {
                     return Ok(());
@@ -203,7 +210,11 @@ impl LocalRows {
 
 /// Hashes the cells and versions in the view's newest schema, not the stored bytes. A row that lies
 /// entirely below the expiry watermark of its view has the digest 0.
-fn digest_row(record: &RecordView<'_>, view: &CatalogView) -> anyhow::Result<RowDigest> {
+fn digest_row(
+    record: &RecordView<'_>,
+    view: &CatalogView,
+    erasure: Option<Erasure>,
+) -> anyhow::Result<RowDigest> {
     let version = record.schema_version();
     let schema = view.schema(version).with_context(|| {
         let label = view.definition.label();
@@ -212,8 +223,9 @@ fn digest_row(record: &RecordView<'_>, view: &CatalogView) -> anyhow::Result<Row
     let newest = view.newest_schema();
     // Most rows have one version, and are already in the form in which they would be encoded below.
     if record.is_full()
+        && erasure.is_none()
         && version == newest.version()
-        && record.version().event_time >= view.definition.expiry_watermark
+        && record.version().event_time >= view.expiry_watermark
     {
         return Ok(RowDigest {
             digest: digest_content(record),
@@ -223,7 +235,11 @@ fn digest_row(record: &RecordView<'_>, view: &CatalogView) -> anyhow::Result<Row
     let row = record.to_row(schema)?;
     let mut row = row.widened(schema, newest);
     let newest_write_time = row.newest_write_time();
-    row.drop_expired(view.definition.expiry_watermark);
+    row.drop_expired(view.expiry_watermark);
+    // Each region removes erased rows in its own time.
+    if let Some(erasure) = erasure {
+        row.drop_erased(erasure, newest);
+    }
     // Each replica collects tombstones in its own time, so collectable ones are left out.
     if view.definition.longest_lateness().is_some() {
         row.retain_deletion(|_| false);

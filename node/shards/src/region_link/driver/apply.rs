@@ -3,11 +3,14 @@
 
 use super::RegionLinks;
 use crate::{
-    region_link::{RowMergeError, RowRepairCommand},
+    erasure::find_erasure,
+    region_link::{RowErasureCommand, RowMergeError, RowRepairCommand},
     shard::{
         ShardDriver,
         prepare::{CurrentRows, IndexedRowKey, KnownRowState},
-        row_merge::{MergeConflict, MergeOptions, MergeOutcome, MergedRow, merge_row},
+        row_merge::{
+            MergeConflict, MergeOptions, MergeOutcome, MergedRow, erase_stored_row, merge_row,
+        },
         write_preparer::PrimaryRows,
     },
 };
@@ -17,11 +20,12 @@ use proto::{
     environment::ClockReading,
     hlc::Hlc,
     id::{RegionId, ResidencyId, RowSetId, ShardId, StreamKey},
+    injected_bug::InjectedBug,
     limits::{ENTRY_BYTES, ROWS_PER_ENTRY},
     reason::RequestError,
     record::{RecordView, UnsealedRecord},
 };
-use registry::catalog::CatalogView;
+use registry::{catalog::CatalogView, state::ALL_REGIONS};
 use replication::{
     MonotonicMicros, RemoteEntry, ReplicaEvent, ReplicaProtocol,
     limits::MAX_UNCOMMITTED_BYTES,
@@ -173,8 +177,39 @@ impl RegionLinks {
         source: &RowOrigin<'_>,
         records: impl Iterator<Item = RecordView<'a>>,
     ) -> Result<Vec<UnsealedRecord>, RowMergeError> {
+        self.check_can_append(shards, source.shard)?;
+        let (entries, mut rows): (Vec<_>, Vec<_>) =
+            records.partition(|record| record.row_set().is_erasure_list());
+        // The merged row need not show an erasure, but this region's history must learn of it.
+        let is_erasure =
+            |record: &RecordView<'_>| record.is_erasure() && record.kind().is_tombstone();
+        let notices = rows.iter().filter(|record| is_erasure(record));
+        self.append_in_entries(
+            shards,
+            source,
+            notices.map(UnsealedRecord::unindexed_tombstone).collect(),
+        )?;
+        rows.retain(|record| {
+            let view = || shards.catalog().view(record.row_set());
+            !(is_erasure(record)
+                && view().is_some_and(|view| view.entity.is_owner_key(record.key())))
+        });
+        // No row may follow an erasure in the log without having been checked against it.
+        let last_rows = self.merge_records(shards, source, rows)?;
+        if entries.is_empty() {
+            return Ok(last_rows);
+        }
+        self.append_merged_rows(shards, source, last_rows)?;
+        self.merge_records(shards, source, entries)
+    }
+
+    fn merge_records(
+        &mut self,
+        shards: &mut ShardDriver,
+        source: &RowOrigin<'_>,
+        records: Vec<RecordView<'_>>,
+    ) -> Result<Vec<UnsealedRecord>, RowMergeError> {
         let shard = source.shard;
-        self.check_can_append(shards, shard)?;
         let recovering_region = self.may_miss_own_writes(shards, shard).then_some(self.region);
         let mut merged_rows = MergedRows::default();
         let catalog = Arc::clone(shards.catalog());
@@ -183,11 +218,6 @@ impl RegionLinks {
             let Some(view) = catalog.view(record.row_set()) else {
                 continue;
             };
-            if record.is_erasure() && record.kind().is_tombstone() {
-                // The merged row need not show the erasure, but this region's history must learn of it.
-                let notice = UnsealedRecord::unindexed_tombstone(&record);
-                self.append_merged_rows(shards, source, vec![notice])?;
-            }
             let hash = record.index_hash();
             let key = HashedRowKey { view: record.row_set(), hash };
             if merged_rows.must_append_first(key, &record) {
@@ -197,13 +227,16 @@ impl RegionLinks {
                 rows: PrimaryRows::new(shards.writer(), shard),
                 newest: merged_rows.newest(key),
             };
+            let erasure = find_erasure(view, record.key(), &catalog, &overlay.rows)?;
             let options = MergeOptions {
+                erasure: erasure
+                    .filter(|_| !self.injected_bug.has(InjectedBug::LinksIgnoreErasures)),
                 recovering_region,
                 complete_copy: source.complete_copy,
                 always_write: source.always_write,
             };
             let MergeOutcome { row, conflict } = merge_row(&record, view, hash, &overlay, options)?;
-            if let Some(conflict) = conflict {
+            if let Some(conflict) = conflict.filter(|_| !view.is_erasure_list()) {
                 self.record_conflict(shards, view, &conflict);
             }
             let Some(row) = row else {
@@ -282,6 +315,62 @@ impl RegionLinks {
         let remote = RemoteEntry::from_merged_rows(origin, residency, hlc, rows);
         shards.step(shard, ReplicaEvent::Remote(remote));
         self.check_can_append(shards, shard)
+    }
+
+    /// Like [`Self::append_merged_rows`], for rows that may need several entries.
+    pub(super) fn append_in_entries(
+        &mut self,
+        shards: &mut ShardDriver,
+        source: &RowOrigin<'_>,
+        rows: Vec<UnsealedRecord>,
+    ) -> Result<(), RowMergeError> {
+        let mut entry_rows = Vec::new();
+        let mut bytes = ENTRY_OVERHEAD_BYTES;
+        for row in rows {
+            if entry_rows.len() == ROWS_PER_ENTRY || bytes + row.bytes.len() > ENTRY_BYTES {
+                self.append_merged_rows(shards, source, mem::take(&mut entry_rows))?;
+                bytes = ENTRY_OVERHEAD_BYTES;
+            }
+            bytes += row.bytes.len();
+            entry_rows.push(row);
+        }
+        self.append_merged_rows(shards, source, entry_rows)
+    }
+
+    /// Removes what the erasure lists cover from the stored rows with the keys of some records.
+    pub(super) fn erase_rows(&mut self, shards: &mut ShardDriver, command: RowErasureCommand) {
+        let result = self.append_removals(shards, command.shard, &command.records);
+        // The requester may no longer exist.
+        let _ = command.reply.send(result);
+    }
+
+    fn append_removals(
+        &mut self,
+        shards: &mut ShardDriver,
+        shard: ShardId,
+        records: &[Bytes],
+    ) -> Result<(), RowMergeError> {
+        self.check_can_append(shards, shard)?;
+        let catalog = Arc::clone(shards.catalog());
+        let rows = PrimaryRows::new(shards.writer(), shard);
+        let mut removals = Vec::new();
+        for record in records {
+            let record = RecordView::parse(record)?;
+            if let Some(view) = catalog.view(record.row_set())
+                && let Some(erasure) = find_erasure(view, record.key(), &catalog, &rows)?
+            {
+                removals.extend(erase_stored_row(&record, view, erasure, &rows)?);
+            }
+        }
+        let source = RowOrigin {
+            shard,
+            origin: self.region,
+            residency: ALL_REGIONS,
+            hlc: shards.replica(shard).map_or(Hlc::ZERO, ReplicaProtocol::largest_hlc),
+            complete_copy: None,
+            always_write: false,
+        };
+        self.append_in_entries(shards, &source, removals)
     }
 
     pub(super) fn check_can_append(

@@ -4,6 +4,7 @@
 
 use super::{RegionLinks, apply::RowOrigin};
 use crate::{
+    erasure::find_erasure,
     region_link::{RegionCopyCommand, RowMergeError},
     shard::{ShardDriver, row_merge::remove_cells_deleted_at_source, write_preparer::PrimaryRows},
 };
@@ -11,15 +12,11 @@ use bytes::Bytes;
 use proto::{
     entry::EntryView,
     id::ShardId,
-    limits::{ENTRY_BYTES, ROWS_PER_ENTRY},
     record::{RecordView, UnsealedRecord},
     tombstone::TombstoneWatermarks,
 };
 use replication::{RemoteEntry, ReplicaEvent, link::RegionCopy};
-use std::{mem, sync::Arc};
-
-/// The space that an entry needs besides its rows.
-const ENTRY_OVERHEAD_BYTES: usize = 4_096;
+use std::sync::Arc;
 
 impl RegionLinks {
     /// Pauses the shard's other streams. Fails while earlier entries are uncommitted, because only
@@ -79,17 +76,7 @@ impl RegionLinks {
             complete_copy: None,
             always_write: false,
         };
-        let mut entry_rows = Vec::new();
-        let mut bytes = ENTRY_OVERHEAD_BYTES;
-        for row in updated_rows {
-            if entry_rows.len() == ROWS_PER_ENTRY || bytes + row.bytes.len() > ENTRY_BYTES {
-                self.append_merged_rows(shards, &source, mem::take(&mut entry_rows))?;
-                bytes = ENTRY_OVERHEAD_BYTES;
-            }
-            bytes += row.bytes.len();
-            entry_rows.push(row);
-        }
-        self.append_merged_rows(shards, &source, entry_rows)
+        self.append_in_entries(shards, &source, updated_rows)
     }
 
     fn delete_missing_cells(
@@ -113,6 +100,7 @@ impl RegionLinks {
                 record.index_hash(),
                 &primary_rows,
                 copy,
+                find_erasure(view, record.key(), &catalog, &primary_rows)?,
             );
             updated_rows.extend(row?);
         }

@@ -30,7 +30,7 @@ const IDLE_ENTRIES: u64 = 4_096;
 /// Or after this time. An idle shard still logs how far it has read other regions, a few entries in
 /// each segment. All shards share the segments, so none could be deleted while these are retained.
 const IDLE_INTERVAL: MonotonicMicros = MonotonicMicros(60_000_000);
-/// The shortest time for which entries are retained after they were sent.
+/// The shortest time for which entries are retained after they were sent, unless `erase_within` is too short for that.
 const RETENTION_AFTER_SEND: MonotonicMicros = MonotonicMicros(60_000_000);
 /// How long to wait before a *skip* entry is requested again. The clock's bound may have prevented
 /// it.
@@ -159,6 +159,7 @@ impl RegionLinks {
     /// what was lost on the way.
     fn update_shipped_position(
         &mut self,
+        shards: &ShardDriver,
         shard: ShardId,
         residency: ResidencyId,
         now: MonotonicMicros,
@@ -175,7 +176,10 @@ impl RegionLinks {
         let Some(stream) = self.outgoing_stream(shard, residency) else {
             return;
         };
-        if now.since(stream.sent_through_at) >= RETENTION_AFTER_SEND {
+        // An entry waits for up to two of these periods, and the log contains erased values too.
+        let limit =
+            MonotonicMicros((shards.store().settings().erase_within / 8).as_micros() as u64);
+        if now.since(stream.sent_through_at) >= RETENTION_AFTER_SEND.min(limit) {
             stream.shipped_through = stream.shipped_through.max(stream.sent_through);
             stream.sent_through = position;
             stream.sent_through_at = now;
@@ -194,7 +198,7 @@ impl RegionLinks {
         let Some(committed) = replica.map(|replica| replica.committed().position) else {
             return;
         };
-        self.update_shipped_position(shard, residency, now);
+        self.update_shipped_position(shards, shard, residency, now);
         let Some(stream) = self.outgoing_stream(shard, residency) else {
             return;
         };

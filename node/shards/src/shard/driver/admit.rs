@@ -314,6 +314,7 @@ impl ShardDriver {
         let is_current = prepared.revision == self.catalog.revision()
             && is_within_max_late
             && is_not_before_last_write
+            && !self.writer.has_erasure_after(shard, prepared.applied)
             && IndexedRowKey::read_by(&write.part().rows, &self.catalog).all(is_committed)
             && locate_rows(self.writer.store(), write.part(), &self.catalog)
                 == Some(prepared.stored_rows);

@@ -3,8 +3,9 @@
 mod injected_bugs;
 
 use super::{
-    AdmittedRow, CurrentRows, IndexedRowKey, PreparedPart, SERVED, ValidationContext, current_row,
-    encode_row, find_erasure, find_view, new_version, too_large, wrong_kind,
+    AdmittedRow, CurrentRows, IndexedRowKey, KnownRowState, PreparedPart, SERVED,
+    ValidationContext, current_row, damaged, encode_row, find_view, new_version, too_large,
+    without_erased, wrong_kind,
 };
 use aggregate::{
     Event, EventCounts, KeyRows, Layer, TopicOffset, UpdateContext, add_events, encode_events,
@@ -18,7 +19,7 @@ use proto::{
     injected_bug::InjectedBug,
     merge::merge,
     reason::{ErrorReason, RequestError},
-    record::RecordKind,
+    record::{RecordKind, RecordView},
     request::{RowRejection, RowSummary},
     row::{EventWriter, PartialAggregate, Row},
     version::CellVersion,
@@ -125,18 +126,24 @@ fn change_key(
         return Ok(change);
     }
     let overlay_view = find_view(aggregate.stored.overlay, context.catalog)?;
+    let erasure = context.find_erasure(view, first.key.as_bytes(), current_rows)?;
     let read = |view: &CatalogView| {
         let key = IndexedRowKey::in_row_set(first, view.row_set);
-        current_row(key, view, &Row::default(), current_rows).map(Option::unwrap_or_default)
+        let row = current_row(key, view, &Row::default(), current_rows)?;
+        let row = row.and_then(|row| without_erased(row, erasure, view.newest_schema()));
+        Ok::<_, RequestError>(row.unwrap_or_default())
     };
     let mut base = read(view)?;
     let overlay = read(overlay_view)?;
-    let earlier_erasure = find_earlier_erasure(first, aggregate, context, current_rows)?;
+    let erased_through = erasure.map(|erasure| erasure.through);
+    let earlier_deletion = find_earlier_deletion(first, aggregate, context, current_rows)?
+        .filter(|deletion| Some(deletion.event_time) > erased_through);
+    let hidden_through = earlier_deletion.map(|deletion| deletion.event_time).or(erased_through);
     let selected = events.len();
-    events.retain(|event| earlier_erasure.is_none_or(|erasure| event.time() > erasure.event_time));
+    events.retain(|event| Some(event.time()) > hidden_through);
     let erased = (selected - events.len()) as u32;
     // What this version has counted already was not deleted, and a tombstone would hide it.
-    let inherited = earlier_erasure.filter(|_| base.is_empty());
+    let inherited = earlier_deletion.filter(|_| base.is_empty());
     base.deletion = base.deletion.max(inherited);
     let update_context = UpdateContext {
         schema: &aggregate.stored.schema,
@@ -146,17 +153,22 @@ fn change_key(
         version: new_version(first, WriteOrder::WriteTime, context),
         // The write time is no earlier than this, even if the clock of an earlier primary was ahead.
         now: context.min_write_time.event_time().minus(context.catalog.max_offset()),
-        expiry_watermark: view.definition.expiry_watermark,
+        expiry_watermark: view.expiry_watermark,
         small_partial_bytes: SMALL_PARTIAL_BYTES,
     };
-    let rows = KeyRows { base: &base, overlay: &overlay };
+    // New totals must record that they began after the erasure, as they would after a tombstone.
+    let erased_base =
+        erasure.filter(|erasure| !erasure.is_inherited || base.is_empty()).map(|erasure| {
+            let deletion = CellVersion { event_time: erasure.through, ..update_context.version };
+            Row { deletion: base.deletion.max(Some(deletion)), ..base.clone() }
+        });
+    let rows = KeyRows { base: erased_base.as_ref().unwrap_or(&base), overlay: &overlay };
     let update = injected_bugs::add_events(&events, rows, &update_context, context)
         .unwrap_or_else(|| add_events(&events, rows, &update_context))
-        .map_err(|error| RequestError::new(ErrorReason::Damaged, error.to_string()))?;
+        .map_err(damaged)?;
     let records = &mut change.row.records;
     // The earlier version may be gone when these events are read again.
-    let inherited =
-        inherited.filter(|erasure| erasure.event_time >= view.definition.expiry_watermark);
+    let inherited = inherited.filter(|deletion| deletion.event_time >= view.expiry_watermark);
     if let Some((layer, mut sent)) = update.change {
         sent.deletion = inherited;
         if view.history().is_some() {
@@ -183,8 +195,8 @@ fn change_key(
                 to_record(&merged, RecordKind::Image)?,
             ]);
         }
-    } else if let Some(erasure) = inherited {
-        let tombstone = Row::deleted(erasure);
+    } else if let Some(deletion) = inherited {
+        let tombstone = Row::deleted(deletion);
         let key = first.key.as_bytes();
         records.push(encode_row(&tombstone, RecordKind::Tombstone, key, view.newest_schema())?);
     }
@@ -194,8 +206,8 @@ fn change_key(
     Ok(change)
 }
 
-/// A new version of a view reads the same topics and files, which may still have the events of an erased key.
-fn find_earlier_erasure(
+/// A new version of a view reads the same topics and files, which may still have the events of a deleted key.
+fn find_earlier_deletion(
     row: &WriteRow,
     aggregate: &AggregateView,
     context: &ValidationContext<'_>,
@@ -204,7 +216,17 @@ fn find_earlier_erasure(
     let mut earlier =
         aggregate.earlier_versions.iter().filter_map(|id| context.catalog.current_view(*id));
     earlier.try_fold(None, |latest, earlier| {
-        Ok(latest.max(find_erasure(row, earlier.row_set, context.catalog, current_rows)?))
+        let key = IndexedRowKey::in_row_set(row, earlier.row_set);
+        if !matches!(current_rows.known_state(key), KnownRowState::Other) {
+            return Ok(latest);
+        }
+        let Some(bytes) = current_rows.read(key)? else {
+            return Ok(latest);
+        };
+        let record = RecordView::parse(&bytes).map_err(damaged)?;
+        let hides_events = earlier.as_aggregate().is_some()
+            || context.catalog.unlisted_erasure(earlier, &record).is_some();
+        Ok(latest.max(record.deletion().filter(|_| hides_events)))
     })
 }
 
@@ -256,8 +278,7 @@ pub(super) fn admit_deletion(
         );
         return Err(RequestError::for_field(ErrorReason::InvalidRequest, "event_time", message));
     }
-    let order =
-        WriteOrder::AfterWriteTime(context.catalog.max_future() + context.catalog.max_offset());
+    let order = WriteOrder::AfterWriteTime(context.catalog.erasure_lead());
     let deletion = Row::deleted(new_version(row, order, context));
     let records =
         [view, find_view(aggregate.stored.overlay, context.catalog)?].into_iter().map(|view| {

@@ -373,7 +373,7 @@ fn erased_row_stays_erased_when_events_are_dated_ahead() {
     assert_eq!(erased, [RecordKind::Tombstone]);
     // The event time is as far ahead as any region accepts now.
     let late = write(&mut rows, 4, ahead + 1_000_000, set(&[(0, 7)]));
-    assert_eq!(late, [RecordKind::Delta]);
+    assert_eq!(late, [], "its values must not even reach the log");
     let view = view(&catalog, "facts");
     let row = RecordView::parse(&rows.records[&view.0]).unwrap();
     assert!(row.kind().is_tombstone());

@@ -1,0 +1,71 @@
+"""Runs the `atoll` program with a client's connection, for the tasks that read or write Atoll's own files."""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import subprocess
+import tempfile
+from collections.abc import Mapping
+from datetime import datetime
+from pathlib import Path
+from typing import Any
+
+from ._connection import ConnectionConfig
+from .errors import DeadlineExceeded, Error, InvalidArgument
+
+CONNECTION_VARIABLES = {"ATOLL_GATEWAY", "ATOLL_TOKEN", "ATOLL_TOKEN_FILE", "ATOLL_CA_FILE"}
+USAGE_ERROR = 2
+
+
+def run_command(config: ConnectionConfig, arguments: list[str], timeout: float | None) -> dict[str, Any]:
+    """Returns what the command prints with `--output json`."""
+    # That module imports the client, which imports this one.
+    from ._local import find_program
+
+    environment = {name: value for name, value in os.environ.items() if name not in CONNECTION_VARIABLES}
+    environment["ATOLL_GATEWAY"] = ",".join(config.addresses)
+    # Other users of the machine could read a token among the arguments.
+    if config.token:
+        environment["ATOLL_TOKEN"] = config.token.get()
+    with tempfile.TemporaryDirectory() as folder:
+        if config.certificates is not None:
+            environment["ATOLL_CA_FILE"] = os.path.join(folder, "authority.pem")
+            Path(environment["ATOLL_CA_FILE"]).write_bytes(config.certificates)
+        command = [find_program(), "--output=json", "--quiet", *arguments]
+        try:
+            result = subprocess.run(
+                command, env=environment, capture_output=True, encoding="utf-8", timeout=timeout, check=False
+            )
+        except subprocess.TimeoutExpired:
+            message = f"`atoll {arguments[0]}` has not finished within {timeout} s; use a longer timeout"
+            raise DeadlineExceeded(message, reason="DEADLINE") from None
+    if result.returncode != 0:
+        kind = InvalidArgument if result.returncode == USAGE_ERROR else Error
+        raise kind(result.stderr.strip().removeprefix("atoll: "))
+    return json.loads(result.stdout)
+
+
+def format_time(argument: str, time: datetime) -> str:
+    if not isinstance(time, datetime) or time.utcoffset() is None:
+        raise InvalidArgument(f"{argument} is {time!r}; give a datetime with a time zone", argument=argument)
+    return time.isoformat()
+
+
+def format_key(key: Mapping[str, Any]) -> list[str]:
+    """Returns the arguments KEY=VALUE."""
+
+    def format_value(name: str, value: object) -> str:
+        match value:
+            case bool():
+                return str(value).lower()
+            case bytes():
+                return base64.b64encode(value).decode()
+            case datetime():
+                return format_time(name, value)
+            case _ if isinstance(value, str) or hasattr(value, "__index__"):
+                return str(value)
+        raise InvalidArgument(f"join key {name} is {value!r}; give one value of its type", argument=name)
+
+    return [f"{name}={format_value(name, value)}" for name, value in key.items()]

@@ -1,0 +1,271 @@
+//! An erasure: tombstones in all views of the entity, and then entries in its erasure list.
+//!
+//! The tombstones hide the keys at once, also in training sets. The entries make that last, and each region then
+//! removes the tombstones, because those contain the keys. `docs/explanation/erasure.md` has the whole design.
+
+use super::{
+    WriteContext, WriteExecutor, parse_request_id,
+    primaries::rpc::shard_of,
+    rows::{ParsedRows, ROWS_PER_TURN, RoutedRow, count_rows, measure_row, parse_keys_of},
+    writer::{AckLevel, BatchKind, RowChange, WriteRow},
+};
+use crate::{deadline::Deadline, error::ApiError};
+use bytes::Bytes;
+use proto::{
+    erasure::KeyDigest,
+    id::{ResidencyId, Revision, RowSetId},
+    key::EntityKey,
+    limits::KEYS_PER_ERASURE,
+    reason::ErrorReason,
+    request::RequestId,
+};
+use registry::{
+    Catalog,
+    catalog::{CatalogProject, CatalogView},
+    state::{ALL_REGIONS, Entity},
+};
+use std::collections::BTreeSet;
+use wire::packed;
+
+/// The result of an erasure.
+pub struct CompletedErasure {
+    pub id: RequestId,
+    /// The revision of the definitions that it used.
+    pub revision: Revision,
+    /// The number of different keys.
+    pub key_count: usize,
+    /// The number of views in which the keys were erased.
+    pub view_count: usize,
+    /// See [`ErasedKeys::find_entities_not_erased`].
+    pub entities_not_erased: Vec<String>,
+    /// The residencies of these views.
+    pub residencies: BTreeSet<ResidencyId>,
+    /// The regions that are known to have the erasure.
+    pub confirmed: Vec<String>,
+    /// `None` until an upgrade from release 0.2.0 is finalized.
+    pub entries: Option<ListEntries>,
+}
+
+/// Some keys as they appear in the erasure list of their entity.
+#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
+pub struct ListEntries {
+    pub list: RowSetId,
+    pub digests: Vec<KeyDigest>,
+}
+
+/// The keys that a request names, each once.
+pub struct ErasedKeys<'a> {
+    catalog: &'a Catalog,
+    project: &'a CatalogProject,
+    entity: &'a Entity,
+    keys: BTreeSet<EntityKey>,
+}
+
+impl<'a> ErasedKeys<'a> {
+    /// Refuses the whole request if one key is invalid, so that a receipt always covers all keys.
+    pub async fn parse(
+        catalog: &'a Catalog,
+        request: &packed::EraseRequest,
+    ) -> Result<Self, ApiError> {
+        let project = catalog.project(&request.project)?;
+        let entity = project.entity(&request.entity)?;
+        let count = count_rows(&request.keys)?;
+        check_key_count(count)?;
+        let columns = parse_keys_of(entity, "entity", &entity.name, &request.keys)?;
+        let mut keys = BTreeSet::new();
+        for row in 0..count {
+            yield_between_turns(row).await;
+            let mut key = EntityKey::new();
+            for column in &columns {
+                column.append_to_key(row, &mut key)?;
+            }
+            keys.insert(key);
+        }
+        Ok(Self { catalog, project, entity, keys })
+    }
+
+    /// Returns `None` if the entity has no list yet.
+    pub async fn to_entries(&self) -> Result<Option<ListEntries>, ApiError> {
+        let Some(list) = self.catalog.registry().erasure_list(self.entity) else {
+            return Ok(None);
+        };
+        let mut digests = Vec::with_capacity(self.keys.len());
+        for (row, key) in self.keys.iter().enumerate() {
+            yield_between_turns(row).await;
+            digests.push(self.entity.digest(key.as_bytes(), self.catalog.sharding()?));
+        }
+        Ok(Some(ListEntries { list: list.row_set(), digests }))
+    }
+
+    /// The other entities that have all these join keys, but are not parts of this one. Their rows stay.
+    pub fn find_entities_not_erased(&self) -> Vec<String> {
+        let Entity { name, keys, .. } = self.entity;
+        self.project
+            .entities
+            .values()
+            .filter(|other| other.name != *name && other.part_of.as_ref() != Some(name))
+            .filter(|other| keys.iter().all(|key| other.keys.contains(key)))
+            .map(|other| other.name.to_string())
+            .collect()
+    }
+
+    /// The row sets of the entity and of its parts. Those of removed views count, because a rollback can bring
+    /// them back, also after their entity was removed and defined again.
+    fn find_row_sets(&self) -> impl Iterator<Item = &'a CatalogView> {
+        let own_list = self.catalog.registry().erasure_list(self.entity).map(|list| list.row_set());
+        self.catalog.views().map(|view| &**view).filter(move |view| {
+            let owner = view.erasure_list.as_ref().and_then(|list| list.owner);
+            let is_part = owner.is_some() && owner == own_list;
+            // The primary erases an overlay together with the view's other row set.
+            (is_part || view.entity.has_name_and_keys_of(self.entity)) && !view.is_overlay()
+        })
+    }
+
+    async fn to_rows(&self, row_sets: &[&CatalogView]) -> Result<ParsedRows, ApiError> {
+        let sharding = self.catalog.sharding()?;
+        let mut parsed = ParsedRows::default();
+        for (write, view) in (0..).zip(row_sets) {
+            for (row, key) in (0..).zip(&self.keys) {
+                yield_between_turns(parsed.rows.len()).await;
+                let key = if view.is_erasure_list() {
+                    view.entity.digest(key.as_bytes(), sharding).to_key()
+                } else {
+                    key.clone()
+                };
+                let content = RowChange::Erase.into();
+                parsed.rows.push(RoutedRow {
+                    shard: shard_of(view, &key, sharding).expect("the key has the entity's types"),
+                    residency: view.definition.residency,
+                    entry_bytes: measure_row(key.as_bytes().len(), &content, view.newest_schema())?,
+                    row: WriteRow {
+                        write,
+                        row,
+                        row_set: view.row_set,
+                        schema: view.definition.schema,
+                        hash: key.hash(),
+                        key,
+                        event_time: None,
+                        content,
+                    },
+                });
+            }
+        }
+        Ok(parsed)
+    }
+}
+
+/// Checks the number of keys in a request.
+pub fn check_key_count(count: usize) -> Result<(), ApiError> {
+    let reason = match count {
+        0 => ErrorReason::InvalidRequest,
+        1..=KEYS_PER_ERASURE => return Ok(()),
+        _ => ErrorReason::TooManyRows,
+    };
+    let message = format!("an erasure needs 1 to {KEYS_PER_ERASURE} keys, and {count} are given");
+    Err(ApiError::for_field(reason, "keys", message))
+}
+
+async fn yield_between_turns(row: usize) {
+    if row > 0 && row.is_multiple_of(ROWS_PER_TURN) {
+        tokio::task::yield_now().await;
+    }
+}
+
+/// The batches of one erasure, each of which follows the previous one.
+struct ErasureWrites<'a> {
+    executor: &'a WriteExecutor,
+    keys: &'a ErasedKeys<'a>,
+    id: RequestId,
+    batch_count: u16,
+    token: Bytes,
+}
+
+impl ErasureWrites<'_> {
+    /// Erases the keys in these row sets. Returns the regions that have all of it, or `None` if an outcome is
+    /// unknown.
+    async fn send(
+        &mut self,
+        row_sets: &[&CatalogView],
+        ack: AckLevel,
+        deadline: Deadline,
+    ) -> Result<Option<Vec<String>>, ApiError> {
+        let ErasedKeys { catalog, project, keys, .. } = self.keys;
+        let mut confirmed: Option<Vec<String>> = None;
+        for row_sets in row_sets.chunks(KEYS_PER_ERASURE / keys.len()) {
+            let context = WriteContext {
+                // The pieces of a batch count up from 0, so the batches count down.
+                id: self.id.for_piece(self.batch_count.wrapping_neg()),
+                ack,
+                token: self.token.clone(),
+                value_region: self.executor.value_region(catalog, "")?,
+                deadline,
+                trace: None,
+                kind: BatchKind::Request,
+                row_counts: vec![keys.len(); row_sets.len()],
+            };
+            self.batch_count += 1;
+            let rows = self.keys.to_rows(row_sets).await?;
+            let response = self.executor.execute(catalog, project, rows, context).await?.response;
+            self.token = response.token;
+            if let Some(rejected) = response.rejected.first() {
+                let reason = ErrorReason::from_name(&rejected.reason);
+                let message = format!(
+                    "rows of a view were not erased: {}; repeat the request",
+                    rejected.message
+                );
+                return Err(ApiError::new(reason.unwrap_or(ErrorReason::Internal), message));
+            }
+            if !response.unknown.is_empty() {
+                return Ok(None);
+            }
+            let so_far = confirmed.get_or_insert_with(|| response.confirmed.clone());
+            so_far.retain(|region| response.confirmed.contains(region));
+        }
+        Ok(Some(confirmed.unwrap_or_default()))
+    }
+}
+
+impl WriteExecutor {
+    /// Erases keys of an entity in all views, and waits until all regions have that. It leaves a quarter of the
+    /// time to the caller, who then waits for the rows to be removed.
+    pub async fn erase(
+        &self,
+        catalog: &Catalog,
+        request: &packed::EraseRequest,
+        deadline: Deadline,
+    ) -> Result<CompletedErasure, ApiError> {
+        let id = parse_request_id(&request.request_id, &*self.clock, &*self.entropy)?;
+        let keys = ErasedKeys::parse(catalog, request).await?;
+        let (lists, views): (Vec<_>, Vec<_>) =
+            keys.find_row_sets().partition(|view| view.is_erasure_list());
+        let mut writes =
+            ErasureWrites { executor: self, keys: &keys, id, batch_count: 0, token: Bytes::new() };
+        let confirmed = if lists.is_empty() {
+            writes.send(&views, AckLevel::All, deadline).await?
+        } else {
+            let start = self.clock.now().monotonic_micros();
+            let quarter = deadline.0.saturating_sub(start) / 4;
+            let tombstones =
+                writes.send(&views, AckLevel::Region, Deadline(start + 2 * quarter)).await;
+            // The list erases the keys also in a region that cannot be reached now. But a repeated request will
+            // add tombstones, and must then write later entries instead of being recognized as a duplicate.
+            if !matches!(tombstones, Ok(Some(_))) {
+                writes.id = parse_request_id(&[], &*self.clock, &*self.entropy)?;
+            }
+            let entries = writes.send(&lists, AckLevel::All, Deadline(start + 3 * quarter)).await;
+            tombstones?.and(entries?)
+        };
+        let view_ids: BTreeSet<_> = views.iter().map(|view| view.definition.id).collect();
+        let residencies = views.iter().map(|view| view.definition.residency);
+        Ok(CompletedErasure {
+            id,
+            revision: catalog.definitions_revision(),
+            key_count: keys.keys.len(),
+            entities_not_erased: keys.find_entities_not_erased(),
+            view_count: catalog.registry().views.keys().filter(|id| view_ids.contains(id)).count(),
+            residencies: residencies.chain(views.is_empty().then_some(ALL_REGIONS)).collect(),
+            confirmed: confirmed.unwrap_or_default(),
+            entries: keys.to_entries().await?,
+        })
+    }
+}

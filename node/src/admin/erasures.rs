@@ -1,0 +1,394 @@
+//! Finds out how far each region has got with the erasure of some keys, for receipts and for `atoll erase --status`.
+//!
+//! One node of each region collects that: the primaries know whether the rows are removed, each node knows its own
+//! files, and the leader knows the maintenance of the history.
+
+use super::{AdminHandler, AdminPeerHandler};
+use anyhow::Context;
+use async_trait::async_trait;
+use datapath::{
+    deadline::Deadline,
+    error::ApiError,
+    write::erase::{ErasedKeys, ListEntries},
+};
+use futures::future::{join_all, try_join_all};
+use gateway::cluster::SettledErasure;
+use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
+use prost::Message as _;
+use proto::{
+    erasure::KeyDigest,
+    id::{NodeId, RegionId, RowSetId, ShardId},
+    reason::ErrorReason,
+    time::EventTime,
+};
+use registry::{Catalog, region::Region};
+use serde::{Deserialize, Serialize};
+use shards::erasure::ListedErasure;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use tokio::time::{Instant, sleep, timeout_at};
+use wire::v1;
+
+const NODE_TIMEOUT: Duration = Duration::from_secs(10);
+const REGION_TIMEOUT: Duration = Duration::from_secs(25);
+const FIRST_POLL_PAUSE: Duration = Duration::from_millis(20);
+const MAX_POLL_PAUSE: Duration = Duration::from_millis(500);
+/// An erasure holds without its archived copy, so its receipt waits no longer for a broken object store.
+const ARCHIVE_WAIT: Duration = Duration::from_secs(10);
+
+/// Asks for the progress of the callee's region.
+#[derive(Serialize, Deserialize)]
+pub struct ReportErasures {
+    entries: ListEntries,
+    /// Whether the disks and the history are checked too, which reads files.
+    checks_files: bool,
+}
+
+/// The numbers of keys that have reached each step in a region.
+#[derive(Default, Serialize, Deserialize)]
+pub struct ErasureReport {
+    listed: u64,
+    unreadable: u64,
+    removed_from_disks: u64,
+    /// `None` if the region has no history.
+    removed_from_history: Option<u64>,
+    /// When the last key was erased, and the first one of which something is left, in microseconds since 1970.
+    last_erased_at: Option<u64>,
+    first_incomplete_at: Option<u64>,
+    /// Why the numbers may be too low.
+    problem: String,
+}
+
+/// Asks a primary for its entries of these keys.
+#[derive(Serialize, Deserialize)]
+pub struct FindListEntries {
+    list: RowSetId,
+    keys: Vec<(ShardId, KeyDigest)>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct ListedKey {
+    shard: ShardId,
+    digest: KeyDigest,
+    entry: ListedErasure,
+    is_unreadable: bool,
+}
+
+/// Asks a node which of these keys its files may still contain.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct CheckErasedFiles {
+    list: RowSetId,
+    keys: Vec<ListedKey>,
+}
+
+/// What one node knows about one key.
+#[derive(Serialize, Deserialize)]
+pub struct FileCheck {
+    is_off_disk: bool,
+    /// Only a node that has maintained the history can know this.
+    is_out_of_history: bool,
+}
+
+impl Call for ReportErasures {
+    const NUMBER: u8 = 64;
+    const CLASS: TrafficClass = TrafficClass::Bulk;
+    type Response = ErasureReport;
+    type Encoding = Postcard;
+}
+
+impl Call for FindListEntries {
+    const NUMBER: u8 = 65;
+    const CLASS: TrafficClass = TrafficClass::Bulk;
+    type Response = Vec<ListedKey>;
+    type Encoding = Postcard;
+}
+
+impl Call for CheckErasedFiles {
+    const NUMBER: u8 = 66;
+    const CLASS: TrafficClass = TrafficClass::Bulk;
+    type Response = Vec<FileCheck>;
+    type Encoding = Postcard;
+}
+
+#[async_trait]
+impl Handler<ReportErasures> for AdminPeerHandler {
+    async fn call(
+        &self,
+        _: NodeId,
+        request: ReportErasures,
+    ) -> Result<ErasureReport, PeerHandlerError> {
+        Ok(self.admin()?.report_own_erasures(&request).await)
+    }
+}
+
+#[async_trait]
+impl Handler<FindListEntries> for AdminPeerHandler {
+    async fn call(
+        &self,
+        _: NodeId,
+        request: FindListEntries,
+    ) -> Result<Vec<ListedKey>, PeerHandlerError> {
+        let found = self.admin()?.find_local_entries(request).await;
+        found.map_err(|error| PeerHandlerError(format!("{error:#}")))
+    }
+}
+
+#[async_trait]
+impl Handler<CheckErasedFiles> for AdminPeerHandler {
+    async fn call(
+        &self,
+        _: NodeId,
+        request: CheckErasedFiles,
+    ) -> Result<Vec<FileCheck>, PeerHandlerError> {
+        let checks = self.admin()?.check_local_files(request).await;
+        checks.map_err(|error| PeerHandlerError(format!("{error:#}")))
+    }
+}
+
+impl ListedKey {
+    fn erased_at(&self, catalog: &Catalog) -> EventTime {
+        self.entry.erasure.through.minus(catalog.erasure_lead())
+    }
+}
+
+impl AdminHandler {
+    /// Waits until the regions that have these entries have removed their rows, and until this region has archived them.
+    pub(super) async fn wait_for_erasure(
+        &self,
+        entries: ListEntries,
+        regions: &[String],
+        deadline: Deadline,
+    ) -> SettledErasure {
+        let remaining = deadline.0.saturating_sub(self.node.clock().now().monotonic_micros());
+        // The receipt has to reach the caller before the deadline.
+        let end = Instant::now() + Duration::from_micros(remaining / 10 * 9);
+        let catalog = &self.node.global.catalog();
+        let request = &ReportErasures { entries, checks_files: false };
+        let waits = regions.iter().map(|name| async move {
+            let region = catalog.registry().region(name)?.id;
+            timeout_at(end, self.wait_until_unreadable(region, request)).await.ok()?;
+            Some(name.clone())
+        });
+        let confirmed = join_all(waits).await.into_iter().flatten().collect();
+        let mut is_archived = false;
+        if let Some(history) = &self.node.history
+            && regions.contains(&self.node.region.name())
+        {
+            let through = self.node.clock().now().wall_millis() + 1;
+            let wait = end.saturating_duration_since(Instant::now()).min(ARCHIVE_WAIT);
+            is_archived = history.flush(through, wait).await.is_ok()
+                && self.node.regional.latest().archive.published_through_millis >= through;
+        }
+        SettledErasure { confirmed, is_archived }
+    }
+
+    async fn wait_until_unreadable(&self, region: RegionId, request: &ReportErasures) {
+        let key_count = request.entries.digests.len() as u64;
+        let mut pause = FIRST_POLL_PAUSE;
+        while self.fetch_erasure_report(region, request).await.unreadable < key_count {
+            sleep(pause).await;
+            pause = (2 * pause).min(MAX_POLL_PAUSE);
+        }
+    }
+
+    pub(super) async fn report_erasures(
+        &self,
+        request: v1::ErasureStatusRequest,
+    ) -> Result<v1::ErasureStatusResponse, ApiError> {
+        let catalog = self.node.global.catalog();
+        // The request has the fields of an erasure, whose keys the data path reads in their packed form.
+        let erasure = wire::codec::decode(request.encode_to_vec().into())
+            .map_err(|error| ApiError::new(ErrorReason::InvalidRequest, error.to_string()))?;
+        let parsed = ErasedKeys::parse(&catalog, &erasure).await?;
+        let entries = parsed.to_entries().await?.ok_or_else(|| {
+            let message =
+                "the cluster keeps a list of erasures only after `atoll upgrade finalize`";
+            ApiError::new(ErrorReason::IncompatibleChange, message)
+        })?;
+        let request = ReportErasures { entries, checks_files: true };
+        let mut reports = Vec::new();
+        for region in catalog.registry().regions.values() {
+            if region.state.holds_data() {
+                reports.push(self.describe_erasures_in(region, &request));
+            }
+        }
+        let keys = request.entries.digests.len() as u64;
+        Ok(v1::ErasureStatusResponse {
+            keys,
+            regions: join_all(reports).await,
+            entities_not_erased: parsed.find_entities_not_erased(),
+        })
+    }
+
+    async fn describe_erasures_in(
+        &self,
+        region: &Region,
+        request: &ReportErasures,
+    ) -> v1::RegionErasureStatus {
+        let report = self.fetch_erasure_report(region.id, request).await;
+        let within_micros = self.node.store.settings().erase_within.as_micros() as u64;
+        let due_at = report.first_incomplete_at.map(|erased_at| erased_at + within_micros);
+        let topics = report.last_erased_at.zip(region.settings.kafka.as_ref());
+        v1::RegionErasureStatus {
+            region: region.settings.name.to_string(),
+            listed: report.listed,
+            unreadable: report.unreadable,
+            removed_from_disks: report.removed_from_disks,
+            removed_from_history: report.removed_from_history,
+            erased_at_us: report.last_erased_at.map(u64::cast_signed),
+            due_at_us: due_at.map(u64::cast_signed),
+            is_overdue: due_at.is_some_and(|due_at| due_at < self.node.clock().now().wall_micros),
+            erased_from_topics_at_us: topics.map(|(erased_at, kafka)| {
+                (erased_at + kafka.retention_millis * 1_000).cast_signed()
+            }),
+            problem: report.problem,
+        }
+    }
+
+    async fn fetch_erasure_report(
+        &self,
+        region: RegionId,
+        request: &ReportErasures,
+    ) -> ErasureReport {
+        if region == self.node.region.id() {
+            return self.report_own_erasures(request).await;
+        }
+        self.node.call_region(region, request, REGION_TIMEOUT).await.unwrap_or_else(|| {
+            let problem = "no node of the region answers; see `atoll region list`".into();
+            ErasureReport { problem, ..ErasureReport::default() }
+        })
+    }
+
+    async fn report_own_erasures(&self, request: &ReportErasures) -> ErasureReport {
+        let mut report = ErasureReport::default();
+        if let Err(error) = self.fill_erasure_report(request, &mut report).await {
+            report.problem = format!("{error:#}");
+        }
+        report
+    }
+
+    async fn fill_erasure_report(
+        &self,
+        request: &ReportErasures,
+        report: &mut ErasureReport,
+    ) -> anyhow::Result<()> {
+        let catalog = self.node.global.catalog();
+        report.removed_from_history = self.node.history.as_ref().map(|_| 0);
+        let keys = self.find_entries(&request.entries, &catalog).await?;
+        let erased_at = |key: &ListedKey| key.erased_at(&catalog).micros();
+        report.listed = keys.len() as u64;
+        report.unreadable = keys.iter().filter(|key| key.is_unreadable).count() as u64;
+        report.last_erased_at = keys.iter().map(erased_at).max();
+        report.first_incomplete_at = keys.iter().map(|key| key.entry.written_at.micros()).min();
+        if !request.checks_files {
+            return Ok(());
+        }
+        let request = CheckErasedFiles { list: request.entries.list, keys };
+        let nodes: Vec<_> = self.node.region.placement().nodes.keys().copied().collect();
+        let checks =
+            try_join_all(nodes.into_iter().map(|node| self.check_files(node, &request))).await?;
+        let mut incomplete = Vec::new();
+        for (index, key) in request.keys.iter().enumerate() {
+            let of_nodes = || checks.iter().filter_map(|checks| checks.get(index));
+            let mut is_complete = key.is_unreadable && of_nodes().all(|check| check.is_off_disk);
+            report.removed_from_disks += u64::from(is_complete);
+            if let Some(count) = &mut report.removed_from_history {
+                let is_out_of_history = of_nodes().any(|check| check.is_out_of_history);
+                *count += u64::from(is_out_of_history);
+                is_complete &= is_out_of_history;
+            }
+            if !is_complete {
+                incomplete.push(key.entry.written_at.micros());
+            }
+        }
+        report.first_incomplete_at = incomplete.into_iter().min();
+        Ok(())
+    }
+
+    /// Returns those of the keys that this region's list has.
+    async fn find_entries(
+        &self,
+        entries: &ListEntries,
+        catalog: &Catalog,
+    ) -> anyhow::Result<Vec<ListedKey>> {
+        let list = entries.list;
+        let entity = &catalog.view(list).context("the entity is not known there yet")?.entity;
+        let placement = self.node.region.placement();
+        let mut keys_by_node = BTreeMap::<NodeId, Vec<_>>::new();
+        for digest in &entries.digests {
+            let shard = catalog.sharding()?.shard_of_hash(digest.shard_hash(), entity.distribution);
+            let config = placement.shards.get(&shard).context("a shard has no primary")?;
+            keys_by_node.entry(config.primary.node).or_default().push((shard, *digest));
+        }
+        let calls = keys_by_node.into_iter().map(|(node, keys)| async move {
+            let request = FindListEntries { list, keys };
+            if node == self.node.region.node_id() {
+                return self.find_local_entries(request).await;
+            }
+            Ok(self.node.mesh.call(node, &request, NODE_TIMEOUT).await?)
+        });
+        Ok(try_join_all(calls).await?.concat())
+    }
+
+    async fn find_local_entries(&self, request: FindListEntries) -> anyhow::Result<Vec<ListedKey>> {
+        let reader = self.node.reader.clone();
+        let eraser = Arc::clone(&self.eraser);
+        let find = move || {
+            let mut found = Vec::new();
+            for (shard, digest) in request.keys {
+                if let Some(entry) = reader.read_erasure(shard, request.list, digest)? {
+                    let is_unreadable = eraser.has_carried_out(shard, entry.position);
+                    found.push(ListedKey { shard, digest, entry, is_unreadable });
+                }
+            }
+            Ok(found)
+        };
+        self.node.components.blocking.run(find).await
+    }
+
+    async fn check_files(
+        &self,
+        node: NodeId,
+        request: &CheckErasedFiles,
+    ) -> anyhow::Result<Vec<FileCheck>> {
+        if node == self.node.region.node_id() {
+            return self.check_local_files(request.clone()).await;
+        }
+        let checks = self.node.mesh.call(node, request, NODE_TIMEOUT).await;
+        checks.context("a node could not check its disk; see `atoll status`")
+    }
+
+    /// A key is off the disk if no file lists a record of it from before its erasure, and if all files of that time
+    /// that had dead rows are gone. The second condition covers its pairs, and the records that are never indexed.
+    async fn check_local_files(&self, request: CheckErasedFiles) -> anyhow::Result<Vec<FileCheck>> {
+        let store = Arc::clone(&self.node.store);
+        let catalog = self.node.global.catalog();
+        let history = self.node.history.as_ref().and_then(|history| history.erasure_progress());
+        let check = move || {
+            let views = catalog.views().filter(|view| {
+                view.erasure_list.as_ref().is_some_and(|list| list.row_set() == request.list)
+            });
+            let row_sets: Vec<_> = views.map(|view| view.row_set).collect();
+            let mut hashes = BTreeMap::<ShardId, Vec<_>>::new();
+            for key in &request.keys {
+                hashes.entry(key.shard).or_default().push(key.digest.key_hash());
+            }
+            let mut oldest_records = BTreeMap::new();
+            for (shard, hashes) in hashes {
+                oldest_records.extend(store.find_oldest_records(shard, &row_sets, &hashes)?);
+            }
+            let compacted_through_micros = store.dead_rows_erased_through() * 1_000;
+            let check_key = |key: &ListedKey| {
+                let oldest = oldest_records.get(&key.digest.key_hash());
+                FileCheck {
+                    is_off_disk: key.entry.written_at.micros() < compacted_through_micros
+                        && !oldest.is_some_and(|time| key.entry.erasure.covers(*time)),
+                    is_out_of_history: history
+                        .as_ref()
+                        .is_some_and(|history| history.has_removed(key.shard, key.entry)),
+                }
+            };
+            Ok(request.keys.iter().map(check_key).collect())
+        };
+        self.node.components.blocking.run(check).await
+    }
+}

@@ -1,0 +1,148 @@
+use super::*;
+use crate::{Catalog, command::BreakingChanges};
+use proto::{format::ClusterFormat, id::RowSetId, time::EventTime};
+
+const DAY_MILLIS: u64 = 86_400_000;
+const USER: &str = "{ name: user, keys: [{ name: user_id, type: int64 }] }";
+const PAIR_KEYS: &str = "keys: [{ name: tag, type: string }, { name: user_id, type: int64 }]";
+
+fn finalize(registry: &mut Registry) {
+    registry.apply(command(RegistryRequest::RaiseFormat { format: ClusterFormat::ERASURE_LISTS }));
+}
+
+fn finalized_registry() -> Registry {
+    let mut registry = empty_registry();
+    finalize(&mut registry);
+    registry
+}
+
+fn file(entities: &[&str]) -> String {
+    format!("project: shop\nentities: [{}]", entities.join(", "))
+}
+
+fn execute_on_day(registry: &mut Registry, day: u64, request: RegistryRequest) {
+    let outcome =
+        registry.apply(RegistryCommand { at_millis: day * DAY_MILLIS, ..command(request) });
+    assert!(matches!(outcome, RegistryOutcome::Done { .. }), "{outcome:?}");
+}
+
+fn prune_on_day(registry: &mut Registry, day: u64, yaml: &str) {
+    let request = RegistryRequest::Apply {
+        definitions: parse_yaml("shop.yaml", yaml).unwrap(),
+        prune: true,
+        expect_revision: None,
+        breaking_changes: BreakingChanges::Allowed,
+        keeps_removed_rows: true,
+    };
+    execute_on_day(registry, day, request);
+}
+
+fn set_ttl_on_day(registry: &mut Registry, day: u64, ttl: &str) {
+    let view = format!(
+        "{{ name: orders, entity: user, ttl: {ttl}, features: [{{ name: x, type: int64 }}] }}"
+    );
+    prune_on_day(registry, day, &format!("{}\nviews: [{view}]", file(&[USER])));
+}
+
+/// Raises the watermark as far as it goes, and returns its day.
+fn purge_on_day(registry: &mut Registry, day: u64) -> u64 {
+    loop {
+        let watermarks = registry.due_expiry_watermarks(day * DAY_MILLIS);
+        if watermarks.is_empty() {
+            return to_day(
+                Catalog::from_registry(registry, &Catalog::default()).expiry_watermark(RowSetId(1)),
+            );
+        }
+        execute_on_day(registry, day, RegistryRequest::RaiseExpiryWatermarks { watermarks });
+    }
+}
+
+fn to_day(time: EventTime) -> u64 {
+    time.micros() / 1_000 / DAY_MILLIS
+}
+
+#[test]
+fn only_entities_from_before_the_upgrade_inherit_erasures() {
+    let mut registry = empty_registry();
+    apply(&mut registry, &file(&[USER])).unwrap();
+    assert!(registry.erasure_lists.is_empty());
+    finalize(&mut registry);
+    apply(&mut registry, &file(&[&format!("{{ name: pair, {PAIR_KEYS} }}")])).unwrap();
+    let inheriting = |registry: &Registry| -> Vec<bool> {
+        registry.erasure_lists.values().map(|list| list.is_inheriting).collect()
+    };
+    assert_eq!(inheriting(&registry), [true, false]);
+    registry.apply(command(RegistryRequest::RecordInheritedErasures));
+    assert_eq!(inheriting(&registry), [false, false]);
+    assert_eq!(
+        Registry::from_backup(&registry.to_backup()).unwrap().erasure_lists,
+        registry.erasure_lists
+    );
+}
+
+#[test]
+fn entity_that_is_defined_again_gets_its_list_back() {
+    let mut registry = finalized_registry();
+    for entities in [&[USER][..], &[], &[USER]] {
+        prune_on_day(&mut registry, 1, &file(entities));
+    }
+    let user = registry.entities.values().next().unwrap();
+    assert_eq!((user.id.0, registry.erasure_list(user).unwrap().entity.id.0), (2, 1));
+}
+
+#[test]
+fn part_is_sharded_by_its_owner_and_keeps_it() {
+    let mut registry = finalized_registry();
+    let pair = format!("{{ name: pair, {PAIR_KEYS}, part_of: user }}");
+    apply(&mut registry, &file(&[&pair, USER])).unwrap();
+    prune_on_day(&mut registry, 1, &file(&[&pair]));
+    let entities: Vec<_> = registry.entities.values().collect();
+    assert_eq!(entities[1].shard_by, [1]);
+    assert_eq!(
+        registry.erasure_list(entities[1]).unwrap().owner,
+        Some(entities[0].id.erasure_list())
+    );
+    prune_on_day(&mut registry, 1, &file(&[USER]));
+    let unowned = file(&[&format!("{{ name: pair, {PAIR_KEYS}, shard_by: [user_id] }}")]);
+    check_refused(&mut registry, &unowned, ErrorReason::IncompatibleChange, &["was part of user"]);
+}
+
+#[test]
+fn part_that_would_not_share_the_shard_of_its_owner_is_refused() {
+    let mut registry = finalized_registry();
+    for (settings, problem) in [
+        (format!("{PAIR_KEYS}, part_of: nobody"), "no such entity"),
+        (format!("{PAIR_KEYS}, part_of: user, copies: every_node"), "every_node"),
+        (format!("{PAIR_KEYS}, part_of: user, shard_by: [tag]"), "remove `shard_by`"),
+        ("keys: [{ name: user_id, type: string }], part_of: user".into(), "of type int64"),
+        ("keys: [{ name: user_id, type: int64 }], part_of: user".into(), "no further join key"),
+    ] {
+        let yaml = file(&[USER, &format!("{{ name: pair, {settings} }}")]);
+        check_refused(&mut registry, &yaml, ErrorReason::InvalidDefinition, &[problem]);
+    }
+}
+
+#[test]
+fn rows_stay_for_purge_after_from_the_time_when_the_ttl_was_shortened() {
+    let mut registry = finalized_registry();
+    set_ttl_on_day(&mut registry, 1_000, "90d");
+    assert_eq!(purge_on_day(&mut registry, 1_000), 903);
+    set_ttl_on_day(&mut registry, 1_000, "1d");
+    // So many later changes must not make the view forget the TTL that still keeps its rows.
+    for ttl in ["2d", "1d"].repeat(40) {
+        set_ttl_on_day(&mut registry, 1_000, ttl);
+    }
+    assert_eq!(purge_on_day(&mut registry, 1_006), 903);
+    assert_eq!(purge_on_day(&mut registry, 1_007), 999);
+}
+
+#[test]
+fn longer_ttl_lowers_the_watermark_only_of_later_generations() {
+    let mut registry = finalized_registry();
+    set_ttl_on_day(&mut registry, 1_000, "1d");
+    assert_eq!(purge_on_day(&mut registry, 1_000), 992);
+    set_ttl_on_day(&mut registry, 1_000, "30d");
+    assert_eq!(purge_on_day(&mut registry, 1_000), 992);
+    let view = registry.views.values().next().unwrap();
+    assert_eq!(to_day(view.watermark_of(registry.next_ids.row_set())), 963);
+}

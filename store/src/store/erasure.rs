@@ -1,0 +1,73 @@
+//! What a store can tell about erasures: whether a shard has any, and whether erased bytes are still in its
+//! files.
+
+use crate::{Store, segment_table::TrackedSegment};
+use proto::{
+    hlc::Hlc,
+    id::{Position, RowSetId, ShardId},
+    key::KeyHash,
+    time::EventTime,
+};
+use std::{collections::BTreeMap, io};
+
+impl Store {
+    /// Whether an erasure list may have committed entries in this shard. That is so if the shard cannot be read.
+    pub fn may_have_erasures(&self, shard: ShardId) -> bool {
+        self.shard(shard).is_some_and(|shard| {
+            let rows = shard.rows.read();
+            !rows.is_usable() || rows.has_erasure_list()
+        })
+    }
+
+    /// The position of the last change of an erasure list that was committed since the shard was loaded.
+    pub fn last_committed_erasure(&self, shard: ShardId) -> Position {
+        self.shard(shard).map_or(Position(0), |shard| shard.rows.read().last_erasure)
+    }
+
+    /// For each of these keys that has a record in any file, live or not: the event time of its oldest one.
+    /// It reads all hints of the shard.
+    pub fn find_oldest_records(
+        &self,
+        shard: ShardId,
+        row_sets: &[RowSetId],
+        keys: &[KeyHash],
+    ) -> io::Result<BTreeMap<KeyHash, EventTime>> {
+        let keys_by_hash: BTreeMap<u64, KeyHash> = keys
+            .iter()
+            .flat_map(|key| row_sets.iter().map(|row_set| (key.with_row_set(*row_set), *key)))
+            .collect();
+        let mut oldest = BTreeMap::new();
+        for tracked in self.segments.all() {
+            for row in self.segment_rows(&tracked, shard)?.iter().filter(|row| !row.is_removal()) {
+                if let Some(key) = keys_by_hash.get(&row.hash) {
+                    let time = oldest.entry(*key).or_insert(row.event_time);
+                    *time = row.event_time.min(*time);
+                }
+            }
+        }
+        Ok(oldest)
+    }
+
+    /// Rows that were replaced or removed before this time are in no segment any more. The time is in
+    /// milliseconds since 1970, and normally less than `erase_within` ago.
+    pub fn dead_rows_erased_through(&self) -> u64 {
+        let now = self.wall_millis();
+        let longest_append = (self.settings.erase_within / 4).as_millis() as u64;
+        let began_at = |tracked: &TrackedSegment| {
+            let lifecycle = tracked.lifecycle.lock();
+            match &lifecycle.hint {
+                Some(hint) if tracked.is_base => (hint.row_count() > tracked.live_rows())
+                    .then(|| hint.summary.largest_hlc.millis()),
+                // Entries without a timestamp, such as the positions of region links, have no rows.
+                Some(hint) if hint.sections.is_empty() || hint.summary.largest_hlc == Hlc::ZERO => {
+                    None
+                }
+                Some(hint) => {
+                    Some(hint.summary.largest_hlc.millis().saturating_sub(longest_append))
+                }
+                None => Some(now.saturating_sub(longest_append)),
+            }
+        };
+        self.segments.all().iter().filter_map(|tracked| began_at(tracked)).min().unwrap_or(now)
+    }
+}
