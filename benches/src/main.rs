@@ -10,6 +10,7 @@ mod server_process;
 mod smoke;
 
 mod aggregates;
+mod erasures;
 mod load;
 mod lookup;
 mod scale;
@@ -65,6 +66,9 @@ enum BenchmarkName {
     /// Five windows over a Kafka topic, compared with Flink SQL that writes to Valkey: CPU time per event, memory, and
     /// the time until an event counts; and lookups of aggregates, compared with stored features (takes minutes)
     Windows,
+    /// Writes and lookups of `--rows` rows after ten times as many erasures, compared with a node that has erased
+    /// nothing (takes minutes)
+    Erasures,
     /// `store`, `lookup` and `overload`
     All,
 }
@@ -178,6 +182,9 @@ fn main() -> anyhow::Result<()> {
     }
     if arguments.benchmark == BenchmarkName::Windows {
         result_rows.extend(windows::measure(window)?);
+    }
+    if arguments.benchmark == BenchmarkName::Erasures {
+        result_rows.extend(erasures::measure(rows)?);
     }
     if arguments.benchmark == BenchmarkName::Scale {
         result_rows.extend(scale::measure(rows, window, baseline)?);

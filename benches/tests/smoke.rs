@@ -44,7 +44,7 @@ mod benchmarks {
 
     smoke_tests!(
         quick, report, store, lookup, overload, load, console, tokens, scale, long_run, aggregates,
-        windows
+        windows, erasures
     );
 
     #[test]
