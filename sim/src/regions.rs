@@ -25,7 +25,9 @@ use crate::{
         self, DiskLossKind, HostClock, HostResult, NodeLog, NodeLogLine, RunTrace,
         SimulatedMachine, Simulation, SimulationError, TraceHash, TrafficInspector,
         build_components,
-        node::{self, multi_region_cluster_config, multi_region_node_config, run_in_region},
+        node::{
+            self, multi_region_cluster_config, multi_region_node_config, node_name, run_in_region,
+        },
         object_store::SimulatedObjectStore,
     },
 };
@@ -246,16 +248,34 @@ fn simulate(
 /// Finds a link that reported a gap or needed a snapshot. The streams come from the logs of other
 /// nodes, which have no gaps, so such a link handled events in the wrong order.
 fn find_link_gap(lines: &[NodeLogLine]) -> Option<String> {
-    let needs_data = |line: &&NodeLogLine| {
-        line.fields
-            .iter()
-            .any(|(name, value)| *name == "after" && ["Gap", "Snapshot"].contains(&&value[..]))
+    let is_wrong = |(index, line): &(usize, &NodeLogLine)| {
+        line.message == LINK_STATE_MESSAGE
+            && match line.field("after") {
+                Some("Gap") => true,
+                Some("Snapshot") => !has_origin_begun_a_log_meanwhile(line, &lines[..*index]),
+                _ => false,
+            }
     };
-    lines
-        .iter()
-        .filter(|line| line.message == LINK_STATE_MESSAGE)
-        .find(needs_data)
-        .map(ToString::to_string)
+    lines.iter().enumerate().find(is_wrong).map(|(_, line)| line.to_string())
+}
+
+/// Whether a replica of the link's origin was installed from a snapshot while the link was behind. The log of that
+/// replica begins at the snapshot. If it becomes the primary, only a copy can bring the link the earlier entries.
+fn has_origin_begun_a_log_meanwhile(link: &NodeLogLine, earlier: &[NodeLogLine]) -> bool {
+    let has_same = |line: &NodeLogLine, field| line.field(field) == link.field(field);
+    let was_live = |line: &NodeLogLine| {
+        line.message == LINK_STATE_MESSAGE
+            && line.host == link.host
+            && ["shard", "origin", "residency"].into_iter().all(|field| has_same(line, field))
+            && line.field("before") == Some("Live")
+    };
+    let origin = link.number_field("origin").expect("the line names the origin") as usize - 1;
+    let is_installation = |line: &NodeLogLine| {
+        line.message == "a snapshot is installed"
+            && has_same(line, "shard")
+            && hosts_in_region(origin).any(|host| node_name(host.0) == line.host)
+    };
+    !was_live(link) && earlier.iter().rev().take_while(|line| !was_live(line)).any(is_installation)
 }
 
 fn add_nodes(

@@ -4,6 +4,7 @@
 //! The definitions are read after the rows, so they include every schema with which a row was
 //! written.
 
+use super::last_events::LastEvents;
 use anyhow::bail;
 use client::{
     calls::COMMAND_DEADLINE,
@@ -14,7 +15,7 @@ use futures::{StreamExt as _, stream};
 use net::object_location::{ObjectLocation, ObjectStoreError};
 use proto::codec::DecodeError;
 use proto::format::ClusterFormat;
-use registry::{Registry, command::format_of_backup};
+use registry::{Catalog, Registry, command::format_of_backup};
 use shards::backup::{
     manifest::{
         BackupCluster, BackupManifest, BackupPart, BackupStreamPosition, FINISHED_PARTS, FORMAT,
@@ -87,6 +88,8 @@ struct BackupRun<'a> {
     gateways: &'a GatewayClient,
     cluster: String,
     rate_limiter: Mutex<RowRateLimiter>,
+    /// The definitions with which the backup began.
+    catalog: Catalog,
 }
 
 /// Backs up the cluster into `folder`. After each part, `progress` is called with the number of
@@ -102,6 +105,11 @@ pub async fn create(
         folder,
         gateways,
         cluster: registry.cluster_id.clone(),
+        catalog: Catalog::from_registry(
+            &Registry::from_backup(&String::from_utf8_lossy(&registry.registry))
+                .unwrap_or_default(),
+            &Catalog::default(),
+        ),
         rate_limiter: Mutex::new(RowRateLimiter::new(rows_per_second, Instant::now())),
     };
     let mut parts = run.finished_parts().await?;
@@ -117,7 +125,16 @@ pub async fn create(
         }
     }
     parts.sort_by_key(|part| (part.shard, part.residency));
+    let has_history = !registry.history_url.is_empty();
     let manifest = run.complete(parts, registry).await?;
+    // A cluster that is restored from this backup can train only on what was archived. If this call fails, the next
+    // batch of the history does the same.
+    if has_history
+        && let Err(error) =
+            gateways.flush_history(v1::FlushHistoryRequest::default(), COMMAND_DEADLINE).await
+    {
+        tracing::debug!(%error, "the history was not flushed after the backup");
+    }
     Ok(BackupSummary { manifest, resumed_parts })
 }
 
@@ -220,12 +237,14 @@ impl BackupRun<'_> {
         let mut pages = self.gateways.backup_part(request, PAGE_TIMEOUT).await?;
         let mut builder = RowObjectBuilder::default();
         let mut objects = Vec::new();
+        let mut last_events = LastEvents::default();
         let mut rows = 0;
         while let Some(page) = pages.next(PAGE_TIMEOUT).await? {
             let name = |number| objects::row_object_name(shard, residency, number);
             let Some(end) = page.end else {
                 let rows_of_page = objects::count_records(&page.records)?;
                 rows += rows_of_page;
+                last_events.add(&page.records, &self.catalog)?;
                 self.rate_limiter.lock().await.wait(rows_of_page as usize).await;
                 if let Some(full) = builder.add(&page.records) {
                     objects.push(
@@ -251,6 +270,7 @@ impl BackupRun<'_> {
                 streams: end.streams.into_iter().map(stream).collect(),
                 began_at_us,
                 rows,
+                last_events: (!last_events.has_unknown_views).then_some(last_events.write_times),
                 objects,
             };
             let location = self.folder.join(&BackupPart::file_name(shard, residency));

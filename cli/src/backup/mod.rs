@@ -1,7 +1,8 @@
 //! Creates, verifies and restores backups. [`shards::backup`] describes their files.
 
 pub mod create;
-pub mod later_erasures;
+mod last_events;
+pub mod old_history;
 pub mod open;
 pub mod restore;
 

@@ -2,7 +2,7 @@
 //! the manifest. The cluster itself stores the progress, so another run can continue.
 
 use super::{
-    later_erasures::LaterErasures,
+    old_history::OldHistory,
     open::{Backup, OpenBackupError},
 };
 use anyhow::{Context as _, bail};
@@ -75,17 +75,17 @@ pub struct RestoreSummary {
 /// called with the number of parts done, the number of all parts, and the rows so far.
 pub async fn restore(
     backup: &Backup,
-    erasures: &LaterErasures,
+    old_history: &OldHistory,
     gateways: &GatewayClient,
     shards: Option<u32>,
     timeout: Duration,
     mut progress: impl FnMut(usize, usize, u64),
 ) -> Result<RestoreSummary, RestoreError> {
-    let mut state = begin_restore(backup, erasures, gateways, shards, timeout).await?;
+    let mut state = begin_restore(backup, old_history, gateways, shards, timeout).await?;
     let parts = &backup.manifest.parts;
     let resumed_parts = state.loaded_parts as usize;
     // They come first, so the erased rows of the backup are never stored.
-    load_erasures(backup, gateways, erasures).await.map_err(RestoreError::Erasures)?;
+    load_erasures(backup, gateways, old_history).await.map_err(RestoreError::Erasures)?;
     let remaining = stream::iter(parts.iter().skip(resumed_parts));
     let loading = remaining.map(|part| load_part(backup, gateways, part));
     let mut loading = std::pin::pin!(loading.buffered(CONCURRENT_PARTS));
@@ -112,13 +112,13 @@ pub async fn restore(
 /// Sends the definitions to the cluster. Retries, because a new cluster may not respond yet.
 async fn begin_restore(
     backup: &Backup,
-    erasures: &LaterErasures,
+    old_history: &OldHistory,
     gateways: &GatewayClient,
     shards: Option<u32>,
     timeout: Duration,
 ) -> Result<v1::RestoreState, RestoreError> {
     let (mut registry, mut definitions) = backup.definitions().await?;
-    if erasures.add_owners(&mut definitions) {
+    if old_history.complete_definitions(&mut definitions) {
         registry = definitions.to_backup().into();
     }
     let request = v1::BeginRestoreRequest {
@@ -158,9 +158,9 @@ async fn load_part(
 async fn load_erasures(
     backup: &Backup,
     gateways: &GatewayClient,
-    erasures: &LaterErasures,
+    old_history: &OldHistory,
 ) -> anyhow::Result<()> {
-    for file in &erasures.files {
+    for file in &old_history.files {
         send_batches(backup, gateways, split_into_batches(&file.read_records().await?)?).await?;
     }
     Ok(())
@@ -218,10 +218,8 @@ pub async fn restore_view(
         for object in &part.objects {
             let all = objects::read_row_object(&backup.folder, object).await?;
             let mut own = Vec::new();
-            let mut rest = &all[..];
-            while !rest.is_empty() {
-                let record = RecordView::parse(rest)?;
-                rest = &rest[record.bytes().len()..];
+            for record in RecordView::parse_all(&all) {
+                let record = record?;
                 own.extend_from_slice(if record.row_set() == generation {
                     record.bytes()
                 } else {

@@ -49,6 +49,7 @@ async fn create_part(
     let bytes = builder.finish().unwrap();
     let object = objects::write_object(folder, format!("rows/{shard}"), bytes).await;
     BackupPart {
+        last_events: None,
         cluster: "c1".into(),
         shard,
         residency: 0,

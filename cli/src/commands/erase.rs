@@ -80,11 +80,11 @@ pub async fn run(context: &CommandContext, arguments: EraseArguments) -> anyhow:
         let request = ErasureStatusRequest { project, entity, keys: columns };
         return status::run(context, request, arguments.deadline).await;
     }
-    for key in arguments.keys.iter().filter(|key| key.text.contains(',')) {
-        context.output.print_note(&format!(
-            "{} is ONE value that contains a comma; for several keys, use --keys-file",
+    if let Some(key) = arguments.keys.iter().find(|key| key.text.contains(',')) {
+        anyhow::bail!(
+            "the value of {} has a comma, so it could mean one key or several; list the keys in a file, and use --keys-file",
             key.name
-        ));
+        );
     }
     let id = arguments.id.map(|id| RequestId::from_stored(*id.as_bytes()));
     let request = EraseRequest {

@@ -56,7 +56,8 @@ pub async fn run(context: &CommandContext, arguments: HistoryArguments) -> anyho
     let is_late =
         |region: &&HistoryRegion| region.is_writing && region.complete_through_us < through_us;
     let status = loop {
-        let request = FlushHistoryRequest { project: project.clone(), through_us };
+        let request =
+            FlushHistoryRequest { project: project.clone(), through_us, tables: Vec::new() };
         let status = context.gateways.flush_history(request, CALL_DEADLINE).await?;
         // Waiting does not help a region without a history.
         if status.regions.iter().filter(is_late).all(|region| region.url.is_empty())

@@ -39,7 +39,7 @@ pub enum QuotaCommand {
         /// Rows that the project may store in a region, for example 500M, or `none` for no limit
         #[arg(long, value_name = "N")]
         stored_rows: Option<QuotaLimit<ItemCount>>,
-        /// Size of the rows that the project may store in a region, without replicas, for example
+        /// Size of the rows and the history that the project may store in a region, without replicas, for example
         /// 200GiB, or `none` for no limit
         #[arg(long, value_name = "SIZE")]
         stored_bytes: Option<QuotaLimit<ByteSize>>,

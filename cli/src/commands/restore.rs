@@ -6,7 +6,7 @@ use super::{
     context::{CommandContext, tls_options},
 };
 use crate::{
-    backup::{later_erasures::LaterErasures, open::Backup, restore},
+    backup::{old_history::OldHistory, open::Backup, restore},
     output::PartProgress,
 };
 use anyhow::anyhow;
@@ -58,10 +58,10 @@ pub struct RestoreArguments {
     #[arg(long, value_name = "FILE", requires = "at")]
     pub config: Option<PathBuf>,
 
-    /// Restore without reading the old cluster's history. People who were erased after the backup
-    /// come back, and later restores do not learn of erasures in the new cluster
+    /// Restore without the old cluster's history. People who were erased after the backup come
+    /// back, training sets begin at the restore, and erasures in the new cluster stay there
     #[arg(long)]
-    pub skip_later_erasures: bool,
+    pub skip_old_history: bool,
 
     #[command(flatten)]
     pub access: AccessArguments,
@@ -90,10 +90,10 @@ pub async fn run(
 ) -> anyhow::Result<()> {
     let started = Instant::now();
     let backup = Backup::open(ObjectLocation::parse(&arguments.from)?).await?;
-    let erasures = if arguments.skip_later_erasures {
-        LaterErasures::default()
+    let old_history = if arguments.skip_old_history {
+        OldHistory::default()
     } else {
-        LaterErasures::find(&backup).await?
+        OldHistory::find(&backup).await?
     };
     let peer_address = match &arguments.at {
         Some(address) => Some(address.clone()),
@@ -114,7 +114,7 @@ pub async fn run(
     let mut progress = PartProgress::new(context.output, "parts");
     let restored = restore::restore(
         &backup,
-        &erasures,
+        &old_history,
         &gateways,
         arguments.shards.map(u32::from),
         timeout,
@@ -129,10 +129,11 @@ pub async fn run(
         }
         None => error.into(),
     })?;
-    let mut warnings = erasures.warnings.clone();
-    if let Err(error) = erasures.record_successor(&gateways).await {
+    let mut warnings = old_history.warnings.clone();
+    if let Err(error) = old_history.record_successor(&gateways).await {
         warnings.push(format!("if this backup is restored again, it will lack the erasures of the new cluster: {error:#}"));
     }
+    warnings.extend(old_history.wait_for_copy(&gateways).await);
     let first_token = secure_cluster.map(|secure_cluster| secure_cluster.secrets.join(FIRST_TOKEN));
     let state = &restored.state;
     let manifest = &backup.manifest;
@@ -149,8 +150,8 @@ pub async fn run(
             let resumed = restored.resumed_parts;
             text.push_str(&format!("\n{resumed} parts were loaded by an earlier run"));
         }
-        for source in erasures.sources() {
-            text.push_str(&format!("\nthe erasures since the backup were taken from {source}"));
+        for source in old_history.sources() {
+            text.push_str(&format!("\nthe history and the later erasures come from {source}"));
         }
         for warning in &warnings {
             text.push_str(&format!("\nwarning: {warning}"));

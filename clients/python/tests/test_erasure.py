@@ -331,7 +331,12 @@ def test_region_that_was_cut_off_erases_what_only_it_had(tmp_path: Path) -> None
         wait_for("the definitions", lambda: has_definitions(ap))
         eu.kill()
         us.kill()
-        write_all(ap.client, VIEWS)
+        write_all(ap.client, {name: view for name, view in VIEWS.items() if name != "session"})
+        wait_until_erasure_has_passed()
+        # These old rows would get today's date, which no erasure that is on its way could cover.
+        with pytest.raises(atoll.Error, match="could bring an erased person back"):
+            ap.client.write("session", new_rows(VIEWS["session"]), timeout=3)
+        ap.client.write("session", {"user_id": [ERASED, KEPT], "note": [ERASED, KEPT]})
         ap.kill()
         eu.start()
         us.start()
@@ -373,6 +378,7 @@ def test_command_erases_the_keys_of_a_file(region: Region, tmp_path: Path) -> No
         receipt = json.loads(succeed(region, *erase, file))
         assert (receipt["keys"], receipt["entities_not_erased"]) == (2, [])
         assert json.loads(succeed(region, *erase, file, "--status"))["regions"][0]["unreadable"] == 2
+    assert "one key or several" in run_atoll(region, *erase[:-1], "user_id=i,j").stderr
     (tmp_path / "padded.txt").write_text("i\nj \n")
     assert "row 2 begins or ends" in run_atoll(region, *erase, tmp_path / "padded.txt").stderr
     (tmp_path / "bad.jsonl").write_text('{"user_id": "i"}\n{"user": "j"}\n')

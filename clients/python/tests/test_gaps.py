@@ -18,7 +18,7 @@ from atoll._duckdb_engine import DuckDbEngine, open_database
 from atoll._examples import Examples
 from atoll._history import FOLD_REASON, read_gaps
 from atoll._sources import ViewHistory, new_changes_schema, new_delays_schema
-from atoll._training import Engine, note_folds, prepare_queries
+from atoll._training import Engine, note_gaps, prepare_queries
 from atoll._training_sql import Known
 
 WINNER_KNOWN = START + 10 * SECOND
@@ -112,7 +112,7 @@ def check_corrections_of_folded_rows(folder: Path, new_engine: Callable[[pa.Tabl
     engine = new_engine(pa.Table.from_pylist(examples), to_plan(read))
 
     gaps = read_gaps([DeltaTable(folder / "gaps")], read.view, [], [read.columns[0]])
-    read = note_folds(replace(read, dialect=engine.dialect), gaps)
+    read = note_gaps(replace(read, dialect=engine.dialect), gaps)
     result: Any = engine.compute(prepare_queries(engine, read, ViewHistory([DeltaTable(folder / "changes")])))
 
     rows = (result if isinstance(result, pa.Table) else result.toArrow()).to_pylist()

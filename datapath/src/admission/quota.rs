@@ -206,6 +206,7 @@ mod tests {
         bytes: None,
         stored_rows: None,
         stored_bytes: None,
+        counts_history: false,
     };
 
     fn name() -> Name {

@@ -4,15 +4,18 @@
 //! Committed entries are the same on all replicas, and the group accepts each range once. So leading a
 //! shard only avoids repeated work, and a secondary steps in for a primary that may lack entries.
 
+pub(crate) mod baseline;
+
 use crate::{
     History,
-    batch::{BatchWriter, Gap, PendingRows},
+    batch::{BatchWriter, PendingRows},
     collect::{Collector, LogRead},
     list_removed_regions, lookups, run_in_background,
 };
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
+use baseline::{Repair, Repaired};
 use proto::{
-    id::{Incarnation, LogPosition, NodeId, RegionId, RowSetId, ShardId, ViewId},
+    id::{Incarnation, LogPosition, NodeId, RowSetId, ShardId},
     injected_bug::InjectedBug,
 };
 use raft::placement::{
@@ -20,12 +23,10 @@ use raft::placement::{
     archive::{ArchivePosition, ArchiveRange},
     command::PlacementError,
 };
-use registry::Catalog;
 use replication::ReplicaRole;
 use runtime::{wait_for_next_period, workers::record_error};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    mem,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -42,9 +43,6 @@ const GAP_PATIENCE: Duration = Duration::from_secs(10);
 /// How long a shard is left out of batches after it had to wait, and after an error.
 const WAIT_PAUSE: Duration = Duration::from_secs(1);
 const ERROR_PAUSE: Duration = Duration::from_secs(30);
-
-pub(crate) const DATA_LOSS: &str = "the shard was recovered with data loss";
-const REMOVED_REGION: &str = "a region was removed, and may not have archived its last writes";
 
 /// A shard that this node may archive now.
 struct Candidate {
@@ -74,6 +72,8 @@ struct Progress {
     end: LogPosition,
     /// Whether that is all that the replica had committed.
     is_complete: bool,
+    paused_views: BTreeSet<RowSetId>,
+    baseline_micros: Option<u64>,
 }
 
 struct Archiver {
@@ -224,7 +224,7 @@ impl Archiver {
                 *until = (Instant::now() + WAIT_PAUSE).max(*until);
                 continue;
             };
-            has_baseline |= rows.gaps.len() > gap_count;
+            has_baseline |= rows.gaps.len() > gap_count && progress.paused_views.is_empty();
             let mut to = ArchivePosition {
                 incarnation: candidate.incarnation,
                 epoch: progress.end.epoch,
@@ -233,6 +233,8 @@ impl Archiver {
                 skipped_views: skipped_views.clone(),
                 nodes: candidate.nodes.clone(),
                 removed_regions: removed_regions.clone(),
+                paused_views: progress.paused_views,
+                baseline_micros: progress.baseline_micros,
             };
             if !progress.is_complete {
                 to.complete_through_millis = candidate.archived_through_millis();
@@ -276,17 +278,11 @@ impl Archiver {
         let store = Arc::clone(history.shards.store());
         let catalog = Arc::clone(&batch.catalog);
         let tables = self.placement.archive.tables.clone();
-        let collector = Collector { store, catalog, region: history.region, shard, tables };
-        let archived_views = batch.catalog.views().filter(|view| view.history().is_some());
-        let archived_views: BTreeSet<RowSetId> = archived_views.map(|view| view.row_set).collect();
         let from = candidate.from.as_ref();
-        let new_views =
-            from.map_or_else(BTreeSet::new, |from| &from.skipped_views & &archived_views);
-
-        let removed_regions = list_removed_regions(&batch.catalog);
-        let needs_baseline = !new_views.is_empty()
-            || from.is_some_and(|from| !removed_regions.is_subset(&from.removed_regions));
-
+        let baseline_micros = from.and_then(|from| from.baseline_micros);
+        let collector =
+            Collector { store, catalog, region: history.region, shard, tables, baseline_micros };
+        let mut repair = Repair::new(&history, collector.clone(), from);
         let is_new_log = from.is_some_and(|from| from.incarnation != candidate.incarnation);
         let read = if is_new_log {
             Ok(LogRead::Gap)
@@ -299,7 +295,7 @@ impl Archiver {
             })
             .await
         };
-        let (progress, lost_views) = match read {
+        let (end, is_complete) = match read {
             _ if !readable.is_unchanged() => return Ok(None),
             // The other shards need not wait for this one.
             Err(error) => {
@@ -309,10 +305,11 @@ impl Archiver {
             }
             Ok(LogRead::Behind) => return Ok(None),
             // A secondary may not have applied all that a baseline must have.
-            Ok(_) if !candidate.is_primary && needs_baseline => return Ok(None),
-            Ok(LogRead::Entries { rows: new_rows, end, is_complete }) => {
+            Ok(_) if !candidate.is_primary && repair.is_needed() => return Ok(None),
+            Ok(LogRead::Entries { rows: mut new_rows, end, is_complete }) => {
+                repair.leave_out_if_paused(&mut new_rows);
                 rows.append(new_rows);
-                (Progress { end, is_complete }, BTreeSet::new())
+                (end, is_complete)
             }
             Ok(LogRead::Gap) if !candidate.is_primary => return Ok(None),
             Ok(LogRead::Gap) => {
@@ -322,103 +319,20 @@ impl Archiver {
                 }
                 tracing::warn!(%shard, "the log lacks changes that are not archived; the history gets a gap and a baseline");
                 history.counters.gaps.fetch_add(1, Ordering::Relaxed);
-                // The scan begins later, so it has all of these entries.
-                (Progress { end: collector.committed()?, is_complete: true }, archived_views)
+                // The baseline is read later, so it has all of these entries.
+                let end = collector.committed()?;
+                repair.add_missing_log(is_new_log)?;
+                (end, true)
             }
         };
         self.gaps_since.remove(&shard);
 
-        let views = &lost_views | &new_views;
-        // Writes that were in progress, and the clock of the last archiver, may precede the archived time.
-        let margin = 2 * batch.catalog.max_offset().as_millis() as u64;
-        let mut gaps: Vec<_> = views
-            .iter()
-            .map(|view| {
-                let (start_millis, reason) = match from {
-                    Some(_) if new_views.contains(view) => {
-                        (0, "the history of the view was off, or its files were lost")
-                    }
-                    Some(from) if is_new_log => (from.complete_through_millis, DATA_LOSS),
-                    Some(from) => {
-                        (from.complete_through_millis, "the log was deleted before it was archived")
-                    }
-                    None => (0, "the region had no history yet"),
-                };
-                (*view, history.region, Some(start_millis.saturating_sub(margin)), reason)
-            })
-            .collect();
-        write_baseline(&history, &collector, history.region, views.clone(), batch, rows).await?;
-        for origin in removed_regions {
-            let mut views = views.clone();
-            views.retain(|view| !view.is_erasure_list());
-            if from.is_some_and(|from| !from.removed_regions.contains(&origin)) {
-                let held = list_held_views(&batch.catalog, origin);
-                gaps.extend(held.iter().map(|view| (*view, origin, None, REMOVED_REGION)));
-                views.extend(held);
-            }
-            write_baseline(&history, &collector, origin, views, batch, rows).await?;
-        }
+        let is_needed = repair.is_needed();
+        let Repaired { paused_views, baseline_micros } = repair.write(batch, rows).await?;
         ensure!(
-            gaps.is_empty() || readable.is_unchanged(),
+            !is_needed || readable.is_unchanged(),
             "shard {shard} was replaced during its baseline"
         );
-        // A baseline has all that an erasure list ever had.
-        gaps.retain(|(view, ..)| !view.is_erasure_list());
-        let end_millis = history.now_millis();
-        rows.gaps.extend(gaps.into_iter().map(|(generation, origin, start_millis, reason)| {
-            let view = batch
-                .catalog
-                .view(generation)
-                .map_or(ViewId(generation.0), |view| view.definition.id);
-            Gap { view, origin, shard: Some(shard), start_millis, end_millis, reason }.to_row()
-        }));
-        Ok(Some(progress))
-    }
-}
-
-/// The views with a history that a region held before it was removed.
-fn list_held_views(catalog: &Catalog, region: RegionId) -> BTreeSet<RowSetId> {
-    let views = catalog.views().filter(|view| {
-        let residency = catalog.registry().residencies.get(&view.definition.residency);
-        view.history().is_some()
-            && !view.is_erasure_list()
-            && residency.is_none_or(|regions| regions.contains(&region))
-    });
-    views.map(|view| view.row_set).collect()
-}
-
-/// Adds the stored cells of one origin in these views, and uploads whenever there are enough.
-async fn write_baseline(
-    history: &History,
-    collector: &Collector,
-    origin: RegionId,
-    views: BTreeSet<RowSetId>,
-    batch: &mut BatchWriter<'_>,
-    rows: &mut PendingRows,
-) -> anyhow::Result<()> {
-    if views.is_empty() {
-        return Ok(());
-    }
-    let store = Arc::clone(&collector.store);
-    let shard = collector.shard;
-    let open = move || Ok(store.scan_row_sets(shard, views)?.with_tombstones());
-    let mut scan = run_in_background(history.blocking, open).await?;
-    loop {
-        if rows.bytes >= history.config.batch_bytes {
-            let changes = mem::take(&mut rows.changes);
-            batch.write(PendingRows { changes, ..PendingRows::default() }).await?;
-            rows.bytes = 0;
-        }
-        let collector = collector.clone();
-        let space = history.config.batch_bytes - rows.bytes;
-        let read = move || Ok((collector.read_baseline(&mut scan, origin, space)?, scan));
-        let read = run_in_background(history.blocking, read).await;
-        let (Some(new_rows), rest) =
-            read.with_context(|| format!("read the rows of shard {shard}"))?
-        else {
-            return Ok(());
-        };
-        rows.append(new_rows);
-        scan = rest;
+        Ok(Some(Progress { end, is_complete, paused_views, baseline_micros }))
     }
 }

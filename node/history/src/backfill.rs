@@ -1,9 +1,10 @@
 //! Adds past changes to the history as a batch that continues no log.
 
 use crate::{
-    History,
+    History, NoSpaceError,
     batch::{BatchWriter, PendingRows},
     changes::{Change, ChangeSource},
+    table::view_path,
 };
 use anyhow::Context as _;
 use bytes::Bytes;
@@ -51,6 +52,8 @@ pub enum BackfillError {
     NotHeldHere(String),
     #[error("the history shares the disk of this node, and {0}")]
     DiskFull(StoreFullError),
+    #[error(transparent)]
+    NoSpace(#[from] NoSpaceError),
     /// The rows may be added nevertheless. Adding them again changes no training set.
     #[error("the rows were not added to the history: {0:#}")]
     Failed(#[from] anyhow::Error),
@@ -111,6 +114,8 @@ impl History {
         if self.root()?.url().starts_with("file:") {
             self.shards.store().check_disk().map_err(BackfillError::DiskFull)?;
         }
+        self.check_space(0)?;
+        let path = view_path(&view, &batch.catalog);
         let generations = view.generations.clone();
         let first_switch =
             generations.as_ref().and_then(|generations| generations.switches().next());
@@ -131,7 +136,8 @@ impl History {
         let published = placements.wait_for(|placement| {
             placement.archive.waiting.values().all(|waiting| waiting.manifest != manifest)
         });
-        published.await.map(drop).map_err(|error| BackfillError::Failed(error.into()))
+        published.await.map_err(anyhow::Error::from)?;
+        Ok(self.check_not_stuck(&path)?)
     }
 }
 
@@ -176,6 +182,7 @@ fn to_changes(
             shard,
             source: ChangeSource::Backfill { known_micros: known_time.micros(), run: backfill.run },
             record,
+            baseline_micros: None,
         });
     }
     Ok(pending)

@@ -6,6 +6,7 @@ use crate::{
     changes::{self, Change},
     data_file::{DataFile, FileName, FileTag, encode_rows},
     delta::AddFile,
+    gap::Gap,
     lookups, run_in_background,
     table::{TableDefinition, TableId, view_path},
 };
@@ -13,7 +14,7 @@ use anyhow::Context as _;
 use datapath::lookup::log::LoggedLookup;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use net::object_location::ObjectLocation;
-use proto::id::{RegionId, RowSetId, ShardId, ViewId};
+use proto::id::RowSetId;
 use raft::placement::{
     Placement,
     archive::{ArchiveCommand, ArchiveRange},
@@ -21,7 +22,7 @@ use raft::placement::{
 };
 use registry::Catalog;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::{
     collections::BTreeMap,
     sync::{Arc, atomic::Ordering},
@@ -41,37 +42,11 @@ pub(crate) struct Manifest {
 pub(crate) struct PendingRows {
     /// By the id of their generation.
     pub changes: BTreeMap<RowSetId, Vec<Change>>,
-    pub gaps: Vec<Value>,
+    pub gaps: Vec<Gap>,
     pub delays: Vec<Value>,
     pub lookups: Vec<LoggedLookup>,
     /// The memory that the changes keep.
     pub bytes: usize,
-}
-
-/// A period in which a table lacks changes of one region. Training sets refuse examples in it.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Gap {
-    pub view: ViewId,
-    pub origin: RegionId,
-    /// `None`: all shards.
-    pub shard: Option<ShardId>,
-    /// `None`: the time through which the origin has said that its tables are complete.
-    pub start_millis: Option<u64>,
-    pub end_millis: u64,
-    pub reason: &'static str,
-}
-
-impl Gap {
-    pub fn to_row(self) -> Value {
-        json!({
-            "view_id": self.view,
-            "origin": self.origin,
-            "shard": self.shard,
-            "start_time": self.start_millis.map(|millis| millis * 1_000),
-            "end_time": self.end_millis * 1_000,
-            "reason": self.reason,
-        })
-    }
 }
 
 impl PendingRows {
@@ -92,9 +67,10 @@ impl PendingRows {
         mut name: FileName,
     ) -> anyhow::Result<Vec<(TableId, String, DataFile)>> {
         let mut files = Vec::new();
-        for (table, rows) in
-            [(TableDefinition::gaps(), self.gaps), (TableDefinition::delays(), self.delays)]
-        {
+        for (table, rows) in [
+            (TableDefinition::gaps(), self.gaps.iter().map(Gap::to_row).collect()),
+            (TableDefinition::delays(), self.delays),
+        ] {
             files
                 .extend(encode_rows(&table, &rows, name)?.map(|file| (table.id, table.path, file)));
         }
@@ -142,6 +118,9 @@ impl<'a> BatchWriter<'a> {
         // The group would refuse the batch, and its files would stay until the publisher works again.
         if self.history.regional.latest().archive.is_full() {
             return Err(PlacementError::TooManyWaitingBatches.into());
+        }
+        if !rows.lookups.is_empty() {
+            self.history.check_space(0)?;
         }
         // Generations share a folder, so each needs a name.
         let root = self.history.root()?;

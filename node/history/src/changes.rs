@@ -42,6 +42,8 @@ pub(crate) struct Change {
     pub shard: ShardId,
     pub source: ChangeSource,
     pub record: Bytes,
+    /// Set if the change must outlast a baseline of this time, although it was known before.
+    pub baseline_micros: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,6 +52,8 @@ pub(crate) enum ChangeSource {
     Log { known_micros: u64 },
     /// A stored row. Only the versions of this region count, each as known since its write time.
     Baseline(RegionId),
+    /// A row that the shard had lost, and has got back from another region. That region has served it all along.
+    Recovered,
     /// A row that was copied from another region. Only its erasure counts.
     Copy,
     /// A past row, with the known time that its backfill has declared.
@@ -63,14 +67,19 @@ impl Change {
             ChangeSource::Log { known_micros } | ChangeSource::Backfill { known_micros, .. } => {
                 known_micros
             }
-            ChangeSource::Baseline(_) | ChangeSource::Copy => write_time.micros(),
+            ChangeSource::Baseline(_) | ChangeSource::Recovered | ChangeSource::Copy => {
+                write_time.micros()
+            }
         }
     }
 
     const fn backfill(&self) -> Option<BackfillRun> {
         match self.source {
             ChangeSource::Backfill { run, .. } => Some(run),
-            ChangeSource::Log { .. } | ChangeSource::Baseline(_) | ChangeSource::Copy => None,
+            ChangeSource::Log { .. }
+            | ChangeSource::Baseline(_)
+            | ChangeSource::Recovered
+            | ChangeSource::Copy => None,
         }
     }
 }
@@ -190,8 +199,8 @@ struct RowBuilder<'a> {
     /// `None` for the first generation of the view.
     generation: Option<RowSetId>,
     keys: KeyColumns,
-    /// From `event_time` to `_replaces`.
-    own: [ColumnBuilder; 12],
+    /// From `event_time` to `_baseline_time`.
+    own: [ColumnBuilder; 13],
     nulls: ColumnBuilder,
     features: Vec<ColumnBuilder>,
     /// Rows with all values, which are not in `features` yet. Copying column by column is several times faster.
@@ -210,7 +219,7 @@ impl<'a> RowBuilder<'a> {
             complete_rows: Vec::new(),
             own: [
                 Timestamp, Timestamp, Int64, Int32, Int32, Int64, Int32, Bool, Bool, Bool,
-                Timestamp, Bool,
+                Timestamp, Bool, Timestamp,
             ]
             .map(scalar),
             nulls: ColumnBuilder::new(FeatureType::List(ScalarType::String)),
@@ -228,7 +237,9 @@ impl<'a> RowBuilder<'a> {
         let is_wanted = |version: &CellVersion| match change.source {
             ChangeSource::Baseline(region) => version.origin == region,
             ChangeSource::Copy => false,
-            ChangeSource::Log { .. } | ChangeSource::Backfill { .. } => true,
+            ChangeSource::Log { .. } | ChangeSource::Recovered | ChangeSource::Backfill { .. } => {
+                true
+            }
         };
         if let Some(version) = record.deletion() {
             // Each region erases its own files, whichever region accepted the erasure.
@@ -300,6 +311,7 @@ impl<'a> RowBuilder<'a> {
             backfill,
             backfill_times,
             replaces,
+            baseline_times,
         ] = &mut self.own;
         event.push(&event_time.micros().to_le_bytes())?;
         known.push(&known_micros.to_le_bytes())?;
@@ -310,6 +322,7 @@ impl<'a> RowBuilder<'a> {
         value_regions.push_optional(head.value_region.map(|region| int32(region.0)))?;
         deleted.push(&[u8::from(kind != RowKind::Values)])?;
         erased.push(&[u8::from(kind == RowKind::Erasure)])?;
+        baseline_times.push_optional(change.baseline_micros.map(u64::to_le_bytes))?;
         let run = change.backfill();
         backfill.push(&[u8::from(run.is_some())])?;
         backfill_times.push_optional(run.map(|run| run.began_at.micros().to_le_bytes()))?;

@@ -2,14 +2,15 @@
 //! baseline. All of it may wait for the disk.
 
 use crate::{
-    batch::{Gap, PendingRows},
+    batch::PendingRows,
     changes::{Change, ChangeSource},
+    gap::Gap,
 };
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use bytes::Bytes;
 use proto::{
     entry::{EntryHeader, EntryKind, EntryView},
-    id::{LogPosition, RegionId, ShardId, ViewId},
+    id::{LogPosition, RegionId, RowSetId, ShardId, ViewId},
     record::{RecordKind, RecordView},
     row::{EventWriter, PartialAggregate},
 };
@@ -34,12 +35,14 @@ pub(crate) struct Collector {
     pub shard: ShardId,
     /// The views that have a table, whether or not they still have a history.
     pub tables: BTreeSet<ViewId>,
+    /// The time of the shard's last baseline.
+    pub baseline_micros: Option<u64>,
 }
 
 pub(crate) enum LogRead {
     /// The rows of the entries through `end`. `is_complete` unless the limit ended the read.
     Entries { rows: PendingRows, end: LogPosition, is_complete: bool },
-    /// This replica has not committed the archive position yet.
+    /// This replica has not committed the archive position yet, or lacks the definitions for the next entry.
     Behind,
     /// The log does not continue at the archive position.
     Gap,
@@ -71,11 +74,37 @@ impl Collector {
                 if header.previous_epoch != end.epoch {
                     return Ok(LogRead::Gap);
                 }
+                // A view can be defined and written while a batch is being collected. The next batch knows it.
+                if !entry.records().all(|(_, record)| self.is_defined(&record)) {
+                    return Ok(if end == from {
+                        LogRead::Behind
+                    } else {
+                        LogRead::Entries { rows, end, is_complete: false }
+                    });
+                }
                 self.add_entry(&bytes, &entry, &mut rows)?;
                 end = LogPosition { epoch: header.epoch, position: header.position };
             }
         }
         Ok(LogRead::Entries { rows, end, is_complete: end.position >= committed.position })
+    }
+
+    /// Drops all changes except erasures, and returns the generations that have lost some.
+    pub fn keep_only_erasures(&self, rows: &mut PendingRows) -> BTreeSet<RowSetId> {
+        let is_erasure = |change: &Change| {
+            RecordView::parse(&change.record).is_ok_and(|record| {
+                record.is_erasure()
+                    || record.row_set().is_erasure_list()
+                    || self.has_unlisted_erasure(&record)
+            })
+        };
+        let mut generations = BTreeSet::new();
+        for (generation, changes) in &mut rows.changes {
+            if changes.extract_if(.., |change| !is_erasure(change)).count() > 0 {
+                generations.insert(*generation);
+            }
+        }
+        generations
     }
 
     /// The last committed entry.
@@ -102,13 +131,17 @@ impl Collector {
             // Each region erases its own files, whichever region accepted the erasure.
             let is_erasure = record.is_erasure() || record.row_set().is_erasure_list();
             let source = if is_own && (record.kind().is_shipped() || has_events) || is_erasure {
-                ChangeSource::Log { known_micros: header.hlc.micros() }
+                if header.kind == EntryKind::Reissued {
+                    ChangeSource::Recovered
+                } else {
+                    ChangeSource::Log { known_micros: header.hlc.micros() }
+                }
             } else if header.kind == EntryKind::Merged && self.has_unlisted_erasure(&record) {
                 ChangeSource::Copy
             } else {
                 continue;
             };
-            let Some(view) = self.find_archived_view(&record)? else {
+            let Some(view) = self.find_archived_view(&record) else {
                 continue;
             };
             if has_events {
@@ -119,49 +152,64 @@ impl Collector {
                     matches!(partial.writer, EventWriter::WindowBuild { .. })
                 };
                 if !record.partials()?.iter().all(is_window_build)
+                    && !self.has_restored_totals(view.definition.id, header)
                     && explained_views.insert(record.row_set())
                 {
-                    rows.gaps.push(self.gap_before(view.definition.id, header).to_row());
+                    rows.gaps.push(self.gap_before(view.definition.id, header));
                 }
                 continue;
             }
             if view.is_erasure_list() && !record.kind().is_indexed() {
                 continue;
             }
-            let change =
-                Change { shard: self.shard, source, record: bytes.slice_ref(record.bytes()) };
+            let baseline_micros = self.baseline_micros.filter(|micros| {
+                source == ChangeSource::Recovered || header.hlc.micros() < *micros
+            });
+            let change = Change {
+                shard: self.shard,
+                source,
+                record: bytes.slice_ref(record.bytes()),
+                baseline_micros,
+            };
             rows.changes.entry(record.row_set()).or_default().push(change);
         }
         Ok(())
     }
 
     fn gap_before(&self, view: ViewId, header: &EntryHeader) -> Gap {
+        let reason =
+            "it has totals without their events, from a backup or from a time without history";
         Gap {
-            view,
-            origin: self.region,
             shard: Some(self.shard),
-            start_millis: Some(0),
-            end_millis: header.hlc.millis(),
-            reason: "it has totals without their events, from a backup or from a time without history",
+            ..Gap::until(view, self.region, header.hlc.millis(), reason)
         }
     }
 
+    fn is_defined(&self, record: &RecordView<'_>) -> bool {
+        match self.catalog.view_or_successor(record.row_set()) {
+            Some(view) => view.schema(record.schema_version()).is_some(),
+            None => self.catalog.was_removed(record.row_set()),
+        }
+    }
+
+    /// Whether an entry has totals from a backup. Their events are copied from the earlier history.
+    fn has_restored_totals(&self, view: ViewId, header: &EntryHeader) -> bool {
+        let margin_millis = 2 * self.catalog.max_offset().as_millis() as u64;
+        self.catalog.registry().earlier_history.as_ref().is_some_and(|earlier| {
+            earlier.views.contains_key(&view)
+                && earlier
+                    .restored_at_millis
+                    .is_none_or(|millis| header.hlc.millis() <= millis + margin_millis)
+        })
+    }
+
     /// `None` if the view was removed, or has no history.
-    fn find_archived_view(&self, record: &RecordView<'_>) -> anyhow::Result<Option<&CatalogView>> {
-        let id = record.row_set();
-        let Some(view) = self.catalog.view_or_successor(id) else {
-            ensure!(self.catalog.was_removed(id), "this node does not know view {id} yet");
-            return Ok(None);
-        };
-        let schema = record.schema_version();
-        ensure!(
-            view.schema(schema).is_some(),
-            "this node does not know schema {schema} of view {id} yet"
-        );
+    fn find_archived_view(&self, record: &RecordView<'_>) -> Option<&CatalogView> {
+        let view = self.catalog.view_or_successor(record.row_set())?;
         // The files of a history that was turned off stay for a while, and count again if it is turned on.
         let erases_old_files =
             record.is_erasure() && self.tables.contains(&view.definition.id) && !view.is_overlay();
-        Ok((view.history().is_some() || erases_old_files).then_some(&**view))
+        (view.history().is_some() || erases_old_files).then_some(&**view)
     }
 
     /// Whether a row has a deletion that makes the history forget its key, and that no erasure list knows. In an
@@ -203,13 +251,15 @@ impl Collector {
             && let Some(page) = scan.next_records(READ_BYTES)?
         {
             rows.bytes += page.len();
-            let mut rest = &page[..];
-            while !rest.is_empty() {
-                let record = RecordView::parse(rest)?;
-                rest = &rest[record.bytes().len()..];
+            for record in RecordView::parse_all(&page) {
+                let record = record?;
                 let source = ChangeSource::Baseline(origin);
-                let change =
-                    Change { shard: self.shard, source, record: page.slice_ref(record.bytes()) };
+                let change = Change {
+                    shard: self.shard,
+                    source,
+                    record: page.slice_ref(record.bytes()),
+                    baseline_micros: self.baseline_micros,
+                };
                 rows.changes.entry(record.row_set()).or_default().push(change);
             }
         }

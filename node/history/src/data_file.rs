@@ -320,7 +320,7 @@ pub(crate) fn read_batches(
     }))
 }
 
-fn read_column(batch: &RecordBatch, field: &Field) -> anyhow::Result<ArrayRef> {
+pub(crate) fn read_column(batch: &RecordBatch, field: &Field) -> anyhow::Result<ArrayRef> {
     let Some(column) = batch.column_by_name(field.name()) else {
         return Ok(new_null_array(field.data_type(), batch.num_rows()));
     };

@@ -6,6 +6,7 @@
 //! lookups       on each gateway: writes its logged lookups as further batches
 //! publisher     on the group's leader: commits the accepted batches to their tables, each once
 //! maintenance   on the group's leader: erases keys, folds old changes, compacts, and deletes files
+//!               After a restore of the cluster, it first copies the old tables
 //! restore       on request: reads the rows that a view had at a time
 //! window_build  on request: reads the earlier events for the new windows of an aggregate view
 //! ```
@@ -35,12 +36,15 @@ mod changes;
 mod collect;
 mod data_file;
 pub mod delta;
+mod disk_share;
 mod erasure_list;
+mod gap;
 mod log_hold;
 mod lookups;
 mod maintenance;
 mod publisher;
 mod reading;
+mod region_record;
 mod restore;
 pub mod table;
 #[cfg(test)]
@@ -50,14 +54,17 @@ mod window_build;
 
 pub use backfill::{BackfillError, BackfillKeys};
 pub use data_file::read_rows;
+pub use disk_share::NoSpaceError;
 pub use erasure_list::ErasureFile;
-pub use maintenance::erasure::ErasureProgress;
+pub use maintenance::{copy::copy_transaction_id, erasure::ErasureProgress};
+pub use region_record::RegionRecord;
 pub use restore::{PastRows, RestoreError};
-pub use view_record::read_entities;
+pub use view_record::ViewRecord;
 pub use window_build::EarlierEvents;
 
 use anyhow::{Context as _, anyhow};
 use datapath::lookup::log::LookupLog;
+use disk_share::DiskUsage;
 use metadata::group::MetadataGroup;
 use net::object_location::ObjectLocation;
 use proto::{
@@ -66,9 +73,11 @@ use proto::{
     injected_bug::BugInjection,
 };
 use raft::placement::{
-    Placement, PlacementCommand, PlacementOutcome, archive::ArchiveCommand, command::PlacementError,
+    Placement, PlacementCommand, PlacementOutcome,
+    archive::{ArchiveCommand, CopyState},
+    command::PlacementError,
 };
-use registry::Catalog;
+use registry::{Catalog, earlier_history::HistoryFolder};
 use runtime::{BlockingExecutor, workers::Workers};
 use shards::{
     local_reads::LocalShardReader, maintenance::store_maintenance::lower_thread_priority,
@@ -81,12 +90,14 @@ use std::{
 };
 use tokio::{
     sync::{oneshot, watch},
-    time::timeout,
+    time::{sleep, timeout},
 };
 
 /// The names of the workers begin with this.
 pub const WORKER_PREFIX: &str = "history-";
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// While a flush waits for a stuck table, it lets the publisher try that table this often.
+const STUCK_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often the history works, and how much at once.
 #[derive(Debug, Clone, Copy)]
@@ -129,6 +140,8 @@ pub struct History {
     pub region: RegionId,
     /// The folder of this cluster's history, or why the store's settings cannot be used.
     pub root: Result<ObjectLocation, String>,
+    /// Whether the folder is in the data directory, where it competes with the rows for space.
+    pub shares_disk: bool,
     pub config: HistoryConfig,
     pub regional: MetadataGroup<Placement>,
     pub shards: LocalShardReader,
@@ -157,28 +170,71 @@ impl History {
         workers.spawn("history-maintenance", Arc::clone(self), maintenance::run);
     }
 
-    /// Lets the region archive now, and waits until its tables are complete through a time, or for `max_wait`.
-    pub async fn flush(&self, through_millis: u64, max_wait: Duration) -> anyhow::Result<()> {
+    /// Lets the region archive now, and waits until the tables with these paths are complete through a time. No paths
+    /// stand for all tables. Returns false if that took longer than `max_wait`.
+    pub async fn flush(
+        &self,
+        through_millis: u64,
+        paths: &[String],
+        max_wait: Duration,
+    ) -> anyhow::Result<bool> {
         let through_millis = through_millis.min(self.now_millis() + 1);
-        let mut placements = self.regional.watch();
-        let is_complete = |placement: &Arc<Placement>| {
-            placement.archive.published_through_millis >= through_millis
+        let flush = async {
+            let mut requested_millis = through_millis;
+            loop {
+                let mut placements = self.regional.watch();
+                let is_published = |placement: &Arc<Placement>| {
+                    placement.archive.published_through_millis >= requested_millis
+                };
+                if !is_published(&self.regional.latest()) {
+                    self.propose(ArchiveCommand::Flush { through_millis: requested_millis })
+                        .await??;
+                    placements.wait_for(is_published).await?;
+                }
+                if self.regional.latest().archive.complete_through_millis(paths) >= through_millis {
+                    return Ok(true);
+                }
+                sleep(STUCK_RETRY_INTERVAL).await;
+                requested_millis = self.now_millis();
+            }
         };
-        if is_complete(&self.regional.latest()) {
+        timeout(max_wait, flush).await.unwrap_or(Ok(false))
+    }
+
+    /// Whether the cluster was restored, and this region has not copied all of its earlier history yet.
+    pub fn lacks_earlier_history(&self) -> bool {
+        self.shards.catalog().registry().earlier_history.is_some()
+            && self.regional.latest().archive.copy != Some(CopyState::Complete)
+    }
+
+    /// Fails if the history is in the data directory, and would take too much of the disk with so many further bytes.
+    pub fn check_space(&self, further_bytes: u64) -> Result<(), NoSpaceError> {
+        if !self.shares_disk {
             return Ok(());
         }
-        let flush = async {
-            self.propose(ArchiveCommand::Flush { through_millis }).await??;
-            placements.wait_for(is_complete).await?;
-            Ok(())
+        let archive = &self.regional.latest().archive;
+        let store = self.shards.store();
+        let (free_bytes, total_bytes) = store.free_and_total_bytes();
+        let usage = DiskUsage {
+            history_bytes: archive.table_bytes.values().sum::<u64>() + further_bytes,
+            free_bytes: free_bytes.saturating_sub(further_bytes),
+            reserve_bytes: store.reserve_bytes(total_bytes),
         };
-        timeout(max_wait, flush).await.unwrap_or(Ok(()))
+        usage.check(archive.is_paused())
+    }
+
+    /// Fails while the publisher has files for this table that the table does not list.
+    fn check_not_stuck(&self, path: &str) -> anyhow::Result<()> {
+        match self.regional.latest().archive.stuck_tables.get(path) {
+            Some(table) => Err(anyhow!("{}", table.reason)),
+            None => Ok(()),
+        }
     }
 
     /// How far the tables are behind. The time before this process started does not count, because
     /// the region may have been stopped.
     pub fn lag(&self) -> Duration {
-        let published = self.regional.latest().archive.published_through_millis;
+        let published = self.regional.latest().archive.complete_through_millis(&[]);
         self.age_of(published.max(self.started_at_millis))
     }
 
@@ -230,6 +286,11 @@ impl History {
         let placement = Arc::clone(&*received.await.context("the new placement did not arrive")??);
         Ok(refusal.map_or(Ok(placement), Err))
     }
+}
+
+/// Opens the history of a region. Sends no request yet.
+pub fn open_folder(folder: &HistoryFolder) -> anyhow::Result<ObjectLocation> {
+    Ok(ObjectLocation::open_with_endpoint(&folder.url, folder.endpoint.as_deref())?)
 }
 
 /// Whether a region has ever published to the history in this folder.

@@ -8,8 +8,10 @@
 //! the decisions, without IO.
 
 mod compaction;
+pub(crate) mod copy;
 pub(crate) mod erasure;
 pub(crate) mod files;
+mod related;
 mod retention;
 mod round;
 pub(crate) mod rows;
@@ -18,11 +20,11 @@ mod tests;
 mod vacuum;
 
 use crate::{
-    History, HistoryConfig,
-    batch::{BatchWriter, Gap, MANIFESTS, PendingRows},
+    ErasureFile, History, HistoryConfig,
+    batch::{BatchWriter, MANIFESTS, PendingRows},
     data_file::{DataFile, DataFileWriter, FileName, FileTag, read_batches},
-    delta::{AddFile, DeltaTable},
-    list_removed_regions,
+    delta::{Action, AddFile, DeltaTable, Transaction},
+    gap::{Baselines, Gap},
     publisher::MAX_COMMIT_ATTEMPTS,
     run_in_background,
     table::TableDefinition,
@@ -33,31 +35,50 @@ use arrow_select::filter::filter_record_batch;
 use bytes::Bytes;
 use compaction::Compaction;
 use files::{FileOwner, FileSwap, Operation, SkipReason};
-use proto::{environment::Clock, id::ViewId};
+use net::object_location::ObjectLocation;
+use proto::{
+    environment::Clock,
+    id::{RowSetId, ViewId},
+};
 use raft::placement::archive::ArchiveCommand;
-use registry::Registry;
+use registry::{Catalog, Registry, catalog::CatalogView};
 use rows::{Erasures, Fold};
-use runtime::BlockingExecutor;
+use runtime::{BlockingExecutor, wait_for_next_period};
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
 use vacuum::Vacuum;
 
-const LEADER_CHECK_INTERVAL: Duration = Duration::from_mins(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const PUBLISH_TIMEOUT: Duration = Duration::from_mins(1);
+/// The first round waits this long at most, so that it does not slow down the start of the node.
+const MAX_FIRST_WAIT: Duration = Duration::from_mins(1);
+/// About the memory that one entry of an erasure list takes while it is applied.
+const BYTES_PER_ERASURE: usize = 128;
+/// The transaction in a table of events whose version is the millisecond of the last deletion that has removed some. The
+/// totals in an older backup still contain them.
+const EVENTS_DELETED_AT: &str = "atoll/events-deleted-at";
 
 pub(crate) async fn run(history: Arc<History>) -> anyhow::Result<()> {
     let period = history.config.grace_period() / 4;
-    let mut last_run: Option<Instant> = None;
+    let mut next_round = Instant::now() + period.min(MAX_FIRST_WAIT);
+    let mut next_copy = Instant::now();
+    let mut copy_pause = CHECK_INTERVAL;
     loop {
-        sleep(period.min(LEADER_CHECK_INTERVAL)).await;
-        let is_due = last_run.is_none_or(|at| at.elapsed() >= period);
+        sleep(next_round.saturating_duration_since(Instant::now()).min(CHECK_INTERVAL)).await;
         // Files are deleted by their age, so only a clock that agrees with the region's counts.
-        if is_due
-            && history.regional.status().is_leader
-            && history.clock.now().may_assign_timestamps
-        {
+        if !history.regional.status().is_leader || !history.clock.now().may_assign_timestamps {
+            wait_for_next_period(CHECK_INTERVAL).await;
+            continue;
+        }
+        let is_restoring = history.shards.catalog().registry().restore_progress.is_some();
+        if history.lacks_earlier_history() && !is_restoring && Instant::now() >= next_copy {
+            copy::copy_tables(&history, Instant::now() + period).await?;
+            next_copy = Instant::now() + copy_pause;
+            copy_pause = period.min(2 * copy_pause);
+        }
+        if Instant::now() >= next_round {
             maintain_tables(&history).await?;
-            last_run = Some(Instant::now());
+            next_round = Instant::now() + period;
         }
     }
 }
@@ -71,7 +92,12 @@ async fn maintain_tables(history: &History) -> anyhow::Result<()> {
         history.propose(ArchiveCommand::RefuseBefore { millis: settled_before }).await??;
     wait_until_published(history, placement.archive.last_batch).await?;
 
-    round::maintain_all(history, &placement.archive, settled_before).await;
+    let mut bytes = round::maintain_all(history, &placement.archive, settled_before).await;
+    let recorded = &history.regional.latest().archive.table_bytes;
+    bytes.retain(|view, bytes| recorded.get(view).unwrap_or(&0) != bytes);
+    if !bytes.is_empty() && history.shards.catalog().registry().has_erasure_lists() {
+        history.propose(ArchiveCommand::RecordSizes { bytes }).await??;
+    }
     let manifests = root.join(MANIFESTS);
     for name in manifests.list().await? {
         if vacuum::can_delete_manifest(&name, history.region, settled_before) {
@@ -89,20 +115,39 @@ async fn wait_until_published(history: &History, batch: u64) -> anyhow::Result<(
     Ok(())
 }
 
-/// Publishes the gap that retention is about to leave in the table of a view.
-async fn record_gap(history: &History, view: ViewId, end_millis: u64) -> anyhow::Result<()> {
-    let gap = Gap {
-        view,
-        origin: history.region,
-        shard: None,
-        start_millis: Some(0),
-        end_millis,
-        reason: "its changes are older than the `history` of the view",
-    };
+/// Publishes the gaps that a step is about to leave in the table of a view.
+async fn publish_gaps(history: &History, gaps: Vec<Gap>) -> anyhow::Result<()> {
     let mut batch = BatchWriter::begin(history);
-    batch.write(PendingRows { gaps: vec![gap.to_row()], ..PendingRows::default() }).await?;
+    batch.write(PendingRows { gaps, ..PendingRows::default() }).await?;
     let placement = batch.propose(Vec::new()).await??;
-    wait_until_published(history, placement.archive.last_batch).await
+    wait_until_published(history, placement.archive.last_batch).await?;
+    history.check_not_stuck(&TableDefinition::gaps().path)
+}
+
+/// The erasure lists of a view's entity and of its owner.
+fn find_erasure_lists<'a>(view: &CatalogView, catalog: &'a Catalog) -> Vec<&'a CatalogView> {
+    let ids =
+        view.erasure_list.iter().flat_map(|list| list.owner.into_iter().chain([list.row_set()]));
+    ids.map(|id| &**catalog.view(id).expect("the registry never drops an erasure list")).collect()
+}
+
+/// Takes as many files from the end of `pending` as fit into memory, and returns their entries.
+async fn read_next_erasures(
+    history: &History,
+    pending: &mut Vec<ErasureFile>,
+    table: &TableDefinition,
+) -> anyhow::Result<Erasures> {
+    let mut erasures = Erasures::for_table(table);
+    let mut bytes = 0;
+    while bytes < history.config.batch_bytes
+        && let Some(file) = pending.pop()
+    {
+        for (digest, erasure) in file.read(history.blocking).await? {
+            erasures.add_listed(digest, erasure);
+            bytes += BYTES_PER_ERASURE;
+        }
+    }
+    Ok(erasures)
 }
 
 fn to_millis(duration: Duration) -> u64 {
@@ -125,14 +170,23 @@ struct TableMaintenance {
 }
 
 impl TableMaintenance {
+    /// Fails for a stuck table, because the files in its backlog would look unused, and would miss erasures.
     async fn open(history: &History, definition: TableDefinition) -> anyhow::Result<Self> {
+        history.check_not_stuck(&definition.path)?;
+        let owner = FileOwner::new(history.region, &history.shards.catalog());
+        Self::open_in(history, history.root()?, owner, definition).await
+    }
+
+    async fn open_in(
+        history: &History,
+        root: &ObjectLocation,
+        owner: FileOwner,
+        definition: TableDefinition,
+    ) -> anyhow::Result<Self> {
         Ok(Self {
-            table: DeltaTable::open(history.root()?.join(&definition.path)).await?,
+            table: DeltaTable::open(root.join(&definition.path)).await?,
             definition: Arc::new(definition),
-            owner: FileOwner {
-                region: history.region,
-                removed_regions: list_removed_regions(&history.shards.catalog()),
-            },
+            owner,
             config: history.config,
             clock: Arc::clone(&history.clock),
             blocking: history.blocking,
@@ -156,25 +210,51 @@ impl TableMaintenance {
         let keys = Arc::clone(&erasures);
         let filter: RowFilter = Arc::new(move |_, _, batch| keys.find_remaining_lookups(batch));
         lookups.delete_rows(lookups.own_files(), &filter).await?;
-        let filter: RowFilter = Arc::new(move |_, _, batch| {
-            erasures.find_remaining_or_unsettled(batch, settled_before)
-        });
+        let keys = Arc::clone(&erasures);
+        let filter: RowFilter =
+            Arc::new(move |_, _, batch| keys.find_remaining_or_unsettled(batch, settled_before));
         self.delete_rows(plan.without_erasures, &filter).await?;
-        self.replace(Operation::Delete, &plan.with_erasures, Some(&filter)).await
+        let (name, remaining) = self.rewrite(&plan.with_erasures, Some(&filter)).await?;
+        let version = erasures.last_deletion_millis();
+        if version > self.table.snapshot.transactions.get(EVENTS_DELETED_AT).copied().unwrap_or(0) {
+            self.record(vec![Action::Txn(Transaction {
+                app_id: EVENTS_DELETED_AT.into(),
+                version,
+            })])
+            .await?;
+        }
+        self.commit_replacement(Operation::Delete, name, &plan.with_erasures, remaining).await
+    }
+
+    /// Commits transactions that say what the maintenance has done.
+    async fn record(&mut self, actions: Vec<Action>) -> anyhow::Result<()> {
+        for _ in 0..MAX_COMMIT_ATTEMPTS {
+            // A commit would create a table whose folder was deleted.
+            if self.table.snapshot.version.is_none()
+                || self.table.commit("DELETE", actions.clone(), self.now_millis()).await?
+            {
+                return Ok(());
+            }
+        }
+        bail!("other writers keep committing to {}", self.table.folder.url())
     }
 
     /// Replaces each of the files that has a row which does not stay.
     async fn delete_rows(&mut self, files: Vec<AddFile>, filter: &RowFilter) -> anyhow::Result<()> {
         for file in files {
-            let filter_of_scan = Arc::clone(filter);
-            let find_row = move |has_row: &mut bool, batch: &RecordBatch| {
-                *has_row |= filter_of_scan(0, 0, batch).false_count() > 0;
-            };
-            if self.scan(&file, false, find_row).await? {
+            if self.would_lose_rows(&file, filter).await? {
                 self.replace(Operation::Delete, &[file], Some(filter)).await?;
             }
         }
         Ok(())
+    }
+
+    async fn would_lose_rows(&self, file: &AddFile, filter: &RowFilter) -> anyhow::Result<bool> {
+        let filter = Arc::clone(filter);
+        self.scan(file, false, move |has_row, batch| {
+            *has_row |= filter(0, 0, batch).false_count() > 0;
+        })
+        .await
     }
 
     /// Drops the files of abandoned replacements, and of generations that ended before the view's `history`.
@@ -188,6 +268,7 @@ impl TableMaintenance {
     async fn fold(
         &mut self,
         retention: Duration,
+        read_gaps: impl Future<Output = anyhow::Result<Vec<Gap>>>,
         record_gap: impl AsyncFnOnce(u64) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let plan = retention::plan_fold(self.own_files(), retention, self.now_millis());
@@ -197,6 +278,8 @@ impl TableMaintenance {
         let row_counts: Vec<_> =
             files.iter().map(|file| FileTag::Rows.get(file).unwrap_or(0) as usize).collect();
         let mut fold = Fold::new(&self.definition, &row_counts, self.config.batch_bytes);
+        let generation = files.first().and_then(files::generation_of).map(|id| RowSetId(id as u32));
+        fold.baselines = Baselines::new(&read_gaps.await?, generation);
         while fold.begin_pass() {
             for (index, file) in files.iter().enumerate() {
                 fold.begin_file(index);
@@ -387,6 +470,10 @@ impl TableMaintenance {
 
     fn own_files(&self) -> Vec<AddFile> {
         self.owner.list_files(&self.table.snapshot)
+    }
+
+    fn own_bytes(&self) -> u64 {
+        self.own_files().iter().map(|file| file.size).sum()
     }
 
     /// The first of up to 2^32 unused names.

@@ -2,25 +2,27 @@
 //!
 //! [`plan`] decides what each commit contains. This driver reads the manifests and writes the commits.
 
+mod backlog;
 mod plan;
 
 use crate::{
-    History,
+    History, RegionRecord, ViewRecord,
     batch::{MANIFESTS, Manifest},
     delta::{Action, AddFile, DeltaTable, Metadata, Transaction},
     table::TableId,
     view_record,
 };
 use anyhow::{bail, ensure};
+use backlog::Backlog;
 use net::object_location::ObjectLocation;
 use plan::{Commit, TableState};
 use proto::id::{Revision, ViewId};
 use raft::placement::{
     Placement,
-    archive::{Archive, ArchiveCommand},
+    archive::{Archive, ArchiveCommand, Publication},
 };
 use registry::Catalog;
-use runtime::wait_for_next_period;
+use runtime::{wait_for_next_period, workers::record_error};
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
     sync::Arc,
@@ -33,6 +35,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const MAX_COMMIT_ATTEMPTS: usize = 20;
 /// How often tables without new files are read again, to notice that one was deleted.
 const RELOAD_INTERVAL: Duration = Duration::from_hours(1);
+
+/// A table with a longer backlog catches up over several publications, so that the other tables need not wait.
+const MAX_MISSED_COMMITS: usize = 100;
 
 /// The files of each table, with the numbers of their batches.
 type NewFiles = BTreeMap<TableId, Vec<(u64, AddFile)>>;
@@ -94,9 +99,15 @@ impl<'a> Publisher<'a> {
         let mut views = plan::list_archived_views(&catalog, self.history.region);
         // An erasure list gets its table with its first entry.
         views.extend(archive.tables.iter().filter(|id| id.first_generation().is_erasure_list()));
-        self.record_views(&catalog, archive).await?;
+        // A restore ends with a switch in each view, which the records must have.
+        if catalog.registry().restore_progress.is_none() {
+            self.record_views(&catalog, archive).await?;
+        }
         let mut files: NewFiles =
             plan::list_required_tables(&views).map(|table| (table, Vec::new())).collect();
+        for table in archive.stuck_tables.values() {
+            files.entry(table.id).or_default();
+        }
         let mut through_batch = 0;
         for (number, batch) in plan::select_batches(archive) {
             through_batch = *number;
@@ -111,37 +122,121 @@ impl<'a> Publisher<'a> {
                 files.entry(table).or_default().push((*number, file));
             }
         }
-        let mut new_tables = BTreeSet::new();
+        let mut publication = Publication { through_batch, ..Publication::default() };
+        let is_upgraded = catalog.registry().has_erasure_lists();
         for (id, files) in files {
             let Some(definition) = plan::find_definition(id, &files, &catalog)? else {
                 continue;
             };
-            if let TableId::View(view) = id
-                && !archive.tables.contains(&view)
-            {
-                new_tables.insert(view);
-            }
             let commit = Commit {
                 definition: &definition,
                 writer: plan::writer_id(placement)?,
                 through_batch,
                 files,
             };
-            let table = self.open(&commit).await?;
-            match commit.check_table(&table.snapshot, archive, &views) {
-                TableState::Intact | TableState::New => self.commit(commit).await?,
-                TableState::Lost { affected_views } => {
-                    self.rebuild(&affected_views, through_batch, &definition.path).await?;
-                    self.commit(commit.skip_accepted_batches(archive)).await?;
+            if is_upgraded {
+                commit.count_bytes(&mut publication.added_bytes);
+            }
+            match self.publish_table(commit.clone(), archive, &views).await {
+                Ok(()) => {
+                    if let TableId::View(view) = id
+                        && !archive.tables.contains(&view)
+                    {
+                        publication.new_tables.insert(view);
+                    }
+                }
+                // Once any view has a table, a table of gaps that was never created would look lost.
+                Err(error) if !is_upgraded || archive.tables.is_empty() => return Err(error),
+                Err(error) => {
+                    let reason = format!("table {} is stuck: {error:#}", definition.path);
+                    self.set_aside(commit, archive, &reason).await?;
+                    publication.stuck_tables.insert(definition.path, (id, reason));
                 }
             }
         }
-        let command = ArchiveCommand::Published { through_batch, new_tables };
-        let placement = self.history.propose(command).await??;
-        if catalog.registry().regions.len() > 1 {
-            self.record_completeness(&placement, &catalog).await?;
+        self.record_region(&publication, &catalog).await?;
+        let placement = self.history.propose(ArchiveCommand::Published(publication)).await??;
+        if catalog.registry().regions.len() > 1
+            && let Err(error) = self.record_completeness(&placement, &catalog).await
+        {
+            record_error(error);
         }
         Ok(())
+    }
+
+    /// Commits what the table has missed while it was stuck, and then the new files.
+    async fn publish_table(
+        &mut self,
+        commit: Commit<'_>,
+        archive: &Archive,
+        archived_views: &BTreeSet<ViewId>,
+    ) -> anyhow::Result<()> {
+        let definition = commit.definition;
+        let backlog = Backlog::for_commit(self.root, &commit);
+        let was_stuck = archive.stuck_tables.contains_key(&definition.path);
+        let mut missed = Vec::new();
+        if was_stuck {
+            missed = backlog.list().await?;
+            self.tables.remove(&definition.id);
+        }
+        let table = self.open(&commit).await?;
+        let affected_views =
+            match (commit.check_table(&table.snapshot, archive, archived_views), definition.id) {
+                (TableState::Lost { affected_views }, _) => Some(affected_views),
+                // The table was stuck from its beginning, and its backlog has gone with its folder.
+                (TableState::New, TableId::View(view)) if was_stuck && missed.is_empty() => {
+                    Some([view].into())
+                }
+                (TableState::Intact | TableState::New, _) => None,
+            };
+        if let Some(views) = affected_views {
+            self.rebuild(&views, commit.through_batch, &definition.path).await?;
+            return self.commit(commit.skip_accepted_batches(archive)).await;
+        }
+        for name in missed.iter().take(MAX_MISSED_COMMITS) {
+            self.commit(backlog.read(name).await?).await?;
+            backlog.remove(name).await?;
+        }
+        ensure!(missed.len() <= MAX_MISSED_COMMITS, "it works again, and is catching up");
+        self.commit(commit).await
+    }
+
+    /// Adds a commit that has failed to the backlog of its table.
+    async fn set_aside(
+        &mut self,
+        commit: Commit<'_>,
+        archive: &Archive,
+        reason: &str,
+    ) -> anyhow::Result<()> {
+        record_error(reason);
+        self.tables.remove(&commit.definition.id);
+        let was_stuck = archive.stuck_tables.contains_key(&commit.definition.path);
+        if !was_stuck {
+            tracing::error!("{reason}");
+        }
+        if !was_stuck || !commit.files.is_empty() {
+            Backlog::for_commit(self.root, &commit).add(commit).await?;
+        }
+        Ok(())
+    }
+
+    /// This precedes the proposal, so the record has all that a flush has waited for.
+    async fn record_region(
+        &self,
+        publication: &Publication,
+        catalog: &Catalog,
+    ) -> anyhow::Result<()> {
+        let history = self.history;
+        let mut archive = Archive::clone(&history.regional.latest().archive);
+        archive.record_publication(publication.clone());
+        let record = RegionRecord {
+            written_at_millis: history.now_millis(),
+            interval_millis: history.config.batch_interval().as_millis() as u64,
+            complete_through_millis: archive.complete_through_millis(&[]),
+            region_count: catalog.registry().regions.len(),
+            is_copying: history.lacks_earlier_history(),
+        };
+        record.write(self.root, history.region).await
     }
 
     /// Stores the definitions of the views before their tables get files that need them.
@@ -149,7 +244,7 @@ impl<'a> Publisher<'a> {
         let region = self.history.region;
         for view in catalog.views() {
             let id = view.definition.id;
-            let revision = view.definition.revisions.changed.max(view.entity.revisions.changed);
+            let revision = ViewRecord::revision_of(view);
             let has_table = archive.tables.contains(&id)
                 || view.history().is_some() && view.regions.contains(&region);
             if has_table
@@ -172,11 +267,14 @@ impl<'a> Publisher<'a> {
     ) -> anyhow::Result<()> {
         let history = self.history;
         let app_id = complete_through_id(history.region);
-        let table = self.tables.get_mut(&TableId::Gaps).expect("each publication opens it");
+        // Each publication opens the table, unless it is stuck.
+        let Some(table) = self.tables.get_mut(&TableId::Gaps) else {
+            return Ok(());
+        };
         let recorded = table.snapshot.transactions.get(&app_id).copied().unwrap_or(0);
         let Some(version) = plan::advance_completeness(
             recorded,
-            placement.archive.published_through_millis,
+            placement.archive.complete_through_millis(&[]),
             catalog.max_offset(),
             history.config.batch_interval(),
         ) else {

@@ -1,12 +1,14 @@
 //! Reads the tables of the history, for restores and fills.
 
 use crate::{
+    copy_transaction_id,
     data_file::{FileTag, read_batches, read_rows},
     delta::{AddFile, DeltaTable},
+    gap::Gap,
     maintenance::rows::Erasures,
     publisher::complete_through_id,
     run_in_background,
-    table::TableDefinition,
+    table::{TableDefinition, view_path},
 };
 use anyhow::{Context as _, ensure};
 use arrow_array::{
@@ -16,22 +18,18 @@ use arrow_array::{
 };
 use bytes::Bytes;
 use net::object_location::ObjectLocation;
-use proto::{id::ViewId, key::EntityKey, name::KNOWN_TIME, types::ScalarType, value::TypedValue};
-use registry::catalog::CatalogView;
+use proto::{
+    id::{RegionId, ViewId},
+    key::EntityKey,
+    name::KNOWN_TIME,
+    types::ScalarType,
+    value::TypedValue,
+};
+use registry::{Catalog, catalog::CatalogView};
 use runtime::BlockingExecutor;
-use std::ops::RangeInclusive;
+use std::collections::BTreeSet;
 
 pub(crate) type Batches = Box<dyn Iterator<Item = anyhow::Result<RecordBatch>> + Send>;
-
-/// A row of the table of gaps.
-#[derive(Debug)]
-pub(crate) struct ListedGap {
-    pub origin: Option<i64>,
-    pub shard: Option<i64>,
-    /// The known times at which changes may be missing.
-    pub micros: RangeInclusive<i64>,
-    pub reason: String,
-}
 
 /// The files of a table below each of the roots, each with its folder.
 pub(crate) async fn list_files(
@@ -98,34 +96,32 @@ pub(crate) fn earliest_micros(file: &AddFile, column: &str) -> Option<i64> {
     Some(stats["minValues"][column].as_str()?.parse::<jiff::Timestamp>().ok()?.as_microsecond())
 }
 
-pub(crate) async fn read_gaps(
-    roots: &[ObjectLocation],
-    view: ViewId,
-) -> anyhow::Result<Vec<ListedGap>> {
+/// Returns the gaps of a view. Each has a start.
+pub(crate) async fn read_gaps(roots: &[ObjectLocation], view: ViewId) -> anyhow::Result<Vec<Gap>> {
     let definition = TableDefinition::gaps();
     let mut tables = Vec::new();
     for root in roots {
         tables.push(DeltaTable::open(root.join(&definition.path)).await?);
     }
-    let end_of_tables = |origin: &serde_json::Value| {
-        let millis = tables
+    let end_of_tables = |origin| {
+        tables
             .iter()
-            .find_map(|table| table.snapshot.transactions.get(&complete_through_id(origin)));
-        millis.map_or(0, |millis| millis.cast_signed() * 1_000)
-    };
-    let to_gap = |row: &serde_json::Value| ListedGap {
-        origin: row["origin"].as_i64(),
-        shard: row["shard"].as_i64(),
-        micros: row["start_time"].as_i64().unwrap_or_else(|| end_of_tables(&row["origin"]))
-            ..=row["end_time"].as_i64().unwrap_or(i64::MAX),
-        reason: row["reason"].as_str().unwrap_or_default().to_owned(),
+            .find_map(|table| table.snapshot.transactions.get(&complete_through_id(origin)))
+            .copied()
+            .unwrap_or(0)
     };
     let mut gaps = Vec::new();
     for table in &tables {
         for file in table.snapshot.files.values() {
             let rows =
                 read_rows(download(&(table.folder.clone(), file.clone()), &definition).await?)?;
-            gaps.extend(rows.iter().filter(|row| row["view_id"] == view.0).map(to_gap));
+            for row in &rows {
+                if row["view_id"] == view.0 {
+                    let mut gap = Gap::from_row(row).context("the table of gaps is damaged")?;
+                    gap.start_millis.get_or_insert_with(|| end_of_tables(gap.origin));
+                    gaps.push(gap);
+                }
+            }
         }
     }
     Ok(gaps)
@@ -160,4 +156,25 @@ pub(crate) fn read_scalar(values: &dyn Array, index: usize, ty: ScalarType) -> T
             TypedValue::Timestamp(values.as_primitive::<TimestampMicrosecondType>().value(index))
         }
     }
+}
+
+/// Whether the tables of a view still lack files from before a restore that one of these regions has to copy.
+pub(crate) async fn lacks_copy(
+    roots: &[ObjectLocation],
+    view: &CatalogView,
+    catalog: &Catalog,
+    copiers: &BTreeSet<RegionId>,
+) -> anyhow::Result<bool> {
+    let Some(earlier) = &catalog.registry().earlier_history else {
+        return Ok(false);
+    };
+    let mut missing = earlier.assign_copies(&view.definition, catalog.registry());
+    for root in roots {
+        let table = DeltaTable::open(root.join(&view_path(view, catalog))).await?;
+        missing.retain(|old, copier| {
+            copiers.contains(copier)
+                && !table.snapshot.transactions.contains_key(&copy_transaction_id(*old))
+        });
+    }
+    Ok(!missing.is_empty())
 }

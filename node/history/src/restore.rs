@@ -5,10 +5,11 @@ use crate::{
     History,
     data_file::{FileTag, read_batches, times},
     delta::AddFile,
+    gap::Baselines,
     maintenance::rows::{Erasures, Fold, Winner},
     reading::{
-        Batches, download, first_known_micros, list_files, read_erasures, read_gaps, read_key,
-        read_scalar, scan,
+        Batches, download, first_known_micros, lacks_copy, list_files, read_erasures, read_gaps,
+        read_key, read_scalar, scan,
     },
     run_in_background,
     table::{BACKFILL, TableDefinition},
@@ -57,6 +58,7 @@ pub struct PastRows {
     blocking: BlockingExecutor,
     at_micros: i64,
     erasures: Arc<Erasures>,
+    baselines: Arc<Baselines>,
     files: Vec<(ObjectLocation, AddFile)>,
     fold: Option<Fold>,
     /// Those of the present pass that were not returned yet.
@@ -94,13 +96,19 @@ impl PastRows {
         let generation = generation
             .ok_or_else(|| refuse("they were replaced, and are older than its `history`".into()))?;
 
+        if switch.flatten().is_some_and(|switch| switch.copy_of.is_some())
+            && lacks_copy(roots, &view, catalog, &view.regions).await?
+        {
+            return Err(refuse(
+                "the history from before the restore of the cluster is not copied yet".into(),
+            ));
+        }
         let table = TableDefinition::for_view(&view, catalog);
         let mut files = list_files(roots, &table).await?;
         // A gap is published before the change of files that it describes.
-        if let Some(gap) =
-            read_gaps(roots, id).await?.iter().find(|gap| gap.micros.contains(&at_micros))
-        {
-            let end = format_micros(*gap.micros.end());
+        let gaps = read_gaps(roots, id).await?;
+        if let Some(gap) = gaps.iter().find(|gap| gap.contains(at_micros.cast_unsigned())) {
+            let end = format_micros(gap.end_micros());
             return Err(refuse(format!("it lacks changes until {end}, because {}", gap.reason)));
         }
         let blocking = history.blocking;
@@ -119,6 +127,7 @@ impl PastRows {
             blocking,
             at_micros,
             erasures: Arc::new(erasures),
+            baselines: Arc::new(Baselines::new(&gaps, Some(generation))),
             files,
             fold,
             winners: VecDeque::new(),
@@ -214,11 +223,15 @@ impl PastRows {
         let batches =
             read_batches(download(&self.files[file], &self.table).await?, &self.table.schema)?;
         let erasures = Arc::clone(&self.erasures);
+        let baselines = Arc::clone(&self.baselines);
         let at_micros = self.at_micros;
         Ok(Box::new(batches.map(move |batch| {
             let batch = batch?;
             let known = times(&batch, KNOWN_TIME).expect("the table of a view has it");
-            let is_known: BooleanBuffer = known.iter().map(|time| *time <= at_micros).collect();
+            let is_known = BooleanBuffer::collect_bool(known.len(), |row| {
+                known[row] <= at_micros
+                    && baselines.find_end(&batch, row).is_none_or(|end| at_micros <= end)
+            });
             let was_served = &is_known & &!batch[BACKFILL].as_boolean().values();
             let counts = BooleanArray::from(&was_served & erasures.find_remaining(&batch).values());
             Ok(filter_record_batch(&batch, &counts)?)

@@ -2,7 +2,6 @@
 
 use arrow_schema::{DataType, Field, Schema, SchemaRef, TimeUnit};
 use proto::{
-    id::ViewId,
     name::{EVENT_TIME, KNOWN_TIME, Name},
     types::{ElementType, FeatureType, ScalarType},
 };
@@ -12,8 +11,9 @@ use registry::{
     catalog::{CatalogView, ViewKind},
     state::Feature,
 };
-use serde::{Deserialize, Serialize};
 use std::sync::Arc;
+
+pub use raft::placement::archive::TableId;
 
 pub(crate) const LOOKUP_TIME: &str = "_lookup_time";
 pub(crate) const LOOKUP_ID: &str = "_lookup_id";
@@ -32,11 +32,14 @@ pub(crate) const OFFSET: &str = "_offset";
 pub(crate) const BACKFILL: &str = "_backfill";
 pub(crate) const BACKFILL_TIME: &str = "_backfill_time";
 pub(crate) const REPLACES: &str = "_replaces";
+pub(crate) const GENERATION: &str = "_generation";
+pub(crate) const BASELINE_TIME: &str = "_baseline_time";
+pub(crate) const LOST_TIME: &str = "_lost_time";
 pub(crate) const DIGEST: &str = "digest";
 pub(crate) const IS_INHERITED: &str = "is_inherited";
 
 /// What a table of events has between its join keys and its fields.
-pub(crate) const EVENT_COLUMNS: [(&str, ScalarType); 14] = [
+pub(crate) const EVENT_COLUMNS: [(&str, ScalarType); 15] = [
     (EVENT_TIME, ScalarType::Timestamp),
     (KNOWN_TIME, ScalarType::Timestamp),
     (WRITE_TIME, ScalarType::Int64),
@@ -51,21 +54,8 @@ pub(crate) const EVENT_COLUMNS: [(&str, ScalarType); 14] = [
     (DELETED, ScalarType::Bool),
     (ERASED, ScalarType::Bool),
     (BACKFILL, ScalarType::Bool),
+    (LOST_TIME, ScalarType::Timestamp),
 ];
-
-/// Batches are published to the tables in this order, so a reader that sees a baseline also sees its gap.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum TableId {
-    /// The periods in which a table lacks changes.
-    Gaps,
-    /// The writes of other regions that took more than a second to arrive.
-    Delays,
-    /// The changes of a view, or the entries of an erasure list.
-    View(ViewId),
-    /// What logged lookups returned from a view.
-    Lookups(ViewId),
-}
 
 #[derive(Debug, Clone)]
 pub struct TableDefinition {
@@ -100,8 +90,11 @@ impl TableDefinition {
             ("origin", integer.clone()),
             ("shard", integer),
             ("start_time", time.clone()),
-            ("end_time", time),
+            ("end_time", time.clone()),
             ("reason", DataType::Utf8),
+            ("generation", DataType::Int64),
+            ("baseline_time", time),
+            ("keeps_deletions", DataType::Boolean),
         ];
         Self::with_columns(TableId::Gaps, "gaps", columns)
     }
@@ -149,13 +142,14 @@ impl TableDefinition {
             (WRITE_TIME, DataType::Int64),
             (ORIGIN, DataType::Int32),
             (SHARD, DataType::Int32),
-            ("_generation", DataType::Int64),
+            (GENERATION, DataType::Int64),
             (VALUE_REGION, DataType::Int32),
             (DELETED, DataType::Boolean),
             (ERASED, DataType::Boolean),
             (BACKFILL, DataType::Boolean),
             (BACKFILL_TIME, time_type()),
             (REPLACES, DataType::Boolean),
+            (BASELINE_TIME, time_type()),
             (NULLS, list_type(DataType::Utf8)),
         ];
         Self::with_features(TableId::View(view.definition.id), &view_path(view, catalog), view, own)
@@ -290,4 +284,9 @@ pub(crate) fn list_type(element: DataType) -> DataType {
 
 fn time_type() -> DataType {
     DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()))
+}
+
+/// The paths of the tables that say what a view had at some time.
+pub fn list_paths_to_read(view: &CatalogView, catalog: &Catalog) -> Vec<String> {
+    vec![view_path(view, catalog), TableDefinition::gaps().path]
 }

@@ -3,9 +3,10 @@
 
 use anyhow::Context;
 use net::object_location::ObjectLocation;
-use proto::id::{RegionId, ViewId};
+use proto::id::{RegionId, Revision, ViewId};
 use registry::{
     catalog::{Catalog, CatalogView},
+    generation::Switch,
     state::{Entity, View},
 };
 use serde::{Deserialize, Serialize};
@@ -13,10 +14,38 @@ use std::sync::Arc;
 
 const FOLDER: &str = "definitions";
 
+/// A view as one region knew it last.
 #[derive(Serialize, Deserialize)]
-struct ViewRecord {
-    view: Arc<View>,
-    entity: Arc<Entity>,
+pub struct ViewRecord {
+    pub view: Arc<View>,
+    pub entity: Arc<Entity>,
+    /// A restored cluster needs to know which generation was served when, also after its backup.
+    pub switches: Vec<Switch>,
+    /// The revision of the last change to any of these.
+    pub revision: Revision,
+}
+
+impl ViewRecord {
+    pub(crate) fn revision_of(view: &CatalogView) -> Revision {
+        let switched = view
+            .generations
+            .as_ref()
+            .map_or(Revision(0), |generations| generations.current.revision);
+        view.definition.revisions.changed.max(view.entity.revisions.changed).max(switched)
+    }
+
+    /// Returns each view that a region has ever archived below `root`.
+    pub async fn read_all(root: &ObjectLocation, region: RegionId) -> anyhow::Result<Vec<Self>> {
+        let folder = root.join(FOLDER);
+        let ending = format!("-region-{region}.json");
+        let mut records = Vec::new();
+        for name in folder.list().await? {
+            if name.ends_with(&ending) {
+                records.extend(read_record(&folder.join(&name)).await?);
+            }
+        }
+        Ok(records)
+    }
 }
 
 /// Regions can share a folder and know different revisions, so each has a record of its own.
@@ -29,8 +58,15 @@ pub(crate) async fn write(
     view: &CatalogView,
     region: RegionId,
 ) -> anyhow::Result<()> {
-    let record =
-        ViewRecord { view: Arc::clone(&view.definition), entity: Arc::clone(&view.entity) };
+    let record = ViewRecord {
+        view: Arc::clone(&view.definition),
+        entity: Arc::clone(&view.entity),
+        switches: match &view.generations {
+            Some(generations) => generations.switches().copied().collect(),
+            None => vec![Switch::initial(view.definition.id.first_generation())],
+        },
+        revision: ViewRecord::revision_of(view),
+    };
     let bytes = serde_json::to_vec(&record)?;
     Ok(locate(root, view.definition.id, region).put(bytes.into()).await?)
 }
@@ -44,16 +80,6 @@ pub(crate) async fn read(
 ) -> anyhow::Result<Option<CatalogView>> {
     let record = read_record(&locate(root, view, region)).await?;
     Ok(record.map(|record| catalog.dropped_view(&record.view, &record.entity)))
-}
-
-/// Returns the entity of each view that was ever archived below `root`, as it was defined last.
-pub async fn read_entities(root: &ObjectLocation) -> anyhow::Result<Vec<Arc<Entity>>> {
-    let folder = root.join(FOLDER);
-    let mut entities = Vec::new();
-    for name in folder.list().await? {
-        entities.extend(read_record(&folder.join(&name)).await?.map(|record| record.entity));
-    }
-    Ok(entities)
 }
 
 async fn read_record(location: &ObjectLocation) -> anyhow::Result<Option<ViewRecord>> {

@@ -5,18 +5,20 @@
 
 use crate::{
     History,
-    archiver::DATA_LOSS,
+    archiver::baseline::DATA_LOSS,
     data_file::{FileTag, read_batches, times},
     delta::AddFile,
+    gap::Gap,
     maintenance::rows::{Erasures, hash_keys},
     reading::{
-        download, first_known_micros, list_files, read_erasures, read_gaps, read_key, read_scalar,
+        download, first_known_micros, lacks_copy, list_files, read_erasures, read_gaps, read_key,
+        read_scalar,
     },
     run_in_background,
-    table::{DELETED_THROUGH, ORIGIN, SCHEMA_VERSION, SHARD, TableDefinition},
+    table::{DELETED_THROUGH, LOST_TIME, ORIGIN, SCHEMA_VERSION, SHARD, TableDefinition},
 };
 use aggregate::{AggregateSchema, BuiltKey, Event, WindowBuild};
-use anyhow::Context as _;
+use anyhow::{Context as _, bail};
 use arrow_array::{Array as _, RecordBatch, cast::AsArray as _, types::Int32Type};
 use net::object_location::ObjectLocation;
 use proto::{
@@ -95,14 +97,22 @@ impl EarlierEvents {
         time: EventTime,
     ) -> anyhow::Result<Self> {
         let root = history.root()?.clone();
+        if history.lacks_earlier_history()
+            && lacks_copy(std::slice::from_ref(&root), &view, catalog, &[history.region].into())
+                .await?
+        {
+            bail!("its history from before the restore is not copied yet");
+        }
         let table = TableDefinition::for_view(&view, catalog);
         let files = list_files(std::slice::from_ref(&root), &table).await?;
         let mut gaps = read_gaps(std::slice::from_ref(&root), view.definition.id).await?;
-        gaps.retain(|gap| gap.origin == Some(origin.0.into()));
-        gaps.sort_by_key(|gap| *gap.micros.end());
+        gaps.retain(|gap| gap.origin == origin && gap.baseline.is_none());
+        gaps.sort_by_key(Gap::end_micros);
         let losses = gaps.iter().filter(|gap| gap.reason == DATA_LOSS);
         let selection = Selection {
-            losses: losses.filter_map(|gap| Some((gap.shard?, *gap.micros.end()))).collect(),
+            losses: losses
+                .filter_map(|gap| Some((gap.shard?.0.into(), gap.end_micros())))
+                .collect(),
             schema: Arc::clone(
                 &view.as_aggregate().context("the view has no events")?.stored.schema,
             ),
@@ -118,7 +128,7 @@ impl EarlierEvents {
         let first_known = files.clone().filter_map(|(file, _)| first_known_micros(file)).min();
         // Without files, all events may have been skipped.
         let first_known = first_known.or_else(|| find_creation_micros(&selection.view, catalog));
-        let last_gap = gaps.last().map(|gap| *gap.micros.end());
+        let last_gap = gaps.last().map(Gap::end_micros);
         let lacks_before =
             last_gap.max(first_known.and_then(|micros| selection.skipped_before(micros)));
         let progress = BuildProgress {
@@ -230,6 +240,7 @@ impl Pass {
         let [origins, shards, schemas] =
             [ORIGIN, SHARD, SCHEMA_VERSION].map(|name| batch[name].as_primitive::<Int32Type>());
         let remaining = erasures.find_remaining(batch);
+        let lost_times = &batch[LOST_TIME];
         let build = selection.build();
         let earliest = build.earliest_event_time();
         let fields = selection
@@ -248,6 +259,7 @@ impl Pass {
                 && origins.value(row) == i32::from(selection.origin.0)
                 && time >= earliest
                 && remaining.value(row)
+                && lost_times.is_null(row)
                 && selection.losses.get(&shards.value(row).into()) < Some(&known_times[row]);
             if !counts {
                 continue;

@@ -414,7 +414,7 @@ impl AdminCallHandler<v1::HistoryStatusRequest> for AdminHandler {
         context: &AdminContext,
         request: v1::HistoryStatusRequest,
     ) -> Result<v1::HistoryStatusResponse> {
-        self.report_history(context, &request.project, None).await
+        self.report_history(context, &request.project, None, Vec::new()).await
     }
 }
 
@@ -429,7 +429,7 @@ impl AdminCallHandler<v1::FlushHistoryRequest> for AdminHandler {
         }
         let through_micros =
             request.through_us.map_or(u64::MAX, |micros| micros.try_into().unwrap_or(0));
-        self.report_history(context, &request.project, Some(through_micros)).await
+        self.report_history(context, &request.project, Some(through_micros), request.tables).await
     }
 }
 

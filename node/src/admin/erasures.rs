@@ -13,6 +13,7 @@ use datapath::{
 };
 use futures::future::{join_all, try_join_all};
 use gateway::cluster::SettledErasure;
+use history::table::view_path;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use prost::Message as _;
 use proto::{
@@ -172,11 +173,12 @@ impl AdminHandler {
         let mut is_archived = false;
         if let Some(history) = &self.node.history
             && regions.contains(&self.node.region.name())
+            && let Some(list) = catalog.view(request.entries.list)
         {
             let through = self.node.clock().now().wall_millis() + 1;
             let wait = end.saturating_duration_since(Instant::now()).min(ARCHIVE_WAIT);
-            is_archived = history.flush(through, wait).await.is_ok()
-                && self.node.regional.latest().archive.published_through_millis >= through;
+            is_archived =
+                history.flush(through, &[view_path(list, catalog)], wait).await.unwrap_or(false);
         }
         SettledErasure { confirmed, is_archived }
     }

@@ -7,7 +7,10 @@ use async_trait::async_trait;
 use datapath::{error::ApiError, write::backfill::BackfillBatch};
 use futures::future::join_all;
 use gateway::{access::Permission, admin::AdminContext};
-use history::{BackfillError, BackfillKeys, WORKER_PREFIX, table::view_path};
+use history::{
+    BackfillError, BackfillKeys, History, WORKER_PREFIX,
+    table::{list_paths_to_read, view_path},
+};
 use metadata::registry_client::outcome_to_revision;
 use net::object_location::ObjectLocation;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
@@ -16,7 +19,10 @@ use proto::{
     reason::ErrorReason,
     time::EventTime,
 };
-use registry::{Catalog, RegistryRequest, catalog::CatalogView, region::Region};
+use raft::placement::archive::CopyState;
+use registry::{
+    Catalog, RegistryRequest, catalog::CatalogView, earlier_history::HistoryFolder, region::Region,
+};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Weak, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
@@ -36,10 +42,12 @@ const BACKFILL_TIMEOUT: Duration = Duration::from_secs(15);
 pub(super) const NO_OBJECT_STORE: &str =
     "the region has no object store; see `object_store` in cluster.toml";
 
-/// Asks for the state of the callee's region, after a flush through this time if there is one.
+/// Asks for the state of some tables in the callee's region, after a flush through this time if there is one.
 #[derive(Serialize, Deserialize)]
 pub struct ReportArchive {
     flush_through_millis: Option<u64>,
+    /// Their paths. None stand for all tables.
+    tables: Vec<String>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -47,12 +55,27 @@ pub struct ArchiveReport {
     url: String,
     complete_through_millis: u64,
     problem: String,
+    is_copying: bool,
 }
 
 impl Call for ReportArchive {
-    const NUMBER: u8 = 27;
+    const NUMBER: u8 = 68;
     const CLASS: TrafficClass = TrafficClass::Metadata;
     type Response = ArchiveReport;
+    type Encoding = Postcard;
+}
+
+/// What release 0.2.0 has instead of [`ReportArchive`].
+#[derive(Serialize, Deserialize)]
+pub struct ReportWholeArchive {
+    flush_through_millis: Option<u64>,
+}
+
+impl Call for ReportWholeArchive {
+    const NUMBER: u8 = 27;
+    const CLASS: TrafficClass = TrafficClass::Metadata;
+    /// The first three fields of [`ArchiveReport`].
+    type Response = (String, u64, String);
     type Encoding = Postcard;
 }
 
@@ -95,6 +118,23 @@ impl Handler<ReportArchive> for ArchiveReporter {
             Some(node) => node.report_archive(&request).await,
             None => ArchiveReport::with_problem("the node that was asked is stopping"),
         })
+    }
+}
+
+#[async_trait]
+impl Handler<ReportWholeArchive> for ArchiveReporter {
+    async fn call(
+        &self,
+        caller: NodeId,
+        ReportWholeArchive { flush_through_millis }: ReportWholeArchive,
+    ) -> Result<(String, u64, String), PeerHandlerError> {
+        let report = Handler::<ReportArchive>::call(
+            self,
+            caller,
+            ReportArchive { flush_through_millis, tables: Vec::new() },
+        )
+        .await?;
+        Ok((report.url, report.complete_through_millis, report.problem))
     }
 }
 
@@ -157,15 +197,24 @@ impl Node {
         };
         let mut problem = None;
         if let Some(millis) = request.flush_through_millis {
-            problem =
-                history.flush(millis, FLUSH_WAIT).await.err().map(|error| format!("{error:#}"));
+            problem = history
+                .flush(millis, &request.tables, FLUSH_WAIT)
+                .await
+                .err()
+                .map(|error| format!("{error:#}"));
         }
-        let complete_through_millis = self.regional.latest().archive.published_through_millis;
+        let archive = &self.regional.latest().archive;
+        let complete_through_millis = archive.complete_through_millis(&request.tables);
+        problem = problem.or_else(|| {
+            archive.list_stuck(&request.tables).next().map(|table| table.reason.clone())
+        });
         let is_late = Some(complete_through_millis) < request.flush_through_millis.or(Some(1));
         if problem.is_none() && (is_late || history.is_behind()) {
             problem = self.find_history_error().await;
         }
-        ArchiveReport { url, complete_through_millis, problem: problem.unwrap_or_default() }
+        let problem = problem.or_else(|| describe_missing_changes(history)).unwrap_or_default();
+        let is_copying = history.lacks_earlier_history() && archive.copy.is_none();
+        ArchiveReport { url, complete_through_millis, problem, is_copying }
     }
 
     /// The newest error of a worker of the history, on any node of the region.
@@ -191,7 +240,10 @@ impl Node {
         let through_millis =
             self.clock().now().wall_millis() + catalog.max_offset().as_millis() as u64;
         sleep(catalog.max_offset()).await;
-        let request = ReportArchive { flush_through_millis: Some(through_millis) };
+        let request = ReportArchive {
+            flush_through_millis: Some(through_millis),
+            tables: list_paths_to_read(view, &catalog),
+        };
         for region in list_archiving_regions(view, &catalog) {
             let unusable = |problem: &str| {
                 let message = format!(
@@ -216,11 +268,8 @@ impl Node {
                 }
                 sleep(FLUSH_PAUSE).await;
             };
-            let objects = region.settings.objects.as_ref();
-            let store = objects.and_then(|objects| {
-                ObjectLocation::open_with_endpoint(&objects.url, objects.endpoint.as_deref()).ok()
-            });
-            match store.map(|location| location.join(&format!("history/{}", self.cluster))) {
+            let folder = HistoryFolder::of_region(region, self.cluster);
+            match folder.and_then(|folder| history::open_folder(&folder).ok()) {
                 _ if roots.iter().any(|root| root.url() == report.url) => {}
                 // Without the tables of a removed region, the others have a gap.
                 Some(root) if !region.state.holds_data() => {
@@ -246,10 +295,7 @@ impl Node {
             return self.report_archive(request).await;
         }
         // The tables of a region that has stopped for good are still part of the history.
-        let objects = region.settings.objects.as_ref();
-        let url = objects.map(|objects| {
-            format!("{}/history/{}", objects.url.trim_end_matches('/'), self.cluster)
-        });
+        let url = HistoryFolder::of_region(region, self.cluster).map(|folder| folder.url);
         let unreachable = |problem| ArchiveReport {
             url: url.unwrap_or_default(),
             ..ArchiveReport::with_problem(problem)
@@ -260,7 +306,18 @@ impl Node {
             );
         }
         let wait = timeout + request.flush_through_millis.map_or(Duration::ZERO, |_| FLUSH_WAIT);
-        let report = self.call_region(region.id, request, wait).await;
+        let report = if self.global.catalog().registry().has_erasure_lists() {
+            self.call_region(region.id, request, wait).await
+        } else {
+            let request = ReportWholeArchive { flush_through_millis: request.flush_through_millis };
+            let report = self.call_region(region.id, &request, wait).await;
+            report.map(|(url, complete_through_millis, problem)| ArchiveReport {
+                url,
+                complete_through_millis,
+                problem,
+                is_copying: false,
+            })
+        };
         report.unwrap_or_else(|| {
             unreachable("no node of the region answers; see `atoll region list`")
         })
@@ -274,6 +331,7 @@ impl AdminHandler {
         context: &AdminContext,
         project: &str,
         flush_through_micros: Option<u64>,
+        tables: Vec<String>,
     ) -> Result<v1::HistoryStatusResponse, ApiError> {
         let caller = &context.caller;
         let timeout = context.peer_timeout(RESPONSE_TIMEOUT);
@@ -285,7 +343,7 @@ impl AdminHandler {
         }
         let flush_through_millis =
             flush_through_micros.map(|micros| micros.min(now).div_ceil(1_000));
-        let request = ReportArchive { flush_through_millis };
+        let request = ReportArchive { flush_through_millis, tables };
         let regions = &catalog.registry().regions;
         let reports = join_all(
             regions
@@ -338,6 +396,7 @@ impl AdminHandler {
             complete_through_us: Some(report.complete_through_millis.cast_signed() * 1_000)
                 .filter(|micros| *micros > 0),
             problem: report.problem,
+            is_copying: report.is_copying,
             arrived_through_us: arrived_through(regions[&id].settings.name.as_str()),
         };
         let regions = reports.into_iter().map(describe).collect();
@@ -365,6 +424,7 @@ impl AdminHandler {
             .map(|minutes| {
                 format!("the history is {minutes} minutes behind; see `atoll history status`")
             })
+            .chain(self.node.history.as_deref().and_then(describe_missing_changes))
             .collect()
     }
 
@@ -401,11 +461,25 @@ impl AdminHandler {
                 | BackfillError::BeforeHistory(_) => ErrorReason::InvalidRequest,
                 BackfillError::UpgradeNotFinalized => ErrorReason::IncompatibleChange,
                 BackfillError::NotHeldHere(_) => ErrorReason::NotHeldHere,
-                BackfillError::DiskFull(_) => ErrorReason::NearlyFull,
+                BackfillError::DiskFull(_) | BackfillError::NoSpace(_) => ErrorReason::NearlyFull,
                 BackfillError::Failed(_) => ErrorReason::NotReady,
             };
             ApiError::new(reason, error.to_string())
         })
+    }
+}
+
+/// Says what the tables lack although they are not behind.
+fn describe_missing_changes(history: &History) -> Option<String> {
+    if let Err(error) = history.check_space(0) {
+        return Some(error.to_string());
+    }
+    match &history.regional.latest().archive.copy {
+        Some(CopyState::Failed(problem)) => Some(problem.clone()),
+        Some(CopyState::Complete) => None,
+        None => history
+            .lacks_earlier_history()
+            .then(|| "the history from before the restore is still being copied".into()),
     }
 }
 

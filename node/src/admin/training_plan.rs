@@ -35,6 +35,11 @@ impl AdminHandler {
     ) -> Result<v1::DescribeTrainingSetResponse, ApiError> {
         let catalog = self.catalog_feed.current();
         let project = catalog.project(&request.project)?;
+        if let Some(progress) = &catalog.registry().restore_progress {
+            return Err(ApiError::new(ErrorReason::NotReady, progress.describe()));
+        }
+        let is_copying =
+            self.node.history.as_ref().is_some_and(|history| history.lacks_earlier_history());
         let columns = match (request.service.as_str(), &request.features[..]) {
             ("", features @ [_, ..]) => project.features(features)?,
             (service, []) if !service.is_empty() => project.service(service)?.columns.clone(),
@@ -66,7 +71,7 @@ impl AdminHandler {
             };
             let described = describe_view(view, &column.source, &catalog);
             if request.plan_version == 0 {
-                check_readable_by_old_clients(view, &described)?;
+                check_readable_by_old_clients(view, &described, is_copying)?;
             }
             let index =
                 response.views.iter().position(|known| *known == described).unwrap_or_else(|| {
@@ -85,11 +90,14 @@ impl AdminHandler {
 fn check_readable_by_old_clients(
     view: &CatalogView,
     described: &v1::TrainingView,
+    is_copying: bool,
 ) -> Result<(), ApiError> {
     let option = if described.events.as_ref().is_some_and(|events| events.known_after_us > 0) {
         "was loaded with --known-after"
     } else if view.definition.has_replaced_backfills {
         "was backfilled with replace=True"
+    } else if is_copying && described.restore.is_some() {
+        "may still lack its history from before the restore"
     } else {
         return Ok(());
     };
@@ -134,8 +142,9 @@ fn describe_purges(view: &CatalogView) -> Vec<v1::TrainingPurge> {
     let times: BTreeSet<u64> = switches.map(|switch| switch.at_millis).chain(purges).collect();
     let mut steps = Vec::<v1::TrainingPurge>::new();
     for millis in times {
-        let generation =
-            generations.map_or(view.row_set, |generations| generations.served_at(millis));
+        let generation = generations.map_or(view.row_set, |generations| {
+            generations.switch_before(millis).original_generation()
+        });
         let purged_before_us =
             view.definition.purged_before(generation, millis).micros().cast_signed();
         if purged_before_us != steps.last().map_or(0, |last| last.purged_before_us) {
@@ -143,6 +152,16 @@ fn describe_purges(view: &CatalogView) -> Vec<v1::TrainingPurge> {
         }
     }
     steps
+}
+
+fn describe_restore(view: &CatalogView, catalog: &Catalog) -> Option<v1::TrainingRestore> {
+    let earlier = catalog.registry().earlier_history.as_ref()?;
+    let copies = earlier.assign_copies(&view.definition, catalog.registry());
+    let restore = v1::TrainingRestore {
+        at_us: earlier.restored_at_millis?.cast_signed() * 1_000,
+        transactions: copies.into_keys().map(history::copy_transaction_id).collect(),
+    };
+    (!restore.transactions.is_empty()).then_some(restore)
 }
 
 fn describe_view(view: &CatalogView, read: &FeatureSource, catalog: &Catalog) -> v1::TrainingView {
@@ -176,6 +195,7 @@ fn describe_view(view: &CatalogView, read: &FeatureSource, catalog: &Catalog) ->
             .map(|index| view.entity.keys[index].name.to_string())
             .collect(),
         purges: describe_purges(view),
+        restore: describe_restore(view, catalog),
         other_ttls: list_periods(view, |earlier| earlier.ttl != view.definition.settings.ttl),
         events: view.definition.aggregation.as_ref().map(|aggregation| v1::TrainingEvents {
             fields: aggregation

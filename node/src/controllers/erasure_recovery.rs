@@ -6,7 +6,7 @@ use datapath::write::writer::BatchKind;
 use history::ErasureFile;
 use proto::{
     erasure::{Erasure, KeyDigest},
-    id::{Incarnation, RowSetId, ShardId},
+    id::{RowSetId, ShardId},
     limits::ROWS_PER_WRITE,
     record::RecordView,
 };
@@ -80,17 +80,13 @@ fn find_unlisted(page: &[u8], catalog: &Catalog) -> anyhow::Result<BTreeMap<RowS
 /// Runs on every node. For each shard that it leads and that has lost data, it compares the lists with their archived
 /// tables. A new primary cannot know whether its predecessor has finished that, so it compares them again.
 pub async fn restore_lost(node: Arc<Node>, writer: RestoreWriter) -> anyhow::Result<()> {
-    let mut compared = BTreeMap::<ShardId, Incarnation>::new();
+    let statuses = &node.shard_status_table;
     loop {
         wait_for_next_period(CHECK_INTERVAL).await;
-        let Some(root) = node.history.as_ref().and_then(|history| history.root.as_ref().ok())
-        else {
-            continue;
-        };
         let mut shards = BTreeMap::new();
         for (shard, config) in &node.region.placement().shards {
             if config.primary.node == node.region.node_id()
-                && config.incarnation > compared.get(shard).copied().unwrap_or(Incarnation(1))
+                && statuses.may_have_lost_erasures(*shard, config.incarnation)
                 && node.reader.begin_read(*shard).is_some()
             {
                 shards.insert(*shard, config.incarnation);
@@ -99,6 +95,11 @@ pub async fn restore_lost(node: Arc<Node>, writer: RestoreWriter) -> anyhow::Res
         if shards.is_empty() {
             continue;
         }
+        let Some(root) = node.history.as_ref().and_then(|history| history.root.as_ref().ok())
+        else {
+            statuses.record_restored_erasures(shards);
+            continue;
+        };
         let catalog = node.global.catalog();
         let lists: Vec<_> = catalog.views().filter(|view| view.is_erasure_list()).collect();
         for list in lists {
@@ -107,7 +108,7 @@ pub async fn restore_lost(node: Arc<Node>, writer: RestoreWriter) -> anyhow::Res
                 write_entries(&writer, list, lost).await?;
             }
         }
-        compared.extend(shards);
+        statuses.record_restored_erasures(shards);
     }
 }
 

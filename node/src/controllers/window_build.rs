@@ -6,7 +6,7 @@
 use crate::node::Node;
 use anyhow::ensure;
 use datapath::write::writer::{BatchKind, EventBatch, EventOrigin};
-use history::{EarlierEvents, History};
+use history::{EarlierEvents, History, table::list_paths_to_read};
 use metadata::registry_client::outcome_to_revision;
 use proto::{
     id::{RegionId, SchemaVersion, ViewId},
@@ -143,8 +143,9 @@ impl BuildJob {
         // A data loss before this is among the gaps of the history, and after a later one the rows are refused.
         let incarnations = history.regional.latest().incarnations();
         let now_millis = history.clock.now().wall_millis();
-        history.flush(now_millis, FLUSH_TIMEOUT).await?;
-        let is_complete = history.regional.latest().archive.published_through_millis >= now_millis;
+        let is_complete = history
+            .flush(now_millis, &list_paths_to_read(&self.view, catalog), FLUSH_TIMEOUT)
+            .await?;
         ensure!(is_complete, "the history is behind; see `atoll history status`");
         let mut events = open(now_millis).await?;
         if events.progress.before_millis + QUIET_PERIOD.as_millis() as u64 > now_millis {

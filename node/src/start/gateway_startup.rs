@@ -7,7 +7,7 @@ use crate::{
         debug_bundle::DebugBundle,
         erasures::{CheckErasedFiles, FindListEntries, ReportErasures},
         freshness::FindNewestEventTimes,
-        history::{ArchiveReporter, ErasureFinder},
+        history::{ArchiveReporter, ErasureFinder, ReportArchive, ReportWholeArchive},
         lag_collector::LagCollector,
         region_health::ReportRegion,
         registry_handler::RegistryHandler,
@@ -239,7 +239,8 @@ fn start_admin(
             mesh: Arc::clone(mesh),
         }),
     };
-    peers.register(ArchiveReporter(Arc::downgrade(node)));
+    peers.register::<ReportArchive>(ArchiveReporter(Arc::downgrade(node)));
+    peers.register::<ReportWholeArchive>(ArchiveReporter(Arc::downgrade(node)));
     peers.register(ErasureFinder(Arc::downgrade(node)));
     peers.register(RestoreHandler(admin.restore_writer.clone()));
     let state = (Arc::clone(node), admin.restore_writer.clone());

@@ -4,6 +4,7 @@ use crate::node::Node;
 use datapath::lookup::log::LookupLog;
 use history::{History, HistoryConfig};
 use net::object_location::ObjectLocation;
+use registry::earlier_history::HistoryFolder;
 use std::sync::Arc;
 
 /// Returns `None` if the region has no place for a history. A store that cannot be used does not stop
@@ -12,17 +13,20 @@ pub(super) fn create(node: &Node) -> Option<History> {
     let catalog = node.global.catalog();
     let components = &node.components;
     let region = catalog.registry().regions.get(&node.region.id());
-    let store = match region.and_then(|region| region.settings.objects.as_ref()) {
+    let objects = region.and_then(|region| region.settings.objects.as_ref());
+    let store = match objects {
         Some(objects) => {
             ObjectLocation::open_with_endpoint(&objects.url, objects.endpoint.as_deref())
         }
         None => Ok(components.history_store.clone()?),
     };
-    let root = store.map(|store| store.join(&format!("history/{}", node.cluster)));
+    let root = store.map(|store| store.join(&HistoryFolder::path_of(node.cluster)));
     Some(History {
         lookup_archiving: tokio::sync::Mutex::default(),
         node: node.region.node_id(),
         region: node.region.id(),
+        shares_disk: objects.is_none()
+            && root.as_ref().is_ok_and(|root| root.url().starts_with("file:")),
         root: root.map_err(|error| error.to_string()),
         config: HistoryConfig {
             interval: node.settings.history.interval.0,

@@ -175,9 +175,11 @@ impl Registry {
             RegistryRequest::RevokeToken { id } => self.access.revoke_token(id),
             RegistryRequest::SetQuota { project, quota } => self.set_quota(&project, quota),
             RegistryRequest::AnnounceRestore { source } => self.announce_restore(source),
-            RegistryRequest::Restore { source, registry } => self.begin_restore(source, *registry),
+            RegistryRequest::Restore { source, registry } => {
+                self.begin_restore(source, *registry, at_millis)
+            }
             RegistryRequest::RecordRestoreProgress { backup_id, loaded_parts } => {
-                self.record_restore_progress(&backup_id, loaded_parts)
+                self.record_restore_progress(&backup_id, loaded_parts, at_millis)
             }
             RegistryRequest::ChangeGeneration { view, change } => {
                 self.change_generation(view, change, at_millis)

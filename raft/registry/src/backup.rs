@@ -81,6 +81,7 @@ impl Registry {
         &mut self,
         source: RestoreSource,
         backup_registry: Self,
+        now_millis: u64,
     ) -> Result<Vec<String>, RequestError> {
         let begun = self.restore_progress.as_ref();
         if begun.is_some_and(|progress| progress.has_definitions() && progress.source == source) {
@@ -103,6 +104,9 @@ impl Registry {
         let part_count = source.part_count;
         let progress = RestoreProgress { source, loaded_parts: 0, region_ids };
         self.restore_progress = (part_count > 0).then(|| Arc::new(progress));
+        if part_count == 0 {
+            self.switch_to_restored_rows(now_millis);
+        }
         Ok(vec![summary])
     }
 
@@ -245,6 +249,7 @@ impl Registry {
             }
             self.erasure_lists = backup_registry.erasure_lists;
             self.add_erasure_lists(self.next_ids.entity);
+            self.adopt_earlier_history(backup_registry.earlier_history, regions);
         }
         Ok(())
     }
@@ -253,6 +258,7 @@ impl Registry {
         &mut self,
         backup_id: &str,
         loaded_parts: u32,
+        now_millis: u64,
     ) -> Result<Vec<String>, RequestError> {
         let begun = self.restore_progress.as_mut();
         let Some(progress) = begun.filter(|progress| progress.has_definitions()) else {
@@ -269,6 +275,7 @@ impl Registry {
         let summary = format!("restored {loaded_parts} of {} parts", progress.source.part_count);
         if loaded_parts == progress.source.part_count {
             self.restore_progress = None;
+            self.switch_to_restored_rows(now_millis);
         } else {
             Arc::make_mut(progress).loaded_parts = loaded_parts;
         }

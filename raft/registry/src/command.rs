@@ -343,7 +343,10 @@ pub fn format_of_backup(registry: &Registry) -> ClusterFormat {
     let mut loads = aggregations().filter_map(|aggregation| aggregation.load.as_ref());
     let has_changed =
         |view: &Arc<View>| !view.earlier_settings.is_empty() || !view.purges.is_empty();
-    if !registry.erasure_lists.is_empty() || registry.views.values().any(has_changed) {
+    if !registry.erasure_lists.is_empty()
+        || registry.earlier_history.is_some()
+        || registry.views.values().any(has_changed)
+    {
         ClusterFormat::ERASURE_LISTS
     } else if aggregations().any(|aggregation| !aggregation.float_sums.is_plain())
         || loads.any(|load| load.known_after_micros.is_some())

@@ -40,11 +40,14 @@ pub struct Generations {
 #[serde(deny_unknown_fields)]
 pub struct Switch {
     pub generation: RowSetId,
-    /// Zero for the generation with which the view, or the restored cluster, began.
+    /// Zero for the generation with which the view began, or a cluster that was restored without its history.
     pub at_millis: u64,
     pub revision: Revision,
     /// A replica that has everything from before this time has all rows of the replacement.
     pub complete_at_millis: Option<u64>,
+    /// For a generation from before a restore: the id that it had when it was served.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy_of: Option<RowSetId>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,13 +101,23 @@ pub enum GenerationChange {
 }
 
 impl Switch {
-    const fn initial(generation: RowSetId) -> Self {
-        Self { generation, at_millis: 0, revision: Revision(0), complete_at_millis: None }
+    pub const fn initial(generation: RowSetId) -> Self {
+        Self {
+            generation,
+            at_millis: 0,
+            revision: Revision(0),
+            complete_at_millis: None,
+            copy_of: None,
+        }
+    }
+
+    pub fn original_generation(&self) -> RowSetId {
+        self.copy_of.unwrap_or(self.generation)
     }
 }
 
 impl Generations {
-    const fn new(generation: RowSetId) -> Self {
+    pub(super) const fn new(generation: RowSetId) -> Self {
         let current = Switch::initial(generation);
         Self { current, earlier: Vec::new(), retired: Vec::new(), replacement: None }
     }
@@ -130,8 +143,13 @@ impl Generations {
 
     /// The generation that was served at a time. For a time before the first known switch, it is that of this switch.
     pub fn served_at(&self, millis: u64) -> RowSetId {
+        self.switch_before(millis).generation
+    }
+
+    /// The switch that leads to [`Self::served_at`].
+    pub fn switch_before(&self, millis: u64) -> &Switch {
         let first = self.earlier.first().unwrap_or(&self.current);
-        self.switches().rfind(|switch| switch.at_millis <= millis).unwrap_or(first).generation
+        self.switches().rfind(|switch| switch.at_millis <= millis).unwrap_or(first)
     }
 
     fn switch_to(&mut self, next: Switch, can_undo: bool) {
@@ -202,6 +220,10 @@ impl Registry {
         let mut registry = Self { removed_views: BTreeMap::new(), ..self.clone() };
         registry.generations.retain(|view, _| self.views.contains_key(view));
         for (view, generations) in &mut registry.generations {
+            // No backup begins before the end of a restore, whatever the clocks say.
+            let restored_at =
+                self.earlier_history.as_ref().and_then(|earlier| earlier.restored_at_millis);
+            let millis = millis.max(restored_at.unwrap_or(0));
             let served = generations.served_at(millis);
             let is_known = generations.switches().any(|switch| switch.at_millis <= millis);
             if !is_known || generations.stored().all(|stored| stored != served) {
@@ -284,7 +306,13 @@ impl Registry {
                 replacement.ok_or_else(|| ended_replacement_error(&label))?;
                 let complete_at_millis = Some(complete_at_millis);
                 generations.switch_to(
-                    Switch { generation, at_millis: now_millis, revision, complete_at_millis },
+                    Switch {
+                        generation,
+                        at_millis: now_millis,
+                        revision,
+                        complete_at_millis,
+                        copy_of: None,
+                    },
                     true,
                 );
                 "replace"

@@ -18,6 +18,7 @@ pub mod validate;
 pub mod yaml;
 
 pub mod access;
+pub mod earlier_history;
 pub mod erasure_list;
 pub mod expiry;
 pub mod generation;

@@ -10,6 +10,7 @@ use super::{
     aggregation::{Aggregation, Computation},
     definition::{RemoteReads, RequestFeature},
     duration::{DurationLimit, HumanDuration},
+    earlier_history::EarlierHistory,
     erasure_list::ErasureList,
     expiry::{EarlierSettings, Purge},
     generation::Generations,
@@ -101,6 +102,9 @@ pub struct Registry {
     /// The restore from a backup that is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore_progress: Option<Arc<RestoreProgress>>,
+    /// Set if the cluster was restored, and the history of the backup's cluster was found.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub earlier_history: Option<Arc<EarlierHistory>>,
     /// The most recent changes, in the order in which they were applied.
     pub history: VecDeque<Arc<HistoryEntry>>,
 }

@@ -23,6 +23,8 @@ use std::{collections::BTreeSet, sync::Arc};
 
 const HEAD: &str = "head";
 
+const EARLIER_HISTORY: &str = "earlier_history";
+
 /// The part of the registry that is stored in one entry. The objects have entries of their own.
 #[derive(Serialize, Deserialize, Default)]
 struct RegistryHeader {
@@ -73,6 +75,12 @@ impl StateMachine for Registry {
                 rotation: next.access.rotation.clone(),
             };
             changes.push((HEAD.to_owned(), Some(encode_entry(&head))));
+        }
+        if self.earlier_history != next.earlier_history {
+            changes.push((
+                EARLIER_HISTORY.to_owned(),
+                next.earlier_history.as_ref().map(encode_entry),
+            ));
         }
         collect_changes(
             "region",
@@ -187,6 +195,10 @@ impl StateMachine for Registry {
                 tokens: decode_family(entries, "token", |id| Some(TokenId(id)))?,
             },
             restore_progress: head.restore_progress,
+            earlier_history: entries
+                .get(EARLIER_HISTORY)
+                .map(|json| decode_entry(EARLIER_HISTORY, json))
+                .transpose()?,
             quotas: decode_family(entries, "quota", |id| convert_id(id).map(ProjectId))?,
             project_files: decode_family(entries, "project_files", |id| {
                 convert_id(id).map(ProjectId)

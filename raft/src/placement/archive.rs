@@ -25,7 +25,8 @@ pub struct Archive {
     /// The accepted batches that some table may still lack, by their numbers.
     pub waiting: BTreeMap<u64, WaitingBatch>,
     pub last_batch: u64,
-    /// The tables have every write that the region acknowledged before this time, or a gap for it.
+    /// The store has every write that the region acknowledged before this time, or a gap for it. A stuck table does
+    /// not list these files yet, so readers go by [`Self::complete_through_millis`].
     pub published_through_millis: u64,
     /// Someone waits until the tables are complete through this time.
     pub flush_through_millis: u64,
@@ -33,6 +34,62 @@ pub struct Archive {
     pub refused_before_millis: u64,
     /// The views whose tables the region has published to. If one of them is missing, it was lost.
     pub tables: BTreeSet<ViewId>,
+    /// The tables to which the last publication could not commit, by their paths.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub stuck_tables: BTreeMap<String, StuckTable>,
+    /// About how large the region's files in the tables of each view are.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub table_bytes: BTreeMap<ViewId, u64>,
+    /// How the last attempt to copy the history from before a restore has ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy: Option<CopyState>,
+}
+
+/// Batches are published to the tables in this order, so a reader that sees a baseline also sees its gap.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TableId {
+    /// The periods in which a table lacks changes.
+    Gaps,
+    /// The writes of other regions that took more than a second to arrive.
+    Delays,
+    /// The changes of a view, or the entries of an erasure list.
+    View(ViewId),
+    /// What logged lookups returned from a view.
+    Lookups(ViewId),
+}
+
+/// A table whose commits wait in its backlog.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct StuckTable {
+    pub id: TableId,
+    /// What [`Archive::published_through_millis`] was when the table got stuck.
+    pub complete_through_millis: u64,
+    pub reason: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CopyState {
+    /// At least one table could not be copied, for this reason.
+    Failed(String),
+    Complete,
+}
+
+/// What a publication has done.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Publication {
+    /// Each table has the batches up to this number, in its log or in its backlog.
+    pub through_batch: u64,
+    pub new_tables: BTreeSet<ViewId>,
+    /// The paths of all tables that have a backlog, each with the reason. Since version 7.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub stuck_tables: BTreeMap<String, (TableId, String)>,
+    /// Since version 7.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub added_bytes: BTreeMap<ViewId, u64>,
 }
 
 /// The last archived entry of a shard's log.
@@ -54,6 +111,12 @@ pub struct ArchivePosition {
     /// The removed regions whose cells the tables have. They may not have archived their last writes.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub removed_regions: BTreeSet<RegionId>,
+    /// The views whose changes were left out since the history ran out of space. Since version 7.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub paused_views: BTreeSet<RowSetId>,
+    /// The time of the shard's last baseline, in microseconds since 1970. Since version 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub baseline_micros: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,8 +142,8 @@ pub struct ArchiveRange {
 pub enum ArchiveCommand {
     /// Accepts a batch if each range begins at its shard's position. A backfill has no ranges.
     Accept { manifest: Option<String>, began_at_millis: u64, ranges: Vec<ArchiveRange> },
-    /// All tables have the batches up to this number.
-    Published { through_batch: u64, new_tables: BTreeSet<ViewId> },
+    /// Removes the published batches from the queue.
+    Published(Publication),
     /// Asks all nodes to archive now.
     Flush { through_millis: u64 },
     /// Raises [`Archive::refused_before_millis`].
@@ -88,9 +151,53 @@ pub enum ArchiveCommand {
     /// Files of these views were found missing while `batch` was published, so they need a baseline.
     /// Refused if that batch no longer waits: the proposer may have found files that were cleaned up.
     Rebuild { views: BTreeSet<RowSetId>, batch: u64 },
+    /// Corrects [`Archive::table_bytes`] for these views. Since version 7.
+    RecordSizes { bytes: BTreeMap<ViewId, u64> },
+    /// Since version 7.
+    RecordCopy(CopyState),
+}
+
+impl ArchiveCommand {
+    /// Whether release 0.2.0 could not read the command.
+    pub(super) fn needs_version_7(&self) -> bool {
+        match self {
+            Self::Accept { ranges, .. } => ranges
+                .iter()
+                .flat_map(|range| range.from.iter().chain([&range.to]))
+                .any(|position| {
+                    position.baseline_micros.is_some() || !position.paused_views.is_empty()
+                }),
+            Self::Published(publication) => {
+                !publication.stuck_tables.is_empty() || !publication.added_bytes.is_empty()
+            }
+            Self::Flush { .. } | Self::RefuseBefore { .. } | Self::Rebuild { .. } => false,
+            Self::RecordSizes { .. } | Self::RecordCopy(_) => true,
+        }
+    }
 }
 
 impl Archive {
+    /// The tables with these paths list every write that the region acknowledged before the returned time, or a gap
+    /// for it. No paths stand for all tables.
+    pub fn complete_through_millis(&self, paths: &[String]) -> u64 {
+        self.list_stuck(paths)
+            .map(|table| table.complete_through_millis)
+            .fold(self.published_through_millis, u64::min)
+    }
+
+    /// Those of these tables that are stuck. No paths stand for all tables.
+    pub fn list_stuck(&self, paths: &[String]) -> impl Iterator<Item = &StuckTable> {
+        let stuck = self.stuck_tables.iter();
+        stuck
+            .filter(move |(path, _)| paths.is_empty() || paths.contains(path))
+            .map(|(_, table)| table)
+    }
+
+    /// Whether changes are being left out because the history has run out of space.
+    pub fn is_paused(&self) -> bool {
+        self.positions.values().any(|position| !position.paused_views.is_empty())
+    }
+
     /// Whether a node's replica has all entries that the archive still needs.
     pub fn has_log_on(&self, shard: ShardId, node: NodeId) -> bool {
         self.positions.get(&shard).is_none_or(|position| position.nodes.contains(&node))
@@ -127,12 +234,9 @@ impl Archive {
                     shards.keys().map(complete_through).min().unwrap_or(0);
                 self.add_batch(WaitingBatch { manifest, complete_through_millis });
             }
-            ArchiveCommand::Published { through_batch, new_tables } => {
-                for (_, batch) in self.waiting.extract_if(..=through_batch, |_, _| true) {
-                    self.published_through_millis = batch.complete_through_millis;
-                }
-                self.tables.extend(new_tables);
-            }
+            ArchiveCommand::Published(publication) => self.record_publication(publication),
+            ArchiveCommand::RecordSizes { bytes } => self.table_bytes.extend(bytes),
+            ArchiveCommand::RecordCopy(state) => self.copy = Some(state),
             ArchiveCommand::Flush { through_millis } => {
                 let lead = self.flush_through_millis.saturating_sub(through_millis);
                 if lead == 0 || lead > MAX_FLUSH_LEAD_MILLIS {
@@ -152,6 +256,27 @@ impl Archive {
         Ok(())
     }
 
+    /// Removes the published batches, and notes which tables lack them.
+    pub fn record_publication(&mut self, publication: Publication) {
+        self.tables.extend(publication.new_tables);
+        // The late report of a former leader says nothing about the batches that were published since.
+        let Some((_, last)) =
+            self.waiting.extract_if(..=publication.through_batch, |_, _| true).last()
+        else {
+            return;
+        };
+        let to_stuck_table = |(path, (id, reason))| {
+            let complete_through_millis = self.complete_through_millis(std::slice::from_ref(&path));
+            (path, StuckTable { id, complete_through_millis, reason })
+        };
+        self.stuck_tables = publication.stuck_tables.into_iter().map(to_stuck_table).collect();
+        self.published_through_millis = last.complete_through_millis;
+        for (view, added) in publication.added_bytes {
+            let bytes = self.table_bytes.entry(view).or_default();
+            *bytes = bytes.saturating_add(added);
+        }
+    }
+
     /// A batch without files replaces another one, so that idle nodes do not fill the queue.
     fn add_batch(&mut self, batch: WaitingBatch) {
         if let Some(last) = self.waiting.last_entry()
@@ -169,6 +294,7 @@ impl Archive {
             position.complete_through_millis = 0;
         }
         self.waiting.values_mut().for_each(|batch| batch.complete_through_millis = 0);
+        self.stuck_tables.values_mut().for_each(|table| table.complete_through_millis = 0);
         self.published_through_millis = 0;
     }
 
@@ -206,6 +332,8 @@ mod tests {
             skipped_views: BTreeSet::new(),
             nodes: BTreeSet::new(),
             removed_regions: BTreeSet::new(),
+            paused_views: BTreeSet::new(),
+            baseline_micros: None,
         }
     }
 
@@ -215,7 +343,7 @@ mod tests {
     }
 
     fn published(through_batch: u64) -> ArchiveCommand {
-        ArchiveCommand::Published { through_batch, new_tables: BTreeSet::new() }
+        ArchiveCommand::Published(Publication { through_batch, ..Publication::default() })
     }
 
     #[test]
@@ -242,6 +370,40 @@ mod tests {
             execute(archive, published(batch)).unwrap();
             assert_eq!(archive.published_through_millis, millis);
         }
+    }
+
+    #[test]
+    fn stuck_table_stays_behind_alone_until_a_newer_publication_reaches_it() {
+        let archive = &mut Archive::default();
+        let stuck = |through_batch| {
+            let stuck_tables = [("delays".into(), (TableId::Delays, String::new()))].into();
+            ArchiveCommand::Published(Publication {
+                through_batch,
+                stuck_tables,
+                ..Publication::default()
+            })
+        };
+        let commands = [
+            batch(0, None, at(9)),
+            batch(1, None, at(3)),
+            published(2),
+            batch(1, Some(3), at(4)),
+            stuck(3),
+            batch(1, Some(4), at(5)),
+            stuck(4),
+            // A former leader reports an earlier success.
+            published(3),
+        ];
+        for command in commands {
+            execute(archive, command).unwrap();
+        }
+        assert_eq!(archive.complete_through_millis(&["gaps".into()]), 500);
+        assert_eq!(archive.complete_through_millis(&["delays".into()]), 300);
+        assert_eq!(archive.complete_through_millis(&[]), 300);
+        for command in [batch(1, Some(5), at(6)), published(5)] {
+            execute(archive, command).unwrap();
+        }
+        assert_eq!(archive.complete_through_millis(&[]), 600);
     }
 
     #[test]

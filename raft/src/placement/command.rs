@@ -259,13 +259,16 @@ pub enum PlacementError {
 }
 
 impl state_machine::VersionedCommand for PlacementCommand {
-    const VERSION: u8 = 6;
+    const VERSION: u8 = 7;
 
     fn required_format(&self) -> ClusterFormat {
-        ClusterFormat::PACKED_ROWS
+        match self {
+            Self::Archive(command) if command.needs_version_7() => ClusterFormat::ERASURE_LISTS,
+            _ => ClusterFormat::PACKED_ROWS,
+        }
     }
 
     fn version(&self) -> u8 {
-        Self::VERSION
+        if self.required_format() >= ClusterFormat::ERASURE_LISTS { Self::VERSION } else { 6 }
     }
 }

@@ -64,7 +64,7 @@ pub async fn read_tables(store: &SimulatedObjectStore) -> Result<Tables, Box<dyn
     let flush = async {
         loop {
             let status = admin
-                .flush_history(FlushHistoryRequest { project: String::new(), through_us })
+                .flush_history(FlushHistoryRequest { through_us, ..Default::default() })
                 .await?
                 .into_inner();
             if status.regions[0].complete_through_us >= through_us {

@@ -35,7 +35,7 @@ impl NodeLogLine {
         u64::from_str_radix(self.field(name)?, 16).ok()
     }
 
-    fn field(&self, name: &str) -> Option<&str> {
+    pub fn field(&self, name: &str) -> Option<&str> {
         let field = self.fields.iter().find(|(field_name, _)| *field_name == name);
         field.map(|(_, value)| &**value)
     }

@@ -19,7 +19,7 @@ from ._connection import FORK_BARRIER, Channels, ConnectionConfig, read_failure
 from ._core import Ack, BackfillRun, Core, Nulls, WriteOptions
 from ._erasure import ErasureReceipt, ErasureStatus
 from ._features import ViewSchema, datetime_to_micros
-from ._history import StorageOptions, open_tables, select_regions, select_store
+from ._history import StorageOptions, list_paths, open_tables, select_regions, select_store
 from ._load import ChangeLoader, Loader, LoadResult, is_stream
 from ._lookup_request import Matrix, OnStale, new_lookup_request, parse_seconds
 from ._lookup_result import LookupResult
@@ -29,7 +29,7 @@ from ._replacement import LEASE_SECONDS, keep_alive, require_complete
 from ._restatements import count_restated_rows
 from ._skew import SkewCheck
 from ._skew_report import SkewReport
-from ._training import TrainingJob
+from ._training import Flush, TrainingJob
 from ._training_set import TrainingSet
 from ._training_sql import Known
 from ._view_stats import ViewStats
@@ -526,6 +526,9 @@ class Client:
         except Error:
             return None
 
+    def _new_flush(self, paths: list[str], timeout: float) -> Flush:
+        return lambda regions, through: self._run(self._core.flush_history(regions, paths, through, timeout))
+
     def _describe_view(self, view: str, timeout: float) -> messages.DescribeTrainingSetResponse:
         return self._run(self._core.describe_training_set(None, [f"{view}:*"], timeout))
 
@@ -602,7 +605,7 @@ class Client:
             plan=plan,
             status=self._run(self._core.history_status(timeout)),
             pinned=pinned,
-            flush=lambda regions, through: self._run(self._core.flush_history(regions, through, timeout)),
+            flush=self._new_flush(list_paths(plan.views), timeout),
             wait_for_arrivals=lambda names, through: self._run(
                 self._core.wait_for_arrivals(names, through, timeout)
             ),
@@ -642,14 +645,15 @@ class Client:
         else:
             period = round(parse_seconds(since, "since") * 1e6)
         earlier = period if baseline is None else round(parse_seconds(baseline, "baseline") * 1e6)
+        described = self._run(self._core.describe_training_set(service, None, timeout))
         return SkewCheck(
             service,
-            self._run(self._core.describe_training_set(service, None, timeout)),
+            described,
             status,
             self.definitions(timeout=timeout).revision,
             start=max(status.now_us - period, 0),
             baseline_start=max(status.now_us - period - earlier, 0),
-            flush=lambda regions, through: self._run(self._core.flush_history(regions, through, timeout)),
+            flush=self._new_flush(list_paths(described.views, with_lookups=True), timeout),
             storage_options=storage_options,
         ).run()
 
@@ -672,7 +676,7 @@ class Client:
         [described] = self._describe_view(view, timeout).views
         status = self._run(self._core.history_status(timeout))
         regions = select_store(status, described, region, storage_options)
-        self._run(self._core.flush_history(regions, None, timeout))
+        self._run(self._core.flush_history(regions, [described.path], None, timeout))
         return open_tables(regions, described.path, storage_options, is_required=True)[0]
 
     def stats(self, view: str, *, timeout: float = 30.0) -> ViewStats:

@@ -541,14 +541,14 @@ class Core:
             yield Pause(FLUSH_PAUSE_SECONDS)
 
     def flush_history(
-        self, regions: list[messages.HistoryRegion], through_us: int | None, timeout: float
+        self, regions: list[messages.HistoryRegion], paths: list[str], through_us: int | None, timeout: float
     ) -> Operation[None]:
-        """Waits until the regions that still write have archived all before a time, or before now."""
+        """Waits until these tables of the regions that still write are complete through a time, or now."""
         deadline, names = time.monotonic() + timeout, {region.name for region in regions}
         while through_us is None or _list_late(regions, through_us):
             if through_us is not None and time.monotonic() > deadline:
                 raise DeadlineExceeded(_describe_late(regions, through_us), reason="DEADLINE")
-            request = messages.FlushHistoryRequest(project=self.project, through_us=through_us)
+            request = messages.FlushHistoryRequest(project=self.project, through_us=through_us, tables=paths)
             status = yield from self._caller.call(FLUSH_HISTORY, request, FLUSH_CALL_SECONDS)
             regions = [region for region in status.regions if region.name in names]
             through_us = status.now_us if through_us is None else through_us

@@ -9,7 +9,7 @@ import inspect
 import os
 import re
 import warnings
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
@@ -38,12 +38,14 @@ class Gap:
 
     Attributes:
         folded_through: The end of the part of this gap that a fold has caused, or 0.
+        baseline_end: The end of its last part after which lost changes no longer count, or 0.
     """
 
     start: int
     end: int
     reason: str
     folded_through: int = 0
+    baseline_end: int = 0
 
     @property
     def is_from_retention(self) -> bool:
@@ -84,6 +86,16 @@ def select_regions(
         if not allow_gaps:
             raise IncompleteHistory(f"{message}. If it accepts no such writes, pass allow_gaps=True")
     return archiving
+
+
+def list_paths(views: Iterable[messages.TrainingView], *, with_lookups: bool = False) -> list[str]:
+    """Returns the paths of the tables that must be complete before these views are read."""
+    paths = [view.path for view in views]
+    return ["gaps", "delays", *paths, *(to_lookups_path(path) for path in paths if with_lookups)]
+
+
+def to_lookups_path(view_path: str) -> str:
+    return view_path.replace("views/", "lookups/", 1)
 
 
 def _has_table(region: messages.HistoryRegion, path: str, storage_options: StorageOptions) -> bool:
@@ -190,6 +202,7 @@ def read_gaps(
     regions: list[messages.HistoryRegion],
     columns: list[messages.TrainingColumn],
     find_last_arrival: Callable[[int], int] | None = None,
+    changes: Sequence[DeltaTable] = (),
 ) -> list[Gap]:
     """Returns the gaps of a view in their order. Those that overlap, such as of several shards, are one.
 
@@ -198,6 +211,7 @@ def read_gaps(
         regions: The regions whose changes of the view are read.
         columns: Those of the view. A missing event is missed until it would have left their windows.
         find_last_arrival: Returns when the reading region had received all changes up to a known time.
+        changes: The tables of the view. After a restore, they say whether the earlier history is copied.
     """
     import pyarrow as pa
 
@@ -212,16 +226,25 @@ def read_gaps(
     replaced = [Gap(0, switch.at_us - 1, reason) for switch in view.switches[:1] if switch.at_us]
     aftermath = reach_micros(columns) + view.events.max_future_us
     found: list[Gap] = []
+    for transaction in view.restore.transactions:
+        if not any(table.transaction_version(transaction) for table in changes):
+            reason = "the history from before the restore is not copied yet (see `atoll history status`)"
+            found.append(Gap(0, view.restore.at_us + aftermath, reason))
     for table in tables:
         if not table.file_uris():
             continue
         rows = pa.table(table.scan(predicate=f"view_id = {view.id}"))
         starts, ends = (rows[name].cast(pa.int64()).to_pylist() for name in ("start_time", "end_time"))
-        for origin, start, end, reason in zip(
-            rows["origin"].to_pylist(), starts, ends, rows["reason"].to_pylist()
+        have_baselines = [False] * len(rows)
+        if "baseline_time" in rows.column_names:
+            have_baselines = rows["baseline_time"].is_valid().to_pylist()
+        for origin, start, end, reason, has_baseline in zip(
+            rows["origin"].to_pylist(), starts, ends, rows["reason"].to_pylist(), have_baselines
         ):
             if start is None and origin not in ends_of_tables:
                 found.append(Gap(0, end + aftermath, "a region was removed, and its tables cannot be read"))
+            elif has_baseline:
+                found.append(Gap(start or 0, end, reason, baseline_end=end))
             elif reason == FOLD_REASON:
                 found.append(Gap(0, end + aftermath, reason, folded_through=end))
             else:
@@ -238,8 +261,12 @@ def _merge_gaps(unsorted: list[Gap]) -> list[Gap]:
     for gap in sorted(unsorted, key=lambda gap: gap.start):
         if gaps and gap.start <= gaps[-1].end:
             last = gaps[-1]
-            folded_through = max(last.folded_through, gap.folded_through)
-            gaps[-1] = replace(last, end=max(last.end, gap.end), folded_through=folded_through)
+            gaps[-1] = replace(
+                last,
+                end=max(last.end, gap.end),
+                folded_through=max(last.folded_through, gap.folded_through),
+                baseline_end=max(last.baseline_end, gap.baseline_end),
+            )
         else:
             gaps.append(gap)
     return gaps

@@ -47,7 +47,7 @@ class Manifest:
         plan = deepcopy(self.plan)
         # A rebuild gets these fields from the server again, or does not need them.
         for view in plan.views:
-            for name in ("path", "regions", "residency", "switches"):
+            for name in ("path", "regions", "residency", "switches", "restore"):
                 view.ClearField(name)
         for column in plan.columns:
             for name in ("table_column", "stored_type", "combine", "aggregates"):

@@ -1238,12 +1238,14 @@ class HistoryStatusRequest(_message.Message):
     def __init__(self, project: _Optional[str] = ...) -> None: ...
 
 class FlushHistoryRequest(_message.Message):
-    __slots__ = ("project", "through_us")
+    __slots__ = ("project", "through_us", "tables")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     THROUGH_US_FIELD_NUMBER: _ClassVar[int]
+    TABLES_FIELD_NUMBER: _ClassVar[int]
     project: str
     through_us: int
-    def __init__(self, project: _Optional[str] = ..., through_us: _Optional[int] = ...) -> None: ...
+    tables: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, project: _Optional[str] = ..., through_us: _Optional[int] = ..., tables: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class HistoryStatusResponse(_message.Message):
     __slots__ = ("region", "now_us", "regions", "tables")
@@ -1258,7 +1260,7 @@ class HistoryStatusResponse(_message.Message):
     def __init__(self, region: _Optional[str] = ..., now_us: _Optional[int] = ..., regions: _Optional[_Iterable[_Union[HistoryRegion, _Mapping]]] = ..., tables: _Optional[_Iterable[_Union[HistoryTable, _Mapping]]] = ...) -> None: ...
 
 class HistoryRegion(_message.Message):
-    __slots__ = ("name", "id", "is_writing", "url", "endpoint", "complete_through_us", "problem", "arrived_through_us", "is_removed")
+    __slots__ = ("name", "id", "is_writing", "url", "endpoint", "complete_through_us", "problem", "arrived_through_us", "is_removed", "is_copying")
     NAME_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     IS_WRITING_FIELD_NUMBER: _ClassVar[int]
@@ -1268,6 +1270,7 @@ class HistoryRegion(_message.Message):
     PROBLEM_FIELD_NUMBER: _ClassVar[int]
     ARRIVED_THROUGH_US_FIELD_NUMBER: _ClassVar[int]
     IS_REMOVED_FIELD_NUMBER: _ClassVar[int]
+    IS_COPYING_FIELD_NUMBER: _ClassVar[int]
     name: str
     id: int
     is_writing: bool
@@ -1277,7 +1280,8 @@ class HistoryRegion(_message.Message):
     problem: str
     arrived_through_us: int
     is_removed: bool
-    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., is_writing: _Optional[bool] = ..., url: _Optional[str] = ..., endpoint: _Optional[str] = ..., complete_through_us: _Optional[int] = ..., problem: _Optional[str] = ..., arrived_through_us: _Optional[int] = ..., is_removed: _Optional[bool] = ...) -> None: ...
+    is_copying: bool
+    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., is_writing: _Optional[bool] = ..., url: _Optional[str] = ..., endpoint: _Optional[str] = ..., complete_through_us: _Optional[int] = ..., problem: _Optional[str] = ..., arrived_through_us: _Optional[int] = ..., is_removed: _Optional[bool] = ..., is_copying: _Optional[bool] = ...) -> None: ...
 
 class HistoryTable(_message.Message):
     __slots__ = ("project", "view", "version", "url", "regions")
@@ -1318,7 +1322,7 @@ class DescribeTrainingSetResponse(_message.Message):
     def __init__(self, views: _Optional[_Iterable[_Union[TrainingView, _Mapping]]] = ..., columns: _Optional[_Iterable[_Union[TrainingColumn, _Mapping]]] = ..., request: _Optional[_Iterable[_Union[TrainingColumn, _Mapping]]] = ..., plan_version: _Optional[int] = ...) -> None: ...
 
 class TrainingView(_message.Message):
-    __slots__ = ("name", "id", "path", "keys", "ttl_us", "regions", "residency", "switches", "role", "events", "owner_columns", "purges", "other_ttls")
+    __slots__ = ("name", "id", "path", "keys", "ttl_us", "regions", "residency", "switches", "role", "events", "owner_columns", "purges", "other_ttls", "restore")
     NAME_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     PATH_FIELD_NUMBER: _ClassVar[int]
@@ -1332,6 +1336,7 @@ class TrainingView(_message.Message):
     OWNER_COLUMNS_FIELD_NUMBER: _ClassVar[int]
     PURGES_FIELD_NUMBER: _ClassVar[int]
     OTHER_TTLS_FIELD_NUMBER: _ClassVar[int]
+    RESTORE_FIELD_NUMBER: _ClassVar[int]
     name: str
     id: int
     path: str
@@ -1345,7 +1350,16 @@ class TrainingView(_message.Message):
     owner_columns: _containers.RepeatedScalarFieldContainer[str]
     purges: _containers.RepeatedCompositeFieldContainer[TrainingPurge]
     other_ttls: _containers.RepeatedCompositeFieldContainer[TrainingPeriod]
-    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., path: _Optional[str] = ..., keys: _Optional[_Iterable[_Union[TrainingKey, _Mapping]]] = ..., ttl_us: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ..., residency: _Optional[int] = ..., switches: _Optional[_Iterable[_Union[TrainingSwitch, _Mapping]]] = ..., role: _Optional[str] = ..., events: _Optional[_Union[TrainingEvents, _Mapping]] = ..., owner_columns: _Optional[_Iterable[str]] = ..., purges: _Optional[_Iterable[_Union[TrainingPurge, _Mapping]]] = ..., other_ttls: _Optional[_Iterable[_Union[TrainingPeriod, _Mapping]]] = ...) -> None: ...
+    restore: TrainingRestore
+    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., path: _Optional[str] = ..., keys: _Optional[_Iterable[_Union[TrainingKey, _Mapping]]] = ..., ttl_us: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ..., residency: _Optional[int] = ..., switches: _Optional[_Iterable[_Union[TrainingSwitch, _Mapping]]] = ..., role: _Optional[str] = ..., events: _Optional[_Union[TrainingEvents, _Mapping]] = ..., owner_columns: _Optional[_Iterable[str]] = ..., purges: _Optional[_Iterable[_Union[TrainingPurge, _Mapping]]] = ..., other_ttls: _Optional[_Iterable[_Union[TrainingPeriod, _Mapping]]] = ..., restore: _Optional[_Union[TrainingRestore, _Mapping]] = ...) -> None: ...
+
+class TrainingRestore(_message.Message):
+    __slots__ = ("at_us", "transactions")
+    AT_US_FIELD_NUMBER: _ClassVar[int]
+    TRANSACTIONS_FIELD_NUMBER: _ClassVar[int]
+    at_us: int
+    transactions: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, at_us: _Optional[int] = ..., transactions: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class TrainingPurge(_message.Message):
     __slots__ = ("at_us", "purged_before_us")

@@ -16,13 +16,13 @@ from ._duckdb_engine import DuckDbEngine, open_database, select_source
 from ._examples import Examples
 from ._features import FeatureType, format_micros
 from ._frames import require_package
-from ._history import Gap, StorageOptions, open_tables, read_gaps, select_regions
+from ._history import Gap, StorageOptions, open_tables, read_gaps, select_regions, to_lookups_path
 from ._in_flight import StepEvidence, can_explain_combination, can_explain_window
 from ._plan import Primitive, check_plan, list_fields
 from ._skew_report import FeatureSkew, Histogram, SkewReport
 from ._sources import Source, ViewHistory, new_changes_schema, to_stored_type
 from ._sql import DUCKDB, floor_to
-from ._training import Flush, prepare_queries
+from ._training import Flush, note_gaps, prepare_queries
 from ._training_sql import ViewRead, Visibility
 from .errors import NotFound
 
@@ -109,7 +109,9 @@ class _ViewCheck:
             self._database.execute("SET TimeZone = 'UTC'")
             self._read_logged_lookups()
             self._tables = self._open(self._view.path)
-            gaps = read_gaps(self._open("gaps"), self._view, self.regions, self._columns)
+            self._gap_tables = self._open("gaps")
+            gaps = read_gaps(self._gap_tables, self._view, self.regions, self._columns, changes=self._tables)
+            self._read = note_gaps(self._read, gaps)
             differences = [table for region in self.regions for table in self._compare(region, gaps)]
             return [self._summarize(number, differences) for number in range(len(self._columns))], differences
 
@@ -124,7 +126,7 @@ class _ViewCheck:
         for region in {region.url: region for region in self.regions}.values():
             # A table begins with its first lookup.
             with suppress(NotFound):
-                tables += self._open(self._view.path.replace("views/", "lookups/", 1), [region])
+                tables += self._open(to_lookups_path(self._view.path), [region])
         names = max(
             ([column.name for column in table.schema().fields] for table in tables), key=len, default=[]
         )
@@ -158,7 +160,7 @@ class _ViewCheck:
         """Returns the differences of each column among the lookups of one region."""
         visibility = replace(self._visibility, region=region.id)
         self._history = ViewHistory(
-            self._tables, self._open("delays", [region]) if visibility.needs_delays else []
+            self._tables, self._open("delays", [region]) if visibility.needs_delays else [], self._gap_tables
         )
         rows = self._select(f"FROM logged WHERE _region = {region.id} AND _t >= {self._check.start}")
         self._database.register("compared", self._add_features(rows, "_trained", self._columns, visibility))

@@ -69,10 +69,11 @@ class Source:
 
 @dataclass(frozen=True)
 class ViewHistory:
-    """The tables with the changes of one view, and the table with the delays of the reading region."""
+    """The tables with the changes of one view, with the delays of the reading region, and with the gaps."""
 
     tables: list[DeltaTable]
     delays: list[DeltaTable] = field(default_factory=list)
+    gaps: list[DeltaTable] = field(default_factory=list)
 
     def list_sources(self, read: ViewRead, earliest: int, latest: int) -> dict[str, Source]:
         """Returns the inputs of a query whose examples are between two times, by their names in its SQL."""
@@ -106,6 +107,8 @@ class ViewHistory:
             if read.sees_folded_backfills:
                 is_folded = f"{period} AND event_time <= '{format_micros(read.folded_through)}'"
                 sources["corrections"] = replace(sources["replacements"], period=is_folded)
+            if read.baseline_ends:
+                sources["baselines"] = Source(self.gaps, new_baselines_schema(), f"view_id = {read.view.id}")
         if read.view.owner_columns:
             sources["owner_erasures"] = sources["erasures"]
         if read.visibility.needs_delays:
@@ -140,6 +143,8 @@ def new_changes_schema(read: ViewRead) -> pyarrow.Schema:
     fields = {key.table_column: to_arrow_type(FeatureType(key.type)) for key in read.view.keys}
     fields |= {"event_time": time, "_known_time": time, "_origin": pa.int32(), "_shard": pa.int32()}
     fields |= {"_erased": pa.bool_(), "_backfill": pa.bool_()}
+    if read.baseline_ends:
+        fields["_lost_time" if read.has_events else "_baseline_time"] = time
     if read.has_events:
         fields |= dict.fromkeys(["_source", "_topic", "_offset"], pa.int64())
         fields |= {"_partition": pa.int32(), "_deleted_through": time}
@@ -155,6 +160,14 @@ def new_changes_schema(read: ViewRead) -> pyarrow.Schema:
     return pa.schema(
         fields | {column.table_column: to_stored_type(column) for column in read.columns.values()}
     )
+
+
+def new_baselines_schema() -> pyarrow.Schema:
+    import pyarrow as pa
+
+    fields = {"view_id": pa.int64(), "generation": pa.int64(), "origin": pa.int32(), "shard": pa.int32()}
+    times = dict.fromkeys(["end_time", "baseline_time"], pa.timestamp("us", tz="UTC"))
+    return pa.schema(fields | times | {"keeps_deletions": pa.bool_()})
 
 
 def new_delays_schema() -> pyarrow.Schema:

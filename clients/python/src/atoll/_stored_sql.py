@@ -159,6 +159,7 @@ class _QueryWriter:
             read.from_changes_of_examples(),
             read.unless_erased(is_erased),
             _unless_replaced(read),
+            *([_unless_before_baseline(read)] if read.baseline_ends else []),
             f"WHERE {_is_counted(read)}",
         )
 
@@ -334,6 +335,18 @@ def _unless_replaced(read: ViewRead) -> str:
         " AND coalesce(c._backfill_time < replacements._backfill_time, TRUE)"
     )
     return read.unless_hidden_by("replacements", is_replaced)
+
+
+def _unless_before_baseline(read: ViewRead) -> str:
+    """A baseline repeats all that its shard still had, so what it does not repeat was lost or deleted."""
+    conditions = [
+        "baselines.origin = c._origin AND baselines.shard = c._shard",
+        "baselines.generation = _served_generation",
+        f"{read.dialect.micros}(baselines.end_time) <= _last_baseline",
+        "coalesce(c._baseline_time, c._known_time) < baselines.baseline_time",
+        "NOT c._backfill AND NOT (c._deleted AND baselines.keeps_deletions)",
+    ]
+    return f"ANTI JOIN {read.table('baselines')} AS baselines ON " + "\n  AND ".join(conditions)
 
 
 def _is_set(read: ViewRead, column: messages.TrainingColumn) -> str:

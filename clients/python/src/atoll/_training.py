@@ -29,15 +29,19 @@ CLOCK_MARGIN_MICROS = 5_000_000
 # The time to plan a query grows faster than the number of its columns.
 COLUMNS_PER_QUERY = 128
 
-# Waits until these regions have archived all writes before a time, or before now.
+# Waits until these regions have archived all writes to the needed tables before a time, or before now.
 Flush = Callable[[list[messages.HistoryRegion], int | None], None]
 
 Engine = DuckDbEngine | SparkEngine
 
 
-def note_folds(read: ViewRead, gaps: list[Gap]) -> ViewRead:
-    """Tells the queries of a view how much of its history has been folded."""
-    return replace(read, folded_through=max((gap.folded_through for gap in gaps), default=0))
+def note_gaps(read: ViewRead, gaps: list[Gap]) -> ViewRead:
+    """Tells the queries of a view how much of its history has been folded, and when changes were lost."""
+    baseline_ends = {gap.baseline_end for gap in gaps}
+    if read.has_events:
+        baseline_ends.add(read.view.restore.at_us)
+    folded_through = max((gap.folded_through for gap in gaps), default=0)
+    return replace(read, folded_through=folded_through, baseline_ends=tuple(sorted(baseline_ends - {0})))
 
 
 def prepare_queries(
@@ -175,10 +179,12 @@ class TrainingJob:
         ]
         histories = self._open_histories(own, holders, visibility, latest)
         # A gap is published before its baseline, so it is read after the changes.
+        gap_tables = open_tables(_list_distinct(holders), "gaps", self.storage_options)
+        histories = [replace(history, gaps=gap_tables) for history in histories]
         gaps = self._read_gaps(reads, holders, histories)
         self._check_gaps(engine, gaps)
         _warn_of_changed_settings(engine, self.plan)
-        reads = [note_folds(read, of_view) for read, of_view in zip(reads, gaps)]
+        reads = [note_gaps(read, of_view) for read, of_view in zip(reads, gaps)]
         manifest = self._write_manifest(engine, reads, histories)
 
         queries = [query for pair in zip(reads, histories) for query in prepare_queries(engine, *pair)]
@@ -241,14 +247,14 @@ class TrainingJob:
         self, reads: list[ViewRead], holders: list[list[messages.HistoryRegion]], histories: list[ViewHistory]
     ) -> list[list[Gap]]:
         """Returns the gaps of each view of the plan."""
-        tables = open_tables(_list_distinct(holders), "gaps", self.storage_options)
         return [
             read_gaps(
-                tables,
+                history.gaps,
                 read.view,
                 regions,
                 list(read.columns.values()),
                 partial(history.find_last_arrival, read),
+                history.tables,
             )
             for read, regions, history in zip(reads, holders, histories)
         ]

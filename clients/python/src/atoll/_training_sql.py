@@ -8,6 +8,7 @@ A training set runs one query for each view, or several for a very wide one. `_s
     erasures      the rows of that history that erase a key
     replacements  the rows of that history that take back earlier backfills
     corrections   those replacements whose event times are in the folded part of the history
+    baselines     the view's rows in the table of gaps
     delays        when the late writes of other regions arrived
     defaults      one row, with the default of the Nth column of the training set as `_defaultN`
 
@@ -61,6 +62,7 @@ class ViewRead:
 
     Attributes:
         folded_through: Up to this time, retention has kept only the changes that still decided a value.
+        baseline_ends: The times after which some lost changes no longer count, in ascending order.
     """
 
     view: messages.TrainingView
@@ -68,6 +70,7 @@ class ViewRead:
     visibility: Visibility
     dialect: Dialect
     folded_through: int = 0
+    baseline_ends: tuple[int, ...] = ()
 
     @property
     def has_events(self) -> bool:
@@ -119,10 +122,15 @@ class ViewRead:
         """Returns the steps that replace the join keys of the examples by one number, `_key`."""
         steps = Steps(self.dialect)
         keys = listed([*(f"_k{index}" for index in range(len(self.view.keys))), "_served_generation"])
+        dates = f"{self._generation_of_example()} AS _served_generation"
+        if self.baseline_ends:
+            cases = "".join(f" WHEN _time > {end} THEN {end}" for end in reversed(self.baseline_ends))
+            dates += f", CASE{cases} ELSE 0 END AS _last_baseline"
+            keys += ", _last_baseline"
         steps.add(
             "dated_examples",
             f"The examples, each with the generation of view {self.view.name} that was served at its time.",
-            f"SELECT *, {self._generation_of_example()} AS _served_generation FROM {self.table('examples')}",
+            f"SELECT *, {dates} FROM {self.table('examples')}",
         )
         steps.add(
             "example_keys",
@@ -156,6 +164,8 @@ class ViewRead:
         conditions = self.list_key_conditions()
         if not self.has_events:
             conditions.append(f"coalesce(c._generation, {self.view.id}) = _served_generation")
+        elif self.baseline_ends:
+            conditions.append(f"coalesce({self.dialect.micros}(c._lost_time), {NEVER}) > _last_baseline")
         clause = (
             f"FROM {self.table('changes')} AS c JOIN example_keys ON {' AND '.join(conditions) or 'TRUE'}"
         )

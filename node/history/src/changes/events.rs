@@ -137,6 +137,7 @@ impl EventRows {
             deleted,
             erased,
             backfill,
+            lost_times,
         ] = &mut self.own;
         event.push(&head.event_time.micros().to_le_bytes())?;
         known.push(&change.known_micros(write_time).to_le_bytes())?;
@@ -151,6 +152,7 @@ impl EventRows {
         deleted_through.push(&head.deleted_through.micros().to_le_bytes())?;
         deleted.push(&is_erasure)?;
         erased.push(&is_erasure)?;
+        lost_times.push_null();
         Ok(backfill.push(&[u8::from(head.writer == Some(EventWriter::Load))])?)
     }
 }

@@ -100,21 +100,17 @@ impl AppliedErasures {
 }
 
 /// The files of erasure lists with entries that were archived from a time on.
-pub(super) fn select_since(files: &[ErasureFile], millis: u64) -> Vec<&ErasureFile> {
-    files.iter().filter(|entries| archived_at(&entries.file) >= millis).collect()
+pub(super) fn select_since(files: &[ErasureFile], millis: u64) -> Vec<ErasureFile> {
+    files.iter().filter(|entries| archived_at(&entries.file) >= millis).cloned().collect()
 }
 
 /// Like [`plan`], the oldest entry waits for others.
 pub(super) fn check_entries_due(
-    pending: &[&ErasureFile],
+    pending: &[ErasureFile],
     erase_within: Duration,
     now_millis: u64,
 ) -> Result<(), SkipReason> {
-    check_due(
-        pending.iter().copied().map(first_archived_at).min(),
-        to_millis(erase_within / 4),
-        now_millis,
-    )
+    check_due(pending.iter().map(first_archived_at).min(), to_millis(erase_within / 4), now_millis)
 }
 
 fn first_archived_at(entries: &ErasureFile) -> u64 {

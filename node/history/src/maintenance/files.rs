@@ -4,8 +4,10 @@
 use crate::{
     data_file::{FileName, FileTag},
     delta::{Action, AddFile, Snapshot, Transaction},
+    list_removed_regions,
 };
 use proto::id::RegionId;
+use registry::Catalog;
 use std::collections::BTreeSet;
 
 /// A region as the owner of files. Regions can share a table, so each maintains only the files that
@@ -17,6 +19,15 @@ pub(crate) struct FileOwner {
 }
 
 impl FileOwner {
+    pub fn new(region: RegionId, catalog: &Catalog) -> Self {
+        Self { region, removed_regions: list_removed_regions(catalog) }
+    }
+
+    /// The owner of just the files that one region wrote.
+    pub const fn only(region: RegionId) -> Self {
+        Self { region, removed_regions: BTreeSet::new() }
+    }
+
     pub fn owns(&self, name: FileName) -> bool {
         name.region == self.region || self.removed_regions.contains(&name.region)
     }

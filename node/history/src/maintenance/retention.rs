@@ -158,6 +158,8 @@ views: [{{ name: state, entity: thing, {fields} }}]"
             skipped_views: (shard < skipping_shards).then_some(view.row_set).into_iter().collect(),
             nodes: BTreeSet::new(),
             removed_regions: BTreeSet::new(),
+            paused_views: BTreeSet::new(),
+            baseline_micros: None,
         };
         let positions = [0, 1].map(|shard| (ShardId(shard), position(shard))).into();
         RetentionPolicy::choose(view, &Archive { positions, ..Archive::default() })
@@ -245,6 +247,7 @@ views: [{{ name: state, entity: thing, {fields} }}]"
             at_millis: 0,
             revision: Revision(1),
             complete_at_millis: None,
+            copy_of: None,
         };
         let generations = Generations {
             retired: vec![RetiredGeneration {

@@ -3,30 +3,34 @@
 use super::{
     RowFilter, TableMaintenance,
     erasure::{self, AppliedErasures, ErasureProgress},
-    files::{Operation, has_erasure},
-    record_gap,
+    files::{FileOwner, Operation, has_erasure},
+    find_erasure_lists, publish_gaps, read_next_erasures,
+    related::{self, Activity},
     retention::{self, RetentionPolicy},
     rows::{Erasures, find_other_lookups},
 };
 use crate::{
     ErasureFile, History,
     data_file::FileName,
-    publisher::MAX_COMMIT_ATTEMPTS,
+    gap::Gap,
+    open_folder,
+    reading::read_gaps,
     table::{TableDefinition, view_path},
     view_record,
 };
-use anyhow::{Context, bail};
-use proto::id::{RowSetId, ViewId};
+use anyhow::{Context as _, bail};
+use net::object_location::ObjectLocation;
+use proto::id::{RegionId, RowSetId, ViewId};
 use raft::placement::archive::Archive;
-use registry::catalog::{Catalog, CatalogView};
+use registry::{
+    catalog::{Catalog, CatalogView},
+    earlier_history::HistoryFolder,
+};
 use runtime::workers::record_error;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
-
-/// About the memory that one entry of an erasure list takes while it is applied.
-const BYTES_PER_ERASURE: usize = 128;
 
 struct Round<'a> {
     history: &'a History,
@@ -34,25 +38,42 @@ struct Round<'a> {
     archive: &'a Archive,
     /// No batch that began before this time can still add a file.
     settled_before: u64,
-    /// All views that have a table, including those that the registry has dropped.
-    views: Vec<Arc<CatalogView>>,
     /// The files of the erasure lists that were read so far.
     lists: BTreeMap<RowSetId, Vec<ErasureFile>>,
     /// `None` once a step has failed, because its table may then still have any key.
     progress: Option<ErasureProgress>,
 }
 
-/// Maintains all tables. A table that fails is reported, and does not delay the erasures in the others.
-pub(super) async fn maintain_all(history: &History, archive: &Archive, settled_before: u64) {
+/// The tables of one region in one history.
+struct Tables {
+    /// The folder and the region, if they belong to a related cluster.
+    related: Option<(ObjectLocation, RegionId)>,
+    /// All views that have a table, including those that the registry has dropped.
+    views: Vec<Arc<CatalogView>>,
+}
+
+/// The two tables of a view.
+struct ViewTables {
+    changes: TableMaintenance,
+    lookups: TableMaintenance,
+}
+
+/// Maintains all tables. A table that fails is reported, and does not delay the erasures in the others. Returns the size
+/// of the region's files for each view that did not fail.
+pub(super) async fn maintain_all(
+    history: &History,
+    archive: &Archive,
+    settled_before: u64,
+) -> BTreeMap<ViewId, u64> {
     let mut round = Round {
         history,
         catalog: history.shards.catalog(),
         archive,
         settled_before,
-        views: Vec::new(),
         lists: BTreeMap::new(),
         progress: Some(ErasureProgress::new(archive, history.started_at_millis)),
     };
+    let mut own = Tables { related: None, views: Vec::new() };
     let mut plain_tables = vec![TableDefinition::gaps(), TableDefinition::delays()];
     // The publisher may have created tables while this round was waiting for it.
     for id in &history.regional.latest().archive.tables {
@@ -60,13 +81,20 @@ pub(super) async fn maintain_all(history: &History, archive: &Archive, settled_b
             Ok(Some(list)) if list.is_erasure_list() => {
                 plain_tables.push(TableDefinition::for_view(&list, &round.catalog));
             }
-            Ok(view) => round.views.extend(view),
+            Ok(view) => own.views.extend(view),
             Err(error) => round.report(&format!("view {id}"), error),
         }
     }
-    for view in round.views.clone() {
-        if let Err(error) = round.maintain_view(&view).await {
-            round.report(&view_path(&view, &round.catalog), error);
+    let mut sizes = BTreeMap::new();
+    for view in &own.views {
+        match round.maintain_view(&own, view).await {
+            Ok(bytes) => drop(sizes.insert(view.definition.id, bytes)),
+            Err(error) => round.report(&view_path(view, &round.catalog), error),
+        }
+    }
+    for folder in related::list_assigned(round.catalog.registry(), history.region) {
+        if let Err(error) = round.erase_in_related(&folder).await {
+            round.report(&folder.url, error);
         }
     }
     if round.progress.is_some() {
@@ -78,6 +106,7 @@ pub(super) async fn maintain_all(history: &History, archive: &Archive, settled_b
             round.report(&path, error);
         }
     }
+    sizes
 }
 
 impl Round<'_> {
@@ -100,9 +129,31 @@ impl Round<'_> {
             .map(Arc::new))
     }
 
-    async fn open_lookups(&self, view: &CatalogView) -> anyhow::Result<TableMaintenance> {
-        TableMaintenance::open(self.history, TableDefinition::for_lookups(view, &self.catalog))
-            .await
+    async fn open(
+        &self,
+        tables: &Tables,
+        definition: TableDefinition,
+    ) -> anyhow::Result<TableMaintenance> {
+        match &tables.related {
+            None => TableMaintenance::open(self.history, definition).await,
+            Some((root, region)) => {
+                TableMaintenance::open_in(self.history, root, FileOwner::only(*region), definition)
+                    .await
+            }
+        }
+    }
+
+    /// Files are deleted first, so that no later step that keeps failing can keep them.
+    async fn open_and_vacuum(
+        &mut self,
+        tables: &Tables,
+        definition: TableDefinition,
+    ) -> anyhow::Result<TableMaintenance> {
+        let mut table = self.open(tables, definition).await?;
+        if !table.vacuum(self.settled_before).await? {
+            self.progress = None;
+        }
+        Ok(table)
     }
 
     async fn maintain_plain_table(&self, definition: TableDefinition) -> anyhow::Result<()> {
@@ -111,131 +162,177 @@ impl Round<'_> {
         table.vacuum(self.settled_before).await.map(drop)
     }
 
-    /// Runs all steps on the two tables of a view. Those of a dropped view only lose their erased keys.
-    async fn maintain_view(&mut self, view: &CatalogView) -> anyhow::Result<()> {
-        let settled_before = self.settled_before;
-        let definition = TableDefinition::for_view(view, &self.catalog);
-        let mut table = TableMaintenance::open(self.history, definition).await?;
-        let mut lookups = self.open_lookups(view).await?;
-        // Files are deleted first, so that no later step that keeps failing can keep them.
-        if !(table.vacuum(settled_before).await? & lookups.vacuum(settled_before).await?) {
-            self.progress = None;
+    /// Runs all steps on the two tables of a view, and returns their size. Those of a dropped view only lose their
+    /// erased keys.
+    async fn maintain_view(&mut self, own: &Tables, view: &CatalogView) -> anyhow::Result<u64> {
+        let mut tables = self.erase(own, view).await?;
+        if self.catalog.current_view(view.definition.id).is_some() {
+            self.expire_and_compact(view, &mut tables).await?;
         }
-        let entries = self.list_erasure_files(view).await?;
-        let applied = self.apply_lists(view, &entries, &mut table, &mut lookups).await?;
-        if let Some(progress) = &mut self.progress {
-            for pending in erasure::select_since(&entries, applied.removed_through(settled_before))
-            {
-                progress.add_pending(pending);
-            }
-        }
-        table.erase(&mut lookups, settled_before).await?;
-        let id = view.definition.id;
-        if self.catalog.current_view(id).is_none() {
-            return Ok(());
-        }
+        Ok(tables.changes.own_bytes() + tables.lookups.own_bytes())
+    }
+
+    async fn expire_and_compact(
+        &self,
+        view: &CatalogView,
+        tables: &mut ViewTables,
+    ) -> anyhow::Result<()> {
+        let ViewTables { changes, lookups } = tables;
         let history = self.history;
-        table.drop_generations(id, self.catalog.registry()).await?;
-        let expired_before =
-            retention::lookups_expire_before(view.history(), settled_before, history.now_millis());
+        let id = view.definition.id;
+        changes.drop_generations(id, self.catalog.registry()).await?;
+        let expired_before = retention::lookups_expire_before(
+            view.history(),
+            self.settled_before,
+            history.now_millis(),
+        );
         lookups.clear(expired_before).await?;
         lookups.compact().await?;
-        let record_gap = async |end_millis| record_gap(history, id, end_millis).await;
+        let record_gap = async |end_millis| {
+            let reason = "its changes are older than the `history` of the view";
+            publish_gaps(history, vec![Gap::until(id, history.region, end_millis, reason)]).await
+        };
         match RetentionPolicy::choose(view, self.archive) {
-            RetentionPolicy::FoldChanges(age) => table.fold(age, record_gap).await?,
-            RetentionPolicy::DropEvents(age) => table.drop_events(age, record_gap).await?,
-            RetentionPolicy::DropSettledFiles => table.clear(settled_before).await?,
+            RetentionPolicy::FoldChanges(age) => {
+                let gaps = async {
+                    history.check_not_stuck(&TableDefinition::gaps().path)?;
+                    read_gaps(std::slice::from_ref(history.root()?), id).await
+                };
+                changes.fold(age, gaps, record_gap).await?;
+            }
+            RetentionPolicy::DropEvents(age) => changes.drop_events(age, record_gap).await?,
+            RetentionPolicy::DropSettledFiles => changes.clear(self.settled_before).await?,
             RetentionPolicy::WaitForShards => {}
         }
-        table.compact().await
+        changes.compact().await
+    }
+
+    /// Applies this cluster's erasures to the history of a related cluster that has stopped.
+    async fn erase_in_related(&mut self, folder: &HistoryFolder) -> anyhow::Result<()> {
+        let root = open_folder(folder)?;
+        let activity =
+            related::read_activity(self.history, &root, folder.region, self.catalog.registry())
+                .await?;
+        if matches!(activity, Activity::Deleted | Activity::Running) {
+            return Ok(());
+        }
+        let views = related::list_views(&root, folder.region, &self.catalog).await?;
+        let tables = Tables { related: Some((root, folder.region)), views };
+        for view in &tables.views {
+            if self.list_erasure_files(view).await?.is_empty() {
+                continue;
+            }
+            if activity == Activity::Unknown {
+                self.progress = None;
+            } else if let Err(error) = self.erase(&tables, view).await {
+                self.report(&format!("{}/{}", folder.url, view_path(view, &self.catalog)), error);
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the erased keys from the two tables of a view. If one of them fails, the other still loses these keys,
+    /// and the next round repeats the work.
+    async fn erase(&mut self, tables: &Tables, view: &CatalogView) -> anyhow::Result<ViewTables> {
+        let definition = TableDefinition::for_view(view, &self.catalog);
+        let mut changes = self.open_and_vacuum(tables, definition.clone()).await;
+        let mut lookups =
+            self.open_and_vacuum(tables, TableDefinition::for_lookups(view, &self.catalog)).await;
+        let entries = self.list_erasure_files(view).await?;
+        let scope = self.name_scope(tables, &definition)?;
+        let recorded =
+            changes.as_ref().map(|changes| AppliedErasures::read(&scope, &changes.table.snapshot));
+        let mut applied = recorded.unwrap_or_default();
+        let mut pending = erasure::select_since(&entries, applied.through);
+        let is_due = self.are_entries_due(&pending, changes.as_ref().ok());
+        while is_due && !pending.is_empty() {
+            let erasures =
+                Arc::new(read_next_erasures(self.history, &mut pending, &definition).await?);
+            if let Ok(table) = &mut changes
+                && let Err(error) = self.remove_changes(Arc::clone(&erasures), table).await
+            {
+                changes = Err(error);
+            }
+            if let Ok(table) = &mut lookups
+                && let Err(error) = self.remove_lookups(tables, view, erasures, table).await
+            {
+                lookups = Err(error);
+            }
+        }
+        let mut changes = changes?;
+        let mut lookups = lookups?;
+        if is_due {
+            let dropped = changes
+                .table
+                .snapshot
+                .removed
+                .values()
+                .chain(lookups.table.snapshot.removed.values());
+            applied = applied
+                .advance(self.settled_before, dropped.map(|file| file.deletion_timestamp).max());
+            changes.record(applied.to_actions(&scope)).await?;
+        }
+        if let Some(progress) = &mut self.progress {
+            for pending in
+                erasure::select_since(&entries, applied.removed_through(self.settled_before))
+            {
+                progress.add_pending(&pending);
+            }
+        }
+        changes.erase(&mut lookups, self.settled_before).await?;
+        Ok(ViewTables { changes, lookups })
+    }
+
+    /// Several clusters may apply their lists to the tables of a related one, so each records its own progress there.
+    fn name_scope(&self, tables: &Tables, definition: &TableDefinition) -> anyhow::Result<String> {
+        let own =
+            AppliedErasures::scope(&FileOwner::new(self.history.region, &self.catalog), definition);
+        let Some((_, region)) = &tables.related else {
+            return Ok(own);
+        };
+        let cluster = self.catalog.cluster_settings().context("there is no cluster yet")?.id;
+        Ok(format!("{own}/of-cluster-{cluster}/in-region-{region}"))
+    }
+
+    fn are_entries_due(&self, pending: &[ErasureFile], changes: Option<&TableMaintenance>) -> bool {
+        let erase_within = self.history.config.erase_within;
+        let now_millis = self.history.now_millis();
+        // If the table's own erasures ran first, the logged lookups that lead to the other tables would be gone.
+        let are_own_erasures_due = changes.is_some_and(|changes| {
+            erasure::plan(changes.own_files(), erase_within, now_millis).is_ok()
+        });
+        erasure::check_entries_due(pending, erase_within, now_millis).is_ok()
+            || are_own_erasures_due && !pending.is_empty()
     }
 
     /// The region's own files of the lists that concern a view. Only their times say what its batches may contain.
     async fn list_erasure_files(&mut self, view: &CatalogView) -> anyhow::Result<Vec<ErasureFile>> {
         let mut all_files = Vec::new();
-        let Some(own_list) = &view.erasure_list else {
-            return Ok(all_files);
-        };
-        for id in own_list.owner.into_iter().chain([own_list.row_set()]) {
-            if !self.lists.contains_key(&id) {
-                let list =
-                    self.catalog.view(id).context("an erasure list is not in the catalog")?;
+        for list in find_erasure_lists(view, &self.catalog) {
+            if !self.lists.contains_key(&list.row_set) {
+                self.history.check_not_stuck(&view_path(list, &self.catalog))?;
                 let mut files =
                     ErasureFile::list(self.history.root()?, list, &self.catalog).await?;
                 files.retain(|entries| {
                     FileName::parse(&entries.file.path)
                         .is_some_and(|name| name.region == self.history.region)
                 });
-                self.lists.insert(id, files);
+                self.lists.insert(list.row_set, files);
             }
-            all_files.extend_from_slice(&self.lists[&id]);
+            all_files.extend_from_slice(&self.lists[&list.row_set]);
         }
         Ok(all_files)
     }
 
-    /// Applies the new entries if that is due, in as many passes over the tables as their memory requires.
-    async fn apply_lists(
+    async fn remove_changes(
         &self,
-        view: &CatalogView,
-        entries: &[ErasureFile],
-        table: &mut TableMaintenance,
-        lookups: &mut TableMaintenance,
-    ) -> anyhow::Result<AppliedErasures> {
-        let config = self.history.config;
-        let scope = AppliedErasures::scope(&table.owner, &table.definition);
-        let applied = AppliedErasures::read(&scope, &table.table.snapshot);
-        let mut pending = erasure::select_since(entries, applied.through);
-        let now_millis = table.now_millis();
-        // If the table's own erasures ran first, the logged lookups that lead to the other tables would be gone.
-        let is_due = erasure::check_entries_due(&pending, config.erase_within, now_millis).is_ok()
-            || erasure::plan(table.own_files(), config.erase_within, now_millis).is_ok();
-        if pending.is_empty() || !is_due {
-            return Ok(applied);
-        }
-        while !pending.is_empty() {
-            let mut erasures = Erasures::for_table(&table.definition);
-            let mut bytes = 0;
-            while bytes < config.batch_bytes
-                && let Some(file) = pending.pop()
-            {
-                for (digest, erasure) in file.read(self.history.blocking).await? {
-                    erasures.add_listed(digest, erasure);
-                    bytes += BYTES_PER_ERASURE;
-                }
-            }
-            self.remove_keys(view, Arc::new(erasures), table, lookups).await?;
-        }
-        let dropped =
-            table.table.snapshot.removed.values().chain(lookups.table.snapshot.removed.values());
-        let applied =
-            applied.advance(self.settled_before, dropped.map(|file| file.deletion_timestamp).max());
-        // A commit would create a table whose folder was deleted.
-        if table.table.snapshot.version.is_none() {
-            return Ok(applied);
-        }
-        for _ in 0..MAX_COMMIT_ATTEMPTS {
-            if table
-                .table
-                .commit("DELETE", applied.to_actions(&scope), self.history.now_millis())
-                .await?
-            {
-                return Ok(applied);
-            }
-        }
-        bail!("other writers keep committing to {}", table.table.folder.url())
-    }
-
-    async fn remove_keys(
-        &self,
-        view: &CatalogView,
         erasures: Arc<Erasures>,
         table: &mut TableMaintenance,
-        lookups: &mut TableMaintenance,
     ) -> anyhow::Result<()> {
         let settled_before = self.settled_before;
-        let keys = Arc::clone(&erasures);
-        let filter: RowFilter =
-            Arc::new(move |_, _, batch| keys.find_remaining_or_unsettled(batch, settled_before));
+        let filter: RowFilter = Arc::new(move |_, _, batch| {
+            erasures.find_remaining_or_unsettled(batch, settled_before)
+        });
         // The table's own erasures hide the keys from readers, so they go last, and in one commit.
         let (with_erasures, others): (Vec<_>, Vec<_>) =
             table.own_files().into_iter().partition(has_erasure);
@@ -243,7 +340,16 @@ impl Round<'_> {
         if !with_erasures.is_empty() {
             table.replace(Operation::Delete, &with_erasures, Some(&filter)).await?;
         }
+        Ok(())
+    }
 
+    async fn remove_lookups(
+        &self,
+        tables: &Tables,
+        view: &CatalogView,
+        erasures: Arc<Erasures>,
+        lookups: &mut TableMaintenance,
+    ) -> anyhow::Result<()> {
         let mut ids = BTreeSet::new();
         for file in lookups.own_files() {
             let keys = Arc::clone(&erasures);
@@ -253,7 +359,7 @@ impl Round<'_> {
         }
         let ids = Arc::new(ids);
         if !ids.is_empty() {
-            self.remove_lookups_from_other_views(view, Arc::clone(&ids)).await?;
+            self.remove_lookups_from_other_views(tables, view, Arc::clone(&ids)).await?;
         }
         let filter: RowFilter = Arc::new(move |_, _, batch| {
             (erasures.find_remaining_lookups(batch).values()
@@ -266,15 +372,17 @@ impl Round<'_> {
     /// The rows of a lookup's candidates have its request features, but not the key of its user.
     async fn remove_lookups_from_other_views(
         &self,
+        tables: &Tables,
         view: &CatalogView,
         ids: Arc<BTreeSet<i64>>,
     ) -> anyhow::Result<()> {
         let filter: RowFilter = Arc::new(move |_, _, batch| find_other_lookups(batch, &ids));
-        for other in &self.views {
+        for other in &tables.views {
             if other.definition.project == view.definition.project
                 && other.definition.id != view.definition.id
             {
-                let mut lookups = self.open_lookups(other).await?;
+                let mut lookups =
+                    self.open(tables, TableDefinition::for_lookups(other, &self.catalog)).await?;
                 lookups.delete_rows(lookups.own_files(), &filter).await?;
             }
         }

@@ -5,6 +5,7 @@ mod tests;
 
 use crate::{
     data_file::times,
+    gap::Baselines,
     table::{
         BACKFILL, BACKFILL_TIME, DELETED, DELETED_THROUGH, ERASED, LOOKUP_ID, LOOKUP_ROW, NULLS,
         ORIGIN, REPLACES, REQUEST, TableDefinition, VALUE_REGION, WRITE_TIME,
@@ -19,6 +20,7 @@ use arrow_buffer::{BooleanBuffer, BooleanBufferBuilder};
 use arrow_schema::DataType;
 use proto::{
     erasure::{Erasure, KeyDigest},
+    hlc::Hlc,
     key::{EntityKey, KeyHash},
     name::{EVENT_TIME, KNOWN_TIME},
     time::EventTime,
@@ -28,6 +30,7 @@ use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     mem,
+    sync::atomic::{AtomicU64, Ordering},
 };
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -82,6 +85,8 @@ pub(crate) struct Erasures {
     versions: BTreeMap<u128, Version>,
     /// From erasure lists, and from the table's erasures of owners.
     listed: BTreeMap<KeyHash, SmallVec<[(KeyDigest, Erasure); 1]>>,
+    /// The largest write time of the table's own erasures that have hidden an event which no list covers.
+    last_deletion: AtomicU64,
 }
 
 impl Erasures {
@@ -150,6 +155,11 @@ impl Erasures {
         }
     }
 
+    /// When the last deletion was made for which [`Self::find_remaining`] has removed events, or 0.
+    pub fn last_deletion_millis(&self) -> u64 {
+        Hlc(self.last_deletion.load(Ordering::Relaxed)).millis()
+    }
+
     /// Only what was written after the erasure of its key remains.
     pub fn find_remaining(&self, batch: &RecordBatch) -> BooleanArray {
         let event_times = times(batch, EVENT_TIME).expect("the table of a view has it");
@@ -160,8 +170,19 @@ impl Erasures {
                     || deleted_through
                         .is_some_and(|times| erasure.covers_totals(to_event_time(times[row])))
             };
-            self.versions.get(&key).is_none_or(|erasure| version > *erasure)
-                && !self.find_listed(batch, row).is_some_and(covers)
+            if self.find_listed(batch, row).is_some_and(covers) {
+                return false;
+            }
+            let Some((_, write_time, ..)) =
+                self.versions.get(&key).filter(|erasure| version <= **erasure)
+            else {
+                return true;
+            };
+            let (.., is_deletion) = version;
+            if deleted_through.is_some() && !is_deletion {
+                self.last_deletion.fetch_max(write_time.cast_unsigned(), Ordering::Relaxed);
+            }
+            false
         };
         identify(batch, self.key_count).enumerate().map(remains).collect::<BooleanBuffer>().into()
     }
@@ -199,8 +220,9 @@ type FeatureSet = SmallVec<[u64; 2]>;
 
 /// What a fold knows about a row.
 struct FoldedRow {
-    /// A backfill must not replace what lookups have served, so its rows are folded apart.
-    group: (u128, bool),
+    /// A backfill must not replace what lookups have served, so its rows are folded apart. So are the
+    /// rows that a baseline has ended, because they may have been lost.
+    group: (u128, bool, Option<i64>),
     version: Version,
     known_micros: i64,
     /// Examples after this time see the row. Its event time counts too, because that may be ahead of
@@ -221,7 +243,7 @@ struct FoldedRow {
 impl FoldedRow {
     /// The order in which rows win. Among backfills, the known time counts first, and then the later backfill.
     const fn precedence(&self) -> (i64, i64, Option<i64>, Version) {
-        let (_, is_backfill) = self.group;
+        let (_, is_backfill, _) = self.group;
         let known_micros = if is_backfill { self.known_micros } else { 0 };
         (self.version.0, known_micros, self.backfill_micros, self.version)
     }
@@ -260,6 +282,7 @@ impl Winner {
 /// Finds the rows of some files that still decide a value: the winner of each cell, and the last deletion.
 /// If the rows of all keys do not fit in memory, it takes several passes over the files.
 pub(crate) struct Fold {
+    pub baselines: Baselines,
     key_count: usize,
     /// The index of each feature, by the name of its column. Features are the last columns.
     features: BTreeMap<String, usize>,
@@ -286,6 +309,7 @@ impl Fold {
             bits
         };
         Self {
+            baselines: Baselines::default(),
             key_count: table.key_count,
             features,
             remaining_passes: pass_count,
@@ -320,7 +344,7 @@ impl Fold {
         for (row, (key, version)) in identify(batch, self.key_count).enumerate() {
             if key % self.pass_count == self.remaining_passes {
                 self.rows.push(FoldedRow {
-                    group: (key, backfill.value(row)),
+                    group: (key, backfill.value(row), self.baselines.find_end(batch, row)),
                     version,
                     known_micros: known_times[row],
                     visible_micros: if erased.value(row) {

@@ -216,7 +216,10 @@ async fn fold_keeps_the_winner_of_each_cell_and_the_last_deletion_in_any_number_
                 gaps.push((day, millis));
                 Ok(())
             };
-            maintenance.fold(Duration::from_millis(10 * DAY), record_gap).await.unwrap();
+            maintenance
+                .fold(Duration::from_millis(10 * DAY), async { Ok(Vec::new()) }, record_gap)
+                .await
+                .unwrap();
         }
         assert_eq!(gaps, [(12, 4)]);
         let remaining =
@@ -271,7 +274,12 @@ async fn generations_are_neither_merged_nor_folded_together_and_abandoned_ones_a
     fixture.on_day(2).await.compact().await.unwrap();
     for _generation in 0..3 {
         let record_gap = async |_| Ok(());
-        fixture.on_day(9).await.fold(Duration::from_millis(DAY), record_gap).await.unwrap();
+        fixture
+            .on_day(9)
+            .await
+            .fold(Duration::from_millis(DAY), async { Ok(Vec::new()) }, record_gap)
+            .await
+            .unwrap();
     }
     assert_eq!(fixture.table_rows().await, [(7, 1), (7, 3), (7, 4)]);
 
@@ -296,7 +304,12 @@ async fn fold_keeps_the_later_backfill_and_drops_the_rows_that_it_replaced() {
     let known_earlier = [backfill(2, 9, 1, false), backfill(2, 5, 2, false)];
     let replaced = [backfill(3, 9, 1, false), backfill(3, 5, 2, true)];
     fixture.add(1, 0, &[repeated, known_earlier, replaced].concat()).await;
-    fixture.on_day(9).await.fold(Duration::from_millis(DAY), async |_| Ok(())).await.unwrap();
+    fixture
+        .on_day(9)
+        .await
+        .fold(Duration::from_millis(DAY), async { Ok(Vec::new()) }, async |_| Ok(()))
+        .await
+        .unwrap();
     assert_eq!(fixture.table_rows().await, [(1, 98), (2, 99), (3, 98)]);
 }
 

@@ -18,7 +18,10 @@ use raft::placement::{
     archive::{Archive, WaitingBatch},
 };
 use registry::Catalog;
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 const MAX_BATCHES_PER_COMMIT: usize = 100;
 
@@ -42,6 +45,7 @@ pub(super) fn list_required_tables(views: &BTreeSet<ViewId>) -> impl Iterator<It
 }
 
 /// What a table must contain after a publication.
+#[derive(Clone)]
 pub(super) struct Commit<'a> {
     pub definition: &'a TableDefinition,
     /// The name under which the table records the batch numbers of this regional group.
@@ -63,6 +67,17 @@ pub(super) enum TableState {
 }
 
 impl Commit<'_> {
+    /// Adds the size of the new files to that of their view. Erasure lists count toward no limit.
+    pub fn count_bytes(&self, bytes_by_view: &mut BTreeMap<ViewId, u64>) {
+        if let TableId::View(view) | TableId::Lookups(view) = self.definition.id
+            && !view.first_generation().is_erasure_list()
+        {
+            for (_, file) in &self.files {
+                *bytes_by_view.entry(view).or_default() += file.size;
+            }
+        }
+    }
+
     pub fn check_table(
         &self,
         table: &Snapshot,

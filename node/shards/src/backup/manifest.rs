@@ -1,7 +1,9 @@
 //! The manifest of a backup. It has a checksum of its own, which also identifies the backup.
 
+use proto::{hlc::Hlc, id::RegionId};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::value::RawValue;
+use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The file name of the manifest in the backup's folder.
@@ -63,6 +65,9 @@ pub struct BackupPart {
     pub began_at_us: u64,
     /// The number of rows, including tombstones.
     pub rows: u64,
+    /// The write time of each region's newest event in the totals of these rows. Release 0.2.0 did not record that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_events: Option<BTreeMap<RegionId, Hlc>>,
     /// The objects with the rows, in order.
     pub objects: Vec<BackupObject>,
 }

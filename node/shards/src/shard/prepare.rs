@@ -408,12 +408,7 @@ fn date_of_change(
     context: &ValidationContext<'_>,
 ) -> Option<EventTime> {
     let now = context.default_event_time;
-    // A job may have read its input before the erasure, however long it then takes to write.
-    let job_start = || {
-        let millis = view.generations.as_ref()?.replacement?.began_at_millis?;
-        (view.replacement() == Some(view.row_set)).then(|| Hlc::from_millis(millis).event_time())
-    };
-    let stated = row.event_time.or_else(job_start).unwrap_or(now);
+    let stated = row.event_time.or_else(|| job_start(view)).unwrap_or(now);
     match (&write.change, view.definition.order_by) {
         (RowChange::Set(_) | RowChange::Replace(_), OrderBy::EventTime) => Some(stated),
         (RowChange::Set(_) | RowChange::Replace(_), OrderBy::WriteTime) => Some(stated.min(now)),
@@ -422,6 +417,35 @@ fn date_of_change(
             None
         }
     }
+}
+
+/// The date of a replacement's rows without an event time. Its job may have read its input before an erasure, however
+/// long it then takes to write.
+fn job_start(view: &CatalogView) -> Option<EventTime> {
+    let millis = view.generations.as_ref()?.replacement?.began_at_millis?;
+    (view.replacement() == Some(view.row_set)).then(|| Hlc::from_millis(millis).event_time())
+}
+
+/// Whether some row is dated before `time`, but would be stored with the date of its arrival. An erasure that the shard
+/// learns of later would take such a row for new data.
+pub(super) fn would_redate_row_before(
+    rows: &[WriteRow],
+    time: EventTime,
+    catalog: &Catalog,
+) -> bool {
+    rows.chunk_by(|one, next| one.row_set == next.row_set).any(|rows| {
+        let Some(view) = catalog.view(rows[0].row_set).filter(|view| view.erasure_list.is_some())
+        else {
+            return false;
+        };
+        let is_old_job = job_start(view).is_some_and(|start| start < time);
+        let ignores_event_times = view.definition.order_by == OrderBy::WriteTime;
+        let is_redated = |row: &WriteRow| {
+            row.content.cells().is_some()
+                && row.event_time.map_or(is_old_job, |stated| ignores_event_times && stated < time)
+        };
+        (is_old_job || ignores_event_times) && rows.iter().any(is_redated)
+    })
 }
 
 /// Returns `None` if an erasure leaves nothing of the row.

@@ -4,7 +4,7 @@
 use crate::region_link::ReplicationCounters;
 use datapath::lookup::replicas::replica_status::ReplicaStatusMap;
 use parking_lot::{Mutex, RwLock};
-use proto::id::ShardId;
+use proto::id::{Incarnation, ShardId};
 use replication::IgnoreReason;
 use std::{
     collections::BTreeMap,
@@ -26,6 +26,8 @@ struct ShardStatusTableState {
     catch_up_bytes: AtomicU64,
     replication_counters: ReplicationCounters,
     ignored_messages: Mutex<BTreeMap<IgnoreReason, u64>>,
+    /// For each shard that has lost data, the incarnation in which this node has restored its erasure lists.
+    restored_erasures: Mutex<BTreeMap<ShardId, Incarnation>>,
 }
 
 impl ShardStatusTable {
@@ -83,6 +85,15 @@ impl ShardStatusTable {
         let count = counts.entry(reason).or_default();
         *count += 1;
         *count
+    }
+
+    /// Whether a shard has lost data, and this node has not compared its erasure lists with their archived copy since.
+    pub fn may_have_lost_erasures(&self, shard: ShardId, incarnation: Incarnation) -> bool {
+        incarnation > self.0.restored_erasures.lock().get(&shard).copied().unwrap_or(Incarnation(1))
+    }
+
+    pub fn record_restored_erasures(&self, shards: BTreeMap<ShardId, Incarnation>) {
+        self.0.restored_erasures.lock().extend(shards);
     }
 
     /// Returns the counters of replication between regions.

@@ -106,7 +106,7 @@ impl StorageLimit {
             Self::Bytes(limit) => (limit, "bytes", "its writes are refused, except deletions"),
         };
         format!(
-            "project {project} has reached its quota of {limit} stored {unit}: {effect}; remove and purge views, shorten their ttl and purge_after, or raise the quota with `atoll quota set`"
+            "project {project} has reached its quota of {limit} stored {unit}: {effect}; remove and purge views, shorten their ttl, purge_after or history, or raise the quota with `atoll quota set`"
         )
     }
 }

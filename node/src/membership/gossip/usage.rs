@@ -94,7 +94,22 @@ impl UsageMeter {
             .shards
             .iter()
             .filter(|(_, config)| config.primary.node == self.region.node_id());
-        let usages = measure_projects(&self.store, &catalog, led.map(|(shard, _)| *shard));
+        let mut usages = measure_projects(&self.store, &catalog, led.map(|(shard, _)| *shard));
+        // The usages of all nodes are added up, so only one of them reports the history.
+        if placement
+            .shards
+            .values()
+            .next()
+            .is_some_and(|first| first.primary.node == self.region.node_id())
+        {
+            for (view, bytes) in &placement.archive.table_bytes {
+                if let Some(view) = catalog.current_view(*view)
+                    && registry.quota(view.definition.project).counts_history
+                {
+                    usages.entry(view.definition.project).or_default().bytes += bytes;
+                }
+            }
+        }
         usages
             .into_iter()
             .filter(|(project, _)| registry.quota(*project).limits_storage())

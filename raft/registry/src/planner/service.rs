@@ -220,8 +220,8 @@ impl PlanDraft {
             }
             Err(difference) => {
                 let message = format!(
-                    "the columns of {object} never change, so that a model gets what it was trained on, and the file \
-                     {difference}; define a service with another name"
+                    "the columns of {object} never change, so that a model gets what it was trained on, and the requested \
+                     definition {difference}; define a service with another name"
                 );
                 return self.refuse(ErrorReason::IncompatibleChange, object, message);
             }

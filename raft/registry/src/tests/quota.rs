@@ -11,6 +11,7 @@ const QUOTA: Quota = Quota {
     bytes: Some(1 << 20),
     stored_rows: Some(5_000),
     stored_bytes: None,
+    counts_history: false,
 };
 
 fn set_quota(registry: &mut Registry, project: &str, quota: Quota) -> RegistryOutcome {

@@ -64,6 +64,8 @@ fn archive_all(harness: &mut ControllerHarness) {
             skipped_views: BTreeSet::new(),
             nodes: config.in_sync.iter().map(|member| member.node).collect(),
             removed_regions: BTreeSet::new(),
+            paused_views: BTreeSet::new(),
+            baseline_micros: None,
         };
         Arc::make_mut(&mut harness.placement.archive).positions.insert(shard, position);
     }

@@ -152,7 +152,8 @@ impl Store {
         self.settings.max_bytes.min(u64::from(SLOTS) / 4 * 3 * self.settings.segment_bytes)
     }
 
-    fn reserve_bytes(&self, total: u64) -> u64 {
+    /// Writes are refused once less than this is free on a disk of `total` bytes.
+    pub fn reserve_bytes(&self, total: u64) -> u64 {
         ((total as f64 * DISK_RESERVE_FRACTION) as u64)
             .max(RESERVE_SEGMENTS * self.settings.segment_bytes)
     }

@@ -1,0 +1,318 @@
+//! Reads what a restore needs from the history of the backup's cluster: the erasures that were made after the backup, and
+//! the facts with which the new cluster copies the old tables.
+//!
+//! Erasures can also be in the histories of the clusters that were restored from the old one since. So each restore
+//! leaves the address of its new history in the old one.
+
+use super::{last_events, open::Backup};
+use anyhow::{Context, bail, ensure};
+use bytes::Bytes;
+use client::{calls::COMMAND_DEADLINE, gateway_client::GatewayClient};
+use history::{ErasureFile, RegionRecord, ViewRecord};
+use net::object_location::ObjectLocation;
+use proto::{
+    format::ClusterFormat,
+    id::{Position, RegionId, ViewId},
+    record::{RecordKind, encode, seal},
+};
+use registry::{
+    Catalog, Registry,
+    catalog::CatalogView,
+    earlier_history::{EarlierHistory, EarlierRegion, EarlierView, HistoryFolder},
+    region::Region,
+    state::Entity,
+};
+use runtime::BlockingExecutor;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+use tokio::time::sleep;
+use wire::v1;
+
+/// The folder with one object for each cluster that was restored from a backup of this one.
+const SUCCESSORS: &str = "restored-into";
+/// Enough for a restore drill every day for more than twenty years.
+const MAX_HISTORIES: usize = 10_000;
+
+/// How long the command waits for the copy of the old tables. The cluster serves meanwhile, and goes on without it.
+const COPY_WAIT: Duration = Duration::from_mins(1);
+const COPY_POLL_PAUSE: Duration = Duration::from_millis(200);
+
+#[derive(Default)]
+pub struct OldHistory {
+    /// The folders of the backup's own cluster that exist.
+    roots: BTreeMap<String, ObjectLocation>,
+    earlier: EarlierHistory,
+    /// The newest record of each view in the backup's own cluster.
+    views: BTreeMap<ViewId, ViewRecord>,
+    pub(super) files: Vec<ListFile>,
+    /// The entities with `part_of` in these histories.
+    parts: Vec<Arc<Entity>>,
+    /// What the operator must know about erasures that could not be found.
+    pub warnings: Vec<String>,
+}
+
+pub(super) struct ListFile {
+    list: Arc<CatalogView>,
+    file: ErasureFile,
+}
+
+impl OldHistory {
+    /// Fails if the backup's cluster had a history, and errors prevent reading it in every region.
+    pub async fn find(backup: &Backup) -> anyhow::Result<Self> {
+        let (_, mut registry) = backup.definitions().await?;
+        // The cluster may have been upgraded after the backup. It then got the same lists as the restored one will.
+        registry.format = ClusterFormat::ERASURE_LISTS;
+        registry.add_erasure_lists(registry.next_ids.entity);
+        let catalog = Catalog::from_registry(&registry, &Catalog::default());
+        let manifest = &backup.manifest;
+        let own = list_folders(&registry, &manifest.cluster.id, &manifest.history_url);
+        let mut found = Self { earlier: describe_backup(backup, &registry), ..Self::default() };
+        let mut seen = own.clone();
+        let mut unread: Vec<_> = own.iter().cloned().collect();
+        while let Some(folder) = unread.pop() {
+            ensure!(
+                seen.len() <= MAX_HISTORIES,
+                "delete old objects from {SUCCESSORS} in the history"
+            );
+            match found.read_folder(&folder, own.contains(&folder), &catalog).await {
+                Ok(successors) => {
+                    unread.extend(successors.into_iter().filter(|next| seen.insert(next.clone())));
+                }
+                Err(error) => found
+                    .warnings
+                    .push(format!("the history in {} cannot be read: {error:#}", folder.url)),
+            }
+        }
+        if found.roots.is_empty() {
+            if let Some(problem) = found.warnings.first() {
+                bail!(
+                    "{problem}; without it, the restore brings back the people who were erased after the backup; give \
+                     this command access to that store, or add --skip-old-history and repeat these erasures"
+                );
+            }
+            let place = own.first().map(|folder| format!(" in {}", folder.url)).unwrap_or_default();
+            found.warnings.push(format!(
+                "the old cluster has no history{place}, so erasures that were made after the backup are NOT restored; repeat them. \
+                 Training sets begin at the restore" ));
+        } else {
+            found.earlier.last_events = last_events::list(backup, &catalog).await?;
+        }
+        Ok(found)
+    }
+
+    /// Reads what one region has written, and returns the histories of the clusters that were restored from its own.
+    async fn read_folder(
+        &mut self,
+        folder: &HistoryFolder,
+        is_of_backup: bool,
+        catalog: &Catalog,
+    ) -> anyhow::Result<Vec<HistoryFolder>> {
+        let root = history::open_folder(folder)?;
+        if !history::exists(&root).await? {
+            return Ok(Vec::new());
+        }
+        // The old cluster may be running. The views are read later, so they have all switches up to this record.
+        let record = RegionRecord::read(&root, folder.region).await?;
+        let views = ViewRecord::read_all(&root, folder.region).await?;
+        self.parts.extend(
+            views
+                .iter()
+                .map(|view| Arc::clone(&view.entity))
+                .filter(|entity| entity.part_of.is_some()),
+        );
+        // Regions can share their tables.
+        let is_new = self.earlier.related.iter().all(|known| known.url != folder.url);
+        for list in catalog.views().filter(|view| is_new && view.is_erasure_list()) {
+            let files = ErasureFile::list(&root, list, catalog).await?.into_iter();
+            self.files.extend(files.map(|file| ListFile { list: Arc::clone(list), file }));
+        }
+        self.earlier.related.insert(folder.clone());
+        if is_of_backup {
+            self.roots.insert(folder.url.clone(), root.clone());
+            self.add_region(folder, record, views);
+        }
+        let mut successors = Vec::new();
+        for name in root.join(SUCCESSORS).list().await? {
+            let bytes = root.join(SUCCESSORS).join(&name).get().await?.unwrap_or_default();
+            let folders: Vec<HistoryFolder> =
+                serde_json::from_slice(&bytes).with_context(|| format!("{name} is damaged"))?;
+            successors.extend(folders);
+        }
+        Ok(successors)
+    }
+
+    fn add_region(
+        &mut self,
+        folder: &HistoryFolder,
+        record: Option<RegionRecord>,
+        views: Vec<ViewRecord>,
+    ) {
+        let region_count = self.earlier.regions.len();
+        let region =
+            self.earlier.regions.get_mut(&folder.region).expect("the backup has named the folder");
+        region.folder = Some(folder.clone());
+        if let Some(record) = record {
+            // The writes of a region that joined after the backup are not copied.
+            let limit = if record.region_count > region_count {
+                self.earlier.backup_began_millis
+            } else {
+                u64::MAX
+            };
+            region.complete_through_millis = Some(record.complete_through_millis.min(limit));
+            region.was_copying = record.is_copying;
+        }
+        for view in views {
+            if self.views.get(&view.view.id).is_none_or(|known| known.revision < view.revision) {
+                self.views.insert(view.view.id, view);
+            }
+        }
+    }
+
+    /// The folders from which the erasures and the tables are taken.
+    pub fn sources(&self) -> impl Iterator<Item = &str> {
+        self.roots.keys().map(String::as_str)
+    }
+
+    /// Adds what was found to the definitions of the backup. Returns false if there is no old history.
+    pub(super) fn complete_definitions(&self, registry: &mut Registry) -> bool {
+        if self.roots.is_empty() {
+            return false;
+        }
+        let mut earlier = self.earlier.clone();
+        for view in registry.views.values().filter(|view| view.history().is_some()) {
+            let record = self.views.get(&view.id);
+            let described = EarlierView {
+                schema: view.schema,
+                switches: record.map(|record| record.switches.clone()),
+                was_turned_off: record.is_some_and(|record| record.view.history().is_none()),
+                generations: BTreeMap::new(),
+            };
+            earlier.views.insert(view.id, described);
+        }
+        registry.earlier_history = Some(Arc::new(earlier));
+        self.add_owners(registry);
+        true
+    }
+
+    /// Gives the entities of a backup the `part_of` that they got later, since that has erased rows too.
+    fn add_owners(&self, registry: &mut Registry) {
+        for part in &self.parts {
+            let has_owner = part
+                .part_of
+                .as_ref()
+                .is_some_and(|owner| registry.entity(part.project, owner.as_str()).is_some());
+            if let Some(entity) = registry.entities.get_mut(&part.id)
+                && has_owner
+                && entity.part_of.is_none()
+                && entity.has_name_and_keys_of(part)
+            {
+                Arc::make_mut(entity).part_of.clone_from(&part.part_of);
+            }
+        }
+    }
+
+    /// Waits a while until the regions have copied the old tables. Returns a warning for each one that has not.
+    pub async fn wait_for_copy(&self, gateways: &GatewayClient) -> Vec<String> {
+        if self.roots.is_empty() {
+            return Vec::new();
+        }
+        let started = Instant::now();
+        loop {
+            let regions = match gateways
+                .history_status(v1::HistoryStatusRequest::default(), COMMAND_DEADLINE)
+                .await
+            {
+                Ok(status) => status.regions,
+                Err(error) => {
+                    return vec![format!("the old history may not be copied yet: {error}")];
+                }
+            };
+            if started.elapsed() > COPY_WAIT || !regions.iter().any(|region| region.is_copying) {
+                let with_problems =
+                    regions.iter().filter(|region| region.is_writing && !region.problem.is_empty());
+                return with_problems
+                    .map(|region| {
+                        format!(
+                            "region {}: {}; see `atoll history status`",
+                            region.name, region.problem
+                        )
+                    })
+                    .collect();
+            }
+            sleep(COPY_POLL_PAUSE).await;
+        }
+    }
+
+    /// Tells later restores of the old cluster's backups where the restored cluster keeps its erasures.
+    pub async fn record_successor(&self, gateways: &GatewayClient) -> anyhow::Result<()> {
+        if self.roots.is_empty() {
+            return Ok(());
+        }
+        let request = v1::BackUpRegistryRequest::default();
+        let cluster = gateways.back_up_registry(request, COMMAND_DEADLINE).await?;
+        let registry = Registry::from_backup(std::str::from_utf8(&cluster.registry)?)?;
+        let folders = list_folders(&registry, &cluster.cluster_id, &cluster.history_url);
+        for root in self.roots.values() {
+            let object = root.join(SUCCESSORS).join(&format!("{}.json", cluster.cluster_id));
+            object.put(serde_json::to_vec(&folders)?.into()).await?;
+        }
+        Ok(())
+    }
+}
+
+impl ListFile {
+    /// Returns the entries as concatenated records, as a backup would have them.
+    pub(super) async fn read_records(&self) -> anyhow::Result<Bytes> {
+        let mut entries = self.file.read(BlockingExecutor::Threads).await?;
+        entries.sort_unstable();
+        let latest: BTreeMap<_, _> = entries.into_iter().collect();
+        let mut records = Vec::new();
+        for (digest, erasure) in latest {
+            // The primary sets the origin, together with the write time.
+            let row = erasure.to_row(RegionId(0));
+            let schema = self.list.newest_schema();
+            let mut record = encode(&row, RecordKind::ImageAndDelta, digest.as_bytes(), schema)?;
+            seal(&mut record.bytes, Position(0));
+            records.extend(record.bytes);
+        }
+        Ok(records.into())
+    }
+}
+
+/// Returns what the backup itself says about the old history.
+fn describe_backup(backup: &Backup, registry: &Registry) -> EarlierHistory {
+    let describe_region = |region: &Region| EarlierRegion {
+        successor: region.id,
+        folder: None,
+        was_removed: !region.state.holds_data(),
+        complete_through_millis: None,
+        was_copying: false,
+    };
+    let previous = registry.earlier_history.as_deref();
+    EarlierHistory {
+        regions: registry
+            .regions
+            .iter()
+            .map(|(id, region)| (*id, describe_region(region)))
+            .collect(),
+        related: previous.map(|previous| previous.related.clone()).unwrap_or_default(),
+        backup_began_millis: backup.manifest.began_at_us / 1_000,
+        previous_restore_millis: previous
+            .and_then(|previous| previous.restored_at_millis)
+            .unwrap_or(0),
+        ..EarlierHistory::default()
+    }
+}
+
+/// The folders of a cluster's history. The registry does not know that of `atoll serve --single`, which is `own_url`.
+fn list_folders(registry: &Registry, cluster: &str, own_url: &str) -> BTreeSet<HistoryFolder> {
+    let find_folder = |region: &Arc<Region>| {
+        HistoryFolder::of_region(region, cluster).or_else(|| {
+            (!own_url.is_empty()).then(|| HistoryFolder::new(region, own_url.to_owned()))
+        })
+    };
+    registry.regions.values().filter_map(find_folder).collect()
+}

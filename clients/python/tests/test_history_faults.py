@@ -1,0 +1,175 @@
+"""A problem in one part of the history does not spread to the others."""
+
+from __future__ import annotations
+
+import random
+import shutil
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pyarrow as pa
+import pytest
+from server import run_server, wait_for
+from test_erasure import (
+    ERASED,
+    KEPT,
+    VIEWS,
+    define,
+    find_in_files,
+    look_up,
+    now,
+    start_cluster,
+    succeed,
+    train,
+    wait_until_removed,
+    write_all,
+)
+
+import atoll
+
+pytestmark = pytest.mark.filterwarnings("ignore::atoll.HistoryWarning")
+
+
+def test_view_that_is_created_during_a_batch_does_not_delay_the_next_one(tmp_path: Path) -> None:
+    is_done = threading.Event()
+
+    def keep_flushing() -> None:
+        while not is_done.is_set():
+            succeed(region, "history", "flush")
+
+    with start_cluster(tmp_path / "cluster", ["eu"], shards=256) as [region], ThreadPoolExecutor() as pool:
+        flushes = pool.submit(keep_flushing)
+        views = {"session": VIEWS["session"]}
+        try:
+            for number in range(15):
+                new_view = {f"view{number}": VIEWS["profile"]}
+                views |= new_view
+                define(region.client, views)
+                write_all(region.client, new_view)
+        finally:
+            is_done.set()
+        flushes.result()
+        workers = succeed(region, "status", "--workers")
+        assert "history-archiver" in workers
+        assert "does not know" not in workers
+
+
+def test_stuck_table_stops_nothing_else_and_loses_nothing(tmp_path: Path) -> None:
+    bucket = tmp_path / "cluster" / "bucket"
+    with start_cluster(tmp_path / "cluster", ["eu"]) as [region]:
+        client = region.client
+        define(client, VIEWS)
+        write_all(client, VIEWS)
+        table = client.history("profile")
+        table.alter.set_table_properties({"delta.appendOnly": "false"})
+        [foreign_commit] = bucket.rglob(f"views/shop/profile-*/_delta_log/{table.version():020}.json")
+        write_all(client, VIEWS, time=now(), text="second")
+        meanwhile = now()
+        assert train(client, ["session"], KEPT, meanwhile) == [f"second of {KEPT}"]
+        write_all(client, VIEWS, time=now(), text="third")
+        assert "is stuck: another tool" in succeed(region, "history", "status")
+
+        assert client.erase("user", {"user_id": ERASED}).archived
+        with pytest.raises(atoll.DeadlineExceeded, match="is stuck"):
+            client.training_set(
+                [{"user_id": KEPT, "event_time": meanwhile}], features=["profile:note"], timeout=1
+            )
+        wait_for(
+            "the other tables", lambda: all("/profile-" in path for path in find_in_files(bucket, ERASED))
+        )
+        assert not client.erasure_status("user", {"user_id": ERASED}).complete
+
+        foreign_commit.unlink()
+        assert train(client, ["profile"], KEPT, meanwhile) == [f"second of {KEPT}"]
+        assert train(client, ["profile"], ERASED, meanwhile) == [None]
+        assert len(pa.table(client.history("profile").scan(predicate=f"user_id = '{KEPT}'"))) == 3
+        wait_until_removed(client)
+        assert find_in_files(bucket, ERASED) == set()
+
+
+@pytest.mark.long
+def test_lost_log_leaves_a_gap_only_in_the_views_with_rows(tmp_path: Path) -> None:
+    def has_lost_its_log() -> bool:
+        return not find_in_files(tmp_path / "cluster" / "eu", "overwritten")
+
+    with start_cluster(tmp_path / "cluster", ["eu"]) as [region]:
+        client = region.client
+        define(client, VIEWS)
+        succeed(region, "history", "flush")
+        [manifests] = tmp_path.rglob("batches")
+        shutil.rmtree(manifests)
+        manifests.write_text("This file keeps batches from being written.")
+        for text in ["overwritten", "last"]:
+            write_all(client, {"profile": VIEWS["profile"]}, time=now(), text=text)
+        meanwhile = now()
+        wait_for("the compaction", has_lost_its_log)
+        manifests.unlink()
+        with pytest.raises(atoll.IncompleteHistory, match="log was deleted"):
+            train(client, ["profile"], KEPT, meanwhile)
+        assert train(client, ["session", "clicks"], KEPT, meanwhile) == [None, []]
+
+
+def write_noise(client: atoll.Client, kilobytes: int) -> None:
+    """Overwrites the same rows with values that cannot be compressed, so that only the history grows."""
+    users = [f"user {number}" for number in range(10)]
+    notes = [random.randbytes(50 * kilobytes).hex() for _ in users]
+    client.write("profile", {"user_id": users, "note": notes}, timeout=3)
+
+
+def test_history_counts_toward_the_quota_until_it_is_shortened(tmp_path: Path) -> None:
+    def is_refused() -> bool:
+        try:
+            write_noise(region.client, 1)
+        except atoll.Error as error:
+            return error.reason == "QUOTA"
+        return False
+
+    with start_cluster(tmp_path / "cluster", ["eu"]) as [region]:
+        define(region.client, VIEWS)
+        for _ in range(20):
+            write_noise(region.client, 100)
+        succeed(region, "quota", "set", "shop", "--stored-bytes", "1MiB")
+        wait_for("the quota", is_refused)
+        define(region.client, VIEWS | {"profile": VIEWS["profile"] | {"history": "1s"}})
+        wait_for("the retention", lambda: not is_refused())
+
+
+@pytest.mark.long
+def test_history_in_the_data_directory_pauses_before_it_takes_all_space(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def is_paused() -> bool:
+        return any("no more space" in warning for warning in client.status().warnings)
+
+    def write_until_paused() -> bool:
+        for _ in range(5):
+            write_noise(client, 500)
+        client.history("profile")
+        return is_paused()
+
+    def measure_history() -> int:
+        return sum(Path(file).stat().st_size for file in client.history("profile").file_uris())
+
+    for name, value in {"MAX_BYTES": "64MiB", "SEGMENT_BYTES": "2MiB", "ERASE_WITHIN": "40s"}.items():
+        monkeypatch.setenv(f"ATOLL_STORE__{name}", value)
+    with run_server(tmp_path) as address, atoll.Client(address, project="shop") as client:
+        define(client, VIEWS)
+        wait_for("the pause", write_until_paused)
+        size = measure_history()
+        write_noise(client, 500)
+        write_all(client, {"session": VIEWS["session"]})
+        assert measure_history() <= size
+        assert client.erase("user", {"user_id": ERASED}).archived
+        with pytest.raises(atoll.IncompleteHistory, match="no space"):
+            train(client, ["session"], KEPT, now())
+        assert train(client, ["clicks"], KEPT, now()) == [[]]
+
+        define(client, VIEWS | {"profile": VIEWS["profile"] | {"history": "none"}})
+        wait_for("space", lambda: not is_paused())
+        client.history("session")
+        assert (
+            train(client, ["session"], KEPT, now())
+            == look_up(client, ["session"], KEPT)
+            == [f"secret of {KEPT}"]
+        )

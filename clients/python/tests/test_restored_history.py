@@ -1,0 +1,175 @@
+"""A restored cluster trains on its past, and writes that were lost stop counting."""
+
+from __future__ import annotations
+
+import shutil
+from datetime import datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+import pytest
+from server import wait_for, wait_until_ready
+from test_erasure import (
+    ERASED,
+    KEPT,
+    VIEWS,
+    define,
+    find_in_files,
+    look_up,
+    now,
+    run_atoll,
+    start_cluster,
+    succeed,
+    train,
+    wait_until_removed,
+    write_all,
+)
+
+import atoll
+
+BOTH = {name: VIEWS[name] for name in ["profile", "clicks"]}
+
+pytestmark = pytest.mark.filterwarnings("ignore::atoll.HistoryWarning")
+
+
+class Lookups:
+    """Remembers lookups, and checks that a training set repeats them."""
+
+    def __init__(self, views: list[str]) -> None:
+        self._views = views
+        self.times: list[datetime] = []
+        self.values: list[list[Any]] = []
+
+    def add(self, client: atoll.Client) -> None:
+        self.values.append(look_up(client, self._views, KEPT))
+        self.times.append(now())
+
+    def check(self, client: atoll.Client) -> None:
+        features = [f"{view}:note" for view in self._views]
+        examples = [{"user_id": KEPT, "at": time} for time in self.times]
+        rows = (
+            client.training_set(examples, features=features, time="at", progress=False).to_arrow().to_pylist()
+        )
+        assert [[row[feature] for feature in features] for row in rows] == self.values
+
+
+def test_history_outlives_two_clusters(tmp_path: Path) -> None:
+    lookups = Lookups(list(BOTH))
+
+    def write(client: atoll.Client, text: str) -> None:
+        write_all(client, BOTH, time=now(), text=text)
+        lookups.add(client)
+
+    with start_cluster(tmp_path / "first", ["eu"]) as [region]:
+        define(region.client, VIEWS)
+        write(region.client, "kept")
+        succeed(region, "backup", "--to", tmp_path / "backup")
+        write(region.client, "lost")
+        region.client.replace("profile", [{"user_id": user, "note": "replaced"} for user in (ERASED, KEPT)])
+        lookups.add(region.client)
+        succeed(region, "history", "flush")
+    during_outage = now()
+    with start_cluster(tmp_path / "second", ["eu"], shards=7) as [region]:
+        assert "warning" not in succeed(region, "restore", "--from", tmp_path / "backup")
+        lookups.add(region.client)
+        assert lookups.values[-1] == lookups.values[0]
+        write(region.client, "kept too")
+        succeed(region, "backup", "--to", tmp_path / "later backup")
+        write(region.client, "lost too")
+        lookups.check(region.client)
+    with start_cluster(tmp_path / "third", ["eu"], shards=3) as [region]:
+        client = region.client
+        assert "warning" not in succeed(region, "restore", "--from", tmp_path / "later backup")
+        client.erase("user", {"user_id": ERASED})
+        lookups.add(client)
+        with pytest.raises(atoll.IncompleteHistory, match="restored from a backup"):
+            train(client, ["profile"], KEPT, during_outage)
+        with pytest.raises(atoll.Error, match="does not show its rows"):
+            client.restore("profile", as_of=lookups.times[0] - timedelta(days=1), allow_smaller=True)
+        client.restore("profile", as_of=lookups.times[1])
+        assert look_up(client, ["profile"], KEPT) == [f"lost of {KEPT}"]
+        wait_until_removed(client)
+        for name in ["first", "second", "third"]:
+            assert find_in_files(tmp_path / name / "bucket", ERASED) == set(), name
+            assert find_in_files(tmp_path / name / "bucket", KEPT), name
+        shutil.rmtree(tmp_path / "first")
+        shutil.rmtree(tmp_path / "second")
+        lookups.check(client)
+
+
+@pytest.mark.long
+def test_drill_leaves_the_history_of_a_running_cluster_alone(tmp_path: Path) -> None:
+    with (
+        start_cluster(tmp_path / "original", ["eu"]) as [original],
+        start_cluster(tmp_path / "drill", ["eu"]) as [drill],
+    ):
+        define(original.client, VIEWS)
+        write_all(original.client, BOTH)
+        before = now()
+        succeed(original, "backup", "--to", tmp_path / "backup")
+        succeed(drill, "restore", "--from", tmp_path / "backup")
+        assert all(train(drill.client, list(BOTH), ERASED, before))
+        drill.client.erase("user", {"user_id": ERASED})
+        wait_until_removed(drill.client)
+        assert not any(train(drill.client, list(BOTH), ERASED, before))
+        assert all(train(original.client, list(BOTH), ERASED, before))
+
+
+def test_damaged_old_table_holds_up_only_the_past_of_its_own_view(tmp_path: Path) -> None:
+    with start_cluster(tmp_path / "first", ["eu"]) as [region]:
+        define(region.client, VIEWS)
+        write_all(region.client, BOTH)
+        before = now()
+        succeed(region, "backup", "--to", tmp_path / "backup")
+    files = {file: file.read_bytes() for file in (tmp_path / "first").rglob("views/shop/profile-*/*.parquet")}
+    for file in files:
+        file.unlink()
+    with start_cluster(tmp_path / "second", ["eu"]) as [region]:
+        client = region.client
+        assert "cannot be copied" in succeed(region, "restore", "--from", tmp_path / "backup")
+        assert all(train(client, ["clicks"], KEPT, before) + train(client, ["profile"], KEPT, now()))
+        with pytest.raises(atoll.IncompleteHistory, match="not copied yet"):
+            train(client, ["profile"], KEPT, before)
+        with pytest.raises(atoll.Error, match="not copied yet"):
+            client.restore("profile", as_of=before, allow_smaller=True)
+        for file, content in files.items():
+            file.write_bytes(content)
+        wait_for("the copy", lambda: "copied" not in succeed(region, "history", "status"))
+        assert all(train(client, ["profile"], KEPT, before))
+
+
+def test_writes_that_a_shard_has_lost_stop_counting_after_its_baseline(tmp_path: Path) -> None:
+    def is_recovered() -> bool:
+        run_atoll(region, "recover", "--region", "eu", "--accept-loss", "--cluster", "lab")
+        return run_atoll(region, "history", "flush", "--deadline", "1s").returncode == 0
+
+    def is_folded() -> bool:
+        return any(
+            "atoll.folded" in file.read_text() for file in tmp_path.rglob("profile-*/_delta_log/*.json")
+        )
+
+    lookups = Lookups(["profile"])
+    profile = {"profile": VIEWS["profile"]}
+    with start_cluster(tmp_path / "cluster", ["eu"]) as [region]:
+        client = region.client
+        define(client, VIEWS)
+        write_all(client, profile, time=now(), text="lost")
+        lookups.add(client)
+        # A gap begins earlier than the last batch, by twice the allowed offset of the clocks.
+        wait_for("the margin", lambda: now() > lookups.times[0] + timedelta(seconds=1.1))
+        succeed(region, "history", "flush")
+        region.kill()
+        shutil.rmtree(tmp_path / "cluster" / "eu" / "store")
+        region.start()
+        wait_for("the recovery", is_recovered)
+        wait_until_ready(region.process, region.port)
+        lookups.add(client)
+        write_all(client, profile, text="older")
+        lookups.add(client)
+        assert lookups.values[1:] == [[None], [f"older of {KEPT}"]]
+        lookups.check(client)
+        define(client, VIEWS | {"profile": VIEWS["profile"] | {"history": "1s"}})
+        wait_for("the fold", is_folded)
+        assert train(client, ["profile"], KEPT, now()) == lookups.values[-1]
+        client.restore("profile", as_of=now())
+        assert look_up(client, ["profile"], KEPT) == lookups.values[-1]

@@ -1,0 +1,282 @@
+//! Decides which views of a shard get a gap because their tables lack changes, and writes their baselines.
+
+use crate::{
+    History,
+    batch::{BatchWriter, PendingRows},
+    collect::Collector,
+    gap::{Baseline, Gap},
+    list_removed_regions, run_in_background,
+};
+use anyhow::Context as _;
+use proto::id::{RegionId, RowSetId};
+use raft::placement::archive::ArchivePosition;
+use registry::{Catalog, catalog::CatalogView, duration::HumanDuration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+    sync::Arc,
+};
+
+pub(crate) const DATA_LOSS: &str = "the shard was recovered with data loss";
+const NO_SPACE: &str = "the history had no space in the data directory";
+const REMOVED_REGION: &str = "a region was removed, and may not have archived its last writes";
+
+/// What one batch adds for a shard besides its log.
+pub(super) struct Repair<'a> {
+    history: &'a History,
+    collector: Collector,
+    from: Option<&'a ArchivePosition>,
+    has_space: bool,
+    /// The generations that lack changes of this region.
+    incomplete: BTreeMap<RowSetId, Lack>,
+}
+
+#[derive(Clone, Copy)]
+struct Lack {
+    since_millis: u64,
+    reason: &'static str,
+}
+
+/// What the shard's next batch must know.
+pub(super) struct Repaired {
+    pub paused_views: BTreeSet<RowSetId>,
+    pub baseline_micros: Option<u64>,
+}
+
+impl<'a> Repair<'a> {
+    pub fn new(
+        history: &'a History,
+        collector: Collector,
+        from: Option<&'a ArchivePosition>,
+    ) -> Self {
+        let has_space = history.check_space(0).is_ok();
+        let mut repair = Self { history, collector, from, has_space, incomplete: BTreeMap::new() };
+        if let Some(from) = from {
+            repair.add(
+                &from.skipped_views,
+                0,
+                "the history of the view was off, or its files were lost",
+            );
+            repair.add(&from.paused_views, from.complete_through_millis, NO_SPACE);
+        }
+        repair
+    }
+
+    pub fn is_needed(&self) -> bool {
+        !self.incomplete.is_empty()
+            || list_removed_regions(&self.collector.catalog)
+                .into_iter()
+                .any(|region| self.was_just_removed(region))
+    }
+
+    /// Without space, only erasures are archived.
+    pub fn leave_out_if_paused(&mut self, rows: &mut PendingRows) {
+        if !self.has_space {
+            self.add(
+                &self.collector.keep_only_erasures(rows),
+                self.archived_through_millis(),
+                NO_SPACE,
+            );
+        }
+    }
+
+    /// Adds the views that may have had changes in a part of the log that is gone.
+    pub fn add_missing_log(&mut self, is_data_loss: bool) -> anyhow::Result<()> {
+        let Collector { catalog, shard, region, .. } = &self.collector;
+        let sharding = catalog.sharding()?;
+        let reason = match self.from {
+            Some(_) if is_data_loss => DATA_LOSS,
+            Some(_) => "the log was deleted before it was archived",
+            None => "the region had no history yet",
+        };
+        let is_affected = |view: &&Arc<CatalogView>| {
+            let [first, last] =
+                [0, u64::MAX].map(|hash| sharding.shard_of_hash(hash, view.entity.distribution));
+            // After a data loss, nothing tells which views had writes.
+            view.regions.contains(region)
+                && (first..=last).contains(shard)
+                && (is_data_loss || self.may_have_had_rows(view))
+        };
+        let affected = catalog.views().filter(is_affected).map(|view| view.row_set).collect();
+        self.add(&affected, self.archived_through_millis(), reason);
+        Ok(())
+    }
+
+    /// A row that was written since the last batch is still stored, unless it has expired or was replaced. So is a
+    /// tombstone, because those stay until they are archived.
+    fn may_have_had_rows(&self, view: &CatalogView) -> bool {
+        let since_millis = self.archived_through_millis().saturating_sub(self.margin_millis());
+        let Collector { store, shard, .. } = &self.collector;
+        let has_rows = |row_set| store.row_set_contents(*shard, row_set).usage.rows > 0;
+        let served_millis = match view.as_aggregate() {
+            Some(aggregate) => aggregate.definition.retention.as_millis() as u64,
+            None => view.definition.ttl_at(since_millis).span().map_or(0, HumanDuration::millis),
+        };
+        !store.is_loaded(*shard)
+            || has_rows(view.row_set)
+            || view.overlay().is_some_and(has_rows)
+            || view.expiry_watermark.micros() / 1_000 + served_millis >= since_millis
+            || view
+                .generations
+                .as_ref()
+                .is_some_and(|generations| generations.current.at_millis >= since_millis)
+    }
+
+    fn add(&mut self, generations: &BTreeSet<RowSetId>, since_millis: u64, reason: &'static str) {
+        let since_millis = since_millis.saturating_sub(self.margin_millis());
+        for generation in generations {
+            if let Some(view) = self.collector.catalog.view_or_successor(*generation)
+                && view.history().is_some()
+            {
+                let lack =
+                    self.incomplete.entry(view.row_set).or_insert(Lack { since_millis, reason });
+                // A window build looks for this reason.
+                if reason == DATA_LOSS {
+                    lack.reason = reason;
+                }
+            }
+        }
+    }
+
+    /// Writes that were in progress, and the clock of the last archiver, may precede the archived time by this much.
+    fn margin_millis(&self) -> u64 {
+        2 * self.collector.catalog.max_offset().as_millis() as u64
+    }
+
+    fn archived_through_millis(&self) -> u64 {
+        self.from.map_or(0, |from| from.complete_through_millis)
+    }
+
+    fn was_just_removed(&self, region: RegionId) -> bool {
+        let earlier = self.collector.catalog.registry().earlier_history.as_ref();
+        self.from.is_some_and(|from| !from.removed_regions.contains(&region))
+            && !earlier.is_some_and(|earlier| earlier.is_only_in_backup(region))
+    }
+
+    /// Adds the baselines and their gaps to `rows`, or uploads them if they are many. Without space, the gaps are
+    /// extended by each batch, and the baselines wait.
+    pub async fn write(
+        mut self,
+        batch: &mut BatchWriter<'_>,
+        rows: &mut PendingRows,
+    ) -> anyhow::Result<Repaired> {
+        let history = self.history;
+        let catalog = Arc::clone(&self.collector.catalog);
+        let (mut views, paused_views): (BTreeSet<_>, BTreeSet<_>) =
+            self.incomplete.keys().partition(|view| self.has_space || view.is_erasure_list());
+        // The compaction of release 0.2.0 would drop the columns that mark a baseline.
+        if !views.is_empty() && catalog.registry().has_erasure_lists() {
+            let after_all_writes = (history.now_millis() + self.margin_millis()) * 1_000;
+            let previous = self.collector.baseline_micros.unwrap_or(0);
+            self.collector.baseline_micros = Some(after_all_writes.max(previous + 1));
+        }
+        write_baseline(history, &self.collector, history.region, views.clone(), batch, rows)
+            .await?;
+        views.retain(|view| !view.is_erasure_list());
+        for origin in list_removed_regions(&catalog) {
+            let held = if self.was_just_removed(origin) {
+                list_held_views(&catalog, origin)
+            } else {
+                BTreeSet::new()
+            };
+            write_baseline(history, &self.collector, origin, &views | &held, batch, rows).await?;
+            for view in held.iter().filter_map(|generation| catalog.view(*generation)) {
+                rows.gaps
+                    .push(Gap { start_millis: None, ..self.new_gap(view, origin, REMOVED_REGION) });
+            }
+        }
+        for (generation, lack) in &self.incomplete {
+            // A baseline has all that an erasure list ever had.
+            if let Some(view) = catalog.view(*generation).filter(|view| !view.is_erasure_list()) {
+                self.add_gaps(view, *lack, &mut rows.gaps);
+            }
+        }
+        Ok(Repaired { paused_views, baseline_micros: self.collector.baseline_micros })
+    }
+
+    fn add_gaps(&self, view: &CatalogView, lack: Lack, gaps: &mut Vec<Gap>) {
+        let mut gap = self.new_gap(view, self.history.region, lack.reason);
+        gap.start_millis = Some(lack.since_millis);
+        if !self.has_space && lack.reason == NO_SPACE {
+            // A pause can last for many batches, so the shards of a batch share one row.
+            gap.shard = None;
+            for other in gaps.extract_if(.., |other| {
+                other.view == view.definition.id
+                    && other.reason == NO_SPACE
+                    && other.shard.is_none()
+            }) {
+                gap.start_millis = gap.start_millis.min(other.start_millis);
+            }
+        }
+        let is_only_holder = view.regions.len() == 1;
+        // Totals have no events, so an aggregate view has no baseline that could take their place.
+        if self.has_space && view.as_aggregate().is_none() {
+            gap.baseline = self.collector.baseline_micros.map(|micros| Baseline {
+                generation: view.row_set,
+                micros: micros.cast_signed(),
+                // A deletion whose tombstone is gone must still hide backfills, and the changes of other regions.
+                keeps_deletions: view.definition.longest_lateness().is_some()
+                    && !(is_only_holder && lack.reason == DATA_LOSS),
+            });
+        }
+        if is_only_holder && gap.baseline.is_some() {
+            let removed = list_removed_regions(&self.collector.catalog).into_iter();
+            gaps.extend(removed.map(|origin| Gap { origin, ..gap.clone() }));
+        }
+        gaps.push(gap);
+    }
+
+    fn new_gap(&self, view: &CatalogView, origin: RegionId, reason: &'static str) -> Gap {
+        Gap {
+            shard: Some(self.collector.shard),
+            ..Gap::until(view.definition.id, origin, self.history.now_millis(), reason)
+        }
+    }
+}
+
+/// The views with a history that a region held before it was removed.
+fn list_held_views(catalog: &Catalog, region: RegionId) -> BTreeSet<RowSetId> {
+    let views = catalog.views().filter(|view| {
+        let residency = catalog.registry().residencies.get(&view.definition.residency);
+        view.history().is_some()
+            && !view.is_erasure_list()
+            && residency.is_none_or(|regions| regions.contains(&region))
+    });
+    views.map(|view| view.row_set).collect()
+}
+
+/// Adds the stored cells of one origin in these views, and uploads whenever there are enough.
+async fn write_baseline(
+    history: &History,
+    collector: &Collector,
+    origin: RegionId,
+    views: BTreeSet<RowSetId>,
+    batch: &mut BatchWriter<'_>,
+    rows: &mut PendingRows,
+) -> anyhow::Result<()> {
+    if views.is_empty() {
+        return Ok(());
+    }
+    let store = Arc::clone(&collector.store);
+    let shard = collector.shard;
+    let open = move || Ok(store.scan_row_sets(shard, views)?.with_tombstones());
+    let mut scan = run_in_background(history.blocking, open).await?;
+    loop {
+        if rows.bytes >= history.config.batch_bytes {
+            let changes = mem::take(&mut rows.changes);
+            batch.write(PendingRows { changes, ..PendingRows::default() }).await?;
+            rows.bytes = 0;
+        }
+        let collector = collector.clone();
+        let space = history.config.batch_bytes - rows.bytes;
+        let read = move || Ok((collector.read_baseline(&mut scan, origin, space)?, scan));
+        let read = run_in_background(history.blocking, read).await;
+        let (Some(new_rows), rest) =
+            read.with_context(|| format!("read the rows of shard {shard}"))?
+        else {
+            return Ok(());
+        };
+        rows.append(new_rows);
+        scan = rest;
+    }
+}

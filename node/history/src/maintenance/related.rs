@@ -1,0 +1,103 @@
+//! Finds the tables that a restored cluster erases in besides its own: those of the cluster that it replaces, and of that
+//! one's relatives. Nobody else would ever remove a person from them.
+//!
+//! A restore can also be a drill, or a copy for tests. Then the original keeps running, and its tables are left alone.
+
+use super::to_millis;
+use crate::{History, RegionRecord, ViewRecord, batch::MANIFESTS, data_file::FileName};
+use net::object_location::ObjectLocation;
+use proto::id::RegionId;
+use registry::{Catalog, Registry, catalog::CatalogView, earlier_history::HistoryFolder};
+use std::sync::Arc;
+
+/// What the files of a related region say about its cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Activity {
+    /// Its history no longer exists.
+    Deleted,
+    /// It has published since the restore, and recently.
+    Running,
+    /// It has not published since the restore, but that was too recent to tell.
+    Unknown,
+    /// It has been silent for as long as an erasure can wait.
+    Stopped,
+}
+
+/// Each folder belongs to the region of the same name, or else to the first one.
+pub(super) fn list_assigned(registry: &Registry, own: RegionId) -> Vec<HistoryFolder> {
+    let holders = || registry.regions.values().filter(|region| region.state.holds_data());
+    let is_assigned = |folder: &&HistoryFolder| {
+        let namesake = holders().find(|region| region.settings.name == folder.region_name);
+        namesake.or_else(|| holders().next()).is_some_and(|region| region.id == own)
+    };
+    registry
+        .earlier_history
+        .iter()
+        .flat_map(|earlier| &earlier.related)
+        .filter(is_assigned)
+        .cloned()
+        .collect()
+}
+
+pub(super) async fn read_activity(
+    history: &History,
+    root: &ObjectLocation,
+    region: RegionId,
+    registry: &Registry,
+) -> anyhow::Result<Activity> {
+    let manifests = root.join(MANIFESTS).list().await?;
+    if manifests.is_empty() {
+        return Ok(Activity::Deleted);
+    }
+    let Some(restored_at) =
+        registry.earlier_history.as_ref().and_then(|earlier| earlier.restored_at_millis)
+    else {
+        return Ok(Activity::Unknown);
+    };
+    // The manifests tell of release 0.2.0, and of the regions that have taken over the files of a removed one.
+    let record = RegionRecord::read(root, region).await?;
+    let batches = manifests.iter().filter_map(|name| FileName::parse(name));
+    let last_sign = batches
+        .map(|name| name.began_at_millis)
+        .max()
+        .max(record.map(|record| record.written_at_millis));
+    let patience = to_millis(history.config.erase_within / 4)
+        .max(record.map_or(0, |record| 3 * record.interval_millis));
+    Ok(if history.now_millis() > last_sign.unwrap_or(0).max(restored_at) + patience {
+        Activity::Stopped
+    } else if last_sign > Some(restored_at) {
+        Activity::Running
+    } else {
+        Activity::Unknown
+    })
+}
+
+/// Returns the views as the related cluster defined them last. Release 0.2.0 kept no records, so the restored views
+/// stand in for its own.
+pub(super) async fn list_views(
+    root: &ObjectLocation,
+    region: RegionId,
+    catalog: &Catalog,
+) -> anyhow::Result<Vec<Arc<CatalogView>>> {
+    let registry = catalog.registry();
+    let records = ViewRecord::read_all(root, region).await?;
+    if records.is_empty() {
+        let restored = registry.earlier_history.iter().flat_map(|earlier| earlier.views.keys());
+        return Ok(restored.filter_map(|id| catalog.current_view(*id)).cloned().collect());
+    }
+    let describe = |record: &ViewRecord| {
+        let mut view = catalog.dropped_view(&record.view, &record.entity);
+        // The two clusters may have given one id to different entities.
+        view.erasure_list = registry
+            .erasure_lists
+            .values()
+            .rfind(|list| list.entity.has_name_and_keys_of(&record.entity))
+            .cloned();
+        Arc::new(view)
+    };
+    Ok(records
+        .iter()
+        .filter(|record| registry.projects.contains_key(&record.view.project))
+        .map(describe)
+        .collect())
+}
