@@ -298,7 +298,7 @@ fn add_nodes(
         ObjectLocation::in_store(Arc::new(store), "simulated:/")
     });
     for (index, machine) in machines.iter().enumerate() {
-        let host = node::node_name(index);
+        let host = node_name(index);
         let storage = Arc::new(machine.clone());
         let mut node_components = build_components(scenario.seed, &host, &clocks[index], storage);
         node_components.network = inspector.network(&host);
@@ -342,7 +342,8 @@ fn add_clients(
     };
     let workload = ConflictWorkload::new(scenario.workload_config(), environment);
     let running_clients = Rc::<Cell<usize>>::default();
-    let erasures = Arc::<erasure::Erasures>::default();
+    let has_loss = scenario.event_operation == Some(EventOperation::DataLoss);
+    let erasures = Arc::new(erasure::Erasures::new(if has_loss { 2 } else { 1 }));
     let mut clients: Vec<ConflictClient> = vec![
         Box::pin(
             Arc::clone(events)
@@ -355,6 +356,10 @@ fn add_clients(
         clients.push(Box::pin(
             Arc::clone(events).run_operations(Arc::clone(&workload), scenario.seed),
         ));
+        if has_loss {
+            clients.push(Box::pin(Arc::clone(&erasures).run_replays(Arc::clone(&workload))));
+            clients.push(Box::pin(Arc::clone(&erasures).run_erasures(Arc::clone(&workload))));
+        }
     } else {
         let other_clients: [ConflictClient; 7] = [
             Box::pin(residency::run_client(Arc::clone(&workload))),
@@ -380,7 +385,7 @@ fn add_clients(
         changelog: Arc::clone(changelog),
         has_only_events: scenario.event_operation.is_some(),
         events: Arc::clone(events),
-        erasures,
+        erasures: (has_loss || scenario.event_operation.is_none()).then_some(erasures),
         start_load: start,
         stop_load: stop,
         running_clients,
@@ -403,7 +408,7 @@ async fn run_client(
 
 /// The gRPC address of a node's gateway.
 fn gateway_address(host: Host) -> String {
-    format!("{}:{}", node::node_name(host.0), node::GRPC_PORT)
+    format!("{}:{}", node_name(host.0), node::GRPC_PORT)
 }
 
 /// A run of several regions failed.

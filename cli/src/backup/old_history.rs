@@ -5,10 +5,10 @@
 //! leaves the address of its new history in the old one.
 
 use super::{last_events, open::Backup};
-use anyhow::{Context, bail, ensure};
+use anyhow::{bail, ensure};
 use bytes::Bytes;
 use client::{calls::COMMAND_DEADLINE, gateway_client::GatewayClient};
-use history::{ErasureFile, RegionRecord, ViewRecord};
+use history::{ErasureFile, RegionRecord, ViewRecord, successors};
 use net::object_location::ObjectLocation;
 use proto::{
     format::ClusterFormat,
@@ -31,8 +31,6 @@ use std::{
 use tokio::time::sleep;
 use wire::v1;
 
-/// The folder with one object for each cluster that was restored from a backup of this one.
-const SUCCESSORS: &str = "restored-into";
 /// Enough for a restore drill every day for more than twenty years.
 const MAX_HISTORIES: usize = 10_000;
 
@@ -45,6 +43,8 @@ pub struct OldHistory {
     /// The folders of the backup's own cluster that exist.
     roots: BTreeMap<String, ObjectLocation>,
     earlier: EarlierHistory,
+    /// Whether the backup's cluster has archived its erasures.
+    has_erasure_lists: bool,
     /// The newest record of each view in the backup's own cluster.
     views: BTreeMap<ViewId, ViewRecord>,
     pub(super) files: Vec<ListFile>,
@@ -75,7 +75,8 @@ impl OldHistory {
         while let Some(folder) = unread.pop() {
             ensure!(
                 seen.len() <= MAX_HISTORIES,
-                "delete old objects from {SUCCESSORS} in the history"
+                "delete old objects from {} in the history",
+                successors::FOLDER
             );
             match found.read_folder(&folder, own.contains(&folder), &catalog).await {
                 Ok(successors) => {
@@ -96,11 +97,27 @@ impl OldHistory {
             let place = own.first().map(|folder| format!(" in {}", folder.url)).unwrap_or_default();
             found.warnings.push(format!(
                 "the old cluster has no history{place}, so erasures that were made after the backup are NOT restored; repeat them. \
-                 Training sets begin at the restore" ));
+                 Training sets begin at the restore, and for an aggregate view one window later" ));
         } else {
+            found.warn_of_missing_parts(own);
             found.earlier.last_events = last_events::list(backup, &catalog).await?;
         }
         Ok(found)
+    }
+
+    fn warn_of_missing_parts(&mut self, own: BTreeSet<HistoryFolder>) {
+        if !self.has_erasure_lists {
+            self.warnings.push("release 0.2.0 kept no list of erasures, so those that were made after the backup are NOT restored; repeat them".into());
+        }
+        for folder in own {
+            let region = &self.earlier.regions[&folder.region];
+            if region.folder.is_none() && !region.was_removed {
+                self.warnings.push(format!("region {} has no history in {}, so the views that it held get a gap up to the restore", folder.region_name, folder.url));
+                self.earlier.missing_urls.insert(folder.url.clone());
+                // If the folder returns, erasures must reach it.
+                self.earlier.related.insert(folder);
+            }
+        }
     }
 
     /// Reads what one region has written, and returns the histories of the clusters that were restored from its own.
@@ -134,14 +151,7 @@ impl OldHistory {
             self.roots.insert(folder.url.clone(), root.clone());
             self.add_region(folder, record, views);
         }
-        let mut successors = Vec::new();
-        for name in root.join(SUCCESSORS).list().await? {
-            let bytes = root.join(SUCCESSORS).join(&name).get().await?.unwrap_or_default();
-            let folders: Vec<HistoryFolder> =
-                serde_json::from_slice(&bytes).with_context(|| format!("{name} is damaged"))?;
-            successors.extend(folders);
-        }
-        Ok(successors)
+        successors::list(&root).await
     }
 
     fn add_region(
@@ -163,6 +173,8 @@ impl OldHistory {
             };
             region.complete_through_millis = Some(record.complete_through_millis.min(limit));
             region.was_copying = record.is_copying;
+            region.stuck_tables = record.stuck_tables;
+            self.has_erasure_lists |= record.has_erasure_lists;
         }
         for view in views {
             if self.views.get(&view.view.id).is_none_or(|known| known.revision < view.revision) {
@@ -184,10 +196,23 @@ impl OldHistory {
         let mut earlier = self.earlier.clone();
         for view in registry.views.values().filter(|view| view.history().is_some()) {
             let record = self.views.get(&view.id);
+            let last = record.map_or(view, |record| &record.view);
+            let began_millis = earlier.backup_began_millis;
+            let later_settings = last
+                .earlier_settings
+                .iter()
+                .filter(|settings| settings.until_millis > began_millis);
+            let mut later_ttls =
+                later_settings.clone().map(|settings| settings.ttl).chain([last.settings.ttl]);
             let described = EarlierView {
+                had_other_ttl: later_ttls.any(|ttl| ttl != view.settings.ttl),
+                other_defaults: later_settings
+                    .flat_map(|settings| &settings.defaults)
+                    .map(|(feature, _)| *feature)
+                    .collect(),
                 schema: view.schema,
                 switches: record.map(|record| record.switches.clone()),
-                was_turned_off: record.is_some_and(|record| record.view.history().is_none()),
+                was_turned_off: last.history().is_none(),
                 generations: BTreeMap::new(),
             };
             earlier.views.insert(view.id, described);
@@ -256,8 +281,7 @@ impl OldHistory {
         let registry = Registry::from_backup(std::str::from_utf8(&cluster.registry)?)?;
         let folders = list_folders(&registry, &cluster.cluster_id, &cluster.history_url);
         for root in self.roots.values() {
-            let object = root.join(SUCCESSORS).join(&format!("{}.json", cluster.cluster_id));
-            object.put(serde_json::to_vec(&folders)?.into()).await?;
+            successors::add(root, &cluster.cluster_id, &folders).await?;
         }
         Ok(())
     }
@@ -290,6 +314,7 @@ fn describe_backup(backup: &Backup, registry: &Registry) -> EarlierHistory {
         was_removed: !region.state.holds_data(),
         complete_through_millis: None,
         was_copying: false,
+        stuck_tables: BTreeMap::new(),
     };
     let previous = registry.earlier_history.as_deref();
     EarlierHistory {
@@ -299,6 +324,7 @@ fn describe_backup(backup: &Backup, registry: &Registry) -> EarlierHistory {
             .map(|(id, region)| (*id, describe_region(region)))
             .collect(),
         related: previous.map(|previous| previous.related.clone()).unwrap_or_default(),
+        missing_urls: previous.map(|previous| previous.missing_urls.clone()).unwrap_or_default(),
         backup_began_millis: backup.manifest.began_at_us / 1_000,
         previous_restore_millis: previous
             .and_then(|previous| previous.restored_at_millis)

@@ -7,6 +7,7 @@ use super::{
 };
 use crate::{
     backup::{old_history::OldHistory, open::Backup, restore},
+    commands::apply::confirm,
     output::PartProgress,
 };
 use anyhow::anyhow;
@@ -24,6 +25,7 @@ use registry::restore::RestoreSource;
 use serde::Serialize;
 use std::{
     fs,
+    io::{self, IsTerminal as _},
     net::SocketAddr,
     path::PathBuf,
     sync::Arc,
@@ -95,6 +97,13 @@ pub async fn run(
     } else {
         OldHistory::find(&backup).await?
     };
+    // The restore cannot be repeated in this cluster. Scripts go on, because after a disaster the history may be lost.
+    if !old_history.warnings.is_empty() && io::stdin().is_terminal() && io::stderr().is_terminal() {
+        confirm(&format!(
+            "warning: {}\nRestore anyway?",
+            old_history.warnings.join("\nwarning: ")
+        ))?;
+    }
     let peer_address = match &arguments.at {
         Some(address) => Some(address.clone()),
         None => uninitialized_peer_address(&context.gateways).await,

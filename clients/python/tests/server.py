@@ -43,11 +43,11 @@ def find_port(count: int = 2) -> int:
     raise RuntimeError(f"no {count} free ports from {FIRST_PORT} to {FIRST_PORT + 100}; set ATOLL_TEST_PORT")
 
 
-def wait_for(description: str, condition: Callable[[], bool]) -> None:
+def wait_for(description: str, condition: Callable[[], bool], pause_seconds: float = 0.1) -> None:
     end = time.monotonic() + 2 * START_SECONDS
     while not condition():
         assert time.monotonic() < end, f"gave up waiting for {description}"
-        time.sleep(0.1)
+        time.sleep(pause_seconds)
 
 
 def wait_until_ready(process: subprocess.Popen[bytes], port: int) -> None:

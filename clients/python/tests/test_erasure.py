@@ -474,8 +474,11 @@ def test_upgrade_keeps_the_erasures_of_the_previous_release(
         wait_until_erasure_has_passed()
         region.client.write("clicks", returner | {"text": "back", "event_time": now()})
         succeed(region, "backup", "--to", tmp_path / "after")
-        region.kill()
+        succeed(region, "history", "flush")
         monkeypatch.undo()
+        with start_cluster(tmp_path / "copy", ["eu"]) as [copy]:
+            assert "kept no list of erasures" in succeed(copy, "restore", "--from", tmp_path / "before")
+        region.kill()
         region.start()
         wait_until_ready(region.process, region.port)
         region.client.restore("profile", backup=tmp_path / "before")

@@ -17,7 +17,7 @@ from atoll._coverage import Reason
 from atoll._duckdb_engine import DuckDbEngine, open_database
 from atoll._examples import Examples
 from atoll._history import FOLD_REASON, read_gaps
-from atoll._sources import ViewHistory, new_changes_schema, new_delays_schema
+from atoll._sources import ViewHistory, new_baselines_schema, new_changes_schema, new_delays_schema
 from atoll._training import Engine, note_gaps, prepare_queries
 from atoll._training_sql import Known
 
@@ -130,6 +130,55 @@ def test_coverage_reports_corrections_that_need_folded_rows(
         )
 
 
+def check_baseline(folder: Path, new_engine: Callable[[pa.Table, Any], Engine]) -> None:
+    """Each user has a change from before a baseline, which ends only those that it could have repeated."""
+    end = START + 20 * SECOND
+    differences: list[dict[str, Any]] = [
+        {},
+        {"_baseline_time": end},
+        {"_shard": 1},
+        {"_origin": 3},
+        {"_backfill": True},
+    ]
+    changes = [
+        new_remote_write(WINNER_KNOWN, "old") | {"user_id": user_id} | difference
+        for user_id, difference in enumerate(differences)
+    ]
+    read = new_read("available", None)
+    gap = {"view_id": read.view.id, "origin": 2, "shard": 0, "start_time": end - SECOND, "end_time": end}
+    gap |= {"generation": read.view.id, "baseline_time": end}
+    schema = (
+        new_baselines_schema()
+        .append(pa.field("start_time", pa.int64()))
+        .append(pa.field("reason", pa.string()))
+    )
+    write_deltalake(
+        folder / "gaps", pa.Table.from_pylist([gap | {"reason": BASELINE, "keeps_deletions": False}], schema)
+    )
+    gaps = [DeltaTable(folder / "gaps")]
+    read = note_gaps(replace(read, columns={0: read.columns[0]}), read_gaps(gaps, read.view, [], []))
+    write_deltalake(folder / "changes", pa.Table.from_pylist(changes, new_changes_schema(read)))
+    examples = [{"user_id": user_id, "at": at} for at in (end - 2 * SECOND, end + 1) for user_id in range(5)]
+    engine = new_engine(pa.Table.from_pylist(examples), to_plan(read))
+
+    history = ViewHistory([DeltaTable(folder / "changes")], gaps=gaps)
+    result: Any = engine.compute(prepare_queries(engine, replace(read, dialect=engine.dialect), history))
+
+    values = (result if isinstance(result, pa.Table) else result.toArrow())["_value0"].to_pylist()
+    assert values == ["old"] * 5 + ["none"] + ["old"] * 4
+
+
+@pytest.mark.parametrize("is_local", [True, False], ids=["files", "streams"])
+def test_baseline_ends_the_lost_changes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_local: bool
+) -> None:
+    monkeypatch.setattr("atoll._duckdb_engine.is_local", lambda uri: is_local)
+    with open_database() as database:
+        check_baseline(
+            tmp_path, lambda examples, plan: DuckDbEngine(database, Examples(examples, plan, "at:us"))
+        )
+
+
 def test_server_gives_folds_the_reason_that_the_client_looks_for() -> None:
-    source = Path(__file__).parents[3] / "node/history/src/maintenance.rs"
-    assert f'reason: "{FOLD_REASON}"' in source.read_text()
+    source = Path(__file__).parents[3] / "node/history/src/maintenance/round.rs"
+    assert f'reason = "{FOLD_REASON}"' in source.read_text()

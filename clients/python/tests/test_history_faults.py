@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pyarrow as pa
 import pytest
-from server import run_server, wait_for
+from server import run_server, wait_for, wait_until_ready
 from test_erasure import (
     ERASED,
     KEPT,
@@ -18,6 +18,7 @@ from test_erasure import (
     define,
     find_in_files,
     look_up,
+    new_rows,
     now,
     start_cluster,
     succeed,
@@ -62,7 +63,7 @@ def test_stuck_table_stops_nothing_else_and_loses_nothing(tmp_path: Path) -> Non
         define(client, VIEWS)
         write_all(client, VIEWS)
         table = client.history("profile")
-        table.alter.set_table_properties({"delta.appendOnly": "false"})
+        table.update(new_values={"_shard": 0})
         [foreign_commit] = bucket.rglob(f"views/shop/profile-*/_delta_log/{table.version():020}.json")
         write_all(client, VIEWS, time=now(), text="second")
         meanwhile = now()
@@ -84,6 +85,12 @@ def test_stuck_table_stops_nothing_else_and_loses_nothing(tmp_path: Path) -> Non
         assert train(client, ["profile"], KEPT, meanwhile) == [f"second of {KEPT}"]
         assert train(client, ["profile"], ERASED, meanwhile) == [None]
         assert len(pa.table(client.history("profile").scan(predicate=f"user_id = '{KEPT}'"))) == 3
+        wait_for(
+            "the other tool's file", lambda: "may have erased keys" in succeed(region, "status", "--workers")
+        )
+        assert not client.erasure_status("user", {"user_id": ERASED}).complete
+        for file in table.file_uris():
+            Path(file).unlink()
         wait_until_removed(client)
         assert find_in_files(bucket, ERASED) == set()
 
@@ -104,7 +111,11 @@ def test_lost_log_leaves_a_gap_only_in_the_views_with_rows(tmp_path: Path) -> No
             write_all(client, {"profile": VIEWS["profile"]}, time=now(), text=text)
         meanwhile = now()
         wait_for("the compaction", has_lost_its_log)
+        # The node also has the end of its log in memory.
+        region.kill()
         manifests.unlink()
+        region.start()
+        wait_until_ready(region.process, region.port)
         with pytest.raises(atoll.IncompleteHistory, match="log was deleted"):
             train(client, ["profile"], KEPT, meanwhile)
         assert train(client, ["session", "clicks"], KEPT, meanwhile) == [None, []]
@@ -131,6 +142,8 @@ def test_history_counts_toward_the_quota_until_it_is_shortened(tmp_path: Path) -
             write_noise(region.client, 100)
         succeed(region, "quota", "set", "shop", "--stored-bytes", "1MiB")
         wait_for("the quota", is_refused)
+        with pytest.raises(atoll.Error, match="reached its quota"):
+            region.client.backfill("profile", new_rows(VIEWS["profile"]), known_after="1s", timeout=3)
         define(region.client, VIEWS | {"profile": VIEWS["profile"] | {"history": "1s"}})
         wait_for("the retention", lambda: not is_refused())
 

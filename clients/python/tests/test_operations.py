@@ -21,7 +21,7 @@ import atoll
 OWN_PORT = FIRST_PORT + 100
 PORT_COUNT = 40
 
-# Release 0.2.0 failed on each of these.
+# Each of these covers faults that Atoll once had.
 REGRESSIONS = [
     "create plain; write plain 1 -10m v; backup; export plain; erase 1; delete plain 1 now; reload plain;"
     " replace plain 23 now; purge plain; restore plain backup; create plain@2; reload plain@2",
@@ -31,6 +31,7 @@ REGRESSIONS = [
     " replace plain 12 -10m; backup; write plain 1 now v; flush; recover; restore plain 5",
     "create clicks; race clicks 1; write clicks 2 -3h v; backup; write clicks 1 now v; flush; recover;"
     " extend clicks; erase 2",
+    "create small; create plain; rollback 1; backfill plain 1 -10m v",
 ]
 
 
@@ -56,7 +57,9 @@ def test_sequence_agrees_on_two_regions() -> None:
 def test_random_sequences_agree_for_five_minutes(region_count: int, broker: Broker) -> None:  # noqa: F811
     end = time.monotonic() + 300
     seeds = itertools.takewhile(lambda _: time.monotonic() < end, itertools.count(1))
-    replays: list[str] = list("create topic; produce 1 -10m; backup; produce 2 -10m; erase 1; replay; recover".split("; "))
+    replays: list[str] = list(
+        "create topic; produce 1 -10m; backup; produce 2 -10m; erase 1; replay; recover".split("; ")
+    )
     sequences = itertools.chain([replays], (generate(seed, 20, with_kafka=True) for seed in seeds))
     jobs = PORT_COUNT // (len(LISTENERS) * region_count)
     check(sequences, Setup(OWN_PORT, region_count, broker.address), jobs)

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import shutil
+from contextlib import suppress
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
 
 import pytest
+from deltalake import DeltaTable
 from server import wait_for, wait_until_ready
 from test_erasure import (
     ERASED,
@@ -97,6 +99,25 @@ def test_history_outlives_two_clusters(tmp_path: Path) -> None:
         lookups.check(client)
 
 
+def test_manifest_survives_a_restore_and_a_replayed_event_counts_once(tmp_path: Path) -> None:
+    clicks = {"clicks": VIEWS["clicks"]}
+    with start_cluster(tmp_path / "first", ["eu"]) as [region]:
+        define(region.client, VIEWS)
+        succeed(region, "backup", "--to", tmp_path / "backup")
+        write_all(region.client, clicks)
+        examples = [{"user_id": KEPT, "event_time": now()}]
+        trained = region.client.training_set(examples, features=["clicks:note"])
+    with start_cluster(tmp_path / "second", ["eu"]) as [region]:
+        succeed(region, "restore", "--from", tmp_path / "backup")
+        write_all(region.client, clicks)
+        rebuilt = region.client.training_set(examples, manifest=trained.manifest)
+        assert (rebuilt.manifest, rebuilt.to_arrow()) == (trained.manifest, trained.to_arrow())
+        by_event_time = region.client.training_set(
+            examples, features=["clicks:note"], known="event", allow_gaps=True
+        )
+        assert by_event_time.to_arrow() == trained.to_arrow()
+
+
 @pytest.mark.long
 def test_drill_leaves_the_history_of_a_running_cluster_alone(tmp_path: Path) -> None:
     with (
@@ -113,6 +134,61 @@ def test_drill_leaves_the_history_of_a_running_cluster_alone(tmp_path: Path) -> 
         wait_until_removed(drill.client)
         assert not any(train(drill.client, list(BOTH), ERASED, before))
         assert all(train(original.client, list(BOTH), ERASED, before))
+        drill.kill()
+        assert find_in_files(tmp_path / "drill" / "bucket", KEPT)
+        original.client.erase("user", {"user_id": KEPT})
+        wait_for("the drill's history", lambda: not find_in_files(tmp_path / "drill" / "bucket", KEPT))
+
+
+@pytest.mark.long
+def test_restore_finds_the_erasures_that_a_stuck_list_has_missed(tmp_path: Path) -> None:
+    with start_cluster(tmp_path / "first", ["eu"]) as [region]:
+        client = region.client
+        define(client, VIEWS)
+        write_all(client, BOTH)
+        client.erase("user", {"user_id": "somebody"})
+        succeed(region, "backup", "--to", tmp_path / "backup")
+        [folder] = tmp_path.rglob("erasures/shop/user-*")
+        table = DeltaTable(folder)
+        table.alter.set_table_properties({"delta.appendOnly": "false"})
+        assert not client.erase("user", {"user_id": ERASED}).archived
+        define(client, VIEWS | {"profile": VIEWS["profile"] | {"ttl": "9d"}})
+        meanwhile = now()
+        client.history("profile")
+    (folder / "_delta_log" / f"{table.version():020}.json").unlink()
+    with start_cluster(tmp_path / "second", ["eu"]) as [region]:
+        succeed(region, "restore", "--from", tmp_path / "backup")
+        assert not any(look_up(region.client, list(BOTH), ERASED))
+        with pytest.warns(atoll.HistoryWarning, match="the ttl of view profile"):
+            assert all(train(region.client, ["profile"], KEPT, meanwhile))
+
+
+@pytest.mark.long
+def test_gap_lasts_until_the_lost_rows_are_back_from_another_region(tmp_path: Path) -> None:
+    def has_baseline() -> bool:
+        run_atoll(eu, "recover", "--region", "eu", "--accept-loss", "--cluster", "lab")
+        return any(tmp_path.rglob("gaps/*.parquet"))
+
+    with start_cluster(tmp_path / "cluster", ["eu", "us"]) as [eu, us]:
+        define(eu.client, VIEWS)
+        eu.client.write("profile", {"user_id": KEPT, "note": "kept"}, ack="all", timeout=60)
+        succeed(eu, "history", "flush")
+        eu.kill()
+        shutil.rmtree(tmp_path / "cluster" / "eu" / "store")
+        eu.start()
+        wait_for("the recovery", has_baseline)
+        wait_until_ready(eu.process, eu.port)
+        lookups = Lookups(["profile"])
+        while lookups.values[-2:] != [["kept"]] * 2:
+            assert len(lookups.values) < 60, "the row has not returned"
+            lookups.add(eu.client)
+            wait_for("the next example", lambda: now() > lookups.times[-1] + timedelta(seconds=2))
+        for time, served in zip(lookups.times, lookups.values):
+            with suppress(atoll.IncompleteHistory):
+                assert train(eu.client, ["profile"], KEPT, time) == served
+        end_of_gap = now() + timedelta(seconds=1)
+        wait_for("the end of the gap", lambda: now() > end_of_gap)
+        assert train(us.client, ["profile"], KEPT, now()) == ["kept"]
 
 
 def test_damaged_old_table_holds_up_only_the_past_of_its_own_view(tmp_path: Path) -> None:

@@ -19,7 +19,7 @@ import test_requests
 from pyspark.sql import SparkSession
 from shop import Shop, now
 from test_conformance import CASES, run_case
-from test_gaps import check_corrections_of_folded_rows
+from test_gaps import check_baseline, check_corrections_of_folded_rows
 from test_training_set import JANUARY, define, write_randomly
 from test_training_sql import SECOND, Histories, new_read, run_queries, to_plan
 
@@ -68,6 +68,12 @@ def test_query_equals_the_replay(spark: SparkSession, tmp_path: Path) -> None:
     read = new_read("served", 10 * SECOND)
     engine = SparkEngine(spark.createDataFrame(histories.examples), to_plan(read), "at:us")
     histories.check(run_queries(engine, read, histories.history), "served", 10 * SECOND)
+
+
+def test_baseline_ends_the_lost_changes(spark: SparkSession, tmp_path: Path) -> None:
+    check_baseline(
+        tmp_path, lambda examples, plan: SparkEngine(spark.createDataFrame(examples), plan, "at:us")
+    )
 
 
 def test_coverage_reports_corrections_that_need_folded_rows(spark: SparkSession, tmp_path: Path) -> None:

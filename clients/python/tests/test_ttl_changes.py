@@ -60,6 +60,8 @@ def test_typo_needs_a_confirmation_and_a_rollback_brings_the_rows_back(client: a
         client.apply(definitions(ttl="90m"))
     client.apply(definitions(ttl="90m"), break_readers=True)
     assert look_up(client) == [0, -1, -1]
+    [warning] = client.plan(definitions()).warnings
+    assert "leaves `ttl` out" in warning
     during_typo = now()
     # Once this view has lost its old rows, the watermarks of all views have had their turn.
     client.apply(definitions("witness", ttl="1h", purge_after="1h"))

@@ -280,8 +280,15 @@ impl Archiver {
         let tables = self.placement.archive.tables.clone();
         let from = candidate.from.as_ref();
         let baseline_micros = from.and_then(|from| from.baseline_micros);
-        let collector =
-            Collector { store, catalog, region: history.region, shard, tables, baseline_micros };
+        let collector = Collector {
+            store,
+            catalog,
+            clock: Arc::clone(&history.clock),
+            region: history.region,
+            shard,
+            tables,
+            baseline_micros,
+        };
         let mut repair = Repair::new(&history, collector.clone(), from);
         let is_new_log = from.is_some_and(|from| from.incarnation != candidate.incarnation);
         let read = if is_new_log {

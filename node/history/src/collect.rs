@@ -10,6 +10,7 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use proto::{
     entry::{EntryHeader, EntryKind, EntryView},
+    environment::Clock,
     id::{LogPosition, RegionId, RowSetId, ShardId, ViewId},
     record::{RecordKind, RecordView},
     row::{EventWriter, PartialAggregate},
@@ -31,6 +32,7 @@ const EXPECTED_DELAY_MILLIS: u64 = 1_000;
 pub(crate) struct Collector {
     pub store: Arc<Store>,
     pub catalog: Arc<Catalog>,
+    pub clock: Arc<dyn Clock>,
     pub region: RegionId,
     pub shard: ShardId,
     /// The views that have a table, whether or not they still have a history.
@@ -124,7 +126,7 @@ impl Collector {
         rows.bytes += bytes.len();
         self.add_delay(header, rows);
 
-        // The aggregate views whose events are in the entry, or that have their gap.
+        // The views whose events are in the entry, or that have their gap.
         let mut explained_views = BTreeSet::new();
         for (_, record) in entry.records() {
             let has_events = record.kind() == RecordKind::Events;
@@ -162,6 +164,12 @@ impl Collector {
             if view.is_erasure_list() && !record.kind().is_indexed() {
                 continue;
             }
+            if source == ChangeSource::Recovered
+                && !view.is_erasure_list()
+                && explained_views.insert(record.row_set())
+            {
+                rows.gaps.extend(self.gap_until_recovery(view.definition.id));
+            }
             let baseline_micros = self.baseline_micros.filter(|micros| {
                 source == ChangeSource::Recovered || header.hlc.micros() < *micros
             });
@@ -183,6 +191,16 @@ impl Collector {
             shard: Some(self.shard),
             ..Gap::until(view, self.region, header.hlc.millis(), reason)
         }
+    }
+
+    /// Other regions have served a recovered row all along, but this one lacked it from its data loss until this entry.
+    /// The entry does not say when it was appended, so the gap lasts until now.
+    fn gap_until_recovery(&self, view: ViewId) -> Option<Gap> {
+        let start_millis = (self.baseline_micros? / 1_000)
+            .saturating_sub(2 * self.catalog.max_offset().as_millis() as u64);
+        let reason = "the shard was getting its lost rows back from other regions";
+        let gap = Gap::until(view, self.region, self.clock.now().wall_millis(), reason);
+        Some(Gap { shard: Some(self.shard), start_millis: Some(start_millis), ..gap })
     }
 
     fn is_defined(&self, record: &RecordView<'_>) -> bool {

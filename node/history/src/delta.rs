@@ -129,7 +129,8 @@ impl DeltaTable {
     fn describe_foreign_change(&self, version: u64) -> String {
         format!(
             "another tool has changed {} in version {version}; delete the files of that and of later versions \
-             from its _delta_log, or move the table's folder away, so that Atoll begins a new one",
+             from its _delta_log, and the data files that the tool has added. If it has deleted data files, as VACUUM \
+             does, move the table's folder away, so that Atoll begins a new one; no erasure reaches the moved folder",
             self.folder.url()
         )
     }

@@ -7,6 +7,7 @@ use crate::{
     changes::Change,
     data_file::{DataFile, DataFileWriter, FileName, read_batches, times},
     delta::{AddFile, DeltaTable},
+    publisher::backlog,
     table::{DIGEST, IS_INHERITED, TableDefinition},
 };
 use anyhow::Context;
@@ -71,8 +72,11 @@ impl ErasureFile {
         catalog: &Catalog,
     ) -> anyhow::Result<Vec<Self>> {
         let path = TableDefinition::for_view(list, catalog).path;
-        let DeltaTable { folder, snapshot } = DeltaTable::open(root.join(&path)).await?;
-        let files = snapshot.files.into_values();
+        let table = DeltaTable::open(root.join(&path)).await?;
+        // The cluster may have stopped while the table was stuck.
+        let waiting = backlog::list_waiting_files(&table).await?;
+        let DeltaTable { folder, snapshot } = table;
+        let files = snapshot.files.into_values().chain(waiting);
         Ok(files.map(|file| Self { location: folder.join(&file.path), file }).collect())
     }
 

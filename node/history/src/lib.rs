@@ -46,6 +46,7 @@ mod publisher;
 mod reading;
 mod region_record;
 mod restore;
+pub mod successors;
 pub mod table;
 #[cfg(test)]
 mod testing;

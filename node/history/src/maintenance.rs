@@ -226,6 +226,22 @@ impl TableMaintenance {
         self.commit_replacement(Operation::Delete, name, &plan.with_erasures, remaining).await
     }
 
+    /// Another tool may have copied rows into a file of its own, as `OPTIMIZE` does. No erasure would reach those.
+    async fn check_no_foreign_files(&self) -> anyhow::Result<()> {
+        let is_foreign = |name: &String| {
+            name.ends_with(".parquet")
+                && !name.starts_with("_delta_log/")
+                && FileName::parse(name).is_none_or(|parsed| format!("{parsed}.parquet") != *name)
+        };
+        if let Some(name) = self.table.folder.list().await?.into_iter().find(is_foreign) {
+            bail!(
+                "another tool has written {}, which may have erased keys; delete that file",
+                self.table.folder.join(&name).url()
+            );
+        }
+        Ok(())
+    }
+
     /// Commits transactions that say what the maintenance has done.
     async fn record(&mut self, actions: Vec<Action>) -> anyhow::Result<()> {
         for _ in 0..MAX_COMMIT_ATTEMPTS {

@@ -2,7 +2,7 @@
 //!
 //! [`plan`] decides what each commit contains. This driver reads the manifests and writes the commits.
 
-mod backlog;
+pub(crate) mod backlog;
 mod plan;
 
 use crate::{
@@ -232,7 +232,13 @@ impl<'a> Publisher<'a> {
         let record = RegionRecord {
             written_at_millis: history.now_millis(),
             interval_millis: history.config.batch_interval().as_millis() as u64,
-            complete_through_millis: archive.complete_through_millis(&[]),
+            complete_through_millis: archive.published_through_millis,
+            stuck_tables: archive
+                .stuck_tables
+                .into_iter()
+                .map(|(path, table)| (path, table.complete_through_millis))
+                .collect(),
+            has_erasure_lists: catalog.registry().has_erasure_lists(),
             region_count: catalog.registry().regions.len(),
             is_copying: history.lacks_earlier_history(),
         };

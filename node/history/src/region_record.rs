@@ -5,14 +5,19 @@ use anyhow::Context as _;
 use net::object_location::ObjectLocation;
 use proto::id::RegionId;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// The state of a region at its last publication. Times are milliseconds since 1970.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct RegionRecord {
     pub written_at_millis: u64,
     /// While the region runs, it writes the record again after about this time.
     pub interval_millis: u64,
     pub complete_through_millis: u64,
+    /// The paths of the tables that are complete only through an earlier time.
+    pub stuck_tables: BTreeMap<String, u64>,
+    /// False until an upgrade from release 0.2.0 is finalized.
+    pub has_erasure_lists: bool,
     /// The number of regions that its cluster has ever had.
     pub region_count: usize,
     /// Whether its tables still lack the history from before a restore.

@@ -1,7 +1,7 @@
 //! Reports and flushes the history of all regions, and adds backfills to it.
 
 use super::{AdminHandler, nodes_with_store, training_plan::list_archiving_regions};
-use crate::node::Node;
+use crate::{membership::gossip::usage::check_storage_quotas, node::Node};
 use anyhow::Context as _;
 use async_trait::async_trait;
 use datapath::{error::ApiError, write::backfill::BackfillBatch};
@@ -434,6 +434,14 @@ impl AdminHandler {
             let message = format!("there is no history to add the rows to: {NO_OBJECT_STORE}");
             return Err(ApiError::new(ErrorReason::InvalidRequest, message));
         };
+        let catalog = self.node.global.catalog();
+        if let Some(view) =
+            batch.rows.first().and_then(|(routed, _)| catalog.view(routed.row.row_set))
+            && catalog.registry().quota(view.definition.project).counts_history
+        {
+            check_storage_quotas(&self.liveness, &catalog)
+                .check_backfill(view.definition.project)?;
+        }
         let backfill = async {
             let mut erased_count = 0;
             let counter = &mut erased_count;

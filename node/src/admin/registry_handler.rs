@@ -107,6 +107,7 @@ impl RegistryHandler {
         let views = next.views.values().filter(|view| projects.contains(&view.project));
         let of_builds = views.flat_map(|view| next.warn_of_running_builds(view));
         let warnings = of_builds
+            .chain(definitions.iter().flat_map(|file| next.warn_of_kept_ttls(file, now)))
             .chain(services.flat_map(|service| next.warn_of_partial_windows(service, now)));
         (plan, checked.mappings, warnings.collect())
     }

@@ -18,6 +18,7 @@ use registry::{
     Catalog,
     aggregation::WindowComputation,
     catalog::{AggregateView, CatalogColumn, CatalogView, FeatureSource},
+    earlier_history::EarlierView,
     expiry::EarlierSettings,
     generation::{Generations, Switch},
     region::Region,
@@ -78,9 +79,10 @@ impl AdminHandler {
                     response.views.push(described);
                     response.views.len() - 1
                 });
-            response
-                .columns
-                .push(v1::TrainingColumn { view: index as u32, ..describe_column(column, view) });
+            response.columns.push(v1::TrainingColumn {
+                view: index as u32,
+                ..describe_column(column, view, &catalog)
+            });
         }
         Ok(response)
     }
@@ -132,6 +134,20 @@ fn list_periods(
         .filter(|earlier| differs(earlier))
         .map(to_period)
         .collect()
+}
+
+/// The period between a backup and its restore, if the old cluster has changed a setting in it.
+fn find_lost_period(
+    view: &CatalogView,
+    catalog: &Catalog,
+    has_changed: impl Fn(&EarlierView) -> bool,
+) -> Option<v1::TrainingPeriod> {
+    let earlier = catalog.registry().earlier_history.as_ref()?;
+    let period = v1::TrainingPeriod {
+        since_us: earlier.backup_began_millis.cast_signed() * 1_000,
+        until_us: earlier.restored_at_millis?.cast_signed() * 1_000,
+    };
+    has_changed(earlier.views.get(&view.definition.id)?).then_some(period)
 }
 
 /// What the served generation lacks changes when a TTL grows, and when another generation is served.
@@ -196,7 +212,10 @@ fn describe_view(view: &CatalogView, read: &FeatureSource, catalog: &Catalog) ->
             .collect(),
         purges: describe_purges(view),
         restore: describe_restore(view, catalog),
-        other_ttls: list_periods(view, |earlier| earlier.ttl != view.definition.settings.ttl),
+        other_ttls: list_periods(view, |earlier| earlier.ttl != view.definition.settings.ttl)
+            .into_iter()
+            .chain(find_lost_period(view, catalog, |earlier| earlier.had_other_ttl))
+            .collect(),
         events: view.definition.aggregation.as_ref().map(|aggregation| v1::TrainingEvents {
             fields: aggregation
                 .events
@@ -215,7 +234,11 @@ fn describe_view(view: &CatalogView, read: &FeatureSource, catalog: &Catalog) ->
     }
 }
 
-fn describe_column(column: &CatalogColumn, view: &CatalogView) -> v1::TrainingColumn {
+fn describe_column(
+    column: &CatalogColumn,
+    view: &CatalogView,
+    catalog: &Catalog,
+) -> v1::TrainingColumn {
     let feature = &view.definition.features[usize::from(column.feature.0)];
     let default = feature.default.as_ref().and_then(|default| default.value(feature.ty()).ok());
     let windows = view.definition.window_computations(&feature.name);
@@ -224,7 +247,12 @@ fn describe_column(column: &CatalogColumn, view: &CatalogView) -> v1::TrainingCo
     v1::TrainingColumn {
         other_defaults: list_periods(view, |earlier| {
             view.definition.had_other_default_at(column.feature, earlier.since_millis)
-        }),
+        })
+        .into_iter()
+        .chain(find_lost_period(view, catalog, |earlier| {
+            earlier.other_defaults.contains(&column.feature)
+        }))
+        .collect(),
         name: column.label.to_string(),
         view: 0,
         table_column: column_name(feature).to_string(),

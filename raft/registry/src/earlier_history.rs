@@ -11,7 +11,7 @@ use crate::{
 };
 use proto::{
     hlc::Hlc,
-    id::{RegionId, ResidencyId, Revision, RowSetId, SchemaVersion, ShardId, ViewId},
+    id::{FeatureId, RegionId, ResidencyId, Revision, RowSetId, SchemaVersion, ShardId, ViewId},
     name::Name,
 };
 use serde::{Deserialize, Serialize};
@@ -32,6 +32,8 @@ pub struct EarlierHistory {
     /// The histories of the old cluster, of its predecessors, and of the other clusters that were restored from it.
     /// All of them can have the data of people whom this cluster erases.
     pub related: BTreeSet<HistoryFolder>,
+    /// Those of them that the restore could not read.
+    pub missing_urls: BTreeSet<String>,
     pub last_events: Vec<LastEvent>,
     pub backup_began_millis: u64,
     /// When the old cluster was itself restored, or 0.
@@ -64,6 +66,8 @@ pub struct EarlierRegion {
     pub was_removed: bool,
     /// Its tables have all its writes before this time. Release 0.2.0 did not record that.
     pub complete_through_millis: Option<u64>,
+    /// The paths of the tables that are complete only through an earlier time.
+    pub stuck_tables: BTreeMap<String, u64>,
     /// Whether it had not finished copying the history from before the previous restore.
     pub was_copying: bool,
 }
@@ -77,6 +81,10 @@ pub struct EarlierView {
     pub switches: Option<Vec<Switch>>,
     /// Whether the old cluster turned the history off after the backup, and so dropped its files.
     pub was_turned_off: bool,
+    /// Whether the old cluster changed the TTL after the backup.
+    pub had_other_ttl: bool,
+    /// The features whose defaults it changed after the backup.
+    pub other_defaults: Vec<FeatureId>,
     /// The id that each generation of the old cluster has in the tables of this one.
     pub generations: BTreeMap<RowSetId, RowSetId>,
 }

@@ -8,6 +8,7 @@
 //!   times. But later generations begin with a lower one, so a restore or a replacement brings rows back.
 
 use crate::{
+    DefinitionFile,
     duration::{DurationLimit, HumanDuration},
     literal::Literal,
     state::{Registry, View, feature_id},
@@ -32,6 +33,8 @@ const MAX_STEPS_PER_RETENTION: u32 = 8;
 const MIN_LARGEST_STEP: Duration = Duration::from_secs(60);
 /// Beyond this number of changes, a view forgets the oldest of its earlier settings that keep no rows.
 const MAX_EARLIER_SETTINGS: usize = 32;
+/// The default of `purge_after`.
+const KEPT_TTL_WARNING_MILLIS: u64 = 7 * 86_400_000;
 
 /// The TTL and the defaults that lookups used during a period. Times are milliseconds since 1970.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -173,6 +176,22 @@ impl View {
 }
 
 impl Registry {
+    /// A view keeps a setting that a file leaves out. So reverting the commit that added a wrong TTL changes nothing, and
+    /// its author must hear of that while the rows can still come back.
+    pub fn warn_of_kept_ttls(&self, file: &DefinitionFile, now_millis: u64) -> Vec<String> {
+        let project = self.project(file.project.as_str());
+        let is_left_out = |view: &View| {
+            file.views.iter().any(|listed| {
+                listed.name == view.name && listed.version == view.version && listed.ttl.is_none()
+            })
+        };
+        let was_just_shortened = |view: &View| {
+            view.ttl_at(now_millis.saturating_sub(KEPT_TTL_WARNING_MILLIS)) > view.settings.ttl
+        };
+        self.views.values().filter(|view| Some(view.project) == project && was_just_shortened(view) && is_left_out(view))
+.map(|view| format!("view {} keeps its new ttl of {}, because the file leaves `ttl` out; to remove it, write `ttl: none`", view.label(), view.settings.ttl)).collect()
+    }
+
     /// Records in each view what a change of definitions has done to its TTL and its defaults.
     pub(super) fn record_changed_settings(&mut self, previous: &Self, now_millis: u64) {
         if !self.has_erasure_lists() {

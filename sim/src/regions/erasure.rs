@@ -43,11 +43,17 @@ const BYSTANDER: i64 = -1;
 pub struct Erasures {
     /// People are erased in the order of their ids.
     next_person: AtomicI64,
-    /// The people whose erasure at least one region has confirmed.
+    /// The people whose erasure enough regions have confirmed.
     confirmed: Mutex<BTreeSet<i64>>,
+    needed_regions: usize,
 }
 
 impl Erasures {
+    /// An erasure must hold once so many regions have confirmed it. One is enough, unless a region can lose its data.
+    pub fn new(needed_regions: usize) -> Self {
+        Self { needed_regions, ..Self::default() }
+    }
+
     pub async fn run_replays(
         self: Arc<Self>,
         workload: Arc<ConflictWorkload>,
@@ -85,7 +91,9 @@ impl Erasures {
             };
             let receipt = connect(any_host(&mut random))?.erase(with_timeout(request)).await;
             let regions = receipt.map(|receipt| receipt.into_inner().regions).unwrap_or_default();
-            if regions.iter().any(|region| region.unreadable_at_us.is_some()) {
+            if regions.iter().filter(|region| region.unreadable_at_us.is_some()).count()
+                >= self.needed_regions
+            {
                 self.confirmed.lock().insert(person);
             }
             self.next_person.store(person + 1, Ordering::Relaxed);

@@ -48,7 +48,7 @@ pub struct MultiRegionOperator {
     pub workload: Arc<ConflictWorkload>,
     pub changelog: Arc<Changelog>,
     pub events: Arc<EventFeed>,
-    pub erasures: Arc<Erasures>,
+    pub erasures: Option<Arc<Erasures>>,
     pub has_only_events: bool,
     /// Starts the load.
     pub start_load: watch::Sender<bool>,
@@ -100,11 +100,10 @@ impl MultiRegionOperator {
         let load_ended_at = Instant::now();
         wait_until_current_since(load_ended_at).await?;
         self.check_final_state().await?;
-        if !self.has_only_events {
+        if let Some(erasures) = &self.erasures {
             // A region removes erased rows a moment after the erasure has arrived.
-            let _ =
-                timeout(ERASER_TIMEOUT, retry(async || Ok(self.erasures.verify().await?))).await;
-            if let Err(error) = self.erasures.verify().await {
+            let _ = timeout(ERASER_TIMEOUT, retry(async || Ok(erasures.verify().await?))).await;
+            if let Err(error) = erasures.verify().await {
                 self.workload.report_violation(format!("{error:#}"));
             }
         }

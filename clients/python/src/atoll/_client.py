@@ -530,7 +530,12 @@ class Client:
         return lambda regions, through: self._run(self._core.flush_history(regions, paths, through, timeout))
 
     def _describe_view(self, view: str, timeout: float) -> messages.DescribeTrainingSetResponse:
-        return self._run(self._core.describe_training_set(None, [f"{view}:*"], timeout))
+        plan = self._run(self._core.describe_training_set(None, [f"{view}:*"], timeout))
+        if plan.views:
+            return plan
+        # A star leaves out deprecated features, and a view may have no others.
+        name = self._run(self._core.read_first_feature(view, timeout))
+        return self._run(self._core.describe_training_set(None, [f"{view}:{name}"], timeout))
 
     def training_set(
         self,

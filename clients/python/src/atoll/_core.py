@@ -573,6 +573,11 @@ class Core:
                 raise
         return (yield from operation(schema, False))
 
+    def read_first_feature(self, view: str, timeout: float) -> Operation[str]:
+        request = messages.GetRequest(project=self.project, object="view", name=view)
+        found = yield from self._caller.call(GET, request, timeout)
+        return json.loads(found.definition)["features"][0]["name"]
+
     def read_schema(self, view: str, timeout: float) -> Operation[ViewSchema]:
         """Returns the present types of a view's keys and features, which the client then remembers."""
         request = messages.GetRequest(project=self.project, object="view", name=view.partition("#")[0])

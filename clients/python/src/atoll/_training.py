@@ -183,7 +183,8 @@ class TrainingJob:
         histories = [replace(history, gaps=gap_tables) for history in histories]
         gaps = self._read_gaps(reads, holders, histories)
         self._check_gaps(engine, gaps)
-        _warn_of_changed_settings(engine, self.plan)
+        if self.pinned is None:
+            _warn_of_changed_settings(engine, self.plan)
         reads = [note_gaps(read, of_view) for read, of_view in zip(reads, gaps)]
         manifest = self._write_manifest(engine, reads, histories)
 
@@ -269,6 +270,8 @@ class TrainingJob:
             message = (
                 f"the history of view {view.name} lacks changes {gap}. {count} examples may get old values"
             )
+            if self.known == "event":
+                message += ', since with known="event" a missing change can belong to any earlier example'
             # In time, retention reaches the examples of every model.
             if not self.allow_gaps and not (self.pinned and gap.is_from_retention):
                 raise IncompleteHistory(f"{message}; drop them, or pass allow_gaps=True")
@@ -297,7 +300,8 @@ class TrainingJob:
             return manifest
         changes = {}
         for number, (read, history) in enumerate(zip(reads, histories)):
-            if not set(self.pinned.tables[number]) <= set(tables[number]):
+            was_copied = read.view.restore.at_us > self.pinned.built_at
+            if not was_copied and not set(self.pinned.tables[number]) <= set(tables[number]):
                 changes[read.view.name] = "its history has begun again"
             elif self.pinned.plan.views[number].events.known_after_us != read.view.events.known_after_us:
                 changes[read.view.name] = "a load has set another --known-after"

@@ -124,8 +124,7 @@ class ViewRead:
         keys = listed([*(f"_k{index}" for index in range(len(self.view.keys))), "_served_generation"])
         dates = f"{self._generation_of_example()} AS _served_generation"
         if self.baseline_ends:
-            cases = "".join(f" WHEN _time > {end} THEN {end}" for end in reversed(self.baseline_ends))
-            dates += f", CASE{cases} ELSE 0 END AS _last_baseline"
+            dates += f", {self._last_baseline_before('_time')} AS _last_baseline"
             keys += ", _last_baseline"
         steps.add(
             "dated_examples",
@@ -145,6 +144,10 @@ class ViewRead:
             f"SELECT _row, _time, _key FROM dated_examples LEFT JOIN example_keys USING ({keys})",
         )
         return steps
+
+    def _last_baseline_before(self, time: str) -> str:
+        cases = "".join(f" WHEN {time} > {end} THEN {end}" for end in reversed(self.baseline_ends))
+        return f"CASE{cases} ELSE 0 END"
 
     def _generation_of_example(self) -> str:
         if not self.view.switches:
@@ -166,6 +169,10 @@ class ViewRead:
             conditions.append(f"coalesce(c._generation, {self.view.id}) = _served_generation")
         elif self.baseline_ends:
             conditions.append(f"coalesce({self.dialect.micros}(c._lost_time), {NEVER}) > _last_baseline")
+            # An event that was sent again after a restore must not count beside the lost one.
+            if self.visibility.known == "event":
+                arrival = self._last_baseline_before(self.known_time)
+                conditions.append(f"(c._backfill OR {arrival} <= _last_baseline)")
         clause = (
             f"FROM {self.table('changes')} AS c JOIN example_keys ON {' AND '.join(conditions) or 'TRUE'}"
         )

@@ -10,6 +10,7 @@ from typing import Any
 
 import pyarrow as pa
 import pyarrow.parquet as pq
+from server import wait_for
 
 import atoll
 from atoll._training_sql import EXPECTED_DELAY_MICROS, Known
@@ -164,9 +165,10 @@ def settle(test: Experiment) -> None:
     keys = {"k": list(test.erasures.through)}
     if not keys["k"]:
         return
-    wait_for_success(
+    wait_for(
         "the removal",
         lambda: all(test.client.erasure_status(entity, keys).complete for entity in ("user", "place")),
+        pause_seconds=1,
     )
     for file in [*test.bucket.rglob("*"), *test.cluster.folder.rglob("*")]:
         # The maintenance can delete a file at any moment.

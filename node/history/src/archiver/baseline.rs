@@ -109,7 +109,8 @@ impl<'a> Repair<'a> {
         let Collector { store, shard, .. } = &self.collector;
         let has_rows = |row_set| store.row_set_contents(*shard, row_set).usage.rows > 0;
         let served_millis = match view.as_aggregate() {
-            Some(aggregate) => aggregate.definition.retention.as_millis() as u64,
+            // Totals are dated when they are updated.
+            Some(_) => 0,
             None => view.definition.ttl_at(since_millis).span().map_or(0, HumanDuration::millis),
         };
         !store.is_loaded(*shard)

@@ -22,7 +22,7 @@ use crate::{
     publisher::MAX_COMMIT_ATTEMPTS,
     reading::read_gaps,
     run_in_background,
-    table::TableDefinition,
+    table::{TableDefinition, list_paths_to_read},
 };
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
@@ -31,7 +31,7 @@ use raft::placement::archive::{ArchiveCommand, CopyState};
 use registry::{
     Catalog,
     catalog::CatalogView,
-    earlier_history::{EarlierHistory, EarlierRegion, EarlierView},
+    earlier_history::{EarlierHistory, EarlierRegion, EarlierView, HistoryFolder},
 };
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::Instant;
@@ -268,8 +268,14 @@ impl TableCopy<'_> {
     /// Lists the erasures of this cluster, and then those of the related ones, which may not have reached this region
     /// yet. The newest come last and are read first, because the old table may still have their tombstones.
     async fn list_erasure_files(&self) -> anyhow::Result<Vec<ErasureFile>> {
-        let folders: BTreeMap<_, _> =
-            self.earlier.related.iter().map(|folder| (&folder.url, folder)).collect();
+        let was_found = |folder: &&HistoryFolder| !self.earlier.missing_urls.contains(&folder.url);
+        let folders: BTreeMap<_, _> = self
+            .earlier
+            .related
+            .iter()
+            .filter(was_found)
+            .map(|folder| (&folder.url, folder))
+            .collect();
         let mut files = Vec::new();
         let mut related_files = Vec::new();
         for list in super::find_erasure_lists(self.view, self.catalog) {
@@ -372,9 +378,12 @@ impl TableCopy<'_> {
         // Without a record, each node is taken to have archived within an interval before the newest file.
         let interval_millis = self.history.config.batch_interval().as_millis() as u64;
         let estimate = source.files.last().map_or(0, archived_at).saturating_sub(interval_millis);
-        self.region
-            .complete_through_millis
-            .unwrap_or(estimate)
+        let mut paths = list_paths_to_read(self.view, self.catalog);
+        paths.push(TableDefinition::delays().path);
+        let stuck_since =
+            paths.iter().filter_map(|path| self.region.stuck_tables.get(path).copied());
+        stuck_since
+            .fold(self.region.complete_through_millis.unwrap_or(estimate), u64::min)
             .min(self.copied_through_millis(source))
     }
 

@@ -1,5 +1,5 @@
-//! Finds the tables that a restored cluster erases in besides its own: those of the cluster that it replaces, and of that
-//! one's relatives. Nobody else would ever remove a person from them.
+//! Finds the tables that a cluster erases in besides its own: those of the clusters that it was restored from, and of
+//! those that were restored from it. Once such a cluster has stopped, nobody else would remove a person from them.
 //!
 //! A restore can also be a drill, or a copy for tests. Then the original keeps running, and its tables are left alone.
 
@@ -24,7 +24,11 @@ pub(super) enum Activity {
 }
 
 /// Each folder belongs to the region of the same name, or else to the first one.
-pub(super) fn list_assigned(registry: &Registry, own: RegionId) -> Vec<HistoryFolder> {
+pub(super) fn list_assigned(
+    registry: &Registry,
+    own: RegionId,
+    successors: &[HistoryFolder],
+) -> Vec<HistoryFolder> {
     let holders = || registry.regions.values().filter(|region| region.state.holds_data());
     let is_assigned = |folder: &&HistoryFolder| {
         let namesake = holders().find(|region| region.settings.name == folder.region_name);
@@ -34,6 +38,7 @@ pub(super) fn list_assigned(registry: &Registry, own: RegionId) -> Vec<HistoryFo
         .earlier_history
         .iter()
         .flat_map(|earlier| &earlier.related)
+        .chain(successors)
         .filter(is_assigned)
         .cloned()
         .collect()
@@ -49,18 +54,17 @@ pub(super) async fn read_activity(
     if manifests.is_empty() {
         return Ok(Activity::Deleted);
     }
-    let Some(restored_at) =
-        registry.earlier_history.as_ref().and_then(|earlier| earlier.restored_at_millis)
-    else {
-        return Ok(Activity::Unknown);
-    };
+    let restored_at = registry
+        .earlier_history
+        .as_ref()
+        .map_or(0, |earlier| earlier.restored_at_millis.unwrap_or_else(|| history.now_millis()));
     // The manifests tell of release 0.2.0, and of the regions that have taken over the files of a removed one.
     let record = RegionRecord::read(root, region).await?;
     let batches = manifests.iter().filter_map(|name| FileName::parse(name));
     let last_sign = batches
         .map(|name| name.began_at_millis)
         .max()
-        .max(record.map(|record| record.written_at_millis));
+        .max(record.as_ref().map(|record| record.written_at_millis));
     let patience = to_millis(history.config.erase_within / 4)
         .max(record.map_or(0, |record| 3 * record.interval_millis));
     Ok(if history.now_millis() > last_sign.unwrap_or(0).max(restored_at) + patience {

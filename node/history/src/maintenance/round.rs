@@ -15,6 +15,7 @@ use crate::{
     gap::Gap,
     open_folder,
     reading::read_gaps,
+    successors,
     table::{TableDefinition, view_path},
     view_record,
 };
@@ -92,7 +93,12 @@ pub(super) async fn maintain_all(
             Err(error) => round.report(&view_path(view, &round.catalog), error),
         }
     }
-    for folder in related::list_assigned(round.catalog.registry(), history.region) {
+    let listed = async { successors::list(history.root()?).await }.await;
+    let successors = listed.unwrap_or_else(|error| {
+        round.report(successors::FOLDER, error);
+        Vec::new()
+    });
+    for folder in related::list_assigned(round.catalog.registry(), history.region, &successors) {
         if let Err(error) = round.erase_in_related(&folder).await {
             round.report(&folder.url, error);
         }
@@ -219,11 +225,17 @@ impl Round<'_> {
         let views = related::list_views(&root, folder.region, &self.catalog).await?;
         let tables = Tables { related: Some((root, folder.region)), views };
         for view in &tables.views {
-            if self.list_erasure_files(view).await?.is_empty() {
+            let entries = self.list_erasure_files(view).await?;
+            if entries.is_empty() {
                 continue;
             }
             if activity == Activity::Unknown {
                 self.progress = None;
+                if self.are_entries_due(&entries, None) {
+                    bail!(
+                        "its cluster has not missed three batches yet, so it may still be running"
+                    );
+                }
             } else if let Err(error) = self.erase(&tables, view).await {
                 self.report(&format!("{}/{}", folder.url, view_path(view, &self.catalog)), error);
             }
@@ -280,6 +292,13 @@ impl Round<'_> {
             }
         }
         changes.erase(&mut lookups, self.settled_before).await?;
+        for table in [&changes, &lookups] {
+            if !entries.is_empty()
+                && let Err(error) = table.check_no_foreign_files().await
+            {
+                self.report(&table.definition.path, error);
+            }
+        }
         Ok(ViewTables { changes, lookups })
     }
 

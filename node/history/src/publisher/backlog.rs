@@ -3,10 +3,15 @@
 //! The backlog is in the table's own folder. If an operator moves that folder away, the backlog goes with its files.
 
 use super::plan::Commit;
-use crate::{delta::AddFile, table::TableDefinition};
+use crate::{
+    delta::{AddFile, DeltaTable},
+    table::TableDefinition,
+};
 use anyhow::Context as _;
 use net::object_location::ObjectLocation;
 use serde::{Deserialize, Serialize};
+
+const FOLDER: &str = "_backlog";
 
 pub(super) struct Backlog<'a> {
     folder: ObjectLocation,
@@ -20,10 +25,18 @@ struct MissedCommit {
     files: Vec<(u64, AddFile)>,
 }
 
+impl MissedCommit {
+    async fn read(location: &ObjectLocation) -> anyhow::Result<Self> {
+        let bytes =
+            location.get().await?.context("a publisher is working on the backlog; try again")?;
+        serde_json::from_slice(&bytes).with_context(|| format!("{} is damaged", location.url()))
+    }
+}
+
 impl<'a> Backlog<'a> {
     /// Returns the backlog of a commit's writer and table.
     pub fn for_commit(root: &ObjectLocation, commit: &Commit<'a>) -> Self {
-        let folder = root.join(&commit.definition.path).join("_backlog").join(&commit.writer);
+        let folder = root.join(&commit.definition.path).join(FOLDER).join(&commit.writer);
         Self { folder, definition: commit.definition }
     }
 
@@ -39,14 +52,30 @@ impl<'a> Backlog<'a> {
     }
 
     pub async fn read(&self, name: &str) -> anyhow::Result<Commit<'a>> {
-        let location = self.folder.join(name);
-        let bytes = location.get().await?.context("another leader is working on the backlog")?;
-        let MissedCommit { writer, through_batch, files } = serde_json::from_slice(&bytes)
-            .with_context(|| format!("{} is damaged", location.url()))?;
+        let MissedCommit { writer, through_batch, files } =
+            MissedCommit::read(&self.folder.join(name)).await?;
         Ok(Commit { definition: self.definition, writer, through_batch, files })
     }
 
     pub async fn remove(&self, name: &str) -> anyhow::Result<()> {
         Ok(self.folder.join(name).delete().await?)
     }
+}
+
+/// Returns the files that wait in the backlogs of all writers of a table.
+pub(crate) async fn list_waiting_files(table: &DeltaTable) -> anyhow::Result<Vec<AddFile>> {
+    let folder = table.folder.join(FOLDER);
+    let mut files = Vec::new();
+    for name in folder.list().await? {
+        let missed = MissedCommit::read(&folder.join(&name)).await?;
+        let published = table.snapshot.transactions.get(&missed.writer).copied();
+        files.extend(
+            missed
+                .files
+                .into_iter()
+                .filter(|(batch, _)| Some(*batch) > published)
+                .map(|(_, file)| file),
+        );
+    }
+    Ok(files)
 }

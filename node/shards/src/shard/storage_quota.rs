@@ -73,6 +73,16 @@ impl StorageQuotaCheck {
         self.0.values().map(|(name, limit)| limit.describe(name))
     }
 
+    /// Refuses rows that go only to the history, if the project has reached its limit on bytes.
+    pub fn check_backfill(&self, project: ProjectId) -> Result<(), RequestError> {
+        match self.0.get(&project) {
+            Some((name, limit @ StorageLimit::Bytes(_))) => {
+                Err(RequestError::new(ErrorReason::Quota, limit.describe(name)))
+            }
+            Some((_, StorageLimit::Rows(_))) | None => Ok(()),
+        }
+    }
+
     /// Refuses a part that could make a project exceed its quota further. Erasures and the rows of
     /// a backup are never refused.
     pub(super) fn check(
