@@ -45,6 +45,7 @@ const REQUIRED_STATES: &[&str] = &[
     "region copy merged",
     "closed timestamp of a replaced primary counted",
     "start applied after more entries than the origin retained",
+    "start applied after the origin lost its whole log",
     "lost cell reissued",
     "position unavailable",
     "topic recreated",

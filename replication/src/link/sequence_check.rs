@@ -3,7 +3,7 @@
 use crate::streams::decode_incarnations;
 use proto::{
     entry::EntryKind,
-    id::{Incarnation, Sequence},
+    id::Sequence,
     injected_bug::{BugInjection, InjectedBug},
     link::LinkEntry,
     token::StreamPosition,
@@ -66,7 +66,9 @@ fn is_next(last: StreamPosition, entry: &LinkEntry, injected_bug: BugInjection) 
 fn builds_on(last: StreamPosition, extras: &[u8]) -> bool {
     match decode_incarnations(extras) {
         Ok(incarnations) => match incarnations.last() {
-            None => last.incarnation == Incarnation(0),
+            // The origin has lost its whole log. Waiting for a copy from it could take for ever, because it
+            // gets its rows back only after this region has applied the entry.
+            None => true,
             Some(incarnation) => {
                 incarnation.incarnation == last.incarnation
                     && incarnation.last_sequence <= last.sequence

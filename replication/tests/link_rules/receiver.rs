@@ -67,7 +67,7 @@ fn start_entry_is_applied_once_all_retained_entries_of_ended_incarnations_are_he
         !is_applied(stream_position(1, 95), &[(1, 90), (2, 7)]),
         "this region did not follow the incarnation in between"
     );
-    assert!(!is_applied(stream_position(2, 9), &[]), "no entry is retained, but some are here");
+    assert!(is_applied(stream_position(2, 9), &[]), "no entry is retained, but some are here");
     assert!(is_applied(stream_position(0, 0), &[]), "no entry is retained, and none is here");
     assert!(
         !is_applied(stream_position(0, 0), &[(1, 90)]),

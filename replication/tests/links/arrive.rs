@@ -323,6 +323,9 @@ impl LinkSimulation {
         {
             self.record_state("start applied after more entries than the origin retained");
         }
+        if ends_incarnation && ended_incarnations.is_empty() && logged_position.incarnation.0 > 0 {
+            self.record_state("start applied after the origin lost its whole log");
+        }
         self.oracle.record_append(self.regions[region].id, origin, entry.stream_position())?;
         let stream_position = entry.stream_position();
         let hlc = entry.hlc();

@@ -112,7 +112,11 @@ impl LinkSimulation {
             return;
         }
         self.replace_primary(region);
-        let lost = self.rng.between(1, 12) as usize;
+        // Now and then no replica has any of the log.
+        let lost = match self.rng.between(1, 12) {
+            12 => usize::MAX,
+            count => count as usize,
+        };
         let own_region = &mut self.regions[region];
         if own_region.primary.is_some() {
             return;
