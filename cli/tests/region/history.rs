@@ -339,12 +339,20 @@ fn single_node_archives_writes_and_backfills_in_its_data_directory() {
     assert_eq!(summary, [json!([10, false]), json!([20, true])]);
     assert_eq!(rows[1]["_known_time"], 1_704_240_000_000_000_i64);
 
-    // A restored cluster has new tables. Its rows keep their versions, and are known from the restore.
+    // A restored cluster has the old changes as an earlier generation. Its own rows keep their versions, and are known
+    // from the restore.
     let backup = node.file("backup");
     node.atoll(&["backup", "--to", backup.to_str().unwrap()]).expect_success();
     let restored = SingleNode::start();
     restored.atoll(&["restore", "--from", backup.to_str().unwrap()]).expect_success();
     let restored_rows = read_table(ObjectLocation::parse(&flush_url(&restored, "state")).unwrap());
+    let (mut copied, restored_rows): (Vec<_>, Vec<_>) =
+        restored_rows.into_iter().partition(|row| row["_generation"].is_number());
+    copied.sort_by_key(|row| row["id"].as_i64());
+    for row in &mut copied {
+        row.as_object_mut().unwrap().remove("_generation");
+    }
+    assert_eq!(copied, rows);
     let [row] = &restored_rows[..] else { panic!("{restored_rows:?}") };
     assert_eq!((&row["a"], &row["_write_time"]), (&rows[0]["a"], &rows[0]["_write_time"]));
     assert!(row["_known_time"].as_i64() > rows[0]["_known_time"].as_i64());
