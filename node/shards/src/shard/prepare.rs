@@ -439,7 +439,9 @@ pub(super) fn would_redate_row_before(
             return false;
         };
         let is_old_job = job_start(view).is_some_and(|start| start < time);
-        let ignores_event_times = view.definition.order_by == OrderBy::WriteTime;
+        // An erasure drops all totals that began before it had arrived, so events never have to wait.
+        let ignores_event_times =
+            view.definition.order_by == OrderBy::WriteTime && view.as_aggregate().is_none();
         let is_redated = |row: &WriteRow| {
             row.content.cells().is_some()
                 && row.event_time.map_or(is_old_job, |stated| ignores_event_times && stated < time)
