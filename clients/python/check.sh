@@ -44,8 +44,7 @@ if [[ "$command" =~ ^(both|lint)$ ]]; then
     "$venv/bin/ruff" check .
     "$venv/bin/pyright" --pythonpath "$venv/bin/python"
 fi
-# The data directories of all tests together would take many gigabytes.
-options=(-q -rfEs -p no:cacheprovider --durations=5 -o tmp_path_retention_policy=failed)
+options=(-q -rfEs -p no:cacheprovider --durations=5)
 case "$command" in
 both | test) "$venv/bin/pytest" "${options[@]}" "${@:2}" ;;
 test-without-spark) "$venv/bin/pytest" "${options[@]}" --ignore=tests/test_{spark,models}.py "${@:2}" ;;
