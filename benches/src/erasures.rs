@@ -6,7 +6,7 @@ use crate::{
     server_process::ServerProcess,
     smoke,
 };
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use client::gateway_client::GatewayClient;
 use serde_json::json;
 use std::{ops::Range, time::Duration};
@@ -18,6 +18,7 @@ const VIEWS: [(&str, usize); 2] = [("narrow", 2), ("wide", 58)];
 const ERASURES_PER_ROW: u64 = 10;
 const KEYS_PER_ERASURE: u64 = 100_000;
 const DEADLINE: Duration = Duration::from_mins(5);
+const IDLE_PERIOD: Duration = Duration::from_secs(2);
 
 /// Short turns let other load on the machine affect both nodes alike.
 const REQUESTS_PER_TURN: u64 = 20;
@@ -174,7 +175,8 @@ impl Node {
         Ok(())
     }
 
-    /// Returns the node's CPU time until the receipts, which wait for the eraser and for the history.
+    /// Returns the node's CPU time until the receipts, which wait for the eraser and for the history, and until
+    /// it has finished the work that follows them.
     async fn erase(&self, keys: Range<u64>) -> anyhow::Result<Duration> {
         let before = self.process.read_cpu()?;
         for batch in split(keys, KEYS_PER_ERASURE) {
@@ -186,7 +188,19 @@ impl Node {
             };
             self.client.erase(request, DEADLINE).await?;
         }
+        self.wait_until_idle().await?;
         Ok(self.process.read_cpu()?.saturating_sub(before))
+    }
+
+    async fn wait_until_idle(&self) -> anyhow::Result<()> {
+        for _ in 0..DEADLINE.as_secs() / IDLE_PERIOD.as_secs() {
+            let before = self.process.read_cpu()?;
+            tokio::time::sleep(IDLE_PERIOD).await;
+            if self.process.read_cpu()?.saturating_sub(before) < IDLE_PERIOD / 10 {
+                return Ok(());
+            }
+        }
+        bail!("the node is still busy {DEADLINE:?} after its last erasure")
     }
 }
 

@@ -11,6 +11,7 @@ mod ring;
 
 use crate::{config::ROWS_PER_LOCK, index_entry::RecordLocation, segment::SegmentId};
 use parking_lot::{RwLock, RwLockReadGuard};
+use proto::id::RowSetId;
 use ring::Ring;
 use smallvec::SmallVec;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
@@ -51,6 +52,11 @@ struct Stripe {
 
 /// Reads some rows of the cache; see [`RowCache::reader`].
 pub(crate) struct RowCacheReader<'a>([Option<RwLockReadGuard<'a, Ring>>; STRIPES]);
+
+/// Lookups never read an erasure list, so its entries must not take the place of their rows.
+pub(crate) const fn is_cacheable(row_set: RowSetId) -> bool {
+    !row_set.is_erasure_list()
+}
 
 /// Returns the rows to prefetch before the row at `index` is used: the one that is `distance` ahead,
 /// and at the start also all before it.
@@ -145,13 +151,17 @@ impl RowCache {
 
     /// Offers the new records of some rows. One is cached if there is free space, or if an earlier record of its row is
     /// cached. `row` returns the id of each, and bytes that begin with the record.
-    pub(crate) fn on_writes<'a>(&self, count: usize, row: impl Fn(usize) -> (RecordId, &'a [u8])) {
+    pub(crate) fn on_writes<'a>(
+        &self,
+        numbers: impl Iterator<Item = usize>,
+        row: impl Fn(usize) -> (RecordId, &'a [u8]),
+    ) {
         if self.stripes.is_empty() {
             return;
         }
         // One lock for all rows of a stripe lets the CPU load their buckets at the same time.
         let mut order: SmallVec<[_; 8]> =
-            (0..count).map(|number| (row(number).0.hash as usize % STRIPES, number)).collect();
+            numbers.map(|number| (row(number).0.hash as usize % STRIPES, number)).collect();
         order.sort_unstable();
         let by_stripe = order.chunk_by(|one, other| one.0 == other.0);
         for rows in by_stripe.flat_map(|rows| rows.chunks(ROWS_PER_LOCK)) {

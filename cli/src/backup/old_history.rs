@@ -25,6 +25,7 @@ use registry::{
 use runtime::BlockingExecutor;
 use std::{
     collections::{BTreeMap, BTreeSet},
+    str::FromStr,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -37,6 +38,69 @@ const MAX_HISTORIES: usize = 10_000;
 /// How long the command waits for the copy of the old tables. The cluster serves meanwhile, and goes on without it.
 const COPY_WAIT: Duration = Duration::from_mins(1);
 const COPY_POLL_PAUSE: Duration = Duration::from_millis(200);
+
+/// Says that the histories below one URL are now below another, such as in the replica of a lost bucket.
+#[derive(Debug, Clone)]
+pub struct MovedHistory {
+    from: String,
+    to: String,
+}
+
+impl FromStr for MovedHistory {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> anyhow::Result<Self> {
+        match text.split('=').collect::<Vec<_>>()[..] {
+            [from, to] if from.contains("://") && to.contains("://") => Ok(Self {
+                from: from.trim_end_matches('/').to_owned(),
+                to: to.trim_end_matches('/').to_owned(),
+            }),
+            _ => bail!(
+                "give two URLs, such as s3://lost=s3://replica or file:///old/data=file:///mnt/data"
+            ),
+        }
+    }
+}
+
+impl MovedHistory {
+    fn find_new_url(&self, url: &str) -> Option<String> {
+        let rest = url.strip_prefix(&self.from)?;
+        (rest.is_empty() || rest.starts_with('/')).then(|| format!("{}{rest}", self.to))
+    }
+
+    /// Fails unless this leads to a history. A mistyped URL would otherwise lose the erasures.
+    async fn check(&self, folders: &BTreeSet<HistoryFolder>) -> anyhow::Result<()> {
+        let mut tried = BTreeSet::new();
+        for folder in folders {
+            if let Some(url) = self.find_new_url(&folder.url) {
+                let moved = HistoryFolder { url, ..folder.clone() };
+                if history::exists(&history::open_folder(&moved)?).await? {
+                    return Ok(());
+                }
+                tried.insert(moved.url);
+            }
+        }
+        ensure!(
+            tried.is_empty(),
+            "there is no history in {tried:?}; correct the new URL of --moved-history"
+        );
+        let urls: BTreeSet<_> = folders.iter().map(|folder| &folder.url).collect();
+        bail!(
+            "the backup's history was in {urls:?}, and not below {}; correct the old URL of --moved-history",
+            self.from
+        )
+    }
+}
+
+/// If several of the moves concern a folder, the one with the longest old URL counts.
+fn relocate(folder: HistoryFolder, moves: &[MovedHistory]) -> HistoryFolder {
+    let candidates =
+        moves.iter().filter_map(|moved| Some((moved.from.len(), moved.find_new_url(&folder.url)?)));
+    match candidates.max() {
+        Some((_, url)) => HistoryFolder { url, ..folder },
+        None => folder,
+    }
+}
 
 #[derive(Default)]
 pub struct OldHistory {
@@ -61,7 +125,7 @@ pub(super) struct ListFile {
 
 impl OldHistory {
     /// Fails if the backup's cluster had a history, and errors prevent reading it in every region.
-    pub async fn find(backup: &Backup) -> anyhow::Result<Self> {
+    pub async fn find(backup: &Backup, moves: &[MovedHistory]) -> anyhow::Result<Self> {
         let (_, mut registry) = backup.definitions().await?;
         // The cluster may have been upgraded after the backup. It then got the same lists as the restored one will.
         registry.format = ClusterFormat::ERASURE_LISTS;
@@ -69,7 +133,14 @@ impl OldHistory {
         let catalog = Catalog::from_registry(&registry, &Catalog::default());
         let manifest = &backup.manifest;
         let own = list_folders(&registry, &manifest.cluster.id, &manifest.history_url);
-        let mut found = Self { earlier: describe_backup(backup, &registry), ..Self::default() };
+        let mut earlier = describe_backup(backup, &registry);
+        for moved in moves {
+            moved.check(&(&own | &earlier.related)).await?;
+        }
+        let relocate = |folder| relocate(folder, moves);
+        let own: BTreeSet<_> = own.into_iter().map(relocate).collect();
+        earlier.related = earlier.related.into_iter().map(relocate).collect();
+        let mut found = Self { earlier, ..Self::default() };
         let mut seen = own.clone();
         let mut unread: Vec<_> = own.iter().cloned().collect();
         while let Some(folder) = unread.pop() {
@@ -80,7 +151,12 @@ impl OldHistory {
             );
             match found.read_folder(&folder, own.contains(&folder), &catalog).await {
                 Ok(successors) => {
-                    unread.extend(successors.into_iter().filter(|next| seen.insert(next.clone())));
+                    unread.extend(
+                        successors
+                            .into_iter()
+                            .map(relocate)
+                            .filter(|next| seen.insert(next.clone())),
+                    );
                 }
                 Err(error) => found
                     .warnings
@@ -91,13 +167,16 @@ impl OldHistory {
             if let Some(problem) = found.warnings.first() {
                 bail!(
                     "{problem}; without it, the restore brings back the people who were erased after the backup; give \
-                     this command access to that store, or add --skip-old-history and repeat these erasures"
+                     this command access to that store, name a copy of it with --moved-history, or \
+                     add --skip-old-history and repeat these erasures"
                 );
             }
             let place = own.first().map(|folder| format!(" in {}", folder.url)).unwrap_or_default();
             found.warnings.push(format!(
                 "the old cluster has no history{place}, so erasures that were made after the backup are NOT restored; repeat them. \
-                 Training sets begin at the restore, and for an aggregate view one window later" ));
+                 Training sets begin at the restore, and for an aggregate view one window later. If the history \
+                 is now in another place, restore with --moved-history"
+            ));
         } else {
             found.warn_of_missing_parts(own);
             found.earlier.last_events = last_events::list(backup, &catalog).await?;
@@ -111,6 +190,14 @@ impl OldHistory {
         }
         for folder in own {
             let region = &self.earlier.regions[&folder.region];
+            if region.folder.is_some()
+                && region.complete_through_millis.is_none()
+                && self.earlier.regions.len() == 1
+            {
+                self.warnings.push(
+                    "release 0.2.0 did not record where its history ends; if `atoll status` had reported that the \
+                     history was behind, do not train on the examples between that time and the restore".into());
+            }
             if region.folder.is_none() && !region.was_removed {
                 self.warnings.push(format!("region {} has no history in {}, so the views that it held get a gap up to the restore", folder.region_name, folder.url));
                 self.earlier.missing_urls.insert(folder.url.clone());

@@ -76,6 +76,12 @@ fn format_explanation(response: &ExplainResponse) -> String {
     if let Some(served_from) = response.served_from_us {
         parts[0] += &format!("; events before {} are OUTSIDE_MAX_AGE", format_micros(served_from));
     }
+    if let Some(erased_through) = response.erased_through_us {
+        parts.push(format!(
+            "This key was erased, so its data with event times up to {} is ignored.",
+            format_micros(erased_through)
+        ));
+    }
     let readable_groups = groups.iter().filter(|(replica, _)| replica.error.is_empty());
     if readable_groups.count() > 1 {
         parts.push(

@@ -6,7 +6,11 @@ use super::{
     context::{CommandContext, tls_options},
 };
 use crate::{
-    backup::{old_history::OldHistory, open::Backup, restore},
+    backup::{
+        old_history::{MovedHistory, OldHistory},
+        open::Backup,
+        restore,
+    },
     commands::apply::confirm,
     output::PartProgress,
 };
@@ -65,6 +69,11 @@ pub struct RestoreArguments {
     #[arg(long)]
     pub skip_old_history: bool,
 
+    /// Where the old cluster's history is now, if you have moved its folder or use a replica of
+    /// its bucket. Repeat the option for several stores
+    #[arg(long, value_name = "OLD_URL=NEW_URL", conflicts_with = "skip_old_history")]
+    pub moved_history: Vec<MovedHistory>,
+
     #[command(flatten)]
     pub access: AccessArguments,
 }
@@ -95,7 +104,7 @@ pub async fn run(
     let old_history = if arguments.skip_old_history {
         OldHistory::default()
     } else {
-        OldHistory::find(&backup).await?
+        OldHistory::find(&backup, &arguments.moved_history).await?
     };
     // The restore cannot be repeated in this cluster. Scripts go on, because after a disaster the history may be lost.
     if !old_history.warnings.is_empty() && io::stdin().is_terminal() && io::stderr().is_terminal() {

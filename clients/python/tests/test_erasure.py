@@ -107,6 +107,12 @@ def succeed(region: Region, *arguments: object) -> str:
     return result.stdout
 
 
+def read_metric(region: Region, series: str) -> float:
+    with urllib.request.urlopen(f"http://127.0.0.1:{region.port + 1}/metrics") as response:
+        _, after = response.read().decode().split(f"\n{series} ")
+    return float(after.split()[0])
+
+
 def find_in_files(folder: Path, text: str) -> set[str]:
     found = set()
     for path in folder.rglob("*"):
@@ -122,7 +128,7 @@ def find_in_files(folder: Path, text: str) -> set[str]:
 
 def start_cluster(folder: Path, names: list[str], shards: int = 4) -> AbstractContextManager[list[Region]]:
     folder.mkdir()
-    store = '[store]\nerase_within = "20s"\n'
+    store = '[store]\nerase_within = "20s"\nsegment_bytes = "4MiB"\n'
     return run_regions(
         folder, store, dict.fromkeys(names, "bucket"), f'shards = {shards}\nmax_future = "1s"\n'
     )
@@ -148,7 +154,8 @@ def region(tmp_path: Path) -> Iterator[Region]:
         yield region
 
 
-def test_no_way_leads_back_and_no_file_keeps_the_key(region: Region, tmp_path: Path) -> None:
+def spread_data(region: Region, tmp_path: Path) -> datetime:
+    """Puts the data of both users into every place that can hold some. Returns a time after that."""
     client = region.client
     profile = VIEWS["profile"]
     define(client, VIEWS | {"retired": profile})
@@ -167,18 +174,47 @@ def test_no_way_leads_back_and_no_file_keeps_the_key(region: Region, tmp_path: P
     succeed(region, "backup", "--to", tmp_path / "backup")
     define(client, VIEWS)
     succeed(region, "view", "purge", "--project", "shop", "retired")
-    places = " ".join(find_in_files(tmp_path / "cluster", ERASED))
+    check_all_kinds_of_files(tmp_path / "cluster", ERASED)
+    return before
+
+
+def check_all_kinds_of_files(folder: Path, user: str) -> None:
+    places = " ".join(find_in_files(folder, user))
     assert all(place in places for place in ["eu/", "views/shop/retired", "lookups/shop/listing"]), places
 
-    receipt = client.erase("user", {"user_id": [ERASED]})
-    assert (receipt.keys, receipt.views, receipt.complete, receipt.archived) == (1, 5, True, True)
-    check_erased(client, list(VIEWS), "the erasure")
-    assert not any(train(client, list(VIEWS), ERASED, before))
-    assert [bool(train(client, ["taste"], user, before, "maps")[0]) for user in (ERASED, KEPT)] == [
-        False,
-        True,
-    ]
+
+def erase_while_cut_off(eu: Region, us: Region, ap: Region) -> None:
+    """Lets one region write rows that the others do not have, and erases the key while that region is away."""
+
+    def is_unconfirmed() -> bool:
+        with pytest.raises(atoll.Error) as error:
+            eu.client.erase("user", {"user_id": ERASED}, timeout=6)
+        return "not confirmed by ap yet" in str(error.value)
+
+    revision = eu.client.definitions().revision
+    wait_for("the definitions", lambda: ap.client.status().revision >= revision)
+    eu.kill()
+    us.kill()
+    write_all(ap.client, {name: view for name, view in VIEWS.items() if name != "session"})
     wait_until_erasure_has_passed()
+    # These old rows would get today's date, which no erasure that is on its way could cover.
+    with pytest.raises(atoll.Error, match="could bring an erased person back"):
+        ap.client.write("session", new_rows(VIEWS["session"]), timeout=3)
+    ap.client.write("session", {"user_id": [ERASED, KEPT], "note": [ERASED, KEPT]})
+    ap.kill()
+    eu.start()
+    us.start()
+    wait_for("the erasure in two regions", is_unconfirmed)
+    ap.start()
+    wait_until_removed(eu.client)
+    for region in (eu, us, ap):
+        check_erased(region.client, list(VIEWS), region.name)
+    succeed(eu, "verify")
+
+
+def try_ways_back(region: Region, tmp_path: Path, before: datetime) -> None:
+    client = region.client
+    profile = VIEWS["profile"]
 
     def restart() -> None:
         region.kill()
@@ -210,10 +246,36 @@ def test_no_way_leads_back_and_no_file_keeps_the_key(region: Region, tmp_path: P
     assert not any(train(client, all_views, ERASED, now()))
     assert all(train(client, all_views, KEPT, now()))
 
-    wait_until_removed(client)
-    assert find_in_files(tmp_path / "cluster", ERASED) == set()
-    places = " ".join(find_in_files(tmp_path / "cluster", KEPT))
-    assert all(place in places for place in ["eu/", "views/shop/retired", "lookups/shop/listing"]), places
+
+def test_no_way_leads_back_and_no_file_keeps_the_key(tmp_path: Path) -> None:
+    with start_cluster(tmp_path / "cluster", ["eu", "us", "ap"]) as [eu, us, ap]:
+        before = spread_data(eu, tmp_path)
+        erase_while_cut_off(eu, us, ap)
+        try_ways_back(eu, tmp_path, before)
+        wait_until_removed(eu.client)
+        assert find_in_files(tmp_path / "cluster", ERASED) == set()
+        check_all_kinds_of_files(tmp_path / "cluster", KEPT)
+    with start_cluster(tmp_path / "restored", ["eu"]) as [region]:
+        succeed(region, "restore", "--from", tmp_path / "backup")
+        write_all(region.client, VIEWS)
+        check_erased(region.client, list(VIEWS), "a restored cluster")
+        assert not any(train(region.client, list(VIEWS), ERASED, before))
+        assert all(train(region.client, list(VIEWS), KEPT, before))
+        assert find_in_files(tmp_path / "restored", ERASED) == set()
+
+
+def test_erasure_takes_effect_with_its_receipt(region: Region, tmp_path: Path) -> None:
+    client = region.client
+    before = spread_data(region, tmp_path)
+    receipt = client.erase("user", {"user_id": [ERASED]})
+    assert (receipt.keys, receipt.views, receipt.complete, receipt.archived) == (1, 5, True, True)
+    check_erased(client, list(VIEWS), "the erasure")
+    assert not any(train(client, list(VIEWS), ERASED, before))
+    assert not any(train(client, ["taste"], ERASED, before, "maps"))
+    assert all(train(client, ["taste"], KEPT, before, "maps"))
+    explain = ["explain", "--project", "shop", "--view", "taste", "category=books"]
+    assert "was erased" in succeed(region, *explain, f"user_id={ERASED}")
+    assert "was erased" not in succeed(region, *explain, f"user_id={KEPT}")
 
 
 def test_key_leaves_the_disk_while_other_rows_keep_changing(tmp_path: Path) -> None:
@@ -316,39 +378,7 @@ def test_entity_that_becomes_a_part_loses_the_erased_pairs_also_in_a_restore(tmp
         check_erased(region.client, ["taste"], "the restore")
 
 
-def test_region_that_was_cut_off_erases_what_only_it_had(tmp_path: Path) -> None:
-    def has_definitions(region: Region) -> bool:
-        return region.client.status().revision >= revision
-
-    def is_unconfirmed() -> bool:
-        with pytest.raises(atoll.Error) as error:
-            eu.client.erase("user", {"user_id": ERASED}, timeout=6)
-        return "not confirmed by ap yet" in str(error.value)
-
-    with start_cluster(tmp_path / "cluster", ["eu", "us", "ap"]) as [eu, us, ap]:
-        define(eu.client, VIEWS)
-        revision = eu.client.definitions().revision
-        wait_for("the definitions", lambda: has_definitions(ap))
-        eu.kill()
-        us.kill()
-        write_all(ap.client, {name: view for name, view in VIEWS.items() if name != "session"})
-        wait_until_erasure_has_passed()
-        # These old rows would get today's date, which no erasure that is on its way could cover.
-        with pytest.raises(atoll.Error, match="could bring an erased person back"):
-            ap.client.write("session", new_rows(VIEWS["session"]), timeout=3)
-        ap.client.write("session", {"user_id": [ERASED, KEPT], "note": [ERASED, KEPT]})
-        ap.kill()
-        eu.start()
-        us.start()
-        wait_for("the erasure in two regions", is_unconfirmed)
-        ap.start()
-        wait_until_removed(eu.client)
-        for region in (eu, us, ap):
-            check_erased(region.client, list(VIEWS), region.name)
-        wait_for("all files", lambda: not find_in_files(tmp_path / "cluster", ERASED))
-        succeed(eu, "verify")
-
-
+@pytest.mark.long
 def test_batch_of_100_000_keys_is_erased_as_a_whole_or_not_at_all(region: Region) -> None:
     client = region.client
     define(client, {"session": VIEWS["session"]})
@@ -404,9 +434,7 @@ def test_http_erases_all_keys_or_none(region: Region) -> None:
 
 def test_missed_date_shows_in_the_status_and_in_a_metric(region: Region, tmp_path: Path) -> None:
     def overdue_seconds() -> float:
-        with urllib.request.urlopen(f"http://127.0.0.1:{region.port + 1}/metrics") as response:
-            _, after = response.read().decode().split('atoll_erasure_overdue_seconds{place="history"}')
-        return float(after.split()[0])
+        return read_metric(region, 'atoll_erasure_overdue_seconds{place="history"}')
 
     write_all(region.client, VIEWS)
     succeed(region, "history", "flush")

@@ -153,7 +153,7 @@ def check_baseline(folder: Path, new_engine: Callable[[pa.Table, Any], Engine]) 
         .append(pa.field("reason", pa.string()))
     )
     write_deltalake(
-        folder / "gaps", pa.Table.from_pylist([gap | {"reason": BASELINE, "keeps_deletions": False}], schema)
+        folder / "gaps", pa.Table.from_pylist([gap | {"reason": BASELINE, "tombstone_watermark": 0}], schema)
     )
     gaps = [DeltaTable(folder / "gaps")]
     read = note_gaps(replace(read, columns={0: read.columns[0]}), read_gaps(gaps, read.view, [], []))

@@ -20,6 +20,7 @@ from test_erasure import (
     look_up,
     new_rows,
     now,
+    read_metric,
     start_cluster,
     succeed,
     train,
@@ -80,6 +81,10 @@ def test_stuck_table_stops_nothing_else_and_loses_nothing(tmp_path: Path) -> Non
             "the other tables", lambda: all("/profile-" in path for path in find_in_files(bucket, ERASED))
         )
         assert not client.erasure_status("user", {"user_id": ERASED}).complete
+
+        client.delete("session", {"user_id": KEPT})
+        assert read_metric(region, "atoll_store_tombstones") > 0
+        wait_for("the removal of the tombstone", lambda: read_metric(region, "atoll_store_tombstones") == 0)
 
         foreign_commit.unlink()
         assert train(client, ["profile"], KEPT, meanwhile) == [f"second of {KEPT}"]

@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
 
+import pyarrow as pa
 import pytest
 from deltalake import DeltaTable
 from server import wait_for, wait_until_ready
@@ -19,6 +20,7 @@ from test_erasure import (
     find_in_files,
     look_up,
     now,
+    read_metric,
     run_atoll,
     start_cluster,
     succeed,
@@ -71,8 +73,13 @@ def test_history_outlives_two_clusters(tmp_path: Path) -> None:
         lookups.add(region.client)
         succeed(region, "history", "flush")
     during_outage = now()
+    old_url = (tmp_path / "first").as_uri()
+    new_url = (tmp_path / "first").rename(tmp_path / "moved").as_uri()
     with start_cluster(tmp_path / "second", ["eu"], shards=7) as [region]:
-        assert "warning" not in succeed(region, "restore", "--from", tmp_path / "backup")
+        restore = ["restore", "--from", tmp_path / "backup", "--moved-history"]
+        assert "correct the old URL" in run_atoll(region, *restore, f"{old_url[:-1]}={new_url}").stderr
+        assert "correct the new URL" in run_atoll(region, *restore, f"{old_url}={new_url}/typo").stderr
+        assert "warning" not in succeed(region, *restore, f"{old_url}={new_url}")
         lookups.add(region.client)
         assert lookups.values[-1] == lookups.values[0]
         write(region.client, "kept too")
@@ -91,10 +98,10 @@ def test_history_outlives_two_clusters(tmp_path: Path) -> None:
         client.restore("profile", as_of=lookups.times[1])
         assert look_up(client, ["profile"], KEPT) == [f"lost of {KEPT}"]
         wait_until_removed(client)
-        for name in ["first", "second", "third"]:
+        for name in ["moved", "second", "third"]:
             assert find_in_files(tmp_path / name / "bucket", ERASED) == set(), name
             assert find_in_files(tmp_path / name / "bucket", KEPT), name
-        shutil.rmtree(tmp_path / "first")
+        shutil.rmtree(tmp_path / "moved")
         shutil.rmtree(tmp_path / "second")
         lookups.check(client)
 
@@ -191,6 +198,44 @@ def test_gap_lasts_until_the_lost_rows_are_back_from_another_region(tmp_path: Pa
         assert train(us.client, ["profile"], KEPT, now()) == ["kept"]
 
 
+@pytest.mark.long
+def test_lost_deletion_stops_counting_and_a_collected_one_does_not(tmp_path: Path) -> None:
+    users = ["collected", "returned", "lost"]
+    expected = [[None], [None], ["written in us"]]
+
+    def has_baseline() -> bool:
+        run_atoll(eu, "recover", "--region", "eu", "--accept-loss", "--cluster", "lab")
+        return any(tmp_path.rglob("gaps/*.parquet"))
+
+    def has_no_tombstones() -> bool:
+        return not any(read_metric(region, "atoll_store_tombstones") for region in (eu, us))
+
+    with start_cluster(tmp_path / "cluster", ["eu", "us"], shards=1) as [eu, us]:
+        define(us.client, {"session": VIEWS["session"]})
+        us.client.write("session", {"user_id": users, "note": ["written in us"] * 3}, ack="all", timeout=60)
+        eu.client.delete("session", {"user_id": "collected"}, ack="all", timeout=60)
+        wait_for("the collection", has_no_tombstones)
+        eu.client.delete("session", {"user_id": "returned"}, ack="all", timeout=60)
+        us.kill()
+        eu.client.delete("session", {"user_id": "lost"})
+        [table] = tmp_path.rglob("views/shop/session-*")
+        wait_for("the archive", lambda: len(pa.table(DeltaTable(table).scan(predicate="_deleted"))) == 3)
+        eu.kill()
+        shutil.rmtree(tmp_path / "cluster" / "eu" / "store")
+        eu.start()
+        us.start()
+        wait_for("the recovery", has_baseline)
+        wait_until_ready(eu.process, eu.port)
+        wait_for("the rows", lambda: [look_up(eu.client, ["session"], user) for user in users] == expected)
+        # Tombstones are collected again once the recovery is complete.
+        eu.client.delete("session", {"user_id": "later"}, ack="all", timeout=60)
+        wait_for("the next collection", has_no_tombstones)
+        for region in (eu, us):
+            assert [train(region.client, ["session"], user, now()) for user in users] == expected
+        eu.client.restore("session", as_of=now(), allow_smaller=True)
+        assert [look_up(eu.client, ["session"], user) for user in users] == expected
+
+
 def test_damaged_old_table_holds_up_only_the_past_of_its_own_view(tmp_path: Path) -> None:
     with start_cluster(tmp_path / "first", ["eu"]) as [region]:
         define(region.client, VIEWS)
@@ -244,6 +289,10 @@ def test_writes_that_a_shard_has_lost_stop_counting_after_its_baseline(tmp_path:
         lookups.add(client)
         assert lookups.values[1:] == [[None], [f"older of {KEPT}"]]
         lookups.check(client)
+        with pytest.MonkeyPatch.context() as old_client:
+            old_client.setattr("atoll._core.PLAN_VERSION", 0)
+            with pytest.raises(atoll.InvalidArgument, match=r"lost writes.*upgrade the client"):
+                lookups.check(client)
         define(client, VIEWS | {"profile": VIEWS["profile"] | {"history": "1s"}})
         wait_for("the fold", is_folded)
         assert train(client, ["profile"], KEPT, now()) == lookups.values[-1]

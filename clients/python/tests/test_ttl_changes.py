@@ -101,3 +101,13 @@ def test_examples_from_the_time_of_another_default_get_a_warning(client: atoll.C
     assert train(client, now()) == [0, 3, -2]
     with pytest.warns(atoll.HistoryWarning, match=r"the default of orders:total \(3 examples\)"):
         assert train(client, before_change) == [0, 3, -2]
+
+
+def test_shorter_history_needs_a_confirmation(client: atoll.Client) -> None:
+    client.apply(definitions(history="90d"))
+    for shorter in ["90m", "none"]:
+        with pytest.raises(atoll.Error, match=r"DELETES.*break-readers"):
+            client.apply(definitions(history=shorter))
+    client.apply(definitions(history="none"), break_readers=True)
+    client.apply(definitions(history="90m"))
+    client.apply(definitions(history="90d"))

@@ -15,7 +15,7 @@ use crate::{
 use anyhow::ensure;
 use baseline::{Repair, Repaired};
 use proto::{
-    id::{Incarnation, LogPosition, NodeId, RowSetId, ShardId},
+    id::{Incarnation, LogPosition, NodeId, ShardId},
     injected_bug::InjectedBug,
 };
 use raft::placement::{
@@ -72,8 +72,7 @@ struct Progress {
     end: LogPosition,
     /// Whether that is all that the replica had committed.
     is_complete: bool,
-    paused_views: BTreeSet<RowSetId>,
-    baseline_micros: Option<u64>,
+    repaired: Repaired,
 }
 
 struct Archiver {
@@ -224,7 +223,8 @@ impl Archiver {
                 *until = (Instant::now() + WAIT_PAUSE).max(*until);
                 continue;
             };
-            has_baseline |= rows.gaps.len() > gap_count && progress.paused_views.is_empty();
+            has_baseline |=
+                rows.gaps.len() > gap_count && progress.repaired.paused_views.is_empty();
             let mut to = ArchivePosition {
                 incarnation: candidate.incarnation,
                 epoch: progress.end.epoch,
@@ -233,8 +233,9 @@ impl Archiver {
                 skipped_views: skipped_views.clone(),
                 nodes: candidate.nodes.clone(),
                 removed_regions: removed_regions.clone(),
-                paused_views: progress.paused_views,
-                baseline_micros: progress.baseline_micros,
+                paused_views: progress.repaired.paused_views,
+                baseline_micros: progress.repaired.baseline_micros,
+                recovering_views: progress.repaired.recovering_views,
             };
             if !progress.is_complete {
                 to.complete_through_millis = candidate.archived_through_millis();
@@ -290,6 +291,8 @@ impl Archiver {
             baseline_micros,
         };
         let mut repair = Repair::new(&history, collector.clone(), from);
+        // The log is read afterwards, so it has all rows that these views got back.
+        let recovered_views = repair.list_recovered_views(candidate.incarnation);
         let is_new_log = from.is_some_and(|from| from.incarnation != candidate.incarnation);
         let read = if is_new_log {
             Ok(LogRead::Gap)
@@ -316,6 +319,9 @@ impl Archiver {
             Ok(LogRead::Entries { rows: mut new_rows, end, is_complete }) => {
                 repair.leave_out_if_paused(&mut new_rows);
                 rows.append(new_rows);
+                if is_complete {
+                    repair.end_lost_deletions(&recovered_views, &mut rows.gaps);
+                }
                 (end, is_complete)
             }
             Ok(LogRead::Gap) if !candidate.is_primary => return Ok(None),
@@ -335,11 +341,11 @@ impl Archiver {
         self.gaps_since.remove(&shard);
 
         let is_needed = repair.is_needed();
-        let Repaired { paused_views, baseline_micros } = repair.write(batch, rows).await?;
+        let repaired = repair.write(batch, rows).await?;
         ensure!(
             !is_needed || readable.is_unchanged(),
             "shard {shard} was replaced during its baseline"
         );
-        Ok(Some(Progress { end, is_complete, paused_views, baseline_micros }))
+        Ok(Some(Progress { end, is_complete, repaired }))
     }
 }

@@ -15,7 +15,7 @@ use datapath::write::{
 use proto::{
     cell_list::CellList,
     hlc::Hlc,
-    id::{RegionId, RowSetId, ShardId},
+    id::RegionId,
     record::{RecordKind, encode},
     row::{Cell, Row},
     schema::{Combine, RowSchema},
@@ -25,7 +25,6 @@ use registry::{
     catalog::{CatalogView, ViewKind},
     generation::Generations,
 };
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use store::StoreFullError;
 
@@ -59,28 +58,7 @@ pub enum BackfillError {
     Failed(#[from] anyhow::Error),
 }
 
-/// The keys of a backfill's rows in the shards of one node, in their canonical form.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct BackfillKeys {
-    pub view: RowSetId,
-    pub keys: Vec<(ShardId, Vec<u8>)>,
-}
-
 impl History {
-    /// Returns for each key that was erased the event time up to which the erasure hides its rows, in
-    /// microseconds since 1970.
-    pub async fn find_erasures(&self, request: BackfillKeys) -> anyhow::Result<Vec<Option<u64>>> {
-        let shards = self.shards.clone();
-        let find = move || {
-            let find_one = |(shard, key): &(ShardId, Vec<u8>)| {
-                let erasure = shards.find_erasure(*shard, request.view, key)?;
-                Ok(erasure.map(|erasure| erasure.through.micros()))
-            };
-            request.keys.iter().map(find_one).collect()
-        };
-        self.blocking.run(find).await
-    }
-
     /// Adds the rows that `remove_erased` leaves, and waits until their table has them. That function runs after the
     /// batch has begun, so maintenance applies each erasure that it misses to the batch's files.
     pub async fn backfill<Filter: Future<Output = anyhow::Result<BackfillBatch>>>(

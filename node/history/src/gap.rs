@@ -2,12 +2,12 @@
 
 use crate::{
     data_file::times,
-    table::{BACKFILL, BASELINE_TIME, DELETED, ERASED, ORIGIN, SHARD},
+    table::{BACKFILL, BASELINE_TIME, DELETED, ERASED, ORIGIN, SHARD, WRITE_TIME},
 };
 use arrow_array::{
     Array as _, RecordBatch,
     cast::AsArray as _,
-    types::{Int32Type, TimestampMicrosecondType},
+    types::{Int32Type, Int64Type, TimestampMicrosecondType},
 };
 use proto::{
     id::{RegionId, RowSetId, ShardId, ViewId},
@@ -40,8 +40,13 @@ pub(crate) struct Baseline {
     /// time or a later one, as their known time or in `_baseline_time`.
     #[serde(rename = "baseline_time")]
     pub micros: i64,
-    /// Whether earlier deletions still count, because the shard may have dropped their tombstones.
-    pub keeps_deletions: bool,
+    /// The deletions up to this `_write_time` still count, because the shard may have dropped their tombstones.
+    pub tombstone_watermark: i64,
+}
+
+impl Baseline {
+    pub const KEEPS_NO_DELETIONS: i64 = 0;
+    pub const KEEPS_ALL_DELETIONS: i64 = i64::MAX;
 }
 
 impl Gap {
@@ -82,7 +87,7 @@ impl Gap {
             "reason": self.reason,
             "generation": self.baseline.map(|baseline| baseline.generation),
             "baseline_time": self.baseline.map(|baseline| baseline.micros),
-            "keeps_deletions": self.baseline.map(|baseline| baseline.keeps_deletions),
+            "tombstone_watermark": self.baseline.map(|baseline| baseline.tombstone_watermark),
         })
     }
 
@@ -133,10 +138,12 @@ impl Baselines {
         } else {
             times(batch, KNOWN_TIME)?[row]
         };
+        let write_time = batch[WRITE_TIME].as_primitive::<Int64Type>().value(row);
         let baselines = self.0.get(&(number(ORIGIN), number(SHARD)))?.iter();
         baselines
             .filter(|(baseline, _)| {
-                micros < baseline.micros && !(baseline.keeps_deletions && is(DELETED))
+                let may_be_collected = is(DELETED) && write_time <= baseline.tombstone_watermark;
+                micros < baseline.micros && !may_be_collected
             })
             .map(|(_, end_micros)| *end_micros)
             .min()

@@ -53,11 +53,12 @@ mod testing;
 mod view_record;
 mod window_build;
 
-pub use backfill::{BackfillError, BackfillKeys};
+pub use backfill::BackfillError;
 pub use data_file::read_rows;
 pub use disk_share::NoSpaceError;
 pub use erasure_list::ErasureFile;
 pub use maintenance::{copy::copy_transaction_id, erasure::ErasureProgress};
+pub use reading::has_lost_writes;
 pub use region_record::RegionRecord;
 pub use restore::{PastRows, RestoreError};
 pub use view_record::ViewRecord;

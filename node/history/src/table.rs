@@ -94,7 +94,7 @@ impl TableDefinition {
             ("reason", DataType::Utf8),
             ("generation", DataType::Int64),
             ("baseline_time", time),
-            ("keeps_deletions", DataType::Boolean),
+            ("tombstone_watermark", DataType::Int64),
         ];
         Self::with_columns(TableId::Gaps, "gaps", columns)
     }

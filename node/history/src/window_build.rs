@@ -20,13 +20,15 @@ use crate::{
 use aggregate::{AggregateSchema, BuiltKey, Event, WindowBuild};
 use anyhow::{Context as _, bail};
 use arrow_array::{Array as _, RecordBatch, cast::AsArray as _, types::Int32Type};
+use datapath::write::primaries::rpc::shard_of;
 use net::object_location::ObjectLocation;
 use proto::{
     hlc::Hlc,
-    id::{RegionId, SchemaVersion},
+    id::{RegionId, SchemaVersion, ShardId},
     key::EntityKey,
     name::{EVENT_TIME, KNOWN_TIME},
     row::{EventWriter, PartialAggregate, Row},
+    shard::Sharding,
     time::EventTime,
     types::FeatureType,
     version::CellVersion,
@@ -62,7 +64,10 @@ struct Selection {
     time: EventTime,
     /// For a shard, the known time of its last data loss. Of the events until then, nothing tells which were
     /// lost, and added again by a replay.
-    losses: BTreeMap<i64, i64>,
+    losses: BTreeMap<ShardId, i64>,
+    /// The same for the shards of the cluster that this one was restored from.
+    losses_before_restore: BTreeMap<ShardId, i64>,
+    sharding: Sharding,
     max_future: Duration,
     max_bytes: usize,
 }
@@ -108,11 +113,18 @@ impl EarlierEvents {
         let mut gaps = read_gaps(std::slice::from_ref(&root), view.definition.id).await?;
         gaps.retain(|gap| gap.origin == origin && gap.baseline.is_none());
         gaps.sort_by_key(Gap::end_micros);
-        let losses = gaps.iter().filter(|gap| gap.reason == DATA_LOSS);
+        let earlier = catalog.registry().earlier_history.as_ref();
+        let restored_at_millis =
+            earlier.and_then(|earlier| earlier.restored_at_millis).unwrap_or(0);
+        let (losses, losses_before_restore) = gaps
+            .iter()
+            .filter(|gap| gap.reason == DATA_LOSS)
+            .filter_map(|gap| Some((gap.shard?, gap.end_micros())))
+            .partition(|(_, micros)| micros.cast_unsigned() / 1_000 > restored_at_millis);
         let selection = Selection {
-            losses: losses
-                .filter_map(|gap| Some((gap.shard?.0.into(), gap.end_micros())))
-                .collect(),
+            losses,
+            losses_before_restore,
+            sharding: *catalog.sharding()?,
             schema: Arc::clone(
                 &view.as_aggregate().context("the view has no events")?.stored.schema,
             ),
@@ -192,6 +204,18 @@ impl Selection {
         WindowBuild::new(&self.schema, self.version, self.time)
     }
 
+    /// When the shard of an event last lost data. After a restore with another number of shards, that can be the
+    /// shard that accepted the event, or the one that has its key now.
+    fn find_last_loss(&self, batch: &RecordBatch, row: usize) -> anyhow::Result<Option<i64>> {
+        if self.losses.is_empty() && self.losses_before_restore.is_empty() {
+            return Ok(None);
+        }
+        let accepted_by = ShardId(batch[SHARD].as_primitive::<Int32Type>().value(row).try_into()?);
+        let stored_in = shard_of(&self.view, &read_key(batch, row, &self.view)?, &self.sharding);
+        let own_loss = stored_in.and_then(|shard| self.losses.get(&shard));
+        Ok(own_loss.or_else(|| self.losses_before_restore.get(&accepted_by)).copied())
+    }
+
     /// The known time of the last earlier event in a file.
     fn last_millis(&self, file: &AddFile) -> Option<u64> {
         let tag = |schema| FileTag::LastEventAt { origin: self.origin.0.into(), schema };
@@ -237,8 +261,8 @@ impl Pass {
     ) -> anyhow::Result<()> {
         let [event_times, known_times, deleted_through] = [EVENT_TIME, KNOWN_TIME, DELETED_THROUGH]
             .map(|name| times(batch, name).expect("a table of events has it"));
-        let [origins, shards, schemas] =
-            [ORIGIN, SHARD, SCHEMA_VERSION].map(|name| batch[name].as_primitive::<Int32Type>());
+        let [origins, schemas] =
+            [ORIGIN, SCHEMA_VERSION].map(|name| batch[name].as_primitive::<Int32Type>());
         let remaining = erasures.find_remaining(batch);
         let lost_times = &batch[LOST_TIME];
         let build = selection.build();
@@ -260,7 +284,7 @@ impl Pass {
                 && time >= earliest
                 && remaining.value(row)
                 && lost_times.is_null(row)
-                && selection.losses.get(&shards.value(row).into()) < Some(&known_times[row]);
+                && selection.find_last_loss(batch, row)? < Some(known_times[row]);
             if !counts {
                 continue;
             }
@@ -304,7 +328,11 @@ mod tests {
     use super::*;
     use crate::delta::json_arrow;
     use aggregate::{Aggregate, AggregateFunction, AggregateQuery, Window, WindowAggregate};
-    use proto::record::{RecordKind, RecordView, encode};
+    use proto::{
+        record::{RecordKind, RecordView, encode},
+        types::ScalarType,
+        value::TypedValue,
+    };
     use serde_json::{Value, json};
 
     const NOW: i64 = 1_796_000_000_000_000;
@@ -337,6 +365,16 @@ views: [{ name: seen, entity: thing, events: {}, features: [{ name: n, aggregate
             n: None,
         };
         schema.add_feature(&Aggregate::Window(count)).unwrap();
+        let sharding = *catalog.sharding().unwrap();
+        let shard_of_id = |id| {
+            let mut key = EntityKey::new();
+            key.push(ScalarType::Int64, &TypedValue::Int64(id)).unwrap();
+            shard_of(&view, &key, &sharding).unwrap()
+        };
+        // The events name the shards of an earlier cluster, and key 7 is erased.
+        let lost_shard = shard_of_id(0);
+        let remaining_keys =
+            (0..50).filter(|id| *id != 7 && shard_of_id(*id) != lost_shard).count();
         let selection = Selection {
             table: TableDefinition::for_view(&view, &catalog),
             view,
@@ -344,9 +382,11 @@ views: [{ name: seen, entity: thing, events: {}, features: [{ name: n, aggregate
             origin: RegionId(1),
             version: SchemaVersion(2),
             time: EventTime::saturating(NOW.cast_unsigned()),
-            losses: [(3, NOW)].into(),
+            losses: [(lost_shard, NOW + 1)].into(),
+            losses_before_restore: [(ShardId(3), NOW)].into(),
+            sharding,
             max_future: Duration::ZERO,
-            max_bytes: 4_000,
+            max_bytes: 2_000,
         };
         let kinds = [
             json!({}),
@@ -381,6 +421,6 @@ views: [{ name: seen, entity: thing, events: {}, features: [{ name: n, aggregate
             }
         }
         assert!(passes > 3, "{passes}");
-        assert_eq!(counts, vec![Some(2_i64.to_le_bytes().to_vec()); 49]);
+        assert_eq!(counts, vec![Some(2_i64.to_le_bytes().to_vec()); remaining_keys]);
     }
 }

@@ -241,7 +241,8 @@ impl LocalShardReader {
         worst
     }
 
-    fn head(&self, stream: StreamId) -> Option<StreamHead> {
+    /// The end of a stream in this node's committed log, or `None` if it has no entry there.
+    pub fn head(&self, stream: StreamId) -> Option<StreamHead> {
         let watermark = self.store.applied_watermark(stream.shard, stream.into())?;
         let start = self.store.stream_start(stream.shard, stream.into());
         Some(shard::stream_head(&watermark, start.as_deref()))

@@ -440,7 +440,7 @@ impl AdminCallHandler<v1::DescribeTrainingSetRequest> for AdminHandler {
         request: v1::DescribeTrainingSetRequest,
     ) -> Result<v1::DescribeTrainingSetResponse> {
         context.caller.require_in_project(Permission::See, &request.project)?;
-        self.describe_training_set(&request)
+        self.describe_training_set(&request).await
     }
 }
 

@@ -4,18 +4,21 @@ use super::{AdminHandler, nodes_with_store, training_plan::list_archiving_region
 use crate::{membership::gossip::usage::check_storage_quotas, node::Node};
 use anyhow::Context as _;
 use async_trait::async_trait;
-use datapath::{error::ApiError, write::backfill::BackfillBatch};
+use datapath::{
+    error::ApiError,
+    write::{backfill::BackfillBatch, rows::RoutedRow},
+};
 use futures::future::join_all;
 use gateway::{access::Permission, admin::AdminContext};
 use history::{
-    BackfillError, BackfillKeys, History, WORKER_PREFIX,
+    BackfillError, History, WORKER_PREFIX,
     table::{list_paths_to_read, view_path},
 };
 use metadata::registry_client::outcome_to_revision;
 use net::object_location::ObjectLocation;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use proto::{
-    id::{NodeId, RegionId, RowSetId},
+    id::{NodeId, RegionId, RowSetId, ShardId},
     reason::ErrorReason,
     time::EventTime,
 };
@@ -79,9 +82,13 @@ impl Call for ReportWholeArchive {
     type Encoding = Postcard;
 }
 
-/// Asks a primary which keys of a backfill were erased.
+/// Asks a primary up to which event time each of some keys is erased, in microseconds since 1970.
 #[derive(Serialize, Deserialize)]
-pub struct FindErasures(BackfillKeys);
+pub struct FindErasures {
+    view: RowSetId,
+    /// The keys in their canonical form.
+    keys: Vec<(ShardId, Vec<u8>)>,
+}
 
 impl Call for FindErasures {
     const NUMBER: u8 = 52;
@@ -100,10 +107,12 @@ impl Handler<FindErasures> for ErasureFinder {
     async fn call(
         &self,
         _: NodeId,
-        FindErasures(keys): FindErasures,
+        request: FindErasures,
     ) -> Result<Vec<Option<u64>>, PeerHandlerError> {
         let node = self.0.upgrade().ok_or_else(|| PeerHandlerError("it is stopping".into()))?;
-        node.find_erasures(keys).await.map_err(|error| PeerHandlerError(format!("{error:#}")))
+        node.find_local_erasures(request)
+            .await
+            .map_err(|error| PeerHandlerError(format!("{error:#}")))
     }
 }
 
@@ -145,8 +154,42 @@ impl ArchiveReport {
 }
 
 impl Node {
-    async fn find_erasures(&self, keys: BackfillKeys) -> anyhow::Result<Vec<Option<u64>>> {
-        self.history.as_ref().context(NO_OBJECT_STORE)?.find_erasures(keys).await
+    async fn find_local_erasures(&self, request: FindErasures) -> anyhow::Result<Vec<Option<u64>>> {
+        let reader = self.reader.clone();
+        let find = move || {
+            let find_one = |(shard, key): &(ShardId, Vec<u8>)| {
+                let erasure = reader.find_erasure(*shard, request.view, key)?;
+                Ok(erasure.map(|erasure| erasure.through.micros()))
+            };
+            request.keys.iter().map(find_one).collect()
+        };
+        self.components.blocking.run(find).await
+    }
+
+    async fn fetch_erasures(
+        &self,
+        primary: NodeId,
+        request: FindErasures,
+        timeout: Duration,
+    ) -> anyhow::Result<Vec<Option<u64>>> {
+        if primary == self.region.node_id() {
+            return self.find_local_erasures(request).await;
+        }
+        Ok(self.mesh.call(primary, &request, timeout).await?)
+    }
+
+    /// The event time up to which the key of a row is erased. It is also `None` if the primary does not answer.
+    pub(super) async fn find_erased_through(
+        &self,
+        routed: &RoutedRow,
+        timeout: Duration,
+    ) -> Option<u64> {
+        let primary = self.regional.latest().shards.get(&routed.shard)?.primary.node;
+        let keys = vec![(routed.shard, routed.row.key.as_bytes().to_vec())];
+        self.fetch_erasures(primary, FindErasures { view: routed.row.row_set, keys }, timeout)
+            .await
+            .ok()?
+            .pop()?
     }
 
     /// Removes the rows that an erasure hides, as it would in a write. Returns their number.
@@ -161,12 +204,8 @@ impl Node {
         for (node, rows) in rows_by_node {
             let keys =
                 rows.iter().map(|(routed, _)| (routed.shard, routed.row.key.as_bytes().to_vec()));
-            let keys = BackfillKeys { view: rows[0].0.row.row_set, keys: keys.collect() };
-            let erasures = if node == self.region.node_id() {
-                self.find_erasures(keys).await?
-            } else {
-                self.mesh.call(node, &FindErasures(keys), RESPONSE_TIMEOUT).await?
-            };
+            let request = FindErasures { view: rows[0].0.row.row_set, keys: keys.collect() };
+            let erasures = self.fetch_erasures(node, request, RESPONSE_TIMEOUT).await?;
             let remaining =
                 rows.into_iter().zip(erasures).filter(|((routed, _), erased_through)| {
                     routed.row.event_time.map(EventTime::micros) > *erased_through

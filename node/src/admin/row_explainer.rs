@@ -65,12 +65,12 @@ impl RowExplainer {
     /// expired. With a `region`, only its replicas are read.
     pub async fn explain(
         &self,
-        row: RoutedRow,
+        row: &RoutedRow,
         now_micros: u64,
         region: &str,
         timeout: Duration,
     ) -> v1::ExplainResponse {
-        let RoutedRow { shard, row, .. } = row;
+        let RoutedRow { shard, ref row, .. } = *row;
         let request_in = |view| ReplicaRowRequest {
             shard,
             view,
@@ -178,10 +178,13 @@ impl AdminHandler {
         }
         let now_micros = self.node.components.clock.now().wall_micros;
         let row = self.find_row(&request).await?;
-        Ok(self
-            .row_explainer
-            .explain(row, now_micros, &request.region, context.peer_timeout(REQUEST_TIMEOUT))
-            .await)
+        let timeout = context.peer_timeout(REQUEST_TIMEOUT);
+        let (mut response, erased_through) = tokio::join!(
+            self.row_explainer.explain(&row, now_micros, &request.region, timeout),
+            self.node.find_erased_through(&row, timeout)
+        );
+        response.erased_through_us = erased_through.map(u64::cast_signed);
+        Ok(response)
     }
 
     /// Parses the keys of the request with the parser for deletions, which name rows in the same

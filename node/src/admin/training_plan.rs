@@ -4,6 +4,7 @@
 use super::AdminHandler;
 use aggregate::{AggregateFunction, Operand, Window};
 use datapath::error::ApiError;
+use futures::future::join_all;
 use history::table::{column_name, owner_columns, view_path};
 use proto::{
     conversion::value_json,
@@ -18,19 +19,25 @@ use registry::{
     Catalog,
     aggregation::WindowComputation,
     catalog::{AggregateView, CatalogColumn, CatalogView, FeatureSource},
-    earlier_history::EarlierView,
+    earlier_history::{EarlierView, HistoryFolder},
     expiry::EarlierSettings,
     generation::{Generations, Switch},
     region::Region,
 };
-use std::collections::BTreeSet;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+use tokio::time::timeout;
 use wire::{
     TRAINING_PLAN_VERSION,
     v1::{self, PlanOperation},
 };
 
+const GAPS_TIMEOUT: Duration = Duration::from_secs(3);
+
 impl AdminHandler {
-    pub(super) fn describe_training_set(
+    pub(super) async fn describe_training_set(
         &self,
         request: &v1::DescribeTrainingSetRequest,
     ) -> Result<v1::DescribeTrainingSetResponse, ApiError> {
@@ -39,8 +46,7 @@ impl AdminHandler {
         if let Some(progress) = &catalog.registry().restore_progress {
             return Err(ApiError::new(ErrorReason::NotReady, progress.describe()));
         }
-        let is_copying =
-            self.node.history.as_ref().is_some_and(|history| history.lacks_earlier_history());
+
         let columns = match (request.service.as_str(), &request.features[..]) {
             ("", features @ [_, ..]) => project.features(features)?,
             (service, []) if !service.is_empty() => project.service(service)?.columns.clone(),
@@ -71,8 +77,8 @@ impl AdminHandler {
                 }
             };
             let described = describe_view(view, &column.source, &catalog);
-            if request.plan_version == 0 {
-                check_readable_by_old_clients(view, &described, is_copying)?;
+            if request.plan_version == 0 && !response.views.contains(&described) {
+                self.check_readable_by_old_clients(view, &described, &catalog).await?;
             }
             let index =
                 response.views.iter().position(|known| *known == described).unwrap_or_else(|| {
@@ -86,28 +92,49 @@ impl AdminHandler {
         }
         Ok(response)
     }
-}
 
-/// Fails if the view uses an option that the client of release 0.2.0 would silently ignore.
-fn check_readable_by_old_clients(
-    view: &CatalogView,
-    described: &v1::TrainingView,
-    is_copying: bool,
-) -> Result<(), ApiError> {
-    let option = if described.events.as_ref().is_some_and(|events| events.known_after_us > 0) {
-        "was loaded with --known-after"
-    } else if view.definition.has_replaced_backfills {
-        "was backfilled with replace=True"
-    } else if is_copying && described.restore.is_some() {
-        "may still lack its history from before the restore"
-    } else {
-        return Ok(());
-    };
-    let message = format!(
-        "view {} {option}, which this client would ignore; upgrade the client",
-        described.name
-    );
-    Err(ApiError::for_field(ErrorReason::InvalidRequest, "plan_version", message))
+    /// Fails if the view uses an option that the client of release 0.2.0 would silently ignore.
+    async fn check_readable_by_old_clients(
+        &self,
+        view: &CatalogView,
+        described: &v1::TrainingView,
+        catalog: &Catalog,
+    ) -> Result<(), ApiError> {
+        let is_copying =
+            self.node.history.as_ref().is_some_and(|history| history.lacks_earlier_history());
+        let option = if described.events.as_ref().is_some_and(|events| events.known_after_us > 0) {
+            "was loaded with --known-after"
+        } else if view.definition.has_replaced_backfills {
+            "was backfilled with replace=True"
+        } else if is_copying && described.restore.is_some() {
+            "may still lack its history from before the restore"
+        } else if self.has_lost_writes(view, catalog).await {
+            "has lost writes in `atoll recover --accept-loss`"
+        } else {
+            return Ok(());
+        };
+        let message = format!(
+            "view {} {option}, which this client would ignore; upgrade the client",
+            described.name
+        );
+        Err(ApiError::for_field(ErrorReason::InvalidRequest, "plan_version", message))
+    }
+
+    /// A store that this node cannot read is left out, because the client may have credentials for it.
+    async fn has_lost_writes(&self, view: &CatalogView, catalog: &Catalog) -> bool {
+        let own = self.node.history.as_ref().and_then(|history| history.root.clone().ok());
+        let roots: BTreeMap<_, _> = list_archiving_regions(view, catalog)
+            .into_iter()
+            .filter_map(|region| HistoryFolder::of_region(region, self.node.cluster))
+            .filter_map(|folder| history::open_folder(&folder).ok())
+            .chain(own)
+            .map(|root| (root.url().to_owned(), root))
+            .collect();
+        let reads = roots
+            .values()
+            .map(|root| timeout(GAPS_TIMEOUT, history::has_lost_writes(root, view.definition.id)));
+        join_all(reads).await.iter().any(|read| matches!(read, Ok(Ok(true))))
+    }
 }
 
 /// A decommissioned region no longer holds the view, but its tables have what it accepted.

@@ -8,8 +8,8 @@ use super::{
     command::BreakingChanges,
     object::ObjectRevisions,
     plan::{
-        DEFAULT_VERSION_FIELD, DefinitionAction, OmittedObjects, RegistryChange, RegistryPlan,
-        TTL_FIELD,
+        DEFAULT_VERSION_FIELD, DefinitionAction, HISTORY_FIELD, OmittedObjects, RegistryChange,
+        RegistryPlan, TTL_FIELD,
     },
     state::Registry,
 };
@@ -174,50 +174,45 @@ fn changed_objects<'a, K: Ord + Copy, V>(
 fn breaking_change_errors(plan: &RegistryPlan) -> Vec<RequestError> {
     let broken = plan.changes.iter().filter(|change| change.breaks_readers);
     let refusal = |change: &RegistryChange| {
-        if let (DEFAULT_VERSION_FIELD, Some(old)) = (change.field.as_str(), &change.from) {
-            let message = format!(
-                "a new version of {} breaks writers that name no version; let them write to {old} first, \
-                 and then apply with --break-readers (break_readers)",
-                change.object
-            );
-            return RequestError::for_field(
-                ErrorReason::IncompatibleChange,
-                &change.object,
-                message,
-            );
-        }
-        if let (TTL_FIELD, Some(old), Some(new)) = (change.field.as_str(), &change.from, &change.to)
-        {
-            let message = format!(
-                "shortening the ttl of {} from {old} to {new} hides all older values from lookups and training sets; \
-                 `atoll plan` counts them; if that is intended, add --break-readers (break_readers)",
-                change.object
-            );
-            return RequestError::for_field(
-                ErrorReason::IncompatibleChange,
-                &change.object,
-                message,
-            );
-        }
-        let readers = if !change.read_by.is_empty() {
-            format!("services that read it: {}", change.read_by.join(", "))
-        } else if change.object.starts_with("service ") {
-            "models that request it".to_owned()
-        } else {
-            "lookups that name its features".to_owned()
-        };
-        let verb = match change.action {
-            DefinitionAction::Remove => "removing",
-            DefinitionAction::Create | DefinitionAction::Alter | DefinitionAction::Deprecate => {
-                "changing"
-            }
-        };
-        let object = &change.object;
-        let message = format!(
-            "{verb} {object} breaks {readers}; keep it in the files, or add --break-readers \
-             (break_readers) if nobody reads it any more"
-        );
-        RequestError::for_field(ErrorReason::IncompatibleChange, object.clone(), message)
+        RequestError::for_field(
+            ErrorReason::IncompatibleChange,
+            &change.object,
+            explain_break(change),
+        )
     };
     broken.take(QUOTED_BREAKS).map(refusal).collect()
+}
+
+fn explain_break(change: &RegistryChange) -> String {
+    let object = &change.object;
+    match (change.field.as_str(), &change.from, &change.to) {
+        (DEFAULT_VERSION_FIELD, Some(old), _) => format!(
+            "a new version of {object} breaks writers that name no version; let them write to {old} first, \
+             and then apply with --break-readers (break_readers)"
+        ),
+        (TTL_FIELD, Some(old), Some(new)) => format!(
+            "shortening the ttl of {object} from {old} to {new} hides all older values from lookups and training sets; \
+             `atoll plan` counts them; if that is intended, add --break-readers (break_readers)"
+        ),
+        // The new value ends with a note on what is deleted.
+        (HISTORY_FIELD, Some(old), Some(new)) => format!(
+            "the history of {object} changes from {old} to {new}, and no rollback brings it back; \
+             if that is intended, add --break-readers (break_readers)"
+        ),
+        _ => {
+            let readers = if !change.read_by.is_empty() {
+                format!("services that read it: {}", change.read_by.join(", "))
+            } else if object.starts_with("service ") {
+                "models that request it".to_owned()
+            } else {
+                "lookups that name its features".to_owned()
+            };
+            let verb =
+                if change.action == DefinitionAction::Remove { "removing" } else { "changing" };
+            format!(
+                "{verb} {object} breaks {readers}; keep it in the files, or add --break-readers \
+                 (break_readers) if nobody reads it any more"
+            )
+        }
+    }
 }

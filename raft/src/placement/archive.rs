@@ -117,6 +117,10 @@ pub struct ArchivePosition {
     /// The time of the shard's last baseline, in microseconds since 1970. Since version 7.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub baseline_micros: Option<u64>,
+    /// The generations that got a baseline after a data loss, and whose lost deletions may still return from other
+    /// regions. Each has the time of that baseline. Since version 7.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub recovering_views: BTreeMap<RowSetId, u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -177,6 +181,13 @@ impl ArchiveCommand {
 }
 
 impl Archive {
+    /// Whether a shard has lost data, and the history does not know yet which of its deletions are gone for good.
+    pub fn awaits_recovery(&self, shard: ShardId, incarnation: Incarnation) -> bool {
+        self.positions.get(&shard).is_some_and(|position| {
+            position.incarnation != incarnation || !position.recovering_views.is_empty()
+        })
+    }
+
     /// The tables with these paths list every write that the region acknowledged before the returned time, or a gap
     /// for it. No paths stand for all tables.
     pub fn complete_through_millis(&self, paths: &[String]) -> u64 {
@@ -334,6 +345,7 @@ mod tests {
             removed_regions: BTreeSet::new(),
             paused_views: BTreeSet::new(),
             baseline_micros: None,
+            recovering_views: BTreeMap::new(),
         }
     }
 

@@ -18,7 +18,7 @@ fn id(row: u64, at: u64) -> RecordId {
 }
 
 fn write(cache: &RowCache, id: RecordId, record: &[u8]) {
-    cache.on_writes(1, |_| (id, record));
+    cache.on_writes(0..1, |_| (id, record));
 }
 
 fn read(cache: &RowCache, id: RecordId) -> Option<Vec<u8>> {

@@ -15,7 +15,9 @@ pub use preload::UncachedRows;
 pub use staging::{RowState, StagedRow, StagingBuffer};
 
 use crate::{
-    cache::{BUCKET_PREFETCH_DISTANCE, RECORD_PREFETCH_DISTANCE, RecordId, to_prefetch},
+    cache::{
+        BUCKET_PREFETCH_DISTANCE, RECORD_PREFETCH_DISTANCE, RecordId, is_cacheable, to_prefetch,
+    },
     config::ROWS_PER_LOCK,
     index::RowIndex,
     index_entry::RecordLocation,
@@ -474,8 +476,10 @@ impl<'a> RowReader<'a> {
         };
         if self.batch.is_requested(self.request_index, &record) {
             self.newest = self.newest.max(Some((record.position(), start)));
-            let id = RecordId::new(hash, address.tracked.segment.id, address.location);
-            self.store.cache.on_read(id, record.bytes());
+            if is_cacheable(record.row_set()) {
+                let id = RecordId::new(hash, address.tracked.segment.id, address.location);
+                self.store.cache.on_read(id, record.bytes());
+            }
         } else if let Some(shard) = self.store.shard(shard) {
             // Two keys share the hash. From now on, commits distinguish their rows by key.
             let is_known = shard.rows.read().shared_hashes.contains(&hash);

@@ -2,8 +2,14 @@
 
 use super::StoreWriter;
 use crate::{
-    cache::RecordId, config::ROWS_PER_LOCK, error::CommitError, hint::HintRow,
-    index_entry::RecordLocation, read::records::RecordAddress, shard::Shard, store::Store,
+    cache::{RecordId, is_cacheable},
+    config::ROWS_PER_LOCK,
+    error::CommitError,
+    hint::HintRow,
+    index_entry::RecordLocation,
+    read::records::RecordAddress,
+    shard::Shard,
+    store::Store,
     uncommitted::UncommittedEntry,
 };
 use proto::{
@@ -101,7 +107,8 @@ fn record_committed(store: &Store, entry: &UncommittedEntry, rows: &[HintRow]) {
         activity.last = activity.last.max(entry.header.hlc);
         activity.rows.add(run.len() as u64, entry.header.hlc.millis());
     }
-    store.cache.on_writes(rows.len(), |index| {
+    let cacheable = (0..rows.len()).filter(|index| is_cacheable(rows[*index].row_set));
+    store.cache.on_writes(cacheable, |index| {
         let id = RecordId::new(rows[index].hash, entry.segment.segment.id, rows[index].location);
         (id, &entry.bytes[entry.rows[index].offset as usize..])
     });

@@ -1,7 +1,7 @@
 //! Tests which rows are visible after each step of the writer, and after a restart.
 
 use crate::common::*;
-use proto::id::{Position, ShardId};
+use proto::id::{Position, RowSetId, ShardId};
 use std::sync::Arc;
 use store::{
     CommitError, EntryAppendError, ReadRequest, RowState, StagingBuffer, Store, StoreConfig,
@@ -164,6 +164,20 @@ fn cached_rows_are_read_without_the_disk() {
         counters.rows_absent,
     ];
     assert_eq!(tiers, [2, 0, 0, 1]);
+}
+
+#[test]
+fn erasure_lists_take_no_space_in_the_row_cache() {
+    let list = RowSetId(1 << 31);
+    assert!(list.is_erasure_list());
+    let (store, mut writer, _) = open(&FaultDisk::new(1));
+    write(&mut writer, SHARD, &[TestRow { row_set: list, ..put(1, 10) }, put(2, 20)]);
+    for _ in 0..3 {
+        assert_ne!(read_all(&store, SHARD, list, &[1]), [MISSING]);
+    }
+    assert_eq!(store.counters().rows_from_memory, 0);
+    read(&store, SHARD, 2);
+    assert_eq!(store.counters().rows_from_memory, 1);
 }
 
 #[test]

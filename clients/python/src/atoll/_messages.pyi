@@ -2058,20 +2058,22 @@ class ExplainRequest(_message.Message):
     def __init__(self, project: _Optional[str] = ..., view: _Optional[str] = ..., keys: _Optional[_Iterable[_Union[KeyColumn, _Mapping]]] = ..., region: _Optional[str] = ...) -> None: ...
 
 class ExplainResponse(_message.Message):
-    __slots__ = ("view", "shard", "served_from_us", "retained_from_us", "replicas", "tiles")
+    __slots__ = ("view", "shard", "served_from_us", "retained_from_us", "replicas", "tiles", "erased_through_us")
     VIEW_FIELD_NUMBER: _ClassVar[int]
     SHARD_FIELD_NUMBER: _ClassVar[int]
     SERVED_FROM_US_FIELD_NUMBER: _ClassVar[int]
     RETAINED_FROM_US_FIELD_NUMBER: _ClassVar[int]
     REPLICAS_FIELD_NUMBER: _ClassVar[int]
     TILES_FIELD_NUMBER: _ClassVar[int]
+    ERASED_THROUGH_US_FIELD_NUMBER: _ClassVar[int]
     view: str
     shard: int
     served_from_us: int
     retained_from_us: int
     replicas: _containers.RepeatedCompositeFieldContainer[ExplainedReplica]
     tiles: _containers.RepeatedCompositeFieldContainer[ExplainedTiles]
-    def __init__(self, view: _Optional[str] = ..., shard: _Optional[int] = ..., served_from_us: _Optional[int] = ..., retained_from_us: _Optional[int] = ..., replicas: _Optional[_Iterable[_Union[ExplainedReplica, _Mapping]]] = ..., tiles: _Optional[_Iterable[_Union[ExplainedTiles, _Mapping]]] = ...) -> None: ...
+    erased_through_us: int
+    def __init__(self, view: _Optional[str] = ..., shard: _Optional[int] = ..., served_from_us: _Optional[int] = ..., retained_from_us: _Optional[int] = ..., replicas: _Optional[_Iterable[_Union[ExplainedReplica, _Mapping]]] = ..., tiles: _Optional[_Iterable[_Union[ExplainedTiles, _Mapping]]] = ..., erased_through_us: _Optional[int] = ...) -> None: ...
 
 class ExplainedTiles(_message.Message):
     __slots__ = ("feature", "start_us", "hop_us", "values")

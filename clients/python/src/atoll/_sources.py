@@ -167,7 +167,7 @@ def new_baselines_schema() -> pyarrow.Schema:
 
     fields = {"view_id": pa.int64(), "generation": pa.int64(), "origin": pa.int32(), "shard": pa.int32()}
     times = dict.fromkeys(["end_time", "baseline_time"], pa.timestamp("us", tz="UTC"))
-    return pa.schema(fields | times | {"keeps_deletions": pa.bool_()})
+    return pa.schema(fields | times | {"tombstone_watermark": pa.int64()})
 
 
 def new_delays_schema() -> pyarrow.Schema:

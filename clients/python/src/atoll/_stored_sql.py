@@ -344,7 +344,7 @@ def _unless_before_baseline(read: ViewRead) -> str:
         "baselines.generation = _served_generation",
         f"{read.dialect.micros}(baselines.end_time) <= _last_baseline",
         "coalesce(c._baseline_time, c._known_time) < baselines.baseline_time",
-        "NOT c._backfill AND NOT (c._deleted AND baselines.keeps_deletions)",
+        "NOT c._backfill AND NOT (c._deleted AND c._write_time <= baselines.tombstone_watermark)",
     ]
     return f"ANTI JOIN {read.table('baselines')} AS baselines ON " + "\n  AND ".join(conditions)
 

@@ -180,4 +180,6 @@ def _read_values(test: Experiment, file: Path) -> list[Any]:
     content = file.read_bytes()
     if file.suffix == ".parquet":
         return pq.ParquetFile(pa.BufferReader(content)).read(use_threads=False).to_pylist()
+    # Most of a segment is reserved space, which takes long to search.
+    content = content.rstrip(b"\0")
     return [value for value in test.erased_values if isinstance(value, str) and value.encode() in content]

@@ -8,7 +8,7 @@ use crate::{
     list_removed_regions, run_in_background,
 };
 use anyhow::Context as _;
-use proto::id::{RegionId, RowSetId};
+use proto::id::{Incarnation, RegionId, RowSetId, StreamId};
 use raft::placement::archive::ArchivePosition;
 use registry::{Catalog, catalog::CatalogView, duration::HumanDuration};
 use std::{
@@ -29,6 +29,8 @@ pub(super) struct Repair<'a> {
     has_space: bool,
     /// The generations that lack changes of this region.
     incomplete: BTreeMap<RowSetId, Lack>,
+    /// See [`ArchivePosition::recovering_views`].
+    recovering_views: BTreeMap<RowSetId, u64>,
 }
 
 #[derive(Clone, Copy)]
@@ -41,6 +43,7 @@ struct Lack {
 pub(super) struct Repaired {
     pub paused_views: BTreeSet<RowSetId>,
     pub baseline_micros: Option<u64>,
+    pub recovering_views: BTreeMap<RowSetId, u64>,
 }
 
 impl<'a> Repair<'a> {
@@ -50,7 +53,15 @@ impl<'a> Repair<'a> {
         from: Option<&'a ArchivePosition>,
     ) -> Self {
         let has_space = history.check_space(0).is_ok();
-        let mut repair = Self { history, collector, from, has_space, incomplete: BTreeMap::new() };
+        let recovering_views = from.map(|from| from.recovering_views.clone()).unwrap_or_default();
+        let mut repair = Self {
+            history,
+            collector,
+            from,
+            has_space,
+            recovering_views,
+            incomplete: BTreeMap::new(),
+        };
         if let Some(from) = from {
             repair.add(
                 &from.skipped_views,
@@ -77,6 +88,50 @@ impl<'a> Repair<'a> {
                 self.archived_through_millis(),
                 NO_SPACE,
             );
+        }
+    }
+
+    /// Lists the recovering generations for which the other regions have sent back all that they had.
+    pub fn list_recovered_views(&self, incarnation: Incarnation) -> BTreeSet<RowSetId> {
+        let Collector { catalog, shard, region, .. } = &self.collector;
+        let is_recovered = |generation: &RowSetId| {
+            catalog.view_or_successor(*generation).is_none_or(|view| {
+                let stream = StreamId {
+                    origin: *region,
+                    shard: *shard,
+                    residency: view.definition.residency,
+                };
+                self.history
+                    .shards
+                    .head(stream)
+                    .is_some_and(|head| head.incarnation == incarnation && !head.needs_recovery())
+            })
+        };
+        self.recovering_views.keys().copied().filter(is_recovered).collect()
+    }
+
+    /// Repeats the baselines of recovered generations with the shard's tombstone watermark. No region had dropped a
+    /// later tombstone, so a later deletion that has not returned is lost. The watermark has waited for this.
+    pub fn end_lost_deletions(&mut self, recovered: &BTreeSet<RowSetId>, gaps: &mut Vec<Gap>) {
+        let Collector { catalog, shard, store, .. } = &self.collector;
+        let tombstone_watermark = store.tombstone_watermarks(*shard).collected.0.cast_signed();
+        for &generation in recovered {
+            if let Some(micros) = self.recovering_views.remove(&generation)
+                && let Some(view) = catalog.view_or_successor(generation)
+            {
+                // This moment is part of the baseline's own gap, so no further examples are refused.
+                let millis = (micros / 1_000).saturating_sub(self.margin_millis());
+                gaps.push(Gap {
+                    start_millis: Some(millis),
+                    end_millis: millis,
+                    baseline: Some(Baseline {
+                        generation,
+                        micros: micros.cast_signed(),
+                        tombstone_watermark,
+                    }),
+                    ..self.new_gap(view, self.history.region, DATA_LOSS)
+                });
+            }
         }
     }
 
@@ -186,16 +241,20 @@ impl<'a> Repair<'a> {
                     .push(Gap { start_millis: None, ..self.new_gap(view, origin, REMOVED_REGION) });
             }
         }
-        for (generation, lack) in &self.incomplete {
+        for (generation, lack) in mem::take(&mut self.incomplete) {
             // A baseline has all that an erasure list ever had.
-            if let Some(view) = catalog.view(*generation).filter(|view| !view.is_erasure_list()) {
-                self.add_gaps(view, *lack, &mut rows.gaps);
+            if let Some(view) = catalog.view(generation).filter(|view| !view.is_erasure_list()) {
+                self.add_gaps(view, lack, &mut rows.gaps);
             }
         }
-        Ok(Repaired { paused_views, baseline_micros: self.collector.baseline_micros })
+        Ok(Repaired {
+            paused_views,
+            recovering_views: self.recovering_views,
+            baseline_micros: self.collector.baseline_micros,
+        })
     }
 
-    fn add_gaps(&self, view: &CatalogView, lack: Lack, gaps: &mut Vec<Gap>) {
+    fn add_gaps(&mut self, view: &CatalogView, lack: Lack, gaps: &mut Vec<Gap>) {
         let mut gap = self.new_gap(view, self.history.region, lack.reason);
         gap.start_millis = Some(lack.since_millis);
         if !self.has_space && lack.reason == NO_SPACE {
@@ -211,13 +270,25 @@ impl<'a> Repair<'a> {
         }
         let is_only_holder = view.regions.len() == 1;
         // Totals have no events, so an aggregate view has no baseline that could take their place.
-        if self.has_space && view.as_aggregate().is_none() {
-            gap.baseline = self.collector.baseline_micros.map(|micros| Baseline {
+        if let Some(micros) = self.collector.baseline_micros
+            && self.has_space
+            && view.as_aggregate().is_none()
+        {
+            let is_data_loss = lack.reason == DATA_LOSS;
+            // A deletion whose tombstone is gone must still hide backfills, and the changes of other regions.
+            let keeps_deletions =
+                view.definition.longest_lateness().is_some() && !(is_only_holder && is_data_loss);
+            if keeps_deletions && is_data_loss {
+                self.recovering_views.insert(view.row_set, micros);
+            }
+            gap.baseline = Some(Baseline {
                 generation: view.row_set,
                 micros: micros.cast_signed(),
-                // A deletion whose tombstone is gone must still hide backfills, and the changes of other regions.
-                keeps_deletions: view.definition.longest_lateness().is_some()
-                    && !(is_only_holder && lack.reason == DATA_LOSS),
+                tombstone_watermark: if keeps_deletions {
+                    Baseline::KEEPS_ALL_DELETIONS
+                } else {
+                    Baseline::KEEPS_NO_DELETIONS
+                },
             });
         }
         if is_only_holder && gap.baseline.is_some() {

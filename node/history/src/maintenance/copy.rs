@@ -19,7 +19,7 @@ use crate::{
     delta::{Action, AddFile, DeltaTable, Metadata, Transaction},
     gap::{Baseline, Gap},
     open_folder,
-    publisher::MAX_COMMIT_ATTEMPTS,
+    publisher::{MAX_COMMIT_ATTEMPTS, complete_through_id},
     reading::read_gaps,
     run_in_background,
     table::{TableDefinition, list_paths_to_read},
@@ -354,7 +354,7 @@ impl TableCopy<'_> {
         if self.region.was_removed {
             return Ok(gaps);
         }
-        let complete_through_millis = self.complete_through_millis(source);
+        let complete_through_millis = self.complete_through_millis(source).await?;
         let mut last =
             self.new_gap(complete_through_millis, "the cluster was restored from a backup");
         if self.view.as_aggregate().is_some() {
@@ -366,25 +366,40 @@ impl TableCopy<'_> {
                 last.reason = "the cluster was restored from a backup that has events which were deleted later".into();
             } else {
                 let generation = self.view_id().first_generation();
-                last.baseline =
-                    Some(Baseline { generation, micros: last.end_micros(), keeps_deletions: true });
+                last.baseline = Some(Baseline {
+                    generation,
+                    micros: last.end_micros(),
+                    tombstone_watermark: Baseline::KEEPS_ALL_DELETIONS,
+                });
             }
         }
         gaps.push(last);
         Ok(gaps)
     }
 
-    fn complete_through_millis(&self, source: &Source) -> u64 {
-        // Without a record, each node is taken to have archived within an interval before the newest file.
-        let interval_millis = self.history.config.batch_interval().as_millis() as u64;
-        let estimate = source.files.last().map_or(0, archived_at).saturating_sub(interval_millis);
+    async fn complete_through_millis(&self, source: &Source) -> anyhow::Result<u64> {
+        let end_millis = match self.region.complete_through_millis {
+            Some(millis) => millis,
+            None => self.find_end_without_record(source).await?,
+        };
         let mut paths = list_paths_to_read(self.view, self.catalog);
         paths.push(TableDefinition::delays().path);
         let stuck_since =
             paths.iter().filter_map(|path| self.region.stuck_tables.get(path).copied());
-        stuck_since
-            .fold(self.region.complete_through_millis.unwrap_or(estimate), u64::min)
-            .min(self.copied_through_millis(source))
+        Ok(stuck_since.fold(end_millis, u64::min).min(self.copied_through_millis(source)))
+    }
+
+    /// Release 0.2.0 said where its tables end only if it had several regions. Otherwise each node is taken to have
+    /// archived within an interval before the newest file, and `atoll restore` warns of that.
+    async fn find_end_without_record(&self, source: &Source) -> anyhow::Result<u64> {
+        let gaps = self.open_source(&TableDefinition::gaps()).await?;
+        let declared = gaps.and_then(|gaps| {
+            gaps.table.snapshot.transactions.get(&complete_through_id(self.id)).copied()
+        });
+        let interval_millis = self.history.config.batch_interval().as_millis() as u64;
+        Ok(declared.unwrap_or_else(|| {
+            source.files.last().map_or(0, archived_at).saturating_sub(interval_millis)
+        }))
     }
 
     fn has_backed_up_events_since(&self, millis: u64) -> bool {

@@ -160,6 +160,7 @@ views: [{{ name: state, entity: thing, {fields} }}]"
             removed_regions: BTreeSet::new(),
             paused_views: BTreeSet::new(),
             baseline_micros: None,
+            recovering_views: [].into(),
         };
         let positions = [0, 1].map(|shard| (ShardId(shard), position(shard))).into();
         RetentionPolicy::choose(view, &Archive { positions, ..Archive::default() })

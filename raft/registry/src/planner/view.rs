@@ -15,7 +15,7 @@ use super::{
     feature::new_feature,
     source::describe_view_source,
 };
-use crate::plan::TTL_FIELD;
+use crate::plan::{HISTORY_FIELD, TTL_FIELD};
 use proto::{
     id::{ProjectId, RegionId, ResidencyId, SchemaVersion, ViewId},
     name::Name,
@@ -216,7 +216,12 @@ impl PlanDraft {
             self.resolve_view_source(present.project, definition, present_source, object);
         self.alter_settings(present.project, object, &present.settings, &settings);
         view.settings = settings;
-        self.mark_shorter_ttl(present, &view, object);
+        if view.settings.ttl < present.settings.ttl {
+            self.mark_as_breaking(present, object, TTL_FIELD);
+        }
+        if view.settings.history.span() < present.settings.history.span() {
+            self.mark_as_breaking(present, object, HISTORY_FIELD);
+        }
         if let (Some(before), Some(after)) = (present.retention(), view.retention()) {
             view.retention_cut = before.saturating_add(present.retention_cut).saturating_sub(after);
         }
@@ -241,15 +246,15 @@ impl PlanDraft {
         }
     }
 
-    /// A shorter TTL turns served values into defaults, so it needs the same confirmation as a removal.
-    fn mark_shorter_ttl(&mut self, before: &View, after: &View, object: &str) {
-        if after.settings.ttl >= before.settings.ttl || !self.registry.has_erasure_lists() {
+    /// A shorter TTL or history takes values from lookups or training sets, so it needs the same confirmation as a removal.
+    fn mark_as_breaking(&mut self, before: &View, object: &str, field: &str) {
+        if !self.registry.has_erasure_lists() {
             return;
         }
         for change in &mut self.plan.changes {
             let is_of_view = change.object == object
                 && change.project == self.registry.projects[&before.project];
-            if is_of_view && change.field == TTL_FIELD {
+            if is_of_view && change.field == field {
                 change.breaks_readers = true;
                 change.read_by = self.original_registry.readers(before.id);
             }
@@ -387,7 +392,7 @@ impl PlanDraft {
         let fields = [
             (TTL_FIELD, from.ttl.to_string(), to.ttl.to_string()),
             ("purge_after", from.purge_after.to_string(), to.purge_after.to_string()),
-            ("history", from.history.to_string(), format!("{}{history_note}", to.history)),
+            (HISTORY_FIELD, from.history.to_string(), format!("{}{history_note}", to.history)),
             ("remote_reads", remote_reads(from), remote_reads(to)),
             ("owner", from.owner.clone(), to.owner.clone()),
             ("description", from.description.clone(), to.description.clone()),

@@ -66,6 +66,7 @@ fn archive_all(harness: &mut ControllerHarness) {
             removed_regions: BTreeSet::new(),
             paused_views: BTreeSet::new(),
             baseline_micros: None,
+            recovering_views: [].into(),
         };
         Arc::make_mut(&mut harness.placement.archive).positions.insert(shard, position);
     }

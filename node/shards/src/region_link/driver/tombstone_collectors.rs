@@ -111,11 +111,22 @@ impl RegionLinks {
             let led_shard = self.tombstone_collectors.shards.get_mut(&shard);
             let next = led_shard
                 .and_then(|led_shard| led_shard.collector.next_watermarks(now, &input, lateness));
-            if let Some(watermarks) = next {
+            if let Some(mut watermarks) = next {
+                if self.history_awaits_recovery(shards, shard) {
+                    watermarks.collected = input.watermarks.collected;
+                }
                 let remote = RemoteEntry::tombstone_watermarks(self.region, watermarks);
                 shards.step(shard, ReplicaEvent::Remote(remote));
             }
         }
+    }
+
+    /// After a data loss, the history tells lost deletions from collected ones by the tombstone watermark. So the
+    /// watermark must not pass the lost ones before the archiver has read it.
+    fn history_awaits_recovery(&self, shards: &ShardDriver, shard: ShardId) -> bool {
+        self.archive.as_ref().zip(shards.replica(shard)).is_some_and(|(placements, replica)| {
+            placements.borrow().archive.awaits_recovery(shard, replica.fence().incarnation)
+        })
     }
 
     /// Returns how far this shard has all writes of all regions. `None` if another node leads the
