@@ -8,7 +8,7 @@ import atoll
 from atoll import _messages as messages
 from atoll._calls import Call, Caller, Pause
 from atoll._core import LOOKUP, WRITE, new_request_id
-from atoll.errors import CallFailure
+from atoll.errors import CallFailure, parse_failure
 
 NO_CONNECTION = CallFailure(14, "failed to connect to all addresses; last error: refused")
 BROKEN = CallFailure(14, "Socket closed")
@@ -131,3 +131,9 @@ def test_starting_gateway_is_called_until_the_timeout() -> None:
     assert Network("a").run(LOOKUP, *starting, None, timeout=10).count("a") == 31
     with pytest.raises(atoll.Unavailable, match="is starting"):
         Network("a").run(LOOKUP, *starting, None, timeout=1.2)
+
+
+def test_message_is_readable_although_grpcio_has_not_decoded_it() -> None:
+    details = messages.StatusDetails(message="try again").SerializeToString()
+    assert parse_failure(14, "try%20again", details).message == "try again"
+    assert parse_failure(14, "Socket closed", None).message == "Socket closed"

@@ -36,6 +36,8 @@ VIEWS: dict[str, dict[str, Any]] = {
     "taste": {"entity": "user_category", "features": [NOTE]},
     "visits": {"entity": "user_category", **EVENTS},
 }
+# With this view, a shard looks for tombstones to drop every second, and not every minute.
+PUNCTUAL_VIEW = {"punctual": VIEWS["profile"] | {"max_late": "4s"}}
 # `max_future` is a second, and a primary allows twice for clocks that differ by half a second.
 ERASURE_LEAD = timedelta(seconds=2)
 
@@ -184,7 +186,13 @@ def check_all_kinds_of_files(folder: Path, user: str) -> None:
 
 
 def erase_while_cut_off(eu: Region, us: Region, ap: Region) -> None:
-    """Lets one region write rows that the others do not have, and erases the key while that region is away."""
+    """Lets one region write rows that the others lack, and erases the key while that region is away."""
+
+    def is_replay_refused() -> bool:
+        # The gateway keeps trying until just before the deadline, so its answer can come too late.
+        with pytest.raises(atoll.Error) as error:
+            ap.client.write("session", new_rows(VIEWS["session"]), timeout=3)
+        return "could bring an erased person back" in str(error.value)
 
     def is_unconfirmed() -> bool:
         with pytest.raises(atoll.Error) as error:
@@ -198,8 +206,7 @@ def erase_while_cut_off(eu: Region, us: Region, ap: Region) -> None:
     write_all(ap.client, {name: view for name, view in VIEWS.items() if name != "session"})
     wait_until_erasure_has_passed()
     # These old rows would get today's date, which no erasure that is on its way could cover.
-    with pytest.raises(atoll.Error, match="could bring an erased person back"):
-        ap.client.write("session", new_rows(VIEWS["session"]), timeout=3)
+    wait_for("the reason of the refusal", is_replay_refused)
     ap.client.write("session", {"user_id": [ERASED, KEPT], "note": [ERASED, KEPT]})
     ap.kill()
     eu.start()

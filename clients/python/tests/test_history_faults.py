@@ -14,6 +14,7 @@ from server import run_server, wait_for, wait_until_ready
 from test_erasure import (
     ERASED,
     KEPT,
+    PUNCTUAL_VIEW,
     VIEWS,
     define,
     find_in_files,
@@ -61,7 +62,7 @@ def test_stuck_table_stops_nothing_else_and_loses_nothing(tmp_path: Path) -> Non
     bucket = tmp_path / "cluster" / "bucket"
     with start_cluster(tmp_path / "cluster", ["eu"]) as [region]:
         client = region.client
-        define(client, VIEWS)
+        define(client, VIEWS | PUNCTUAL_VIEW)
         write_all(client, VIEWS)
         table = client.history("profile")
         table.update(new_values={"_shard": 0})

@@ -15,6 +15,7 @@ from server import wait_for, wait_until_ready
 from test_erasure import (
     ERASED,
     KEPT,
+    PUNCTUAL_VIEW,
     VIEWS,
     define,
     find_in_files,
@@ -211,7 +212,7 @@ def test_lost_deletion_stops_counting_and_a_collected_one_does_not(tmp_path: Pat
         return not any(read_metric(region, "atoll_store_tombstones") for region in (eu, us))
 
     with start_cluster(tmp_path / "cluster", ["eu", "us"], shards=1) as [eu, us]:
-        define(us.client, {"session": VIEWS["session"]})
+        define(us.client, {"session": VIEWS["session"]} | PUNCTUAL_VIEW)
         us.client.write("session", {"user_id": users, "note": ["written in us"] * 3}, ack="all", timeout=60)
         eu.client.delete("session", {"user_id": "collected"}, ack="all", timeout=60)
         wait_for("the collection", has_no_tombstones)

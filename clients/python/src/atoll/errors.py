@@ -183,7 +183,8 @@ class CallFailure:
 def parse_failure(code: int, message: str, details: bytes | None) -> CallFailure:
     """Reads the error details that a gateway sends with a gRPC status."""
     reason = argument = retry_after = None
-    for detail in messages.StatusDetails.FromString(details or b"").details:
+    status = messages.StatusDetails.FromString(details or b"")
+    for detail in status.details:
         kind = detail.type_url.rpartition(".")[2]
         if kind == "ErrorInfo":
             reason = messages.ErrorInfo.FromString(detail.value).reason
@@ -193,4 +194,5 @@ def parse_failure(code: int, message: str, details: bytes | None) -> CallFailure
         elif kind == "RetryInfo":
             delay = messages.RetryInfo.FromString(detail.value).retry_delay
             retry_after = delay.seconds + delay.nanos / 1e9
-    return CallFailure(code, message, reason, argument, retry_after)
+    # The details repeat the message, which grpcio 1.86 in rare cases leaves percent-encoded.
+    return CallFailure(code, status.message or message, reason, argument, retry_after)
