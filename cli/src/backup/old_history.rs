@@ -77,19 +77,27 @@ impl MovedHistory {
                 if history::exists(&history::open_folder(&moved)?).await? {
                     return Ok(());
                 }
-                tried.insert(moved.url);
+                tried.insert(moved);
             }
         }
         ensure!(
             tried.is_empty(),
-            "there is no history in {tried:?}; correct the new URL of --moved-history"
+            "there is no history in {}; correct the new URL of --moved-history",
+            join_urls(&tried)
         );
-        let urls: BTreeSet<_> = folders.iter().map(|folder| &folder.url).collect();
+
         bail!(
-            "the backup's history was in {urls:?}, and not below {}; correct the old URL of --moved-history",
+            "the old histories were in {}, and not below {}; correct the old URL of --moved-history",
+            join_urls(folders),
             self.from
         )
     }
+}
+
+fn join_urls(folders: &BTreeSet<HistoryFolder>) -> String {
+    let mut urls: Vec<_> = folders.iter().map(|folder| folder.url.as_str()).collect();
+    urls.dedup();
+    urls.join(", ")
 }
 
 /// If several of the moves concern a folder, the one with the longest old URL counts.
@@ -134,9 +142,7 @@ impl OldHistory {
         let manifest = &backup.manifest;
         let own = list_folders(&registry, &manifest.cluster.id, &manifest.history_url);
         let mut earlier = describe_backup(backup, &registry);
-        for moved in moves {
-            moved.check(&(&own | &earlier.related)).await?;
-        }
+        let mut original_places = &own | &earlier.related;
         let relocate = |folder| relocate(folder, moves);
         let own: BTreeSet<_> = own.into_iter().map(relocate).collect();
         earlier.related = earlier.related.into_iter().map(relocate).collect();
@@ -151,6 +157,7 @@ impl OldHistory {
             );
             match found.read_folder(&folder, own.contains(&folder), &catalog).await {
                 Ok(successors) => {
+                    original_places.extend(successors.iter().cloned());
                     unread.extend(
                         successors
                             .into_iter()
@@ -162,6 +169,9 @@ impl OldHistory {
                     .warnings
                     .push(format!("the history in {} cannot be read: {error:#}", folder.url)),
             }
+        }
+        for moved in moves {
+            moved.check(&original_places).await?;
         }
         if found.roots.is_empty() {
             if let Some(problem) = found.warnings.first() {
@@ -175,13 +185,36 @@ impl OldHistory {
             found.warnings.push(format!(
                 "the old cluster has no history{place}, so erasures that were made after the backup are NOT restored; repeat them. \
                  Training sets begin at the restore, and for an aggregate view one window later. If the history \
-                 is now in another place, restore with --moved-history"
+                 is now in another place, restore into a new cluster with --moved-history"
             ));
         } else {
+            found.warn_of_missing_successors(&(&seen - &own));
             found.warn_of_missing_parts(own);
             found.earlier.last_events = last_events::list(backup, &catalog).await?;
         }
         Ok(found)
+    }
+
+    /// Each region archives all erasures of its cluster, so one folder of a cluster is enough.
+    fn warn_of_missing_successors(&mut self, successors: &BTreeSet<HistoryFolder>) {
+        fn cluster_of(folder: &HistoryFolder) -> Option<&str> {
+            folder.url.rsplit('/').next()
+        }
+        let found: BTreeSet<_> = self.earlier.related.iter().map(cluster_of).collect();
+        let missing: BTreeSet<_> = successors
+            .iter()
+            .filter(|folder| !found.contains(&cluster_of(folder)))
+            .cloned()
+            .collect();
+        if !missing.is_empty() {
+            self.warnings.push(format!(
+                "an earlier restore had its history in {}, which was not found, so the erasures that were made in that \
+                 cluster are NOT restored; repeat them, or restore into a new cluster with --moved-history. If that was \
+                 only a drill, delete its entry from the folder {} of the old history",
+                join_urls(&missing),
+                successors::FOLDER
+            ));
+        }
     }
 
     fn warn_of_missing_parts(&mut self, own: BTreeSet<HistoryFolder>) {
@@ -273,6 +306,13 @@ impl OldHistory {
     /// The folders from which the erasures and the tables are taken.
     pub fn sources(&self) -> impl Iterator<Item = &str> {
         self.roots.keys().map(String::as_str)
+    }
+
+    /// The time up to which the history of each old region has its erasures, in microseconds since 1970.
+    pub fn complete_through_micros(&self) -> Option<i64> {
+        let regions = self.earlier.regions.values().filter(|region| !region.was_removed);
+        let millis = regions.filter_map(|region| region.complete_through_millis).min()?;
+        Some(millis.cast_signed() * 1_000)
     }
 
     /// Adds what was found to the definitions of the backup. Returns false if there is no old history.

@@ -16,7 +16,7 @@ use crate::{
 };
 use anyhow::anyhow;
 use clap::Args;
-use client::{calls::COMMAND_DEADLINE, gateway_client::GatewayClient};
+use client::{calls::COMMAND_DEADLINE, gateway_client::GatewayClient, value_text::format_micros};
 use net::{network::TcpNetwork, object_location::ObjectLocation};
 use node::{
     InitError, InitOptions, InitializedCluster,
@@ -170,6 +170,12 @@ pub async fn run(
         }
         for source in old_history.sources() {
             text.push_str(&format!("\nthe history and the later erasures come from {source}"));
+        }
+        if let Some(micros) = old_history.complete_through_micros() {
+            let end = format_micros(micros);
+            text.push_str(&format!(
+                "\nthat history ends at {end}; repeat any erasure that was made later"
+            ));
         }
         for warning in &warnings {
             text.push_str(&format!("\nwarning: {warning}"));

@@ -357,10 +357,13 @@ def test_restored_cluster_knows_the_erasures_since_the_backup(tmp_path: Path) ->
         assert find_in_files(tmp_path / "second", ERASED) == set()
         succeed(region, "backup", "--to", tmp_path / "later backup")
         region.client.erase("user", {"user_id": KEPT})
+    moved = (tmp_path / "second").rename(tmp_path / "moved")
+    with start_cluster(tmp_path / "unaware", ["eu"]) as [region]:
+        assert "made in that cluster are NOT restored" in succeed(region, "restore", "--from", backup)
     with start_cluster(tmp_path / "third", ["eu"]) as [region]:
-        succeed(region, "restore", "--from", backup)
+        move = f"{(tmp_path / 'second').as_uri()}={moved.as_uri()}"
+        assert "warning" not in succeed(region, "restore", "--from", backup, "--moved-history", move)
         assert not any(look_up(region.client, list(VIEWS), KEPT)), "the second cluster has erased this user"
-    shutil.rmtree(tmp_path / "second")
     with start_cluster(tmp_path / "fourth", ["eu"]) as [region]:
         assert "are NOT restored" in succeed(region, "restore", "--from", tmp_path / "later backup")
         write_all(region.client, VIEWS)

@@ -24,10 +24,7 @@ use registry::{
     generation::{Generations, Switch},
     region::Region,
 };
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 use tokio::time::timeout;
 use wire::{
     TRAINING_PLAN_VERSION,
@@ -108,8 +105,8 @@ impl AdminHandler {
             "was backfilled with replace=True"
         } else if is_copying && described.restore.is_some() {
             "may still lack its history from before the restore"
-        } else if self.has_lost_writes(view, catalog).await {
-            "has lost writes in `atoll recover --accept-loss`"
+        } else if self.has_lost_writes(view, catalog).await? {
+            "may have lost writes in `atoll recover --accept-loss`"
         } else {
             return Ok(());
         };
@@ -120,20 +117,35 @@ impl AdminHandler {
         Err(ApiError::for_field(ErrorReason::InvalidRequest, "plan_version", message))
     }
 
-    /// A store that this node cannot read is left out, because the client may have credentials for it.
-    async fn has_lost_writes(&self, view: &CatalogView, catalog: &Catalog) -> bool {
-        let own = self.node.history.as_ref().and_then(|history| history.root.clone().ok());
-        let roots: BTreeMap<_, _> = list_archiving_regions(view, catalog)
+    /// Fails if this region's history cannot be read. That of another region is then left out, because only the client
+    /// may have credentials for it.
+    async fn has_lost_writes(
+        &self,
+        view: &CatalogView,
+        catalog: &Catalog,
+    ) -> Result<bool, ApiError> {
+        let id = view.definition.id;
+        let own = self.node.history.as_ref().and_then(|history| history.root.as_ref().ok());
+        let unreadable = |error| {
+            ApiError::new(
+                ErrorReason::NotReady,
+                format!("the gaps of the history cannot be read: {error:#}"),
+            )
+        };
+        if let Some(root) = own
+            && history::has_lost_writes(root, id).await.map_err(unreadable)?
+        {
+            return Ok(true);
+        }
+        let others: Vec<_> = list_archiving_regions(view, catalog)
             .into_iter()
             .filter_map(|region| HistoryFolder::of_region(region, self.node.cluster))
             .filter_map(|folder| history::open_folder(&folder).ok())
-            .chain(own)
-            .map(|root| (root.url().to_owned(), root))
+            .filter(|root| own.is_none_or(|own| own.url() != root.url()))
             .collect();
-        let reads = roots
-            .values()
-            .map(|root| timeout(GAPS_TIMEOUT, history::has_lost_writes(root, view.definition.id)));
-        join_all(reads).await.iter().any(|read| matches!(read, Ok(Ok(true))))
+        let reads =
+            others.iter().map(|root| timeout(GAPS_TIMEOUT, history::has_lost_writes(root, id)));
+        Ok(join_all(reads).await.iter().any(|read| matches!(read, Ok(Ok(true)))))
     }
 }
 

@@ -23,7 +23,8 @@ pub async fn run(
         if region.listed < status.keys {
             let missing = status.keys - region.listed;
             bail!(
-                "region {name} has no erasure for {missing} of these keys; run the command without --status"
+                "region {name} has no erasure for {missing} of these keys; run the command without --status, \
+                 or ask for their owner if they were erased as its parts"
             );
         }
         if region.is_overdue {
