@@ -266,6 +266,8 @@ def test_no_way_leads_back_and_no_file_keeps_the_key(tmp_path: Path) -> None:
         succeed(region, "restore", "--from", tmp_path / "backup")
         write_all(region.client, VIEWS)
         check_erased(region.client, list(VIEWS), "a restored cluster")
+        # The command waits only a minute for the copy of the old tables.
+        wait_for("the copy", lambda: "copied" not in succeed(region, "history", "status"), pause_seconds=1)
         assert not any(train(region.client, list(VIEWS), ERASED, before))
         assert all(train(region.client, list(VIEWS), KEPT, before))
         assert find_in_files(tmp_path / "restored", ERASED) == set()
