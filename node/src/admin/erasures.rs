@@ -359,8 +359,9 @@ impl AdminHandler {
         checks.context("a node could not check its disk; see `atoll status`")
     }
 
-    /// A key is off the disk if no file lists a record of it from before its erasure, and if all files of that time
-    /// that had dead rows are gone. The second condition covers its pairs, and the records that are never indexed.
+    /// A key is off the disk if no file lists a record of it from before its erasure, and if the log up to the erasure and
+    /// the other files of that time with dead rows are gone. The second condition covers its pairs, its rows in dropped
+    /// generations, and the records that are never indexed.
     async fn check_local_files(&self, request: CheckErasedFiles) -> anyhow::Result<Vec<FileCheck>> {
         let store = Arc::clone(&self.node.store);
         let catalog = self.node.global.catalog();
@@ -375,14 +376,17 @@ impl AdminHandler {
                 hashes.entry(key.shard).or_default().push(key.digest.key_hash());
             }
             let mut oldest_records = BTreeMap::new();
+            let mut log_starts = BTreeMap::new();
             for (shard, hashes) in hashes {
                 oldest_records.extend(store.find_oldest_records(shard, &row_sets, &hashes)?);
+                log_starts.insert(shard, store.find_oldest_logged_position(shard));
             }
             let compacted_through_micros = store.dead_rows_erased_through() * 1_000;
             let check_key = |key: &ListedKey| {
                 let oldest = oldest_records.get(&key.digest.key_hash());
                 FileCheck {
                     is_off_disk: key.entry.written_at.micros() < compacted_through_micros
+                        && log_starts[&key.shard].is_none_or(|start| start > key.entry.position)
                         && !oldest.is_some_and(|time| key.entry.erasure.covers(*time)),
                     is_out_of_history: history
                         .as_ref()

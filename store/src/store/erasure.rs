@@ -48,8 +48,28 @@ impl Store {
         Ok(oldest)
     }
 
+    /// The position of the oldest committed entry of a shard that is still in a file of the log.
+    pub fn find_oldest_logged_position(&self, shard: ShardId) -> Option<Position> {
+        // A segment that is being deleted has left the table, but its file still exists.
+        let _maintenance = self.maintenance.lock();
+        let first_position = |tracked: &TrackedSegment| {
+            let lifecycle = tracked.lifecycle.lock();
+            match &lifecycle.hint {
+                Some(hint) => hint
+                    .section(shard)
+                    .filter(|section| section.entry_count > 0)
+                    .map(|section| section.smallest_position),
+                None => Some(
+                    lifecycle.unwritten_hint.shards.get(&shard)?.entries.first()?.header.position,
+                ),
+            }
+        };
+        self.segments.all().iter().filter_map(|tracked| first_position(tracked)).min()
+    }
+
     /// Rows that were replaced or removed before this time are in no segment any more. The time is in
-    /// milliseconds since 1970, and normally less than `erase_within` ago.
+    /// milliseconds since 1970, and normally less than `erase_within` ago. For the log it is an estimate, because a segment does not
+    /// record when it began.
     pub fn dead_rows_erased_through(&self) -> u64 {
         let now = self.wall_millis();
         let longest_append = (self.settings.erase_within / 4).as_millis() as u64;

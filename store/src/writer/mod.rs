@@ -161,7 +161,7 @@ impl StoreWriter {
 
     /// Starts a new segment if the current one is so old that its dead rows must be erased soon: a
     /// segment cannot be compacted while it is written to. Call it regularly. A segment without new
-    /// groups stays.
+    /// groups stays, unless an older segment waits for the head of the next one.
     pub fn rotate_old_segment(&mut self) -> Result<(), segment::GroupAppendError> {
         let now = self.store.wall_millis();
         let last = self.log.last_group();
@@ -177,10 +177,22 @@ impl StoreWriter {
             return Ok(());
         }
         // Entries may have been appended before the segment was first seen here.
-        if last > first_seen_group || !self.current_segment().shards().is_empty() {
+        let has_new_groups = last > first_seen_group || !self.current_segment().shards().is_empty();
+        if has_new_groups || self.has_uncovered_segment() {
             self.start_segment()?;
         }
         Ok(())
+    }
+
+    /// Whether the last entries of a segment were committed after the current segment began. That segment can be
+    /// deleted only when a later head has recorded their effect, and an idle store would never write one.
+    fn has_uncovered_segment(&self) -> bool {
+        self.store.segments.all().iter().filter(|tracked| !tracked.is_base).any(|tracked| {
+            let lifecycle = tracked.lifecycle.lock();
+            lifecycle.end.is_some()
+                && lifecycle.uncommitted_entries == 0
+                && lifecycle.covered_by_group.is_none()
+        })
     }
 
     /// Appends a group that contains only commit points. The driver calls this when no further

@@ -380,6 +380,34 @@ fn deleted_rows_are_erased_from_disk_in_time() {
 }
 
 #[test]
+fn idle_store_erases_a_segment_that_ended_before_its_last_commit() {
+    let disk = FaultDisk::new(1);
+    let (store, mut writer, _) = open(&disk);
+    let rotate_on_day = |writer: &mut StoreWriter, day: u64| {
+        store.set_wall_time(hlc_at(Position(2)).millis() + day * 86_400_000);
+        writer.rotate_old_segment().unwrap();
+        run_maintenance(&store, writer);
+    };
+    write(&mut writer, SHARD, &[TestRow { padding: 2_500, ..put(1, 0xab) }]);
+    rotate_on_day(&mut writer, 0);
+    assert_eq!(store.find_oldest_logged_position(SHARD), Some(Position(1)));
+    let deletion = append(&mut writer, SHARD, &[tombstone(1, 1_000)]);
+    rotate_on_day(&mut writer, 2);
+    writer.commit(SHARD, deletion).unwrap();
+    flush(&mut writer);
+    assert!(is_on_disk(&disk, 0xab));
+    run_maintenance(&store, &mut writer);
+    assert_eq!(store.find_oldest_logged_position(SHARD), Some(Position(1)));
+
+    (2..7).for_each(|day| rotate_on_day(&mut writer, day));
+    assert_eq!(store.find_oldest_logged_position(SHARD), None);
+    assert!(!is_on_disk(&disk, 0xab));
+    let files = disk.files();
+    (7..14).for_each(|day| rotate_on_day(&mut writer, day));
+    assert_eq!(disk.files(), files, "the store starts no further segments");
+}
+
+#[test]
 fn removed_row_leaves_no_tombstone_and_returns_after_no_restart() {
     let disk = FaultDisk::new(1);
     let (_, mut writer, _) = open(&disk);
