@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import random
+import re
 import shutil
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -56,6 +58,28 @@ def test_view_that_is_created_during_a_batch_does_not_delay_the_next_one(tmp_pat
         workers = succeed(region, "status", "--workers")
         assert "history-archiver" in workers
         assert "does not know" not in workers
+
+
+def test_no_file_has_a_newer_schema_than_the_definition_in_the_store(tmp_path: Path) -> None:
+    """After a disaster, the restored cluster has only that definition to erase in the old files."""
+    bucket = tmp_path / "cluster" / "bucket"
+    features = list(VIEWS["session"]["features"])
+    views = {"session": VIEWS["session"] | {"features": features}}
+
+    def extend_and_check() -> bool:
+        features.append({"name": f"new{len(features)}", "type": "int64"})
+        define(region.client, views)
+        log = "".join(file.read_text() for file in bucket.rglob("views/shop/session-*/_delta_log/*.json"))
+        records = [json.loads(file.read_text())["view"] for file in bucket.rglob("definitions/*.json")]
+        [recorded] = [view["schema"] for view in records if view["name"] == "session"]
+        assert max(map(int, re.findall(r'schemaVersion":"(\d+)', log))) <= recorded
+        return "DELETE" in log
+
+    with start_cluster(tmp_path / "cluster", ["eu"]) as [region]:
+        define(region.client, views)
+        write_all(region.client, views)
+        region.client.erase("user", {"user_id": ERASED})
+        wait_for("the rewrite", extend_and_check)
 
 
 def test_stuck_table_stops_nothing_else_and_loses_nothing(tmp_path: Path) -> None:

@@ -38,7 +38,7 @@ use files::{FileOwner, FileSwap, Operation, SkipReason};
 use net::object_location::ObjectLocation;
 use proto::{
     environment::Clock,
-    id::{RowSetId, ViewId},
+    id::{Revision, RowSetId, ViewId},
 };
 use raft::placement::archive::ArchiveCommand;
 use registry::{Catalog, Registry, catalog::CatalogView};
@@ -63,6 +63,7 @@ pub(crate) async fn run(history: Arc<History>) -> anyhow::Result<()> {
     let mut next_round = Instant::now() + period.min(MAX_FIRST_WAIT);
     let mut next_copy = Instant::now();
     let mut copy_pause = CHECK_INTERVAL;
+    let mut recorded_revision = Revision(0);
     loop {
         sleep(next_round.saturating_duration_since(Instant::now()).min(CHECK_INTERVAL)).await;
         // Files are deleted by their age, so only a clock that agrees with the region's counts.
@@ -77,13 +78,17 @@ pub(crate) async fn run(history: Arc<History>) -> anyhow::Result<()> {
             copy_pause = period.min(2 * copy_pause);
         }
         if Instant::now() >= next_round {
-            maintain_tables(&history).await?;
+            maintain_tables(&history, &mut recorded_revision).await?;
             next_round = Instant::now() + period;
         }
     }
 }
 
-async fn maintain_tables(history: &History) -> anyhow::Result<()> {
+/// Runs one round. The store has the definitions of the views as of `recorded_revision`, or later ones.
+async fn maintain_tables(
+    history: &History,
+    recorded_revision: &mut Revision,
+) -> anyhow::Result<()> {
     let root = history.root()?;
     // Afterwards, no batch that began before this time can add a file to a table.
     let settled_before =
@@ -92,7 +97,15 @@ async fn maintain_tables(history: &History) -> anyhow::Result<()> {
         history.propose(ArchiveCommand::RefuseBefore { millis: settled_before }).await??;
     wait_until_published(history, placement.archive.last_batch).await?;
 
-    let mut bytes = round::maintain_all(history, &placement.archive, settled_before).await;
+    // Rewritten files get the newest schema. A restored cluster can erase in them only if it finds that schema in the
+    // store, and the publisher puts it there with any batch.
+    let catalog = history.shards.catalog();
+    if catalog.revision() > *recorded_revision {
+        publish(history, PendingRows::default()).await?;
+        *recorded_revision = catalog.revision();
+    }
+
+    let mut bytes = round::maintain_all(history, catalog, &placement.archive, settled_before).await;
     let recorded = &history.regional.latest().archive.table_bytes;
     bytes.retain(|view, bytes| recorded.get(view).unwrap_or(&0) != bytes);
     if !bytes.is_empty() && history.shards.catalog().registry().has_erasure_lists() {
@@ -117,11 +130,15 @@ async fn wait_until_published(history: &History, batch: u64) -> anyhow::Result<(
 
 /// Publishes the gaps that a step is about to leave in the table of a view.
 async fn publish_gaps(history: &History, gaps: Vec<Gap>) -> anyhow::Result<()> {
-    let mut batch = BatchWriter::begin(history);
-    batch.write(PendingRows { gaps, ..PendingRows::default() }).await?;
-    let placement = batch.propose(Vec::new()).await??;
-    wait_until_published(history, placement.archive.last_batch).await?;
+    publish(history, PendingRows { gaps, ..PendingRows::default() }).await?;
     history.check_not_stuck(&TableDefinition::gaps().path)
+}
+
+async fn publish(history: &History, rows: PendingRows) -> anyhow::Result<()> {
+    let mut batch = BatchWriter::begin(history);
+    batch.write(rows).await?;
+    let placement = batch.propose(Vec::new()).await??;
+    wait_until_published(history, placement.archive.last_batch).await
 }
 
 /// The erasure lists of a view's entity and of its owner.

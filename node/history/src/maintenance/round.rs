@@ -63,12 +63,13 @@ struct ViewTables {
 /// of the region's files for each view that did not fail.
 pub(super) async fn maintain_all(
     history: &History,
+    catalog: Arc<Catalog>,
     archive: &Archive,
     settled_before: u64,
 ) -> BTreeMap<ViewId, u64> {
     let mut round = Round {
         history,
-        catalog: history.shards.catalog(),
+        catalog,
         archive,
         settled_before,
         lists: BTreeMap::new(),
