@@ -134,6 +134,8 @@ pub(super) struct ListFile {
 impl OldHistory {
     /// Fails if the backup's cluster had a history, and errors prevent reading it in every region.
     pub async fn find(backup: &Backup, moves: &[MovedHistory]) -> anyhow::Result<Self> {
+        let old_urls: BTreeSet<_> = moves.iter().map(|moved| &moved.from).collect();
+        ensure!(old_urls.len() == moves.len(), "name each old URL of --moved-history only once");
         let (_, mut registry) = backup.definitions().await?;
         // The cluster may have been upgraded after the backup. It then got the same lists as the restored one will.
         registry.format = ClusterFormat::ERASURE_LISTS;

@@ -18,7 +18,7 @@ use metadata::registry_client::outcome_to_revision;
 use net::object_location::ObjectLocation;
 use peer::{Call, Handler, PeerHandlerError, Postcard, TrafficClass};
 use proto::{
-    id::{NodeId, RegionId, RowSetId, ShardId},
+    id::{Incarnation, NodeId, RegionId, RowSetId, ShardId},
     reason::ErrorReason,
     time::EventTime,
 };
@@ -59,6 +59,8 @@ pub struct ArchiveReport {
     complete_through_millis: u64,
     problem: String,
     is_copying: bool,
+    /// Whether no shard has ever continued after a data loss. It is false if the region did not answer.
+    has_kept_all_writes: bool,
 }
 
 impl Call for ReportArchive {
@@ -253,7 +255,14 @@ impl Node {
         }
         let problem = problem.or_else(|| describe_missing_changes(history)).unwrap_or_default();
         let is_copying = history.lacks_earlier_history() && archive.copy.is_none();
-        ArchiveReport { url, complete_through_millis, problem, is_copying }
+        let has_kept_all_writes =
+            self.regional.latest().shards.values().all(|shard| shard.incarnation <= Incarnation(1));
+        ArchiveReport { url, complete_through_millis, problem, is_copying, has_kept_all_writes }
+    }
+
+    pub(super) async fn confirms_that_no_writes_were_lost(&self, region: &Region) -> bool {
+        let request = ReportArchive { flush_through_millis: None, tables: Vec::new() };
+        self.fetch_archive_report(region, &request, RESPONSE_TIMEOUT).await.has_kept_all_writes
     }
 
     /// The newest error of a worker of the history, on any node of the region.
@@ -355,6 +364,8 @@ impl Node {
                 complete_through_millis,
                 problem,
                 is_copying: false,
+                // Until the upgrade is finalized, old clients are served as release 0.2.0 served them.
+                has_kept_all_writes: true,
             })
         };
         report.unwrap_or_else(|| {

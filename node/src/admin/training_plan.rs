@@ -105,7 +105,7 @@ impl AdminHandler {
             "was backfilled with replace=True"
         } else if is_copying && described.restore.is_some() {
             "may still lack its history from before the restore"
-        } else if self.has_lost_writes(view, catalog).await? {
+        } else if self.may_have_lost_writes(view, catalog).await {
             "may have lost writes in `atoll recover --accept-loss`"
         } else {
             return Ok(());
@@ -117,35 +117,35 @@ impl AdminHandler {
         Err(ApiError::for_field(ErrorReason::InvalidRequest, "plan_version", message))
     }
 
-    /// Fails if this region's history cannot be read. That of another region is then left out, because only the client
-    /// may have credentials for it.
-    async fn has_lost_writes(
-        &self,
-        view: &CatalogView,
-        catalog: &Catalog,
-    ) -> Result<bool, ApiError> {
-        let id = view.definition.id;
-        let own = self.node.history.as_ref().and_then(|history| history.root.as_ref().ok());
-        let unreadable = |error| {
-            ApiError::new(
-                ErrorReason::NotReady,
-                format!("the gaps of the history cannot be read: {error:#}"),
-            )
+    async fn may_have_lost_writes(&self, view: &CatalogView, catalog: &Catalog) -> bool {
+        let regions = list_archiving_regions(view, catalog).into_iter();
+        let answers = regions.map(|region| self.may_have_lost_writes_in(region, view));
+        join_all(answers).await.contains(&true)
+    }
+
+    /// The gaps in a region's history give the exact answer, but only the client may be able to read them. The
+    /// region is then asked whether any of its shards has ever lost writes.
+    async fn may_have_lost_writes_in(&self, region: &Region, view: &CatalogView) -> bool {
+        let root = if region.id == self.node.region.id() {
+            self.node.history.as_ref().map(|history| history.root.clone().ok())
+        } else {
+            HistoryFolder::of_region(region, self.node.cluster)
+                .map(|folder| history::open_folder(&folder).ok())
         };
-        if let Some(root) = own
-            && history::has_lost_writes(root, id).await.map_err(unreadable)?
-        {
-            return Ok(true);
+        let Some(root) = root else {
+            return false;
+        };
+        let read_gaps = async {
+            let root = root?;
+            if region.state.holds_data() && !history::exists(&root).await.ok()? {
+                return None;
+            }
+            history::has_lost_writes(&root, view.definition.id).await.ok()
+        };
+        match timeout(GAPS_TIMEOUT, read_gaps).await {
+            Ok(Some(has_lost_writes)) => has_lost_writes,
+            Ok(None) | Err(_) => !self.node.confirms_that_no_writes_were_lost(region).await,
         }
-        let others: Vec<_> = list_archiving_regions(view, catalog)
-            .into_iter()
-            .filter_map(|region| HistoryFolder::of_region(region, self.node.cluster))
-            .filter_map(|folder| history::open_folder(&folder).ok())
-            .filter(|root| own.is_none_or(|own| own.url() != root.url()))
-            .collect();
-        let reads =
-            others.iter().map(|root| timeout(GAPS_TIMEOUT, history::has_lost_writes(root, id)));
-        Ok(join_all(reads).await.iter().any(|read| matches!(read, Ok(Ok(true)))))
     }
 }
 
