@@ -244,6 +244,11 @@ def recover(test: Experiment) -> None:
     saved = test.backup
     if saved is None:
         return
+    # Loaded events also count for examples before the backup, but only if they were archived before the kill.
+    if any(
+        original.has_loaded_events and not in_backup.has_loaded_events for in_backup, original in saved.views
+    ):
+        test.cluster.run("history", "flush")
     test.cluster.kill()
     test.cluster = Cluster(test.new_path(), test.bucket, test.setup)
     test.cluster.create()
