@@ -18,4 +18,5 @@ fi
 export PYTHONPATH="$PWD/clients/python/src:$PWD/clients/feast-atoll/src" PYTHONPYCACHEPREFIX="$venv/bytecode"
 unset PYTHONDONTWRITEBYTECODE
 "$venv/bin/python" benches/history.py "$ATOLL_BINARY" --smoke
+PYTHONPATH="$PYTHONPATH:$PWD/clients/python/tests" "$venv/bin/python" benches/history_access.py --changes 2000 --rounds 1
 ROUNDS=1 REDIS_SERVER="$(deploy/dev/peers.sh)/valkey-server" "$venv/bin/python" clients/feast-atoll/benchmark.py

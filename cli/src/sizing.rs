@@ -29,6 +29,8 @@ pub struct SizingInput {
     /// Replicas of each row in each region.
     pub copies: f64,
     pub regions: f64,
+    /// The zones over which the nodes of a region are spread.
+    pub zones: f64,
     /// Rows written per second, in all regions together.
     pub writes_per_second: f64,
     /// Lookups per second in each region.
@@ -320,16 +322,28 @@ fn nodes(
     if nodes_by_resource.is_empty() {
         return Ok(Vec::new());
     }
-    let nodes =
-        nodes_by_resource.iter().map(|(_, nodes)| nodes.ceil()).fold(load.copies, f64::max) + 1.0;
+    let needed = nodes_by_resource.iter().map(|(_, nodes)| nodes.ceil()).fold(1.0, f64::max);
+    let (nodes, rule) = if load.zones > 1.0 {
+        // The replicas of a shard go to different zones, so a zone with fewer nodes would fill up first.
+        let per_zone = ((needed + 1.0).max(load.copies) / load.zones).ceil();
+        (
+            per_zone * load.zones,
+            format!(
+                "one more so that a node may fail, and as many in each of {} zones (--zones)",
+                load.zones
+            ),
+        )
+    } else {
+        (
+            needed.max(load.copies) + 1.0,
+            "at least one per replica, and one more so that a node may fail".into(),
+        )
+    };
     let reasons: Vec<String> = nodes_by_resource
         .iter()
         .map(|(resource, nodes)| format!("{nodes:.1} by {resource}"))
         .collect();
-    let source = format!(
-        "{}; at least one per replica, and one more so that a node may fail",
-        reasons.join(", ")
-    );
+    let source = format!("{}; {rule}", reasons.join(", "));
     let per_region = ResourceRequirement::new("nodes", "nodes", Amount::Nodes(nodes), source);
     let source = format!("{} regions", load.regions);
     let all_regions = ResourceRequirement::new(

@@ -73,5 +73,5 @@ pub const CLUSTER_ERRORS: &[ErrorReason] = reasons!(Deadline);
 /// What any administrative call may return.
 pub const ADMIN_ERRORS: &[ErrorReason] = body_reasons!(
     UnknownProject UnknownView UnknownFeature UnknownService UnknownEntity UnknownNode UnknownProposal WrongType MissingKey InvalidDefinition RevisionChanged
-    IncompatibleChange NotHeldHere StillNeeded CannotRecover BeingReplaced ManagedByFiles NoPrimary NoGlobalQuorum RequestIdReused
+    IncompatibleChange NotHeldHere StillNeeded CannotRecover BeingReplaced ManagedByFiles NoPrimary NoGlobalQuorum RequestIdReused HistoryUnavailable
 );

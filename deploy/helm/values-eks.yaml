@@ -15,7 +15,7 @@ gateways:
   autoscaling: { enabled: true }
 serviceAccount:
   annotations:
-    # Its trust policy names the service accounts atoll-node, atoll-gateway and atoll-backup.
+    # Its trust policy names the service accounts atoll-node and atoll-gateway.
     eks.amazonaws.com/role-arn: arn:aws:iam::EXAMPLE:role/atoll
 env:
   - { name: AWS_REGION, value: eu-central-1 }
@@ -32,4 +32,9 @@ tls:
   names: [atoll.example.com]
 serviceAccountLogin:
   issuer: https://oidc.eks.eu-central-1.amazonaws.com/id/EXAMPLE
-backup: { schedule: "17 3 * * *", url: s3://EXAMPLE/atoll-backups }
+backup:
+  schedule: "17 3 * * *"
+  # Only the service account atoll-backup may use this bucket, so an exposed gateway cannot delete the backups.
+  url: s3://EXAMPLE-backups/atoll
+  serviceAccountAnnotations:
+    eks.amazonaws.com/role-arn: arn:aws:iam::EXAMPLE:role/atoll-backup

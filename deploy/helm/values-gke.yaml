@@ -16,7 +16,7 @@ gateways:
   autoscaling: { enabled: true }
 serviceAccount:
   annotations:
-    # Let the service accounts atoll-node, atoll-gateway and atoll-backup use it through Workload Identity.
+    # Let the service accounts atoll-node and atoll-gateway use it through Workload Identity.
     iam.gke.io/gcp-service-account: atoll@EXAMPLE.iam.gserviceaccount.com
 service:
   # Passes TLS through. Put its host name into tls.names.
@@ -27,4 +27,9 @@ tls:
   names: [atoll.example.com]
 serviceAccountLogin:
   issuer: https://container.googleapis.com/v1/projects/EXAMPLE/locations/us-central1/clusters/EXAMPLE
-backup: { schedule: "17 3 * * *", url: gs://EXAMPLE/atoll-backups }
+backup:
+  schedule: "17 3 * * *"
+  # Only the service account atoll-backup may use this bucket, so an exposed gateway cannot delete the backups.
+  url: gs://EXAMPLE-backups/atoll
+  serviceAccountAnnotations:
+    iam.gke.io/gcp-service-account: atoll-backup@EXAMPLE.iam.gserviceaccount.com

@@ -652,3 +652,45 @@ tests:
         exp_samples:
           - { labels: '{alertname="AtollIngestLag", source="activity"}', value: 1 }
           - { labels: '{alertname="AtollIngestRefused", source="activity"}', value: 1 }
+  - name: one worker keeps failing, one fails once, one ends, and a window build does not finish
+    interval: 15s
+    input_series:
+      - { series: 'up{cluster="c",instance="a",job="atoll"}', values: '1x480' }
+      - { series: 'atoll_worker_errors_total{cluster="c",instance="a",worker="window-fill"}', values: '0+1x120' }
+      - { series: 'atoll_worker_errors_total{cluster="c",instance="a",worker="registration"}', values: '0 3x120' }
+      - { series: 'atoll_worker_failed{cluster="c",instance="a",worker="gossip"}', values: '0x60 1x60' }
+      - { series: 'atoll_window_build_age_seconds{cluster="c",instance="a",project="shop",view="clicks@1"}', values: '0+15x120' }
+    promql_expr_test:
+      - expr: count by (alertname, worker) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples: []
+      - expr: count by (alertname, worker) (ALERTS{alertstate="firing"})
+        eval_time: 17m
+        exp_samples:
+          - { labels: '{alertname="AtollWorkerErrors", worker="window-fill"}', value: 1 }
+          - { labels: '{alertname="AtollWorkerFailed", worker="gossip"}', value: 1 }
+          - { labels: '{alertname="AtollWindowBuildSlow"}', value: 1 }
+  - name: a pod never starts, and of four backups one has failed and one has never succeeded
+    interval: 15s
+    input_series:
+      - { series: 'up{cluster="c",instance="a",job="atoll"}', values: '1x480' }
+      - { series: 'kube_pod_status_phase{namespace="eu",pod="atoll-2",phase="Pending"}', values: '1x40' }
+      - { series: 'kube_pod_status_phase{namespace="us",pod="atoll-2",phase="Pending"}', values: '1x8 0x32' }
+      - { series: 'kube_cronjob_status_last_schedule_time{namespace="good",cronjob="atoll-backup"}', values: '200x40' }
+      - { series: 'kube_cronjob_status_active{namespace="good",cronjob="atoll-backup"}', values: '0x40' }
+      - { series: 'kube_cronjob_status_last_successful_time{namespace="good",cronjob="atoll-backup"}', values: '250x40' }
+      - { series: 'kube_cronjob_status_last_schedule_time{namespace="running",cronjob="atoll-backup"}', values: '200x40' }
+      - { series: 'kube_cronjob_status_active{namespace="running",cronjob="atoll-backup"}', values: '1x40' }
+      - { series: 'kube_cronjob_status_last_successful_time{namespace="running",cronjob="atoll-backup"}', values: '150x40' }
+      - { series: 'kube_cronjob_status_last_schedule_time{namespace="failed",cronjob="atoll-backup"}', values: '200x40' }
+      - { series: 'kube_cronjob_status_active{namespace="failed",cronjob="atoll-backup"}', values: '0x40' }
+      - { series: 'kube_cronjob_status_last_successful_time{namespace="failed",cronjob="atoll-backup"}', values: '150x40' }
+      - { series: 'kube_cronjob_status_last_schedule_time{namespace="never",cronjob="atoll-backup"}', values: '200x40' }
+      - { series: 'kube_cronjob_status_active{namespace="never",cronjob="atoll-backup"}', values: '0x40' }
+    promql_expr_test:
+      - expr: count by (alertname, namespace) (ALERTS{alertstate="firing"})
+        eval_time: 7m
+        exp_samples:
+          - { labels: '{alertname="AtollPodPending", namespace="eu"}', value: 1 }
+          - { labels: '{alertname="AtollBackupFailed", namespace="failed"}', value: 1 }
+          - { labels: '{alertname="AtollBackupFailed", namespace="never"}', value: 1 }

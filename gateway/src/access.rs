@@ -259,14 +259,19 @@ impl AccessGuard {
         let Some(audit_log) = &self.audit_log else {
             return;
         };
-        audit_log.append(AuditLogEntry {
+        let entry = AuditLogEntry {
             at_millis: self.wall_millis(),
             who: caller.author(),
             token: caller.token(),
             call: format!("{} {}", endpoint.method, endpoint.path),
             what: note.read(),
             outcome,
-        });
+        };
+        // A training set reads each table in many calls, which would displace all other entries.
+        let only_reads = endpoint.requirement == AccessRequirement::InProject(Permission::Read);
+        if !only_reads || !audit_log.has_recent_copy_of(&entry) {
+            audit_log.append(entry);
+        }
     }
 
     /// Begins the entry of a call that was authorized.

@@ -28,8 +28,6 @@ pub trait ClusterBackend: Send + Sync {
     fn regions(&self) -> Result<v1::ListRegionsResponse, ApiError>;
     /// Reports how stale reads can be, by the region that accepted the writes.
     async fn lag(&self, request: v1::LagRequest) -> Result<v1::LagResponse, ApiError>;
-    /// The number of gateways of the region that share the clients' calls; at least 1.
-    fn gateways(&self) -> usize;
     /// Lists the regions that hold or cache views with these residencies, and how long bytes of
     /// erased rows can remain in their files.
     fn erasure_retention(&self, residencies: &BTreeSet<ResidencyId>) -> Vec<ErasureRetention>;

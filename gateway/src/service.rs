@@ -182,6 +182,8 @@ pub struct GatewayDependencies {
     pub entropy: Arc<dyn Entropy>,
     /// The memory for requests and responses.
     pub memory: CallMemory,
+    /// The rate quotas, which the node divides with the region's other gateways.
+    pub quotas: Arc<QuotaLimiter>,
     /// Authenticates callers.
     pub guard: AccessGuard,
     /// Whether the process can accept traffic.
@@ -203,7 +205,7 @@ pub struct Gateway {
     clock: Arc<dyn Clock>,
     guard: AccessGuard,
     admission: Arc<AdmissionController>,
-    quotas: QuotaLimiter,
+    quotas: Arc<QuotaLimiter>,
     slow_lookups: SlowLog,
     slow_writes: SlowLog,
     readiness: watch::Receiver<Readiness>,
@@ -217,6 +219,7 @@ impl Gateway {
     /// Creates a gateway and registers its metrics.
     pub fn new(dependencies: GatewayDependencies) -> Self {
         let GatewayDependencies {
+            quotas,
             region,
             catalogs,
             replicas,
@@ -260,7 +263,7 @@ impl Gateway {
             clock,
             guard,
             admission,
-            quotas: QuotaLimiter::default(),
+            quotas,
             slow_lookups,
             slow_writes,
             readiness,
@@ -524,9 +527,8 @@ impl Gateway {
             return Ok(());
         };
         let now = self.clock.now().monotonic_micros();
-        let gateways = self.cluster.gateways();
         let bytes = page.encoded_len() as u64;
-        let delay = self.quotas.delay_page(project, bytes, now, gateways)?;
+        let delay = self.quotas.delay_page(project, bytes, now)?;
         if !delay.is_zero() {
             tokio::time::sleep(delay).await;
         }
@@ -544,9 +546,8 @@ impl Gateway {
             return self.lookups.lookup(catalog, request, deadline, trace).await;
         };
         let now = self.clock.now().monotonic_micros();
-        let gateways = self.cluster.gateways();
         let units = [QuotaUnit::Lookups, QuotaUnit::Bytes];
-        self.quotas.check(project, &units, now, gateways)?;
+        self.quotas.check(project, &units, now)?;
         // A lookup counts even if it fails, because it costs as much.
         self.quotas.consume(project, &[(QuotaUnit::Lookups, 1)]);
         let lookup = self.lookups.lookup(catalog, request, deadline, trace).await?;
@@ -567,9 +568,8 @@ impl Gateway {
             return write.await;
         };
         let now = self.clock.now().monotonic_micros();
-        let gateways = self.cluster.gateways();
         let units = [QuotaUnit::Rows, QuotaUnit::Bytes];
-        self.quotas.check(project, &units, now, gateways)?;
+        self.quotas.check(project, &units, now)?;
         let bytes = request.encoded_len() as u64;
         self.quotas.consume(project, &[(QuotaUnit::Bytes, bytes)]);
         let completed = write.await?;

@@ -14,14 +14,18 @@ use object_store::{
     gcp::GoogleCloudStorageBuilder,
     local::LocalFileSystem,
     path::Path as ObjectPath,
+    signer::{Method, Signer},
 };
 use std::{
+    collections::BTreeMap,
     error::Error as _,
     fs::File,
     io::Write as _,
     iter,
+    ops::Range,
     path::{Component, Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 /// Larger objects are uploaded in parts of this size.
@@ -33,6 +37,8 @@ const PARTS_IN_FLIGHT: usize = 4;
 #[derive(Debug, Clone)]
 pub struct ObjectLocation {
     store: Arc<dyn ObjectStore>,
+    /// `None` for a folder.
+    signer: Option<Arc<dyn Signer>>,
     path: ObjectPath,
     url: String,
 }
@@ -117,35 +123,40 @@ impl ObjectLocation {
         // This fails if the process has installed a provider already. Then that provider is used.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let root = format!("{scheme}://{bucket}");
-        let store: Arc<dyn ObjectStore> = match scheme {
+        let location = match scheme {
             "s3" => {
                 check_s3_encryption(|name| std::env::var(name).ok())?;
-                Arc::new(s3(&root, endpoint).build().map_err(store_error)?)
+                Self::in_cloud(s3(&root, endpoint).build().map_err(store_error)?, &root)
             }
             "gs" => {
-                let mut builder = GoogleCloudStorageBuilder::from_env().with_url(root);
+                let mut builder = GoogleCloudStorageBuilder::from_env().with_url(&root);
                 if let Some(endpoint) = endpoint {
                     builder = builder.with_base_url(endpoint);
                 }
-                Arc::new(builder.build().map_err(store_error)?)
+                Self::in_cloud(builder.build().map_err(store_error)?, &root)
             }
-            "az" => Arc::new(azure(&root, endpoint).build().map_err(store_error)?),
+            "az" => Self::in_cloud(azure(&root, endpoint).build().map_err(store_error)?, &root),
             // Like the other stores, this one returns from a write only when the object is durable,
             // with the folders that were created for it.
-            "file" => Arc::new(LocalFileSystem::new().with_fsync(true)),
+            "file" => Self::in_store(Arc::new(LocalFileSystem::new().with_fsync(true)), &root),
             _ => return Err(invalid_url()),
         };
         let path = ObjectPath::parse(path.trim_matches('/'));
         Ok(Self {
-            store,
             path: path.map_err(|error| store_error(error.into()))?,
             url: url.trim_end_matches('/').to_owned(),
+            ..location
         })
+    }
+
+    fn in_cloud(store: impl ObjectStore + Signer, url: &str) -> Self {
+        let store = Arc::new(store);
+        Self { signer: Some(store.clone()), ..Self::in_store(store, url) }
     }
 
     /// The root of a store that the caller provides, such as a simulated one.
     pub fn in_store(store: Arc<dyn ObjectStore>, url: &str) -> Self {
-        Self { store, path: ObjectPath::default(), url: url.to_owned() }
+        Self { store, signer: None, path: ObjectPath::default(), url: url.to_owned() }
     }
 
     /// Opens the location that a user names by a URL or by a path on this machine.
@@ -181,7 +192,12 @@ impl ObjectLocation {
     /// Returns the location `name` in this folder.
     pub fn join(&self, name: &str) -> Self {
         let path = name.split('/').fold(self.path.clone(), ObjectPath::join);
-        Self { store: Arc::clone(&self.store), path, url: format!("{}/{name}", self.url) }
+        Self {
+            store: Arc::clone(&self.store),
+            signer: self.signer.clone(),
+            path,
+            url: format!("{}/{name}", self.url),
+        }
     }
 
     fn store_error(&self, cause: object_store::Error) -> ObjectStoreError {
@@ -220,6 +236,33 @@ impl ObjectLocation {
         }
     }
 
+    /// Reads a range of bytes that begins within the object, or returns `None` if the object does not exist.
+    pub async fn get_range(&self, range: Range<u64>) -> Result<Option<Bytes>, ObjectStoreError> {
+        match self.store.get_range(&self.path, range).await {
+            Ok(bytes) => Ok(Some(bytes)),
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            Err(error) => Err(self.store_error(error)),
+        }
+    }
+
+    pub fn can_sign_urls(&self) -> bool {
+        self.signer.is_some()
+    }
+
+    /// Returns URLs with which anybody can read these objects of the folder for a while. Fails for a folder on this machine.
+    pub async fn sign_urls(
+        &self,
+        names: &[String],
+        lifetime: Duration,
+    ) -> Result<Vec<String>, ObjectStoreError> {
+        let unsupported =
+            || object_store::Error::NotSupported { source: "a folder has no signed URLs".into() };
+        let signer = self.signer.as_ref().ok_or_else(|| self.store_error(unsupported()))?;
+        let paths: Vec<_> = names.iter().map(|name| self.join(name).path).collect();
+        let urls = signer.signed_urls(Method::GET, &paths, lifetime).await;
+        Ok(urls.map_err(|error| self.store_error(error))?.into_iter().map(String::from).collect())
+    }
+
     /// Copies the object to a file on this machine.
     pub async fn download(&self, mut file: &File) -> Result<(), ObjectStoreError> {
         let io_error = |cause| ObjectStoreError::Io { url: self.url.clone(), cause };
@@ -242,19 +285,25 @@ impl ObjectLocation {
 
     /// Lists the names of all objects in this folder, sorted.
     pub async fn list(&self) -> Result<Vec<String>, ObjectStoreError> {
-        self.collect_names(self.store.list(Some(&self.path))).await
+        Ok(self.list_with_sizes().await?.into_keys().collect())
+    }
+
+    /// Like [`Self::list`], with the size of each object in bytes.
+    pub async fn list_with_sizes(&self) -> Result<BTreeMap<String, u64>, ObjectStoreError> {
+        self.collect_sizes(self.store.list(Some(&self.path))).await
     }
 
     /// Like [`Self::list`], for the names that sort after `name`.
     pub async fn list_after(&self, name: &str) -> Result<Vec<String>, ObjectStoreError> {
         let offset = self.join(name).path;
-        self.collect_names(self.store.list_with_offset(Some(&self.path), &offset)).await
+        let objects = self.store.list_with_offset(Some(&self.path), &offset);
+        Ok(self.collect_sizes(objects).await?.into_keys().collect())
     }
 
-    async fn collect_names(
+    async fn collect_sizes(
         &self,
         objects: BoxStream<'static, object_store::Result<object_store::ObjectMeta>>,
-    ) -> Result<Vec<String>, ObjectStoreError> {
+    ) -> Result<BTreeMap<String, u64>, ObjectStoreError> {
         let objects: Vec<_> =
             objects.try_collect().await.map_err(|error| self.store_error(error))?;
         let name = |meta: &object_store::ObjectMeta| {
@@ -262,9 +311,7 @@ impl ObjectLocation {
             let parts: Vec<String> = parts.map(|part| part.as_ref().to_owned()).collect();
             Some(parts.join("/"))
         };
-        let mut names: Vec<String> = objects.iter().filter_map(name).collect();
-        names.sort();
-        Ok(names)
+        Ok(objects.iter().filter_map(|meta| Some((name(meta)?, meta.size))).collect())
     }
 }
 

@@ -9,8 +9,10 @@ pub mod erasures;
 mod event_load;
 mod failure_impact;
 mod failure_tolerance;
+mod flush_limit;
 pub mod freshness;
 pub mod history;
+pub mod history_sharing;
 mod lag;
 pub mod lag_collector;
 mod node_actions;
@@ -42,7 +44,7 @@ pub mod workers;
 
 use crate::{
     admin::{debug_bundle::DebugBundle, row_explainer::RowExplainer},
-    controllers::region_operations::RegionOperationDriver,
+    controllers::{region_operations::RegionOperationDriver, window_build::RunningBuilds},
     endpoints::{catalog_feed::CatalogFeed, readiness::count_unreadable_shards},
     membership::{
         gossip::{liveness::Liveness, usage::check_storage_quotas},
@@ -112,6 +114,9 @@ pub struct AdminHandler {
     /// Collects the files of `atoll debug` for this process.
     pub debug_bundle: DebugBundle,
     pub position_collector: PositionCollector,
+    pub sharing_limits: history_sharing::RequestLimits,
+    pub flush_limit: flush_limit::FlushLimit,
+    pub running_builds: RunningBuilds,
 }
 
 /// Answers other nodes. The node owns its handlers, so they must not own it.
@@ -195,6 +200,22 @@ impl AdminHandler {
             return Vec::new();
         }
         replica_moves::list_replica_moves(placement, &self.collect_positions(placement).await)
+    }
+
+    /// Names a restore that has not finished, and the views whose new windows are not filled yet.
+    fn describe_incomplete_data(&self) -> Vec<String> {
+        let catalog = self.node.global.catalog();
+        let registry = catalog.registry();
+        let mut warnings = Vec::new();
+        if let Some(progress) = &registry.restore_progress {
+            warnings.push(progress.describe());
+        }
+        warnings.extend(
+            catalog
+                .current_views()
+                .flat_map(|view| registry.warn_of_running_builds(&view.definition)),
+        );
+        warnings
     }
 
     /// Counts healthy and under-replicated shards.

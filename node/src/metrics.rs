@@ -5,6 +5,7 @@ mod freshness;
 mod history;
 mod region;
 mod replication;
+mod workers;
 
 use crate::admin::AdminHandler;
 use peer::security::PeerSecurity;
@@ -40,6 +41,7 @@ pub fn register_region_metrics(registry: &mut Registry, admin: Arc<AdminHandler>
     registry.register_collector(Box::new(history::HistoryMetrics(admin.node.history.clone())));
     registry.register_collector(Box::new(erasure::ErasureMetrics(Arc::clone(&admin.node))));
     registry.register_collector(Box::new(freshness::FreshnessMetrics(Arc::clone(&admin))));
+    registry.register_collector(Box::new(workers::WorkerMetrics(Arc::clone(&admin))));
     registry.register_collector(Box::new(region::RegionMetrics(admin)));
     registry.register_collector(Box::new(replication));
 }

@@ -6,7 +6,7 @@ use crate::{
     membership::clock_offsets::ClockOffsets,
 };
 use datapath::{
-    admission::CallMemory,
+    admission::{CallMemory, quota::QuotaLimiter},
     routing::{other_regions::OtherRegions, region_view::RegionView},
     write::primaries::confirmations::Confirmations,
 };
@@ -35,6 +35,7 @@ pub struct Node {
     pub components: Components,
     pub memory: MemoryBudget,
     pub call_memory: CallMemory,
+    pub quotas: Arc<QuotaLimiter>,
     pub workers: WorkerTable,
     /// Becomes true when this process begins to stop.
     pub is_stopping: watch::Sender<bool>,

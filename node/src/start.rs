@@ -182,6 +182,7 @@ async fn run(
         streams: Default::default(),
         confirmations: Default::default(),
         history: None,
+        quotas: Arc::default(),
         settings,
         components,
         memory,
@@ -286,13 +287,19 @@ async fn stay_removed(
     std::future::pending().await
 }
 
-fn check_settings(settings: &NodeConfig) -> Result<(), StartError> {
+/// Fails if no node could start with these settings. It reads the files of credentials, but not the data directory.
+pub fn check_settings(settings: &NodeConfig) -> Result<(), StartError> {
     if settings.node.roles.is_empty() {
         return Err(StartError::Setting(anyhow!(
             "node.roles is empty; set it to one or more of \"node\", \"gateway\" and \"voter\""
         )));
     }
-    let HistorySection { interval, compact_every } = settings.history;
+    let HistorySection { interval, compact_every, url_lifetime } = settings.history;
+    if !(Duration::from_secs(1)..=Duration::from_hours(1)).contains(&url_lifetime.0) {
+        return Err(StartError::Setting(anyhow!(
+            "history.url_lifetime is {url_lifetime}; choose 1s to 1h"
+        )));
+    }
     if interval.0.min(compact_every.0) < Duration::from_secs(1) {
         return Err(StartError::Setting(anyhow!(
             "history.interval is {interval} and history.compact_every is {compact_every}; choose 1s or more for each"
@@ -517,6 +524,7 @@ async fn start_gossip(
     let authentication = node.me().security.gossip_authentication();
     let listen = settings.listen.gossip;
     let meter = usage::UsageMeter {
+        quotas: Arc::clone(&node.quotas),
         store: Arc::clone(&node.store),
         table: node.shard_status_table.clone(),
         region: node.region.clone(),
@@ -550,6 +558,8 @@ async fn start_gossip(
         "full-nodes",
         usage::report_nearly_full_nodes(liveness.clone(), node.shard_events.clone()),
     );
+    let state = (liveness.clone(), node.me().node, Arc::clone(&node.quotas));
+    workers.spawn("rate-quotas", state, usage::share_rate_quotas);
     workers.spawn_consumer(
         "storage-quotas",
         usage::report_storage_quotas(

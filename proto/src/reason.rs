@@ -184,6 +184,8 @@ reasons! {
     Forbidden = 71, "FORBIDDEN", PermissionDenied, 403, Correct;
     /// An internal error of Atoll.
     Internal = 80, "INTERNAL", Internal, 500, Stop;
+    /// A table of the history cannot be read, because its object store or its region does not answer.
+    HistoryUnavailable = 55, "HISTORY_UNAVAILABLE", Unavailable, 503, Retry;
 }
 
 impl fmt::Display for ErrorReason {

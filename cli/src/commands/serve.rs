@@ -52,6 +52,10 @@ pub struct ServeArguments {
     /// Print the effective settings with the source of each, and exit
     #[arg(long)]
     pub print_config: bool,
+
+    /// Check the settings as a start would, and exit without touching the data or the network
+    #[arg(long)]
+    pub check: bool,
 }
 
 pub async fn run(mut arguments: ServeArguments) -> anyhow::Result<()> {
@@ -70,9 +74,14 @@ pub async fn run(mut arguments: ServeArguments) -> anyhow::Result<()> {
     let log_format = settings.log.format;
     logging::init(logging::SERVER_FILTER, log_format);
     settings.store.check_sizes().map_err(StartError::Setting)?;
-    if arguments.print_config {
+    if arguments.check {
+        node::check_settings(&settings)?;
+    }
+    if arguments.print_config || arguments.check {
         let memory = MemoryBudget::new(&settings, detect_memory_limit());
-        print!("{}", config::print_with_sources(&memory.fill_in(&settings), &sources));
+        if arguments.print_config {
+            print!("{}", config::print_with_sources(&memory.fill_in(&settings), &sources));
+        }
         if settings.node.memory.is_some() {
             memory.check().map_err(StartError::Setting)?;
         }

@@ -35,6 +35,9 @@ pub struct SizeArguments {
     /// Number of regions, each with all rows
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = value_parser!(u8).range(1..=REGIONS as i64))]
     pub regions: u8,
+    /// Zones in each region; 1 if the nodes have no zones, or each is its own
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = value_parser!(u8).range(1..))]
+    pub zones: u8,
 
     /// Rows written per second, in all regions together
     #[arg(long, value_name = "N", default_value = "0")]
@@ -100,6 +103,7 @@ impl SizeArguments {
             hot_fraction: f64::from(self.hot) / 100.0,
             copies: self.copies.into(),
             regions: self.regions.into(),
+            zones: self.zones.into(),
             writes_per_second: self.writes_per_second.0 as f64,
             lookups_per_second: self.lookups_per_second.0 as f64,
             rows_per_lookup: self.rows_per_lookup.0 as f64,

@@ -12,6 +12,7 @@ fn load() -> SizingInput {
         hot_fraction: 0.2,
         copies: 2.0,
         regions: 3.0,
+        zones: 1.0,
         writes_per_second: 50e3,
         lookups_per_second: 20e3,
         rows_per_lookup: 200.0,
@@ -76,6 +77,25 @@ fn node_count_follows_the_scarcest_resource_plus_one_spare() {
     let nodes = needs.iter().find(|need| need.name == "nodes").unwrap();
     assert_eq!(nodes.amount, Amount::Nodes(4.0), "{}", nodes.source);
     assert_eq!(amount(&needs, "all_nodes"), 12.0);
+}
+
+#[test]
+fn each_zone_has_room_for_a_whole_copy() {
+    let machine = MachineSpec { disk_bytes: Some(500.0 * GIB), ..MachineSpec::default() };
+    let count_nodes = |rows, zones| {
+        let load = SizingInput {
+            rows,
+            zones,
+            row_bytes: 400,
+            copies: 3.0,
+            writes_per_second: 0.0,
+            ..load()
+        };
+        amount(&estimate_requirements(&load, &machine).unwrap(), "nodes")
+    };
+    // A copy takes 590 GiB, which is too much for a zone with one node.
+    assert_eq!([count_nodes(1_100e6, 1.0), count_nodes(1_100e6, 3.0)], [5.0, 6.0]);
+    assert_eq!(count_nodes(1e6, 3.0), 3.0);
 }
 
 #[test]

@@ -24,8 +24,11 @@ const MINUTES_OF_CATCH_UP: usize = 70;
 const MINUTES_OF_UPGRADE: usize = 130;
 /// Alerts about speed. The test does not depend on how busy the machine is.
 const SPEED_ALERTS: [&str; 2] = ["AtollLookupsSlow", "AtollWritesSlow"];
-/// The alerts that other tests check.
-const COVERED_BY_OTHER_TESTS: [&str; 10] = [
+/// The alerts whose series this cluster lacks. Other tests or `rules_test.yml` check them.
+const COVERED_BY_OTHER_TESTS: [&str; 13] = [
+    "AtollWindowBuildSlow",
+    "AtollPodPending",
+    "AtollBackupFailed",
     "AtollViewNotFresh",
     "AtollHistoryBehind",
     "AtollHistoryGap",
@@ -120,6 +123,7 @@ fn alerts_fire_in_their_situation_and_not_on_a_healthy_cluster() {
     check_healthy_cluster(&test);
     check_calls(&mut test);
     check_values(&mut test);
+    check_background_work(&mut test);
     check_processes(&mut test);
     check_lost_nodes(&mut test);
     let untested: Vec<_> = alert_names().difference(&test.tested).cloned().collect();
@@ -237,6 +241,23 @@ fn check_values(test: &mut AlertTest) {
 }
 
 /// Situations of a single process, which restarts three times.
+fn check_background_work(test: &mut AlertTest) {
+    let healthy = test.scrape();
+    let failing = test
+        .scrape()
+        .with("atoll_worker_errors_total{worker=\"compaction\"}", 1.0)
+        .with("atoll_worker_failed{worker=\"gossip\"}", 1.0);
+    test.check(
+        &[repeated(&healthy, &failing, MINUTES)],
+        &["AtollWorkerErrors", "AtollWorkerFailed"],
+    );
+
+    let overdue = healthy
+        .with_only("atoll_erasure_overdue_seconds")
+        .with("atoll_erasure_overdue_seconds{place=\"disk\"}", 1.0);
+    test.check(&[unchanged(&overdue, MINUTES_OF_CATCH_UP)], &["AtollErasureOverdue"]);
+}
+
 fn check_processes(test: &mut AlertTest) {
     let initial = test.scrape();
     test.cluster.restart(2);

@@ -21,6 +21,9 @@ START_SECONDS = 60.0
 # The tests use 100 ports from this one on.
 FIRST_PORT = int(os.environ.get("ATOLL_TEST_PORT", "27000"))
 
+# A node has one port for each of these.
+LISTENERS = ["grpc", "http", "peer", "link", "gossip"]
+
 
 def find_binary() -> str:
     """Returns the path of the server, or skips the test if there is none."""

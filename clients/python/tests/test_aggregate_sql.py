@@ -12,6 +12,7 @@ from deltalake import DeltaTable, write_deltalake
 from test_training_sql import REGION, REGIONS, SECOND, START, is_visible, run_on_duckdb
 
 from atoll import _messages as messages
+from atoll._history_access import HistoryTable
 from atoll._plan import Primitive
 from atoll._sources import ViewHistory, new_changes_schema
 from atoll._sql import DUCKDB
@@ -147,7 +148,7 @@ class EventHistories:
         self._events = [events for _, events in histories]
         schema = new_changes_schema(new_read("served"))
         write_deltalake(folder, pa.Table.from_pylist([row for rows, _ in histories for row in rows], schema))
-        self.history = ViewHistory([DeltaTable(folder)])
+        self.history = ViewHistory([HistoryTable(DeltaTable(folder))])
         draw = random.Random(0)
         self._keys = [draw.randrange(key_count) for _ in range(20 * key_count)]
         self._times = [

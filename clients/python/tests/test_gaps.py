@@ -17,6 +17,7 @@ from atoll._coverage import Reason
 from atoll._duckdb_engine import DuckDbEngine, open_database
 from atoll._examples import Examples
 from atoll._history import FOLD_REASON, read_gaps
+from atoll._history_access import HistoryTable
 from atoll._sources import ViewHistory, new_baselines_schema, new_changes_schema, new_delays_schema
 from atoll._training import Engine, note_gaps, prepare_queries
 from atoll._training_sql import Known
@@ -41,9 +42,9 @@ def test_gap_lasts_until_the_winner_has_arrived(
 ) -> None:
     read = new_read(known, None)
 
-    def write_table(name: str, rows: list[Any], schema: pa.Schema | None = None) -> list[DeltaTable]:
+    def write_table(name: str, rows: list[Any], schema: pa.Schema | None = None) -> list[HistoryTable]:
         write_deltalake(tmp_path / name, pa.Table.from_pylist(rows, schema))
-        return [DeltaTable(tmp_path / name)]
+        return [HistoryTable(DeltaTable(tmp_path / name))]
 
     def new_delay(time: int, seconds: int) -> dict[str, int]:
         link = {"region": REGION, "origin": 2, "residency": read.view.residency, "shard": 0}
@@ -111,9 +112,11 @@ def check_corrections_of_folded_rows(folder: Path, new_engine: Callable[[pa.Tabl
     read = replace(read, columns={0: read.columns[0]})
     engine = new_engine(pa.Table.from_pylist(examples), to_plan(read))
 
-    gaps = read_gaps([DeltaTable(folder / "gaps")], read.view, [], [read.columns[0]])
+    gaps = read_gaps([HistoryTable(DeltaTable(folder / "gaps"))], read.view, [], [read.columns[0]])
     read = note_gaps(replace(read, dialect=engine.dialect), gaps)
-    result: Any = engine.compute(prepare_queries(engine, read, ViewHistory([DeltaTable(folder / "changes")])))
+    result: Any = engine.compute(
+        prepare_queries(engine, read, ViewHistory([HistoryTable(DeltaTable(folder / "changes"))]))
+    )
 
     rows = (result if isinstance(result, pa.Table) else result.toArrow()).to_pylist()
     assert [(row["_value0"], Reason(row["_reason0"])) for row in rows] == [case[2:] for case in cases]
@@ -155,13 +158,13 @@ def check_baseline(folder: Path, new_engine: Callable[[pa.Table, Any], Engine]) 
     write_deltalake(
         folder / "gaps", pa.Table.from_pylist([gap | {"reason": BASELINE, "tombstone_watermark": 0}], schema)
     )
-    gaps = [DeltaTable(folder / "gaps")]
+    gaps = [HistoryTable(DeltaTable(folder / "gaps"))]
     read = note_gaps(replace(read, columns={0: read.columns[0]}), read_gaps(gaps, read.view, [], []))
     write_deltalake(folder / "changes", pa.Table.from_pylist(changes, new_changes_schema(read)))
     examples = [{"user_id": user_id, "at": at} for at in (end - 2 * SECOND, end + 1) for user_id in range(5)]
     engine = new_engine(pa.Table.from_pylist(examples), to_plan(read))
 
-    history = ViewHistory([DeltaTable(folder / "changes")], gaps=gaps)
+    history = ViewHistory([HistoryTable(DeltaTable(folder / "changes"))], gaps=gaps)
     result: Any = engine.compute(prepare_queries(engine, replace(read, dialect=engine.dialect), history))
 
     values = (result if isinstance(result, pa.Table) else result.toArrow())["_value0"].to_pylist()

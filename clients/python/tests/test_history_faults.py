@@ -9,6 +9,7 @@ import shutil
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from urllib.request import urlopen
 
 import pyarrow as pa
 import pytest
@@ -80,6 +81,37 @@ def test_no_file_has_a_newer_schema_than_the_definition_in_the_store(tmp_path: P
         write_all(region.client, views)
         region.client.erase("user", {"user_id": ERASED})
         wait_for("the rewrite", extend_and_check)
+
+
+def test_stuck_window_build_is_in_the_metrics_and_the_status_until_it_is_repaired(tmp_path: Path) -> None:
+    def read_series(name: str) -> float | None:
+        with urlopen(f"http://127.0.0.1:{region.port + 1}/metrics", timeout=60) as response:
+            lines = response.read().decode().splitlines()
+        return next((float(line.split()[-1]) for line in lines if line.startswith(name)), None)
+
+    age = 'atoll_window_build_age_seconds{project="shop",view="clicks@1"}'
+    errors = 'atoll_worker_errors_total{worker="window-fill"}'
+    new_window = {"name": "recent", "aggregate": "count", "window": "3h"}
+    extended = VIEWS["clicks"] | {"features": [*VIEWS["clicks"]["features"], new_window]}
+    with start_cluster(tmp_path / "cluster", ["eu"]) as [region]:
+        client = region.client
+        define(client, VIEWS)
+        write_all(client, VIEWS, time=now())
+        files = {file: file.read_bytes() for file in map(Path, client.history("clicks").file_uris())}
+        for file in files:
+            file.unlink()
+        assert [read_series(age), read_series(errors)] == [None, 0]
+
+        define(client, VIEWS | {"clicks": extended})
+        wait_for("the metrics", lambda: bool(read_series(age) and read_series(errors)))
+        assert "fills recent from its history" in succeed(region, "status")
+        assert "is missing" in succeed(region, "status", "--workers")
+
+        for file, content in files.items():
+            file.write_bytes(content)
+        wait_for("the end of the build", lambda: read_series(age) is None)
+        found = client.lookup(features=["clicks:recent"], rows={"user_id": [KEPT]}, timeout=60)
+        assert found.to_numpy().item() == 1
 
 
 def test_stuck_table_stops_nothing_else_and_loses_nothing(tmp_path: Path) -> None:

@@ -16,7 +16,7 @@ import pandas as pd
 import pyarrow as pa
 import pytest
 from deltalake import DeltaTable
-from server import find_binary, find_port, wait_for, wait_until_ready
+from server import LISTENERS, find_binary, find_port, wait_for, wait_until_ready
 from test_skew import log_all
 from test_training_set import DAY, PROFILE, define
 
@@ -27,7 +27,6 @@ from atoll._training_sql import ViewRead
 
 # Two regions share their tables.
 STORES = {"eu": "shared", "us": "shared", "ap": "own"}
-LISTENERS = ["grpc", "http", "peer", "link", "gossip"]
 KEYS = {"user_id": [0, 1, 2, 3], "code": ["a", "b", "a", "b"]}
 
 

@@ -15,8 +15,10 @@ import pyarrow.parquet as pq
 import pyspark
 import pytest
 import test_aggregate_sql
+import test_history_sharing as sharing
 import test_requests
 from pyspark.sql import SparkSession
+from secure_server import run_secure_server
 from shop import Shop, now
 from test_conformance import CASES, run_case
 from test_gaps import check_baseline, check_corrections_of_folded_rows
@@ -61,6 +63,18 @@ def spark(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SparkSession]:
         atoll.spark.register(session)
         yield session
         session.stop()
+
+
+@pytest.mark.parametrize("store", sharing.STORES[1:])
+def test_executors_need_only_the_token(
+    spark: SparkSession, store: str, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    with run_secure_server(tmp_path_factory.mktemp("shared"), store) as server:
+        sharing.add_items(server, "shop")
+        with server.connect("shop", server.create_token("shop")) as reader:
+            examples = spark.createDataFrame(pa.Table.from_pylist(sharing.EXAMPLES))
+            rows = reader.training_set(examples, features=sharing.FEATURES).to_spark().collect()
+    assert [[row["items:price"], *row["items:embedding"]] for row in rows] == sharing.EXPECTED
 
 
 def test_query_equals_the_replay(spark: SparkSession, tmp_path: Path) -> None:

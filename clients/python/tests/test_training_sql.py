@@ -17,6 +17,7 @@ from deltalake import DeltaTable, write_deltalake
 from atoll import _messages as messages
 from atoll._duckdb_engine import DuckDbEngine, open_database
 from atoll._examples import Examples
+from atoll._history_access import HistoryTable
 from atoll._sources import ViewHistory, new_changes_schema, new_delays_schema
 from atoll._sql import DUCKDB
 from atoll._training import Engine, prepare_queries
@@ -167,7 +168,9 @@ class Histories:
         for name, schema in schemas.items():
             write_deltalake(folder / name, pa.Table.from_pylist(rows[name], schema))
         folder = folder.rename(folder.with_name("not a [pattern]"))
-        self.history = ViewHistory([DeltaTable(folder / "changes")], [DeltaTable(folder / "delays")])
+        self.history = ViewHistory(
+            [HistoryTable(DeltaTable(folder / "changes"))], [HistoryTable(DeltaTable(folder / "delays"))]
+        )
         draw = random.Random(0)
         self._keys = [draw.randrange(key_count) for _ in range(10 * key_count)]
         self._times = [START + draw.randint(-2, 80) * SECOND + draw.choice([0, 0, -1, 1]) for _ in self._keys]

@@ -85,6 +85,8 @@ zones:
 
 # Further sections of node.toml for all pods, such as { store: { erase_within: 7d } }.
 settings: {}
+# Whether a job checks the settings with the new image before each upgrade. The image of release 0.2.0 cannot do that.
+checkSettings: true
 # Environment of all pods and of backups, such as the credentials of an object store.
 env: []
 envFrom: []
@@ -157,6 +159,10 @@ backup:
   schedule: ""
   # Each backup gets a folder below it. Delete old ones with a lifecycle rule of the bucket.
   url: ""
+  # A job that has not written and verified its backup by then fails, so that it does not hold up the next one.
+  deadlineSeconds: 21600
+  # Replaces serviceAccount.annotations for backups. With a cloud role of their own, no gateway can delete them.
+  serviceAccountAnnotations: {}
   resources:
     requests: { cpu: 500m, memory: 1Gi }
 

@@ -2,7 +2,7 @@
 
 A pod has its own address, process ids, user and read-only root, with its volumes, probes and grace
 period. There are no images, resource limits, network policies or cluster IPs: the name of a Service
-resolves to its ready pods.
+resolves to its ready pods. Each pod has a DNS cache of its own, and these caches expire at different times.
 """
 
 import base64
@@ -30,6 +30,8 @@ TICK_SECONDS = 0.25
 VOLUME_SYNC_SECONDS = 4
 RESTART_SECONDS = 3
 HOSTS_BYTES = 16_384
+# The default of CoreDNS in Kubernetes.
+DNS_CACHE_SECONDS = 30
 
 
 class MissingVolumeError(Exception):
@@ -43,6 +45,8 @@ class Kubelet:
         self.wanted: dict[str, Any] = {}
         # The addresses of the ready pods of each Service, by NAME.NAMESPACE.svc.
         self.endpoints: dict[str, list[str]] = {}
+        # The present DNS records, as lines of a hosts file.
+        self.records: list[str] = []
         # Pods with these names do not start.
         self.held: set[str] = set()
         self.is_done = threading.Event()
@@ -101,9 +105,8 @@ class Kubelet:
                     name = f"{endpoint['hostname']}.{service}" if "hostname" in endpoint else service
                     lines.append(f"{address} {name} {name}.cluster.local")
         self.endpoints = endpoints
-        # Pods have this very file mounted, and must never see it empty.
-        with (self.folder / "hosts").open("r+b", buffering=0) as hosts:
-            hosts.write("\n".join(lines).encode().ljust(HOSTS_BYTES, b"\n"))
+        self.records = lines
+        _write_hosts(self.folder / "hosts", lines)
 
 
 class Pod(threading.Thread):
@@ -121,6 +124,7 @@ class Pod(threading.Thread):
         self.is_ready, self.starts = False, 0
         self._reported: Any = None
         self._due: dict[str, float] = {}
+        self._cached_records: list[str] = []
         self._failures = {"readinessProbe": 0, "livenessProbe": 0}
 
     def run(self) -> None:
@@ -169,7 +173,17 @@ class Pod(threading.Thread):
             self._due[task] = time.monotonic() + period
         return is_due
 
+    def _update_dns_cache(self) -> None:
+        """A new name resolves at once, but a known one keeps its addresses until the cache expires."""
+        if self._is_due("dns", DNS_CACHE_SECONDS - self.number % 5):
+            self._cached_records = []
+        known = {record.split()[1] for record in self._cached_records}
+        self._cached_records += [record for record in self.kubelet.records if record.split()[1] not in known]
+        self.folder.mkdir(parents=True, exist_ok=True)
+        _write_hosts(self.folder / "hosts", self._cached_records)
+
     def _take_care(self) -> None:
+        self._update_dns_cache()
         if self.is_running():
             self.is_ready = self._probe("readinessProbe", self.is_ready)
             if not self._probe("livenessProbe", True):
@@ -194,7 +208,7 @@ class Pod(threading.Thread):
         while (
             self.is_running() and time.monotonic() < deadline and not self.kubelet.is_done.wait(TICK_SECONDS)
         ):
-            pass
+            self._update_dns_cache()
 
     def _probe(self, kind: str, previous: bool) -> bool:
         probe = self.container.get(kind)
@@ -238,7 +252,8 @@ class Pod(threading.Thread):
         script = [
             f"mkdir -p {root} && mount -t tmpfs -o mode=755 root {root} && cd {root} && mkdir etc proc",
             "ln -s usr/bin usr/lib usr/lib64 . && mount -t proc proc proc",
-            "touch etc/hosts && mount --bind /etc/hosts etc/hosts && echo 'hosts: files' > etc/nsswitch.conf",
+            f"touch etc/hosts && mount --bind {self.folder}/hosts etc/hosts",
+            "echo 'hosts: files' > etc/nsswitch.conf",
         ]
         for source, target, is_read_only in mounts:
             script.append(f"mkdir -p .{target} && mount --rbind {source} .{target}")
@@ -270,8 +285,8 @@ class Pod(threading.Thread):
 
     def _read_field(self, source: Any) -> str:
         path = source["fieldRef"]["fieldPath"]
-        if label := re.fullmatch(r"metadata\.labels\['(.*)'\]", path):
-            return self.metadata["labels"].get(label[1], "")
+        if entry := re.fullmatch(r"metadata\.(labels|annotations)\['(.*)'\]", path):
+            return self.metadata[entry[1]].get(entry[2], "")
         part, name = path.split(".")
         return {"metadata": self.metadata, "spec": self.spec, "status": {"podIP": self.address}}[part][name]
 
@@ -327,6 +342,13 @@ class Pod(threading.Thread):
         if not source.get("optional") and (found is None or paths.keys() - keys.keys()):
             raise MissingVolumeError
         return {path: keys[key] for key, path in paths.items() if key in keys}
+
+
+def _write_hosts(file: Path, lines: list[str]) -> None:
+    """Processes have this very file mounted, and must never see it empty."""
+    file.touch()
+    with file.open("r+b", buffering=0) as hosts:
+        hosts.write("\n".join(lines).encode().ljust(HOSTS_BYTES, b"\n"))
 
 
 def _expand(text: str, variables: dict[str, str]) -> str:

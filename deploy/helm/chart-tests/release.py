@@ -23,6 +23,7 @@ entities: [{ name: customer, keys: [{ name: id, type: int64 }] }]
 views: [{ name: state, entity: customer, features: [{ name: a, type: int64 }] }]
 """
 ROWS_PER_WRITE = 20
+KEYS_PER_LOOKUP = 500
 
 
 class Release:
@@ -149,6 +150,7 @@ class CheckedWriter(threading.Thread):
             if token is None:
                 return
             self.rows = ids.stop
+            ids = range(max(0, ids.stop - KEYS_PER_LOOKUP), ids.stop)
             try:
                 if (address := self._choose_pod()) and self.release.look_up(address, ids, token=token) != [
                     *ids

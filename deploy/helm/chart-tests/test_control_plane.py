@@ -129,6 +129,58 @@ def test_deleted_token_is_replaced_by_another_one(eu: Release) -> None:
     wait_for("it to be accepted", lambda: eu.try_atoll("token", "list", token=token).returncode == 0)
 
 
+def test_rolling_update_does_not_wait_for_dns(
+    eu: Release, writer: CheckedWriter, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with writer.check("rolling update"):
+        eu.kubectl("rollout", "restart", "statefulset/atoll")
+    # Now the gateways never learn a new address from DNS, so success cannot be a matter of timing.
+    for name in eu.list("pods"):
+        if "gateway" in name:
+            monkeypatch.setattr(eu.kubelet.find("eu", name), "_update_dns_cache", lambda: None)
+    with writer.check("rolling update while the gateways' DNS caches do not expire"):
+        eu.kubectl("rollout", "restart", "statefulset/atoll")
+
+
+def test_mistyped_setting_stops_the_upgrade_and_not_the_region(eu: Release, writer: CheckedWriter) -> None:
+    def restart_container(name: str) -> None:
+        pod = eu.kubelet.find("eu", name)
+        starts = pod.starts
+        pod.send_signal(signal.SIGKILL)
+        wait_for("the restart", lambda: pod.starts > starts and pod.is_ready)
+
+    upgrade = "upgrade", "atoll", CHART, "--reuse-values", "--set", "settings.history.intervall=1m"
+    with writer.check("a mistyped setting, and a restart of a container"):
+        last_pod = eu.kubelet.find("eu", "atoll-2")
+        result = try_run(HELM, "-n", "eu", *upgrade)
+        assert result.returncode != 0 and "pre-upgrade" in result.stderr, result.stderr
+        [check] = [name for name in eu.list("pods") if "check-settings" in name]
+        assert "intervall" in eu.read_log(check)
+        restart_container("atoll-0")
+        assert last_pod.is_running()
+    # Without the check, the first replaced pod fails. A second one that restarts meanwhile must return.
+    with writer.check("the same without the check", is_outage=True):
+        eu.helm(*upgrade, "--no-hooks")
+        wait_for("the failure of the new pod", lambda: "intervall" in eu.read_log("atoll-2"))
+        restart_container("atoll-0")
+        assert "intervall" not in eu.read_log("atoll-0")
+        eu.apply()
+
+
+def test_client_of_one_gateway_gets_the_whole_quota(eu: Release, writer: CheckedWriter) -> None:
+    definitions = eu.kubelet.folder / "limited.yaml"
+    definitions.write_text(DEFINITIONS.replace("shop", "limited"))
+    eu.atoll("apply", "--yes", definitions)
+    eu.atoll("quota", "set", "limited", "--rows-per-second", "100")
+    address = eu.kubelet.endpoints[eu.host][0]
+    # These rows fit the burst of the whole quota. With a fifth of it, the second write would be refused.
+    write = {"project": "limited", "view": "state", "rows": [{"id": id, "a": id} for id in range(90)]}
+    eu.post(address, "/v1/write", write)
+    eu.post(address, "/v1/write", write | {"rows": write["rows"] * 50})
+    with pytest.raises(OSError, match="exceeded its quota"):
+        eu.post(address, "/v1/write", write)
+
+
 def test_rolling_update_waits_while_another_pod_is_not_ready(eu: Release, writer: CheckedWriter) -> None:
     secret = eu.read_secret()
     with writer.check("rolling update while a pod is not ready"):

@@ -48,6 +48,34 @@ def test_scaling_restarts_no_pod_and_a_changed_setting_restarts_all() -> None:
     assert all(before != after for before, after in zip(templates(), changed))
 
 
+@pytest.mark.parametrize(
+    ("setting", "reason"),
+    [("interval=1m", ""), ("intervall=1m", "intervall"), ("interval=1ms", "1s or more")],
+)
+def test_job_before_an_upgrade_checks_the_settings_of_the_pods(
+    setting: str, reason: str, tmp_path: Path
+) -> None:
+    objects = render("--set", f"settings.history.{setting}")
+    checked = objects["Job/atoll-check-settings"]["spec"]["template"]["metadata"]["annotations"]
+    for workload, component in ("StatefulSet/atoll", "node"), ("Deployment/atoll-gateway", "gateway"):
+        settings = objects[workload]["spec"]["template"]["metadata"]["annotations"]["atoll/settings"]
+        assert checked[f"atoll/{component}-settings"] == settings
+        (tmp_path / "node.toml").write_text(settings)
+        result = try_run(
+            ATOLL, "serve", "--check", "--config", tmp_path / "node.toml", ATOLL_NODE__NAME="check"
+        )
+        assert bool(result.returncode) == bool(reason) and reason in result.stderr, result.stderr
+
+
+def test_backups_can_have_a_cloud_role_of_their_own() -> None:
+    objects = render("--values", HELM_FOLDER / "values-eks.yaml")
+    node, gateway, backup = (
+        objects[f"ServiceAccount/atoll-{name}"]["metadata"]["annotations"]
+        for name in ("node", "gateway", "backup")
+    )
+    assert node == gateway != backup
+
+
 def test_optional_parts_have_the_alerts_and_the_dashboard_of_the_repository() -> None:
     objects, observability = render("--values", ALL_OPTIONS), HELM_FOLDER.parent / "observability"
     assert objects["PrometheusRule/atoll"]["spec"] == yaml.safe_load(

@@ -70,6 +70,18 @@ impl AuditLog {
         newest.iter().rev().take(limit).cloned().collect()
     }
 
+    /// Whether the same caller made the same call with the same outcome during the last minute.
+    pub(super) fn has_recent_copy_of(&self, entry: &AuditLogEntry) -> bool {
+        let is_recent =
+            |earlier: &&AuditLogEntry| earlier.at_millis.abs_diff(entry.at_millis) < 60_000;
+        self.newest.lock().iter().rev().take_while(is_recent).any(|earlier| {
+            earlier.who == entry.who
+                && earlier.call == entry.call
+                && earlier.what == entry.what
+                && earlier.outcome == entry.outcome
+        })
+    }
+
     pub(super) fn append(&self, mut entry: AuditLogEntry) {
         shorten(&mut entry.what);
         if let AuditOutcome::Refused { message, .. } = &mut entry.outcome {

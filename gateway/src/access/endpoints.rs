@@ -27,7 +27,7 @@ pub enum AccessRequirement {
 pub enum AuditLogging {
     /// The call is not recorded.
     Skip,
-    /// The call is recorded, because it changes the cluster.
+    /// The call is recorded, because it changes the cluster or hands out its history.
     Record,
 }
 
@@ -170,6 +170,9 @@ const ENDPOINTS: &[Endpoint] = &[
     grpc_endpoint("/atoll.v1.AdminService/HistoryStatus", InProject(See)),
     // Each training set may need it, and it changes no data.
     grpc_endpoint("/atoll.v1.AdminService/FlushHistory", InProject(Read)),
+    audited_grpc_endpoint("/atoll.v1.AdminService/ShareHistoryTable", InProject(Read)),
+    audited_grpc_endpoint("/atoll.v1.AdminService/SignHistoryFiles", InProject(Read)),
+    audited_grpc_endpoint("/atoll.v1.AdminService/ReadHistoryFile", InProject(Read)),
     grpc_endpoint("/atoll.v1.AdminService/ErasureStatus", InProject(Administer)),
     grpc_endpoint("/atoll.v1.AdminService/DescribeTrainingSet", InProject(See)),
     audited_grpc_endpoint("/atoll.v1.AdminService/BeginReplacement", InProject(Write)),

@@ -18,6 +18,8 @@ use parquet::arrow::{ArrowWriter, arrow_reader::ParquetRecordBatchReaderBuilder}
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 
+pub const LOG_FOLDER: &str = "_delta_log";
+
 /// Readers take a second for each thousand commits after the last checkpoint.
 const CHECKPOINT_INTERVAL: u64 = 100;
 /// Older commits and checkpoints are deleted. It is a multiple of the interval.
@@ -187,8 +189,21 @@ impl DeltaTable {
     }
 
     fn log(&self) -> ObjectLocation {
-        self.folder.join("_delta_log")
+        self.folder.join(LOG_FOLDER)
     }
+}
+
+/// Lists the files of the log that describe a table's newest version, with their sizes. Their paths begin at `folder`.
+pub async fn list_current_log(folder: &ObjectLocation) -> anyhow::Result<Vec<(String, u64)>> {
+    let sizes = folder.join(LOG_FOLDER).list_with_sizes().await?;
+    let names: Vec<_> = sizes.keys().cloned().collect();
+    let checkpoint = versions(&names, ".checkpoint.parquet").pop_last();
+    let commits = versions(&names, ".json").split_off(&checkpoint.unwrap_or(0));
+    let current =
+        checkpoint.map(checkpoint_name).into_iter().chain(commits.into_iter().map(commit_name));
+    Ok(current
+        .filter_map(|name| Some((format!("{LOG_FOLDER}/{name}"), *sizes.get(&name)?)))
+        .collect())
 }
 
 fn commit_name(version: u64) -> String {

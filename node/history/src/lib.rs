@@ -98,8 +98,9 @@ use tokio::{
 /// The names of the workers begin with this.
 pub const WORKER_PREFIX: &str = "history-";
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// While a flush waits for a stuck table, it lets the publisher try that table this often.
-const STUCK_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// While flushes wait for a stuck table, they let the publisher try that table this often. Each attempt also adds a
+/// commit to the other tables.
+const STUCK_RETRY_MILLIS: u64 = 3_000;
 
 /// How often the history works, and how much at once.
 #[derive(Debug, Clone, Copy)]
@@ -196,8 +197,11 @@ impl History {
                 if self.regional.latest().archive.complete_through_millis(paths) >= through_millis {
                     return Ok(true);
                 }
-                sleep(STUCK_RETRY_INTERVAL).await;
-                requested_millis = self.now_millis();
+                // All flushes choose the same moment, so they share one batch.
+                let now_millis = self.now_millis();
+                let retry_millis = (now_millis + 1).next_multiple_of(STUCK_RETRY_MILLIS);
+                sleep(Duration::from_millis(retry_millis - now_millis)).await;
+                requested_millis = retry_millis.min(self.now_millis());
             }
         };
         timeout(max_wait, flush).await.unwrap_or(Ok(false))

@@ -187,7 +187,7 @@ impl TableDefinition {
             (REQUEST, DataType::Utf8),
             ("_statuses", list_type(DataType::Int8)),
         ];
-        let path = view_path(view, catalog).replacen("views/", "lookups/", 1);
+        let path = lookups_path(view, catalog);
         Self::with_features(TableId::Lookups(view.definition.id), &path, view, own)
     }
 
@@ -240,6 +240,16 @@ pub fn view_path(view: &CatalogView, catalog: &Catalog) -> String {
     }
     let view = &view.definition;
     format!("views/{project}/{}-v{}-{}", view.name, view.version, view.id)
+}
+
+/// The folder of the table with a view's logged lookups.
+pub fn lookups_path(view: &CatalogView, catalog: &Catalog) -> String {
+    view_path(view, catalog).replacen("views/", "lookups/", 1)
+}
+
+/// The project to which the table with this path belongs. The tables of gaps and delays belong to none.
+pub fn project_of_path(path: &str) -> Option<&str> {
+    path.split('/').nth(1)
 }
 
 /// The indexes of the join keys that identify the owner of a row. Empty unless the entity has `part_of`.

@@ -73,6 +73,16 @@ pub fn record_error(error: impl Display) {
     });
 }
 
+/// Wraps the function of a thread that the calling worker starts, so that [`record_error`] works there too.
+///
+/// # Panics
+///
+/// Outside a worker.
+pub fn as_part_of_worker(work: impl FnOnce() + Send) -> impl FnOnce() + Send {
+    let worker = CURRENT.with(Arc::clone);
+    move || CURRENT.sync_scope(worker, work)
+}
+
 fn set_state(state: WorkerState) {
     CURRENT.with(|worker| worker.lock().state = state);
 }

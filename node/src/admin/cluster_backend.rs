@@ -94,6 +94,7 @@ impl ClusterBackend for AdminHandler {
                 self.warnings(&placement, unvalidated, blocked_streams),
                 self.node.describe_failed_workers(),
                 self.describe_late_history(),
+                self.describe_incomplete_data(),
                 self.describe_open_upgrade(),
                 self.describe_open_rotation(),
             ]
@@ -127,17 +128,6 @@ impl ClusterBackend for AdminHandler {
         let placement = self.node.region.placement();
         let nodes = nodes_with_store(&placement);
         Ok(self.collect_lag(nodes, &placement).await)
-    }
-
-    fn gateways(&self) -> usize {
-        let placement = self.node.region.placement();
-        let alive = self.alive_members(&placement);
-        placement
-            .nodes
-            .values()
-            .filter(|member| member.is_gateway && alive.contains(&member.node))
-            .count()
-            .max(1)
     }
 
     fn regions(&self) -> Result<v1::ListRegionsResponse, ApiError> {

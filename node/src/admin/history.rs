@@ -9,10 +9,13 @@ use datapath::{
     write::{backfill::BackfillBatch, rows::RoutedRow},
 };
 use futures::future::join_all;
-use gateway::{access::Permission, admin::AdminContext};
+use gateway::{
+    access::{Caller, Permission},
+    admin::AdminContext,
+};
 use history::{
     BackfillError, History, WORKER_PREFIX,
-    table::{list_paths_to_read, view_path},
+    table::{list_paths_to_read, project_of_path, view_path},
 };
 use metadata::registry_client::outcome_to_revision;
 use net::object_location::ObjectLocation;
@@ -57,10 +60,49 @@ pub struct ReportArchive {
 pub struct ArchiveReport {
     url: String,
     complete_through_millis: u64,
-    problem: String,
+    problem: Problem,
     is_copying: bool,
     /// Whether no shard has ever continued after a data loss. It is false if the region did not answer.
     has_kept_all_writes: bool,
+}
+
+/// Why a region's tables are not complete. The text is empty if no reason is known.
+#[derive(Default, Serialize, Deserialize)]
+struct Problem {
+    text: String,
+    audience: Audience,
+}
+
+/// Who may read the text of a problem. It can name the views of a project.
+#[derive(Default, Serialize, Deserialize)]
+enum Audience {
+    #[default]
+    Everybody,
+    Project(String),
+    WholeCluster,
+}
+
+impl Problem {
+    fn public(text: impl Into<String>) -> Self {
+        Self { text: text.into(), audience: Audience::Everybody }
+    }
+
+    const fn of_any_project(text: String) -> Self {
+        Self { text, audience: Audience::WholeCluster }
+    }
+
+    fn describe_to(&self, caller: &Caller) -> &str {
+        let may_read = match &self.audience {
+            Audience::Everybody => true,
+            Audience::Project(project) => caller.can_see(project),
+            Audience::WholeCluster => caller.require_in_cluster(Permission::See).is_ok(),
+        };
+        if may_read || self.text.is_empty() {
+            &self.text
+        } else {
+            "a part of the history has a problem; an administrator of the cluster sees which in `atoll history status`"
+        }
+    }
 }
 
 impl Call for ReportArchive {
@@ -145,13 +187,13 @@ impl Handler<ReportWholeArchive> for ArchiveReporter {
             ReportArchive { flush_through_millis, tables: Vec::new() },
         )
         .await?;
-        Ok((report.url, report.complete_through_millis, report.problem))
+        Ok((report.url, report.complete_through_millis, report.problem.text))
     }
 }
 
 impl ArchiveReport {
     fn with_problem(problem: &str) -> Self {
-        Self { problem: problem.to_owned(), ..Self::default() }
+        Self { problem: Problem::public(problem), ..Self::default() }
     }
 }
 
@@ -242,16 +284,19 @@ impl Node {
                 .flush(millis, &request.tables, FLUSH_WAIT)
                 .await
                 .err()
-                .map(|error| format!("{error:#}"));
+                .map(|error| Problem::public(format!("{error:#}")));
         }
         let archive = &self.regional.latest().archive;
         let complete_through_millis = archive.complete_through_millis(&request.tables);
         problem = problem.or_else(|| {
-            archive.list_stuck(&request.tables).next().map(|table| table.reason.clone())
+            let (path, table) = archive.list_stuck(&request.tables).next()?;
+            let audience = project_of_path(path)
+                .map_or(Audience::WholeCluster, |project| Audience::Project(project.into()));
+            Some(Problem { text: table.reason.clone(), audience })
         });
         let is_late = Some(complete_through_millis) < request.flush_through_millis.or(Some(1));
         if problem.is_none() && (is_late || history.is_behind()) {
-            problem = self.find_history_error().await;
+            problem = self.find_history_error().await.map(Problem::of_any_project);
         }
         let problem = problem.or_else(|| describe_missing_changes(history)).unwrap_or_default();
         let is_copying = history.lacks_earlier_history() && archive.copy.is_none();
@@ -281,6 +326,7 @@ impl Node {
         &self,
         view: &CatalogView,
         own: &ObjectLocation,
+        caller: &Caller,
     ) -> Result<Vec<ObjectLocation>, ApiError> {
         let catalog = self.global.catalog();
         let started = Instant::now();
@@ -308,10 +354,10 @@ impl Node {
                     break report;
                 }
                 if started.elapsed() > COMPLETE_WAIT {
-                    return Err(unusable(if report.problem.is_empty() {
+                    return Err(unusable(if report.problem.text.is_empty() {
                         "it is still being written; try again"
                     } else {
-                        &report.problem
+                        report.problem.describe_to(caller)
                     }));
                 }
                 sleep(FLUSH_PAUSE).await;
@@ -362,7 +408,7 @@ impl Node {
             report.map(|(url, complete_through_millis, problem)| ArchiveReport {
                 url,
                 complete_through_millis,
-                problem,
+                problem: Problem::of_any_project(problem),
                 is_copying: false,
                 // Until the upgrade is finalized, old clients are served as release 0.2.0 served them.
                 has_kept_all_writes: true,
@@ -393,6 +439,11 @@ impl AdminHandler {
         }
         let flush_through_millis =
             flush_through_micros.map(|micros| micros.min(now).div_ceil(1_000));
+        if let Some(millis) = flush_through_millis
+            && caller.require_in_cluster(Permission::Administer).is_err()
+        {
+            sleep(self.flush_limit.reserve_turn(millis, now.div_ceil(1_000))).await;
+        }
         let request = ReportArchive { flush_through_millis, tables };
         let regions = &catalog.registry().regions;
         let reports = join_all(
@@ -445,7 +496,7 @@ impl AdminHandler {
                 .unwrap_or_default(),
             complete_through_us: Some(report.complete_through_millis.cast_signed() * 1_000)
                 .filter(|micros| *micros > 0),
-            problem: report.problem,
+            problem: report.problem.describe_to(caller).to_owned(),
             is_copying: report.is_copying,
             arrived_through_us: arrived_through(regions[&id].settings.name.as_str()),
         };
@@ -474,7 +525,13 @@ impl AdminHandler {
             .map(|minutes| {
                 format!("the history is {minutes} minutes behind; see `atoll history status`")
             })
-            .chain(self.node.history.as_deref().and_then(describe_missing_changes))
+            .chain(
+                self.node
+                    .history
+                    .as_deref()
+                    .and_then(describe_missing_changes)
+                    .map(|problem| problem.text),
+            )
             .collect()
     }
 
@@ -528,16 +585,16 @@ impl AdminHandler {
 }
 
 /// Says what the tables lack although they are not behind.
-fn describe_missing_changes(history: &History) -> Option<String> {
+fn describe_missing_changes(history: &History) -> Option<Problem> {
     if let Err(error) = history.check_space(0) {
-        return Some(error.to_string());
+        return Some(Problem::public(error.to_string()));
     }
     match &history.regional.latest().archive.copy {
-        Some(CopyState::Failed(problem)) => Some(problem.clone()),
+        Some(CopyState::Failed(problem)) => Some(Problem::of_any_project(problem.clone())),
         Some(CopyState::Complete) => None,
         None => history
             .lacks_earlier_history()
-            .then(|| "the history from before the restore is still being copied".into()),
+            .then(|| Problem::public("the history from before the restore is still being copied")),
     }
 }
 

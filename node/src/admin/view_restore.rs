@@ -4,7 +4,10 @@ use super::{AdminHandler, history::NO_OBJECT_STORE};
 use crate::node::Node;
 use datapath::error::ApiError;
 use futures::{FutureExt as _, StreamExt as _, stream};
-use gateway::admin::{AdminContext, Responses};
+use gateway::{
+    access::Caller,
+    admin::{AdminContext, Responses},
+};
 use history::{PastRows, RestoreError};
 use proto::{
     conversion::value_text::format_micros, key::EntityKey, reason::ErrorReason, row::Row,
@@ -70,9 +73,15 @@ impl AdminHandler {
         let node = Arc::clone(&self.node);
         let writer = self.restore_writer.clone();
         let rows = Arc::new(AtomicU64::new(0));
-        let work =
-            copy_past_rows(node, writer, view, request.as_of_us.cast_signed(), Arc::clone(&rows))
-                .boxed();
+        let work = copy_past_rows(
+            node,
+            context.caller.clone(),
+            writer,
+            view,
+            request.as_of_us.cast_signed(),
+            Arc::clone(&rows),
+        )
+        .boxed();
         // The work ends if the caller goes away.
         let responses = stream::unfold(Some((work, rows)), async |state| {
             let (mut work, rows) = state?;
@@ -92,6 +101,7 @@ impl AdminHandler {
 
 async fn copy_past_rows(
     node: Arc<Node>,
+    caller: Caller,
     writer: RestoreWriter,
     view: Arc<CatalogView>,
     at_micros: i64,
@@ -117,7 +127,7 @@ async fn copy_past_rows(
     view.history().ok_or_else(|| without_history("it has `history: none`"))?;
     let history = node.history.as_ref().ok_or_else(|| without_history(NO_OBJECT_STORE))?;
     let own = history.root.as_ref().map_err(|problem| without_history(problem))?;
-    let roots = node.complete_history_of(&view, own).await?;
+    let roots = node.complete_history_of(&view, own, &caller).await?;
     let catalog = node.global.catalog();
     let mut past = PastRows::open(history, &roots, Arc::clone(&view), &catalog, at_micros)
         .await

@@ -77,6 +77,7 @@ pub fn warnings(inputs: &WarningInputs<'_>) -> Vec<String> {
     output.extend(inputs.storage_quotas.describe());
     inputs.warn_of_answering_node(&mut output);
     inputs.warn_of_indispensable_regions(&mut output);
+    output.extend(inputs.check_zones());
     output
 }
 
@@ -172,6 +173,26 @@ impl WarningInputs<'_> {
                 self.node_name(node)
             ));
         }
+    }
+
+    /// If there are no more zones than copies, each zone stores all shards, however few nodes it has.
+    fn check_zones(&self) -> Option<String> {
+        let mut node_counts = BTreeMap::<&str, usize>::new();
+        for member in self
+            .placement
+            .nodes
+            .values()
+            .filter(|member| member.store.is_some() && !member.draining)
+        {
+            *node_counts.entry(&member.zone).or_default() += 1;
+        }
+        let copies = usize::from(self.placement.policy?.copies);
+        let (zone, fewest) = node_counts.iter().min_by_key(|(_, count)| **count)?;
+        let most = node_counts.values().max()?;
+        let is_overloaded = fewest * copies < node_counts.values().sum();
+        (node_counts.len() <= copies && is_overloaded && fewest < most).then(|| {
+            format!("zone {zone} stores all shards on fewer nodes than another zone ({fewest} instead of {most}), so it fills up first; give all zones the same number of nodes")
+        })
     }
 
     fn warn_of_unvalidated_shards(&self, output: &mut Vec<String>) {

@@ -501,6 +501,9 @@ pub struct HistorySection {
     /// The files of each such period are merged when it has ended. Replaced files stay for as long,
     /// so it must exceed the time that a training set takes. At least 1 s.
     pub compact_every: ConfigDuration,
+    /// How long a signed URL for a file of the history is valid, from 1 s to 1 h. Clients renew their
+    /// URLs, so this only limits how long a revoked token can still download the files that it had asked for.
+    pub url_lifetime: ConfigDuration,
 }
 
 impl Default for HistorySection {
@@ -508,6 +511,7 @@ impl Default for HistorySection {
         Self {
             interval: ConfigDuration(Duration::from_mins(5)),
             compact_every: ConfigDuration(Duration::from_hours(24)),
+            url_lifetime: ConfigDuration(Duration::from_mins(5)),
         }
     }
 }

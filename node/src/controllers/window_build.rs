@@ -8,6 +8,7 @@ use anyhow::ensure;
 use datapath::write::writer::{BatchKind, EventBatch, EventOrigin};
 use history::{EarlierEvents, History, table::list_paths_to_read};
 use metadata::registry_client::outcome_to_revision;
+use parking_lot::Mutex;
 use proto::{
     id::{RegionId, SchemaVersion, ViewId},
     time::EventTime,
@@ -36,6 +37,28 @@ struct BuildJob {
     done: Option<BuildProgress>,
 }
 
+/// Since when this node has seen each unfinished window build. The registry does not record when one began.
+#[derive(Default)]
+pub struct RunningBuilds(Mutex<BTreeMap<(ViewId, SchemaVersion), Instant>>);
+
+impl RunningBuilds {
+    /// Returns the views whose new windows still lack events of this region, each with the age of its oldest build.
+    /// The age counts from the first call that saw the build.
+    pub fn measure_ages(&self, node: &Node, catalog: &Catalog) -> BTreeMap<ViewId, Duration> {
+        let mut first_seen = self.0.lock();
+        let earlier = std::mem::take(&mut *first_seen);
+        let mut ages = BTreeMap::<ViewId, Duration>::new();
+        for job in list_jobs(node, catalog).iter().filter(|job| job.done.is_none()) {
+            let build = (job.view.definition.id, job.version);
+            let since = earlier.get(&build).copied().unwrap_or_else(Instant::now);
+            first_seen.insert(build, since);
+            let age = ages.entry(job.view.definition.id).or_default();
+            *age = since.elapsed().max(*age);
+        }
+        ages
+    }
+}
+
 /// Checks the window builds of this region for as long as the node runs.
 pub async fn run(node: Arc<Node>, writer: RestoreWriter) {
     // When each is checked next, and the pause before that.
@@ -51,10 +74,7 @@ pub async fn run(node: Arc<Node>, writer: RestoreWriter) {
                 earlier_checks.remove(&id).unwrap_or((Instant::now() + QUIET_PERIOD, QUIET_PERIOD));
             if check.0 <= Instant::now() {
                 if let Err(error) = job.run(&node, &writer, &catalog).await {
-                    let error = error.context(format!(
-                        "fill the new features of view {}",
-                        job.view.definition.label()
-                    ));
+                    let error = job.explain(error);
                     tracing::warn!("{error:#}");
                     record_error(error);
                 }
@@ -97,6 +117,10 @@ fn list_jobs(node: &Node, catalog: &Catalog) -> Vec<BuildJob> {
 }
 
 impl BuildJob {
+    fn explain(&self, error: anyhow::Error) -> anyhow::Error {
+        error.context(format!("fill the new features of view {}", self.view.definition.label()))
+    }
+
     async fn run(
         &self,
         node: &Node,
@@ -158,7 +182,11 @@ impl BuildJob {
             failures += 1;
             let may_retry =
                 failures < MAX_FAILURES && history.regional.latest().incarnations() == incarnations;
-            if may_retry { Ok(sleep(CHECK_INTERVAL)) } else { Err(error) }
+            if !may_retry {
+                return Err(error);
+            }
+            record_error(self.explain(error));
+            Ok(sleep(CHECK_INTERVAL))
         };
         loop {
             let rows = match events.next().await {

@@ -8,6 +8,7 @@
 //! An address only says where to look for a node. In a secure cluster, whoever answers there has to
 //! present the certificate of that node, and only a member can tell its address.
 
+use super::node_registration::own_addresses;
 use crate::config::NodeConfig;
 use async_trait::async_trait;
 use futures::future::{join, join_all};
@@ -39,7 +40,8 @@ pub struct AddressExchange {
     mesh: Arc<Mesh>,
     network: Arc<dyn Network>,
     seeds: Vec<String>,
-    own_address: String,
+    /// There is at least one. The calls name them in turn, because a callee may reach only some.
+    own_addresses: Vec<String>,
     /// The addresses that other nodes have told about themselves.
     told_addresses: Mutex<BTreeMap<NodeId, String>>,
 }
@@ -51,23 +53,23 @@ impl AddressExchange {
             mesh,
             network,
             seeds: settings.cluster.seeds.clone(),
-            own_address: settings.peer_address(),
+            own_addresses: own_addresses(settings).list_peer_addresses(),
             told_addresses: Mutex::default(),
         }
     }
 
     /// Calls the seeds and the other voters while a group of this node has no leader.
     pub async fn run(self: Arc<Self>, groups: Arc<LocalRaftGroups>) {
-        loop {
+        for own_address in self.own_addresses.iter().cycle() {
             wait_for_next_period(EXCHANGE_INTERVAL).await;
             if let Some(voters) = groups.voters_without_leader() {
-                self.call_all(voters).await;
+                self.call_all(voters, own_address).await;
             }
         }
     }
 
-    async fn call_all(&self, voters: BTreeSet<NodeId>) {
-        let request = &ExchangeAddresses(self.own_address.clone());
+    async fn call_all(&self, voters: BTreeSet<NodeId>, own_address: &str) {
+        let request = &ExchangeAddresses(own_address.to_owned());
         let seed_calls = self.seeds.iter().map(|seed| async move {
             let response =
                 call_address(&*self.network, self.mesh.local_node(), seed, request, CALL_TIMEOUT)
@@ -130,7 +132,7 @@ impl Handler<ExchangeAddresses> for AddressExchange {
             told_addresses.insert(from, address);
         }
         let mut response = told_addresses.clone();
-        response.insert(self.mesh.local_node().node, self.own_address.clone());
+        response.insert(self.mesh.local_node().node, self.own_addresses[0].clone());
         Ok(response)
     }
 }

@@ -18,7 +18,7 @@ use raft::placement::{
     state::{NodeAddresses, RegisteredNode},
 };
 use runtime::workers::record_error;
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
@@ -36,11 +36,6 @@ const SEED_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// This node's entry in the region's placement.
 pub fn own_member(settings: &NodeConfig, me: &LocalNode, store: StoreId) -> RegisteredNode {
-    let listen = &settings.listen;
-    let advertise = settings.advertise.clone();
-    let advertised_or_listen = |advertised: Option<String>, listen: std::net::SocketAddr| {
-        advertised.unwrap_or_else(|| listen.to_string())
-    };
     let has_role = |role| settings.node.roles.contains(&role);
     RegisteredNode {
         node: me.node,
@@ -50,15 +45,24 @@ pub fn own_member(settings: &NodeConfig, me: &LocalNode, store: StoreId) -> Regi
         zone: settings.node.zone.clone(),
         can_vote: has_role(NodeRole::Voter),
         is_gateway: has_role(NodeRole::Gateway),
-        addresses: NodeAddresses {
-            grpc: settings.grpc_address(),
-            http: advertised_or_listen(advertise.http, listen.http),
-            peer: settings.peer_address(),
-            link: advertised_or_listen(advertise.link, listen.link),
-            gossip: advertised_or_listen(advertise.gossip, listen.gossip),
-        },
+        addresses: own_addresses(settings),
         draining: false,
         fewer_copies: false,
+    }
+}
+
+pub fn own_addresses(settings: &NodeConfig) -> NodeAddresses {
+    let listen = &settings.listen;
+    let advertise = settings.advertise.clone();
+    let advertised_or_listen = |advertised: Option<String>, listen: std::net::SocketAddr| {
+        advertised.unwrap_or_else(|| listen.to_string())
+    };
+    NodeAddresses {
+        grpc: settings.grpc_address(),
+        http: advertised_or_listen(advertise.http, listen.http),
+        peer: settings.peer_address(),
+        link: advertised_or_listen(advertise.link, listen.link),
+        gossip: advertised_or_listen(advertise.gossip, listen.gossip),
     }
 }
 
@@ -147,10 +151,13 @@ pub async fn update_mesh_addresses(regional: MetadataGroup<Placement>, mesh: Arc
     let me = mesh.local_node().node;
     loop {
         let placement = Arc::clone(&states.borrow_and_update());
-        let others = placement.nodes.values().filter(|member| member.node != me);
-        mesh.set_addresses(
-            others.map(|member| (member.node, member.addresses.peer.clone())).collect(),
-        );
+        let mut preferred = BTreeMap::new();
+        for member in placement.nodes.values().filter(|member| member.node != me) {
+            let mut addresses = member.addresses.list_peer_addresses().into_iter();
+            preferred.extend(addresses.next().map(|address| (member.node, address)));
+            addresses.for_each(|address| mesh.suggest_address(member.node, &address));
+        }
+        mesh.set_addresses(preferred);
         if states.changed().await.is_err() {
             return;
         }

@@ -8,6 +8,7 @@ use crate::{
         erasures::{CheckErasedFiles, FindListEntries, ReportErasures},
         freshness::FindNewestEventTimes,
         history::{ArchiveReporter, ErasureFinder, ReportArchive, ReportWholeArchive},
+        history_sharing::AccessTable,
         lag_collector::LagCollector,
         region_health::ReportRegion,
         registry_handler::RegistryHandler,
@@ -115,6 +116,7 @@ pub(super) fn start(
         clock: node.clock(),
         entropy: Arc::clone(&node.components.entropy),
         memory: node.call_memory.clone(),
+        quotas: Arc::clone(&node.quotas),
         guard: guard.clone(),
         readiness: readiness.clone(),
         settings: gateway_settings(&node.settings),
@@ -181,6 +183,9 @@ fn start_admin(
         survey,
         audit_log,
         lookup_counts: Arc::default(),
+        sharing_limits: Default::default(),
+        flush_limit: Default::default(),
+        running_builds: Default::default(),
         traffic: Arc::default(),
         started_at_millis: node.clock().now().wall_millis(),
         registry: Arc::new(RegistryHandler::new(
@@ -239,12 +244,7 @@ fn start_admin(
             mesh: Arc::clone(mesh),
         }),
     };
-    peers.register::<ReportArchive>(ArchiveReporter(Arc::downgrade(node)));
-    peers.register::<ReportWholeArchive>(ArchiveReporter(Arc::downgrade(node)));
-    peers.register(ErasureFinder(Arc::downgrade(node)));
     peers.register(RestoreHandler(admin.restore_writer.clone()));
-    let state = (Arc::clone(node), admin.restore_writer.clone());
-    workers.spawn("window-fill", state, |(node, writer)| window_build::run(node, writer));
     peers.register(admin.consistency_checker.clone());
     peers.register(admin.row_explainer.clone());
     peers.register(admin.position_collector.clone());
@@ -261,8 +261,20 @@ fn start_admin(
     peers.register::<ReportTraffic>(AdminPeerHandler(Arc::downgrade(&admin)));
     peers.register::<CountServedValues>(AdminPeerHandler(Arc::downgrade(&admin)));
     admin.registry.set_admin(&admin);
+    start_history_readers(&admin, workers);
     start_erasure(&admin, workers);
     Ok((guard, admin))
+}
+
+/// Starts to build new windows from the history, and answers the calls of other nodes about the history.
+fn start_history_readers(admin: &Arc<AdminHandler>, workers: &Workers) {
+    let node = &admin.node;
+    node.peers.register::<ReportArchive>(ArchiveReporter(Arc::downgrade(node)));
+    node.peers.register::<ReportWholeArchive>(ArchiveReporter(Arc::downgrade(node)));
+    node.peers.register(ErasureFinder(Arc::downgrade(node)));
+    node.peers.register::<AccessTable>(AdminPeerHandler(Arc::downgrade(admin)));
+    let state = (Arc::clone(node), admin.restore_writer.clone());
+    workers.spawn("window-fill", state, |(node, writer)| window_build::run(node, writer));
 }
 
 /// Starts the workers that carry out erasures and keep their lists complete, and answers questions about them.

@@ -192,16 +192,14 @@ impl Archive {
     /// for it. No paths stand for all tables.
     pub fn complete_through_millis(&self, paths: &[String]) -> u64 {
         self.list_stuck(paths)
-            .map(|table| table.complete_through_millis)
+            .map(|(_, table)| table.complete_through_millis)
             .fold(self.published_through_millis, u64::min)
     }
 
     /// Those of these tables that are stuck. No paths stand for all tables.
-    pub fn list_stuck(&self, paths: &[String]) -> impl Iterator<Item = &StuckTable> {
+    pub fn list_stuck(&self, paths: &[String]) -> impl Iterator<Item = (&String, &StuckTable)> {
         let stuck = self.stuck_tables.iter();
-        stuck
-            .filter(move |(path, _)| paths.is_empty() || paths.contains(path))
-            .map(|(_, table)| table)
+        stuck.filter(move |(path, _)| paths.is_empty() || paths.contains(path))
     }
 
     /// Whether changes are being left out because the history has run out of space.

@@ -11,6 +11,7 @@ use proto::{
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
     sync::Arc,
 };
 
@@ -120,6 +121,23 @@ pub struct NodeAddresses {
     pub link: String,
     /// Receives gossip over UDP.
     pub gossip: String,
+}
+
+impl NodeAddresses {
+    /// The addresses at which the nodes of the region look for this one, the best first.
+    ///
+    /// A restarted pod keeps its name but gets another IP address, and DNS caches return the old one for a while. So
+    /// if `peer` is a name and `gossip` has an IP address, that address with the port of `peer` comes first.
+    pub fn list_peer_addresses(&self) -> Vec<String> {
+        let without_name = || {
+            let ip = self.gossip.parse::<SocketAddr>().ok()?.ip();
+            let port = self.peer.rsplit_once(':')?.1.parse().ok()?;
+            let is_name = self.peer.parse::<SocketAddr>().is_err();
+            (is_name && !ip.is_unspecified() && !ip.is_loopback())
+                .then(|| SocketAddr::new(ip, port).to_string())
+        };
+        without_name().into_iter().chain([self.peer.clone()]).collect()
+    }
 }
 
 /// The configuration of one shard.

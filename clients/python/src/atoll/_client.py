@@ -7,19 +7,22 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
 from datetime import date, datetime, timedelta
+from functools import partial
 from html import escape
 from typing import TYPE_CHECKING, Any
 
 import grpc
+from google.protobuf.message import Message
 
 from . import _messages as messages
-from ._calls import Call, Caller, Operation, Result
+from ._calls import Call, Caller, Method, Operation, Result
 from ._command import format_key, format_time, run_command
 from ._connection import FORK_BARRIER, Channels, ConnectionConfig, read_failure
 from ._core import Ack, BackfillRun, Core, Nulls, WriteOptions
 from ._erasure import ErasureReceipt, ErasureStatus
 from ._features import ViewSchema, datetime_to_micros
-from ._history import StorageOptions, list_paths, open_tables, select_regions, select_store
+from ._history import list_paths, select_regions, select_store
+from ._history_access import Access, HistoryAccess, StorageOptions
 from ._load import ChangeLoader, Loader, LoadResult, is_stream
 from ._lookup_request import Matrix, OnStale, new_lookup_request, parse_seconds
 from ._lookup_result import LookupResult
@@ -29,6 +32,7 @@ from ._replacement import LEASE_SECONDS, keep_alive, require_complete
 from ._restatements import count_restated_rows
 from ._skew import SkewCheck
 from ._skew_report import SkewReport
+from ._token import TokenSource
 from ._training import Flush, TrainingJob
 from ._training_set import TrainingSet
 from ._training_sql import Known
@@ -519,12 +523,17 @@ class Client:
         try:
             [described] = self._describe_view(view, timeout).views
             status = self._run(self._core.history_status(timeout))
-            tables = open_tables(
-                select_regions(status, described, None, allow_gaps=True), described.path, None
-            )
-            return count_restated_rows(described, tables, run.began_at, run.event_times)
+            with self._access_history(None, None, timeout) as access:
+                regions = select_regions(status, described, access, allow_gaps=True)
+                tables = access.open_tables(regions, described.path)
+                return count_restated_rows(described, tables, run.began_at, run.event_times)
         except Error:
             return None
+
+    def _access_history(
+        self, access: Access | None, storage_options: StorageOptions, timeout: float
+    ) -> HistoryAccess:
+        return HistoryAccess(_HistoryGateway(self, timeout), access, storage_options)
 
     def _new_flush(self, paths: list[str], timeout: float) -> Flush:
         return lambda regions, through: self._run(self._core.flush_history(regions, paths, through, timeout))
@@ -547,6 +556,7 @@ class Client:
         time: str | None = None,
         known: Known | None = None,
         allow_gaps: bool = False,
+        access: Access | None = None,
         storage_options: StorageOptions = None,
         progress: bool = True,
         memory_limit: str | None = None,
@@ -557,7 +567,7 @@ class Client:
             training = client.training_set(clicks, service="item_ranking_v1", time="shown_at")
             model.fit(training.to_numpy(), clicks["clicked"])
 
-        It reads the history from the object store, with DuckDB or in the session of a Spark DataFrame.
+        It reads the history with DuckDB, or in the session of a Spark DataFrame. A reader's token is enough.
         Install the package with the extra `history` or `spark`. TTLs and defaults are those of today, unless
         you pass a `manifest`. A `HistoryWarning` tells of examples that the history does not cover.
 
@@ -575,7 +585,11 @@ class Client:
                 all with an earlier event time, even if they arrived later, which leaks the future into a
                 model. "served" repeats what lookups returned: it goes by arrival alone and ignores backfills.
             allow_gaps: Whether to only warn if the history lacks changes for some examples.
-            storage_options: Settings of the object store for `deltalake`. Default: from the environment.
+            access: With "gateway", the token lets this process, or Spark's executors, download the needed
+                files to a temporary folder. With "direct", they read the object stores with credentials of
+                their own. Default: "gateway", unless you pass `storage_options`.
+            storage_options: For direct access, the settings of the object store for `deltalake`. Default:
+                from the environment.
             progress: Whether a long query shows its progress.
             memory_limit: The memory that DuckDB may use, such as "4GB". Default: 80 % of the machine's.
             timeout: Seconds to wait until the regions have archived the time of the last example.
@@ -604,6 +618,7 @@ class Client:
             )
         else:
             plan = self._run(self._core.describe_training_set(service, features, timeout))
+        tables = self._access_history(access, storage_options, timeout)
         job = TrainingJob(
             project=self._core.project,
             service=service,
@@ -617,9 +632,10 @@ class Client:
             time="event_time" if time is None else time,
             known="available" if known is None else known,
             allow_gaps=allow_gaps,
-            storage_options=storage_options,
+            access=tables,
         )
-        return job.run(examples, progress=progress, memory_limit=memory_limit)
+        with tables:
+            return job.run(examples, progress=progress, memory_limit=memory_limit)
 
     def skew_report(
         self,
@@ -627,6 +643,7 @@ class Client:
         *,
         since: str | float | timedelta | datetime = "1d",
         baseline: str | float | timedelta | None = None,
+        access: Access | None = None,
         storage_options: StorageOptions = None,
         timeout: float = 300.0,
     ) -> SkewReport:
@@ -651,16 +668,17 @@ class Client:
             period = round(parse_seconds(since, "since") * 1e6)
         earlier = period if baseline is None else round(parse_seconds(baseline, "baseline") * 1e6)
         described = self._run(self._core.describe_training_set(service, None, timeout))
-        return SkewCheck(
-            service,
-            described,
-            status,
-            self.definitions(timeout=timeout).revision,
-            start=max(status.now_us - period, 0),
-            baseline_start=max(status.now_us - period - earlier, 0),
-            flush=self._new_flush(list_paths(described.views, with_lookups=True), timeout),
-            storage_options=storage_options,
-        ).run()
+        with self._access_history(access, storage_options, timeout) as tables:
+            return SkewCheck(
+                service,
+                described,
+                status,
+                self.definitions(timeout=timeout).revision,
+                start=max(status.now_us - period, 0),
+                baseline_start=max(status.now_us - period - earlier, 0),
+                flush=self._new_flush(list_paths(described.views, with_lookups=True), timeout),
+                access=tables,
+            ).run()
 
     def history(
         self,
@@ -672,6 +690,8 @@ class Client:
     ) -> DeltaTable:
         """Returns the Delta table with all changes of a view until now. Only read it.
 
+        The table is opened in its object store, so this process needs credentials of its own.
+
         Args:
             view: "view" or "view@version".
             region: The region whose table to open, if the regions of the view have different object stores.
@@ -680,9 +700,10 @@ class Client:
         """
         [described] = self._describe_view(view, timeout).views
         status = self._run(self._core.history_status(timeout))
-        regions = select_store(status, described, region, storage_options)
+        tables = self._access_history("direct", storage_options, timeout)
+        regions = select_store(status, described, region, tables)
         self._run(self._core.flush_history(regions, [described.path], None, timeout))
-        return open_tables(regions, described.path, storage_options, is_required=True)[0]
+        return tables.open_tables(regions, described.path, may_be_missing=False)[0].delta
 
     def stats(self, view: str, *, timeout: float = 30.0) -> ViewStats:
         """Returns how many rows a view has, how new they are, and the nulls and quantiles of its features."""
@@ -810,3 +831,33 @@ class Client:
                 return method(call.request, timeout=call.timeout, metadata=self._config.metadata(call))
         except grpc.RpcError as error:
             return read_failure(error)
+
+
+class _HistoryGateway:
+    """Makes the calls with which the history is read, each with the same timeout."""
+
+    def __init__(self, client: Client, timeout: float) -> None:
+        self.project = client._core.project
+        self._client = client
+        self._timeout = timeout
+
+    def call(self, method: Method[Any], request: Message) -> Any:
+        return self._client._run(self._client._core.call(method, request, self._timeout))
+
+    def for_executors(self) -> Callable[[], _HistoryGateway]:
+        config = self._client._config
+        token = config.token.get() if config.token else None
+        return partial(
+            self._connect, config.addresses, token, config.certificates, self.project, self._timeout
+        )
+
+    @classmethod
+    def _connect(
+        cls, addresses: list[str], token: str | None, certificates: bytes | None, project: str, timeout: float
+    ) -> _HistoryGateway:
+        client = Client.__new__(Client)
+        client._connect(ConnectionConfig(addresses, TokenSource.new(token, None), certificates), project)
+        return cls(client, timeout)
+
+    def close(self) -> None:
+        self._client.close()

@@ -518,6 +518,9 @@ class Core:
         )
         return (yield from self._caller.call(DESCRIBE_TRAINING_SET, request, timeout))
 
+    def call(self, method: Method[Any], request: Any, timeout: float) -> Operation[Any]:
+        return self._caller.call(method, request, timeout)
+
     def history_status(self, timeout: float) -> Operation[messages.HistoryStatusResponse]:
         request = messages.HistoryStatusRequest(project=self.project)
         return (yield from self._caller.call(HISTORY_STATUS, request, timeout))
@@ -597,7 +600,12 @@ def _list_late(regions: list[messages.HistoryRegion], through_us: int) -> list[m
 
 def _describe_late(regions: list[messages.HistoryRegion], through_us: int) -> str:
     region = _list_late(regions, through_us)[0]
-    complete = format_micros(region.complete_through_us) if region.complete_through_us else "no time"
+    if not region.complete_through_us:
+        return (
+            f"it is unknown how complete the history of region {region.name} is:"
+            f" {region.problem or 'its first batch is still being written'}"
+        )
+    complete = format_micros(region.complete_through_us)
     return (
         f"the history of region {region.name} is complete through {complete}, and not through"
         f" {format_micros(through_us)}: {region.problem or 'it is still being written'}. Use older examples"

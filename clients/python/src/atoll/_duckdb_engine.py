@@ -52,6 +52,8 @@ def open_database(memory_limit: str | None = None) -> Iterator[DuckDBPyConnectio
         # DuckDB takes a stream for small, and would keep all changes in the hash table of a join.
         database.execute("SET disabled_optimizers = 'join_order,build_side_probe_side'")
         database.execute("SET enable_progress_bar = false; SET parquet_metadata_cache = true")
+        # A downloaded file gets further columns between two queries.
+        database.execute("SET enable_external_file_cache = false")
         try:
             yield database
         except duckdb.OutOfMemoryException as error:
@@ -84,6 +86,7 @@ def select_source(database: DuckDBPyConnection, name: str, source: Source) -> st
     if not all(map(is_local, files)):
         database.register(f"{name}_stream", source.to_stream())
         return f"FROM {name}_stream"
+    source.fetch()
     paths = listed("'" + glob.escape(file).replace("'", "''") + "'" for file in files)
     schema = listed(
         f"'{column}': {{name: '{column}', type: '{kind}', default_value: NULL}}"

@@ -7,23 +7,19 @@ from __future__ import annotations
 
 import inspect
 import os
-import re
 import warnings
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 from . import _messages as messages
 from ._features import format_micros
-from ._frames import require_package
 from ._plan import reach_micros
-from .errors import Error, HistoryWarning, IncompleteHistory, InvalidArgument, NotFound
+from .errors import Error, HistoryWarning, IncompleteHistory, InvalidArgument
 
 if TYPE_CHECKING:
-    from deltalake import DeltaTable
-
-StorageOptions = Mapping[str, str] | None
+    from ._history_access import HistoryAccess, HistoryTable
 
 # The transaction in the table of gaps whose version is the millisecond through which a region is archived.
 COMPLETE_THROUGH = "atoll/region-{}/complete-through"
@@ -59,7 +55,7 @@ class Gap:
 def select_regions(
     status: messages.HistoryStatusResponse,
     view: messages.TrainingView,
-    storage_options: StorageOptions,
+    access: HistoryAccess,
     *,
     allow_gaps: bool,
 ) -> list[messages.HistoryRegion]:
@@ -75,7 +71,7 @@ def select_regions(
             " remove that, or leave its features out"
         )
     regions = [region for region in status.regions if region.name in view.regions]
-    regions = [it for it in regions if not it.is_removed or _has_table(it, view.path, storage_options)]
+    regions = [region for region in regions if not region.is_removed or _has_table(region, view.path, access)]
     archiving = [region for region in regions if region.url]
     for region in regions:
         if region.url:
@@ -98,9 +94,9 @@ def to_lookups_path(view_path: str) -> str:
     return view_path.replace("views/", "lookups/", 1)
 
 
-def _has_table(region: messages.HistoryRegion, path: str, storage_options: StorageOptions) -> bool:
+def _has_table(region: messages.HistoryRegion, path: str, access: HistoryAccess) -> bool:
     with suppress(Error):
-        return bool(region.url and open_tables([region], path, storage_options))
+        return bool(region.url and access.open_tables([region], path))
     return False
 
 
@@ -108,10 +104,10 @@ def select_store(
     status: messages.HistoryStatusResponse,
     view: messages.TrainingView,
     name: str | None,
-    storage_options: StorageOptions,
+    access: HistoryAccess,
 ) -> list[messages.HistoryRegion]:
     """Returns the regions that share the table of the region `name`, or the only table of the view."""
-    regions = select_regions(status, view, storage_options, allow_gaps=True)
+    regions = select_regions(status, view, access, allow_gaps=True)
     urls = {region.url for region in regions if name in (None, region.name)}
     if len(urls) != 1:
         names = ", ".join(region.name for region in regions)
@@ -121,88 +117,13 @@ def select_store(
     return [region for region in regions if region.url in urls]
 
 
-def open_tables(
-    regions: list[messages.HistoryRegion],
-    path: str,
-    storage_options: StorageOptions,
-    *,
-    is_required: bool = False,
-) -> list[DeltaTable]:
-    """Opens a table in each object store of the regions.
-
-    Raises:
-        NotFound: A table does not exist.
-        Error: A table cannot be read, or another program has changed it.
-    """
-    stores = {region.url: region for region in sorted(regions, key=lambda region: region.is_writing)}
-    tables = []
-    for region in stores.values():
-        try:
-            tables.append(_open_table(f"{region.url}/{path}", region.endpoint, storage_options))
-        except NotFound:
-            # A region that has stopped for good has no tables for the views that were created later.
-            if region.is_writing or is_required:
-                raise
-    return tables
-
-
-def _open_table(url: str, endpoint: str, storage_options: StorageOptions) -> DeltaTable:
-    require_package("deltalake", extra="history")
-    from deltalake import DeltaTable
-    from deltalake.exceptions import DeltaError, TableNotFoundError
-
-    options = _complete_options(url, endpoint, storage_options or {})
-    # deltalake 1.7 misreads such a path, whether it is escaped or not.
-    if url.startswith("file:") and (special := re.search("#|%[0-9a-fA-F]{2}", url)):
-        raise Error(
-            f"deltalake cannot read {url}; move the data to a folder without {special[0]!r} in its path"
-        )
-    try:
-        table = DeltaTable(url, storage_options=options)
-        # Despite the limit, deltalake 1.7 first lists the commits that have landed since the line above.
-        *_, last_commit = table.history(1)
-    except TableNotFoundError as error:
-        advice = "check the permission to list it, and `atoll history status`"
-        if url.startswith("file:"):
-            advice = "it is on the server's machine. Run this there, or give the region an object store"
-        raise NotFound(f"there is no table at {url}; {advice}") from error
-    except (DeltaError, OSError) as error:
-        raise Error(
-            f"cannot read the table at {url} ({error}); this process needs its own credentials for that"
-            " store,"
-            " in its environment or in `storage_options`"
-        ) from error
-    # Atoll adds nothing after the commit of another program, so such a commit is the last one.
-    if last_commit.get("engineInfo") != "Atoll":
-        raise Error(
-            f"another program has changed the table at {url} (version {table.version()},"
-            f" {last_commit.get('operation')}), so it no longer says what lookups returned; `atoll history"
-            " status` says how to repair it"
-        )
-    return table
-
-
-def _complete_options(url: str, endpoint: str, options: Mapping[str, str]) -> dict[str, str]:
-    """Adds the region's S3 server, unless the caller names one. Of two spellings, deltalake takes any."""
-    by_name = {name.lower().removeprefix("aws_"): value for name, value in options.items()}
-    named = by_name.get("endpoint_url") or by_name.get("endpoint")
-    endpoint = named or endpoint or os.environ.get("AWS_ENDPOINT_URL", "")
-    added = {}
-    if url.startswith(("s3:", "s3a:")) and endpoint:
-        if not named:
-            added["aws_endpoint_url"] = endpoint
-        if "allow_http" not in by_name:
-            added["allow_http"] = str(endpoint.startswith("http:")).lower()
-    return added | dict(options)
-
-
 def read_gaps(
-    tables: list[DeltaTable],
+    tables: list[HistoryTable],
     view: messages.TrainingView,
     regions: list[messages.HistoryRegion],
     columns: list[messages.TrainingColumn],
     find_last_arrival: Callable[[int], int] | None = None,
-    changes: Sequence[DeltaTable] = (),
+    changes: Sequence[HistoryTable] = (),
 ) -> list[Gap]:
     """Returns the gaps of a view in their order. Those that overlap, such as of several shards, are one.
 
@@ -220,20 +141,22 @@ def read_gaps(
         region.id: 1_000 * millis
         for region in regions
         for table in tables
-        if region.is_removed and (millis := table.transaction_version(COMPLETE_THROUGH.format(region.id)))
+        if region.is_removed
+        and (millis := table.delta.transaction_version(COMPLETE_THROUGH.format(region.id)))
     }
     reason = "its rows of that time were replaced, and are older than its `history`"
     replaced = [Gap(0, switch.at_us - 1, reason) for switch in view.switches[:1] if switch.at_us]
     aftermath = reach_micros(columns) + view.events.max_future_us
     found: list[Gap] = []
     for transaction in view.restore.transactions:
-        if not any(table.transaction_version(transaction) for table in changes):
+        if not any(table.delta.transaction_version(transaction) for table in changes):
             reason = "the history from before the restore is not copied yet (see `atoll history status`)"
             found.append(Gap(0, view.restore.at_us + aftermath, reason))
     for table in tables:
-        if not table.file_uris():
+        if not table.delta.file_uris():
             continue
-        rows = pa.table(table.scan(predicate=f"view_id = {view.id}"))
+        table.fetch()
+        rows = pa.table(table.delta.scan(predicate=f"view_id = {view.id}"))
         starts, ends = (rows[name].cast(pa.int64()).to_pylist() for name in ("start_time", "end_time"))
         have_baselines = [False] * len(rows)
         if "baseline_time" in rows.column_names:
@@ -272,14 +195,14 @@ def _merge_gaps(unsorted: list[Gap]) -> list[Gap]:
     return gaps
 
 
-def read_statistics(tables: list[DeltaTable], name: str) -> list[int]:
+def read_statistics(tables: list[HistoryTable], name: str) -> list[int]:
     """Returns a number from the log for each file, such as "num_records" or "min.event_time"."""
     import pyarrow as pa
 
     numbers: list[Any] = []
     for table in tables:
-        if table.file_uris():
-            numbers += pa.table(table.get_add_actions(flatten=True))[name].cast(pa.int64()).to_pylist()
+        if table.delta.file_uris():
+            numbers += pa.table(table.delta.get_add_actions(flatten=True))[name].cast(pa.int64()).to_pylist()
     return numbers
 
 

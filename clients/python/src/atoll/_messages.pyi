@@ -1247,6 +1247,82 @@ class FlushHistoryRequest(_message.Message):
     tables: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, project: _Optional[str] = ..., through_us: _Optional[int] = ..., tables: _Optional[_Iterable[str]] = ...) -> None: ...
 
+class SharedTable(_message.Message):
+    __slots__ = ("region", "path", "is_read_by_gateway")
+    REGION_FIELD_NUMBER: _ClassVar[int]
+    PATH_FIELD_NUMBER: _ClassVar[int]
+    IS_READ_BY_GATEWAY_FIELD_NUMBER: _ClassVar[int]
+    region: str
+    path: str
+    is_read_by_gateway: bool
+    def __init__(self, region: _Optional[str] = ..., path: _Optional[str] = ..., is_read_by_gateway: _Optional[bool] = ...) -> None: ...
+
+class ShareHistoryTableRequest(_message.Message):
+    __slots__ = ("project", "table")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    TABLE_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    table: SharedTable
+    def __init__(self, project: _Optional[str] = ..., table: _Optional[_Union[SharedTable, _Mapping]] = ...) -> None: ...
+
+class ShareHistoryTableResponse(_message.Message):
+    __slots__ = ("table", "log", "has_urls")
+    TABLE_FIELD_NUMBER: _ClassVar[int]
+    LOG_FIELD_NUMBER: _ClassVar[int]
+    HAS_URLS_FIELD_NUMBER: _ClassVar[int]
+    table: SharedTable
+    log: _containers.RepeatedCompositeFieldContainer[SharedLogFile]
+    has_urls: bool
+    def __init__(self, table: _Optional[_Union[SharedTable, _Mapping]] = ..., log: _Optional[_Iterable[_Union[SharedLogFile, _Mapping]]] = ..., has_urls: _Optional[bool] = ...) -> None: ...
+
+class SharedLogFile(_message.Message):
+    __slots__ = ("name", "size", "content")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    SIZE_FIELD_NUMBER: _ClassVar[int]
+    CONTENT_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    size: int
+    content: bytes
+    def __init__(self, name: _Optional[str] = ..., size: _Optional[int] = ..., content: _Optional[bytes] = ...) -> None: ...
+
+class SignHistoryFilesRequest(_message.Message):
+    __slots__ = ("project", "table", "names")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    TABLE_FIELD_NUMBER: _ClassVar[int]
+    NAMES_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    table: SharedTable
+    names: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, project: _Optional[str] = ..., table: _Optional[_Union[SharedTable, _Mapping]] = ..., names: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class SignHistoryFilesResponse(_message.Message):
+    __slots__ = ("urls", "lifetime_seconds")
+    URLS_FIELD_NUMBER: _ClassVar[int]
+    LIFETIME_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    urls: _containers.RepeatedScalarFieldContainer[str]
+    lifetime_seconds: int
+    def __init__(self, urls: _Optional[_Iterable[str]] = ..., lifetime_seconds: _Optional[int] = ...) -> None: ...
+
+class ReadHistoryFileRequest(_message.Message):
+    __slots__ = ("project", "table", "name", "offset", "length")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    TABLE_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    LENGTH_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    table: SharedTable
+    name: str
+    offset: int
+    length: int
+    def __init__(self, project: _Optional[str] = ..., table: _Optional[_Union[SharedTable, _Mapping]] = ..., name: _Optional[str] = ..., offset: _Optional[int] = ..., length: _Optional[int] = ...) -> None: ...
+
+class ReadHistoryFileResponse(_message.Message):
+    __slots__ = ("content",)
+    CONTENT_FIELD_NUMBER: _ClassVar[int]
+    content: bytes
+    def __init__(self, content: _Optional[bytes] = ...) -> None: ...
+
 class HistoryStatusResponse(_message.Message):
     __slots__ = ("region", "now_us", "regions", "tables")
     REGION_FIELD_NUMBER: _ClassVar[int]

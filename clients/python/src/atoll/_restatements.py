@@ -13,11 +13,11 @@ from ._sql import DUCKDB, listed
 from ._training_sql import ViewRead, Visibility
 
 if TYPE_CHECKING:
-    from deltalake import DeltaTable
+    from ._history_access import HistoryTable
 
 
 def count_restated_rows(
-    view: messages.TrainingView, tables: list[DeltaTable], backfill_time: int, event_times: tuple[int, int]
+    view: messages.TrainingView, tables: list[HistoryTable], backfill_time: int, event_times: tuple[int, int]
 ) -> int:
     """Counts the earlier rows that share a key and an event time with a backfill, but no known time.
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import suppress
 from copy import deepcopy
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
@@ -16,7 +15,7 @@ from ._duckdb_engine import DuckDbEngine, open_database, select_source
 from ._examples import Examples
 from ._features import FeatureType, format_micros
 from ._frames import require_package
-from ._history import Gap, StorageOptions, open_tables, read_gaps, select_regions, to_lookups_path
+from ._history import Gap, read_gaps, select_regions, to_lookups_path
 from ._in_flight import StepEvidence, can_explain_combination, can_explain_window
 from ._plan import Primitive, check_plan, list_fields
 from ._skew_report import FeatureSkew, Histogram, SkewReport
@@ -28,7 +27,8 @@ from .errors import NotFound
 
 if TYPE_CHECKING:
     import pyarrow
-    from deltalake import DeltaTable
+
+    from ._history_access import HistoryAccess, HistoryTable
 
 # How far the known time of a change can be from the moment at which lookups begin to return it, besides
 # their staleness: the offset of two clocks, and a clock that starts ahead after a restart.
@@ -60,7 +60,7 @@ class SkewCheck:
     start: int
     baseline_start: int
     flush: Flush
-    storage_options: StorageOptions
+    access: HistoryAccess
 
     def run(self) -> SkewReport:
         for package in ("duckdb", "pyarrow"):
@@ -90,7 +90,7 @@ class _ViewCheck:
         # The log has the join keys under their own names, also those of a role.
         for key in self._view.keys:
             key.name = key.table_column
-        self.regions = select_regions(check.status, self._view, check.storage_options, allow_gaps=True)
+        self.regions = select_regions(check.status, self._view, check.access, allow_gaps=True)
         # The log has the values as they were before a service narrowed them.
         self._columns = [
             _copy(column, view=0, type=column.stored_type)
@@ -115,20 +115,18 @@ class _ViewCheck:
             differences = [table for region in self.regions for table in self._compare(region, gaps)]
             return [self._summarize(number, differences) for number in range(len(self._columns))], differences
 
-    def _open(self, path: str, regions: list[messages.HistoryRegion] | None = None) -> list[DeltaTable]:
-        return open_tables(regions or self.regions, path, self._check.storage_options)
+    def _open(self, path: str, regions: list[messages.HistoryRegion] | None = None) -> list[HistoryTable]:
+        return self._check.access.open_tables(regions or self.regions, path)
 
     def _read_logged_lookups(self) -> None:
         """Fills the table `logged`, with `_servedN` and `_statusN` for the Nth column."""
         import pyarrow as pa
 
-        tables: list[DeltaTable] = []
-        for region in {region.url: region for region in self.regions}.values():
-            # A table begins with its first lookup.
-            with suppress(NotFound):
-                tables += self._open(to_lookups_path(self._view.path), [region])
+        # A table begins with its first lookup.
+        path = to_lookups_path(self._view.path)
+        tables = self._check.access.open_tables(self.regions, path, may_be_missing=True)
         names = max(
-            ([column.name for column in table.schema().fields] for table in tables), key=len, default=[]
+            ([column.name for column in table.delta.schema().fields] for table in tables), key=len, default=[]
         )
         features = names[names.index("_statuses") + 1 :] if names else []
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import re
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
@@ -16,7 +17,8 @@ from ._training_sql import EXPECTED_DELAY_MICROS, ViewRead
 
 if TYPE_CHECKING:
     import pyarrow
-    from deltalake import DeltaTable
+
+    from ._history_access import HistoryTable
 
 
 @dataclass(frozen=True)
@@ -28,7 +30,7 @@ class Source:
         flag: If set, only the rows in which this column is true are read.
     """
 
-    tables: list[DeltaTable]
+    tables: list[HistoryTable]
     schema: pyarrow.Schema
     period: str | None = None
     flag: str | None = None
@@ -43,37 +45,51 @@ class Source:
 
         return replace(self, schema=pa.schema(map(self.schema.field, names)))
 
+    def fetch(self) -> None:
+        """Downloads what a scan needs of the tables that are read through the gateway."""
+        words = re.findall(r"\w+", self.condition or "")
+        for table in self.tables:
+            table.fetch(self.period, {*self.schema.names, *words})
+
     def list_files(self) -> list[str]:
-        return [uri for table in self.tables for uri in table.file_uris(file_pruning_predicate=self.period)]
+        return [uri for table in self.tables for uri in table.list_files(self.period)]
 
     def to_stream(self) -> pyarrow.RecordBatchReader:
         import pyarrow as pa
 
+        self.fetch()
         return pa.RecordBatchReader.from_batches(self.schema, self._scan())
 
     def _scan(self) -> Iterator[pyarrow.RecordBatch]:
         import pyarrow as pa
 
         for table in self.tables:
-            present = {column.name for column in table.schema().fields}
+            present = {column.name for column in table.delta.schema().fields}
             if self.flag is not None and self.flag not in present:
                 continue
             names = [name for name in self.schema.names if name in present]
-            for batch in pa.RecordBatchReader.from_stream(table.scan(names, self.condition)):
-                columns = (
-                    batch[name] if name in present else pa.nulls(len(batch)) for name in self.schema.names
-                )
-                arrays = [column.cast(kind) for column, kind in zip(columns, self.schema.types)]
-                yield pa.RecordBatch.from_arrays(arrays, schema=self.schema)
+            for batch in pa.RecordBatchReader.from_stream(table.delta.scan(names, self.condition)):
+                yield conform(batch, self.schema)
+
+
+def conform(batch: pyarrow.RecordBatch, schema: pyarrow.Schema) -> pyarrow.RecordBatch:
+    """Converts the rows of an older file, which may lack some columns or have narrower types."""
+    import pyarrow as pa
+
+    present = set(batch.schema.names)
+    columns = (batch[name] if name in present else pa.nulls(len(batch)) for name in schema.names)
+    return pa.RecordBatch.from_arrays(
+        [column.cast(kind) for column, kind in zip(columns, schema.types)], schema=schema
+    )
 
 
 @dataclass(frozen=True)
 class ViewHistory:
     """The tables with the changes of one view, with the delays of the reading region, and with the gaps."""
 
-    tables: list[DeltaTable]
-    delays: list[DeltaTable] = field(default_factory=list)
-    gaps: list[DeltaTable] = field(default_factory=list)
+    tables: list[HistoryTable]
+    delays: list[HistoryTable] = field(default_factory=list)
+    gaps: list[HistoryTable] = field(default_factory=list)
 
     def list_sources(self, read: ViewRead, earliest: int, latest: int) -> dict[str, Source]:
         """Returns the inputs of a query whose examples are between two times, by their names in its SQL."""

@@ -3,16 +3,29 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
-from typing import Any
+import tempfile
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import closing
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
 from . import _messages as messages
 from ._examples import Input, check_names, list_keys, list_request_features, without_zone
 from ._features import MICROS_PER_UNIT, split_time_unit, wrong_type
-from ._sources import Source, new_defaults
+from ._shared_files import MIN_SKIPPED_BYTES, Gateway, SharedFiles
+from ._sources import Source, conform, new_defaults
 from ._sql import SPARK, exceeds_float32, listed
 from ._training_sql import Query, ViewRead
 from .errors import InvalidArgument
+
+if TYPE_CHECKING:
+    import pyarrow
+
+# How much of the history one task downloads through the gateway, and how many rows it hands over at once.
+TASK_BYTES = 32 << 20
+BATCH_ROWS = 10_000
 
 INTEGERS = ("tinyint", "smallint", "int", "bigint")
 
@@ -142,6 +155,8 @@ class SparkEngine:
         from pyspark.sql.pandas.types import from_arrow_schema
 
         schema = from_arrow_schema(source.schema)
+        if any(table.shared for table in source.tables):
+            return self._read_through_gateway(source, schema).where(source.condition or "TRUE")
         # The tables have no deletion vectors, so Spark needs no JAR for Delta. Hadoop calls S3 s3a.
         files = [uri.replace("s3://", "s3a://", 1) for uri in source.list_files()]
         if not files:
@@ -149,3 +164,75 @@ class SparkEngine:
         # Spark takes each path for a pattern.
         patterns = (re.sub(r"[][{}*?\\]", r"\\\g<0>", file) for file in files)
         return self._session.read.schema(schema).parquet(*patterns).where(source.condition or "TRUE")
+
+    def _read_through_gateway(self, source: Source, schema: Any) -> Any:
+        """Each task asks the gateway for its own files when it runs, so no URL expires while tasks wait."""
+        files = []
+        connect = None
+        for table in source.tables:
+            assert table.shared is not None, "all tables of a training set are read in the same way"
+            connect = table.shared.gateway.for_executors()
+            encoded = table.shared.table.SerializeToString()
+            files += [
+                _File(encoded, table.shared.has_urls, name, size)
+                for name, size in table.list_sizes(source.period).items()
+            ]
+        if connect is None or not files:
+            return self._session.createDataFrame([], schema).limit(0)
+        tasks = _divide(files)
+        read = partial(_read_tasks, connect, tasks, source.schema, source.flag)
+        return self._session.range(len(tasks), numPartitions=len(tasks)).mapInArrow(read, schema)
+
+
+@dataclass(frozen=True)
+class _File:
+    """A data file for an executor. `table` is an encoded `SharedTable`."""
+
+    table: bytes
+    has_urls: bool
+    name: str
+    size: int
+
+
+def _divide(files: list[_File]) -> list[list[_File]]:
+    """Returns the files of each task. They are from one table."""
+    tasks: list[list[_File]] = []
+    task_bytes = 0
+    for file in files:
+        if not tasks or tasks[-1][0].table != file.table or task_bytes + file.size > TASK_BYTES:
+            tasks.append([])
+            task_bytes = 0
+        tasks[-1].append(file)
+        task_bytes += max(file.size, MIN_SKIPPED_BYTES)
+    return tasks
+
+
+def _read_tasks(
+    connect: Callable[[], Gateway],
+    tasks: list[list[_File]],
+    schema: pyarrow.Schema,
+    flag: str | None,
+    numbers: Iterable[pyarrow.RecordBatch],
+) -> Iterator[pyarrow.RecordBatch]:
+    """Runs on an executor, and yields the rows of the tasks with these numbers."""
+    with closing(connect()) as gateway:
+        for batch in numbers:
+            for number in batch["id"].to_pylist():
+                yield from _read_files(gateway, tasks[number], schema, flag)
+
+
+def _read_files(
+    gateway: Gateway, files: list[_File], schema: pyarrow.Schema, flag: str | None
+) -> Iterator[pyarrow.RecordBatch]:
+    import pyarrow.parquet as pq
+
+    table = messages.SharedTable.FromString(files[0].table)
+    with tempfile.TemporaryDirectory(prefix="atoll-") as folder:
+        shared = SharedFiles(gateway, table, Path(folder), {}, has_urls=files[0].has_urls)
+        shared.download({file.name: file.size for file in files}, set(schema.names))
+        for file in files:
+            with pq.ParquetFile(shared.folder / file.name) as reader:
+                present = [name for name in reader.schema_arrow.names if name in schema.names]
+                for batch in reader.iter_batches(BATCH_ROWS, columns=present):
+                    rows = conform(batch, schema)
+                    yield rows.filter(rows[flag]) if flag else rows

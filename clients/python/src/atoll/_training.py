@@ -14,7 +14,8 @@ from ._coverage import Coverage, Reason, Shortfall
 from ._duckdb_engine import DuckDbEngine, open_database
 from ._examples import Examples
 from ._features import format_micros
-from ._history import Gap, StorageOptions, open_tables, read_gaps, read_statistics, select_regions, warn
+from ._history import Gap, read_gaps, read_statistics, select_regions, warn
+from ._history_access import HistoryAccess
 from ._manifest import Manifest
 from ._plan import Primitive, check_plan
 from ._sources import Source, ViewHistory, find_oldest_needed_time
@@ -145,7 +146,7 @@ class TrainingJob:
     time: str
     known: Known
     allow_gaps: bool
-    storage_options: StorageOptions
+    access: HistoryAccess
 
     def run(self, examples: object, *, progress: bool, memory_limit: str | None) -> TrainingSet:
         if self.known not in ("available", "served", "event"):
@@ -174,12 +175,12 @@ class TrainingJob:
         for position, column in enumerate(self.plan.columns):
             reads[column.view].columns[position] = column
         holders = [
-            select_regions(self.status, view, self.storage_options, allow_gaps=self.allow_gaps)
+            select_regions(self.status, view, self.access, allow_gaps=self.allow_gaps)
             for view in self.plan.views
         ]
         histories = self._open_histories(own, holders, visibility, latest)
         # A gap is published before its baseline, so it is read after the changes.
-        gap_tables = open_tables(_list_distinct(holders), "gaps", self.storage_options)
+        gap_tables = self.access.open_tables(_list_distinct(holders), "gaps")
         histories = [replace(history, gaps=gap_tables) for history in histories]
         gaps = self._read_gaps(reads, holders, histories)
         self._check_gaps(engine, gaps)
@@ -229,11 +230,9 @@ class TrainingJob:
         self.flush(regions, latest)
 
         def open_all() -> list[ViewHistory]:
-            delays = open_tables(
-                [own] if own.url and visibility.needs_delays else [], "delays", self.storage_options
-            )
+            delays = self.access.open_tables([own] if own.url and visibility.needs_delays else [], "delays")
             return [
-                ViewHistory(open_tables(of_view, view.path, self.storage_options), delays)
+                ViewHistory(self.access.open_tables(of_view, view.path), delays)
                 for view, of_view in zip(self.plan.views, holders)
             ]
 
@@ -281,7 +280,7 @@ class TrainingJob:
         self, engine: Engine, reads: list[ViewRead], histories: list[ViewHistory]
     ) -> Manifest:
         """Returns the manifest of this training set. A rebuild keeps its manifest unless the past differs."""
-        tables = [sorted(str(table.metadata().id) for table in history.tables) for history in histories]
+        tables = [sorted(str(table.delta.metadata().id) for table in history.tables) for history in histories]
         manifest = Manifest(
             project=self.project,
             service=self.service,

@@ -15,12 +15,11 @@ from typing import Any
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient
 from confluent_kafka.cimpl import NewTopic
-from server import find_binary, wait_for, wait_until_ready
+from server import LISTENERS, find_binary, wait_for, wait_until_ready
 
 import atoll
 
 PROJECT = "p"
-LISTENERS = ["grpc", "http", "peer", "link", "gossip"]
 TIMEOUT_SECONDS = 120
 
 # An erasure is dated `max_future` ahead, and a primary allows twice for clocks that differ by half a second.

@@ -1,4 +1,4 @@
-# Alerts for one or more Atoll clusters, based only on metrics that nodes export. docs/how-to/monitoring.md has
+# Alerts for one or more Atoll clusters. Only the last group needs other metrics than the nodes'. docs/how-to/monitoring.md has
 # instructions for each alert, rules_test.yml has the unit tests, and check.sh checks all of them.
 groups:
   - name: atoll-shares
@@ -305,3 +305,45 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Replicas of {{ $labels.cluster }} had permanently different rows; they were merged"
+
+  - name: atoll-workers
+    rules:
+      - alert: AtollWorkerFailed
+        expr: atoll_worker_failed == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "The worker {{ $labels.worker }} of {{ $labels.instance }} has ended, and only a restart of the node brings it back"
+      - alert: AtollWorkerErrors
+        # Most workers try again within ten minutes, but the maintenance of the history runs every six hours.
+        expr: >-
+          increase(atoll_worker_errors_total[11m]) > 0
+          or increase(atoll_worker_errors_total{worker="history-maintenance"}[7h]) > 0
+          and increase(atoll_worker_errors_total{worker="history-maintenance"}[7h] offset 7h) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The worker {{ $labels.worker }} of {{ $labels.instance }} keeps failing"
+      - alert: AtollWindowBuildSlow
+        expr: max by (cluster, project, view) (atoll_window_build_age_seconds) > 600
+        labels: { severity: warning }
+        annotations:
+          summary: "The new windows of view {{ $labels.project }}/{{ $labels.view }} in {{ $labels.cluster }} have counted too few events for {{ $value | humanizeDuration }}"
+
+  # These rules need kube-state-metrics. Each name that the Helm chart makes contains "atoll".
+  - name: atoll-kubernetes
+    rules:
+      - alert: AtollPodPending
+        # Such a pod is not a target of Prometheus, so AtollNodeDown misses it.
+        expr: kube_pod_status_phase{phase="Pending", pod=~".*atoll.*"} == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Pod {{ $labels.namespace }}/{{ $labels.pod }} has not started"
+      - alert: AtollBackupFailed
+        expr: >-
+          (kube_cronjob_status_last_schedule_time{cronjob=~".*atoll.*-backup"} and kube_cronjob_status_active == 0)
+          unless kube_cronjob_status_last_successful_time >= kube_cronjob_status_last_schedule_time
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "The last job of {{ $labels.namespace }}/{{ $labels.cronjob }} has ended without a complete and verified backup"

@@ -25,6 +25,31 @@ securityContext:
   capabilities: { drop: [ALL] }
 {{- end }}
 
+{{/* The certificates and credentials that the settings can name. Both templates take the values. */}}
+{{- define "atoll.credentialMounts" -}}
+{{- if .tls.secretName }}
+- { name: tls, mountPath: /etc/atoll/tls, readOnly: true }
+{{- end }}
+{{- if .oidcConfigMap }}
+- { name: oidc, mountPath: /etc/atoll/oidc, readOnly: true }
+{{- end }}
+{{- range $id, $_ := .credentials }}
+- { name: credentials-{{ replace "_" "-" $id }}, mountPath: /etc/atoll/credentials/{{ $id }}, readOnly: true }
+{{- end }}
+{{- end }}
+
+{{- define "atoll.credentialVolumes" -}}
+{{- with .tls.secretName }}
+- { name: tls, secret: { secretName: {{ quote . }} } }
+{{- end }}
+{{- with .oidcConfigMap }}
+- { name: oidc, configMap: { name: {{ quote . }} } }
+{{- end }}
+{{- range $id, $keys := .credentials }}
+- { name: credentials-{{ replace "_" "-" $id }}, secret: { secretName: {{ quote $keys.secretName }} } }
+{{- end }}
+{{- end }}
+
 {{/* The pod template of the component "node" or "gateway". */}}
 {{- define "atoll.serverPod" -}}
 {{- $component := .component }}
@@ -41,7 +66,8 @@ metadata:
     app.kubernetes.io/component: {{ $component }}
     {{- with $own.podLabels }}{{ toYaml . | nindent 4 }}{{ end }}
   annotations:
-    checksum/settings: {{ sha256sum $settings }}
+    # The settings are part of the pod, so a pod of the old revision restarts with the old ones.
+    atoll/settings: {{ toJson $settings }}
     {{- with $own.podAnnotations }}{{ toYaml . | nindent 4 }}{{ end }}
 spec:
   {{- include "atoll.podBasics" . | nindent 2 }}
@@ -117,21 +143,18 @@ spec:
         {{- if and $isNode $v.cluster.initialSecret }}
         - { name: initial, mountPath: /etc/atoll/initial, readOnly: true }
         {{- end }}
-        {{- if $v.tls.secretName }}
-        - { name: tls, mountPath: /etc/atoll/tls, readOnly: true }
-        {{- end }}
-        {{- if $v.oidcConfigMap }}
-        - { name: oidc, mountPath: /etc/atoll/oidc, readOnly: true }
-        {{- end }}
-        {{- range $id, $_ := $v.credentials }}
-        - { name: credentials-{{ replace "_" "-" $id }}, mountPath: /etc/atoll/credentials/{{ $id }}, readOnly: true }
-        {{- end }}
+        {{- include "atoll.credentialMounts" $v | nindent 8 }}
   volumes:
     {{- if not $isNode }}
     - { name: data, emptyDir: {} }
     {{- end }}
     - { name: temporary, emptyDir: {} }
-    - { name: settings, configMap: { name: {{ $name }} } }
+    - name: settings
+      projected:
+        sources:
+          - configMap: { name: {{ $name }}, items: [{ key: cluster.toml, path: cluster.toml }] }
+          - downwardAPI:
+              items: [{ path: {{ $component }}.toml, fieldRef: { fieldPath: "metadata.annotations['atoll/settings']" } }]
     - name: join
       secret:
         {{- if $isNode }}
@@ -147,15 +170,7 @@ spec:
     # It is needed only once, and can be deleted then.
     - { name: initial, secret: { secretName: {{ $v.cluster.initialSecret | quote }}, optional: true } }
     {{- end }}
-    {{- with $v.tls.secretName }}
-    - { name: tls, secret: { secretName: {{ quote . }} } }
-    {{- end }}
-    {{- with $v.oidcConfigMap }}
-    - { name: oidc, configMap: { name: {{ quote . }} } }
-    {{- end }}
-    {{- range $id, $keys := $v.credentials }}
-    - { name: credentials-{{ replace "_" "-" $id }}, secret: { secretName: {{ quote $keys.secretName }} } }
-    {{- end }}
+    {{- include "atoll.credentialVolumes" $v | nindent 4 }}
 {{- end }}
 {{- end }}
 

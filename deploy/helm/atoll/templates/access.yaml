@@ -7,7 +7,8 @@ metadata:
   namespace: {{ $.Release.Namespace | quote }}
   labels:
     {{- include "atoll.labels" $ | nindent 4 }}
-  {{- with $.Values.serviceAccount.annotations }}
+  {{- $own := eq . "backup" | ternary $.Values.backup.serviceAccountAnnotations dict }}
+  {{- with $own | default $.Values.serviceAccount.annotations }}
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
 ---

@@ -1,6 +1,7 @@
 {{- if .Values.backup.schedule }}
 {{- $name := include "atoll.name" . }}
-{{- $command := list "atoll" "backup" "--to" (printf "%s/$(JOB_NAME)" (trimSuffix "/" .Values.backup.url)) }}
+{{- $folder := printf "%s/$(JOB_NAME)" (trimSuffix "/" .Values.backup.url) }}
+{{- $command := list "sh" "-ec" `atoll backup --to "$1"; atoll backup verify "$1"` "backup" $folder }}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -15,6 +16,7 @@ spec:
     spec:
       # Another attempt of a job has the same folder, and resumes.
       backoffLimit: 4
+      activeDeadlineSeconds: {{ int .Values.backup.deadlineSeconds }}
       template:
         metadata:
           labels:

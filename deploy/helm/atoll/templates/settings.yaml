@@ -10,6 +10,7 @@ metadata:
 data:
   cluster.toml: |
     {{- include "atoll.clusterSettings" . | nindent 4 }}
+  # Pods have their own copy of these two files. Only those of chart 0.2.0 read them here, until they are replaced.
   {{- range list "node" "gateway" }}
   {{ . }}.toml: |
     {{- include "atoll.nodeSettings" (dict "root" $ "component" .) | nindent 4 }}

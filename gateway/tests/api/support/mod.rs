@@ -235,10 +235,6 @@ impl ClusterBackend for SingleNodeCluster {
         })
     }
 
-    fn gateways(&self) -> usize {
-        1
-    }
-
     async fn backfill(&self, _: datapath::write::backfill::BackfillBatch) -> Result<u64, ApiError> {
         Err(ApiError::internal("this cluster has no history"))
     }
@@ -298,6 +294,7 @@ impl GatewayHarness {
         let rows = Arc::new(InMemoryReplicas::new(catalogs.subscribe(), Arc::clone(&clock)));
         let (readiness, readiness_receiver) = watch::channel(Readiness::Ready);
         let gateway = Arc::new(Gateway::new(GatewayDependencies {
+            quotas: Arc::default(),
             source_watermarks: Arc::default(),
             lookup_log: None,
             lookup_counts: Arc::default(),

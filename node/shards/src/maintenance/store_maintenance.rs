@@ -2,7 +2,10 @@
 //! follows the writes, and sweeps rows that are no longer needed.
 
 use crate::shard::ShardStatusTable;
-use runtime::{BlockingExecutor, workers::Workers};
+use runtime::{
+    BlockingExecutor,
+    workers::{Workers, as_part_of_worker, record_error},
+};
 use std::{sync::Arc, time::Duration};
 use store::{LoadProgress, MaintenanceError, Store};
 use tokio::time::sleep;
@@ -48,10 +51,13 @@ pub fn start(
                 };
                 while is_running(maintenance.step()) {}
             };
-            let thread = std::thread::Builder::new().name("maintenance".into());
-            thread.spawn(run).expect("the operating system can start a thread");
             let stopping = workers.wait_for_stop();
             workers.spawn_consumer("compaction", async move {
+                let thread = std::thread::Builder::new().name("maintenance".into());
+                thread
+                    .spawn(as_part_of_worker(run))
+                    .expect("the operating system can start a thread");
+
                 futures::future::select(stopping, ended).await;
                 drop(running);
             });
@@ -212,6 +218,7 @@ impl FailureCount {
                 if self.0.is_multiple_of(FAILURES_PER_LOG_ENTRY) {
                     tracing::error!(%error, "store maintenance could not {action}; retrying");
                 }
+                record_error(&error);
                 self.0 = self.0.saturating_add(1);
                 None
             }

@@ -60,6 +60,19 @@ fn check(placement: &Placement, groups: Vec<GroupHealth>, alive: &[u64], expecte
 }
 
 #[test]
+fn zone_with_a_whole_copy_on_fewer_nodes_is_named() {
+    let check_zones = |zones: &str| {
+        let mut placement = placement(zones.len() as u64, &[&[1, 2], &[2, 1]], &[]);
+        for (member, zone) in placement.nodes.values_mut().zip(zones.chars()) {
+            Arc::make_mut(member).zone = zone.into();
+        }
+        inputs(&placement, Vec::new(), &[]).check_zones()
+    };
+    assert!(check_zones("aba").unwrap().starts_with("zone b stores all shards"));
+    assert_eq!(["abab", "aaa", "abca"].map(check_zones), [None, None, None]);
+}
+
+#[test]
 fn running_nodes_that_cannot_reach_each_other_are_named_once() {
     let placement = placement(3, &[&[1, 2], &[2, 1]], &[]);
     let mut inputs = inputs(&placement, Vec::new(), &[1, 2]);

@@ -1,5 +1,6 @@
 //! The information that a node publishes about itself, as key-value pairs for gossip. Pure.
 
+use datapath::admission::quota::{QuotaUsage, QuotaUsageMap};
 use proto::id::{NodeId, ProcessRunId, ProjectId};
 use raft::placement::RegisteredNode;
 use shards::shard::storage_quota::ProjectUsageMap;
@@ -26,6 +27,8 @@ pub struct NodeUsage {
     pub unreachable_nodes: BTreeSet<NodeId>,
     /// What the node stores as a primary for the projects that have a quota on it.
     pub projects: ProjectUsageMap,
+    /// How much of the projects' rate quotas its gateway uses.
+    pub rates: QuotaUsageMap,
 }
 
 /// The information that a node publishes about itself.
@@ -111,6 +114,7 @@ impl NodeInfo {
                 staleness: number("age_ms").map(Duration::from_millis),
                 is_nearly_full: value("nearly_full") == Some(TRUE),
                 projects: list("projects").filter_map(parse_project_usage).collect(),
+                rates: list("rates").filter_map(parse_quota_usage).collect(),
                 unreachable_nodes: list("unreachable")
                     .filter_map(|node| node.parse().ok())
                     .collect(),
@@ -121,7 +125,7 @@ impl NodeInfo {
 
 impl NodeUsage {
     /// Converts the usage into key-value pairs. These values change while the node runs.
-    pub fn to_pairs(&self) -> [(&'static str, String); 7] {
+    pub fn to_pairs(&self) -> [(&'static str, String); 8] {
         let staleness = self.staleness.map(|staleness| staleness.as_millis().to_string());
         let nearly_full = if self.is_nearly_full { TRUE } else { "" };
         let index_space = match self.index_space {
@@ -133,6 +137,9 @@ impl NodeUsage {
             .projects
             .iter()
             .map(|(project, usage)| format!("{}:{}:{}", project.0, usage.rows, usage.bytes));
+        let rates = self.rates.iter().map(|(project, usage)| {
+            format!("{}:{}", project.0, usage.map(|part| part.to_string()).join(":"))
+        });
         let unreachable = self.unreachable_nodes.iter().map(NodeId::to_string);
         [
             ("store_bytes", self.store_bytes.to_string()),
@@ -141,6 +148,7 @@ impl NodeUsage {
             ("age_ms", staleness.unwrap_or_default()),
             ("nearly_full", nearly_full.to_owned()),
             ("projects", projects.collect::<Vec<_>>().join(",")),
+            ("rates", rates.collect::<Vec<_>>().join(",")),
             ("unreachable", unreachable.collect::<Vec<_>>().join(",")),
         ]
     }
@@ -153,6 +161,17 @@ fn parse_project_usage(text: &str) -> Option<(ProjectId, StorageUsage)> {
     let rows = fields.next()?.parse().ok()?;
     let bytes = fields.next()?.parse().ok()?;
     Some((project, StorageUsage { rows, bytes }))
+}
+
+/// Parses a project and its usage of each unit, with colons between them.
+fn parse_quota_usage(text: &str) -> Option<(ProjectId, QuotaUsage)> {
+    let mut fields = text.split(':');
+    let project = ProjectId(fields.next()?.parse().ok()?);
+    let mut usage = QuotaUsage::default();
+    for part in &mut usage {
+        *part = fields.next()?.parse().ok()?;
+    }
+    Some((project, usage))
 }
 
 /// The roles of a member, by their names in the settings.
@@ -191,6 +210,7 @@ mod tests {
                 index_space: IndexSpace::NearlyFull,
                 staleness: Some(Duration::from_millis(12)),
                 is_nearly_full: true,
+                rates: [(ProjectId(4), [250_000, 0, 7, 0])].into(),
                 unreachable_nodes: [NodeId(2), NodeId(0xf3)].into(),
                 projects: [1, 4]
                     .map(|id| (ProjectId(id), StorageUsage { rows: 3, bytes: 192 }))
@@ -205,6 +225,7 @@ mod tests {
         pairs.remove("store_bytes");
         pairs.remove("nearly_full");
         pairs.insert("projects".into(), "1:3".into());
+        pairs.insert("rates".into(), "4:3".into());
         pairs.remove("index_space");
         pairs.remove("unreachable");
         pairs.insert("index_bytes".into(), "many".into());

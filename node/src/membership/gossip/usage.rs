@@ -3,7 +3,7 @@
 
 use super::{liveness::Liveness, node_info::NodeUsage};
 use crate::membership::clock_offsets::ClockOffsets;
-use datapath::routing::region_view::RegionView;
+use datapath::{admission::quota::QuotaLimiter, routing::region_view::RegionView};
 use proto::{environment::Clock as _, id::NodeId};
 use raft::placement::Placement;
 use registry::Catalog;
@@ -29,6 +29,7 @@ const MAX_PROJECTS: usize = 1_024;
 
 /// Measures this node's usage.
 pub struct UsageMeter {
+    pub quotas: Arc<QuotaLimiter>,
     pub store: Arc<Store>,
     pub table: ShardStatusTable,
     pub region: RegionView,
@@ -79,6 +80,7 @@ impl UsageMeter {
                 .map(|micros| Duration::from_micros(now_micros.saturating_sub(micros.0))),
             is_nearly_full: self.store.check_disk().is_err(),
             projects: self.measure_limited_projects(&placement),
+            rates: self.quotas.measure_usage(now_micros).into_iter().take(MAX_PROJECTS).collect(),
             unreachable_nodes: unreachable.into_iter().take(MAX_UNREACHABLE_NODES).collect(),
         }
     }
@@ -143,6 +145,17 @@ pub async fn report_storage_quotas(
         if shard_events.send(event).await.is_err() {
             return;
         }
+    }
+}
+
+/// Tells this node's gateway how much of the rate quotas the other gateways use.
+pub async fn share_rate_quotas(
+    (mut liveness, own_node, quotas): (Liveness, NodeId, Arc<QuotaLimiter>),
+) {
+    while liveness.wait_for_change().await {
+        let mut others = liveness.usages();
+        others.remove(&own_node);
+        quotas.share_with(&others.into_values().map(|usage| usage.rates).collect::<Vec<_>>());
     }
 }
 

@@ -1,0 +1,79 @@
+//! Metrics of the work that runs in the background, where a failure reaches no caller.
+
+use crate::admin::AdminHandler;
+use prometheus_client::{
+    collector::Collector,
+    encoding::{DescriptorEncoder, EncodeMetric as _},
+    metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
+};
+use runtime::workers::WorkerState;
+use std::{collections::BTreeMap, fmt, sync::Arc};
+
+pub struct WorkerMetrics(pub Arc<AdminHandler>);
+
+/// The state of all workers that have one name.
+#[derive(Default)]
+struct WorkerTotals {
+    errors: u64,
+    has_failed: bool,
+}
+
+impl fmt::Debug for WorkerMetrics {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("WorkerMetrics")
+    }
+}
+
+impl Collector for WorkerMetrics {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        self.encode_workers(&mut encoder)?;
+        self.encode_builds(&mut encoder)
+    }
+}
+
+impl WorkerMetrics {
+    fn encode_workers(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let mut workers = BTreeMap::<String, WorkerTotals>::new();
+        for worker in self.0.node.workers.statuses() {
+            let totals = workers.entry(worker.name).or_default();
+            totals.errors += worker.error_count;
+            totals.has_failed |= worker.state == WorkerState::Failed;
+        }
+        let help = "Errors of each background worker, including those after which it was restarted";
+        let mut family =
+            encoder.encode_descriptor("atoll_worker_errors", help, None, MetricType::Counter)?;
+        for (name, totals) in &workers {
+            ConstCounter::new(totals.errors)
+                .encode(family.encode_family(&[("worker", name.as_str())])?)?;
+        }
+        let help = "1 if a background worker has ended and cannot be restarted";
+        let mut family =
+            encoder.encode_descriptor("atoll_worker_failed", help, None, MetricType::Gauge)?;
+        for (name, totals) in &workers {
+            ConstGauge::new(i64::from(totals.has_failed))
+                .encode(family.encode_family(&[("worker", name.as_str())])?)?;
+        }
+        Ok(())
+    }
+
+    fn encode_builds(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let catalog = self.0.node.global.catalog();
+        let help = "For how long the new windows of a view have lacked the region's earlier events, since the first scrape of this process that saw that";
+        let mut family = encoder.encode_descriptor(
+            "atoll_window_build_age_seconds",
+            help,
+            None,
+            MetricType::Gauge,
+        )?;
+        for (id, age) in self.0.running_builds.measure_ages(&self.0.node, &catalog) {
+            let view =
+                &catalog.current_view(id).expect("the build is from this catalog").definition;
+            let labels = [
+                ("project", catalog.registry().projects[&view.project].to_string()),
+                ("view", view.label()),
+            ];
+            ConstGauge::new(age.as_secs_f64()).encode(family.encode_family(&labels)?)?;
+        }
+        Ok(())
+    }
+}
