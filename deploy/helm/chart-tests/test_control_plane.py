@@ -149,21 +149,21 @@ def test_mistyped_setting_stops_the_upgrade_and_not_the_region(eu: Release, writ
         pod.send_signal(signal.SIGKILL)
         wait_for("the restart", lambda: pod.starts > starts and pod.is_ready)
 
-    upgrade = "upgrade", "atoll", CHART, "--reuse-values", "--set", "settings.history.intervall=1m"
+    upgrade = "upgrade", "atoll", CHART, "--reuse-values", "--set", "settings.history.intervals=1m"
     with writer.check("a mistyped setting, and a restart of a container"):
         last_pod = eu.kubelet.find("eu", "atoll-2")
         result = try_run(HELM, "-n", "eu", *upgrade)
         assert result.returncode != 0 and "pre-upgrade" in result.stderr, result.stderr
         [check] = [name for name in eu.list("pods") if "check-settings" in name]
-        assert "intervall" in eu.read_log(check)
+        assert "intervals" in eu.read_log(check)
         restart_container("atoll-0")
         assert last_pod.is_running()
     # Without the check, the first replaced pod fails. A second one that restarts meanwhile must return.
     with writer.check("the same without the check", is_outage=True):
         eu.helm(*upgrade, "--no-hooks")
-        wait_for("the failure of the new pod", lambda: "intervall" in eu.read_log("atoll-2"))
+        wait_for("the failure of the new pod", lambda: "intervals" in eu.read_log("atoll-2"))
         restart_container("atoll-0")
-        assert "intervall" not in eu.read_log("atoll-0")
+        assert "intervals" not in eu.read_log("atoll-0")
         eu.apply()
 
 

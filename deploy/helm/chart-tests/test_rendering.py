@@ -50,7 +50,7 @@ def test_scaling_restarts_no_pod_and_a_changed_setting_restarts_all() -> None:
 
 @pytest.mark.parametrize(
     ("setting", "reason"),
-    [("interval=1m", ""), ("intervall=1m", "intervall"), ("interval=1ms", "1s or more")],
+    [("interval=1m", ""), ("intervals=1m", "intervals"), ("interval=1ms", "1s or more")],
 )
 def test_job_before_an_upgrade_checks_the_settings_of_the_pods(
     setting: str, reason: str, tmp_path: Path
