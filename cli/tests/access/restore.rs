@@ -20,12 +20,17 @@ fn add_empty_node(nodes: &mut SecuredTestNodes, name: &str) -> usize {
 }
 
 /// Runs `atoll restore --at` for an empty node, without any credentials.
-fn restore_at(nodes: &SecuredTestNodes, node: usize, backup: &str) -> CommandOutput {
+fn restore_at(
+    nodes: &SecuredTestNodes,
+    node: usize,
+    backup: &str,
+    options: &[&str],
+) -> CommandOutput {
     let peer_address = nodes[node].peer_address();
     let mut command = atoll();
     command.args(["restore", "--from", backup, "--at", &peer_address, "--config"]);
     command.arg(nodes[0].write_file("cluster.toml", &nodes.config));
-    command.output().unwrap().into()
+    command.args(options).output().unwrap().into()
 }
 
 fn read_readiness(nodes: &SecuredTestNodes, node: usize) -> Option<(u16, String)> {
@@ -69,25 +74,29 @@ fn secure_cluster_is_restored_in_one_step_or_with_the_command_that_the_error_nam
     nodes[source].kill();
 
     let node = add_empty_node(&mut nodes, "one-step");
-    let output = restore_at(&nodes, node, &backup).expect_success();
+    let output = restore_at(&nodes, node, &backup, &[]).expect_success();
     assert!(output.contains("the first admin token is in"), "{output}");
     check_restored(&nodes, node);
 
-    // The definitions cannot be read at first, so the restore stops after it has created the cluster.
+    // The definitions cannot be read at first, so the restore stops.
     let mut files = fs::read_dir(&backup).unwrap().map(|file| file.unwrap().path());
     let is_registry = |file: &Path| file.to_str().unwrap().contains("/registry-");
     let registry = files.find(|file| is_registry(file)).unwrap();
     let moved = registry.with_file_name("moved");
     fs::rename(&registry, &moved).unwrap();
     let node = add_empty_node(&mut nodes, "interrupted");
-    let interrupted = restore_at(&nodes, node, &backup);
+    restore_at(&nodes, node, &backup, &[]).expect_failure(1, &["is missing"]);
+    // Without the old history, the restore needs the definitions only after it has created the cluster.
+    let skip = ["--skip-old-history"];
+    let interrupted = restore_at(&nodes, node, &backup, &skip);
     interrupted.expect_failure(1, &["is missing", "continue on the new cluster's first node"]);
     wait_for("the empty cluster to refuse traffic", || {
         let (status, reason) = read_readiness(&nodes, node)?;
         assert_eq!(status, 503, "{reason}");
         reason.contains("is still empty").then_some(())
     });
-    restore_at(&nodes, node, &backup).expect_failure(1, &["continue on that node with: atoll"]);
+    restore_at(&nodes, node, &backup, &skip)
+        .expect_failure(1, &["continue on that node with: atoll"]);
     fs::rename(&moved, &registry).unwrap();
     let (_, command) = interrupted.stderr.trim().split_once("node with: ").unwrap();
     let atoll = Path::new(env!("CARGO_BIN_EXE_atoll")).parent().unwrap();

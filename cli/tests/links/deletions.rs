@@ -74,8 +74,8 @@ fn tombstones_remain_while_a_region_lags_and_deleted_rows_stay_deleted() {
     // This is three times the time after which tombstones are collected in a cluster without lag.
     thread::sleep(Duration::from_secs(15));
     // Each of the two running regions has two replicas. Each replica has tombstones of the deleted
-    // rows and, in two views, of the erased key.
-    assert_eq!(count_tombstones(&cluster, &[0, 1]), Some(4 * (20 + 2)));
+    // rows. The erased key has none, because the erasure list keeps it out.
+    assert_eq!(count_tombstones(&cluster, &[0, 1]), Some(4 * 20));
     cluster.restart_region(2);
     cluster.wait_until_fully_replicated(2);
     let id = receipt["id"].as_str().unwrap();
@@ -87,9 +87,8 @@ fn tombstones_remain_while_a_region_lags_and_deleted_rows_stay_deleted() {
     let receipt: Json = serde_json::from_str(&receipt).unwrap();
     assert_eq!(receipt["regions"].as_array().unwrap().len(), REGIONS.len());
     assert_eq!(receipt["complete"], true);
-    // The tombstones of an erasure have a later write time, so they remain longer.
     wait_for("all regions to collect the tombstones of deletions", || {
-        (count_tombstones(&cluster, &[0, 1, 2])? == 6 * 2).then_some(())
+        (count_tombstones(&cluster, &[0, 1, 2])? == 0).then_some(())
     });
     let is_deleted = |id: i64| DELETED_IDS.contains(&id) || id == ERASED_ID;
     wait_for_values(&cluster, "visits:a", |id| if is_deleted(id) { Json::Null } else { json!(id) });
