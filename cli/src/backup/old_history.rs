@@ -25,6 +25,7 @@ use registry::{
 use runtime::BlockingExecutor;
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fmt,
     str::FromStr,
     sync::Arc,
     time::{Duration, Instant},
@@ -59,6 +60,12 @@ impl FromStr for MovedHistory {
                 "give two URLs, such as s3://lost=s3://replica or file:///old/data=file:///mnt/data"
             ),
         }
+    }
+}
+
+impl fmt::Display for MovedHistory {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}={}", self.from, self.to)
     }
 }
 

@@ -126,7 +126,7 @@ pub async fn run(
         .zip(peer_address)
         .and_then(|(cluster, address)| SecureCluster::new(&cluster, &address));
     let gateways = match &secure_cluster {
-        Some(secure_cluster) => Arc::new(secure_cluster.connect(globals, &arguments.from)?),
+        Some(secure_cluster) => Arc::new(secure_cluster.connect(globals, &arguments)?),
         None => Arc::clone(&context.gateways),
     };
     let mut progress = PartProgress::new(context.output, "parts");
@@ -142,7 +142,7 @@ pub async fn run(
     progress.end();
     let restored = restored.map_err(|error| match &secure_cluster {
         Some(secure_cluster) => {
-            let command = secure_cluster.restore_command(&arguments.from);
+            let command = secure_cluster.restore_command(&arguments);
             anyhow!("{error}; continue on the new cluster's first node with: {command}")
         }
         None => error.into(),
@@ -256,7 +256,7 @@ async fn initialize_cluster(
                 gateway: "https://HOST:PORT".into(),
                 secrets: "DATA_DIR/secrets".into(),
             };
-            let command = cluster.restore_command(&arguments.from);
+            let command = cluster.restore_command(arguments);
             anyhow!("{error}; if an earlier run created it, continue on that node with: {command}")
         }
         InitError::Settings(_)
@@ -297,7 +297,7 @@ impl SecureCluster {
     fn connect(
         &self,
         globals: &GlobalArguments,
-        backup_url: &str,
+        arguments: &RestoreArguments,
     ) -> anyhow::Result<GatewayClient> {
         let read = |name| {
             let file = self.secrets.join(name);
@@ -306,7 +306,7 @@ impl SecureCluster {
                     "the cluster is created and waits for the backup, but {} cannot be read here ({error}); continue on the new \
                      cluster's first node, as a user who can read the file, with: {}",
                     file.display(),
-                    self.restore_command(backup_url)
+                    self.restore_command(arguments)
                 )
             })
         };
@@ -321,12 +321,40 @@ impl SecureCluster {
     }
 
     /// The command that restores the backup into this cluster, or continues an interrupted restore.
-    fn restore_command(&self, backup_url: &str) -> String {
+    fn restore_command(&self, arguments: &RestoreArguments) -> String {
         let gateway = &self.gateway;
         let secrets = self.secrets.display();
+        // Without the same history, the command would miss the erasures that were made after the backup.
+        let mut options = format!("--from {}", arguments.from);
+        for moved in &arguments.moved_history {
+            options += &format!(" --moved-history {moved}");
+        }
+        if arguments.skip_old_history {
+            options += " --skip-old-history";
+        }
         format!(
             "atoll --gateway {gateway} --ca-file {secrets}/{AUTHORITY} --token \"$(cat {secrets}/{FIRST_TOKEN})\" \
-             restore --from {backup_url}"
+             restore {options}"
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::FromArgMatches as _;
+
+    #[test]
+    fn suggested_command_keeps_the_options_for_the_old_history() {
+        let cluster =
+            SecureCluster { gateway: "https://eu:6570".into(), secrets: "secrets".into() };
+        for options in ["--skip-old-history", "--moved-history s3://lost=s3://replica"] {
+            let line = format!("restore --from s3://backups/1 {options}");
+            let parser = RestoreArguments::augment_args(clap::Command::new("restore"));
+            let arguments =
+                RestoreArguments::from_arg_matches(&parser.get_matches_from(line.split(' ')))
+                    .unwrap();
+            assert!(cluster.restore_command(&arguments).ends_with(&line), "{line}");
+        }
     }
 }
